@@ -227,7 +227,7 @@ impl AsyncDelivery {
         self.state.lock().cancelled.is_some()
     }
 
-    /// Cancel all waits on this delivery. The record is still sent.
+    /// Stop waiting for this delivery. The record is still sent.
     ///
     /// Parameters
     /// ----------

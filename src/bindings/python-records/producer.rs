@@ -36,9 +36,9 @@ use crate::transaction::{AsyncTransaction, Transaction};
 /// Create one with `Cluster.producer` or `Client.producer`, or connect directly with
 /// `Producer("host:9092")`.
 ///
-/// Records are batched per partition and sent in the background when a batch reaches `batch_size` or
-/// `linger_ms` elapses. Keys map to the same partitions as in Kafka's Java client. Records without a
-/// key rotate across partitions, one batch at a time.
+/// Records are batched per partition and sent in the background. A batch is sent when it reaches
+/// `batch_size`, or after `linger_ms`. Keys map to the same partitions as in Kafka's Java client.
+/// Records without a key rotate across partitions, one batch at a time.
 ///
 /// Parameters
 /// ----------
@@ -173,8 +173,8 @@ faces! {
     waits {
         /// Send all buffered records immediately and wait until each succeeds or fails.
         ///
-        /// A failed record does not make `flush` raise an exception. Check its delivery for the result.
-        /// Failures that you have not checked are logged as errors.
+        /// A failed record does not make `flush` raise an exception. To detect a failure, check the delivery
+        /// that `send` returned. Failures that you have not checked are logged as errors.
         ///
         /// Parameters
         /// ----------
@@ -282,11 +282,11 @@ faces! {
         /// topic : str or Topic
         ///     Topic to write to.
         /// value : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
-        ///     Record value. Bytes-like objects are sent unchanged, strings and UUIDs as UTF-8 text, and other
-        ///     objects are serialized according to `value_format`. `None` sends a tombstone.
+        ///     Record value. Bytes-like objects are sent unchanged. Strings and UUIDs are sent as UTF-8 text.
+        ///     Other objects are serialized according to `value_format`. `None` sends a tombstone.
         /// key : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
-        ///     Record key. Bytes-like objects are sent unchanged, strings and UUIDs as UTF-8 text, and other
-        ///     objects are serialized according to `key_format`.
+        ///     Record key. Bytes-like objects are sent unchanged. Strings and UUIDs are sent as UTF-8 text.
+        ///     Other objects are serialized according to `key_format`.
         /// partition : int, optional
         ///     Partition to write to. By default, the key's hash determines the partition, and records without
         ///     a key are spread across partitions.
@@ -301,9 +301,9 @@ faces! {
         ///     Serialization format for the value. Every format except `"json"` requires a schema registry, and
         ///     uses the latest schema registered for the topic unless you pass `schema`.
         ///
-        ///     By default, an Avro, Protobuf or JSON `schema` selects its own format, and a model or Arrow
-        ///     `schema` selects the format already registered for the topic. Otherwise, the default is
-        ///     `"json"`.
+        ///     The default depends on `schema`. An Avro, Protobuf or JSON Schema definition implies the
+        ///     matching format. With a model or Arrow schema, the topic's registered format is used. In all
+        ///     other cases, the default is `"json"`.
         /// schema : Schema, optional
         ///     Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
         ///     Protobuf or JSON Schema definition. It is registered on first use. Values are cast to the
@@ -446,18 +446,18 @@ faces! {
         ///
         /// This method blocks only the first time a schema is used, to contact the registry. If the topic's
         /// metadata is not yet available or the buffer is full (`buffer_memory`, 32 MiB by default), records
-        /// wait for up to `max_block_ms` in an overflow queue of the same size.
+        /// wait for up to `max_block_ms` in an overflow queue, which is as large as the buffer.
         ///
         /// Parameters
         /// ----------
         /// topic : str or Topic
         ///     Topic to write to.
         /// value : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
-        ///     Record value. Bytes-like objects are sent unchanged, strings and UUIDs as UTF-8 text, and other
-        ///     objects are serialized according to `value_format`. `None` sends a tombstone.
+        ///     Record value. Bytes-like objects are sent unchanged. Strings and UUIDs are sent as UTF-8 text.
+        ///     Other objects are serialized according to `value_format`. `None` sends a tombstone.
         /// key : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
-        ///     Record key. Bytes-like objects are sent unchanged, strings and UUIDs as UTF-8 text, and other
-        ///     objects are serialized according to `key_format`.
+        ///     Record key. Bytes-like objects are sent unchanged. Strings and UUIDs are sent as UTF-8 text.
+        ///     Other objects are serialized according to `key_format`.
         /// partition : int, optional
         ///     Partition to write to. By default, the key's hash determines the partition, and records without
         ///     a key are spread across partitions.
@@ -472,9 +472,9 @@ faces! {
         ///     Serialization format for the value. Every format except `"json"` requires a schema registry, and
         ///     uses the latest schema registered for the topic unless you pass `schema`.
         ///
-        ///     By default, an Avro, Protobuf or JSON `schema` selects its own format, and a model or Arrow
-        ///     `schema` selects the format already registered for the topic. Otherwise, the default is
-        ///     `"json"`.
+        ///     The default depends on `schema`. An Avro, Protobuf or JSON Schema definition implies the
+        ///     matching format. With a model or Arrow schema, the topic's registered format is used. In all
+        ///     other cases, the default is `"json"`.
         /// schema : Schema, optional
         ///     Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
         ///     Protobuf or JSON Schema definition. It is registered on first use. Values are cast to the

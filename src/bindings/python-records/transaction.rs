@@ -171,7 +171,7 @@ faces! {
         /// Parameters
         /// ----------
         /// consumer : Consumer, AsyncConsumer or Stream
-        ///     Consumer whose offsets to commit. It must have a `group_id` and `enable_auto_commit=False`
+        ///     Consumer to commit offsets for. It must have a `group_id` and `enable_auto_commit=False`
         ///     (`commit=False` for a stream).
         /// offsets : dict or Message, optional
         ///     Either the last processed message, or a dict that maps each partition to the next offset to

@@ -52,9 +52,9 @@ const INTERNAL: &str = "__";
 ///     The broker's `log.dirs` or `object.store.url`: a directory, or an `s3://`, `gs://` or `az://`
 ///     URL. Also accepts a snapshot directory or `.tar.zst` archive.
 /// cluster_id : str, optional
-///     Cluster to read if the object store holds segments from several. By default, a cluster takes
-///     precedence over its forks, and a restored cluster takes precedence over an original that has
-///     written nothing since.
+///     Cluster to read when several clusters share the object store. By default, a cluster is preferred
+///     over its forks. A restored cluster is preferred over the original, provided that the original
+///     has written nothing since the restore.
 /// **options : str
 ///     Object store options, such as `aws_endpoint`. Options are also read from the environment.
 ///
@@ -285,8 +285,8 @@ enum TopicLogs {
 
 /// A topic read directly from storage, returned by `DataDir.topic`.
 ///
-/// In a data directory, the topic contains only the partitions stored by that broker. Each is read to
-/// the end of its log, whether or not the records were replicated. In tiered storage, the topic
+/// In a broker's data directory, the topic contains only that broker's partitions. Each partition is
+/// read to the end of its log, whether or not the records were replicated. In tiered storage, the topic
 /// contains the records uploaded so far.
 ///
 /// Examples
@@ -360,7 +360,7 @@ impl DataDirTopic {
         })
     }
 
-    /// What scans omit: damaged data, records behind an open transaction, and records tiered to another store.
+    /// Notes on what scans skip: data that is damaged, blocked by an open transaction or tiered elsewhere.
     #[getter]
     fn notes(&self) -> PyResult<Vec<String>> {
         Ok(match self.inner.get()? {

@@ -41,8 +41,8 @@ macro_rules! queryable {
             /// schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             ///     Names and types of the value fields. Inferred from the records by default.
             /// parse_dates : bool or list of str, default False
-            ///     Parse JSON fields that contain only ISO 8601 strings as dates or timestamps. Otherwise,
-            ///     comparing such a field with a string is lexicographic and emits a warning.
+            ///     Parse JSON fields that contain only ISO 8601 strings as dates or timestamps. Unparsed dates are
+            ///     compared with strings lexicographically, which emits a warning.
             ///     A list, such as `["at", "meta.seen"]`, selects the fields to parse.
             /// errors : {"raise", "null", "column"}, default "raise"
             ///     Whether an undecodable value raises an error, becomes null, or is reported in an `error` column.
@@ -96,7 +96,7 @@ macro_rules! queryable {
             /// Parameters
             /// ----------
             /// text : str or int
-            ///     Text to search for. An integer also matches keys that encode it in 4 or 8 bytes.
+            ///     Text to search for. An integer also matches keys that store it as a 4- or 8-byte binary number.
             /// topics : str, Topic or list of str or Topic, optional
             ///     Topics to search. Defaults to all except internal topics.
             /// start : Position, optional

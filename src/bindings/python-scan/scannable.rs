@@ -59,8 +59,8 @@ macro_rules! scannable {
             /// included. The default columns are `partition`, `offset`, `timestamp`, `key`, `value` and `headers`.
             ///
             /// For JSON values, `to_pyarrow`, `to_pandas`, `to_polars` and `write_parquet` include every field of
-            /// every record. Reading batch by batch uses a schema inferred from a sample, and warns about any
-            /// fields that it omits.
+            /// every record. If you read batch by batch, the scan infers its schema from a sample and warns about
+            /// any fields missing from that schema.
             ///
             /// Parameters
             /// ----------
@@ -74,15 +74,16 @@ macro_rules! scannable {
             ///     - A duration before now, as a `timedelta` or a string such as `"90s"`, `"15m"` or `"7d"`.
             ///     - `committed(group_id)`, for a group's committed offsets. Requires a running cluster.
             /// end : int, list, dict, datetime, timedelta, str or Committed, default "latest"
-            ///     Where to stop reading (exclusive). Accepts the same values as `start`. A time excludes all
-            ///     records with that timestamp or a later one. Times are truncated to milliseconds, like record
-            ///     timestamps.
+            ///     Where to stop reading (exclusive). Accepts the same values as `start`. If you pass a time,
+            ///     records with timestamps at or after that time are excluded. Times are truncated to milliseconds,
+            ///     like record timestamps.
             /// partitions : int or list of int, optional
             ///     Partitions to read. Defaults to all partitions.
             /// columns : list of str or dict of str to str, optional
             ///     Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename. A
             ///     dotted path such as `"meta.at"` selects a nested field, unless a field has that exact name.
-            ///     Requesting a field that is missing from the sample triggers a search of all records.
+            ///     If a requested field is not in the records sampled for schema inference, all records are
+            ///     searched for it.
             /// headers : bool, default True
             ///     Include the `headers` column. Disable this for operations that do not support list columns, such
             ///     as CSV export or `drop_duplicates` in pandas.
@@ -95,8 +96,9 @@ macro_rules! scannable {
             ///     - `"binary"` or `"text"`: raw bytes or UTF-8 strings.
             ///     - `"int16"`, `"int32"`, `"int64"`, `"float32"` or `"float64"`: big-endian numbers, as written by
             ///       Kafka's serializers.
-            ///     - `"json"`: one column per field. A field that clashes with a record column gets a prefix, as in
-            ///       `value.timestamp`. Integers keep full precision, and fields of mixed types become strings.
+            ///     - `"json"`: one column per field. A field with the same name as a default column gets a prefix,
+            ///       as in `value.timestamp`. Integers keep full precision, and fields of mixed types become
+            ///       strings.
             ///     - `"schema"` (aliases `"avro"` and `"protobuf"`): Avro, Protobuf or JSON Schema, decoded using
             ///       the schema registry. Produces one column per field, across all schema versions.
             ///     - `"debezium"`: change data capture events. Produces the row after each change, plus `op` and
@@ -119,7 +121,8 @@ macro_rules! scannable {
             ///
             ///     - `"raise"`: raise an error when reading reaches that row.
             ///     - `"null"`: replace it with null. In a JSON object, only the invalid field becomes null.
-            ///     - `"column"`: also add an `error` column with the column name, raw bytes and reason.
+            ///     - `"column"`: like `"null"`, but add an `error` column with the column name, raw bytes and
+            ///       reason.
             /// batch_rows : int, default 65536
             ///     Maximum number of rows per Arrow record batch.
             /// limit : int, optional
@@ -127,8 +130,8 @@ macro_rules! scannable {
             /// isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             ///     Use `"read_uncommitted"` to include records from open and aborted transactions.
             /// read_to_end : bool, default False
-            ///     If `end` is a time, search the entire rest of the topic for out-of-order records. By default, a
-            ///     scan over the network stops searching after about 16 MiB and warns that rows may be missing.
+            ///     If `end` is a time, search to the end of the topic for out-of-order records. By default, a scan
+            ///     over the network stops searching after about 16 MiB and warns that rows may be missing.
             /// tombstones : str, optional
             ///     Add a boolean column with this name that is `True` for records with a null value. Without it, a
             ///     tombstone looks the same as an empty JSON object.
@@ -238,8 +241,8 @@ macro_rules! scannable {
             /// Returns
             /// -------
             /// Scan
-            ///     A lazy table with one row per key. Reading it raises `OffsetOutOfRangeError` if compaction has
-            ///     since removed one of its records.
+            ///     A lazy table with one row per key. Reading it raises `OffsetOutOfRangeError` if compaction
+            ///     removes a selected record after this call.
             ///
             /// Examples
             /// --------

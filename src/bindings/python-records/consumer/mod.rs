@@ -64,9 +64,9 @@ pub use shared::{found_offset, found_time, wanted_times, with_start};
 /// Without a `group_id`, it reads all partitions that currently exist.
 ///
 /// Only one thread can use a consumer at a time, but `close()` is safe to call from any thread or
-/// signal handler. Seeking, pausing or requesting the position of an unassigned partition raises
-/// `InvalidRequestError`. A seek made before the first assignment takes effect once partitions are
-/// assigned.
+/// signal handler. `seek`, `pause` and `position` raise `InvalidRequestError` for an unassigned
+/// partition. However, if the consumer is still waiting for its first assignment, a seek is deferred
+/// until that assignment arrives.
 ///
 /// Parameters
 /// ----------
@@ -274,8 +274,8 @@ faces! {
         /// ----------
         /// offsets : dict or Message, optional
         ///     Either the last processed message, or a dict that maps each partition to the next offset to read
-        ///     (an `int` or `CommittedOffset`). By default, commits all messages returned so far, or only the
-        ///     completed messages during `process`.
+        ///     (an `int` or `CommittedOffset`). By default, commits all messages returned so far. While
+        ///     `process` is running, the default covers only completed messages.
         ///
         /// Raises
         /// ------
@@ -431,11 +431,12 @@ faces! {
         /// Leave the group and close the consumer.
         ///
         /// Calls `on_revoke`, then commits the offsets of processed messages unless `enable_auto_commit=False`.
-        /// During `process`, it first waits for in-flight messages. Calling this method again has no effect.
+        /// If `process` is running, `close` first waits for in-flight messages. Calling this method again has
+        /// no effect.
         ///
-        /// The most recently returned messages count as processed only if `close` is called by the thread or
-        /// task that received them, and not while handling an exception or signal. Otherwise, they are
-        /// redelivered to the group.
+        /// The most recently returned messages normally count as processed. They are redelivered to the group
+        /// instead if you call `close` while handling an exception or signal, or from a thread or task other
+        /// than the one that received them.
         ///
         /// Parameters
         /// ----------

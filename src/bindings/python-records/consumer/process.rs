@@ -203,9 +203,9 @@ impl Consumer {
     /// past an unfinished message, so a crash can repeat messages but cannot lose them.
     ///
     /// A message is complete when `handler` returns. If the handler raises an exception, the message is
-    /// retried, and later messages wait as `order` requires. After the last retry, the message is sent to
-    /// `dead_letter`. Without a dead-letter topic, `process` waits for in-flight messages and re-raises the
-    /// exception, and the next run starts at the failed message.
+    /// retried. `order` determines which later messages must wait for it. After the last retry, the message
+    /// is sent to `dead_letter`. Without a dead-letter topic, `process` waits for in-flight messages and
+    /// re-raises the exception, and the next run starts at the failed message.
     ///
     /// Parameters
     /// ----------

@@ -25,8 +25,8 @@ impl Producer {
     ///     Rows to send. Accepts any object that implements the Arrow PyCapsule interface, including pandas
     ///     and polars DataFrames, pyarrow tables, batches and readers, DuckDB relations and scans.
     ///
-    ///     A list of dicts requires pyarrow, and missing fields become null or take their default. With
-    ///     `schema`, the list can also contain models, dataclasses or Protobuf messages.
+    ///     A list of dicts requires pyarrow. Fields missing from a dict are set to their default or to
+    ///     null. With `schema`, the list can also contain models, dataclasses or Protobuf messages.
     /// key : str or list of str, optional
     ///     Column to use as the record key. Binary and string columns are sent unchanged. Numbers are
     ///     encoded big-endian, as Kafka's serializers do (`strandline load` sends them as text). A list of
@@ -41,16 +41,17 @@ impl Producer {
     /// keep_key : bool, default False
     ///     Also include the `key` columns in the value.
     /// value : str or list of str, optional
-    ///     Column to use as the record value, or a list of columns to encode as an object. Defaults to an
-    ///     object of all columns that no other argument uses.
+    ///     Column to use as the record value, or a list of columns to encode as an object. By default, the
+    ///     value is an object containing every column not named in another argument.
     /// value_format : {"json", "json-schema", "avro", "protobuf"}, optional
     ///     Serialization format for the value. Defaults to the format that `schema` implies, or `"json"`.
-    ///     The other formats require a schema registry. Without `schema`, they use the topic's registered
-    ///     schema if the columns match it, and otherwise infer and register a new one.
+    ///     Formats other than `"json"` require a schema registry. If you omit `schema`, they use the
+    ///     topic's registered schema. If no registered schema matches the columns, a new one is inferred
+    ///     and registered.
     /// schema : Schema, optional
     ///     Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
-    ///     Protobuf or JSON Schema definition. Rows that do not match it fail. Every column in the schema
-    ///     is included in the value, even if it is also the key or timestamp.
+    ///     Protobuf or JSON Schema definition. Rows that do not match the schema are reported as failed.
+    ///     Every column in the schema is included in the value, even if it is also the key or timestamp.
     /// partition : int or str, optional
     ///     Partition to write to, or the name of a column of partition numbers. By default, the key's hash
     ///     determines the partition, and records without a key are spread across partitions.
@@ -86,7 +87,8 @@ impl Producer {
     ///     case nothing is sent. Also raised if reading `data` fails partway, after the earlier rows have
     ///     been sent.
     /// SchemaRegistryError
-    ///     If the registry rejects the schema, for example as incompatible with an earlier version.
+    ///     If the registry rejects the schema, for example because it is incompatible with an earlier
+    ///     version.
     ///
     /// Examples
     /// --------
@@ -155,8 +157,8 @@ impl AsyncProducer {
     ///     Rows to send. Accepts any object that implements the Arrow PyCapsule interface, including pandas
     ///     and polars DataFrames, pyarrow tables, batches and readers, DuckDB relations and scans.
     ///
-    ///     A list of dicts requires pyarrow, and missing fields become null or take their default. With
-    ///     `schema`, the list can also contain models, dataclasses or Protobuf messages.
+    ///     A list of dicts requires pyarrow. Fields missing from a dict are set to their default or to
+    ///     null. With `schema`, the list can also contain models, dataclasses or Protobuf messages.
     /// key : str or list of str, optional
     ///     Column to use as the record key. Binary and string columns are sent unchanged. Numbers are
     ///     encoded big-endian, as Kafka's serializers do (`strandline load` sends them as text). A list of
@@ -171,16 +173,17 @@ impl AsyncProducer {
     /// keep_key : bool, default False
     ///     Also include the `key` columns in the value.
     /// value : str or list of str, optional
-    ///     Column to use as the record value, or a list of columns to encode as an object. Defaults to an
-    ///     object of all columns that no other argument uses.
+    ///     Column to use as the record value, or a list of columns to encode as an object. By default, the
+    ///     value is an object containing every column not named in another argument.
     /// value_format : {"json", "json-schema", "avro", "protobuf"}, optional
     ///     Serialization format for the value. Defaults to the format that `schema` implies, or `"json"`.
-    ///     The other formats require a schema registry. Without `schema`, they use the topic's registered
-    ///     schema if the columns match it, and otherwise infer and register a new one.
+    ///     Formats other than `"json"` require a schema registry. If you omit `schema`, they use the
+    ///     topic's registered schema. If no registered schema matches the columns, a new one is inferred
+    ///     and registered.
     /// schema : Schema, optional
     ///     Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
-    ///     Protobuf or JSON Schema definition. Rows that do not match it fail. Every column in the schema
-    ///     is included in the value, even if it is also the key or timestamp.
+    ///     Protobuf or JSON Schema definition. Rows that do not match the schema are reported as failed.
+    ///     Every column in the schema is included in the value, even if it is also the key or timestamp.
     /// partition : int or str, optional
     ///     Partition to write to, or the name of a column of partition numbers. By default, the key's hash
     ///     determines the partition, and records without a key are spread across partitions.
@@ -216,7 +219,8 @@ impl AsyncProducer {
     ///     case nothing is sent. Also raised if reading `data` fails partway, after the earlier rows have
     ///     been sent.
     /// SchemaRegistryError
-    ///     If the registry rejects the schema, for example as incompatible with an earlier version.
+    ///     If the registry rejects the schema, for example because it is incompatible with an earlier
+    ///     version.
     ///
     /// Examples
     /// --------

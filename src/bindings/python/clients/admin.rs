@@ -542,7 +542,7 @@ faces! {
         /// group_id : str
         ///     Group ID.
         /// partitions : list of TopicPartition
-        ///     Partitions whose offsets to delete.
+        ///     Partitions to delete offsets for.
         /// group : str, optional
         ///     Alias for `group_id`.
         ///

@@ -113,9 +113,9 @@ faces! {
     waits {
         /// Spread data, replicas and leaders evenly across brokers, and wait for completion.
         ///
-        /// Replication factors and rack distribution are preserved. Brokers that are down or cordoned are
-        /// skipped, along with their partitions. If the call is interrupted, moves in progress continue in the
-        /// background. Call it again to resume.
+        /// Replication factors and rack distribution are preserved. Brokers that are down or cordoned (closed
+        /// to new replicas) are skipped, along with their partitions. If the call is interrupted, moves in
+        /// progress continue in the background. Call it again to resume.
         ///
         /// Parameters
         /// ----------
@@ -128,7 +128,7 @@ faces! {
         ///     Maximum time to wait, in seconds. By default, there is no limit.
         /// progress : bool or callable, optional
         ///     Pass `True` to show a tqdm progress bar, or a function to receive each `MoveProgress` update.
-        ///     The function runs on another thread, and an exception in it interrupts the call.
+        ///     The function runs on another thread. If it raises an exception, the call is interrupted.
         ///
         /// Returns
         /// -------
@@ -183,7 +183,7 @@ faces! {
         ///     Maximum time to wait, in seconds. By default, there is no limit.
         /// progress : bool or callable, optional
         ///     Pass `True` to show a tqdm progress bar, or a function to receive each `MoveProgress` update.
-        ///     The function runs on another thread, and an exception in it interrupts the call.
+        ///     The function runs on another thread. If it raises an exception, the call is interrupted.
         ///
         /// Returns
         /// -------
@@ -233,7 +233,7 @@ faces! {
         ///     Maximum time to wait, in seconds. By default, there is no limit.
         /// progress : bool or callable, optional
         ///     Pass `True` to show a tqdm progress bar, or a function to receive each `MoveProgress` update.
-        ///     The function runs on another thread, and an exception in it interrupts the call.
+        ///     The function runs on another thread. If it raises an exception, the call is interrupted.
         ///
         /// Returns
         /// -------

@@ -82,8 +82,8 @@ pub(crate) struct Client {
 /// Raises
 /// ------
 /// InvalidConfigError
-///     If a config name is unknown or its value is invalid. Also raised for another library's setting
-///     if ignoring it would change the results.
+///     If a config name is unknown or its value is invalid. Also raised if a setting from another
+///     client library is unsupported and cannot safely be ignored.
 ///
 /// Examples
 /// --------

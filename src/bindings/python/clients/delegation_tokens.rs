@@ -30,8 +30,8 @@ faces! {
         /// renewers : str or list of str, optional
         ///     Additional principals allowed to renew and expire the token, such as `"User:scheduler"`.
         /// owner : str, optional
-        ///     Principal that the token authenticates as. Defaults to the current user. Any other owner
-        ///     requires the `CREATE_TOKENS` permission on that user.
+        ///     Principal that the token authenticates as. Defaults to the current user. To create a token for
+        ///     another user, you need the `CREATE_TOKENS` permission on that user.
         /// max_lifetime : float, str or timedelta, optional
         ///     Maximum lifetime including renewals, in seconds or as a string such as `"12h"`. The broker's
         ///     `delegation.token.max.lifetime.ms` is both the default and the upper limit.

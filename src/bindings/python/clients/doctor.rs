@@ -36,7 +36,7 @@ impl Admin {
     /// Parameters
     /// ----------
     /// topic : str or Topic, optional
-    ///     Also check whether this topic exists, contains records and has an open transaction.
+    ///     Also check that this topic exists and contains records, and look for open transactions.
     /// group_id : str, optional
     ///     Also check this consumer group's members, offsets, lag and subscribed topics.
     /// group : str, optional
@@ -68,7 +68,7 @@ impl AsyncAdmin {
     /// Parameters
     /// ----------
     /// topic : str or Topic, optional
-    ///     Also check whether this topic exists, contains records and has an open transaction.
+    ///     Also check that this topic exists and contains records, and look for open transactions.
     /// group_id : str, optional
     ///     Also check this consumer group's members, offsets, lag and subscribed topics.
     /// group : str, optional

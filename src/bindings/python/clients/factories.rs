@@ -159,7 +159,7 @@ macro_rules! creates_clients {
             ///     offsets, records are paired in order within each partition, and group offsets are not compared.
             /// by : {"offset", "key"}, default "offset"
             ///     How to pair records. `"key"` pairs each key's records in order, regardless of partition and
-            ///     offset. This loads one topic of `other` into memory at a time.
+            ///     offset. Pairing by key loads the other cluster's topics into memory, one at a time.
             ///
             /// Returns
             /// -------
@@ -325,8 +325,8 @@ macro_rules! creates_clients {
             ///
             ///     - `"explicit"`: a job is accepted only by `job.accept()` or at the end of a `with job:` block.
             ///       Advancing the loop past an unacknowledged job raises `InvalidRequestError`.
-            ///     - `"implicit"`: the next iteration, `break` and `return` also accept the job, even if your code
-            ///       has not finished processing it.
+            ///     - `"implicit"`: a job is also accepted when the loop advances or exits with `break` or `return`,
+            ///       even if your code has not finished processing the job.
             /// start : {"earliest", "latest"}, optional
             ///     Where a new group starts reading. The value is saved in the group's configuration. Defaults to
             ///     the group's existing setting, or `"earliest"` if it has none.
@@ -404,8 +404,8 @@ macro_rules! creates_clients {
             ///
             ///     - `"explicit"`: a job is accepted only by `job.accept()` or at the end of a `with job:` block.
             ///       Advancing the loop past an unacknowledged job raises `InvalidRequestError`.
-            ///     - `"implicit"`: the next iteration, `break` and `return` also accept the job, even if your code
-            ///       has not finished processing it.
+            ///     - `"implicit"`: a job is also accepted when the loop advances or exits with `break` or `return`,
+            ///       even if your code has not finished processing the job.
             /// start : {"earliest", "latest"}, optional
             ///     Where a new group starts reading. The value is saved in the group's configuration. Defaults to
             ///     the group's existing setting, or `"earliest"` if it has none.
@@ -599,7 +599,7 @@ macro_rules! creates_clients {
             /// Parameters
             /// ----------
             /// topic : str or Topic, optional
-            ///     Also check whether this topic exists, contains records and has an open transaction.
+            ///     Also check that this topic exists and contains records, and look for open transactions.
             /// group_id : str, optional
             ///     Also check this consumer group's members, offsets, lag and subscribed topics.
             /// group : str, optional

@@ -13,7 +13,8 @@ macro_rules! creates_jobs {
             /// topics : str, Topic or list of those, optional
             ///     The topics to copy. The default is all non-internal topics, including those created later.
             /// start : {"earliest", "latest"}, time or duration, default "earliest"
-            ///     Where to start the topics that a run creates at startup. A duration such as "1h" counts back.
+            ///     Where to start copying. A duration such as "1h" is measured back from now. Applies only to
+            ///     topics that the mirror creates at startup.
             /// config : dict, optional
             ///     Topic configs that override those copied from the source.
             /// groups : bool, default True
@@ -78,7 +79,7 @@ macro_rules! creates_jobs {
             /// Parameters
             /// ----------
             /// name : str
-            ///     The name of a job that is stopped, failed or lost.
+            ///     The job to delete. Its state must be `stopped`, `failed` or `lost`.
             /// outputs : bool, default False
             ///     Also delete its output topics and rejected rows. Files and database tables are never deleted.
             /// url : str, optional
@@ -88,7 +89,8 @@ macro_rules! creates_jobs {
             /// Raises
             /// ------
             /// JobError
-            ///     If the job does not exist, is running, requires `url`, or shares an output that would be deleted.
+            ///     If the job does not exist or is running, or if a required `url` is missing. With `outputs=True`,
+            ///     also raised if another job uses one of the output topics.
             ///
             /// Examples
             /// --------
@@ -112,13 +114,15 @@ macro_rules! creates_jobs {
             ///     The job name, also used as its transactional id and consumer group. A run resumes from the
             ///     checkpoint in the topic `NAME-state`.
             /// query : str, dict of str to str, or callable
-            ///     DuckDB SQL, a dict with one statement per output topic or state, or a function. The function has
-            ///     one parameter per input, whose annotation selects polars, pandas or pyarrow, and returns a
-            ///     DataFrame or a dict of DataFrames by topic. A parameter or table named `windows` receives
-            ///     `window_start` and `window_end` for every window in the call, including empty ones.
+            ///     A DuckDB SQL statement, a function, or a dict that maps each output topic or state to a
+            ///     statement. A function accepts one parameter per input, and returns a DataFrame or a dict of
+            ///     DataFrames keyed by topic. Annotate each parameter to choose polars, pandas or pyarrow. The
+            ///     query can also read `windows`, as a SQL table or a function parameter. This table lists the
+            ///     `window_start` and `window_end` of every window being processed, including empty ones.
             /// inputs : str, list, or dict of str to rows, table, state or DataFrame
-            ///     The query's inputs. A topic name or `Topic` is shorthand for `rows`. Outside a dict, an input is
-            ///     named after its topic. A DataFrame is passed in full to every call.
+            ///     The query's inputs. A topic name or `Topic` is shorthand for `rows(topic)`. Each input is named
+            ///     after its topic, unless you name the inputs with a dict. A DataFrame is passed in full each time
+            ///     the query runs.
             /// output : str or Topic, optional
             ///     The output topic, which is created if necessary.
             /// key : str, list of str, or dict, optional
@@ -126,25 +130,29 @@ macro_rules! creates_jobs {
             /// keep_key : bool, default True
             ///     Whether the key columns also appear in the value.
             /// tombstones : str or dict of str to str, optional
-            ///     A boolean column; a row with `True` deletes its key. Use a dict to set it per result.
+            ///     A boolean column that marks deletes: if it is `True`, the row's key is deleted. Use a dict to
+            ///     choose a column for each output topic or state.
             /// value_format : {"json", "json-schema", "avro", "protobuf"}, optional
             ///     The output encoding. Without `output_schema`, the default is "json".
             /// output_schema : Schema or dict of str to Schema, optional
             ///     The schema of the output values, or a dict of schemas by topic. By default, types are inferred.
             /// window : float, str, timedelta or sessions, optional
-            ///     The length of tumbling windows, such as "5m", "1mo" or "1y". Without a window, each call receives
-            ///     the new rows.
+            ///     The length of tumbling windows, such as "5m", "1mo" or "1y". Without a window, the query runs on
+            ///     each batch of new rows.
             /// every : float, str or timedelta, optional
-            ///     The interval between hopping windows. The query receives a row once per window that contains it.
+            ///     How often a new hopping window starts. The query receives a row once per window that contains
+            ///     it.
             /// zone : str or ZoneInfo, optional
-            ///     The time zone for windows of days, weeks (from Monday) or months, such as "Europe/Berlin".
+            ///     The time zone, such as "Europe/Berlin", for windows measured in days, weeks or months. Weeks
+            ///     start on Monday.
             /// lateness : float, str or timedelta, default "0s"
             ///     How far out of order the rows within a partition may be.
             /// idle : float, str, timedelta or None, default "30s"
-            ///     How long a partition without new records keeps windows open.
+            ///     How long to wait for a partition that has no new records before closing windows without it.
             /// start : position, default "earliest"
-            ///     Where to start without a checkpoint. Earlier records are skipped, even if they arrive later. When
-            ///     windows use record timestamps, a start time includes its whole window.
+            ///     Where to start if there is no checkpoint. If you pass a time, records with earlier timestamps
+            ///     are skipped, no matter when they arrive. For windows based on record timestamps, the time is
+            ///     rounded down to the start of a window.
             /// batch_rows : int, default 250000
             ///     The maximum number of offsets per micro-batch.
             /// memory : int or str, default "2GiB"
@@ -186,18 +194,20 @@ macro_rules! creates_jobs {
             /// Parameters
             /// ----------
             /// name : str
-            ///     The view's name, which also names its result topic. `sql` reads the result as `views.NAME`.
+            ///     The name of the view and its result topic. In `sql`, query the result as `views.NAME`.
             /// query : str
             ///     Any query that `sql` accepts. A compacted topic must be read as `latest.TOPIC`.
             /// key : str or list of str, optional
             ///     The result columns that identify a row. Required unless the result has at most one row.
             /// by : str or list of str, optional
             ///     Key columns that split the query into independent groups, so that a refresh recomputes only the changed
-            ///     groups. Most ``GROUP BY`` queries are incremental without it. An incorrect declaration stops the view.
+            ///     groups. Most ``GROUP BY`` queries are incremental without this option. The view stops if it
+            ///     detects that the groups are not independent.
             /// every : float, str or timedelta, optional
             ///     Also run a full refresh at this interval. Use it for time-dependent queries, such as those with `now()`.
             /// start : position, optional
-            ///     Where to start reading each topic. A duration such as "7d" is a sliding window. `latest.TOPIC` ignores it.
+            ///     Where to start reading each topic. A duration defines a sliding window: "7d" covers the last
+            ///     seven days. This option does not apply to `latest.TOPIC`.
             /// params : list or dict, optional
             ///     Values for the query's `?` or `$name` placeholders.
             /// partitions : int or list of int, optional
@@ -214,10 +224,12 @@ macro_rules! creates_jobs {
             ///     How to handle an input record that cannot be decoded: stop the view, use nulls, or use nulls and report
             ///     the reason in an extra column.
             /// value_format : {"json", "json-schema", "avro", "protobuf"}, default "json"
-            ///     The format of the values in the result topic. To set the format of an input, pass a scan as a table.
+            ///     The format of the values in the result topic. To set an input's format, pass that input as a
+            ///     `Scan` in `**tables`.
             /// **tables : Scan, Topic or DataFrame
-            ///     Additional tables, by their names in the query. A scan keeps its own start and read options, and follows
-            ///     its topic past its end. A table may be named after a read option, as in ``errors=frame``.
+            ///     Additional tables, available in the query under their keyword names. A scan's start position and
+            ///     read options apply, but its end position is ignored. A table can share its name with a read
+            ///     option: ``errors=df`` defines a table named `errors`.
             ///
             /// Returns
             /// -------
@@ -271,24 +283,25 @@ macro_rules! creates_jobs {
             /// format : {"parquet", "delta"}, default "parquet"
             ///     The output format. Delta requires the `delta` extra.
             /// schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional
-            ///     The fields of a topic's values. Required unless they have a schema in a registry: types are never
-            ///     inferred.
+            ///     The names and types of the topic's value fields. Exports never infer types, so this is required
+            ///     unless the values have a registered schema.
             /// partition_by : str, day, hour or a list of those, optional
             ///     The columns for Hive-style partition directories, such as `day=2026-03-01`.
             /// key : str or list of str, optional
-            ///     The columns that identify a row in Delta. Records are then upserts, and a tombstone or Debezium
-            ///     delete event deletes its row. By default each record of a topic is appended, and tombstones are
-            ///     skipped.
+            ///     The columns that identify a row in the Delta table. If set, records are upserted, and a
+            ///     tombstone or Debezium delete event deletes its row. By default, a topic's records are appended,
+            ///     and tombstones are skipped.
             /// every : float, str or timedelta, default "1m"
-            ///     The longest time that a change waits before it is written. About 128 MB of a topic's records start a
-            ///     micro-batch sooner.
+            ///     The maximum delay before a change is written. A topic export writes sooner if about 128 MB of
+            ///     records accumulate.
             /// start : position, default "earliest"
             ///     Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
             /// errors : {"raise", "reject"}, default "raise"
             ///     Whether an invalid record in a topic stops the export, or is sent to the topic `NAME-rejected`.
             /// columns : list of str, or dict of str to str, optional
-            ///     The columns to write, or a mapping from output name to source name. For a topic they can include
-            ///     "key", "timestamp", "partition", "offset" and "headers". Defaults to all fields of the value.
+            ///     The columns to write, or a mapping from output name to source name. When exporting a topic, you
+            ///     can also select "key", "timestamp", "partition", "offset" and "headers". Defaults to all fields
+            ///     of the value.
             /// partitions : list of int, optional
             ///     The topic partitions to read. Defaults to all, including those added later.
             /// key_format : str, default "text"
@@ -345,8 +358,9 @@ macro_rules! creates_jobs {
             ///     The tables, as `table` or `schema.table`. Each needs a primary key and `REPLICA IDENTITY FULL`.
             ///     Use a dict to select columns.
             /// publication : str, optional
-            ///     An existing publication with all changes to the tables. The capture never alters or drops it, and
-            ///     the role then needs only REPLICATION and SELECT. By default, the capture creates its own.
+            ///     An existing publication to use instead of creating one. It must publish all changes to the
+            ///     tables, and is never altered or dropped. With this option, the role needs only REPLICATION and
+            ///     SELECT.
             ///
             /// Returns
             /// -------
@@ -388,14 +402,16 @@ macro_rules! creates_jobs {
             /// table : str
             ///     The target, as `table` or `schema.table`. The sink never creates or alters it.
             /// key : str or list of str, optional
-            ///     The columns of a unique index. Records are then upserts, and a tombstone or Debezium delete event
-            ///     deletes its row. By default each record of a topic is inserted.
+            ///     The columns of a unique index on the target table. If set, records are upserted, and a tombstone
+            ///     or Debezium delete event deletes its row. By default, a topic's records are inserted as new
+            ///     rows.
             /// columns : list of str, or dict of str to str, optional
             ///     The columns to write, or a mapping from column to source field: `{"user_id": "userId"}`. Other
-            ///     fields are ignored, and other columns get their defaults. By default a field without a column stops
-            ///     the sink.
+            ///     fields are ignored, and other columns get their defaults. If you omit `columns`, the sink stops
+            ///     when a field has no matching column.
             /// key_format : str, default "auto"
-            ///     The format of a topic's record keys. "auto" uses their registered schema, and otherwise reads text.
+            ///     The format of a topic's record keys. "auto" uses the registered key schema if there is one, and
+            ///     otherwise reads keys as text.
             /// value_format : {"auto", "json", "schema", "debezium"}, default "auto"
             ///     The format of a topic's values. "auto" reads JSON, Avro and Protobuf.
             /// errors : {"raise", "reject"}, default "raise"
@@ -404,7 +420,8 @@ macro_rules! creates_jobs {
             /// start : position, default "earliest"
             ///     Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
             /// batch_rows : int, default 250000
-            ///     The maximum number of a topic's offsets per transaction. A table's checkpoint is never split.
+            ///     The maximum number of offsets to process per database transaction. Does not apply to a view or
+            ///     captured table, whose checkpoints are never split across transactions.
             ///
             /// Returns
             /// -------

@@ -316,8 +316,9 @@ impl Topic {
     /// ----------
     /// start : Position, default "latest"
     ///     Where to start: `"earliest"`, `"latest"`, an offset, per-partition offsets, a time, or a
-    ///     duration before now. `"latest"` reads the records written after this call. A time starts at the
-    ///     first record at or after it, and includes every record that follows.
+    ///     duration before now. `"latest"` reads the records written after this call. If you pass a time,
+    ///     the stream starts at the first record at or after that time, and returns all subsequent records
+    ///     regardless of timestamp.
     /// partitions : int or list of int, optional
     ///     Partitions to read. Defaults to all partitions.
     /// columns : list of str or dict of str to str, optional

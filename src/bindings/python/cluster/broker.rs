@@ -194,8 +194,8 @@ impl Broker {
     /// ValueError
     ///     If the API or error name is unknown.
     /// InvalidRequestError
-    ///     If the API's response has no error field, or `topic` is given and it has no per-topic error
-    ///     field.
+    ///     If the API's response has no error field, or if you pass `topic` for an API that does not report
+    ///     errors per topic.
     /// RuntimeError
     ///     If the broker is not running.
     ///
@@ -380,7 +380,7 @@ impl Network {
     /// Parameters
     /// ----------
     /// probability : float
-    ///     Probability, from 0 to 1, that each write closes its connection.
+    ///     Probability, from 0 to 1, of dropping a connection each time a broker writes to it.
     fn drop(&self, py: Python<'_>, probability: f64) -> PyResult<()> {
         if !(0.0..=1.0).contains(&probability) {
             return Err(PyValueError::new_err(format!("probability is {probability}: it must be from 0 to 1")));

@@ -13,9 +13,9 @@ use strandline_python_source::brokers::Brokers;
 
 /// Fault injection for a broker's disk, returned by `Cluster.disk`.
 ///
-/// If its disk fails and other brokers can take over, the broker shuts down, as in Apache Kafka. Its
-/// `state` becomes `"died"`, and its `reason` explains why. A lone broker keeps running and fails the
-/// affected requests with `KafkaStorageError`. Faults persist across broker restarts until you call
+/// As in Apache Kafka, a broker whose disk fails shuts down, provided that other brokers can take over.
+/// Its `state` becomes `"died"`, and its `reason` explains why. A lone broker keeps running and fails
+/// the affected requests with `KafkaStorageError`. Faults persist across broker restarts until you call
 /// `heal`.
 ///
 /// A failed write leaves the first half of its data on disk, simulating a torn write. Data that has
@@ -114,8 +114,9 @@ impl Disk {
 
     /// Simulate a full disk.
     ///
-    /// The broker rejects new records and uses its reserved space for other writes. With `files` or
-    /// `times`, every matching write fails with an out-of-space error, regardless of its purpose.
+    /// The broker rejects new records and uses its reserved space for other writes. If you pass `files` or
+    /// `times`, every matching write fails with an out-of-space error, even one that would normally use the
+    /// reserved space.
     ///
     /// Parameters
     /// ----------

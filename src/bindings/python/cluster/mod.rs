@@ -89,8 +89,8 @@ const OF_EACH: [&str; 8] = [
 ///     Resize a multi-broker cluster with `add_broker` and `remove_broker`.
 /// isolation : {"thread", "process"}, default "thread"
 ///     Whether brokers run in this process or in child processes. With `"process"`, `Broker.kill`,
-///     `stop`, `pause` and `resume` send real signals, scans read over a socket, and the system clock
-///     is used. The child processes exit with their parent, even if it is killed.
+///     `stop`, `pause` and `resume` send real signals. Scans then read over a socket, and brokers use
+///     the system clock. The child processes exit when their parent exits or is killed.
 /// listen : str, default "127.0.0.1:0"
 ///     Address to listen on. Port 0 picks a free port. With a fixed port, multiple brokers use
 ///     consecutive ports.
@@ -527,7 +527,7 @@ impl Cluster {
         Ok(brokers.local().ids().into_iter().map(|id| Broker::new(brokers.clone(), id)).collect())
     }
 
-    /// The network between the brokers, for injecting partitions and latency.
+    /// The network between the brokers, for injecting network partitions and latency.
     #[getter]
     fn network(&self) -> PyResult<Network> {
         Ok(Network::new(self.inner.get()?.0.clone()))

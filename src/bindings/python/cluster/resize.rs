@@ -87,7 +87,7 @@ impl Cluster {
     ///     Maximum time to wait, in seconds. After a timeout, call this method again to resume.
     /// progress : bool or callable, optional
     ///     Pass `True` to show a tqdm progress bar, or a function to receive each `MoveProgress` update.
-    ///     The function runs on another thread, and an exception in it interrupts the call.
+    ///     The function runs on another thread. If it raises an exception, the call is interrupted.
     ///
     /// Returns
     /// -------

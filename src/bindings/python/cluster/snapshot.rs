@@ -67,8 +67,9 @@ impl Cluster {
     /// ----------
     /// path : str or path-like
     ///     Directory or `.tar.zst` archive to create. An existing snapshot at this path is replaced once
-    ///     the new one is complete. A directory on the same volume as the cluster's data shares its closed
-    ///     segment files. On another volume, only segments missing from the existing snapshot are copied.
+    ///     the new one is complete. If the directory is on the same volume as the cluster's data, closed
+    ///     segment files are shared instead of copied. On another volume, only segments missing from the
+    ///     existing snapshot are copied.
     /// topics : str, Topic or list of str or Topic, optional
     ///     Topics to include. Defaults to all topics.
     ///
