@@ -124,7 +124,7 @@ class Export(BaseJob[JobStatus]):
     errors : {"raise", "reject"}, default "raise"
         Whether an invalid record in a topic stops the export, or is sent to the topic `NAME-rejected`.
     columns : list of str, or dict of str to str, optional
-        The columns to write, or a mapping from output name to source name. For a topic they can include
+        The columns to write, or a mapping from output name to source name. When exporting a topic, you can also select
         "key", "timestamp", "partition", "offset" and "headers". Defaults to all fields of the value.
     partitions : list of int, optional
         The topic partitions to read. Defaults to all, including those added later.

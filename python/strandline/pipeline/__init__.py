@@ -339,13 +339,13 @@ class Pipeline(BaseJob[PipelineStatus]):
         The length of tumbling windows, such as "5m", "1mo" or "1y". Without a window, the query runs on each batch of
         new rows.
     every : float, str or timedelta, optional
-        The interval between hopping windows. The query receives a row once per window that contains it.
+        How often a new hopping window starts. The query receives a row once per window that contains it.
     zone : str or ZoneInfo, optional
         The time zone for windows of days, weeks (starting on Monday) or months, such as "Europe/Berlin".
     lateness : float, str or timedelta, default "0s"
         How far out of order the rows within a partition may be.
     idle : float, str, timedelta or None, default "30s"
-        How long a partition without new records keeps windows open.
+        How long to wait for a partition that has no new records before closing windows without it.
     start : position, default "earliest"
         Where to start if there is no checkpoint. Records before this position are skipped, even if they arrive after
         the run starts. When windows use record timestamps, a start time is rounded down to a window boundary.

@@ -142,7 +142,8 @@ class Sink(BaseJob[PipelineStatus]):
         ignored, and other columns get their defaults. Without this option, the sink stops if a field has no matching
         column.
     key_format : str, default "auto"
-        The format of a topic's record keys. "auto" uses their registered schema, and otherwise reads text.
+        The format of a topic's record keys. "auto" uses the registered key schema if there is one, and otherwise reads
+        keys as text.
     value_format : {"auto", "json", "schema", "debezium"}, default "auto"
         The format of a topic's values. "auto" reads JSON, Avro and Protobuf.
     errors : {"raise", "reject"}, default "raise"

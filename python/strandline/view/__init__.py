@@ -98,7 +98,7 @@ class View(BaseJob[ViewStatus]):
     client : Cluster or Client
         The cluster that stores the inputs and the result.
     name : str
-        The view's name, which also names its result topic. `sql` reads the result as `views.NAME`.
+        The name of the view and its result topic. In `sql`, query the result as `views.NAME`.
     query : str
         Any query that `sql` accepts. A compacted topic must be read as `latest.TOPIC`.
     key : str or list of str, optional

@@ -39,7 +39,7 @@ limit : int, optional
 isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
     Use `"read_uncommitted"` to include records from open and aborted transactions.
 read_to_end : bool, default False
-    If `end` is a time, search the entire rest of a remote topic for out-of-order records.
+    If `end` is a time, search to the end of a remote topic for out-of-order records.
 tombstones : str, optional
     Add a boolean column with this name that is `True` for records with a null value.
 strict : bool, default False

@@ -61,7 +61,7 @@ pub(super) struct ScanTopic {
     /// End position (exclusive), in the same formats as --start
     #[arg(long, value_name = "WHERE", default_value = "latest")]
     end: String,
-    /// If --end is a time, search the entire rest of a remote topic for out-of-order records
+    /// If --end is a time, search to the end of a remote topic for out-of-order records
     #[arg(long)]
     read_to_end: bool,
     /// Read only these partitions

@@ -13,8 +13,8 @@ macro_rules! creates_jobs {
             /// topics : str, Topic or list of those, optional
             ///     The topics to copy. The default is all non-internal topics, including those created later.
             /// start : {"earliest", "latest"}, time or duration, default "earliest"
-            ///     Where to start copying. A duration such as "1h" is measured back from now. Applies only to
-            ///     topics that the mirror creates at startup.
+            ///     Where to start copying. A duration such as "1h" means one hour ago. Applies only to topics that the
+            ///     mirror creates at startup.
             /// config : dict, optional
             ///     Topic configs that override those copied from the source.
             /// groups : bool, default True
@@ -114,15 +114,13 @@ macro_rules! creates_jobs {
             ///     The job name, also used as its transactional id and consumer group. A run resumes from the
             ///     checkpoint in the topic `NAME-state`.
             /// query : str, dict of str to str, or callable
-            ///     A DuckDB SQL statement, a function, or a dict that maps each output topic or state to a
-            ///     statement. A function accepts one parameter per input, and returns a DataFrame or a dict of
-            ///     DataFrames keyed by topic. Annotate each parameter to choose polars, pandas or pyarrow. The
-            ///     query can also read `windows`, as a SQL table or a function parameter. This table lists the
-            ///     `window_start` and `window_end` of every window being processed, including empty ones.
+            ///     DuckDB SQL, a dict with one statement per output topic or state, or a function. The function takes
+            ///     one parameter per input, and returns a DataFrame or a dict of DataFrames keyed by topic. Use type
+            ///     annotations to choose polars, pandas or pyarrow inputs. A parameter or table named `windows`
+            ///     receives `window_start` and `window_end` for every window in the call, including empty ones.
             /// inputs : str, list, or dict of str to rows, table, state or DataFrame
-            ///     The query's inputs. A topic name or `Topic` is shorthand for `rows(topic)`. Each input is named
-            ///     after its topic, unless you name the inputs with a dict. A DataFrame is passed in full each time
-            ///     the query runs.
+            ///     The query's inputs. A topic name or `Topic` is shorthand for `rows`. Unless you pass a dict, each
+            ///     input is named after its topic. A DataFrame is passed in full to every call.
             /// output : str or Topic, optional
             ///     The output topic, which is created if necessary.
             /// key : str, list of str, or dict, optional
@@ -130,8 +128,8 @@ macro_rules! creates_jobs {
             /// keep_key : bool, default True
             ///     Whether the key columns also appear in the value.
             /// tombstones : str or dict of str to str, optional
-            ///     A boolean column that marks deletes: if it is `True`, the row's key is deleted. Use a dict to
-            ///     choose a column for each output topic or state.
+            ///     A boolean column that marks deletions: a row with `True` deletes its key. Use a dict to set the
+            ///     column per result.
             /// value_format : {"json", "json-schema", "avro", "protobuf"}, optional
             ///     The output encoding. Without `output_schema`, the default is "json".
             /// output_schema : Schema or dict of str to Schema, optional
@@ -143,16 +141,15 @@ macro_rules! creates_jobs {
             ///     How often a new hopping window starts. The query receives a row once per window that contains
             ///     it.
             /// zone : str or ZoneInfo, optional
-            ///     The time zone, such as "Europe/Berlin", for windows measured in days, weeks or months. Weeks
-            ///     start on Monday.
+            ///     The time zone for windows of days, weeks (starting on Monday) or months, such as "Europe/Berlin".
             /// lateness : float, str or timedelta, default "0s"
             ///     How far out of order the rows within a partition may be.
             /// idle : float, str, timedelta or None, default "30s"
             ///     How long to wait for a partition that has no new records before closing windows without it.
             /// start : position, default "earliest"
-            ///     Where to start if there is no checkpoint. If you pass a time, records with earlier timestamps
-            ///     are skipped, no matter when they arrive. For windows based on record timestamps, the time is
-            ///     rounded down to the start of a window.
+            ///     Where to start if there is no checkpoint. Records before this position are skipped, even if they
+            ///     arrive after the run starts. When windows use record timestamps, a start time is rounded down to a
+            ///     window boundary.
             /// batch_rows : int, default 250000
             ///     The maximum number of offsets per micro-batch.
             /// memory : int or str, default "2GiB"
@@ -200,14 +197,14 @@ macro_rules! creates_jobs {
             /// key : str or list of str, optional
             ///     The result columns that identify a row. Required unless the result has at most one row.
             /// by : str or list of str, optional
-            ///     Key columns that split the query into independent groups, so that a refresh recomputes only the changed
-            ///     groups. Most ``GROUP BY`` queries are incremental without this option. The view stops if it
-            ///     detects that the groups are not independent.
+            ///     Key columns that split the query into independent groups, so that a refresh recomputes only the
+            ///     changed groups. Most ``GROUP BY`` queries are incremental without it. The view stops if it detects
+            ///     that the groups are not independent.
             /// every : float, str or timedelta, optional
             ///     Also run a full refresh at this interval. Use it for time-dependent queries, such as those with `now()`.
             /// start : position, optional
-            ///     Where to start reading each topic. A duration defines a sliding window: "7d" covers the last
-            ///     seven days. This option does not apply to `latest.TOPIC`.
+            ///     Where to start reading each topic. A duration such as "7d" is a sliding window. `latest.TOPIC`
+            ///     inputs ignore this option.
             /// params : list or dict, optional
             ///     Values for the query's `?` or `$name` placeholders.
             /// partitions : int or list of int, optional
@@ -224,12 +221,12 @@ macro_rules! creates_jobs {
             ///     How to handle an input record that cannot be decoded: stop the view, use nulls, or use nulls and report
             ///     the reason in an extra column.
             /// value_format : {"json", "json-schema", "avro", "protobuf"}, default "json"
-            ///     The format of the values in the result topic. To set an input's format, pass that input as a
-            ///     `Scan` in `**tables`.
+            ///     The format of the values in the result topic. To set the format of an input, pass a scan in
+            ///     `**tables`.
             /// **tables : Scan, Topic or DataFrame
-            ///     Additional tables, available in the query under their keyword names. A scan's start position and
-            ///     read options apply, but its end position is ignored. A table can share its name with a read
-            ///     option: ``errors=df`` defines a table named `errors`.
+            ///     Additional tables, which the query refers to by their keyword names. The view uses a scan's start
+            ///     position and read options, but keeps reading past the scan's end. A table can have the same name as
+            ///     a read option, as in ``errors=frame``.
             ///
             /// Returns
             /// -------
@@ -283,17 +280,17 @@ macro_rules! creates_jobs {
             /// format : {"parquet", "delta"}, default "parquet"
             ///     The output format. Delta requires the `delta` extra.
             /// schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional
-            ///     The names and types of the topic's value fields. Exports never infer types, so this is required
-            ///     unless the values have a registered schema.
+            ///     The fields of a topic's values. Exports never infer types, so this is required unless the values use
+            ///     a schema registry.
             /// partition_by : str, day, hour or a list of those, optional
             ///     The columns for Hive-style partition directories, such as `day=2026-03-01`.
             /// key : str or list of str, optional
-            ///     The columns that identify a row in the Delta table. If set, records are upserted, and a
-            ///     tombstone or Debezium delete event deletes its row. By default, a topic's records are appended,
-            ///     and tombstones are skipped.
+            ///     The columns that identify a row in Delta. With a key, records are upserted, and a tombstone or
+            ///     Debezium delete event deletes its row. By default each record of a topic is appended, and tombstones
+            ///     are skipped.
             /// every : float, str or timedelta, default "1m"
-            ///     The maximum delay before a change is written. A topic export writes sooner if about 128 MB of
-            ///     records accumulate.
+            ///     The longest time that a change waits before it is written. A topic export writes sooner if about 128
+            ///     MB of records accumulate.
             /// start : position, default "earliest"
             ///     Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
             /// errors : {"raise", "reject"}, default "raise"
@@ -358,9 +355,8 @@ macro_rules! creates_jobs {
             ///     The tables, as `table` or `schema.table`. Each needs a primary key and `REPLICA IDENTITY FULL`.
             ///     Use a dict to select columns.
             /// publication : str, optional
-            ///     An existing publication to use instead of creating one. It must publish all changes to the
-            ///     tables, and is never altered or dropped. With this option, the role needs only REPLICATION and
-            ///     SELECT.
+            ///     An existing publication that covers all changes to the tables. The capture never alters or drops it,
+            ///     so the role needs only REPLICATION and SELECT. By default, the capture creates its own publication.
             ///
             /// Returns
             /// -------
@@ -402,13 +398,12 @@ macro_rules! creates_jobs {
             /// table : str
             ///     The target, as `table` or `schema.table`. The sink never creates or alters it.
             /// key : str or list of str, optional
-            ///     The columns of a unique index on the target table. If set, records are upserted, and a tombstone
-            ///     or Debezium delete event deletes its row. By default, a topic's records are inserted as new
-            ///     rows.
+            ///     The columns of a unique index. With a key, records are upserted, and a tombstone or Debezium delete
+            ///     event deletes its row. By default each record of a topic is inserted.
             /// columns : list of str, or dict of str to str, optional
             ///     The columns to write, or a mapping from column to source field: `{"user_id": "userId"}`. Other
-            ///     fields are ignored, and other columns get their defaults. If you omit `columns`, the sink stops
-            ///     when a field has no matching column.
+            ///     fields are ignored, and other columns get their defaults. Without this option, the sink stops if a
+            ///     field has no matching column.
             /// key_format : str, default "auto"
             ///     The format of a topic's record keys. "auto" uses the registered key schema if there is one, and
             ///     otherwise reads keys as text.
@@ -420,7 +415,7 @@ macro_rules! creates_jobs {
             /// start : position, default "earliest"
             ///     Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
             /// batch_rows : int, default 250000
-            ///     The maximum number of offsets to process per database transaction. Does not apply to a view or
+            ///     The maximum number of offsets to read per transaction. This limit does not apply to a view or
             ///     captured table, whose checkpoints are never split across transactions.
             ///
             /// Returns
