@@ -212,8 +212,8 @@ def connect(
     Raises
     ------
     InvalidConfigError
-        If a config name is unknown or its value is invalid. Also raised for another library's setting
-        if ignoring it would change the results.
+        If a config name is unknown or its value is invalid. Also raised if a setting from another
+        client library is unsupported and cannot safely be ignored.
 
     Examples
     --------
@@ -241,9 +241,9 @@ def open_log(data_dir: PathName, cluster_id: str | None = None, **options: str) 
         The broker's `log.dirs` or `object.store.url`: a directory, or an `s3://`, `gs://` or `az://`
         URL. Also accepts a snapshot directory or `.tar.zst` archive.
     cluster_id : str, optional
-        Cluster to read if the object store holds segments from several. By default, a cluster takes
-        precedence over its forks, and a restored cluster takes precedence over an original that has
-        written nothing since.
+        Cluster to read when several clusters share the object store. By default, a cluster is preferred
+        over its forks. A restored cluster is preferred over the original, provided that the original
+        has written nothing since the restore.
     **options : str
         Object store options, such as `aws_endpoint`. Options are also read from the environment.
 
@@ -457,8 +457,8 @@ class _Connected:
         schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             Names and types of the value fields. Inferred from the records by default.
         parse_dates : bool or list of str, default False
-            Parse JSON fields that contain only ISO 8601 strings as dates or timestamps. Otherwise,
-            comparing such a field with a string is lexicographic and emits a warning.
+            Parse JSON fields that contain only ISO 8601 strings as dates or timestamps. Unparsed dates are
+            compared with strings lexicographically, which emits a warning.
             A list, such as `["at", "meta.seen"]`, selects the fields to parse.
         errors : {"raise", "null", "column"}, default "raise"
             Whether an undecodable value raises an error, becomes null, or is reported in an `error` column.
@@ -508,7 +508,7 @@ class _Connected:
         Parameters
         ----------
         text : str or int
-            Text to search for. An integer also matches keys that encode it in 4 or 8 bytes.
+            Text to search for. An integer also matches keys that store it as a 4- or 8-byte binary number.
         topics : str, Topic or list of str or Topic, optional
             Topics to search. Defaults to all except internal topics.
         start : Position, optional
@@ -594,7 +594,7 @@ class _Connected:
             offsets, records are paired in order within each partition, and group offsets are not compared.
         by : {"offset", "key"}, default "offset"
             How to pair records. `"key"` pairs each key's records in order, regardless of partition and
-            offset. This loads one topic of `other` into memory at a time.
+            offset. Pairing by key loads the other cluster's topics into memory, one at a time.
 
         Returns
         -------
@@ -642,7 +642,7 @@ class _Connected:
         Parameters
         ----------
         name : str
-            The name of a job that is stopped, failed or lost.
+            The job to delete. Its state must be `stopped`, `failed` or `lost`.
         outputs : bool, default False
             Also delete its output topics and rejected rows. Files and database tables are never deleted.
         url : str, optional
@@ -652,7 +652,8 @@ class _Connected:
         Raises
         ------
         JobError
-            If the job does not exist, is running, requires `url`, or shares an output that would be deleted.
+            If the job does not exist or is running, or if a required `url` is missing. With `outputs=True`,
+            also raised if another job uses one of the output topics.
 
         Examples
         --------
@@ -693,13 +694,13 @@ class _Connected:
             The job name, also used as its transactional id and consumer group. A run resumes from the
             checkpoint in the topic `NAME-state`.
         query : str, dict of str to str, or callable
-            DuckDB SQL, a dict with one statement per output topic or state, or a function. The function has
-            one parameter per input, whose annotation selects polars, pandas or pyarrow, and returns a
-            DataFrame or a dict of DataFrames by topic. A parameter or table named `windows` receives
-            `window_start` and `window_end` for every window in the call, including empty ones.
+            DuckDB SQL, a dict with one statement per output topic or state, or a function. The function takes
+            one parameter per input, and returns a DataFrame or a dict of DataFrames keyed by topic. Use type
+            annotations to choose polars, pandas or pyarrow inputs. A parameter or table named `windows`
+            receives `window_start` and `window_end` for every window in the call, including empty ones.
         inputs : str, list, or dict of str to rows, table, state or DataFrame
-            The query's inputs. A topic name or `Topic` is shorthand for `rows`. Outside a dict, an input is
-            named after its topic. A DataFrame is passed in full to every call.
+            The query's inputs. A topic name or `Topic` is shorthand for `rows`. Unless you pass a dict, each
+            input is named after its topic. A DataFrame is passed in full to every call.
         output : str or Topic, optional
             The output topic, which is created if necessary.
         key : str, list of str, or dict, optional
@@ -707,25 +708,28 @@ class _Connected:
         keep_key : bool, default True
             Whether the key columns also appear in the value.
         tombstones : str or dict of str to str, optional
-            A boolean column; a row with `True` deletes its key. Use a dict to set it per result.
+            A boolean column that marks deletions: a row with `True` deletes its key. Use a dict to set the
+            column per result.
         value_format : {"json", "json-schema", "avro", "protobuf"}, optional
             The output encoding. Without `output_schema`, the default is "json".
         output_schema : Schema or dict of str to Schema, optional
             The schema of the output values, or a dict of schemas by topic. By default, types are inferred.
         window : float, str, timedelta or sessions, optional
-            The length of tumbling windows, such as "5m", "1mo" or "1y". Without a window, each call receives
-            the new rows.
+            The length of tumbling windows, such as "5m", "1mo" or "1y". Without a window, the query runs on
+            each batch of new rows.
         every : float, str or timedelta, optional
-            The interval between hopping windows. The query receives a row once per window that contains it.
+            How often a new hopping window starts. The query receives a row once per window that contains
+            it.
         zone : str or ZoneInfo, optional
-            The time zone for windows of days, weeks (from Monday) or months, such as "Europe/Berlin".
+            The time zone for windows of days, weeks (starting on Monday) or months, such as "Europe/Berlin".
         lateness : float, str or timedelta, default "0s"
             How far out of order the rows within a partition may be.
         idle : float, str, timedelta or None, default "30s"
-            How long a partition without new records keeps windows open.
+            How long to wait for a partition that has no new records before closing windows without it.
         start : position, default "earliest"
-            Where to start without a checkpoint. Earlier records are skipped, even if they arrive later. When
-            windows use record timestamps, a start time includes its whole window.
+            Where to start if there is no checkpoint. Records before this position are skipped, even if they
+            arrive after the run starts. When windows use record timestamps, a start time is rounded down to a
+            window boundary.
         batch_rows : int, default 250000
             The maximum number of offsets per micro-batch.
         memory : int or str, default "2GiB"
@@ -772,18 +776,20 @@ class _Connected:
         Parameters
         ----------
         name : str
-            The view's name, which also names its result topic. `sql` reads the result as `views.NAME`.
+            The name of the view and its result topic. In `sql`, query the result as `views.NAME`.
         query : str
             Any query that `sql` accepts. A compacted topic must be read as `latest.TOPIC`.
         key : str or list of str, optional
             The result columns that identify a row. Required unless the result has at most one row.
         by : str or list of str, optional
-            Key columns that split the query into independent groups, so that a refresh recomputes only the changed
-            groups. Most ``GROUP BY`` queries are incremental without it. An incorrect declaration stops the view.
+            Key columns that split the query into independent groups, so that a refresh recomputes only the
+            changed groups. Most ``GROUP BY`` queries are incremental without it. The view stops if it detects
+            that the groups are not independent.
         every : float, str or timedelta, optional
             Also run a full refresh at this interval. Use it for time-dependent queries, such as those with `now()`.
         start : position, optional
-            Where to start reading each topic. A duration such as "7d" is a sliding window. `latest.TOPIC` ignores it.
+            Where to start reading each topic. A duration such as "7d" is a sliding window. `latest.TOPIC`
+            inputs ignore this option.
         params : list or dict, optional
             Values for the query's `?` or `$name` placeholders.
         partitions : int or list of int, optional
@@ -800,10 +806,12 @@ class _Connected:
             How to handle an input record that cannot be decoded: stop the view, use nulls, or use nulls and report
             the reason in an extra column.
         value_format : {"json", "json-schema", "avro", "protobuf"}, default "json"
-            The format of the values in the result topic. To set the format of an input, pass a scan as a table.
+            The format of the values in the result topic. To set the format of an input, pass a scan in
+            `**tables`.
         **tables : Scan, Topic or DataFrame
-            Additional tables, by their names in the query. A scan keeps its own start and read options, and follows
-            its topic past its end. A table may be named after a read option, as in ``errors=frame``.
+            Additional tables, which the query refers to by their keyword names. The view uses a scan's start
+            position and read options, but keeps reading past the scan's end. A table can have the same name as
+            a read option, as in ``errors=frame``.
 
         Returns
         -------
@@ -862,24 +870,25 @@ class _Connected:
         format : {"parquet", "delta"}, default "parquet"
             The output format. Delta requires the `delta` extra.
         schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional
-            The fields of a topic's values. Required unless they have a schema in a registry: types are never
-            inferred.
+            The fields of a topic's values. Exports never infer types, so this is required unless the values use
+            a schema registry.
         partition_by : str, day, hour or a list of those, optional
             The columns for Hive-style partition directories, such as `day=2026-03-01`.
         key : str or list of str, optional
-            The columns that identify a row in Delta. Records are then upserts, and a tombstone or Debezium
-            delete event deletes its row. By default each record of a topic is appended, and tombstones are
-            skipped.
+            The columns that identify a row in Delta. With a key, records are upserted, and a tombstone or
+            Debezium delete event deletes its row. By default each record of a topic is appended, and tombstones
+            are skipped.
         every : float, str or timedelta, default "1m"
-            The longest time that a change waits before it is written. About 128 MB of a topic's records start a
-            micro-batch sooner.
+            The longest time that a change waits before it is written. A topic export writes sooner if about 128
+            MB of records accumulate.
         start : position, default "earliest"
             Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
         errors : {"raise", "reject"}, default "raise"
             Whether an invalid record in a topic stops the export, or is sent to the topic `NAME-rejected`.
         columns : list of str, or dict of str to str, optional
-            The columns to write, or a mapping from output name to source name. For a topic they can include
-            "key", "timestamp", "partition", "offset" and "headers". Defaults to all fields of the value.
+            The columns to write, or a mapping from output name to source name. When exporting a topic, you
+            can also select "key", "timestamp", "partition", "offset" and "headers". Defaults to all fields
+            of the value.
         partitions : list of int, optional
             The topic partitions to read. Defaults to all, including those added later.
         key_format : str, default "text"
@@ -922,8 +931,8 @@ class _Connected:
             The tables, as `table` or `schema.table`. Each needs a primary key and `REPLICA IDENTITY FULL`.
             Use a dict to select columns.
         publication : str, optional
-            An existing publication with all changes to the tables. The capture never alters or drops it, and
-            the role then needs only REPLICATION and SELECT. By default, the capture creates its own.
+            An existing publication that covers all changes to the tables. The capture never alters or drops it,
+            so the role needs only REPLICATION and SELECT. By default, the capture creates its own publication.
 
         Returns
         -------
@@ -968,14 +977,15 @@ class _Connected:
         table : str
             The target, as `table` or `schema.table`. The sink never creates or alters it.
         key : str or list of str, optional
-            The columns of a unique index. Records are then upserts, and a tombstone or Debezium delete event
-            deletes its row. By default each record of a topic is inserted.
+            The columns of a unique index. With a key, records are upserted, and a tombstone or Debezium delete
+            event deletes its row. By default each record of a topic is inserted.
         columns : list of str, or dict of str to str, optional
             The columns to write, or a mapping from column to source field: `{"user_id": "userId"}`. Other
-            fields are ignored, and other columns get their defaults. By default a field without a column stops
-            the sink.
+            fields are ignored, and other columns get their defaults. Without this option, the sink stops if a
+            field has no matching column.
         key_format : str, default "auto"
-            The format of a topic's record keys. "auto" uses their registered schema, and otherwise reads text.
+            The format of a topic's record keys. "auto" uses the registered key schema if there is one, and
+            otherwise reads keys as text.
         value_format : {"auto", "json", "schema", "debezium"}, default "auto"
             The format of a topic's values. "auto" reads JSON, Avro and Protobuf.
         errors : {"raise", "reject"}, default "raise"
@@ -984,7 +994,8 @@ class _Connected:
         start : position, default "earliest"
             Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
         batch_rows : int, default 250000
-            The maximum number of a topic's offsets per transaction. A table's checkpoint is never split.
+            The maximum number of offsets to read per transaction. This limit does not apply to a view or
+            captured table, whose checkpoints are never split across transactions.
 
         Returns
         -------
@@ -1023,7 +1034,8 @@ class _Connected:
         topics : str, Topic or list of those, optional
             The topics to copy. The default is all non-internal topics, including those created later.
         start : {"earliest", "latest"}, time or duration, default "earliest"
-            Where to start the topics that a run creates at startup. A duration such as "1h" counts back.
+            Where to start copying. A duration such as "1h" means one hour ago. Applies only to topics that the
+            mirror creates at startup.
         config : dict, optional
             Topic configs that override those copied from the source.
         groups : bool, default True
@@ -1170,8 +1182,8 @@ class _Connected:
 
             - `"explicit"`: a job is accepted only by `job.accept()` or at the end of a `with job:` block.
               Advancing the loop past an unacknowledged job raises `InvalidRequestError`.
-            - `"implicit"`: the next iteration, `break` and `return` also accept the job, even if your code
-              has not finished processing it.
+            - `"implicit"`: a job is also accepted when the loop advances or exits with `break` or `return`,
+              even if your code has not finished processing the job.
         start : {"earliest", "latest"}, optional
             Where a new group starts reading. The value is saved in the group's configuration. Defaults to
             the group's existing setting, or `"earliest"` if it has none.
@@ -1234,8 +1246,8 @@ class _Connected:
 
             - `"explicit"`: a job is accepted only by `job.accept()` or at the end of a `with job:` block.
               Advancing the loop past an unacknowledged job raises `InvalidRequestError`.
-            - `"implicit"`: the next iteration, `break` and `return` also accept the job, even if your code
-              has not finished processing it.
+            - `"implicit"`: a job is also accepted when the loop advances or exits with `break` or `return`,
+              even if your code has not finished processing the job.
         start : {"earliest", "latest"}, optional
             Where a new group starts reading. The value is saved in the group's configuration. Defaults to
             the group's existing setting, or `"earliest"` if it has none.
@@ -1385,7 +1397,7 @@ class _Connected:
         Parameters
         ----------
         topic : str or Topic, optional
-            Also check whether this topic exists, contains records and has an open transaction.
+            Also check that this topic exists and contains records, and look for open transactions.
         group_id : str, optional
             Also check this consumer group's members, offsets, lag and subscribed topics.
         group : str, optional
@@ -1442,8 +1454,8 @@ class Cluster(_Connected):
         Resize a multi-broker cluster with `add_broker` and `remove_broker`.
     isolation : {"thread", "process"}, default "thread"
         Whether brokers run in this process or in child processes. With `"process"`, `Broker.kill`,
-        `stop`, `pause` and `resume` send real signals, scans read over a socket, and the system clock
-        is used. The child processes exit with their parent, even if it is killed.
+        `stop`, `pause` and `resume` send real signals. Scans then read over a socket, and brokers use
+        the system clock. The child processes exit when their parent exits or is killed.
     listen : str, default "127.0.0.1:0"
         Address to listen on. Port 0 picks a free port. With a fixed port, multiple brokers use
         consecutive ports.
@@ -1628,8 +1640,9 @@ class Cluster(_Connected):
         ----------
         path : str or path-like
             Directory or `.tar.zst` archive to create. An existing snapshot at this path is replaced once
-            the new one is complete. A directory on the same volume as the cluster's data shares its closed
-            segment files. On another volume, only segments missing from the existing snapshot are copied.
+            the new one is complete. If the directory is on the same volume as the cluster's data, closed
+            segment files are shared instead of copied. On another volume, only segments missing from the
+            existing snapshot are copied.
         topics : str, Topic or list of str or Topic, optional
             Topics to include. Defaults to all topics.
 
@@ -1718,7 +1731,7 @@ class Cluster(_Connected):
         """The brokers, sorted by node ID. Each can be stopped, killed, paused and restarted."""
     @property
     def network(self) -> Network:
-        """The network between the brokers, for injecting partitions and latency."""
+        """The network between the brokers, for injecting network partitions and latency."""
     def add_broker(self, *, config: Settings | None = None, **configs: object) -> Broker:
         """Add a broker to a multi-broker cluster and wait until it is serving requests.
 
@@ -1781,7 +1794,7 @@ class Cluster(_Connected):
             Maximum time to wait, in seconds. After a timeout, call this method again to resume.
         progress : bool or callable, optional
             Pass `True` to show a tqdm progress bar, or a function to receive each `MoveProgress` update.
-            The function runs on another thread, and an exception in it interrupts the call.
+            The function runs on another thread. If it raises an exception, the call is interrupted.
 
         Returns
         -------
@@ -2065,8 +2078,8 @@ class Broker:
         ValueError
             If the API or error name is unknown.
         InvalidRequestError
-            If the API's response has no error field, or `topic` is given and it has no per-topic error
-            field.
+            If the API's response has no error field, or if you pass `topic` for an API that does not report
+            errors per topic.
         RuntimeError
             If the broker is not running.
 
@@ -2392,9 +2405,9 @@ class Console:
 class Disk:
     """Fault injection for a broker's disk, returned by `Cluster.disk`.
 
-    If its disk fails and other brokers can take over, the broker shuts down, as in Apache Kafka. Its
-    `state` becomes `"died"`, and its `reason` explains why. A lone broker keeps running and fails the
-    affected requests with `KafkaStorageError`. Faults persist across broker restarts until you call
+    As in Apache Kafka, a broker whose disk fails shuts down, provided that other brokers can take over.
+    Its `state` becomes `"died"`, and its `reason` explains why. A lone broker keeps running and fails
+    the affected requests with `KafkaStorageError`. Faults persist across broker restarts until you call
     `heal`.
 
     A failed write leaves the first half of its data on disk, simulating a torn write. Data that has
@@ -2441,8 +2454,9 @@ class Disk:
     def fill(self, files: str | None = None, times: int | None = None) -> None:
         """Simulate a full disk.
 
-        The broker rejects new records and uses its reserved space for other writes. With `files` or
-        `times`, every matching write fails with an out-of-space error, regardless of its purpose.
+        The broker rejects new records and uses its reserved space for other writes. If you pass `files` or
+        `times`, every matching write fails with an out-of-space error, even one that would normally use the
+        reserved space.
 
         Parameters
         ----------
@@ -2522,7 +2536,7 @@ class Network:
         Parameters
         ----------
         probability : float
-            Probability, from 0 to 1, that each write closes its connection.
+            Probability, from 0 to 1, of dropping a connection each time a broker writes to it.
         """
     def heal(self) -> None:
         """Restore all links, and stop adding latency and dropping connections."""
@@ -2652,8 +2666,8 @@ class _Producers:
     def flush(self, *args: Any, **kwargs: Any) -> Any:
         """Send all buffered records immediately and wait until each succeeds or fails.
 
-        A failed record does not make `flush` raise an exception. Check its delivery for the result.
-        Failures that you have not checked are logged as errors.
+        A failed record does not make `flush` raise an exception. To detect a failure, check the delivery
+        that `send` returned. Failures that you have not checked are logged as errors.
 
         Parameters
         ----------
@@ -2714,9 +2728,9 @@ class Producer(_Producers):
     Create one with `Cluster.producer` or `Client.producer`, or connect directly with
     `Producer("host:9092")`.
 
-    Records are batched per partition and sent in the background when a batch reaches `batch_size` or
-    `linger_ms` elapses. Keys map to the same partitions as in Kafka's Java client. Records without a
-    key rotate across partitions, one batch at a time.
+    Records are batched per partition and sent in the background. A batch is sent when it reaches
+    `batch_size`, or after `linger_ms`. Keys map to the same partitions as in Kafka's Java client.
+    Records without a key rotate across partitions, one batch at a time.
 
     Parameters
     ----------
@@ -2772,11 +2786,11 @@ class Producer(_Producers):
         topic : str or Topic
             Topic to write to.
         value : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
-            Record value. Bytes-like objects are sent unchanged, strings and UUIDs as UTF-8 text, and other
-            objects are serialized according to `value_format`. `None` sends a tombstone.
+            Record value. Bytes-like objects are sent unchanged. Strings and UUIDs are sent as UTF-8 text.
+            Other objects are serialized according to `value_format`. `None` sends a tombstone.
         key : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
-            Record key. Bytes-like objects are sent unchanged, strings and UUIDs as UTF-8 text, and other
-            objects are serialized according to `key_format`.
+            Record key. Bytes-like objects are sent unchanged. Strings and UUIDs are sent as UTF-8 text.
+            Other objects are serialized according to `key_format`.
         partition : int, optional
             Partition to write to. By default, the key's hash determines the partition, and records without
             a key are spread across partitions.
@@ -2791,9 +2805,9 @@ class Producer(_Producers):
             Serialization format for the value. Every format except `"json"` requires a schema registry, and
             uses the latest schema registered for the topic unless you pass `schema`.
 
-            By default, an Avro, Protobuf or JSON `schema` selects its own format, and a model or Arrow
-            `schema` selects the format already registered for the topic. Otherwise, the default is
-            `"json"`.
+            The default depends on `schema`. An Avro, Protobuf or JSON Schema definition implies the
+            matching format. With a model or Arrow schema, the topic's registered format is used. In all
+            other cases, the default is `"json"`.
         schema : Schema, optional
             Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
             Protobuf or JSON Schema definition. It is registered on first use. Values are cast to the
@@ -2864,8 +2878,8 @@ class Producer(_Producers):
             Rows to send. Accepts any object that implements the Arrow PyCapsule interface, including pandas
             and polars DataFrames, pyarrow tables, batches and readers, DuckDB relations and scans.
 
-            A list of dicts requires pyarrow, and missing fields become null or take their default. With
-            `schema`, the list can also contain models, dataclasses or Protobuf messages.
+            A list of dicts requires pyarrow. Fields missing from a dict are set to their default or to
+            null. With `schema`, the list can also contain models, dataclasses or Protobuf messages.
         key : str or list of str, optional
             Column to use as the record key. Binary and string columns are sent unchanged. Numbers are
             encoded big-endian, as Kafka's serializers do (`strandline load` sends them as text). A list of
@@ -2880,16 +2894,17 @@ class Producer(_Producers):
         keep_key : bool, default False
             Also include the `key` columns in the value.
         value : str or list of str, optional
-            Column to use as the record value, or a list of columns to encode as an object. Defaults to an
-            object of all columns that no other argument uses.
+            Column to use as the record value, or a list of columns to encode as an object. By default, the
+            value is an object containing every column not named in another argument.
         value_format : {"json", "json-schema", "avro", "protobuf"}, optional
             Serialization format for the value. Defaults to the format that `schema` implies, or `"json"`.
-            The other formats require a schema registry. Without `schema`, they use the topic's registered
-            schema if the columns match it, and otherwise infer and register a new one.
+            Formats other than `"json"` require a schema registry. If you omit `schema`, they use the
+            topic's registered schema. If no registered schema matches the columns, a new one is inferred
+            and registered.
         schema : Schema, optional
             Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
-            Protobuf or JSON Schema definition. Rows that do not match it fail. Every column in the schema
-            is included in the value, even if it is also the key or timestamp.
+            Protobuf or JSON Schema definition. Rows that do not match the schema are reported as failed.
+            Every column in the schema is included in the value, even if it is also the key or timestamp.
         partition : int or str, optional
             Partition to write to, or the name of a column of partition numbers. By default, the key's hash
             determines the partition, and records without a key are spread across partitions.
@@ -2925,7 +2940,8 @@ class Producer(_Producers):
             case nothing is sent. Also raised if reading `data` fails partway, after the earlier rows have
             been sent.
         SchemaRegistryError
-            If the registry rejects the schema, for example as incompatible with an earlier version.
+            If the registry rejects the schema, for example because it is incompatible with an earlier
+            version.
 
         Examples
         --------
@@ -3059,18 +3075,18 @@ class AsyncProducer(_Producers):
 
         This method blocks only the first time a schema is used, to contact the registry. If the topic's
         metadata is not yet available or the buffer is full (`buffer_memory`, 32 MiB by default), records
-        wait for up to `max_block_ms` in an overflow queue of the same size.
+        wait for up to `max_block_ms` in an overflow queue, which is as large as the buffer.
 
         Parameters
         ----------
         topic : str or Topic
             Topic to write to.
         value : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
-            Record value. Bytes-like objects are sent unchanged, strings and UUIDs as UTF-8 text, and other
-            objects are serialized according to `value_format`. `None` sends a tombstone.
+            Record value. Bytes-like objects are sent unchanged. Strings and UUIDs are sent as UTF-8 text.
+            Other objects are serialized according to `value_format`. `None` sends a tombstone.
         key : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
-            Record key. Bytes-like objects are sent unchanged, strings and UUIDs as UTF-8 text, and other
-            objects are serialized according to `key_format`.
+            Record key. Bytes-like objects are sent unchanged. Strings and UUIDs are sent as UTF-8 text.
+            Other objects are serialized according to `key_format`.
         partition : int, optional
             Partition to write to. By default, the key's hash determines the partition, and records without
             a key are spread across partitions.
@@ -3085,9 +3101,9 @@ class AsyncProducer(_Producers):
             Serialization format for the value. Every format except `"json"` requires a schema registry, and
             uses the latest schema registered for the topic unless you pass `schema`.
 
-            By default, an Avro, Protobuf or JSON `schema` selects its own format, and a model or Arrow
-            `schema` selects the format already registered for the topic. Otherwise, the default is
-            `"json"`.
+            The default depends on `schema`. An Avro, Protobuf or JSON Schema definition implies the
+            matching format. With a model or Arrow schema, the topic's registered format is used. In all
+            other cases, the default is `"json"`.
         schema : Schema, optional
             Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
             Protobuf or JSON Schema definition. It is registered on first use. Values are cast to the
@@ -3153,8 +3169,8 @@ class AsyncProducer(_Producers):
             Rows to send. Accepts any object that implements the Arrow PyCapsule interface, including pandas
             and polars DataFrames, pyarrow tables, batches and readers, DuckDB relations and scans.
 
-            A list of dicts requires pyarrow, and missing fields become null or take their default. With
-            `schema`, the list can also contain models, dataclasses or Protobuf messages.
+            A list of dicts requires pyarrow. Fields missing from a dict are set to their default or to
+            null. With `schema`, the list can also contain models, dataclasses or Protobuf messages.
         key : str or list of str, optional
             Column to use as the record key. Binary and string columns are sent unchanged. Numbers are
             encoded big-endian, as Kafka's serializers do (`strandline load` sends them as text). A list of
@@ -3169,16 +3185,17 @@ class AsyncProducer(_Producers):
         keep_key : bool, default False
             Also include the `key` columns in the value.
         value : str or list of str, optional
-            Column to use as the record value, or a list of columns to encode as an object. Defaults to an
-            object of all columns that no other argument uses.
+            Column to use as the record value, or a list of columns to encode as an object. By default, the
+            value is an object containing every column not named in another argument.
         value_format : {"json", "json-schema", "avro", "protobuf"}, optional
             Serialization format for the value. Defaults to the format that `schema` implies, or `"json"`.
-            The other formats require a schema registry. Without `schema`, they use the topic's registered
-            schema if the columns match it, and otherwise infer and register a new one.
+            Formats other than `"json"` require a schema registry. If you omit `schema`, they use the
+            topic's registered schema. If no registered schema matches the columns, a new one is inferred
+            and registered.
         schema : Schema, optional
             Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
-            Protobuf or JSON Schema definition. Rows that do not match it fail. Every column in the schema
-            is included in the value, even if it is also the key or timestamp.
+            Protobuf or JSON Schema definition. Rows that do not match the schema are reported as failed.
+            Every column in the schema is included in the value, even if it is also the key or timestamp.
         partition : int or str, optional
             Partition to write to, or the name of a column of partition numbers. By default, the key's hash
             determines the partition, and records without a key are spread across partitions.
@@ -3214,7 +3231,8 @@ class AsyncProducer(_Producers):
             case nothing is sent. Also raised if reading `data` fails partway, after the earlier rows have
             been sent.
         SchemaRegistryError
-            If the registry rejects the schema, for example as incompatible with an earlier version.
+            If the registry rejects the schema, for example because it is incompatible with an earlier
+            version.
 
         Examples
         --------
@@ -3274,7 +3292,7 @@ class _Transactions:
         Parameters
         ----------
         consumer : Consumer, AsyncConsumer or Stream
-            Consumer whose offsets to commit. It must have a `group_id` and `enable_auto_commit=False`
+            Consumer to commit offsets for. It must have a `group_id` and `enable_auto_commit=False`
             (`commit=False` for a stream).
         offsets : dict or Message, optional
             Either the last processed message, or a dict that maps each partition to the next offset to
@@ -3475,7 +3493,7 @@ class AsyncDelivery(Coroutine[Any, Any, RecordMetadata]):
     def cancelled(self) -> bool:
         """Return whether the delivery was cancelled."""
     def cancel(self, msg: object = None) -> bool:
-        """Cancel all waits on this delivery. The record is still sent.
+        """Stop waiting for this delivery. The record is still sent.
 
         Parameters
         ----------
@@ -3880,8 +3898,8 @@ class _Consumers:
         ----------
         offsets : dict or Message, optional
             Either the last processed message, or a dict that maps each partition to the next offset to read
-            (an `int` or `CommittedOffset`). By default, commits all messages returned so far, or only the
-            completed messages during `process`.
+            (an `int` or `CommittedOffset`). By default, commits all messages returned so far. While
+            `process` is running, the default covers only completed messages.
 
         Raises
         ------
@@ -3991,11 +4009,12 @@ class _Consumers:
         """Leave the group and close the consumer.
 
         Calls `on_revoke`, then commits the offsets of processed messages unless `enable_auto_commit=False`.
-        During `process`, it first waits for in-flight messages. Calling this method again has no effect.
+        If `process` is running, `close` first waits for in-flight messages. Calling this method again has
+        no effect.
 
-        The most recently returned messages count as processed only if `close` is called by the thread or
-        task that received them, and not while handling an exception or signal. Otherwise, they are
-        redelivered to the group.
+        The most recently returned messages normally count as processed. They are redelivered to the group
+        instead if you call `close` while handling an exception or signal, or from a thread or task other
+        than the one that received them.
 
         Parameters
         ----------
@@ -4093,9 +4112,9 @@ class Consumer(_Consumers):
     Without a `group_id`, it reads all partitions that currently exist.
 
     Only one thread can use a consumer at a time, but `close()` is safe to call from any thread or
-    signal handler. Seeking, pausing or requesting the position of an unassigned partition raises
-    `InvalidRequestError`. A seek made before the first assignment takes effect once partitions are
-    assigned.
+    signal handler. `seek`, `pause` and `position` raise `InvalidRequestError` for an unassigned
+    partition. However, if the consumer is still waiting for its first assignment, a seek is deferred
+    until that assignment arrives.
 
     Parameters
     ----------
@@ -4205,9 +4224,9 @@ class Consumer(_Consumers):
         past an unfinished message, so a crash can repeat messages but cannot lose them.
 
         A message is complete when `handler` returns. If the handler raises an exception, the message is
-        retried, and later messages wait as `order` requires. After the last retry, the message is sent to
-        `dead_letter`. Without a dead-letter topic, `process` waits for in-flight messages and re-raises the
-        exception, and the next run starts at the failed message.
+        retried. `order` determines which later messages must wait for it. After the last retry, the message
+        is sent to `dead_letter`. Without a dead-letter topic, `process` waits for in-flight messages and
+        re-raises the exception, and the next run starts at the failed message.
 
         Parameters
         ----------
@@ -4482,7 +4501,7 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search the entire rest of a remote topic for out-of-order records.
+            If `end` is a time, search to the end of a remote topic for out-of-order records.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -4491,8 +4510,8 @@ class _Scannable:
         Returns
         -------
         Scan
-            A lazy table with one row per key. Reading it raises `OffsetOutOfRangeError` if compaction has
-            since removed one of its records.
+            A lazy table with one row per key. Reading it raises `OffsetOutOfRangeError` if compaction
+            removes a selected record after this call.
 
         Examples
         --------
@@ -4546,7 +4565,7 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search the entire rest of a remote topic for out-of-order records.
+            If `end` is a time, search to the end of a remote topic for out-of-order records.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -4610,7 +4629,7 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search the entire rest of a remote topic for out-of-order records.
+            If `end` is a time, search to the end of a remote topic for out-of-order records.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -4660,7 +4679,7 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search the entire rest of a remote topic for out-of-order records.
+            If `end` is a time, search to the end of a remote topic for out-of-order records.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -4726,7 +4745,7 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search the entire rest of a remote topic for out-of-order records.
+            If `end` is a time, search to the end of a remote topic for out-of-order records.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -4790,7 +4809,7 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search the entire rest of a remote topic for out-of-order records.
+            If `end` is a time, search to the end of a remote topic for out-of-order records.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -4847,7 +4866,7 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search the entire rest of a remote topic for out-of-order records.
+            If `end` is a time, search to the end of a remote topic for out-of-order records.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -4899,7 +4918,7 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search the entire rest of a remote topic for out-of-order records.
+            If `end` is a time, search to the end of a remote topic for out-of-order records.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -4940,8 +4959,8 @@ class _Scannable:
         included. The default columns are `partition`, `offset`, `timestamp`, `key`, `value` and `headers`.
 
         For JSON values, `to_pyarrow`, `to_pandas`, `to_polars` and `write_parquet` include every field of
-        every record. Reading batch by batch uses a schema inferred from a sample, and warns about any
-        fields that it omits.
+        every record. If you read batch by batch, the scan infers its schema from a sample and warns about
+        any fields missing from that schema.
 
         Parameters
         ----------
@@ -4955,15 +4974,16 @@ class _Scannable:
             - A duration before now, as a `timedelta` or a string such as `"90s"`, `"15m"` or `"7d"`.
             - `committed(group_id)`, for a group's committed offsets. Requires a running cluster.
         end : int, list, dict, datetime, timedelta, str or Committed, default "latest"
-            Where to stop reading (exclusive). Accepts the same values as `start`. A time excludes all
-            records with that timestamp or a later one. Times are truncated to milliseconds, like record
-            timestamps.
+            Where to stop reading (exclusive). Accepts the same values as `start`. If you pass a time,
+            records with timestamps at or after that time are excluded. Times are truncated to milliseconds,
+            like record timestamps.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename. A
             dotted path such as `"meta.at"` selects a nested field, unless a field has that exact name.
-            Requesting a field that is missing from the sample triggers a search of all records.
+            If a requested field is not in the records sampled for schema inference, all records are
+            searched for it.
         headers : bool, default True
             Include the `headers` column. Disable this for operations that do not support list columns, such
             as CSV export or `drop_duplicates` in pandas.
@@ -4976,8 +4996,9 @@ class _Scannable:
             - `"binary"` or `"text"`: raw bytes or UTF-8 strings.
             - `"int16"`, `"int32"`, `"int64"`, `"float32"` or `"float64"`: big-endian numbers, as written by
               Kafka's serializers.
-            - `"json"`: one column per field. A field that clashes with a record column gets a prefix, as in
-              `value.timestamp`. Integers keep full precision, and fields of mixed types become strings.
+            - `"json"`: one column per field. A field with the same name as a default column gets a prefix,
+              as in `value.timestamp`. Integers keep full precision, and fields of mixed types become
+              strings.
             - `"schema"` (aliases `"avro"` and `"protobuf"`): Avro, Protobuf or JSON Schema, decoded using
               the schema registry. Produces one column per field, across all schema versions.
             - `"debezium"`: change data capture events. Produces the row after each change, plus `op` and
@@ -5000,7 +5021,8 @@ class _Scannable:
 
             - `"raise"`: raise an error when reading reaches that row.
             - `"null"`: replace it with null. In a JSON object, only the invalid field becomes null.
-            - `"column"`: also add an `error` column with the column name, raw bytes and reason.
+            - `"column"`: like `"null"`, but add an `error` column with the column name, raw bytes and
+              reason.
         batch_rows : int, default 65536
             Maximum number of rows per Arrow record batch.
         limit : int, optional
@@ -5008,8 +5030,8 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search the entire rest of the topic for out-of-order records. By default, a
-            scan over the network stops searching after about 16 MiB and warns that rows may be missing.
+            If `end` is a time, search to the end of the topic for out-of-order records. By default, a scan
+            over the network stops searching after about 16 MiB and warns that rows may be missing.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value. Without it, a
             tombstone looks the same as an empty JSON object.
@@ -5152,8 +5174,9 @@ class Topic(_Scannable):
         ----------
         start : Position, default "latest"
             Where to start: `"earliest"`, `"latest"`, an offset, per-partition offsets, a time, or a
-            duration before now. `"latest"` reads the records written after this call. A time starts at the
-            first record at or after it, and includes every record that follows.
+            duration before now. `"latest"` reads the records written after this call. If you pass a time,
+            the stream starts at the first record at or after that time, and returns all subsequent records
+            regardless of timestamp.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
         columns : list of str or dict of str to str, optional
@@ -5329,8 +5352,8 @@ class DataDir:
         schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             Names and types of the value fields. Inferred from the records by default.
         parse_dates : bool or list of str, default False
-            Parse JSON fields that contain only ISO 8601 strings as dates or timestamps. Otherwise,
-            comparing such a field with a string is lexicographic and emits a warning.
+            Parse JSON fields that contain only ISO 8601 strings as dates or timestamps. Unparsed dates are
+            compared with strings lexicographically, which emits a warning.
             A list, such as `["at", "meta.seen"]`, selects the fields to parse.
         errors : {"raise", "null", "column"}, default "raise"
             Whether an undecodable value raises an error, becomes null, or is reported in an `error` column.
@@ -5380,7 +5403,7 @@ class DataDir:
         Parameters
         ----------
         text : str or int
-            Text to search for. An integer also matches keys that encode it in 4 or 8 bytes.
+            Text to search for. An integer also matches keys that store it as a 4- or 8-byte binary number.
         topics : str, Topic or list of str or Topic, optional
             Topics to search. Defaults to all except internal topics.
         start : Position, optional
@@ -5452,8 +5475,8 @@ class DataDir:
 class DataDirTopic(_Scannable):
     """A topic read directly from storage, returned by `DataDir.topic`.
 
-    In a data directory, the topic contains only the partitions stored by that broker. Each is read to
-    the end of its log, whether or not the records were replicated. In tiered storage, the topic
+    In a broker's data directory, the topic contains only that broker's partitions. Each partition is
+    read to the end of its log, whether or not the records were replicated. In tiered storage, the topic
     contains the records uploaded so far.
 
     Examples
@@ -5484,7 +5507,7 @@ class DataDirTopic(_Scannable):
         """The size of the stored records, in bytes."""
     @property
     def notes(self) -> list[str]:
-        """What scans omit: damaged data, records behind an open transaction, and records tiered to another store."""
+        """Notes on what scans skip: data that is damaged, blocked by an open transaction or tiered elsewhere."""
 
 class _Admins:
     """Docstrings shared by `Admin` and `AsyncAdmin`."""
@@ -5988,8 +6011,8 @@ class _Admins:
         renewers : str or list of str, optional
             Additional principals allowed to renew and expire the token, such as `"User:scheduler"`.
         owner : str, optional
-            Principal that the token authenticates as. Defaults to the current user. Any other owner
-            requires the `CREATE_TOKENS` permission on that user.
+            Principal that the token authenticates as. Defaults to the current user. To create a token for
+            another user, you need the `CREATE_TOKENS` permission on that user.
         max_lifetime : float, str or timedelta, optional
             Maximum lifetime including renewals, in seconds or as a string such as `"12h"`. The broker's
             `delegation.token.max.lifetime.ms` is both the default and the upper limit.
@@ -6143,7 +6166,7 @@ class _Admins:
         group_id : str
             Group ID.
         partitions : list of TopicPartition
-            Partitions whose offsets to delete.
+            Partitions to delete offsets for.
         group : str, optional
             Alias for `group_id`.
 
@@ -6181,9 +6204,9 @@ class _Admins:
     def balance(self, *args: Any, **kwargs: Any) -> Any:
         """Spread data, replicas and leaders evenly across brokers, and wait for completion.
 
-        Replication factors and rack distribution are preserved. Brokers that are down or cordoned are
-        skipped, along with their partitions. If the call is interrupted, moves in progress continue in the
-        background. Call it again to resume.
+        Replication factors and rack distribution are preserved. Brokers that are down or cordoned (closed
+        to new replicas) are skipped, along with their partitions. If the call is interrupted, moves in
+        progress continue in the background. Call it again to resume.
 
         Parameters
         ----------
@@ -6196,7 +6219,7 @@ class _Admins:
             Maximum time to wait, in seconds. By default, there is no limit.
         progress : bool or callable, optional
             Pass `True` to show a tqdm progress bar, or a function to receive each `MoveProgress` update.
-            The function runs on another thread, and an exception in it interrupts the call.
+            The function runs on another thread. If it raises an exception, the call is interrupted.
 
         Returns
         -------
@@ -6240,7 +6263,7 @@ class _Admins:
             Maximum time to wait, in seconds. By default, there is no limit.
         progress : bool or callable, optional
             Pass `True` to show a tqdm progress bar, or a function to receive each `MoveProgress` update.
-            The function runs on another thread, and an exception in it interrupts the call.
+            The function runs on another thread. If it raises an exception, the call is interrupted.
 
         Returns
         -------
@@ -6275,7 +6298,7 @@ class _Admins:
             Maximum time to wait, in seconds. By default, there is no limit.
         progress : bool or callable, optional
             Pass `True` to show a tqdm progress bar, or a function to receive each `MoveProgress` update.
-            The function runs on another thread, and an exception in it interrupts the call.
+            The function runs on another thread. If it raises an exception, the call is interrupted.
 
         Returns
         -------
@@ -6444,7 +6467,7 @@ class _Admins:
         Parameters
         ----------
         topic : str or Topic, optional
-            Also check whether this topic exists, contains records and has an open transaction.
+            Also check that this topic exists and contains records, and look for open transactions.
         group_id : str, optional
             Also check this consumer group's members, offsets, lag and subscribed topics.
         group : str, optional
