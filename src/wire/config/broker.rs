@@ -54,8 +54,8 @@ keys! {
     /// How long controllers wait for an unresponsive quorum leader before electing a new one. If unset, Strandline uses
     /// 300 ms instead of the default shown.
     CONTROLLER_QUORUM_FETCH_TIMEOUT_MS: IntMs = "controller.quorum.fetch.timeout.ms", (2 * SECOND), AtLeast(0), High, Honoured;
-    /// Maximum random delay before an election starts, after `controller.quorum.fetch.timeout.ms` expires. If unset,
-    /// Strandline uses 150 ms instead of the default shown.
+    /// Maximum random delay added to `controller.quorum.fetch.timeout.ms` before a controller starts an election. If
+    /// unset, Strandline uses 150 ms instead of the default shown.
     CONTROLLER_QUORUM_ELECTION_TIMEOUT_MS: IntMs = "controller.quorum.election.timeout.ms", (SECOND), AtLeast(0), High, Honoured;
     /// The broker's rack, for rack-aware clients.
     BROKER_RACK: Option<Text> = "broker.rack", (null), Any, Medium, Honoured;
@@ -69,8 +69,9 @@ keys! {
     /// Location of remote segments and Iceberg tables: a directory, `s3://BUCKET/PATH`, `gs://BUCKET/PATH` or
     /// `az://CONTAINER/PATH`. Strandline only.
     OBJECT_STORE_URL: Option<Text> = "object.store.url", (null), Any, Medium, Honoured;
-    /// Comma-separated `name=value` options for the object store, such as `aws_region`. Options have the same names as
-    /// in polars and in environment variables. Update this key to rotate credentials. Strandline only.
+    /// Comma-separated `name=value` options for the object store, such as `aws_region`. Option names match polars
+    /// storage options and the corresponding environment variables. Update this key to rotate credentials. Strandline
+    /// only.
     OBJECT_STORE_OPTIONS: Option<Password> = "object.store.options", (null), Any, Medium, Honoured, ClusterWide;
 
     /// Whether topics can use tiered storage (`remote.storage.enable`). Requires `object.store.url`.
@@ -139,8 +140,8 @@ keys! {
     MAX_CONNECTIONS_PER_IP: Int = "max.connections.per.ip", (i32::MAX as i64), AtLeast(0), Medium, Honoured, ClusterWide;
     /// Overrides for `max.connections.per.ip`, as comma-separated `address:limit` pairs.
     MAX_CONNECTIONS_PER_IP_OVERRIDES: Text = "max.connections.per.ip.overrides", (""), Any, Medium, Honoured, ClusterWide;
-    /// Maximum number of new connections per second. By default, the broker allows a burst of ten times this number
-    /// before throttling.
+    /// Maximum number of new connections per second. With the default `quota.window.*` settings, the broker accepts a
+    /// burst of ten seconds' worth of connections before throttling.
     MAX_CONNECTION_CREATION_RATE: Int = "max.connection.creation.rate", (i32::MAX as i64), AtLeast(0), Medium, Honoured, ClusterWide;
     /// Idle time after which a connection is closed.
     CONNECTIONS_MAX_IDLE_MS: Ms = "connections.max.idle.ms", (10 * MINUTE), Any, Medium, Honoured;
@@ -179,14 +180,14 @@ keys! {
     /// Maximum size of the cache in `bucket.cache.dir`. The least recently used files are evicted first. Strandline
     /// only.
     BUCKET_CACHE_BYTES: LongBytes = "bucket.cache.bytes", (4 * GIB), AtLeast(0), Medium, Honoured;
-    /// Average time between writes when the data directory is in an object store. Short bursts and large writes are not
-    /// delayed. Higher values reduce cost and increase latency. Strandline only.
+    /// Average interval between writes to the object store that holds the data directory. Short bursts and large writes
+    /// are not delayed. Higher values reduce cost and increase latency. Strandline only.
     BUCKET_JOURNAL_INTERVAL_MS: IntMs = "bucket.journal.interval.ms", (250), AtLeast(0), Medium, Honoured;
-    /// When the data directory is in an object store, how long the broker retries a failed write before shutting down.
-    /// Strandline only.
+    /// How long the broker retries a failed write before shutting down. Used only when the data directory is in an
+    /// object store. Strandline only.
     BUCKET_TIMEOUT_MS: IntMs = "bucket.timeout.ms", (100 * SECOND), AtLeast(1), Medium, Honoured;
-    /// Prevents new replicas from being assigned to this broker when set to `*` or the data directory's path. Existing
-    /// replicas are not moved.
+    /// Set to `*` or the data directory's path to stop assigning new replicas to this broker. Existing replicas are not
+    /// moved.
     CORDONED_LOG_DIRS: List = "cordoned.log.dirs", (""), Any, Medium, Honoured, PerBroker;
     /// Directory of the metadata log.
     METADATA_LOG_DIR: Option<Text> = "metadata.log.dir", (null), Any, High, NoEffect("the metadata log is in the data directory");
@@ -279,8 +280,8 @@ keys! {
     /// Amount of recently written data to keep in the page cache on Linux. Older pages are evicted once they are on
     /// disk and readers have moved past them. Strandline only.
     LOG_PAGE_CACHE_BYTES: LongBytes = "log.page.cache.bytes", (1 << 30), SpecialOrAtLeast(-1, "no limit", 0), Medium, Honoured;
-    /// Disk space reserved for metadata, commits and deletions. The node rejects records when free space falls below
-    /// this value. The default is capped at 1/16 of the disk size. Strandline only.
+    /// Disk space reserved for metadata, offset commits and deletions. The node rejects records when free space falls
+    /// below this value. The default is capped at 1/16 of the disk size. Strandline only.
     LOG_DIR_RESERVE_BYTES: LongBytes = "log.dir.reserve.bytes", (64 << 20), AtLeast(0), Medium, Honoured, ClusterWide;
     /// Default `preallocate` for topics.
     LOG_PREALLOCATE: Bool = "log.preallocate", (false), Any, Medium, Support::NotYet, ClusterWide;
@@ -309,7 +310,7 @@ keys! {
 
     /// How often the broker checks for segments to delete.
     LOG_RETENTION_CHECK_INTERVAL_MS: Ms = "log.retention.check.interval.ms", (5 * MINUTE), AtLeast(1), Medium, Honoured;
-    /// Delay between startup and the first retention check. This check applies only to records written before startup.
+    /// Delay between startup and the first retention check. The first check covers only records written before startup.
     LOG_INITIAL_TASK_DELAY_MS: Ms = "log.initial.task.delay.ms", (30 * SECOND), AtLeast(0), Low, Honoured;
     /// How often the broker saves each log's recovery point, the offset where crash recovery starts.
     LOG_FLUSH_OFFSET_CHECKPOINT_INTERVAL_MS: IntMs = "log.flush.offset.checkpoint.interval.ms", (MINUTE), AtLeast(0), High, Honoured;
@@ -322,7 +323,7 @@ keys! {
     LOG_CLEANER_BACKOFF_MS: Ms = "log.cleaner.backoff.ms", (15 * SECOND), AtLeast(0), Medium, Honoured, ClusterWide;
     /// Memory for deduplicating keys during compaction. If a log's keys do not fit, compaction takes several passes.
     LOG_CLEANER_DEDUPE_BUFFER_SIZE: LongBytes = "log.cleaner.dedupe.buffer.size", (128 * MIB), Any, Medium, Honoured, ClusterWide;
-    /// Threads that clean logs.
+    /// Number of log cleaner threads.
     LOG_CLEANER_THREADS: Int = "log.cleaner.threads", (1), AtLeast(0), Medium, THREADS, ClusterWide;
     /// How often the high watermarks are written.
     REPLICA_HIGH_WATERMARK_CHECKPOINT_INTERVAL_MS: Ms = "replica.high.watermark.checkpoint.interval.ms", (5 * SECOND), Any, High, CHECKPOINTS;
@@ -358,7 +359,7 @@ keys! {
     OFFSETS_TOPIC_NUM_PARTITIONS: Int = "offsets.topic.num.partitions", (50), AtLeast(1), High, Honoured;
     /// Replication factor of `__consumer_offsets`.
     OFFSETS_TOPIC_REPLICATION_FACTOR: Short = "offsets.topic.replication.factor", (3), AtLeast(1), High, Honoured;
-    /// Segment size of `__consumer_offsets`. Small segments load quickly.
+    /// Segment size of `__consumer_offsets`. Smaller segments make offsets load faster.
     OFFSETS_TOPIC_SEGMENT_BYTES: Bytes = "offsets.topic.segment.bytes", (100 * MIB), AtLeast(1), High, Honoured;
     /// How long an offset commit waits for replication.
     OFFSETS_COMMIT_TIMEOUT_MS: IntMs = "offsets.commit.timeout.ms", (5 * SECOND), AtLeast(1), High, Honoured;
@@ -407,7 +408,7 @@ keys! {
     LEADER_IMBALANCE_CHECK_INTERVAL_SECONDS: Long = "leader.imbalance.check.interval.seconds", (300), AtLeast(1), High, Honoured;
     /// Number of replica fetchers per source broker.
     NUM_REPLICA_FETCHERS: Int = "num.replica.fetchers", (1), AtLeast(1), High, Honoured, ClusterWide;
-    /// A follower that lags for this long is removed from the in-sync replicas.
+    /// How long a follower can lag before it is removed from the in-sync replicas.
     REPLICA_LAG_TIME_MAX_MS: Ms = "replica.lag.time.max.ms", (30 * SECOND), Any, High, Honoured;
     /// Maximum bytes per partition in a follower fetch.
     REPLICA_FETCH_MAX_BYTES: Bytes = "replica.fetch.max.bytes", (MIB), AtLeast(0), Medium, Honoured;
@@ -418,7 +419,7 @@ keys! {
     REPLICA_FETCH_WAIT_MAX_MS: IntMs = "replica.fetch.wait.max.ms", (500), Any, High, Honoured;
     /// Maximum size of a follower fetch response.
     REPLICA_FETCH_RESPONSE_MAX_BYTES: Bytes = "replica.fetch.response.max.bytes", (10 * MIB), AtLeast(0), Medium, Honoured;
-    /// How long a follower waits after an error.
+    /// How long a follower waits before retrying a failed fetch.
     REPLICA_FETCH_BACKOFF_MS: IntMs = "replica.fetch.backoff.ms", (SECOND), AtLeast(0), Medium, Honoured;
     /// How long a follower waits for a response.
     REPLICA_SOCKET_TIMEOUT_MS: IntMs = "replica.socket.timeout.ms", (30 * SECOND), Any, High, Honoured;
@@ -433,8 +434,8 @@ keys! {
     /// Rate limit for moving replicas between log directories.
     REPLICA_ALTER_LOG_DIRS_IO_MAX_BYTES_PER_SECOND: LongBytes = "replica.alter.log.dirs.io.max.bytes.per.second", (i64::MAX),
         AtLeast(0), Medium, NoEffect("a broker has one data directory"), OnlyWhileRunning;
-    /// Number of windows used to measure client quotas. An idle client can save the unused quota of up to
-    /// `quota.window.num - 1` windows for a burst.
+    /// Number of windows used to measure client quotas. Unused quota accumulates for up to `quota.window.num - 1`
+    /// windows, which allows short bursts.
     QUOTA_WINDOW_NUM: Int = "quota.window.num", (11), AtLeast(1), Low, Honoured;
     /// Duration of each client quota window.
     QUOTA_WINDOW_SIZE_SECONDS: Int = "quota.window.size.seconds", (1), AtLeast(1), Low, Honoured;
@@ -473,7 +474,7 @@ keys! {
     TRANSACTION_REMOVE_EXPIRED_CLEANUP_INTERVAL_MS: IntMs = "transaction.remove.expired.transaction.cleanup.interval.ms", (HOUR),
         AtLeast(1), Low, Honoured;
     /// Whether the leader verifies that a partition was added to a transaction before accepting the first write.
-    /// Affects only older clients: with Produce v12 or later, the leader always contacts the coordinator.
+    /// Affects only older clients: with Produce v12 or later, the leader adds the partition automatically.
     TRANSACTION_PARTITION_VERIFICATION_ENABLE: Bool = "transaction.partition.verification.enable", (true), Any, Low, Honoured, ClusterWide;
     /// Read buffer size for loading transactions.
     TRANSACTION_STATE_LOG_LOAD_BUFFER_SIZE: Bytes = "transaction.state.log.load.buffer.size", (5 * MIB), AtLeast(1), High,

@@ -24,7 +24,8 @@ keys! {
     BOOTSTRAP_SERVERS: List = "bootstrap.servers", (required), NonEmpty, High, Honoured;
     /// The name that the client sends with each request.
     CLIENT_ID: Text = "client.id", (""), Any, Medium, Honoured;
-    /// Idle time after which a connection is closed. Kafka's admin client defaults to five minutes.
+    /// Idle time after which a connection is closed. The default also applies to admin clients, for which Apache Kafka
+    /// uses five minutes.
     CONNECTIONS_MAX_IDLE_MS: Ms = "connections.max.idle.ms", (9 * MINUTE), Any, Medium, Honoured;
     /// How long the client waits for a response.
     REQUEST_TIMEOUT_MS: IntMs = "request.timeout.ms", (30 * SECOND), AtLeast(0), Medium, Honoured;
@@ -60,7 +61,7 @@ keys! {
     /// Time without metadata before falling back to the bootstrap servers.
     METADATA_RECOVERY_REBOOTSTRAP_TRIGGER_MS: Ms = "metadata.recovery.rebootstrap.trigger.ms", (5 * MINUTE), AtLeast(0), Low,
         BOOTSTRAPS;
-    /// Whether to push client metrics on request.
+    /// Whether to push client metrics when the broker requests them.
     ENABLE_METRICS_PUSH: Bool = "enable.metrics.push", (true), Any, Low, NO_METRICS;
     /// Number of samples per metric.
     METRICS_NUM_SAMPLES: Int = "metrics.num.samples", (2), AtLeast(1), Low, NO_METRICS;
@@ -74,8 +75,8 @@ not_yet! {
     /// Keys of every client that are not supported yet, except those for security.
     Client REST;
 
-    /// Providers that substitute variables in config values. Only `strandline serve` supports providers: `env`, `file`
-    /// and `directory`.
+    /// Providers that substitute variables in config values. In Strandline, the `env`, `file` and `directory` providers
+    /// are available only with `strandline serve`.
     "config.providers" List ("");
     /// Java classes that report metrics.
     "metric.reporters" List ("org.apache.kafka.common.metrics.JmxReporter") => OBSERVERS;
@@ -94,7 +95,7 @@ pub mod producer {
         /// Prevents retries from duplicating or reordering records. Requires `acks=all`, `retries` above 0, and at most
         /// 5 in-flight requests.
         ENABLE_IDEMPOTENCE: Bool = "enable.idempotence", (true), Any, High, Honoured;
-        /// The size at which a batch is sent.
+        /// Target batch size. A batch is sent once it reaches this size.
         BATCH_SIZE: Bytes = "batch.size", (16 * KIB), AtLeast(0), Medium, Honoured;
         /// How long a batch waits for more records.
         LINGER_MS: Ms = "linger.ms", (5), AtLeast(0), Medium, Honoured;
@@ -155,7 +156,7 @@ pub mod consumer {
         /// A consumer's own keys.
         Consumer TABLE;
 
-        /// Consumer group to join. Members share partitions and committed offsets.
+        /// Consumer group to join. Members divide the partitions among themselves and share committed offsets.
         GROUP_ID: Option<Text> = "group.id", (null), Any, High, Honoured;
         /// Static member ID, which lets a restarted consumer reclaim its partitions without a rebalance.
         GROUP_INSTANCE_ID: Option<Text> = "group.instance.id", (null), NonEmpty, Medium, Honoured;
@@ -163,7 +164,7 @@ pub mod consumer {
         GROUP_PROTOCOL: Text = "group.protocol", ("classic"), OneOfIgnoringCase(&["CLASSIC", "CONSUMER"]), High, Honoured;
         /// Server-side assignor for `group.protocol=consumer`: `uniform` or `range`. By default, the broker chooses.
         GROUP_REMOTE_ASSIGNOR: Option<Text> = "group.remote.assignor", (null), Any, Medium, Honoured;
-        /// The strategies that assign partitions to members, in order of preference.
+        /// Partition assignment strategies, in order of preference.
         PARTITION_ASSIGNMENT_STRATEGY: List = "partition.assignment.strategy", ("range,cooperative-sticky"), Any, Medium, Honoured;
         /// Where to start when the committed offset is missing or out of range.
         AUTO_OFFSET_RESET: Text = "auto.offset.reset", ("latest"), OneOfOrPrefix(&["latest", "earliest", "none"], "by_duration:"), Medium, Honoured;
@@ -171,7 +172,7 @@ pub mod consumer {
         ENABLE_AUTO_COMMIT: Bool = "enable.auto.commit", (true), Any, Medium, Honoured;
         /// How often offsets are committed if `enable.auto.commit` is true.
         AUTO_COMMIT_INTERVAL_MS: IntMs = "auto.commit.interval.ms", (5 * SECOND), AtLeast(0), Low, Honoured;
-        /// A member that sends no heartbeat for this long is removed.
+        /// Time without a heartbeat before the consumer is removed from its group.
         SESSION_TIMEOUT_MS: IntMs = "session.timeout.ms", (45 * SECOND), AtLeast(1), High, Honoured;
         /// Heartbeat interval. Must be less than `session.timeout.ms`.
         HEARTBEAT_INTERVAL_MS: IntMs = "heartbeat.interval.ms", (3 * SECOND), AtLeast(1), High, Honoured;
@@ -193,7 +194,7 @@ pub mod consumer {
         CHECK_CRCS: Bool = "check.crcs", (true), Any, Low, Honoured;
         /// The consumer's rack, used to fetch from a nearby replica.
         CLIENT_RACK: Text = "client.rack", (""), Any, Low, Honoured;
-        /// Whether subscribing to a missing topic creates it, provided that the broker allows it.
+        /// Whether subscribing to a missing topic creates it. The broker must also allow automatic creation.
         ALLOW_AUTO_CREATE_TOPICS: Bool = "allow.auto.create.topics", (true), Any, Medium, Honoured;
         /// Whether pattern subscriptions exclude internal topics.
         EXCLUDE_INTERNAL_TOPICS: Bool = "exclude.internal.topics", (true), Any, Medium, Honoured;
@@ -207,7 +208,7 @@ pub mod consumer {
 
         /// Java classes that intercept records.
         "interceptor.classes" List ("") => OBSERVERS;
-        /// Whether share group records are acknowledged explicitly or by the next poll.
+        /// Whether share group records are acknowledged explicitly, or implicitly on the next poll.
         "share.acknowledgement.mode" Text ("implicit") OneOf(&["implicit", "explicit"]);
         /// Whether a share consumer gets whole batches, or at most `max.poll.records` records.
         "share.acquire.mode" Text ("BATCH_OPTIMIZED") OneOfIgnoringCase(&["batch_optimized", "record_limit"]);

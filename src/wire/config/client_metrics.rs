@@ -19,8 +19,8 @@ keys! {
     INTERVAL_MS: IntMs = "interval.ms", (5 * MINUTE), Between(100, 3_600_000), Medium, Honoured, ClusterWide;
     /// Prefixes of the metric names to push, such as `org.apache.kafka.producer.`, or `*` for all.
     METRICS: List = "metrics", (""), Any, Medium, Honoured, ClusterWide;
-    /// Client filters, as `NAME=PATTERN` pairs. A client must match every pattern (a regular expression). Valid names
-    /// are `client_id`, `client_instance_id`, `client_software_name`, `client_software_version`,
+    /// Client filters, as `NAME=PATTERN` pairs. Patterns are regular expressions, and a client must match all of them.
+    /// Valid names are `client_id`, `client_instance_id`, `client_software_name`, `client_software_version`,
     /// `client_source_address` and `client_source_port`.
     MATCH: List = "match", (""), Any, Medium, Honoured, ClusterWide;
 }

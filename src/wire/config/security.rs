@@ -121,11 +121,13 @@ keys! {
     SASL_USERNAME: Option<Text> = "sasl.username", (null), Any, Medium, Honoured;
     /// Password for PLAIN and SCRAM (librdkafka option).
     SASL_PASSWORD: Option<Password> = "sasl.password", (null), Any, Medium, Honoured;
-    /// Whether the SCRAM username and password are a delegation token's ID and HMAC.
+    /// Whether to authenticate with a delegation token, using its ID as the SCRAM username and its HMAC as the
+    /// password.
     SASL_TOKENAUTH: Bool = "sasl.tokenauth", (false), Any, Medium, Honoured;
     /// JAAS configuration in Java syntax: a login module and its options, such as `username` and `password`.
     SASL_JAAS_CONFIG: Option<Password> = "sasl.jaas.config", (null), Any, Medium, Honoured;
-    /// Java class that retrieves tokens. Strandline reimplements Kafka's built-in handlers and accepts no others.
+    /// Java class that retrieves tokens. Only Kafka's built-in handlers are accepted, because Strandline implements
+    /// them natively.
     SASL_LOGIN_CALLBACK_HANDLER_CLASS: Option<Class> = "sasl.login.callback.handler.class", (null), OneOf(TOKEN_HANDLERS),
         Medium, Honoured;
     /// URL of the OAuth token endpoint.
@@ -234,7 +236,7 @@ keys! {
     SASL_OAUTHBEARER_SCOPE_CLAIM_NAME: Text = "sasl.oauthbearer.scope.claim.name", ("scope"), Any, Low, BROKERS_CHECK;
     /// Claim that contains the username.
     SASL_OAUTHBEARER_SUB_CLAIM_NAME: Text = "sasl.oauthbearer.sub.claim.name", ("sub"), Any, Low, BROKERS_CHECK;
-    /// Minimum remaining lifetime of a token when it is refreshed.
+    /// How long before expiry a token must be refreshed.
     SASL_LOGIN_REFRESH_BUFFER_SECONDS: Short = "sasl.login.refresh.buffer.seconds", (300), Between(0, 3_600), Low, RENEWED;
     /// Minimum time before a token is refreshed.
     SASL_LOGIN_REFRESH_MIN_PERIOD_SECONDS: Short = "sasl.login.refresh.min.period.seconds", (60), Between(0, 900), Low, RENEWED;
@@ -290,7 +292,8 @@ keys! {
     /// The keys of TLS and SASL that only brokers have.
     Broker BROKER_TABLE;
 
-    /// The mechanisms that a listener offers: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, and GSSAPI for Kerberos.
+    /// SASL mechanisms enabled on a listener: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, and GSSAPI for
+    /// Kerberos.
     SASL_ENABLED_MECHANISMS: List = "sasl.enabled.mechanisms", ("GSSAPI"), Any, Medium, Honoured;
     /// SASL mechanism for connections to other brokers.
     SASL_MECHANISM_INTER_BROKER_PROTOCOL: Text = "sasl.mechanism.inter.broker.protocol", ("GSSAPI"), Any, Medium, Honoured;
@@ -326,7 +329,7 @@ keys! {
     DELEGATION_TOKEN_MAX_LIFETIME_MS: Ms = "delegation.token.max.lifetime.ms", (7 * DAY), AtLeast(1), Medium, Honoured;
     /// How long a delegation token is valid before it must be renewed.
     DELEGATION_TOKEN_EXPIRY_TIME_MS: Ms = "delegation.token.expiry.time.ms", (DAY), AtLeast(1), Medium, Honoured;
-    /// How often expired delegation tokens are deleted. Tokens are rejected as soon as they expire.
+    /// How often expired delegation tokens are deleted. Expired tokens are rejected even before they are deleted.
     DELEGATION_TOKEN_EXPIRY_CHECK_INTERVAL_MS: Ms = "delegation.token.expiry.check.interval.ms", (HOUR), AtLeast(1), Low,
         Honoured;
     /// Rules that map a Kerberos principal to a username, such as `DEFAULT` or `RULE:[2:$1@$0]s/@REALM//`.

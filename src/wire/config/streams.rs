@@ -13,7 +13,7 @@ const fn from(name: &'static str) -> Synonym {
 }
 
 /// Apache Kafka 4.4 has these keys too, but does not hand out any warm-up tasks.
-const NO_WARMUPS: Support = NoEffect("tasks move without warm-up, as in Apache Kafka 4.4");
+const NO_WARMUPS: Support = NoEffect("tasks are reassigned without warm-up, as in Apache Kafka 4.4");
 
 keys! {
     /// The broker's keys.
@@ -55,13 +55,14 @@ keys! {
     MAX_WARMUP_REPLICAS: Int = "group.streams.max.warmup.replicas", (20), AtLeast(0), Medium, NO_WARMUPS;
     /// How far a member's state can lag and still count as caught up.
     ACCEPTABLE_RECOVERY_LAG: Long = "group.streams.acceptable.recovery.lag", (10_000), AtLeast(0), Medium, NO_WARMUPS;
-    /// Tags expected on every streams group member. A member logs a warning if a tag is missing.
+    /// Client tags (`client.tag.*`) that every streams group member should set. A member logs a warning if a tag is
+    /// missing.
     RACK_AWARE_ASSIGNMENT_TAGS: List = "group.streams.rack.aware.assignment.tags", (""), Any, Low, Honoured;
     /// Assignors available to streams groups.
     ASSIGNORS: List = "group.streams.assignors", ("sticky"), OneOf(&["sticky"]), Medium, Honoured;
     /// Whether assignments are computed on a separate thread.
     ASSIGNOR_OFFLOAD_ENABLE: Bool = "group.streams.assignor.offload.enable", (true), Any, Medium,
-        NoEffect("an assignment takes a few milliseconds at most");
+        NoEffect("assignments are computed in a few milliseconds");
 }
 
 keys! {
@@ -92,12 +93,13 @@ keys! {
     /// How far a member's state can lag and still count as caught up.
     GROUP_ACCEPTABLE_RECOVERY_LAG: Long = "streams.acceptable.recovery.lag", (10_000), AtLeast(0), Medium, NO_WARMUPS, ClusterWide,
         synonyms [from(ACCEPTABLE_RECOVERY_LAG.name())];
-    /// Tags expected on every streams group member. A member logs a warning if a tag is missing.
+    /// Client tags (`client.tag.*`) that every streams group member should set. A member logs a warning if a tag is
+    /// missing.
     GROUP_RACK_AWARE_ASSIGNMENT_TAGS: List = "streams.rack.aware.assignment.tags", (""), Any, Low, Honoured, ClusterWide,
         synonyms [from(RACK_AWARE_ASSIGNMENT_TAGS.name())];
     /// Whether assignments are computed on a separate thread.
     GROUP_ASSIGNOR_OFFLOAD_ENABLE: Bool = "streams.assignor.offload.enable", (true), Any, Medium,
-        NoEffect("an assignment takes a few milliseconds at most"), ClusterWide, synonyms [from(ASSIGNOR_OFFLOAD_ENABLE.name())];
+        NoEffect("assignments are computed in a few milliseconds"), ClusterWide, synonyms [from(ASSIGNOR_OFFLOAD_ENABLE.name())];
     /// Task assignor for the streams group.
     GROUP_ASSIGNOR_NAME: Text = "streams.assignor.name", ("sticky"), OneOf(&["sticky"]), Medium, Honoured, ClusterWide;
 }

@@ -111,10 +111,10 @@ keys! {
         synonyms [from(b::MIN_INSYNC_REPLICAS.name())];
     /// Names of the configs that a mirror topic inherited from its source. Strandline only.
     MIRROR_CONFIGS: Option<Text> = "mirror.configs", (null), Any, Low, Honoured, OnlyWhileRunning;
-    /// Failover history, oldest first. Each failover appends a `TOPIC_ID:END/END` entry, where `TOPIC_ID` identifies
-    /// the former source topic and each `END` is the end offset of one partition of the mirror topic. Strandline only.
+    /// Failover history, oldest first. Each entry has the form `TOPIC_ID:END/END/...`: the source topic's ID, followed
+    /// by each mirror partition's end offset at failover. Strandline only.
     MIRROR_FAILOVERS: Option<Text> = "mirror.failovers", (null), Any, Medium, Honoured, OnlyWhileRunning;
-    /// IDs of the topics from which this topic was copied, oldest first. Set by the mirror. Strandline only.
+    /// IDs of this topic's direct and indirect source topics, oldest first. Set by the mirror. Strandline only.
     MIRROR_ORIGIN: Option<Text> = "mirror.origin", (null), Any, Medium, Honoured, OnlyWhileRunning;
     /// Source of a mirror topic, as `CLUSTER_ID/TOPIC_ID`. Set by the mirror. Strandline only.
     MIRROR_SOURCE: Option<Text> = "mirror.source", (null), Any, Medium, Honoured, OnlyWhileRunning;
@@ -128,17 +128,17 @@ keys! {
     /// Whether to preallocate new segment files.
     PREALLOCATE: Bool = "preallocate", (false), Any, Medium, NotYet, ClusterWide,
         synonyms [from(b::LOG_PREALLOCATE.name())];
-    /// Number of bytes that must follow a segment in the log before the segment is uploaded to the object store.
-    /// Reaching `remote.copy.lag.ms` also triggers the upload. Set to 0 to upload immediately, or -1 to use
+    /// Amount of newer data that must accumulate before a segment is uploaded to the object store. The upload starts
+    /// sooner if `remote.copy.lag.ms` is reached first. Set to 0 to upload immediately, or -1 to use
     /// `local.retention.bytes`.
     REMOTE_COPY_LAG_BYTES: LongBytes = "remote.copy.lag.bytes", (-1), SpecialOrAtLeast(-1, "as late as possible", 0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_REMOTE_COPY_LAG_BYTES.name())];
-    /// A segment is uploaded once its newest record reaches this age. Set to 0 to upload immediately, or -1 to use
-    /// `local.retention.ms`.
+    /// Delay before a segment is uploaded, measured from its newest record's timestamp. Set to 0 to upload immediately,
+    /// or -1 to use `local.retention.ms`.
     REMOTE_COPY_LAG_MS: Ms = "remote.copy.lag.ms", (0), SpecialOrAtLeast(-1, "as late as possible", 0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_REMOTE_COPY_LAG_MS.name())];
     /// Location of the records that a forked or restored topic inherits. The value is versioned JSON that lists object
-    /// store directories and end offsets. Set by forks and restores. Strandline only.
+    /// store directories and end offsets. Set automatically during a fork or restore. Strandline only.
     REMOTE_LOG_RESTORE_FROM: Option<Text> = "remote.log.restore.from", (null), Any, Medium, Honoured, OnlyWhileRunning;
     /// Whether a tiered topic stops copying segments to the object store.
     REMOTE_LOG_COPY_DISABLE: Bool = "remote.log.copy.disable", (false), Any, Medium, Honoured, ClusterWide;
@@ -164,7 +164,7 @@ keys! {
     /// Time after which the log rolls, even if the segment is not full.
     SEGMENT_MS: Ms = "segment.ms", (7 * DAY), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_ROLL_MS.name()), hours(b::LOG_ROLL_HOURS.name())];
-    /// Whether an out-of-sync replica can become leader as a last resort. This can lose records.
+    /// Whether an out-of-sync replica can become leader as a last resort. This can cause data loss.
     UNCLEAN_LEADER_ELECTION_ENABLE: Bool = "unclean.leader.election.enable", (false), Any, Medium, Honoured, ClusterWide,
         synonyms [from(b::UNCLEAN_LEADER_ELECTION_ENABLE.name())];
 }
