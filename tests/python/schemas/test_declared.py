@@ -380,7 +380,7 @@ def test_a_generated_class_is_written_as_confluents_serializer_writes_it(topic: 
 
 
 def test_a_json_schema_checks_its_conditions(topic: Subject) -> None:
-    with pytest.raises(ValueError, match=r'count: -1 does not fit "minimum"'):
+    with pytest.raises(ValueError, match=r'count: -1 does not satisfy "minimum"'):
         topic.producer.send(topic.topic, {"item": "tea", "count": -1}, schema=JSON_SCHEMA, value_format="json")
 
 

@@ -51,7 +51,7 @@ def test_a_schema_for_any_value_reads_more_than_objects(topic: Subject) -> None:
 
 def test_another_value_in_the_place_of_a_string_is_an_error(topic: Subject) -> None:
     topic.send(topic.register(with_x({"type": "string"}), "JSON"), b'{"x":"5"}', b'{"x":5}', b'{"x":{"a":1}}')
-    with pytest.raises(sl.KafkaError, match=r'offset 1 .* x: 5 does not fit "type"'):
+    with pytest.raises(sl.KafkaError, match=r'offset 1 .* x: 5 does not satisfy "type"'):
         topic.rows()
     assert topic.rows(errors="null") == [{"x": "5"}, {"x": None}, {"x": None}]
 
@@ -118,7 +118,7 @@ def test_nested_choices_are_checked_once_each(topic: Subject) -> None:
     choices = {f"d{n}": {"oneOf": [{"$ref": f"#/definitions/d{n + 1}"}] * 2} for n in range(40)}
     topic.register(with_x({"$ref": "#/definitions/d0"}, definitions={**choices, "d40": {}}), "JSON")
     [error] = send(topic, "json-schema", {"x": 1})
-    assert 'does not fit "oneOf"' in error
+    assert 'does not satisfy "oneOf"' in error
 
 
 def test_maps_and_dates_are_read_back_and_infinity_fails(topic: Subject) -> None:
