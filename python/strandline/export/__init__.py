@@ -232,8 +232,8 @@ class Export(BaseJob[JobStatus]):
             Where the next run starts in the topic, regardless of what the target contains. Unless the export has a
             `key`, rereading exported records creates duplicates. Not supported for a view or captured table.
         clear : bool, default False
-            Also delete the export's own Parquet files, or all rows of the Delta table. The next run can then use
-            different column types and partitioning.
+            Also delete the export's own Parquet files, or **all** rows of the Delta table, including those from other
+            writers. The next run can then use different column types and partitioning.
 
         Raises
         ------

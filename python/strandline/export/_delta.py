@@ -168,5 +168,11 @@ class DeltaTarget(Target):
             store.append(rows, marks)
 
     def clear(self, lineage: Lineage | None, partitions: list[int]) -> None:
-        """Delete all rows of the table."""
-        self._store.clear(lineage, partitions)
+        """Delete all rows of the table. Warn if the export has no record of writing any of them."""
+        store = self._store
+        is_foreign = store.has_rows and store.mark("contents") in (None, Contents.CLEARED)
+        version = store.version
+        store.clear(lineage, partitions)
+        if is_foreign:
+            problem = f"deleted rows from {self.spec.target} that another writer may have added"
+            self.runner.log_once("cleared", f"{problem}. To undo this, call restore({version}) on the DeltaTable")

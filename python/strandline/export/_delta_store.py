@@ -132,6 +132,11 @@ class DeltaStore:
         return self._table is not None
 
     @property
+    def version(self) -> int | None:
+        """The table's version, if it exists."""
+        return None if self._table is None else self._table.version()
+
+    @property
     def has_rows(self) -> bool:
         """Whether the table has any data file."""
         with self._translated():

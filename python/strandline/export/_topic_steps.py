@@ -57,7 +57,7 @@ class TopicSteps:
 
     def _check_settings(self, saved: ExportState) -> None:
         # Until the first row, a mistake in these settings needs no reset.
-        if not saved.get("fields") and not saved.get("is_table"):
+        if not saved.get("fields") and not saved.get("is_table") and not self._abandons_delta_table(saved):
             return
         # Clearing the target in one format would leave the files of the other.
         advice = RELOCATE_OR_REBUILD if saved["settings"]["format"] == self._spec.format else RELOCATE
@@ -67,6 +67,12 @@ class TopicSteps:
         for name, value in self._spec.settings().items():
             if (previous := saved["settings"][name]) != value:
                 raise ValueError(f"its {name} changed from {previous!r} to {value!r}: change it back, or {advice}")
+
+    def _abandons_delta_table(self, saved: ExportState) -> bool:
+        """Return whether this run would write loose Parquet files into a Delta table that the last run resumed."""
+        if saved.get("target") != self._spec.target or saved["settings"]["format"] == self._spec.format:
+            return False
+        return any(offset > saved["first"].get(index, 0) for index, offset in saved.get("finished", {}).items())
 
     def _adopt_state(self) -> None:
         """Update the checkpoint for this run, this topic and this target."""

@@ -294,3 +294,28 @@ def test_an_unfinished_batch_keeps_its_legacy_directory_names(files: Lake, monke
     files.run(schema=WITH_CITY, partition_by="city")
     assert [path.parent.name for path in files.paths()] == ["city=", "city=%E2%82%AC", "city=€"]
     assert files.column("city") == ["", "€", "€"]
+
+
+def test_the_format_is_checked_after_a_run_that_resumed_without_new_rows(table: Lake) -> None:
+    table.send([1])
+    table.run()
+    table.export().reset()
+    table.run()
+    table.send([2])
+    failure(table.export(format="parquet"), "its format changed")
+    table.run()
+    assert table.column() == [1, 2]
+
+
+def test_clearing_another_exports_table_says_how_to_undo_it(table: Lake, caplog: pytest.LogCaptureFixture) -> None:
+    undo = rf"{re.escape(str(table.target))}.*restore\((\d+)\)"
+    table.send([1])
+    table.run()
+    table.export().reset(clear=True)
+    assert not re.search(undo, caplog.text)
+    table.run()
+    table.name = f"{table.name}-other"
+    table.export().reset(clear=True)
+    [version] = re.findall(undo, caplog.text)
+    deltalake.DeltaTable(table.target).restore(int(version))
+    assert table.column() == [1]
