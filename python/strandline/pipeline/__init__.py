@@ -552,8 +552,8 @@ class Pipeline(BaseJob[PipelineStatus]):
     def reset(self, start: Position | None = None, *, clear: bool = False) -> None:
         """Stop the pipeline wherever it runs, discard its checkpoint, and clear its `state` inputs.
 
-        Existing output remains and may be written again. This method warns if the reset could cause this pipeline or a
-        downstream pipeline to count rows twice.
+        Unless you pass `clear=True`, existing output remains, so reprocessing writes duplicate results. This method
+        warns only if a pipeline reads that output and could count rows twice.
 
         Parameters
         ----------
