@@ -20,7 +20,7 @@ from support.lakes import delta_rows
 # The events that stop a job whose offsets are stored outside of its cluster.
 _STOPS_OUTSIDE = {
     "topic_created_again": "deleted and recreated",
-    "old_site_returns": "after a failover that this cluster does not know",
+    "old_site_returns": "after a failover that is unknown to this cluster",
 }
 
 

@@ -49,7 +49,7 @@ class JobGroup:
     def commits(self, positions: Mapping[tuple[str, int], int]) -> dict[TopicPartition, CommittedOffset]:
         """Return the offsets to commit for these positions: none if the group belongs to someone else."""
         if not self.is_own() and not self._is_adopted:
-            problem = f"leaves the offsets of consumer group {self._job.name!r} alone, because others use that group"
+            problem = f"does not commit offsets to consumer group {self._job.name!r}, which other consumers use"
             self._warn(f"{problem}: rename the job if Kafka tools should show its lag. {AFTER_RENAME}")
             return {}
         # An adopted group stays untagged, so that it outlives the job.

@@ -35,7 +35,7 @@ class JobId(NamedTuple):
     def check_name(self) -> None:
         """Reject a name that cannot be part of the names of the job's topics."""
         if not re.fullmatch(r"[\w.-]{1,240}", self.name, re.ASCII):
-            raise ValueError(f"{self.title}: it must be a valid topic name")
+            raise ValueError(f"{self.title}: the name must be 1 to 240 ASCII letters, digits, '.', '_' or '-'")
 
 
 def state_topic_of(name: str) -> str:

@@ -95,7 +95,7 @@ def _checkpoint_of(job: JobId, client: Connected) -> dict[str, Any] | None:
         state = {}
     if state is None:
         return None
-    contents = "records that no job has written"
+    contents = "records that were not written by a job"
     if isinstance(state, dict) and "format" in state:
         kind = "pipeline" if isinstance(state["format"], int) else str(state["format"]).partition("-")[0]
         if kind == job.kind:

@@ -92,7 +92,7 @@ class Lineage:
     def check_failovers(self, job: JobId, destination: str, saved_failovers: int) -> None:
         """Stop a job whose destination was last written after more failovers than this topic has had."""
         if saved_failovers > len(self.failovers):
-            problem = f"{destination} was last written after a failover that this cluster does not know"
+            problem = f"{destination} was last written after a failover that is unknown to this cluster"
             advice = "run it only on the cluster that has taken over"
             raise job.error(f"{job.title} cannot continue, because {problem}: {advice}")
 

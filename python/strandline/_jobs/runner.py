@@ -239,7 +239,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         if "failover" not in self._logged:
             self._logged.add("failover")
             sentence = f"{self.title} continues after a failover of topic {topic}"
-            effect = "results of the last seconds before it may be missing or repeated"
+            effect = "results from the seconds before the failover may be missing or duplicated"
             warnings.warn(f"{sentence}, so {effect}{lasting_effect}", stacklevel=1)
 
     def show_wait(self, reason: str) -> None:

@@ -137,6 +137,4 @@ def suggestion(value: object, argument: str = "schema") -> str:
 def undeclared(topic: str, part: str, language: str, value: object) -> ValueError:
     """Return the error for a key or a value whose subject has no schema."""
     argument = "key_schema" if part == "key" else "schema"
-    return ValueError(
-        f"the {part}s of topic {topic} have no schema in {language}. Declare it: {suggestion(value, argument)}"
-    )
+    return ValueError(f"topic {topic} has no {language} schema for its {part}s: pass {suggestion(value, argument)}")

@@ -15,8 +15,8 @@ if TYPE_CHECKING:
 
 # `src/tables/scan/schema.rs` has the same sentence.
 MOVED_COLUMNS = (
-    "A column that was sent as key= or timestamp= is the column key or timestamp, "
-    "and is in the value only with keep=True"
+    "If the column was passed to send_table() as key= or timestamp=, read the key or timestamp column: "
+    "send_table() omits it from the value unless keep=True"
 )
 _WITHOUT_FIELDS = {
     "binary": "is read as bytes: it is empty, mixes several formats, contains a value that its schema cannot decode, "

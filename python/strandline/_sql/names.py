@@ -90,7 +90,8 @@ def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, kn
         if (reason := why_missing(client, name, known)) is not None:
             raise UnknownTopicOrPartitionError(reason) from None
         if len(name) == 2 and name[0].lower() == "views":
-            raise UnknownTopicOrPartitionError(f"table {'.'.join(name)} does not exist: no such view has run") from None
+            message = f"table {'.'.join(name)} does not exist: view not found (check the name, or run the view first)"
+            raise UnknownTopicOrPartitionError(message) from None
         wanted = ".".join(name[1:] if len(name) > 1 and name[0].lower() == "latest" else name)
         own = [topic for topic in known if not topic.startswith("__")]
         by_case = {topic.lower(): topic for topic in own}

@@ -169,5 +169,7 @@ def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None) -> Any:
 
     scan, table = reading.held_for_queries(reading.for_names(scan, columns))
     if alike := next(alike_names(reading.schema(scan)), None):
-        warnings.warn(f"DuckDB ignores case, so {alike[1]} of {scan.topic} means the column {alike[0]}", stacklevel=4)
+        warnings.warn(
+            f"DuckDB ignores case, so {alike[1]} of {scan.topic} refers to the column {alike[0]}", stacklevel=4
+        )
     return DuckDataset(scan) if table is None else table

@@ -92,17 +92,17 @@ class DeltaTarget(Target):
             if is_first_use and startup != "reset" and not self.spec.key:
                 self._check_not_exported(cursor)
             if is_behind and not is_first_use and not self.spec.key:
-                raise self.would_duplicate(f"{target} has rows, but has lost the export's offsets", finished)
+                raise self.would_duplicate(f"{target} contains rows, but the export's offsets are missing", finished)
             if is_first_use or is_behind:
                 self.warn_of_existing_rows()
         elif is_behind:
-            self.runner.log_once("behind", f"found that {target} lacks rows it had exported, and exports them again")
+            self.runner.log_once("behind", f"is re-exporting rows that are missing from {target}")
         checkpointed = from_saved(state["offsets"])
         is_ahead = any(offset > checkpointed.get(partition, 0) for partition, offset in offsets.items())
         if is_ahead and startup == "checkpoint" and not cursor.has_failed_over:
             cursor.checked_log()
             if self._store.mark("digest") not in (None, cursor.fingerprint(offsets)):
-                problem = f"{target} has records that this cluster lacks, as happens after a restore or a fork"
+                problem = f"{target} contains records missing from this cluster (for example, after a restore or fork)"
                 raise self.would_duplicate(problem, checkpointed)
         self._warn_of_foreign_change()
 

@@ -177,11 +177,11 @@ class Reader:
     def _missing_schema(self, records: NativeScan) -> ValueError:
         """Return the error for values without a schema, with a declaration that is inferred from a sample."""
         topic = self._spec.topic
-        problem = f"the values of topic {topic} have no schema in a registry, and an export infers none"
-        advice = 'declare schema=, or pass a value_format such as "text"'
+        problem = f"topic {topic} has no registered value schema, and exports do not infer schemas"
+        advice = 'pass schema=, or pass a value_format such as "text"'
         value_format = "debezium" if self._spec.value_format == "debezium" else "json"
         if fields := sampled_fields(self._topic, records, value_format):
-            advice = f"declare schema={declaration(fields)} (a suggestion from a sample; pa is pyarrow)"
+            advice = f"pass schema={declaration(fields)} (based on a sample; pa is pyarrow)"
         if (table := table_name_for(self._runner.client, topic)) is not None:
             advice += f'. To replicate the table with its own types instead, export "{table}" with format="delta"'
         return ValueError(f"{problem}: {advice}")

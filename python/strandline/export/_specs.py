@@ -56,11 +56,11 @@ class ExportSpec:
         problems = [
             (self.format not in ("parquet", "delta"), f'format is {self.format!r}: it must be "parquet" or "delta"'),
             (self.errors not in ("raise", "reject"), f'errors is {self.errors!r}: it must be "raise" or "reject"'),
-            (bool(self.key) and self.format != "delta", 'key needs format="delta", because files cannot be merged'),
-            (self.every <= 0, f"every is {self.every:g} s: it must be more than 0"),
+            (bool(self.key) and self.format != "delta", 'key requires format="delta": Parquet exports are append-only'),
+            (self.every <= 0, f"every is {self.every:g} s: expected a positive interval"),
             (self.columns is not None and not self.columns, "columns must name at least one column"),
             (len({*self.folder_names}) < len(self.folder_names), "partition_by names a column twice"),
-            (bool(self.storage_options) and not self.is_in_cloud, "storage_options need a URL as the target"),
+            (bool(self.storage_options) and not self.is_in_cloud, "storage_options requires a URL as the target"),
         ]
         for is_wrong, sentence in problems:
             if is_wrong:

@@ -43,7 +43,7 @@ def check_written(spec: ExportSpec, store: DeltaStore, version: TableVersion | N
     if store.mark("contents") in (Contents.TOPIC, Contents.TABLE) or not store.has_rows:
         return
     if version is None or not store.offsets(version.cursor.lineage, version.ends):
-        problem = f"{spec.target} contains rows that this export did not write, and must not overwrite"
+        problem = f"{spec.target} contains another writer's rows, which this export would overwrite"
         raise ValueError(f"{problem}: choose an empty target")
 
 
@@ -144,7 +144,7 @@ class TableSteps:
         store = self._store
         bookmark = bookmark_of(store, version)
         if (change := store.foreign_change(ignore_exports=False)) is not None:
-            LOG.warning("%s takes a new snapshot of %s, because %s", self._runner.title, version.name, change)
+            LOG.warning("%s is taking a new snapshot of %s, because %s", self._runner.title, version.name, change)
             return None
         if set(store.schema) != set(rows.schema) or store.partition_columns != self._spec.folder_names:
             return None

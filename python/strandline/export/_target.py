@@ -75,7 +75,7 @@ class Target(ABC):
 
     def warn_of_existing_rows(self) -> None:
         """Warn that the export starts on a target that is not empty."""
-        problem = f"found rows in {self.spec.target} that its checkpoint does not cover, and keeps them"
+        problem = f"is keeping existing rows in {self.spec.target} that are not covered by its checkpoint"
         self.runner.log_once("existing rows", f"{problem}. If they may be duplicates or stale, {RELOCATE}")
 
 

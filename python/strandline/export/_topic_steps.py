@@ -111,7 +111,7 @@ class TopicSteps:
             restart = {}
             for partition, (log_start, _) in log.ranges.items():
                 restart[partition] = max(log_start, min(first.get(partition, 0), cursor.positions.get(partition, 0)))
-            action = f"reads topic {self._spec.topic} again to fill in the new columns {', '.join(added)}"
+            action = f"is rereading topic {self._spec.topic} to backfill the new columns {', '.join(added)}"
             self._runner.log_once("backfill", f"{action}. Rows whose records have expired keep nulls there")
             state["backfill"] = dict(state["offsets"])
             cursor.positions = restart

@@ -75,7 +75,7 @@ def dependence(spec: Spec, results: Tables, count: int, of_slices: Iterable[Tabl
         if spec.states and (spec.keys_of(topic) or topic == spec.output in spec.states):
             continue
         rows = [sum(table.num_rows for table in tables) for tables in (whole, parts)]
-        problem = f"{rows[0]:,} rows in a single batch but {rows[1]:,} in {count} batches"
+        problem = f"{rows[0]:,} row{'' if rows[0] == 1 else 's'} in a single batch but {rows[1]:,} in {count} batches"
         if rows[0] == rows[1]:
             if not rows[0]:
                 continue
@@ -91,7 +91,7 @@ def dependence(spec: Spec, results: Tables, count: int, of_slices: Iterable[Tabl
             else "aggregates need a window, and lag or a running total needs sl.state"
         )
         advice = f"each result must take the state into account, and {_ONLY_OWN_KEYS}" if spec.states else advice
-        others = "a join needs margins, a list needs ORDER BY, and LIMIT is not supported"
+        others = "joins require margins, list aggregates require ORDER BY, and LIMIT is not supported"
         sentence = f"the query of pipeline {spec.name!r} returns {problem}, so its output would depend on timing"
         return f"{sentence}: {advice}; {others}"
     return None

@@ -369,7 +369,7 @@ class Spec:
     def needs_reset(self, problem: str) -> PipelineError:
         """Return the error for a state that cannot be continued."""
         advice = (
-            "call reset() to discard its state and restart from the configured start position, which may write "
-            "results again"
+            "call reset() to discard its state and restart from the configured start position. reset() keeps the "
+            "existing output, so results can be duplicated; reset(clear=True) deletes all records in the output topics"
         )
         return PipelineError(f"pipeline {self.name!r} cannot continue because {problem}: {advice}")

@@ -105,14 +105,14 @@ def _difference(spec: Spec, state: dict[str, Any]) -> str | None:
         has_window, inputs = settings["window"] is not None, dict(sorted(settings["inputs"].items()))
         return {
             "zone": settings.get("zone"),
-            "window in months": settings.get("months", 0),
+            "window (months)": settings.get("months", 0),
             "sessions (gap in ms, by, longest)": settings.get("sessions"),
-            "window in ms": settings["window"] and settings["window"] + settings.get("overlap", 0),
-            "every in ms": settings["window"],
-            "lateness in ms": settings["lateness"],
+            "window (ms)": settings["window"] and settings["window"] + settings.get("overlap", 0),
+            "every= interval (ms)": settings["window"],
+            "lateness (ms)": settings["lateness"],
             "input topics": {name: it[0] for name, it in inputs.items()},
             "time columns": {name: times.get(name) for name in inputs} if has_window else None,
-            "margins in ms": {name: it[2:4] for name, it in inputs.items()},
+            "margins (ms)": {name: it[2:4] for name, it in inputs.items()},
             "partitions": {name: it[4] or "all" for name, it in inputs.items()},
         }
 

@@ -86,8 +86,8 @@ def cautions(db: Connection, spec: SinkSpec, target: Target) -> Iterator[str]:
     for name, owner, other_oid, other, state, is_readable in db.execute(_FOREIGN_KEYS, [target.oid]).fetchall():
         if not is_readable or one(db, f"SELECT 1 FROM {state} WHERE table_oid = $1", other_oid):
             problem = f"may stop permanently at the foreign key {name} between {table} and {other}"
-            reason = "sinks do not write rows in the order that it needs"
+            reason = "sinks do not write rows in dependency order"
             yield f"{problem}, because {reason}: run ALTER TABLE {owner} DROP CONSTRAINT {quoted(name)}"
     for (child,) in db.execute(_CHILDREN, [target.oid]).fetchall() if target.key else ():
-        problem = f"does not update the rows of the child table {child}, but its deletes reach them"
+        problem = f"does not update the rows of the child table {child}, but deletes do apply to them"
         yield f"{problem}: run ALTER TABLE {child} NO INHERIT {table}"

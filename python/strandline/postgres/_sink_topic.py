@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from strandline.postgres._target import Target
     from strandline.typing import ValueReading
 
-_OUT_OF_ORDER = " (sinks do not write rows in the order that a foreign key needs)"
+_OUT_OF_ORDER = " (sinks do not write rows in foreign key dependency order)"
 # A partition, an offset, and why the record there is invalid.
 Rejection = tuple[int, int, str]
 

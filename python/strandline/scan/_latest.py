@@ -39,8 +39,8 @@ def select(topic: Topic | DataDirTopic, records: NativeScan, as_of: int | None, 
         _warn_of_deleted(topic, records)
     if may_lack_history:
         warnings.warn(
-            f"compaction has removed records of topic {records.topic}, so a key that was written again since as_of may "
-            "be missing, or have an older value: min.compaction.lag.ms keeps the history for that long",
+            f"compaction has removed records of topic {records.topic}, so a key that was updated after as_of may "
+            "be missing or have an older value: increase min.compaction.lag.ms to retain more history in the future",
             stacklevel=3,
         )
     return selected

@@ -29,7 +29,7 @@ class InvalidKey(ValueError):
 
     def __init__(self, problem: str) -> None:
         """Add the advice to a description of the problem."""
-        super().__init__(f"{problem}: give key= the columns that identify a row")
+        super().__init__(f"{problem}: set key= to the columns that uniquely identify a row")
 
 
 class Result(NamedTuple):
@@ -76,7 +76,7 @@ def encoded(result: Result, key: list[str]) -> pa.Table:
     rows = result.rows
     keys = json_of(rows.select([column_of(rows.column_names, name, "key") for name in key]))
     if not key and rows.num_rows > 1:
-        raise InvalidKey(f"its result has {rows.num_rows:,} rows")
+        raise InvalidKey(f"the query returns {rows.num_rows:,} rows")
     distinct = RowIndex()
     distinct.apply(keys)
     if distinct.head_count() < len(keys):
@@ -87,7 +87,7 @@ def encoded(result: Result, key: list[str]) -> pa.Table:
 
 
 def _duplicate(key: pa.Scalar) -> InvalidKey:
-    return InvalidKey(f"several rows of its result have the key {key.as_py().decode():.300}")
+    return InvalidKey(f"multiple result rows have the key {key.as_py().decode():.300}")
 
 
 class KeptResult:
@@ -147,16 +147,16 @@ def first_difference(in_parts: pa.Table, whole: pa.Table) -> str | None:
     """Describe a row in which two encoded results differ by more than floating-point rounding."""
     extra_keys = in_parts["key"].filter(pc.invert(pc.is_in(in_parts["key"], combined(whole["key"]))))
     if len(extra_keys):
-        return f"the whole query has no row for the key {extra_keys[0].as_py().decode():.200}"
+        return f"the full query returns no row for the key {extra_keys[0].as_py().decode():.200}"
     partial_values = in_parts["value"].take(pc.index_in(whole["key"], combined(in_parts["key"])))
     differs = pc.not_equal(partial_values, whole["value"]).fill_null(TRUE)
     for partial, full in zip(partial_values.filter(differs), whole["value"].filter(differs), strict=True):
         expected = full.as_py().decode()
         if not partial.is_valid:
-            return f"only the whole query has the row {expected:.200}"
+            return f"only the full query returns the row {expected:.200}"
         actual = partial.as_py().decode()
         if not _is_close(json.loads(actual), json.loads(expected)):
-            return f"the whole query has the row {expected:.200}, while its group alone produces {actual:.200}"
+            return f"the full query returns the row {expected:.200}, while its group alone produces {actual:.200}"
     return None
 
 

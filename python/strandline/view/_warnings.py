@@ -23,7 +23,7 @@ _TEXT_TYPES = (pa.string(), pa.large_string(), pa.string_view())
 def after_refresh(spec: ViewSpec, query: LiveQuery, refresher: Refresher) -> Iterator[tuple[str, str]]:
     """Yield the kind and text of each warning that applies. The text follows the view's name."""
     for topic, partition, first in query.lost_offsets():
-        loss = f"lacks the records of {topic}-{partition} before offset {first}, which were deleted"
+        loss = f"is missing records from {topic}-{partition} before offset {first}, which were deleted"
         advice = "a view reflects only retained records. For an all-time total, use a pipeline with sl.state"
         yield "retention", f"{loss}: {advice}"
     clock = refresher.calls.clock
@@ -33,7 +33,7 @@ def after_refresh(spec: ViewSpec, query: LiveQuery, refresher: Refresher) -> Ite
         problem = f"depends on the current time through {clock}, but is refreshed only when records arrive"
         yield "clock", f'{problem}: pass an interval such as every="10s"'
     if (lost := refresher.ordering.lost) is not None:
-        problem = f"does not keep the order of ORDER BY {lost}, which is not a plain column of the result"
+        problem = f"does not preserve ORDER BY {lost}, which is not a plain column of the result"
         yield "order", f"{problem}: select that value as a column, or sort when you read the view"
 
 

@@ -266,8 +266,7 @@ impl Table {
                 Schema::Declared(own) => Some(own.clone()),
                 Schema::OfTopic(kind) if at == 0 => {
                     let latest = thread.wait(Declared::latest(registry()?, (&topic, true), *kind))??;
-                    let lacks =
-                        || format!("the keys of topic {topic} have no schema in {kind}: declare it with key_schema=");
+                    let lacks = || format!("topic {topic} has no {kind} schema for its keys: pass key_schema=");
                     Some(Arc::new(latest.ok_or_else(|| SendError::Invalid(lacks()))?))
                 }
                 _ => None,

@@ -80,7 +80,7 @@ pub fn parse(
         Ok(timestamp) => Ok(Position::Time(timestamp)),
         Err(_) => Err(PyValueError::new_err(format!(
             "{what} is {}: it must be an offset, a dict of partition: offset, a datetime or ISO 8601, a timedelta or a \
-             duration back from now ('90s', '15m', '12h', '7d'), 'earliest', 'latest', or committed(group_id)",
+             relative time ('90s', '15m', '12h', '7d'), 'earliest', 'latest', or committed(group_id)",
             given.repr()?
         ))),
     }
@@ -94,7 +94,7 @@ pub fn time(origin: &Origin<'_>, topic: &str, given: &Bound<'_, PyAny>, what: &s
     match parse(origin, (topic, None), given, what) {
         Ok(Position::Time(timestamp)) => Ok(timestamp),
         _ => Err(PyValueError::new_err(format!(
-            "{what} is {}: it must be a datetime or ISO 8601, or a timedelta or a duration back from now ('15m', '7d')",
+            "{what} is {}: it must be a datetime or ISO 8601, or a timedelta or a relative time ('15m', '7d')",
             given.repr()?
         ))),
     }

@@ -26,8 +26,8 @@ use strandline_columns::types::laid_out;
 pub use strandline_columns::{Binary, DateFields, Inferred};
 
 /// Why a value may lack a column of the table that was sent. `python/strandline/_sql/hints.py` has the same sentence.
-pub const MOVED_COLUMNS: &str = "A column sent as key= or timestamp= is read back as the key or timestamp column, and \
-                                 stays in the value only with keep=True";
+pub const MOVED_COLUMNS: &str = "If the column was passed to send_table() as key= or timestamp=, read the key or \
+                                 timestamp column: send_table() omits it from the value unless keep=True";
 
 /// The content of a column of a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

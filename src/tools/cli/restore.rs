@@ -55,7 +55,7 @@ fn moment(text: &str, now: Timestamp) -> Result<Timestamp, Failure> {
         Some(Position::Time(moment)) => Ok(moment),
         _ => datetime::parse(text).ok_or_else(|| {
             Failure::Sentence(format!(
-                "--as-of {text}: it must be a time like 2026-03-01T12:00:00Z, or a duration back from now, like 15m"
+                "--as-of {text}: it must be a time like 2026-03-01T12:00:00Z, or a relative time like 15m"
             ))
         }),
     }

@@ -406,7 +406,7 @@ pub(super) fn position(option: &str, text: &str, now: Timestamp) -> Result<Posit
     found.or_else(|| Position::ago(text, now)).or_else(|| datetime::parse(text).map(Position::Time)).ok_or_else(|| {
         format!(
             "{option} {text:?}: it must be earliest, latest, an offset, offsets by partition like 0:100,2:50, a time \
-             like 2013-01-01T05:15:00Z, or a duration back from now like 90s, 15m, 12h or 7d"
+             like 2013-01-01T05:15:00Z, or a relative time like 90s, 15m, 12h or 7d"
         )
     })
 }

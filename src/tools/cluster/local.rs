@@ -118,7 +118,7 @@ pub enum LocalError {
         id: NodeId,
     },
     /// Fewer requests arrived than the broker should refuse.
-    #[error("broker {id} has not rejected or interrupted all requests for this fault after {within:?}")]
+    #[error("broker {id} received too few requests matching this fault within {within:?}")]
     NotRefused {
         /// The broker.
         id: NodeId,

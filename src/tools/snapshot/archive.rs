@@ -100,7 +100,7 @@ pub(super) fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<(), CopyErr
         Ok(true) => Ok(()),
         _ => Err(damaged(
             path,
-            "it is not a complete snapshot: a snapshot needs a new path, or the path of an older snapshot".to_owned(),
+            "not a complete snapshot: specify a new path, or the path of an existing snapshot".to_owned(),
         )),
     }
 }

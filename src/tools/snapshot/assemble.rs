@@ -54,7 +54,7 @@ pub enum CopyError {
     #[error("the metadata cannot be copied: {0}")]
     Image(#[from] strandline_metadata::image::ImageError),
     /// The folder for the copy has other files.
-    #[error("{0} is not empty: specify a new directory")]
+    #[error("directory {0} is not empty: specify a new directory")]
     NotEmpty(PathBuf),
     /// The topic does not exist.
     #[error("topic {0:?} does not exist")]

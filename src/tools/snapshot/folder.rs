@@ -177,7 +177,7 @@ impl Manifest {
     pub fn open(fs: &dyn FileSystem, root: &Path) -> Result<Manifest, CopyError> {
         let path = root.join(MANIFEST);
         let Some(text) = read_file(fs, &path, MAX_LEN).map_err(CopyError::file(&path))? else {
-            return Err(damaged(root, format!("it has no {MANIFEST}: it is not a complete snapshot")));
+            return Err(damaged(root, format!("path does not exist or is not a complete snapshot (no {MANIFEST})")));
         };
         let manifest: Manifest = serde_json::from_slice(&text).map_err(|error| damaged(&path, error.to_string()))?;
         if manifest.format != FORMAT {
@@ -318,7 +318,7 @@ fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<bool, CopyError> {
     }
     let Some(other) = others.into_iter().filter(|name| !is_listed(name)).min() else { return Ok(true) };
     let text = format!(
-        "it is a directory with other files, such as {other}: a snapshot needs a new path, or the path of an older \
+        "the directory contains other files, such as {other}: specify a new path, or the path of an existing \
          snapshot"
     );
     Err(damaged(path, text))

@@ -161,7 +161,7 @@ def test_no_file_of_the_user_is_touched(origin: sl.Cluster, tmp_path: Path) -> N
     own.append("backup/orders-0/notes")
     (tmp_path / own[-1]).write_text("mine")
     for name in ("mine.tar.zst", "mine", "backup"):
-        with pytest.raises(sl.errors.KafkaStorageError, match="a snapshot needs a new path"):
+        with pytest.raises(sl.errors.KafkaStorageError, match="specify a new path"):
             origin.snapshot(tmp_path / name)
     assert [(tmp_path / name).read_text() for name in own] == ["mine"] * len(own)
     assert not list(tmp_path.glob("**/.strandline-*"))

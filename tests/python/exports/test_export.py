@@ -102,7 +102,7 @@ def test_nothing_is_inferred(lake: Lake) -> None:
     assert lake.run(schema=None).written == 0
     lake.send([1])
     for value_format in ("auto", "json", "debezium"):
-        with pytest.raises(sl.JobError, match="an export infers none: declare schema="):
+        with pytest.raises(sl.JobError, match="exports do not infer schemas: pass schema="):
             lake.run(schema=None, value_format=value_format)
     lake.run(schema=None, value_format="text")
     assert lake.column("value") == ['{"n":1}']
@@ -225,12 +225,12 @@ def test_a_file_has_a_hidden_name_where_it_cannot_have_none(files: Lake, monkeyp
     ("options", "sentence", "corrected"),
     [
         ({"format": "csv"}, 'it must be "parquet" or "delta"', {"format": "delta"}),
-        ({"key": "n"}, 'key needs format="delta"', {"key": "n", "format": "delta"}),
+        ({"key": "n"}, 'key requires format="delta"', {"key": "n", "format": "delta"}),
         ({"key": "m", "format": "delta"}, "key names 'm', but the columns are n", {"key": "n", "format": "delta"}),
         ({"errors": "null"}, 'it must be "raise" or "reject"', {"errors": "reject"}),
-        ({"every": 0}, "more than 0", {"every": 1}),
+        ({"every": 0}, "expected a positive interval", {"every": 1}),
         ({"columns": []}, "at least one column", {"columns": ["n"]}),
-        ({"storage_options": {"aws_region": "x"}}, "storage_options need a URL", {}),
+        ({"storage_options": {"aws_region": "x"}}, "storage_options requires a URL", {}),
         ({"partition_by": "dy"}, "partition_by names 'dy', but the columns are n", {}),
         ({"partition_by": ["n", "n"]}, "names a column twice", {}),
         ({"partition_by": "n"}, "at least one must remain", {"partition_by": "n", "columns": ["n", "offset"]}),

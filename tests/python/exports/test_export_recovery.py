@@ -77,7 +77,7 @@ def test_a_new_cluster_appends_other_records_with_a_warning(table: Lake, caplog:
         table.topic = table.cluster.create_topic(table.topic.name)
         table.send([2])
         table.run()
-    assert "that its checkpoint does not cover" in caplog.text
+    assert "that are not covered by its checkpoint" in caplog.text
     assert table.column() == [1, 2]
 
 
@@ -135,7 +135,7 @@ def test_an_existing_table_is_reported_and_kept(table: Lake, caplog: pytest.LogC
     table.send([{"n": 1, "city": "a"}])
     failure(table.export(schema=WITH_CITY), r"pass partition_by=\['city'\]")
     table.run(schema=WITH_CITY, partition_by=["city"])
-    assert "that its checkpoint does not cover" in caplog.text
+    assert "that are not covered by its checkpoint" in caplog.text
     assert table.column() == [0, 1]
 
 
@@ -160,7 +160,7 @@ def test_a_deleted_table_is_written_again(table: Lake, caplog: pytest.LogCapture
         shutil.rmtree(table.target)
         table.send([2])
         until("both rows are written", lambda: run.status().written == 3)
-    assert "lacks rows it had exported" in caplog.text
+    assert "is re-exporting rows that are missing" in caplog.text
     assert table.column() == [1, 2]
 
 
@@ -172,7 +172,7 @@ def test_a_table_that_lost_its_offsets_is_not_duplicated(table: Lake, argument: 
     shutil.rmtree(table.target)
     deltalake.write_deltalake(table.target, rows)
     table.send([2])
-    follow_reset(table.export(), failure(table.export(), "has lost the export's offsets"), argument)
+    follow_reset(table.export(), failure(table.export(), "the export's offsets are missing"), argument)
     assert table.column() == [1, 2]
 
 
@@ -208,7 +208,7 @@ def test_a_violated_constraint_is_not_retried_indefinitely(table: Lake) -> None:
 def test_the_suggested_schema_can_be_pasted(lake: Lake) -> None:
     row = {"n": 1, 'a "b"': [0.5], "key": {"ok": True}, "note": None, "error": "x"}
     lake.send([row])
-    [declaration] = re.findall(r"schema=(\{.*\})", failure(lake.export(schema=None), "infers none"))
+    [declaration] = re.findall(r"schema=(\{.*\})", failure(lake.export(schema=None), "do not infer schemas"))
     lake.run(schema=eval(declaration, {"pa": pa}))
     assert lake.rows().to_pylist() == [row]
 

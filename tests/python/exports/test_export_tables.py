@@ -268,8 +268,8 @@ def test_a_topic_with_the_same_name_takes_precedence(case: Replicated) -> None:
 
 def test_it_never_overwrites_a_foreign_table(case: Replicated, tmp_path: Path) -> None:
     deltalake.write_deltalake(case.path, pa.table({"id": [9]}))
-    failure(case.export(), "did not write.*choose an empty target")
-    with pytest.raises(sl.JobError, match="did not write"):
+    failure(case.export(), "another writer's rows.*choose an empty target")
+    with pytest.raises(sl.JobError, match="another writer's rows"):
         case.export().reset(clear=True)
     assert delta_rows(case.path).to_pylist() == [{"id": 9}]
     case.path = tmp_path / "empty"

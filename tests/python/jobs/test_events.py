@@ -269,7 +269,9 @@ def test_failover(site: Site) -> None:
     if site.stop is not None:
         site.check_next_run(20)
         return
-    with pytest.warns(UserWarning, match="results of the last seconds before it may be missing or repeated") as warned:
+    with pytest.warns(
+        UserWarning, match="results from the seconds before the failover may be missing or duplicated"
+    ) as warned:
         site.catch_up()
     assert len(warned) == 1
     # Only the pipeline has `sl.state`.

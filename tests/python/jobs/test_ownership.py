@@ -43,7 +43,7 @@ def test_an_existing_group_keeps_its_offsets(
     cluster.admin().alter_offsets("billing", {("orders", 0): 1})
     for _ in range(2):
         job(cluster, kind, tmp_path).run(until="latest")
-    assert caplog.text.count("leaves the offsets of consumer group 'billing' alone") == 2
+    assert caplog.text.count("does not commit offsets to consumer group 'billing'") == 2
     assert listed(cluster)["billing"]["lag"] == 0
     cluster.delete_job("billing")
     assert committed(cluster) == [1]
@@ -81,7 +81,7 @@ def test_a_users_state_topic_is_not_a_job(cluster: sl.Cluster, tmp_path: Path, v
     assert not cluster.jobs()
     with pytest.raises(sl.JobError, match="not found"):
         cluster.delete_job("billing")
-    with pytest.raises(sl.JobError, match="records that no job has written"):
+    with pytest.raises(sl.JobError, match="records that were not written by a job"):
         job(cluster, "pipeline", tmp_path).run()
     assert topic.latest_offsets() == [1]
 

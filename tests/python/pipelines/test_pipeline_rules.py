@@ -184,7 +184,7 @@ def test_a_state_that_cannot_be_continued_names_reset(cluster: sl.Cluster, chang
         cluster.create_topic("in")
     send(cluster, [4000, 6000, 6001])
     window = "2s" if change == "window" else "1s"
-    with pytest.raises(sl.PipelineError, match=r"reset\(\) to discard its state"):
+    with pytest.raises(sl.PipelineError, match=r"reset\(\) to discard its state.*duplicated; reset\(clear=True\)"):
         run(cluster, window=window)
     pipeline(cluster).reset(start="latest")
     send(cluster, [8000, 10_000])
@@ -307,6 +307,6 @@ def test_a_state_without_watermarks_goes_on_with_its_open_windows(cluster: sl.Cl
     cluster.create_topic("p-state", cleanup_policy="compact")
     with cluster.producer() as producer:
         producer.send("p-state", state, key="p")
-    with pytest.raises(sl.PipelineError, match="its window in ms changed from 1000 to 2000"):
+    with pytest.raises(sl.PipelineError, match=r"its window \(ms\) changed from 1000 to 2000"):
         run(cluster, window="2s")
     assert run(cluster) == [1500, 1600]

@@ -106,8 +106,8 @@ def test_an_error_names_the_row_the_field_the_value_and_the_type(topic: Subject,
 def test_a_field_that_is_missing_gets_its_default_or_is_refused(topic: Subject, form: Any) -> None:
     topic.producer.send(topic.topic, {"item": "tea"}, schema=Order, value_format=form).result()
     assert topic.rows("json" if form == "json" else "schema") == [{"item": "tea", "count": 1, "tip": None}]
-    for row, problem in [({}, "item is missing"), ({"item": None}, "item is null")]:
-        with pytest.raises(ValueError, match=f"field {problem}: it must be string"):
+    for row, problem in [({}, "item is required: expected"), ({"item": None}, "item is null: it must be")]:
+        with pytest.raises(ValueError, match=f"field {problem} string"):
             topic.producer.send(topic.topic, row, schema=Order, value_format=form)
 
 
@@ -324,9 +324,9 @@ def test_a_column_that_the_schema_names_stays_in_the_value(topic: Subject, conve
 
 
 def test_send_uses_the_latest_schema_of_its_topic(topic: Subject) -> None:
-    with pytest.raises(ValueError, match="no schema in Avro") as refusal:
+    with pytest.raises(ValueError, match="no Avro schema") as refusal:
         topic.producer.send(topic.topic, {"item": "tea"}, value_format="avro")
-    pasted = eval(f"dict({str(refusal.value).partition('Declare it: ')[2]})", {"pa": pa})
+    pasted = eval(f"dict({str(refusal.value).partition(': pass ')[2]})", {"pa": pa})
     topic.producer.send(topic.topic, {"item": "tea"}, value_format="avro", **pasted)
     topic.producer.send(topic.topic, {"item": "cake"}, value_format="avro")
     topic.register(record(topic.topic, item=["null", "string"], tip=(["null", "double"], None)))

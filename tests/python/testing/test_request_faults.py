@@ -38,7 +38,7 @@ def test_an_error_that_is_not_retriable_is_raised(cluster: sl.Cluster) -> None:
             with pytest.raises(sl.errors.MessageTooLargeError):
                 producer.send("t", "0").result()
         assert fault.remaining is None
-        with pytest.raises(TimeoutError, match="has not rejected or interrupted all requests"):
+        with pytest.raises(TimeoutError, match="received too few requests matching this fault"):
             fault.wait(timeout=0.05)
         fault.end()
         assert producer.send("t", "0").result().offset == 0

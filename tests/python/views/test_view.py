@@ -87,8 +87,8 @@ def test_a_start_writes_only_what_differs_from_the_topic(cluster: sl.Cluster, va
 @pytest.mark.parametrize(
     ("query", "options", "sentence"),
     [
-        (TOTALS, {}, "its result has 3 rows: give key="),
-        ("SELECT 'x' AS k, amount FROM orders", {"key": "k"}, 'several rows of its result have the key {"k":"x"}'),
+        (TOTALS, {}, "the query returns 3 rows: set key="),
+        ("SELECT 'x' AS k, amount FROM orders", {"key": "k"}, 'multiple result rows have the key {"k":"x"}'),
         (TOTALS, {"key": "custmer"}, "key is 'custmer', but the result has only the columns customer, total"),
         ("SELECT amount, amount FROM orders", {"key": "amount"}, "duplicate column names"),
         ("SELECT amont FROM orders", {}, 'Referenced column "amont" not found'),
@@ -100,7 +100,7 @@ def test_a_start_writes_only_what_differs_from_the_topic(cluster: sl.Cluster, va
         (
             "SELECT customer, amount / sum(amount) OVER () AS share FROM orders",
             {"key": "customer", "by": "customer"},
-            "by='customer' declares that .* but the whole query has the row",
+            "by='customer' declares that .* but the full query returns the row",
         ),
     ],
 )
@@ -115,7 +115,7 @@ def test_wrong_arguments_are_refused_at_once(cluster: sl.Cluster) -> None:
         cluster.view("v", TOTALS, key="total", by="customer")
     with pytest.raises(TypeError, match="keys is 'customer': a keyword must be a table, or one of key"):
         cluster.view("v", TOTALS, keys="customer")
-    with pytest.raises(ValueError, match="it must be a valid topic name"):
+    with pytest.raises(ValueError, match="the name must be 1 to 240 ASCII letters"):
         cluster.view("a b", TOTALS)
 
 
@@ -228,7 +228,7 @@ def test_a_data_dir_has_the_views_of_its_cluster(tmp_path: Path) -> None:
         cluster.view("v", TOTALS, key="customer").run(until="latest")
         with pytest.raises(ValueError, match="has only its current rows"):
             cluster.sql("FROM views.v", end="1h")
-        with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="no such view has run"):
+        with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="view not found"):
             cluster.sql("FROM views.other")
     assert sl.open_log(tmp_path).sql("SELECT sum(total) FROM views.V").fetchall() == [(8,)]
 

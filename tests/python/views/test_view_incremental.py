@@ -91,7 +91,7 @@ def test_a_key_shared_by_two_groups_is_rejected_with_the_group_by_columns(cluste
     with stepped(cluster.view("v", f"SELECT customer, code, count(*) {ORDERS} GROUP BY ALL", key="customer")) as view:
         view.step()
         put(cluster, "orders", {2: order(1, 5, code="2")})
-        with pytest.raises(ValueError, match=r"several rows .* key=\['customer', 'code'\]"):
+        with pytest.raises(ValueError, match=r"multiple result rows .* key=\['customer', 'code'\]"):
             view.step()
     with pytest.raises(sl.JobError, match="GROUP BY columns: key='code'"):
         cluster.view("w", f"SELECT 'x' AS label, code, count(*) {ORDERS} GROUP BY ALL LIMIT 5").run(until="latest")

@@ -55,7 +55,7 @@ def test_a_downstream_view_sees_the_order_and_its_changes(cluster: sl.Cluster) -
 @pytest.mark.parametrize(
     ("query", "options", "warning", "count"),
     [
-        (f"{TOTALS} ORDER BY max(amount)", {}, "does not keep the order of ORDER BY max(amount)", 1),
+        (f"{TOTALS} ORDER BY max(amount)", {}, "does not preserve ORDER BY max(amount)", 1),
         ("SELECT shop FROM sales WHERE timestamp > ago(INTERVAL 1 DAY)", {}, "current time through ago()", 1),
         ("SELECT shop FROM sales WHERE timestamp < now()", {"every": "1h"}, "current time", 0),
         ("SELECT shop FROM sales", {"start": "1h"}, "current time through start='1h'", 1),

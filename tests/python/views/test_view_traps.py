@@ -170,7 +170,7 @@ def test_rows_before_the_log_start_leave(cluster: sl.Cluster, table: str, caplog
         assert "sl.state" not in caplog.text
         cluster.admin().delete_records({("orders", 0): 2})
         assert len(view.checked_step()) == 2
-        assert caplog.text.count("lacks the records of orders-0 before offset 2") == 1
+        assert caplog.text.count("is missing records from orders-0 before offset 2") == 1
         assert "sl.state" in caplog.text
 
 

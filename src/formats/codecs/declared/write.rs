@@ -374,7 +374,7 @@ impl<'a> Writer<'a> {
             Missing::Json(json) => {
                 self.field(field, Datum::Json(json), first, fields).map_err(|it| format!(".{}{it}", field.name))
             }
-            Missing::Refused => Err(format!(".{} is missing: it must be {}", field.name, self.expected(field.kind))),
+            Missing::Refused => Err(format!(".{} is required: expected {}", field.name, self.expected(field.kind))),
         }
     }
 
