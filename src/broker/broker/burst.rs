@@ -25,58 +25,58 @@ pub(super) type Appended = (PartitionProduceResponse, Option<(Arc<Partition>, Re
 
 /// The batches of a request, with its version and its `acks`.
 pub(super) struct Offer {
-    pub(super) kind: (i16, i16),
+    pub(super) version_and_acks: (i16, i16),
     pub(super) batches: Vec<(RequestedPartition, Bytes)>,
 }
 
 /// Requests of one kind that follow each other.
 #[derive(Debug, Default)]
 pub(super) struct Burst {
-    kind: Option<(i16, i16)>,
+    version_and_acks: Option<(i16, i16)>,
     partitions: HashMap<RequestedPartition, Queue>,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
-    offered: Vec<Bytes>,
-    appended: VecDeque<Appended>,
+    batches: Vec<Bytes>,
+    results: VecDeque<Appended>,
 }
 
 /// What the request whose turn it is does with its batch.
 pub(super) enum Step {
     /// An earlier request has appended it.
-    Done(Appended),
+    AlreadyAppended(Appended),
     /// It may append these, of which the first is its own.
-    Join(Vec<Bytes>),
-    Alone,
+    AppendCoalesced(Vec<Bytes>),
+    AppendAlone,
 }
 
 impl Burst {
     /// Returns the step for the next batch of a partition. It must be called once for each offered batch, in order.
-    pub(super) fn step(&mut self, partition: &RequestedPartition) -> Step {
-        let Some(queue) = self.partitions.get_mut(partition) else { return Step::Alone };
-        match (queue.appended.pop_front(), std::mem::take(&mut queue.offered)) {
-            (Some(appended), _) => Step::Done(appended),
-            (None, offered) if offered.len() > 1 => Step::Join(offered),
-            (None, _) => Step::Alone,
+    pub(super) fn next_step(&mut self, partition: &RequestedPartition) -> Step {
+        let Some(queue) = self.partitions.get_mut(partition) else { return Step::AppendAlone };
+        match (queue.results.pop_front(), std::mem::take(&mut queue.batches)) {
+            (Some(result), _) => Step::AlreadyAppended(result),
+            (None, batches) if batches.len() > 1 => Step::AppendCoalesced(batches),
+            (None, _) => Step::AppendAlone,
         }
     }
 
-    /// Keeps the results of [`Step::Join`], and returns the first one.
-    pub(super) fn joined(&mut self, partition: &RequestedPartition, appended: Vec<Appended>) -> Option<Appended> {
+    /// Keeps the results of [`Step::AppendCoalesced`], and returns the first one.
+    pub(super) fn store_results(&mut self, partition: &RequestedPartition, results: Vec<Appended>) -> Option<Appended> {
         let queue = self.partitions.get_mut(partition)?;
-        queue.appended = appended.into();
-        queue.appended.pop_front()
+        queue.results = results.into();
+        queue.results.pop_front()
     }
 
-    fn add(&mut self, Offer { kind, batches }: Offer) -> bool {
-        if *self.kind.get_or_insert(kind) != kind {
+    fn try_add(&mut self, Offer { version_and_acks, batches }: Offer) -> bool {
+        if *self.version_and_acks.get_or_insert(version_and_acks) != version_and_acks {
             return false;
         }
         for (partition, batch) in batches {
             let queue = self.partitions.entry(partition).or_default();
-            if queue.offered.len() < MAX_BATCHES {
-                queue.offered.push(batch);
+            if queue.batches.len() < MAX_BATCHES {
+                queue.batches.push(batch);
             }
         }
         true
@@ -96,27 +96,30 @@ impl Drop for Gathering<'_> {
 
 impl Connection {
     /// Begins a burst.
-    pub fn gather(&self) -> Gathering<'_> {
+    pub fn begin_burst(&self) -> Gathering<'_> {
         *self.burst.lock() = Some(Arc::default());
         Gathering(self)
     }
 
     /// Waits until the produce requests that have begun have appended their batches.
-    pub async fn appended(&self) {
-        drop(self.turn.lock().await);
+    pub async fn wait_for_appends(&self) {
+        drop(self.append_lock.lock().await);
     }
 
     /// Adds a request to the burst that is being gathered, and returns the burst when that is over. A request without an
     /// offer, or of another kind, gets none, and a new burst begins after it: no batch may overtake it.
-    pub(super) async fn offer(&self, offer: impl FnOnce() -> Option<Offer>) -> Option<Arc<Mutex<Burst>>> {
+    pub(super) async fn join_burst(
+        &self,
+        collect_batches: impl FnOnce() -> Option<Offer>,
+    ) -> Option<Arc<Mutex<Burst>>> {
         let burst = self.burst.lock().clone()?;
-        let is_added = offer().is_some_and(|offer| burst.lock().add(offer));
+        let is_added = collect_batches().is_some_and(|request| burst.lock().try_add(request));
         if !is_added {
             *self.burst.lock() = Some(Arc::default());
         }
         // Unlike tokio's `yield_now`, this leaves no wake-up with the runtime.
-        let mut has_stopped = false;
-        poll_fn(|context| match std::mem::replace(&mut has_stopped, true) {
+        let mut has_yielded = false;
+        poll_fn(|context| match std::mem::replace(&mut has_yielded, true) {
             true => Poll::Ready(()),
             false => {
                 context.waker().wake_by_ref();

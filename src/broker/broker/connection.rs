@@ -72,7 +72,7 @@ pub struct Connection {
     pub(super) burst: Mutex<Option<Arc<Mutex<Burst>>>>,
     /// Held by the request that may write now. Requests start in their order and this lock is fair, so the writes of
     /// one connection are appended in the order in which they were sent, even if the first of them must open a log.
-    pub(super) turn: tokio::sync::Mutex<RefusedBatches>,
+    pub(super) append_lock: tokio::sync::Mutex<RefusedBatches>,
     /// Held by the fetch that may read now, until it has its response. So a later fetch never shows an older state.
     pub(super) reading: tokio::sync::Mutex<()>,
     /// Whether an injected fault has held or delayed one of its requests. Later requests then wait for `held`.

@@ -198,7 +198,7 @@ impl Broker {
             waited: AtomicU64::new(0),
             _counted: counted,
             burst: parking_lot::Mutex::default(),
-            turn: tokio::sync::Mutex::default(),
+            append_lock: tokio::sync::Mutex::default(),
             reading: tokio::sync::Mutex::default(),
             was_held: AtomicBool::new(false),
             held: tokio::sync::Mutex::default(),

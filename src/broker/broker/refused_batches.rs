@@ -28,7 +28,7 @@ pub(super) struct Sequence {
 
 impl Sequence {
     /// Returns the sequence of a batch; `None` if its producer is not idempotent.
-    pub(super) fn of(batch: &Batch<'_>) -> Option<Sequence> {
+    pub(super) fn from_batch(batch: &Batch<'_>) -> Option<Sequence> {
         let producer = (batch.producer_id(), batch.producer_epoch());
         (producer.0 >= 0).then(|| Sequence { producer, first: batch.base_sequence(), last: batch.last_sequence() })
     }
@@ -40,26 +40,30 @@ pub(super) struct RefusedBatches(HashMap<RequestedPartition, (Sequence, ErrorCod
 
 impl RefusedBatches {
     /// Returns the error for a batch that follows a refused one.
-    pub(super) fn check(&mut self, partition: &RequestedPartition, batch: Sequence) -> Option<ErrorCode> {
+    pub(super) fn take_inherited_error(
+        &mut self,
+        partition: &RequestedPartition,
+        batch: Sequence,
+    ) -> Option<ErrorCode> {
         if self.0.is_empty() {
             return None;
         }
         let (refused, code) = self.0.remove(partition)?;
-        let follows = refused.producer == batch.producer && refused.last.wrapping_add(1) & i32::MAX == batch.first;
-        follows.then_some(code)
+        let is_successor = refused.producer == batch.producer && refused.last.wrapping_add(1) & i32::MAX == batch.first;
+        is_successor.then_some(code)
     }
 
     /// Returns whether a refused batch of this partition is remembered.
-    pub(super) fn has(&self, partition: &RequestedPartition) -> bool {
+    pub(super) fn contains(&self, partition: &RequestedPartition) -> bool {
         self.0.contains_key(partition)
     }
 
     /// Records the result of a batch.
-    pub(super) fn note(&mut self, partition: RequestedPartition, batch: Sequence, code: ErrorCode) {
+    pub(super) fn record_result(&mut self, partition: RequestedPartition, batch: Sequence, code: ErrorCode) {
         if code.retriable() && self.0.len() < MAX_PARTITIONS {
             // The name is copied, because it would keep its whole request in memory.
-            let (name, id, index) = partition;
-            self.0.insert((Str::from(name.to_string()), id, index), (batch, code));
+            let (topic_name, topic_id, index) = partition;
+            self.0.insert((Str::from(topic_name.to_string()), topic_id, index), (batch, code));
         }
     }
 }
@@ -74,8 +78,8 @@ mod tests {
     fn send(refused: &mut RefusedBatches, index: i32, (epoch, first): (i16, i32), code: ErrorCode) -> ErrorCode {
         let partition = (Str::from("flights"), Uuid::ZERO, index);
         let batch = Sequence { producer: (7, epoch), first, last: first };
-        let code = refused.check(&partition, batch).unwrap_or(code);
-        refused.note(partition, batch, code);
+        let code = refused.take_inherited_error(&partition, batch).unwrap_or(code);
+        refused.record_result(partition, batch, code);
         code
     }
 

@@ -207,7 +207,7 @@ impl Server {
                 shutdown: shutdown.clone(),
                 max_idle,
                 reader: FrameReader::new(intake.clone()),
-                place,
+                permit: place,
             };
             shutdown.spawn(connection::serve(session, stream, peer));
             let pause = if is_client { broker.access().count_connection() } else { Duration::ZERO };

@@ -9,10 +9,10 @@ use strandline_protocol::ApiKey;
 use super::alarm::Alarm;
 
 /// How many requests of one connection may be in progress.
-pub(super) const PIPELINED: usize = 64;
+pub(super) const MAX_IN_FLIGHT_REQUESTS: usize = 64;
 /// How many bytes the requests of one connection and the waiting responses may hold before the next request is read.
 /// One request is always read.
-pub(super) const HELD: usize = 1 << 20;
+pub(super) const MAX_BUFFERED_BYTES: usize = 1 << 20;
 
 /// The kind of a request, which decides what may begin while it is in progress. No response may show an older state than
 /// the one before it, so a request that reads overlaps only with those that keep their order themselves.
@@ -66,7 +66,7 @@ pub(super) enum Slot {
 
 pub(super) struct Work {
     pub(super) reply: ReplyFuture,
-    bytes: usize,
+    request_bytes: usize,
     pub(super) overlap: Overlap,
     pub(super) has_begun: bool,
     /// `None` if it is polled at each event of the connection.
@@ -75,15 +75,15 @@ pub(super) struct Work {
 
 impl Work {
     #[inline]
-    pub(super) fn new(reply: ReplyFuture, bytes: usize, overlap: Overlap, is_first: bool) -> Work {
+    pub(super) fn new(reply: ReplyFuture, request_bytes: usize, overlap: Overlap, is_first: bool) -> Work {
         // Only produce requests wait in large numbers, and a lock keeps their order.
         let alarm = (overlap == Overlap::Produce && !is_first).then(Alarm::default);
-        Work { reply, bytes, overlap, has_begun: false, alarm }
+        Work { reply, request_bytes, overlap, has_begun: false, alarm }
     }
 
     /// Polls a request of a burst for the first time. It needs no waker, because all are polled when the burst is complete.
     #[inline]
-    pub(super) fn offer(&mut self) -> Poll<Reply> {
+    pub(super) fn poll_without_waker(&mut self) -> Poll<Reply> {
         self.has_begun = true;
         self.reply.as_mut().poll(&mut Context::from_waker(Waker::noop()))
     }
@@ -101,9 +101,9 @@ impl Work {
 impl Slot {
     /// Returns about how many bytes it keeps in memory.
     #[inline]
-    pub(super) fn holds(&self) -> usize {
+    pub(super) fn buffered_bytes(&self) -> usize {
         match self {
-            Slot::Working(work) => work.bytes,
+            Slot::Working(work) => work.request_bytes,
             Slot::Done(Reply::Send(frame) | Reply::Last(frame, _) | Reply::Mute(Some(frame), _)) => frame.len(),
             Slot::Done(Reply::Nothing | Reply::Mute(None, _) | Reply::Close(_) | Reply::NotController) => 0,
         }
@@ -113,7 +113,7 @@ impl Slot {
 /// A queue of requests, in the order of their arrival.
 pub(super) trait Pipeline: Default {
     /// Classifies a request.
-    fn overlap_of(listener: Listener, frame: &[u8]) -> Overlap;
+    fn classify(listener: Listener, frame: &[u8]) -> Overlap;
     fn is_empty(&self) -> bool;
     /// Returns whether another request may be read.
     fn may_read(&self) -> bool;
@@ -134,7 +134,7 @@ pub(super) trait Pipeline: Default {
 /// The pipeline of a broker with a local disk. Few requests are in progress, so scanning them is cheapest.
 impl Pipeline for VecDeque<Slot> {
     #[inline]
-    fn overlap_of(listener: Listener, frame: &[u8]) -> Overlap {
+    fn classify(listener: Listener, frame: &[u8]) -> Overlap {
         Overlap::of(listener, frame)
     }
 
@@ -145,7 +145,7 @@ impl Pipeline for VecDeque<Slot> {
 
     #[inline]
     fn may_read(&self) -> bool {
-        self.len() < PIPELINED && self.iter().map(Slot::holds).sum::<usize>() < HELD
+        self.len() < MAX_IN_FLIGHT_REQUESTS && self.iter().map(Slot::buffered_bytes).sum::<usize>() < MAX_BUFFERED_BYTES
     }
 
     #[inline]
@@ -197,8 +197,8 @@ impl Pipeline for VecDeque<Slot> {
 }
 
 /// Returns whether a request may begin after these.
-fn may_begin<'a>(mut before: impl Iterator<Item = &'a Slot>, next: Overlap) -> bool {
-    before.all(|slot| match slot {
+fn may_begin<'a>(mut earlier: impl Iterator<Item = &'a Slot>, next: Overlap) -> bool {
+    earlier.all(|slot| match slot {
         Slot::Working(work) => work.overlap.allows(next),
         Slot::Done(_) => true,
     })

@@ -16,7 +16,7 @@ use strandline_broker::{Listener, Reply};
 use strandline_protocol::ApiKey;
 use tokio::task::coop::unconstrained;
 
-use super::pipeline::{HELD, Overlap, PIPELINED, Pipeline, Slot};
+use super::pipeline::{MAX_BUFFERED_BYTES, MAX_IN_FLIGHT_REQUESTS, Overlap, Pipeline, Slot};
 
 /// How many bytes the writes that wait for a round may hold.
 const MAX_WRITE_BYTES: usize = 32 << 20;
@@ -57,8 +57,10 @@ struct Held {
 impl Held {
     fn of(slot: &Slot, is_write: bool) -> Held {
         match is_write {
-            true => Held { by_writes: slot.holds() + WRITE_OVERHEAD, by_others: 0 },
-            false => Held { by_writes: 0, by_others: slot.holds().max(HELD / PIPELINED) },
+            true => Held { by_writes: slot.buffered_bytes() + WRITE_OVERHEAD, by_others: 0 },
+            false => {
+                Held { by_writes: 0, by_others: slot.buffered_bytes().max(MAX_BUFFERED_BYTES / MAX_IN_FLIGHT_REQUESTS) }
+            }
         }
     }
 
@@ -116,7 +118,7 @@ impl RoundPipeline {
 }
 
 impl Pipeline for RoundPipeline {
-    fn overlap_of(listener: Listener, frame: &[u8]) -> Overlap {
+    fn classify(listener: Listener, frame: &[u8]) -> Overlap {
         let key = frame.first_chunk().and_then(|key| ApiKey::from_i16(i16::from_be_bytes(*key)));
         match key {
             Some(ApiKey::OffsetCommit | ApiKey::Heartbeat) if listener == Listener::Client => Overlap::Group,
@@ -129,7 +131,7 @@ impl Pipeline for RoundPipeline {
     }
 
     fn may_read(&self) -> bool {
-        self.held.by_writes < MAX_WRITE_BYTES && self.held.by_others < HELD
+        self.held.by_writes < MAX_WRITE_BYTES && self.held.by_others < MAX_BUFFERED_BYTES
     }
 
     fn may_begin(&self, next: Overlap) -> bool {
@@ -260,7 +262,8 @@ mod tests {
 
     #[test]
     fn writes_are_limited_by_bytes_and_other_requests_as_on_a_local_disk() {
-        let limits = [(Overlap::Produce, 1 << 20, 32), (Overlap::Group, 0, 8192), (Overlap::Fetch, 100, PIPELINED)];
+        let limits =
+            [(Overlap::Produce, 1 << 20, 32), (Overlap::Group, 0, 8192), (Overlap::Fetch, 100, MAX_IN_FLIGHT_REQUESTS)];
         for (overlap, bytes, expected) in limits {
             let mut harness = Harness::default();
             while harness.pipeline.may_read() {

@@ -40,7 +40,7 @@ impl Room {
 
 impl Slice {
     pub(super) fn add_to(mut self, rows: &mut Rows<'_>) -> Result<(), ScanError> {
-        rows.add(&self.partition, &self.bytes, self.range, self.aborted.as_mut())
+        rows.add_chunk(&self.partition, &self.bytes, self.range, self.aborted.as_mut())
     }
 
     /// Keeps the record batches that use up the room, and returns the others. A slice with aborted transactions stays

@@ -342,7 +342,7 @@ impl ScanReader {
         (rows.times, rows.selection) = (self.times, selection.as_ref());
         while rows.len() < self.batch_rows
             && (rows.len() as u64) < self.left
-            && rows.bytes() < BATCH_BYTES
+            && rows.buffered_bytes() < BATCH_BYTES
             && let Some(slice) = self.next_chunk()?
         {
             slice.add_to(&mut rows)?;

@@ -29,7 +29,7 @@ use strandline_columns::{BadValue, JsonBuilder, Misfit, Reason};
 
 /// The largest decompressed size of one record batch, and about the size of one block of decompressed batches: views
 /// have 32-bit positions.
-const UNPACKED_LIMIT: usize = 1 << 30;
+const MAX_DECOMPRESSED_BYTES: usize = 1 << 30;
 
 /// Why a valid value may not fit its column, and what to do.
 const FROM_SAMPLE: &str = "its type was inferred from other records, so pass a schema that covers all values";
@@ -39,10 +39,10 @@ pub(super) struct Rows<'a> {
     shape: &'a Shape,
     schema: SchemaRef,
     /// The partitions of the rows: each with the index after its last row.
-    origins: Vec<(Arc<TopicPartition>, usize)>,
+    partition_runs: Vec<(Arc<TopicPartition>, usize)>,
     offsets: Vec<Offset>,
     timestamps: Vec<i64>,
-    timed: NullBufferBuilder,
+    timestamp_validity: NullBufferBuilder,
     key: Option<ColumnBuilder>,
     value: Option<ColumnBuilder>,
     headers: Option<HeadersBuilder>,
@@ -50,19 +50,19 @@ pub(super) struct Rows<'a> {
     /// The value's fields, and the column of each.
     json: Option<(Vec<usize>, JsonBuilder)>,
     /// The same for a value with a schema.
-    schemas: Option<(Vec<usize>, SchemaBuilder)>,
+    schema_values: Option<(Vec<usize>, SchemaBuilder)>,
     /// The column of keys with a schema.
-    keys: Option<SchemaBuilder>,
+    schema_keys: Option<SchemaBuilder>,
     json_keys: Option<JsonKeys>,
     /// Whether any record has a value.
     has_values: bool,
     blocks: Vec<Buffer>,
-    held: usize,
+    block_bytes: usize,
     /// Copied bytes, which become a block when the rows are finished.
-    gathered: Vec<u8>,
+    copy_buffer: Vec<u8>,
     /// The largest number of rows; later records are not parsed.
-    most: usize,
-    /// The timestamps of the records that [`Rows::add`] takes.
+    max_rows: usize,
+    /// The timestamps of the records that [`Rows::add_chunk`] takes.
     pub(super) times: Times,
     /// The offsets that it takes, if not all.
     pub(super) selection: Option<&'a Selection>,
@@ -82,42 +82,44 @@ pub(super) struct Finished {
 }
 
 impl<'a> Rows<'a> {
-    /// Collects up to `most` rows of this shape, whose schema is `schema`. With `whole`, a value in a field that was
+    /// Collects up to `max_rows` rows of this shape, whose schema is `schema`. With `strict_nulls`, a value in a field that was
     /// inferred to be always null is a misfit; otherwise such a field is text.
-    pub(super) fn new(shape: &'a Shape, schema: SchemaRef, most: usize, whole: bool) -> Rows<'a> {
-        let has = |column| shape.columns.iter().any(|(_, shown)| *shown == column);
-        let (json, schemas) = match (shape.json_wanted(whole), &shape.schemas) {
-            (Some((shown, schema)), Some(schemas)) => {
-                (None, Some((shown, SchemaBuilder::new(schemas, schema, shape.inferred))))
+    pub(super) fn new(shape: &'a Shape, schema: SchemaRef, max_rows: usize, strict_nulls: bool) -> Rows<'a> {
+        let is_projected = |column| shape.columns.iter().any(|(_, projected)| *projected == column);
+        let (json, schema_values) = match (shape.json_wanted(strict_nulls), &shape.schemas) {
+            (Some((projected, schema)), Some(schemas)) => {
+                (None, Some((projected, SchemaBuilder::new(schemas, schema, shape.inferred))))
             }
-            (wanted, _) => (wanted.map(|(shown, schema)| (shown, JsonBuilder::new(&schema, shape.inferred))), None),
+            (wanted, _) => {
+                (wanted.map(|(projected, schema)| (projected, JsonBuilder::new(&schema, shape.inferred))), None)
+            }
         };
-        let keys = shape.key_schemas.as_ref().filter(|_| has(Column::Key)).map(|(schemas, _)| {
+        let schema_keys = shape.key_schemas.as_ref().filter(|_| is_projected(Column::Key)).map(|(schemas, _)| {
             let wanted = Schema::new(vec![Field::new(KEY, shape.key_type(), true)]);
             SchemaBuilder::new(schemas, Arc::new(wanted), Inferred::Types)
         });
-        let json_keys = shape.key_json.as_ref().filter(|_| has(Column::Key)).map(JsonKeys::new);
+        let json_keys = shape.key_json.as_ref().filter(|_| is_projected(Column::Key)).map(JsonKeys::new);
         Rows {
             shape,
             schema,
-            origins: Vec::new(),
+            partition_runs: Vec::new(),
             offsets: Vec::new(),
             timestamps: Vec::new(),
-            timed: NullBufferBuilder::new(0),
-            key: (has(Column::Key) && keys.is_none() && json_keys.is_none())
+            timestamp_validity: NullBufferBuilder::new(0),
+            key: (is_projected(Column::Key) && schema_keys.is_none() && json_keys.is_none())
                 .then(|| ColumnBuilder::new(shape.key, shape.binary)),
-            value: has(Column::Value).then(|| ColumnBuilder::new(shape.value, shape.binary)),
-            headers: has(Column::Headers).then(HeadersBuilder::new),
-            tombstones: has(Column::Tombstone).then(|| BooleanBufferBuilder::new(0)),
+            value: is_projected(Column::Value).then(|| ColumnBuilder::new(shape.value, shape.binary)),
+            headers: is_projected(Column::Headers).then(HeadersBuilder::new),
+            tombstones: is_projected(Column::Tombstone).then(|| BooleanBufferBuilder::new(0)),
             json,
-            schemas,
-            keys,
+            schema_values,
+            schema_keys,
             json_keys,
             has_values: false,
             blocks: Vec::new(),
-            held: 0,
-            gathered: Vec::new(),
-            most,
+            block_bytes: 0,
+            copy_buffer: Vec::new(),
+            max_rows,
             times: Times::default(),
             selection: None,
             selected: None,
@@ -130,127 +132,136 @@ impl<'a> Rows<'a> {
     }
 
     /// Returns about how many bytes are held, in blocks and copies.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn buffered_bytes(&self) -> usize {
         let columns = self.key.iter().chain(&self.value).map(ColumnBuilder::copied).sum::<usize>();
         let columns = columns + self.json.as_ref().map_or(0, |(_, json)| json.copied());
-        let with_schemas = self.schemas.iter().map(|(_, values)| values).chain(&self.keys);
+        let with_schemas = self.schema_values.iter().map(|(_, values)| values).chain(&self.schema_keys);
         let columns = columns + with_schemas.map(SchemaBuilder::size).sum::<usize>();
-        self.held + columns + self.headers.as_ref().map_or(0, HeadersBuilder::copied)
+        self.block_bytes + columns + self.headers.as_ref().map_or(0, HeadersBuilder::copied)
     }
 
     /// Adds the records of `bytes`, whole batches of `partition`, with offsets in `range`.
-    pub(super) fn add(
+    pub(super) fn add_chunk(
         &mut self,
         partition: &Arc<TopicPartition>,
         bytes: &Bytes,
         range: Range<Offset>,
         mut aborted: Option<&mut Aborted>,
     ) -> Result<(), ScanError> {
-        let wrong = |source| ScanError::Batch { partition: TopicPartition::clone(partition), source };
-        let mut unpacked = Vec::new();
-        let mut waiting: Vec<(Batch<'_>, Range<usize>)> = Vec::new();
-        let mut plain = false;
-        let mut at = 0;
+        let batch_error = |source| ScanError::Batch { partition: TopicPartition::clone(partition), source };
+        let mut decompressed = Vec::new();
+        let mut pending: Vec<(Batch<'_>, Range<usize>)> = Vec::new();
+        let mut is_chunk_referenced = false;
+        let mut position = 0;
         self.selected = self.selection.map(|selection| selection.within(partition.partition, &range));
         for batch in batches(bytes) {
-            let batch = batch.map_err(wrong)?;
-            let body = at + batch.size_in_bytes() - batch.body_bytes().len();
-            at += batch.size_in_bytes();
+            let batch = batch.map_err(batch_error)?;
+            let body = position + batch.size_in_bytes() - batch.body_bytes().len();
+            position += batch.size_in_bytes();
             let dropped = match &mut aborted {
-                Some(aborted) => aborted.drops(&batch).map_err(wrong)?,
+                Some(aborted) => aborted.drops(&batch).map_err(batch_error)?,
                 None => false,
             };
             let offsets = batch.base_offset()..batch.next_offset();
-            let is_unselected = self.selection.is_some_and(|it| it.within(partition.partition, &offsets).is_empty());
+            let is_unselected =
+                self.selection.is_some_and(|selection| selection.within(partition.partition, &offsets).is_empty());
             let dropped = dropped || is_unselected || self.times.excludes(&batch);
             if dropped || batch.is_control() || batch.last_offset() < range.start || batch.base_offset() >= range.end {
                 continue;
             }
             if batch.is_compressed() {
-                let start = unpacked.len();
-                batch.decompress_into(UNPACKED_LIMIT, &mut unpacked).map_err(wrong)?;
-                waiting.push((batch, start..unpacked.len()));
-                if unpacked.len() < UNPACKED_LIMIT {
+                let start = decompressed.len();
+                batch.decompress_into(MAX_DECOMPRESSED_BYTES, &mut decompressed).map_err(batch_error)?;
+                pending.push((batch, start..decompressed.len()));
+                if decompressed.len() < MAX_DECOMPRESSED_BYTES {
                     continue;
                 }
             }
             // Rows are in the order of their offsets, so the pending compressed batches come first.
-            self.walk_unpacked(std::mem::take(&mut unpacked), &mut waiting, &range, &mut plain, bytes)
-                .map_err(wrong)?;
+            self.flush_decompressed(
+                std::mem::take(&mut decompressed),
+                &mut pending,
+                &range,
+                &mut is_chunk_referenced,
+                bytes,
+            )
+            .map_err(batch_error)?;
             if !batch.is_compressed() {
                 // An uncompressed batch is viewed in the chunk itself.
-                plain = true;
-                self.walk(&batch, bytes, body..at, &range).map_err(wrong)?;
+                is_chunk_referenced = true;
+                self.add_batch(&batch, bytes, body..position, &range).map_err(batch_error)?;
             }
         }
-        self.walk_unpacked(unpacked, &mut waiting, &range, &mut plain, bytes).map_err(wrong)?;
-        if plain {
+        self.flush_decompressed(decompressed, &mut pending, &range, &mut is_chunk_referenced, bytes)
+            .map_err(batch_error)?;
+        if is_chunk_referenced {
             self.push_block(Buffer::from(bytes.clone()));
         }
-        self.note_origin(partition);
+        self.extend_partition_run(partition);
         Ok(())
     }
 
-    /// Adds the records of a batch from a consumer; not to be mixed with [`Rows::add`]. The bytes are copied into one
+    /// Adds the records of a batch from a consumer; not to be mixed with [`Rows::add_chunk`]. The bytes are copied into one
     /// block, so that a row of a stream does not keep the whole fetch response alive.
     pub(super) fn add_fetched(&mut self, batch: &FetchedBatch) {
-        let number = self.blocks.len() as u32;
+        let block_index = self.blocks.len() as u32;
         for record in batch.records() {
-            let (mut places, gathered) = ([0; 2], &mut self.gathered);
-            for ((column, piece), place) in
-                [(&self.key, record.key), (&self.value, record.value)].into_iter().zip(&mut places)
+            let (mut positions, copy_buffer) = ([0; 2], &mut self.copy_buffer);
+            for ((column, payload), position) in
+                [(&self.key, record.key), (&self.value, record.value)].into_iter().zip(&mut positions)
             {
                 if column.as_ref().is_some_and(ColumnBuilder::wants_blocks) {
-                    *place = gathered.len() as u32;
-                    gathered.extend_from_slice(piece.unwrap_or_default());
+                    *position = copy_buffer.len() as u32;
+                    copy_buffer.extend_from_slice(payload.unwrap_or_default());
                 }
             }
-            self.push(&record, number, places);
+            self.push(&record, block_index, positions);
         }
-        self.note_origin(batch.partition());
+        self.extend_partition_run(batch.partition());
     }
 
-    /// Adds the records of batches that were decompressed into `unpacked`, which becomes a block.
-    fn walk_unpacked(
+    /// Adds the records of batches that were decompressed into `decompressed`, which becomes a block.
+    fn flush_decompressed(
         &mut self,
-        unpacked: Vec<u8>,
-        waiting: &mut Vec<(Batch<'_>, Range<usize>)>,
+        decompressed: Vec<u8>,
+        pending: &mut Vec<(Batch<'_>, Range<usize>)>,
         range: &Range<Offset>,
-        plain: &mut bool,
+        is_chunk_referenced: &mut bool,
         chunk: &Bytes,
     ) -> Result<(), BatchError> {
-        if waiting.is_empty() {
+        if pending.is_empty() {
             return Ok(());
         }
-        if std::mem::take(plain) {
+        if std::mem::take(is_chunk_referenced) {
             self.push_block(Buffer::from(chunk.clone()));
         }
-        for (batch, body) in waiting.drain(..) {
-            self.walk(&batch, &unpacked, body, range)?;
+        for (batch, body) in pending.drain(..) {
+            self.add_batch(&batch, &decompressed, body, range)?;
         }
-        self.push_block(Buffer::from_vec(unpacked));
+        self.push_block(Buffer::from_vec(decompressed));
         Ok(())
     }
 
     fn push_block(&mut self, block: Buffer) {
         if self.key.iter().chain(&self.value).any(ColumnBuilder::wants_blocks) {
-            self.held += block.len();
+            self.block_bytes += block.len();
             self.blocks.push(block);
         }
     }
 
     /// Adds the records of a batch at `body` of the next block.
-    fn walk(
+    fn add_batch(
         &mut self,
         batch: &Batch<'_>,
         block: &[u8],
         body: Range<usize>,
         range: &Range<Offset>,
     ) -> Result<(), BatchError> {
-        let number = self.blocks.len() as u32;
+        let block_index = self.blocks.len() as u32;
         let start = block.as_ptr() as usize;
         // The position of a slice of the block; both are in the same allocation, which has less than 4 GiB.
-        let at = |piece: Option<&[u8]>| piece.map_or(0, |piece| (piece.as_ptr() as usize - start) as u32);
+        let position_of =
+            |payload: Option<&[u8]>| payload.map_or(0, |payload| (payload.as_ptr() as usize - start) as u32);
         if let Some(selected) = &mut self.selected {
             *selected = &selected[selected.partition_point(|offset| *offset < batch.base_offset())..];
         }
@@ -267,26 +278,26 @@ impl<'a> Rows<'a> {
             if !range.contains(&record.offset) || !self.times.contains(record.timestamp) {
                 continue;
             }
-            if self.offsets.len() >= self.most {
+            if self.offsets.len() >= self.max_rows {
                 break;
             }
-            self.push(&record, number, [at(record.key), at(record.value)]);
+            self.push(&record, block_index, [position_of(record.key), position_of(record.value)]);
         }
         Ok(())
     }
 
     /// Adds a record whose key and value are at these positions of block number `block`.
     #[inline]
-    fn push(&mut self, record: &RecordView<'_>, block: u32, [key_at, value_at]: [u32; 2]) {
+    fn push(&mut self, record: &RecordView<'_>, block: u32, [key_position, value_position]: [u32; 2]) {
         self.offsets.push(record.offset);
         self.has_values |= record.value.is_some();
         self.timestamps.push(record.timestamp);
-        self.timed.append(record.timestamp != -1);
+        self.timestamp_validity.append(record.timestamp != -1);
         if let Some(key) = &mut self.key {
-            key.push(record.key, block, key_at);
+            key.push(record.key, block, key_position);
         }
         if let Some(value) = &mut self.value {
-            value.push(record.value, block, value_at);
+            value.push(record.value, block, value_position);
         }
         if let Some(headers) = &mut self.headers {
             headers.push(record.headers);
@@ -297,10 +308,10 @@ impl<'a> Rows<'a> {
         if let Some((_, json)) = &mut self.json {
             json.push(record.value);
         }
-        if let Some((_, values)) = &mut self.schemas {
+        if let Some((_, values)) = &mut self.schema_values {
             values.push(record.value, record.headers);
         }
-        if let Some(keys) = &mut self.keys {
+        if let Some(keys) = &mut self.schema_keys {
             keys.push(record.key, record.headers);
         }
         if let Some(keys) = &mut self.json_keys {
@@ -309,19 +320,19 @@ impl<'a> Rows<'a> {
     }
 
     /// Records the partition of the rows that were added last.
-    fn note_origin(&mut self, partition: &Arc<TopicPartition>) {
-        match self.origins.last_mut() {
+    fn extend_partition_run(&mut self, partition: &Arc<TopicPartition>) {
+        match self.partition_runs.last_mut() {
             Some((last, rows)) if Arc::ptr_eq(last, partition) => *rows = self.offsets.len(),
-            _ => self.origins.push((partition.clone(), self.offsets.len())),
+            _ => self.partition_runs.push((partition.clone(), self.offsets.len())),
         }
     }
 
     /// Returns the rows as a `RecordBatch`.
     pub(super) fn finish(mut self) -> Result<Finished, ScanError> {
         let rows = self.offsets.len();
-        if !self.gathered.is_empty() {
-            let gathered = std::mem::take(&mut self.gathered);
-            self.push_block(Buffer::from_vec(gathered));
+        if !self.copy_buffer.is_empty() {
+            let copy_buffer = std::mem::take(&mut self.copy_buffer);
+            self.push_block(Buffer::from_vec(copy_buffer));
         }
         let mut problems = Problems::new(rows);
         let mut key = self.key.take().map(|key| key.finish(&self.blocks)).transpose()?;
@@ -338,7 +349,7 @@ impl<'a> Rows<'a> {
         }
         let mut fields: BTreeMap<usize, ArrayRef> = BTreeMap::new();
         let (mut misfits, mut notices) = (false, Notices::default());
-        if let Some((shown, json)) = self.json.take() {
+        if let Some((projected, json)) = self.json.take() {
             let mut decoded = json.finish()?;
             notices.warnings.extend(decoded.warnings.into_iter().chain(self.shape.text_warnings()));
             for bad in &mut decoded.bad {
@@ -358,25 +369,25 @@ impl<'a> Rows<'a> {
                 }
             }
             problems.note("value", "json", decoded.bad);
-            fields = shown.into_iter().zip(decoded.columns).collect();
+            fields = projected.into_iter().zip(decoded.columns).collect();
             notices.left_out = decoded.left_out;
         }
-        if let Some((shown, values)) = self.schemas.take() {
+        if let Some((projected, values)) = self.schema_values.take() {
             let decoded = values.finish()?;
             problems.note("value", "valid for its schema", decoded.bad);
-            fields = shown.into_iter().zip(decoded.columns).collect();
+            fields = projected.into_iter().zip(decoded.columns).collect();
             (misfits, notices.left_out) = (decoded.outgrown, decoded.left_out);
         }
         if let Some(declared) =
             self.shape.json.as_ref().filter(|_| self.has_values && self.shape.inferred == Inferred::No)
         {
-            for (index, cells) in &fields {
+            for (index, array) in &fields {
                 let field = declared.field(*index);
-                notices.of_model.see(field, field.name(), cells);
+                notices.of_model.see(field, field.name(), array);
             }
         }
         let mut keys = None;
-        if let Some(builder) = self.keys.take() {
+        if let Some(builder) = self.schema_keys.take() {
             let decoded = builder.finish()?;
             problems.note("key", "valid for its schema", decoded.bad);
             misfits |= decoded.outgrown || !decoded.left_out.is_empty();
@@ -391,16 +402,18 @@ impl<'a> Rows<'a> {
             OnError::Null | OnError::Column => None,
         };
         let mut headers = self.headers.take().map(HeadersBuilder::finish).transpose()?;
-        let mut timed = self.timed.finish();
+        let mut timestamp_validity = self.timestamp_validity.finish();
         let missing = || ArrowError::InvalidArgumentError("a column is shown twice".to_owned());
         let mut arrays: Vec<ArrayRef> = Vec::with_capacity(self.shape.columns.len());
         for ((_, column), field) in self.shape.columns.iter().zip(self.schema.fields()) {
             arrays.push(match column {
-                Column::Partition => Arc::new(self.partitions()),
+                Column::Partition => Arc::new(self.partition_column()),
                 Column::Offset => Arc::new(Int64Array::from(std::mem::take(&mut self.offsets))),
                 Column::Timestamp => {
                     let values = std::mem::take(&mut self.timestamps);
-                    Arc::new(TimestampMillisecondArray::new(values.into(), timed.take()).with_timezone("UTC"))
+                    Arc::new(
+                        TimestampMillisecondArray::new(values.into(), timestamp_validity.take()).with_timezone("UTC"),
+                    )
                 }
                 Column::Key => match keys.take() {
                     Some(keys) => keys,
@@ -432,9 +445,9 @@ impl<'a> Rows<'a> {
         Ok(Finished { batch, failed, misfits, notices })
     }
 
-    fn partitions(&self) -> Int32Array {
-        let mut values = Vec::with_capacity(self.origins.last().map_or(0, |(_, end)| *end));
-        for (partition, end) in &self.origins {
+    fn partition_column(&self) -> Int32Array {
+        let mut values = Vec::with_capacity(self.partition_runs.last().map_or(0, |(_, end)| *end));
+        for (partition, end) in &self.partition_runs {
             values.resize(*end, partition.partition);
         }
         Int32Array::from(values)
@@ -443,7 +456,7 @@ impl<'a> Rows<'a> {
     /// Returns the first row that could not be decoded, and the error.
     fn first_failure(&self, problems: &Problems) -> Option<(usize, ScanError)> {
         let (row, problem) = problems.first()?;
-        let (partition, _) = self.origins.iter().find(|(_, end)| row < *end)?;
+        let (partition, _) = self.partition_runs.iter().find(|(_, end)| row < *end)?;
         let (partition, offset) = (TopicPartition::clone(partition), self.offsets[row]);
         let error = match &problem.bad.reason {
             Reason::Field(Misfit { field, value, problem, .. }) => {

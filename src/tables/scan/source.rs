@@ -16,7 +16,7 @@ use strandline_log::{FoundLog, LogReader, ReadError, ReadOnlyDir, StorageError};
 use super::ScanError;
 
 /// The size of the chunks that a cursor over a log returns, in bytes.
-const CHUNK: usize = 8 << 20;
+const CHUNK_BYTES: usize = 8 << 20;
 
 /// Offsets of one partition: from `start`, up to but not including `end`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,13 +98,13 @@ pub struct LogSource {
     topic_id: Uuid,
     partitions: BTreeMap<i32, LocalPartition>,
     /// Deletes the files of the logs when it is dropped.
-    _files: Option<Arc<dyn Any + Send + Sync>>,
+    _temp_dir: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl LogSource {
     /// Creates a source from the logs of a topic, by partition.
     pub fn new(topic: impl Into<String>, partitions: BTreeMap<i32, LocalPartition>) -> LogSource {
-        LogSource { topic: topic.into(), topic_id: Uuid::ZERO, partitions, _files: None }
+        LogSource { topic: topic.into(), topic_id: Uuid::ZERO, partitions, _temp_dir: None }
     }
 
     /// Returns the same source with the topic's id.
@@ -113,8 +113,8 @@ impl LogSource {
     }
 
     /// Returns the same source, which keeps a temporary folder with its files until its last scan is dropped.
-    pub fn keeping(self, files: Arc<dyn Any + Send + Sync>) -> LogSource {
-        LogSource { _files: Some(files), ..self }
+    pub fn with_temp_dir(self, temp_dir: Arc<dyn Any + Send + Sync>) -> LogSource {
+        LogSource { _temp_dir: Some(temp_dir), ..self }
     }
 
     /// Opens a topic in the data dir of a stopped broker: all records of its logs, up to their ends. Also returns
@@ -123,18 +123,18 @@ impl LogSource {
     /// # Errors
     /// The errors of [`ReadOnlyDir::open_topic`].
     pub fn in_dir(dir: &ReadOnlyDir, topic: &str) -> Result<Option<(LogSource, Vec<String>)>, StorageError> {
-        Ok(LogSource::of_logs(topic, dir.open_topic(topic)?))
+        Ok(LogSource::from_logs(topic, dir.open_topic(topic)?))
     }
 
     /// Like [`LogSource::in_dir`], for logs that are already open.
-    pub(crate) fn of_logs(topic: &str, logs: BTreeMap<i32, FoundLog>) -> Option<(LogSource, Vec<String>)> {
+    pub(crate) fn from_logs(topic: &str, logs: BTreeMap<i32, FoundLog>) -> Option<(LogSource, Vec<String>)> {
         let mut notes = Vec::new();
         let mut partitions = BTreeMap::new();
-        for (partition, found) in logs {
-            let name = TopicPartition::new(topic, partition);
-            notes.extend(found.report.notes.iter().map(|note| format!("{name}: {note}")));
-            let end = found.reader.log_end_offset();
-            partitions.insert(partition, LocalPartition { reader: found.reader, end });
+        for (partition, log) in logs {
+            let topic_partition = TopicPartition::new(topic, partition);
+            notes.extend(log.report.notes.iter().map(|note| format!("{topic_partition}: {note}")));
+            let end = log.reader.log_end_offset();
+            partitions.insert(partition, LocalPartition { reader: log.reader, end });
         }
         (!partitions.is_empty()).then(|| (LogSource::new(topic, partitions), notes))
     }
@@ -144,11 +144,11 @@ impl LogSource {
         &self.partitions
     }
 
-    fn name(&self, partition: i32) -> TopicPartition {
+    fn topic_partition(&self, partition: i32) -> TopicPartition {
         TopicPartition::new(self.topic.as_str(), partition)
     }
 
-    fn get(&self, partition: i32) -> Result<&LocalPartition, ScanError> {
+    fn local_partition(&self, partition: i32) -> Result<&LocalPartition, ScanError> {
         self.partitions.get(&partition).ok_or_else(|| {
             let count = self.partitions.len();
             ScanError::Invalid(format!("topic {} has no partition {partition}: it has {count}", self.topic))
@@ -178,27 +178,27 @@ impl Source for LogSource {
     }
 
     fn offsets_for_time(&self, partitions: &[i32], timestamp: Timestamp) -> Result<BTreeMap<i32, Offset>, ScanError> {
-        let mut found = BTreeMap::new();
+        let mut offsets = BTreeMap::new();
         for partition in partitions {
-            let local = self.get(*partition)?;
-            let read = |source| ScanError::Read { partition: self.name(*partition), source };
-            let at = local.reader.offset_for_timestamp(timestamp).map_err(read)?;
-            if let Some(at) = at.filter(|at| at.offset < local.end) {
-                found.insert(*partition, at.offset);
+            let local = self.local_partition(*partition)?;
+            let read_error = |source| ScanError::Read { partition: self.topic_partition(*partition), source };
+            let record = local.reader.offset_for_timestamp(timestamp).map_err(read_error)?;
+            if let Some(record) = record.filter(|record| record.offset < local.end) {
+                offsets.insert(*partition, record.offset);
             }
         }
-        Ok(found)
+        Ok(offsets)
     }
 
     fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn Cursor>, ScanError> {
-        let local = self.get(range.partition)?.clone();
-        let cursor = LogCursor { name: self.name(range.partition), local, range, read_committed };
+        let local = self.local_partition(range.partition)?.clone();
+        let cursor = LogCursor { topic_partition: self.topic_partition(range.partition), local, range, read_committed };
         Ok(Box::new(cursor))
     }
 }
 
 struct LogCursor {
-    name: TopicPartition,
+    topic_partition: TopicPartition,
     local: LocalPartition,
     range: PartitionRange,
     read_committed: bool,
@@ -210,35 +210,35 @@ impl Cursor for LogCursor {
         if start >= end {
             return Ok(None);
         }
-        let read = self.local.reader.read(start, CHUNK, self.local.end.max(end), true);
+        let read = self.local.reader.read(start, CHUNK_BYTES, self.local.end.max(end), true);
         let read = read.map_err(|error| match error {
             ReadError::OffsetOutOfRange { log_start_offset, .. } if start < log_start_offset => {
-                ScanError::Gone { partition: self.name.clone(), from: start, log_start: log_start_offset }
+                ScanError::Gone { partition: self.topic_partition.clone(), from: start, log_start: log_start_offset }
             }
             ReadError::OffsetOutOfRange { .. } if start < self.local.reader.local_log_start_offset() => {
                 ScanError::Store(format!(
                     "offset {start} of {} moved to the object store during the scan: start a new scan",
-                    self.name
+                    self.topic_partition
                 ))
             }
             ReadError::OffsetOutOfRange { log_end_offset, .. } => {
-                ScanError::Cut { partition: self.name.clone(), end, log_end: log_end_offset }
+                ScanError::Cut { partition: self.topic_partition.clone(), end, log_end: log_end_offset }
             }
             ReadError::Storage(StorageError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => {
-                ScanError::Removed { partition: self.name.clone() }
+                ScanError::Removed { partition: self.topic_partition.clone() }
             }
-            source => ScanError::Read { partition: self.name.clone(), source },
+            source => ScanError::Read { partition: self.topic_partition.clone(), source },
         })?;
-        let Some(last) = last_batch_end(&read.records) else {
+        let Some(next_offset) = last_batch_end(&read.records) else {
             self.range.start = end;
             return Ok(None);
         };
         let aborted = match self.read_committed {
-            true => self.local.reader.aborted_transactions(start, last),
+            true => self.local.reader.aborted_transactions(start, next_offset),
             false => Vec::new(),
         };
         let aborted = aborted.iter().map(|txn| (txn.producer_id, txn.first_offset)).collect();
-        self.range.start = last;
+        self.range.start = next_offset;
         Ok(Some(Chunk { batches: read.records, aborted }))
     }
 }

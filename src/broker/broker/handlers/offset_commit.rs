@@ -26,7 +26,7 @@ pub(super) async fn handle(
     context: &Context,
     request: OffsetCommitRequest,
 ) -> Outcome<OffsetCommitResponse> {
-    let turn = context.connection.turn.lock().await;
+    let turn = context.connection.append_lock.lock().await;
     let by_id = context.version >= 10;
     // The topics of the response in the order of the request. The results of the coordinator are filled in later.
     let mut answers: Vec<OffsetCommitResponseTopic> = Vec::with_capacity(request.topics.len());

@@ -50,9 +50,9 @@ use crate::partitions::Partitions;
 use crate::refused_batches::Sequence;
 
 /// The client id with which Kafka's own tools may write to internal topics.
-const ADMIN_CLIENT: &str = "__admin_client";
+const ADMIN_CLIENT_ID: &str = "__admin_client";
 /// The errors of batches that were not read, or could not be stored.
-const UNREAD: [ErrorCode; 6] = [
+const ERRORS_WITHOUT_LOG_START: [ErrorCode; 6] = [
     ErrorCode::NOT_LEADER_OR_FOLLOWER,
     ErrorCode::NOT_ENOUGH_REPLICAS,
     ErrorCode::CORRUPT_MESSAGE,
@@ -65,7 +65,7 @@ const UNREAD: [ErrorCode; 6] = [
 struct Pending {
     place: (usize, usize),
     partition: Arc<Partition>,
-    append: Replication,
+    replication: Replication,
 }
 
 pub(super) async fn handle(
@@ -78,10 +78,10 @@ pub(super) async fn handle(
     context.count_bytes(PRODUCER_BYTE_RATE, records.map(|records| records.len()).sum());
     let mut responses = Vec::with_capacity(request.topic_data.len());
     let mut pending = Vec::new();
-    let burst = context.connection.offer(|| offer(context, &request)).await;
-    let mut turn = context.connection.turn.lock().await;
+    let burst = context.connection.join_burst(|| coalescible_batches(context, &request)).await;
+    let mut turn = context.connection.append_lock.lock().await;
     let transaction = match &request.transactional_id {
-        Some(id) => Some(guards(partitions, context, id, &request.topic_data).await),
+        Some(id) => Some(verify_transaction(partitions, context, id, &request.topic_data).await),
         None => None,
     };
     for topic in request.topic_data {
@@ -92,32 +92,32 @@ pub(super) async fn handle(
                 _ => Some(ErrorCode::INVALID_REQUIRED_ACKS),
             };
             let first = data.records.as_ref().and_then(|records| batches(records).next()?.ok());
-            let sequence = first.and_then(|batch| Sequence::of(&batch));
+            let sequence = first.and_then(|batch| Sequence::from_batch(&batch));
             let named = (topic.name.clone(), topic.topic_id, data.index);
-            let of = topic_ref(context, &topic.name, topic.topic_id);
-            let step = burst.as_ref().map(|burst| (burst, burst.lock().step(&named)));
+            let topic_ref = resolve_topic(context, &topic.name, topic.topic_id);
+            let step = burst.as_ref().map(|burst| (burst, burst.lock().next_step(&named)));
             let joined = match step {
-                Some((_, Step::Done(appended))) => Some(appended),
-                Some((burst, Step::Join(batches))) if !turn.has(&named) => {
-                    let appended = append_joined(partitions, of, data.index, request.acks, &batches).await;
-                    burst.lock().joined(&named, appended)
+                Some((_, Step::AlreadyAppended(appended))) => Some(appended),
+                Some((burst, Step::AppendCoalesced(batches))) if !turn.contains(&named) => {
+                    let appended = append_coalesced(partitions, topic_ref, data.index, request.acks, &batches).await;
+                    burst.lock().store_results(&named, appended)
                 }
                 _ => None,
             };
-            let (result, wait) = match joined {
+            let (result, replication) = match joined {
                 Some(appended) => appended,
-                None => match refused.or_else(|| turn.check(&named, sequence?)) {
-                    Some(code) => (refuse(data.index, code, None), None),
+                None => match refused.or_else(|| turn.take_inherited_error(&named, sequence?)) {
+                    Some(code) => (error_response(data.index, code, None), None),
                     None => {
                         let guards = transaction.as_ref().and_then(|guards| guards.as_ref().ok());
-                        append(partitions, context, of, guards, request.acks, data).await
+                        append_single(partitions, context, topic_ref, guards, request.acks, data).await
                     }
                 },
             };
             let place = (responses.len(), results.len());
-            pending.extend(wait.map(|(partition, append)| Pending { place, partition, append }));
+            pending.extend(replication.map(|(partition, replication)| Pending { place, partition, replication }));
             if let Some(sequence) = sequence {
-                turn.note(named, sequence, result.error_code);
+                turn.record_result(named, sequence, result.error_code);
             }
             results.push(result);
         }
@@ -139,38 +139,38 @@ pub(super) async fn handle(
         (0, Some(code)) => Outcome::Close(format!("a Produce request with acks=0 failed: {code}")),
         (_, None) => Outcome::Reply(ProduceResponse { responses, ..Default::default() }),
         (_, Some(_)) => {
-            let node_endpoints = name_leaders(&partitions.metadata, context, &mut responses);
+            let node_endpoints = add_leader_hints(&partitions.metadata, context, &mut responses);
             Outcome::Reply(ProduceResponse { responses, node_endpoints, ..Default::default() })
         }
     }
 }
 
 /// Returns the batches of a request if all of them may share a write with those of others.
-fn offer(context: &Context, request: &ProduceRequest) -> Option<Offer> {
+fn coalescible_batches(context: &Context, request: &ProduceRequest) -> Option<Offer> {
     if request.transactional_id.is_some() || !(-1..=1).contains(&request.acks) {
         return None;
     }
     let mut batches = Vec::new();
     for topic in &request.topic_data {
         for data in &topic.partition_data {
-            let batch = one_batch(data.records.clone().filter(|_| !data.mirror.is_set)?, false).ok()?;
+            let batch = single_batch(data.records.clone().filter(|_| !data.mirror.is_set)?, false).ok()?;
             batches.push(((topic.name.clone(), topic.topic_id, data.index), batch));
         }
     }
-    Some(Offer { kind: (context.version, request.acks), batches })
+    Some(Offer { version_and_acks: (context.version, request.acks), batches })
 }
 
 /// Verifies the batches of a transaction, or adds their partitions to it. Returns the guards to append them with.
 ///
 /// # Errors
 /// INVALID_PRODUCER_ID_MAPPING for all batches if they come from several producers.
-async fn guards(
+async fn verify_transaction(
     partitions: &Partitions,
     context: &Context,
     transactional_id: &str,
     topics: &[TopicProduceData],
 ) -> Result<HashMap<TopicPartition, Guarded>, ErrorCode> {
-    let joining = match context.version {
+    let mode = match context.version {
         12.. => Joining::Added,
         11 => Joining::Verified,
         _ => Joining::VerifiedInOldTerms,
@@ -187,24 +187,26 @@ async fn guards(
             if *producer.get_or_insert((producer_id, epoch)) != (producer_id, epoch) {
                 return Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING);
             }
-            let raises_epoch = joining == Joining::Added;
+            let raises_epoch = mode == Joining::Added;
             let first = FirstBatch { producer_id, epoch, sequence: batch.base_sequence(), raises_epoch };
-            if let Ok(partition) = find(partitions, topic_ref(context, &topic.name, topic.topic_id), data.index).await {
+            if let Ok(partition) =
+                find_partition(partitions, resolve_topic(context, &topic.name, topic.topic_id), data.index).await
+            {
                 found.push((partition, first));
             }
         }
     }
-    Ok(context.part::<Transactions>().guard_batches(transactional_id, joining, found).await)
+    Ok(context.part::<Transactions>().guard_batches(transactional_id, mode, found).await)
 }
 
-async fn find(partitions: &Partitions, topic: TopicRef<'_>, index: i32) -> Result<Arc<Partition>, ErrorCode> {
+async fn find_partition(partitions: &Partitions, topic: TopicRef<'_>, index: i32) -> Result<Arc<Partition>, ErrorCode> {
     match topic {
         TopicRef::Id(id) => partitions.find_by_id(id, index).await,
         TopicRef::Name(name) => partitions.find(name, index).await,
     }
 }
 
-fn topic_ref<'a>(context: &Context, name: &'a Str, id: Uuid) -> TopicRef<'a> {
+fn resolve_topic<'a>(context: &Context, name: &'a Str, id: Uuid) -> TopicRef<'a> {
     if context.version >= 13 { TopicRef::Id(id) } else { TopicRef::Name(name) }
 }
 
@@ -215,25 +217,25 @@ async fn wait_for_replicas(
     timeout: Duration,
     responses: &mut [TopicProduceResponse],
 ) {
-    let mut left = pending.into_iter();
+    let mut remaining = pending.into_iter();
     let mut code = ErrorCode::NONE;
     let fail = |Pending { place, .. }: &Pending, code, responses: &mut [TopicProduceResponse]| {
         let response = &mut responses[place.0].partition_responses[place.1];
-        *response = refuse(response.index, code, None);
+        *response = error_response(response.index, code, None);
     };
     let waiter = Waiter::new();
-    let mut late = std::pin::pin!(node.socket_clock.sleep(timeout));
+    let mut deadline = std::pin::pin!(node.socket_clock.sleep(timeout));
     // They can be awaited one after another, because the response is sent only when all are done.
-    for pending in left.by_ref() {
-        let done = loop {
-            pending.partition.wait_for_replication(&waiter, pending.append);
-            if let Some(done) = pending.partition.replicated(pending.append) {
-                break done;
+    for pending in remaining.by_ref() {
+        let result = loop {
+            pending.partition.wait_for_replication(&waiter, pending.replication);
+            if let Some(result) = pending.partition.replicated(pending.replication) {
+                break result;
             }
             tokio::select! {
                 biased;
                 () = waiter.woken() => {}
-                () = &mut late => code = ErrorCode::REQUEST_TIMED_OUT,
+                () = &mut deadline => code = ErrorCode::REQUEST_TIMED_OUT,
                 // Another broker will become the leader, and knows whether the batch was committed.
                 () = node.shutdown.begun() => code = ErrorCode::NOT_LEADER_OR_FOLLOWER,
             }
@@ -241,22 +243,22 @@ async fn wait_for_replicas(
                 break Err(code);
             }
         };
-        if let Err(code) = done {
+        if let Err(code) = result {
             fail(&pending, code, responses);
         }
         if !code.is_none() {
             break;
         }
     }
-    for pending in left {
-        if let Err(code) = pending.partition.replicated(pending.append).unwrap_or(Err(code)) {
+    for pending in remaining {
+        if let Err(code) = pending.partition.replicated(pending.replication).unwrap_or(Err(code)) {
             fail(&pending, code, responses);
         }
     }
 }
 
 /// Adds the leaders of partitions that other brokers lead, and returns the addresses of those brokers.
-fn name_leaders(
+fn add_leader_hints(
     metadata: &ClusterMetadata,
     context: &Context,
     responses: &mut [TopicProduceResponse],
@@ -266,11 +268,11 @@ fn name_leaders(
         return endpoints;
     }
     for topic in responses {
-        let elsewhere =
+        let needs_hint =
             |partition: &&mut PartitionProduceResponse| partition.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER;
-        for partition in topic.partition_responses.iter_mut().filter(elsewhere) {
-            let of = topic_ref(context, &topic.name, topic.topic_id);
-            let LeaderHint { leader_id, leader_epoch } = metadata.leader_of(of, partition.index);
+        for partition in topic.partition_responses.iter_mut().filter(needs_hint) {
+            let topic_ref = resolve_topic(context, &topic.name, topic.topic_id);
+            let LeaderHint { leader_id, leader_epoch } = metadata.leader_of(topic_ref, partition.index);
             partition.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
             if endpoints.iter().all(|known| known.node_id != leader_id)
                 && let Some((host, port, rack)) = metadata.endpoint_of(leader_id, context.listener())
@@ -283,7 +285,7 @@ fn name_leaders(
 }
 
 /// Appends one partition's batch. Returns its response, and what to wait for before it is sent.
-async fn append(
+async fn append_single(
     partitions: &Partitions,
     context: &Context,
     topic: TopicRef<'_>,
@@ -291,49 +293,49 @@ async fn append(
     acks: i16,
     data: PartitionProduceData,
 ) -> Appended {
-    let partition = match find(partitions, topic, data.index).await {
+    let partition = match find_partition(partitions, topic, data.index).await {
         Ok(found) => found,
-        Err(code) => return (refuse(data.index, code, None), None),
+        Err(code) => return (error_response(data.index, code, None), None),
     };
     if let Some(traffic) = partition.traffic() {
         traffic.add(Flow::Produces, 1);
     }
-    if topic_name::is_internal(&partition.id().topic) && context.client_id.as_deref() != Some(ADMIN_CLIENT) {
-        return (refuse(data.index, ErrorCode::INVALID_TOPIC_EXCEPTION, None), None);
+    if topic_name::is_internal(&partition.id().topic) && context.client_id.as_deref() != Some(ADMIN_CLIENT_ID) {
+        return (error_response(data.index, ErrorCode::INVALID_TOPIC_EXCEPTION, None), None);
     }
     if data.mirror.is_set {
         return append_mirrored(partition, data, partitions.node.clock.now());
     }
     let guard = match guards.and_then(|guards| guards.get(partition.id())) {
         Some(Ok(guard)) => *guard,
-        Some(Err(code)) => return (refuse(data.index, *code, Some(code.message().to_owned())), None),
+        Some(Err(code)) => return (error_response(data.index, *code, Some(code.message().to_owned())), None),
         None => Guard::Open,
     };
-    let batch = match one_batch(data.records.unwrap_or_default(), guards.is_some()) {
+    let batch = match single_batch(data.records.unwrap_or_default(), guards.is_some()) {
         Ok(batch) => batch,
-        Err((code, sentence)) => return (refuse(data.index, code, Some(sentence.to_owned())), None),
+        Err((code, message)) => return (error_response(data.index, code, Some(message.to_owned())), None),
     };
     let now = partitions.node.clock.now();
-    let admission = Admission { origin: Origin::Client, guard, transaction_version: 0 };
-    match partition.append_admitted(batch, admission, now, acks == -1) {
-        Ok(appended) => accept(partition, acks, appended),
-        Err(error) => (refuse_append(&partition, &error), None),
+    let options = Admission { origin: Origin::Client, guard, transaction_version: 0 };
+    match partition.append_admitted(batch, options, now, acks == -1) {
+        Ok(appended) => success_response(partition, acks, appended),
+        Err(error) => (append_error_response(&partition, &error), None),
     }
 }
 
 /// Appends the batches of several requests with one write. Returns nothing if each must be appended alone.
-async fn append_joined(
+async fn append_coalesced(
     partitions: &Partitions,
     topic: TopicRef<'_>,
     index: i32,
     acks: i16,
     batches: &[Bytes],
 ) -> Vec<Appended> {
-    let found = find(partitions, topic, index).await.ok();
+    let found = find_partition(partitions, topic, index).await.ok();
     let Some(partition) = found.filter(|found| !topic_name::is_internal(&found.id().topic)) else { return Vec::new() };
     let appended: Vec<Appended> = match partition.append_joined(batches, partitions.node.clock.now(), acks == -1) {
-        Ok(all) => all.into_iter().map(|appended| accept(partition.clone(), acks, appended)).collect(),
-        Err(error) => batches.iter().map(|_| (refuse_append(&partition, &error), None)).collect(),
+        Ok(all) => all.into_iter().map(|appended| success_response(partition.clone(), acks, appended)).collect(),
+        Err(error) => batches.iter().map(|_| (append_error_response(&partition, &error), None)).collect(),
     };
     if let Some(traffic) = partition.traffic() {
         traffic.add(Flow::Produces, appended.len() as u64);
@@ -341,7 +343,11 @@ async fn append_joined(
     appended
 }
 
-fn accept(partition: Arc<Partition>, acks: i16, (appended, wait): (AppendInfo, Option<Replication>)) -> Appended {
+fn success_response(
+    partition: Arc<Partition>,
+    acks: i16,
+    (appended, replication): (AppendInfo, Option<Replication>),
+) -> Appended {
     let response = PartitionProduceResponse {
         index: partition.id().partition,
         base_offset: appended.first_offset,
@@ -349,19 +355,19 @@ fn accept(partition: Arc<Partition>, acks: i16, (appended, wait): (AppendInfo, O
         log_start_offset: appended.log_start_offset,
         ..Default::default()
     };
-    let waits = |_: &Replication| acks == -1 || acks == 1 && partition.is_in_bucket();
-    (response, wait.filter(waits).map(|append| (partition, append)))
+    let must_wait = |_: &Replication| acks == -1 || acks == 1 && partition.is_in_bucket();
+    (response, replication.filter(must_wait).map(|replication| (partition, replication)))
 }
 
-fn refuse_append(partition: &Partition, error: &WriteError) -> PartitionProduceResponse {
+fn append_error_response(partition: &Partition, error: &WriteError) -> PartitionProduceResponse {
     let code = error.code();
     if let Some(traffic) = partition.traffic().filter(|_| code != ErrorCode::NOT_LEADER_OR_FOLLOWER) {
         traffic.add(Flow::FailedProduces, 1);
     }
-    let mut response = refuse(partition.id().partition, code, Some(error.to_string()));
+    let mut response = error_response(partition.id().partition, code, Some(error.to_string()));
     // If a batch was read and then refused, the response has the log start offset. If it could not be read or stored, it
     // has none.
-    if !UNREAD.contains(&code) {
+    if !ERRORS_WITHOUT_LOG_START.contains(&code) {
         response.log_start_offset = partition.log_start_offset();
     }
     if let WriteError::Log(
@@ -381,7 +387,8 @@ fn refuse_append(partition: &Partition, error: &WriteError) -> PartitionProduceR
 fn append_mirrored(partition: Arc<Partition>, data: PartitionProduceData, now: Timestamp) -> Appended {
     let offsets = (data.mirror.expected_end, data.mirror.log_start);
     let appended = partition.append_mirrored(&data.records.unwrap_or_default().0, offsets, now);
-    let (response, log_start_offset) = (refuse(data.index, ErrorCode::NONE, None), partition.log_start_offset());
+    let (response, log_start_offset) =
+        (error_response(data.index, ErrorCode::NONE, None), partition.log_start_offset());
     match appended {
         Ok((mirror_end, replication)) => {
             (PartitionProduceResponse { mirror_end, log_start_offset, ..response }, Some((partition, replication)))
@@ -393,12 +400,12 @@ fn append_mirrored(partition: Arc<Partition>, data: PartitionProduceData, now: T
         Err(ref error @ WriteError::Stopping { end: mirror_end }) => {
             (PartitionProduceResponse { error_code: error.code(), mirror_end, ..response }, None)
         }
-        Err(error) => (refuse(data.index, error.code(), Some(error.to_string())), None),
+        Err(error) => (error_response(data.index, error.code(), Some(error.to_string())), None),
     }
 }
 
 /// Returns the single batch that a partition's records must contain. An incomplete batch after it is ignored.
-fn one_batch(records: Records, is_transactional: bool) -> Result<Bytes, (ErrorCode, &'static str)> {
+fn single_batch(records: Records, is_transactional: bool) -> Result<Bytes, (ErrorCode, &'static str)> {
     let mut found = batches(&records);
     let first = match found.next() {
         Some(Ok(batch)) => batch,
@@ -418,8 +425,8 @@ fn one_batch(records: Records, is_transactional: bool) -> Result<Bytes, (ErrorCo
         }
     };
     if first.is_transactional() && !is_transactional {
-        let sentence = "the batch is transactional, but the request has no transactional id";
-        return Err((ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, sentence));
+        let message = "the batch is transactional, but the request has no transactional id";
+        return Err((ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message));
     }
     let length = first.size_in_bytes();
     if matches!(found.next(), Some(Ok(_))) {
@@ -432,7 +439,7 @@ fn one_batch(records: Records, is_transactional: bool) -> Result<Bytes, (ErrorCo
     Ok(records.0.slice(..length))
 }
 
-fn refuse(index: i32, code: ErrorCode, message: Option<String>) -> PartitionProduceResponse {
+fn error_response(index: i32, code: ErrorCode, message: Option<String>) -> PartitionProduceResponse {
     PartitionProduceResponse {
         index,
         error_code: code,

@@ -34,7 +34,7 @@ pub(super) async fn handle(
     context: &Context,
     mut request: TxnOffsetCommitRequest,
 ) -> Outcome<TxnOffsetCommitResponse> {
-    let _turn = context.connection.turn.lock().await;
+    let _turn = context.connection.append_lock.lock().await;
     let requested = std::mem::take(&mut request.topics);
     let mut topics = Vec::with_capacity(requested.len());
     let mut answers = Vec::with_capacity(requested.len());

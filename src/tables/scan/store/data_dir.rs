@@ -57,7 +57,7 @@ impl DirTopic {
     ) -> Result<Option<DirTopic>, StorageError> {
         let logs = dir.open_topic(topic)?;
         let gaps = gaps(dir, topic, &logs)?;
-        let Some((local, damage)) = LogSource::of_logs(topic, logs) else { return Ok(None) };
+        let Some((local, damage)) = LogSource::from_logs(topic, logs) else { return Ok(None) };
         let remote = remote_parts(dir, &gaps, options, runtime).map_err(StorageError::io("reading", dir.root()))?;
         let mut omissions = unreachable_records(dir, &gaps, &remote)?;
         for (partition, log) in local.partitions() {
@@ -76,7 +76,7 @@ impl DirTopic {
     /// Keeps a temporary directory until the last scan of the topic is dropped.
     #[must_use]
     pub fn keeping(mut self, files: Arc<dyn Any + Send + Sync>) -> DirTopic {
-        self.source.local = self.source.local.keeping(files);
+        self.source.local = self.source.local.with_temp_dir(files);
         self
     }
 
