@@ -1,8 +1,8 @@
-//! Produce requests that have arrived together on a connection. Their batches for a partition share one write.
+//! Write coalescing: produce requests that arrive together on a connection share one log write per partition.
 //!
-//! While the connection reads such requests, each one only offers its batches. Then they take their turns as usual. The
-//! first batch of a partition is appended together with the later ones, whose requests find their responses ready. If
-//! that is not possible, each is appended alone. So every response is the one that the request would get by itself.
+//! While a burst is open, each request only registers its batches. The requests then acquire the append lock in order.
+//! The first to reach a partition appends all its registered batches and stores the results for the others. If the
+//! batches cannot be coalesced, each is appended separately, so coalescing never changes a response.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
@@ -17,10 +17,10 @@ use strandline_replica::{Partition, Replication};
 use super::Connection;
 use super::refused_batches::RequestedPartition;
 
-/// The most batches in one write.
+/// The maximum number of batches in one write. Any further batches are appended separately.
 const MAX_BATCHES: usize = 64;
 
-/// The response for a batch, and what to wait for before it is sent.
+/// A batch's response, and the replication to await before sending it.
 pub(super) type Appended = (PartitionProduceResponse, Option<(Arc<Partition>, Replication)>);
 
 /// The batches of a request, with its version and its `acks`.
@@ -29,7 +29,7 @@ pub(super) struct Offer {
     pub(super) batches: Vec<(RequestedPartition, Bytes)>,
 }
 
-/// Requests of one kind that follow each other.
+/// Consecutive produce requests with the same version and `acks`.
 #[derive(Debug, Default)]
 pub(super) struct Burst {
     version_and_acks: Option<(i16, i16)>,
@@ -42,17 +42,19 @@ struct Queue {
     results: VecDeque<Appended>,
 }
 
-/// What the request whose turn it is does with its batch.
+/// How the request that holds the append lock handles its batch.
 pub(super) enum Step {
-    /// An earlier request has appended it.
+    /// An earlier request included the batch in its write, with this result.
     AlreadyAppended(Appended),
-    /// It may append these, of which the first is its own.
+    /// The request may append these batches in one write. The first is its own.
     AppendCoalesced(Vec<Bytes>),
+    /// The batch needs its own write.
     AppendAlone,
 }
 
 impl Burst {
-    /// Returns the step for the next batch of a partition. It must be called once for each offered batch, in order.
+    /// Returns the step for a partition's next batch. Results are matched by position, so this must be called exactly
+    /// once per batch, in request order.
     pub(super) fn next_step(&mut self, partition: &RequestedPartition) -> Step {
         let Some(queue) = self.partitions.get_mut(partition) else { return Step::AppendAlone };
         match (queue.results.pop_front(), std::mem::take(&mut queue.batches)) {
@@ -62,17 +64,21 @@ impl Burst {
         }
     }
 
-    /// Keeps the results of [`Step::AppendCoalesced`], and returns the first one.
+    /// Stores the results of [`Step::AppendCoalesced`] for later requests, and returns the caller's own.
     pub(super) fn store_results(&mut self, partition: &RequestedPartition, results: Vec<Appended>) -> Option<Appended> {
         let queue = self.partitions.get_mut(partition)?;
+        debug_assert!(queue.results.is_empty(), "unclaimed results must not be overwritten");
+
         queue.results = results.into();
         queue.results.pop_front()
     }
 
+    /// Registers a request's batches. Returns `false` if its version or `acks` differs from the burst's.
     fn try_add(&mut self, Offer { version_and_acks, batches }: Offer) -> bool {
         if *self.version_and_acks.get_or_insert(version_and_acks) != version_and_acks {
             return false;
         }
+
         for (partition, batch) in batches {
             let queue = self.partitions.entry(partition).or_default();
             if queue.batches.len() < MAX_BATCHES {
@@ -83,8 +89,8 @@ impl Burst {
     }
 }
 
-/// While it exists, a produce request stops at its first poll, so that those after it can offer their batches too. None of
-/// them may be polled a second time until it is dropped.
+/// Keeps a burst open. Produce requests yield at their first poll so that later ones can join, and must not be polled
+/// again until this guard is dropped.
 #[derive(Debug)]
 pub struct Gathering<'a>(&'a Connection);
 
@@ -95,7 +101,7 @@ impl Drop for Gathering<'_> {
 }
 
 impl Connection {
-    /// Begins a burst.
+    /// Opens a burst, which closes when the returned guard is dropped.
     pub fn begin_burst(&self) -> Gathering<'_> {
         *self.burst.lock() = Some(Arc::default());
         Gathering(self)
@@ -106,8 +112,8 @@ impl Connection {
         drop(self.append_lock.lock().await);
     }
 
-    /// Adds a request to the burst that is being gathered, and returns the burst when that is over. A request without an
-    /// offer, or of another kind, gets none, and a new burst begins after it: no batch may overtake it.
+    /// Adds a request to the open burst, yields until the burst closes, and returns it. Returns `None` if no burst is
+    /// open or the request cannot be coalesced with it.
     pub(super) async fn join_burst(
         &self,
         collect_batches: impl FnOnce() -> Option<Offer>,
@@ -115,9 +121,11 @@ impl Connection {
         let burst = self.burst.lock().clone()?;
         let is_added = collect_batches().is_some_and(|request| burst.lock().try_add(request));
         if !is_added {
+            // Start a new burst so that no later batch overtakes this request.
             *self.burst.lock() = Some(Arc::default());
         }
-        // Unlike tokio's `yield_now`, this leaves no wake-up with the runtime.
+
+        // Yield once. Unlike tokio's `yield_now`, this does not leave a deferred wakeup in the runtime.
         let mut has_yielded = false;
         poll_fn(|context| match std::mem::replace(&mut has_yielded, true) {
             true => Poll::Ready(()),
@@ -127,6 +135,7 @@ impl Connection {
             }
         })
         .await;
+
         is_added.then_some(burst)
     }
 }

@@ -1,10 +1,10 @@
-//! The batches of idempotent producers that were just refused on a connection.
+//! Preserves the order of an idempotent producer's batches after a retriable error.
 //!
-//! A producer has up to five batches of a partition in flight. If the first one is refused with an error that may pass,
-//! such as NOT_LEADER_OR_FOLLOWER, the cause may be gone when the second one arrives. That one would then be out of
-//! order: librdkafka raises its epoch for all partitions, and writes their batches in flight twice. If the log does not
-//! know the producer yet, the second batch would even be appended before the first one. So the batches that follow a
-//! refused one get the same error, until the producer sends one of them again.
+//! A producer has up to five batches in flight per partition. If the first is rejected with a retriable error, such as
+//! NOT_LEADER_OR_FOLLOWER, the cause may have cleared when the second arrives. The second is then out of sequence:
+//! librdkafka bumps its epoch for all partitions and duplicates their in-flight batches. If the log has no state for
+//! the producer, the second batch is even appended before the first. The successors of a rejected batch therefore
+//! inherit its error until the producer retries.
 
 use std::collections::HashMap;
 
@@ -12,13 +12,13 @@ use strandline_common::ids::{ProducerEpoch, ProducerId, Uuid};
 use strandline_protocol::{ErrorCode, Str};
 use strandline_record::Batch;
 
-/// How many partitions are remembered. A client that names more has no use for it.
+/// The maximum number of tracked partitions, which bounds the memory used per connection.
 const MAX_PARTITIONS: usize = 16_384;
 
-/// A partition as a request names it: by the name or the id of its topic.
+/// A partition as identified in a request: topic name, topic id and partition index.
 pub(super) type RequestedPartition = (Str, Uuid, i32);
 
-/// The position of a batch among those of its producer.
+/// A batch's producer and inclusive range of sequence numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Sequence {
     producer: (ProducerId, ProducerEpoch),
@@ -34,34 +34,38 @@ impl Sequence {
     }
 }
 
-/// The last refused batch of each partition, with its error.
+/// The last rejected batch of each partition, with its error.
 #[derive(Debug, Default)]
 pub(super) struct RefusedBatches(HashMap<RequestedPartition, (Sequence, ErrorCode)>);
 
 impl RefusedBatches {
-    /// Returns the error for a batch that follows a refused one.
+    /// Clears the partition's entry, and returns its error if `batch` directly follows the rejected batch.
     pub(super) fn take_inherited_error(
         &mut self,
         partition: &RequestedPartition,
         batch: Sequence,
     ) -> Option<ErrorCode> {
+        // Avoid hashing the topic name in the common case.
         if self.0.is_empty() {
             return None;
         }
+
         let (refused, code) = self.0.remove(partition)?;
-        let is_successor = refused.producer == batch.producer && refused.last.wrapping_add(1) & i32::MAX == batch.first;
+        // Sequence numbers wrap from `i32::MAX` to 0.
+        let next_sequence = refused.last.wrapping_add(1) & i32::MAX;
+        let is_successor = refused.producer == batch.producer && next_sequence == batch.first;
         is_successor.then_some(code)
     }
 
-    /// Returns whether a refused batch of this partition is remembered.
+    /// Returns whether a rejected batch is tracked for this partition.
     pub(super) fn contains(&self, partition: &RequestedPartition) -> bool {
         self.0.contains_key(partition)
     }
 
-    /// Records the result of a batch.
+    /// Tracks a batch if it failed with a retriable error.
     pub(super) fn record_result(&mut self, partition: RequestedPartition, batch: Sequence, code: ErrorCode) {
         if code.retriable() && self.0.len() < MAX_PARTITIONS {
-            // The name is copied, because it would keep its whole request in memory.
+            // Copy the name: it is a slice of the request frame and would keep the whole frame alive.
             let (topic_name, topic_id, index) = partition;
             self.0.insert((Str::from(topic_name.to_string()), topic_id, index), (batch, code));
         }

@@ -1,17 +1,15 @@
 //! One connection: requests are read in sequence, handled concurrently if possible, and answered in order.
 //!
-//! A client may send a request before it has the response to the last one, and expects Kafka's behaviour: one request
-//! after another. So a request begins when those before it are done, unless no client can see the difference
-//! ([`Overlap`]). If the client reads a response slowly, requests that have begun still continue, because one may hold
-//! a lock that others wait for.
+//! Clients pipeline requests but expect Kafka's sequential semantics. A request therefore begins only after the earlier
+//! ones complete, unless the difference is unobservable ([`Overlap`]). In-flight requests are still polled while a
+//! client reads a response slowly, because one may hold a lock that other connections need.
 //!
-//! Produce requests that are in the socket together are gathered, up to [`MAX_BURST_BYTES`] bytes: their batches share a write
-//! to the log, and their responses a write to the socket. The connection never waits for more of them.
+//! Produce requests that arrive together form a burst of up to [`MAX_BURST_BYTES`]: their batches share one log write,
+//! and their responses share one socket write. The connection never waits to fill a burst, so it adds no delay.
 //!
-//! The connection's [`Pipeline`] limits the requests in progress. While it is full, the next request
-//! stays in the socket, so a client that sends faster than it reads is slowed down. A
-//! client that does not read at all is disconnected after `connections.max.idle.ms`, or when the broker stops. An
-//! invalid frame ends the connection with a logged reason, because nothing after it can be trusted.
+//! The [`Pipeline`] provides backpressure: while it is full, the next request stays in the socket. A client that stops
+//! reading is disconnected after `connections.max.idle.ms`, or at shutdown. An invalid frame closes the connection with
+//! a logged reason, because nothing after it can be trusted.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -39,9 +37,9 @@ use super::gate::Admission;
 use super::pipeline::{Overlap, Pipeline, Slot, Work};
 use super::round_pipeline::RoundPipeline;
 
-/// After how many bytes of produce requests no more are gathered.
+/// The total request size at which a burst is closed.
 const MAX_BURST_BYTES: usize = 256 << 10;
-/// The largest response that is copied, to be written together with the one before it.
+/// The largest response that is worth copying to share a socket write with its predecessor.
 const MAX_COALESCED_RESPONSE_BYTES: usize = 4096;
 /// How long a connection may take to send its last responses when the broker stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -49,7 +47,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a client may take for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a connection needs from its listener.
+/// The state and settings that a listener passes to a new connection.
 pub(super) struct Session {
     pub(super) broker: Arc<Broker>,
     pub(super) listener: Listener,
@@ -62,7 +60,7 @@ pub(super) struct Session {
     pub(super) permit: Admission,
 }
 
-/// The reason why a connection ended, unless the client just closed it.
+/// Why a connection ended, other than an orderly close.
 #[derive(Debug, thiserror::Error)]
 enum Ended {
     #[error(transparent)]
@@ -79,7 +77,7 @@ enum Ended {
     DrainTimeout,
 }
 
-/// Serves one connection until it ends. An idle connection keeps this future, so its rare and large parts are boxed.
+/// Serves one connection until it ends. Large, rarely used futures are boxed to keep idle connections small.
 pub(super) async fn serve(mut session: Session, stream: BoxStream, peer: SocketAddr) {
     let mut identity = Identity { user: None, logins: session.security.logins.clone() };
     let mut stream = match &session.security.tls {
@@ -92,12 +90,14 @@ pub(super) async fn serve(mut session: Session, stream: BoxStream, peer: SocketA
             None => return,
         },
     };
+
     let connection = session.broker.connect_as(identity, peer, session.listener, session.name.clone());
     let result = match session.broker.node().bucket.is_some() {
         true => Box::pin(process_requests::<RoundPipeline>(&mut session, &connection, &mut stream)).await,
         false => process_requests::<VecDeque<Slot>>(&mut session, &connection, &mut stream).await,
     };
     session.broker.disconnected(&connection);
+
     match result {
         Ok(()) => debug!(%peer, "connection closed"),
         Err(Ended::Io(reason) | Ended::Frame(FrameError::Io(reason))) => debug!(%peer, %reason, "connection lost"),
@@ -106,11 +106,13 @@ pub(super) async fn serve(mut session: Session, stream: BoxStream, peer: SocketA
         }
         Err(reason) => warn!(%peer, %reason, "connection closed"),
     }
-    // This informs the client at once. The connection may be closed already.
+
+    // Notify the client immediately. An error only means that the connection is already closed.
     let _ = stream.shutdown().await;
 }
 
-/// Performs the TLS handshake, for which a client has a limited time. Returns `None` if it fails.
+/// Performs the TLS handshake. Returns the encrypted stream and the authenticated user, or `None` on failure or
+/// timeout.
 async fn accept_tls(
     tls: &TlsServer,
     stream: BoxStream,
@@ -127,8 +129,9 @@ async fn accept_tls(
         () = writer.shutdown.begun() => return None,
         () = writer.permit.must_close() => return None,
     };
+
     match cause.kind() {
-        // A health probe connects, and closes the connection.
+        // Health probes disconnect without a handshake, which is not an authentication failure.
         io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
             debug!(%peer, listener, %cause, "connection lost during the TLS handshake");
         }
@@ -140,6 +143,7 @@ async fn accept_tls(
     None
 }
 
+/// Reads, dispatches and answers requests until the connection closes or the broker shuts down.
 async fn process_requests<P: Pipeline>(
     session: &mut Session,
     connection: &Arc<Connection>,
@@ -147,6 +151,7 @@ async fn process_requests<P: Pipeline>(
 ) -> Result<(), Ended> {
     let Session { broker, listener, clock, shutdown, max_idle, reader, permit, .. } = session;
     let writer = Line { clock, shutdown, max_idle: *max_idle, permit };
+
     let mut pipeline = P::default();
     let mut last_request_at = clock.monotonic();
     let mut idle_timer = max_idle.map(|idle| clock.sleep(idle));
@@ -154,12 +159,14 @@ async fn process_requests<P: Pipeline>(
     let mut must_close = pin!(permit.must_close());
     // While the client is over its quota, no request is read.
     let mut throttle = None;
-    // The burst that is being gathered, with its bytes so far.
+    // The burst that still accepts requests, and its size in bytes. The pipeline must not be polled while it is open.
     let mut open_burst: Option<(Gathering<'_>, usize)> = None;
+
     loop {
         if let Some(login) = &connection.login {
             reader.limit(login.largest_frame());
         }
+
         tokio::select! {
             biased;
             reply = next_reply(&mut pipeline), if !pipeline.is_empty() && open_burst.is_none() => {
@@ -176,28 +183,36 @@ async fn process_requests<P: Pipeline>(
                     Box::pin(finish_appends(connection, &mut pipeline, shutdown)).await;
                     return frame.map(drop).map_err(Ended::Frame);
                 };
+
                 last_request_at = clock.monotonic();
                 permit.touch(last_request_at);
-                let (bytes, overlap) = (frame.len(), P::classify(*listener, &frame));
+
+                let request_bytes = frame.len();
+                let overlap = P::classify(*listener, &frame);
                 if !pipeline.may_begin(overlap) {
-                    let (broker, connection) = (broker.clone(), connection.clone());
+                    let broker = broker.clone();
+                    let connection = connection.clone();
                     let arrived_at = last_request_at;
                     // The broker receives the frame when this future is polled for the first time.
                     let reply: ReplyFuture =
                         Box::pin(async move { broker.handle_late(&connection, frame, arrived_at).await });
-                    pipeline.push(Slot::Working(Work::new(reply, bytes, overlap, false)));
+                    pipeline.push(Slot::Working(Work::new(reply, request_bytes, overlap, false)));
                     continue;
                 }
+
                 let has_more = overlap == Overlap::Produce && reader.has_more();
                 let burst = burst.or_else(|| has_more.then(|| (connection.begin_burst(), 0)));
-                let mut work = Work::new(broker.handle(connection, frame), bytes, overlap, pipeline.is_empty());
+                let mut work = Work::new(broker.handle(connection, frame), request_bytes, overlap, pipeline.is_empty());
                 // The request is polled once here, so that appends happen in the order of the requests.
                 let first_poll = match burst {
                     Some(_) => work.poll_without_waker(),
                     None => poll_fn(|context| Poll::Ready(work.poll(context))).await,
                 };
-                let burst = burst.map(|(burst, burst_bytes)| (burst, burst_bytes + bytes));
-                open_burst = burst.filter(|(_, burst_bytes)| has_more && first_poll.is_pending() && *burst_bytes < MAX_BURST_BYTES);
+
+                let burst = burst.map(|(burst, burst_bytes)| (burst, burst_bytes + request_bytes));
+                let may_extend_burst = has_more && first_poll.is_pending();
+                open_burst = burst.filter(|(_, burst_bytes)| may_extend_burst && *burst_bytes < MAX_BURST_BYTES);
+
                 match first_poll {
                     Poll::Ready(reply) if pipeline.is_empty() => {
                         let throttle_time = writer.send_reply(stream, reply, &mut pipeline).await?;
@@ -207,15 +222,16 @@ async fn process_requests<P: Pipeline>(
                     Poll::Pending => pipeline.push(Slot::Working(work)),
                 }
             }
+            // No further request is readable, so close the burst instead of waiting for one.
             () = std::future::ready(()), if open_burst.is_some() => open_burst = None,
             () = async { match idle_timer.as_mut() { Some(timer) => timer.await, None => std::future::pending().await } } => {
-                // One timer serves many requests. When it fires, it is restarted with the time that remains since the
-                // last request.
+                // Re-arming the timer only when it fires is cheaper than resetting it for every request.
                 let max_idle = max_idle.unwrap_or_default();
                 let idle = clock.monotonic().saturating_sub(last_request_at);
                 if idle >= max_idle && pipeline.is_empty() {
                     return Err(Ended::Idle(idle));
                 }
+
                 let remaining = max_idle.saturating_sub(idle).max(Duration::from_millis(100));
                 idle_timer = Some(clock.sleep(remaining));
             },
@@ -223,6 +239,7 @@ async fn process_requests<P: Pipeline>(
             () = &mut stopping => break,
         }
     }
+
     // No new requests are read, but those in progress still get their responses.
     let drain = Box::pin(async {
         while !pipeline.is_empty() {
@@ -231,17 +248,19 @@ async fn process_requests<P: Pipeline>(
         }
         Ok(())
     });
+
     tokio::select! {
         result = drain => result,
         () = clock.sleep(DRAIN_TIMEOUT) => Ok(()),
     }
 }
 
-/// Appends the batches that were read before the connection ended. A producer with acks=0 does not wait for that.
+/// Completes the appends in flight, because a producer with acks=0 may disconnect immediately after sending.
 async fn finish_appends(connection: &Connection, pipeline: &mut impl Pipeline, shutdown: &Shutdown) {
     if !pipeline.has_writes() {
         return;
     }
+
     tokio::select! {
         biased;
         never = drive_requests(pipeline) => match never {},
@@ -268,7 +287,7 @@ async fn drive_requests(pipeline: &mut impl Pipeline) -> Infallible {
     .await
 }
 
-/// Removes the small responses that are next and ready, and returns their bytes.
+/// Removes consecutive small, completed responses from the front of the pipeline and concatenates them.
 fn take_ready_responses(pipeline: &mut impl Pipeline) -> Bytes {
     let mut coalesced = Vec::new();
     while let Some(Slot::Done(Reply::Send(frame))) = pipeline.first_mut()
@@ -280,7 +299,7 @@ fn take_ready_responses(pipeline: &mut impl Pipeline) -> Bytes {
     coalesced.into()
 }
 
-/// What is needed to write a response.
+/// Writes responses, subject to the idle timeout, eviction and shutdown.
 struct Line<'a> {
     clock: &'a SharedClock,
     shutdown: &'a Shutdown,
@@ -294,7 +313,7 @@ impl<'a> Line<'a> {
         Line { clock, shutdown, max_idle: *max_idle, permit }
     }
 
-    /// Writes a response, and with it the small ones that are ready. Later requests continue meanwhile. Returns for how long the connection is muted then.
+    /// Writes a reply together with the small responses that are ready behind it. Returns the throttle time, if any.
     async fn send_reply(
         &self,
         stream: &mut BoxStream,
@@ -313,16 +332,18 @@ impl<'a> Line<'a> {
             Reply::Close(reason) => return Err(Ended::Rejected(reason)),
             Reply::NotController => return Err(Ended::Rejected("this node is not the active controller".to_owned())),
         };
+
         let mut frame = frame.chain(take_ready_responses(pipeline));
-        // This writes all chunks in one call if the system accepts them, which is nearly always the case.
+        // Fast path: the socket nearly always accepts the whole response, so no timers are needed.
         let first_attempt = {
-            // TLS may keep the end of the data until it is flushed.
+            // TLS may buffer the tail of the response until it is flushed.
             let mut write = pin!(async {
                 stream.write_all_buf(&mut frame).await?;
                 stream.flush().await
             });
             poll_fn(|context| Poll::Ready(write.as_mut().poll(context))).await
         };
+
         match first_attempt {
             Poll::Ready(written) => written?,
             Poll::Pending => Box::pin(self.write_remaining(stream, frame, pipeline)).await?,
@@ -330,7 +351,7 @@ impl<'a> Line<'a> {
         Ok(throttle)
     }
 
-    /// Writes the rest of a response while the client reads it. Fails if the client does not read.
+    /// Writes the rest of a response to a slow client while polling the in-flight requests. Fails if the client stalls.
     async fn write_remaining(
         &self,
         stream: &mut BoxStream,
@@ -342,6 +363,7 @@ impl<'a> Line<'a> {
             self.clock.sleep(DRAIN_TIMEOUT).await;
         });
         let mut must_close = pin!(self.permit.must_close());
+
         loop {
             let write = async {
                 match frame.has_remaining() {
@@ -355,6 +377,7 @@ impl<'a> Line<'a> {
                     None => std::future::pending().await,
                 }
             };
+
             tokio::select! {
                 biased;
                 written = write => match written? {
@@ -382,10 +405,10 @@ mod tests {
     use crate::gate::Gate;
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_under_way_goes_on_while_a_reply_is_not_read() {
+    async fn in_flight_requests_progress_while_a_response_is_unread() {
         let clock: SharedClock = ManualClock::new(0);
-        let (shutdown, permit) = (Shutdown::new(), Gate::default().enter([127, 0, 0, 1].into(), 1, Duration::ZERO));
-        let permit = permit.unwrap();
+        let shutdown = Shutdown::new();
+        let permit = Gate::default().enter([127, 0, 0, 1].into(), 1, Duration::ZERO).unwrap();
         let writer = Line { clock: &clock, shutdown: &shutdown, max_idle: None, permit: &permit };
         // The client does not read.
         let (server, _theirs) = tokio::io::duplex(16);
@@ -400,6 +423,7 @@ mod tests {
         let mut pipeline = VecDeque::from([working(work, Overlap::None)]);
         let mut stream: BoxStream = Box::new(server);
         let reply = Reply::Send(Frame::sized(Bytes::from(vec![0; 100])));
+
         tokio::select! {
             biased;
             _ = writer.send_reply(&mut stream, reply, &mut pipeline) => panic!("no client reads"),
@@ -412,8 +436,8 @@ mod tests {
     #[tokio::test]
     async fn ready_responses_are_written_together_in_their_order_also_to_a_slow_client() {
         let clock: SharedClock = ManualClock::new(0);
-        let (shutdown, permit) = (Shutdown::new(), Gate::default().enter([127, 0, 0, 1].into(), 1, Duration::ZERO));
-        let permit = permit.unwrap();
+        let shutdown = Shutdown::new();
+        let permit = Gate::default().enter([127, 0, 0, 1].into(), 1, Duration::ZERO).unwrap();
         let writer = Line { clock: &clock, shutdown: &shutdown, max_idle: None, permit: &permit };
         let frame = |byte: u8, len| Frame::sized(Bytes::from(vec![byte; len]));
         let done = |byte, len| Slot::Done(Reply::Send(frame(byte, len)));

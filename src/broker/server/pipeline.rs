@@ -1,4 +1,4 @@
-//! The requests of one connection that are in progress, and the responses that wait for their turn.
+//! A connection's in-flight requests, and the completed responses queued behind them.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
@@ -8,28 +8,28 @@ use strandline_protocol::ApiKey;
 
 use super::alarm::Alarm;
 
-/// How many requests of one connection may be in progress.
+/// The maximum number of in-flight requests per connection.
 pub(super) const MAX_IN_FLIGHT_REQUESTS: usize = 64;
-/// How many bytes the requests of one connection and the waiting responses may hold before the next request is read.
-/// One request is always read.
+/// The size of buffered requests and responses at which a connection stops reading. An empty pipeline accepts a request
+/// of any size.
 pub(super) const MAX_BUFFERED_BYTES: usize = 1 << 20;
 
-/// The kind of a request, which decides what may begin while it is in progress. No response may show an older state than
-/// the one before it, so a request that reads overlaps only with those that keep their order themselves.
+/// A request's concurrency class, which determines what may begin while it is in flight. A response must never show
+/// older state than its predecessor, so reads overlap only with requests that enforce their own ordering.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Overlap {
     /// Brokers and controllers share a connection for independent requests.
     BetweenNodes,
     /// Records are appended in the order of the requests, and only the replication is awaited.
     Produce,
-    /// Fetches read in the order of the requests, and the next one of a session ends the wait of the one before it.
+    /// Fetches read in request order, and a session's next fetch ends the previous long poll.
     Fetch,
-    /// The next request of its session ends its wait.
+    /// The session's next request ends the long poll, so it must be allowed to begin.
     ShareFetch,
     ShareAcknowledge,
     /// An offset commit or a heartbeat, if the data directory is in an object store.
     Group,
-    /// Nothing begins while it is in progress.
+    /// Exclusive: no other request begins while this one is in flight.
     None,
 }
 
@@ -58,32 +58,36 @@ impl Overlap {
     }
 }
 
-/// A request that is in progress or waits for earlier ones, or its response that waits for its turn.
+/// A pipeline entry: a running or deferred request, or a reply queued behind earlier ones.
 pub(super) enum Slot {
     Working(Work),
     Done(Reply),
 }
 
+/// An unfinished request, which begins when its future is first polled.
 pub(super) struct Work {
     pub(super) reply: ReplyFuture,
     request_bytes: usize,
     pub(super) overlap: Overlap,
     pub(super) has_begun: bool,
-    /// `None` if it is polled at each event of the connection.
+    /// Skips polls until the request is woken. Without it, the request is polled on every connection event.
     alarm: Option<Alarm>,
 }
 
 impl Work {
     #[inline]
     pub(super) fn new(reply: ReplyFuture, request_bytes: usize, overlap: Overlap, is_first: bool) -> Work {
-        // Only produce requests wait in large numbers, and a lock keeps their order.
+        // Only produce requests queue in large numbers. The append lock orders them even if polls are skipped.
         let alarm = (overlap == Overlap::Produce && !is_first).then(Alarm::default);
         Work { reply, request_bytes, overlap, has_begun: false, alarm }
     }
 
-    /// Polls a request of a burst for the first time. It needs no waker, because all are polled when the burst is complete.
+    /// Performs the first poll of a request in a burst. No waker is needed, because every request is polled again when
+    /// the burst closes.
     #[inline]
     pub(super) fn poll_without_waker(&mut self) -> Poll<Reply> {
+        debug_assert!(!self.has_begun, "a no-op waker must not replace a registered one");
+
         self.has_begun = true;
         self.reply.as_mut().poll(&mut Context::from_waker(Waker::noop()))
     }
@@ -99,7 +103,7 @@ impl Work {
 }
 
 impl Slot {
-    /// Returns about how many bytes it keeps in memory.
+    /// Returns the approximate memory usage, in bytes.
     #[inline]
     pub(super) fn buffered_bytes(&self) -> usize {
         match self {
@@ -114,19 +118,28 @@ impl Slot {
 pub(super) trait Pipeline: Default {
     /// Classifies a request.
     fn classify(listener: Listener, frame: &[u8]) -> Overlap;
+
     fn is_empty(&self) -> bool;
+
     /// Returns whether another request may be read.
     fn may_read(&self) -> bool;
+
     /// Returns whether a new request may begin immediately. Otherwise [`Pipeline::advance`] begins it.
     fn may_begin(&self, next: Overlap) -> bool;
+
     /// Returns whether a request may still have to append to a log.
     fn has_writes(&self) -> bool;
+
     fn push(&mut self, slot: Slot);
+
     /// Polls the requests that have begun, and begins those that may.
     fn advance(&mut self, context: &mut Context<'_>);
+
     /// Removes the first request if it is complete, and returns its reply.
     fn pop_reply(&mut self) -> Option<Reply>;
+
     fn first_mut(&mut self) -> Option<&mut Slot>;
+
     /// Removes the first request, which must be complete.
     fn discard_first(&mut self);
 }
@@ -164,12 +177,13 @@ impl Pipeline for VecDeque<Slot> {
 
     fn advance(&mut self, context: &mut Context<'_>) {
         for index in 0..self.len() {
-            let may_begin = match &self[index] {
+            let may_poll = match &self[index] {
                 Slot::Working(work) => work.has_begun || may_begin(self.iter().take(index), work.overlap),
                 Slot::Done(_) => false,
             };
+
             if let Slot::Working(work) = &mut self[index]
-                && may_begin
+                && may_poll
                 && let Poll::Ready(reply) = work.poll(context)
             {
                 self[index] = Slot::Done(reply);
@@ -192,11 +206,12 @@ impl Pipeline for VecDeque<Slot> {
 
     #[inline]
     fn discard_first(&mut self) {
+        debug_assert!(matches!(self.front(), Some(Slot::Done(_))), "only a completed request may be discarded");
         self.pop_front();
     }
 }
 
-/// Returns whether a request may begin after these.
+/// Returns whether every unfinished request in `earlier` allows `next` to begin.
 fn may_begin<'a>(mut earlier: impl Iterator<Item = &'a Slot>, next: Overlap) -> bool {
     earlier.all(|slot| match slot {
         Slot::Working(work) => work.overlap.allows(next),

@@ -27,18 +27,17 @@ use super::times::Times;
 use strandline_codecs::{KEY, SchemaBuilder};
 use strandline_columns::{BadValue, JsonBuilder, Misfit, Reason};
 
-/// The largest decompressed size of one record batch, and about the size of one block of decompressed batches: views
-/// have 32-bit positions.
+/// The maximum decompressed size of a batch, and the size at which a block is flushed. Arrow views use 32-bit offsets.
 const MAX_DECOMPRESSED_BYTES: usize = 1 << 30;
 
-/// Why a valid value may not fit its column, and what to do.
-const FROM_SAMPLE: &str = "its type was inferred from other records, so pass a schema that covers all values";
+/// The advice given when a valid value does not match an inferred type.
+const INFERRED_TYPE_HINT: &str = "its type was inferred from other records, so pass a schema that covers all values";
 
-/// Collects rows.
+/// Decodes records into Arrow column builders.
 pub(super) struct Rows<'a> {
     shape: &'a Shape,
     schema: SchemaRef,
-    /// The partitions of the rows: each with the index after its last row.
+    /// The run-length encoded partition column: each partition with the exclusive end of its rows.
     partition_runs: Vec<(Arc<TopicPartition>, usize)>,
     offsets: Vec<Offset>,
     timestamps: Vec<i64>,
@@ -47,11 +46,11 @@ pub(super) struct Rows<'a> {
     value: Option<ColumnBuilder>,
     headers: Option<HeadersBuilder>,
     tombstones: Option<BooleanBufferBuilder>,
-    /// The value's fields, and the column of each.
+    /// The indices of the projected fields of JSON values, and their builder.
     json: Option<(Vec<usize>, JsonBuilder)>,
-    /// The same for a value with a schema.
+    /// The indices of the projected fields of schema-encoded values, and their builder.
     schema_values: Option<(Vec<usize>, SchemaBuilder)>,
-    /// The column of keys with a schema.
+    /// The builder for schema-encoded keys.
     schema_keys: Option<SchemaBuilder>,
     json_keys: Option<JsonKeys>,
     /// Whether any record has a value.
@@ -60,30 +59,30 @@ pub(super) struct Rows<'a> {
     block_bytes: usize,
     /// Copied bytes, which become a block when the rows are finished.
     copy_buffer: Vec<u8>,
-    /// The largest number of rows; later records are not parsed.
+    /// The row limit. Later records are not decoded.
     max_rows: usize,
-    /// The timestamps of the records that [`Rows::add_chunk`] takes.
+    /// The timestamp filter that [`Rows::add_chunk`] applies.
     pub(super) times: Times,
-    /// The offsets that it takes, if not all.
+    /// The offset filter. `None` selects every offset.
     pub(super) selection: Option<&'a Selection>,
-    /// Those of them in the current chunk that are still to come.
+    /// The selected offsets that remain in the current chunk.
     selected: Option<&'a [Offset]>,
 }
 
 /// The collected rows.
 pub(super) struct Finished {
-    /// The rows, up to the first that cannot be decoded if the scan must report it.
+    /// The rows, truncated at the first decoding failure under [`OnError::Raise`].
     pub(super) batch: RecordBatch,
-    /// The error that ended the rows.
+    /// The error that truncated the batch.
     pub(super) failed: Option<ScanError>,
-    /// Whether a value does not fit an inferred column.
+    /// Whether any value does not match its inferred column type.
     pub(super) misfits: bool,
     pub(super) notices: Notices,
 }
 
 impl<'a> Rows<'a> {
-    /// Collects up to `max_rows` rows of this shape, whose schema is `schema`. With `strict_nulls`, a value in a field that was
-    /// inferred to be always null is a misfit; otherwise such a field is text.
+    /// Creates a builder for up to `max_rows` rows. With `strict_nulls`, a value in a field inferred as always null is
+    /// a type mismatch. Otherwise the field is read as text.
     pub(super) fn new(shape: &'a Shape, schema: SchemaRef, max_rows: usize, strict_nulls: bool) -> Rows<'a> {
         let is_projected = |column| shape.columns.iter().any(|(_, projected)| *projected == column);
         let (json, schema_values) = match (shape.json_wanted(strict_nulls), &shape.schemas) {
@@ -94,11 +93,13 @@ impl<'a> Rows<'a> {
                 (wanted.map(|(projected, schema)| (projected, JsonBuilder::new(&schema, shape.inferred))), None)
             }
         };
+
         let schema_keys = shape.key_schemas.as_ref().filter(|_| is_projected(Column::Key)).map(|(schemas, _)| {
             let wanted = Schema::new(vec![Field::new(KEY, shape.key_type(), true)]);
             SchemaBuilder::new(schemas, Arc::new(wanted), Inferred::Types)
         });
         let json_keys = shape.key_json.as_ref().filter(|_| is_projected(Column::Key)).map(JsonKeys::new);
+
         Rows {
             shape,
             schema,
@@ -131,16 +132,18 @@ impl<'a> Rows<'a> {
         self.offsets.len()
     }
 
-    /// Returns about how many bytes are held, in blocks and copies.
+    /// Returns the approximate memory usage of blocks and copied values, in bytes.
     pub(super) fn buffered_bytes(&self) -> usize {
-        let columns = self.key.iter().chain(&self.value).map(ColumnBuilder::copied).sum::<usize>();
-        let columns = columns + self.json.as_ref().map_or(0, |(_, json)| json.copied());
-        let with_schemas = self.schema_values.iter().map(|(_, values)| values).chain(&self.schema_keys);
-        let columns = columns + with_schemas.map(SchemaBuilder::size).sum::<usize>();
-        self.block_bytes + columns + self.headers.as_ref().map_or(0, HeadersBuilder::copied)
+        let column_bytes = self.key.iter().chain(&self.value).map(ColumnBuilder::copied).sum::<usize>();
+        let json_bytes = self.json.as_ref().map_or(0, |(_, json)| json.copied());
+        let schema_builders = self.schema_values.iter().map(|(_, values)| values).chain(&self.schema_keys);
+        let schema_bytes = schema_builders.map(SchemaBuilder::size).sum::<usize>();
+        let header_bytes = self.headers.as_ref().map_or(0, HeadersBuilder::copied);
+
+        self.block_bytes + column_bytes + json_bytes + schema_bytes + header_bytes
     }
 
-    /// Adds the records of `bytes`, whole batches of `partition`, with offsets in `range`.
+    /// Adds the records whose offsets are in `range`. `bytes` must contain whole batches.
     pub(super) fn add_chunk(
         &mut self,
         partition: &Arc<TopicPartition>,
@@ -154,21 +157,28 @@ impl<'a> Rows<'a> {
         let mut is_chunk_referenced = false;
         let mut position = 0;
         self.selected = self.selection.map(|selection| selection.within(partition.partition, &range));
+
         for batch in batches(bytes) {
             let batch = batch.map_err(batch_error)?;
-            let body = position + batch.size_in_bytes() - batch.body_bytes().len();
+            let body_start = position + batch.size_in_bytes() - batch.body_bytes().len();
             position += batch.size_in_bytes();
-            let dropped = match &mut aborted {
+
+            let is_aborted = match &mut aborted {
                 Some(aborted) => aborted.drops(&batch).map_err(batch_error)?,
                 None => false,
             };
             let offsets = batch.base_offset()..batch.next_offset();
             let is_unselected =
                 self.selection.is_some_and(|selection| selection.within(partition.partition, &offsets).is_empty());
-            let dropped = dropped || is_unselected || self.times.excludes(&batch);
-            if dropped || batch.is_control() || batch.last_offset() < range.start || batch.base_offset() >= range.end {
+            let is_filtered = is_aborted || is_unselected || self.times.excludes(&batch);
+            if is_filtered
+                || batch.is_control()
+                || batch.last_offset() < range.start
+                || batch.base_offset() >= range.end
+            {
                 continue;
             }
+
             if batch.is_compressed() {
                 let start = decompressed.len();
                 batch.decompress_into(MAX_DECOMPRESSED_BYTES, &mut decompressed).map_err(batch_error)?;
@@ -177,7 +187,8 @@ impl<'a> Rows<'a> {
                     continue;
                 }
             }
-            // Rows are in the order of their offsets, so the pending compressed batches come first.
+
+            // Flush the pending compressed batches first, to keep rows in offset order.
             self.flush_decompressed(
                 std::mem::take(&mut decompressed),
                 &mut pending,
@@ -187,11 +198,12 @@ impl<'a> Rows<'a> {
             )
             .map_err(batch_error)?;
             if !batch.is_compressed() {
-                // An uncompressed batch is viewed in the chunk itself.
+                // Zero-copy: the views of an uncompressed batch point into the chunk.
                 is_chunk_referenced = true;
-                self.add_batch(&batch, bytes, body..position, &range).map_err(batch_error)?;
+                self.add_batch(&batch, bytes, body_start..position, &range).map_err(batch_error)?;
             }
         }
+
         self.flush_decompressed(decompressed, &mut pending, &range, &mut is_chunk_referenced, bytes)
             .map_err(batch_error)?;
         if is_chunk_referenced {
@@ -201,12 +213,13 @@ impl<'a> Rows<'a> {
         Ok(())
     }
 
-    /// Adds the records of a batch from a consumer; not to be mixed with [`Rows::add_chunk`]. The bytes are copied into one
-    /// block, so that a row of a stream does not keep the whole fetch response alive.
+    /// Adds a batch fetched by a consumer. Must not be mixed with [`Rows::add_chunk`]. The bytes are copied so that a
+    /// streamed row does not keep the whole fetch response alive.
     pub(super) fn add_fetched(&mut self, batch: &FetchedBatch) {
         let block_index = self.blocks.len() as u32;
         for record in batch.records() {
-            let (mut positions, copy_buffer) = ([0; 2], &mut self.copy_buffer);
+            let mut positions = [0; 2];
+            let copy_buffer = &mut self.copy_buffer;
             for ((column, payload), position) in
                 [(&self.key, record.key), (&self.value, record.value)].into_iter().zip(&mut positions)
             {
@@ -232,9 +245,12 @@ impl<'a> Rows<'a> {
         if pending.is_empty() {
             return Ok(());
         }
+
+        // Earlier rows already refer to the chunk by the next block index, so it must be pushed first.
         if std::mem::take(is_chunk_referenced) {
             self.push_block(Buffer::from(chunk.clone()));
         }
+
         for (batch, body) in pending.drain(..) {
             self.add_batch(&batch, &decompressed, body, range)?;
         }
@@ -242,6 +258,7 @@ impl<'a> Rows<'a> {
         Ok(())
     }
 
+    /// Retains a block, unless no column stores views into it.
     fn push_block(&mut self, block: Buffer) {
         if self.key.iter().chain(&self.value).any(ColumnBuilder::wants_blocks) {
             self.block_bytes += block.len();
@@ -249,7 +266,7 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// Adds the records of a batch at `body` of the next block.
+    /// Adds the records in `block[body]`. The caller must push `block` next, because the views refer to that index.
     fn add_batch(
         &mut self,
         batch: &Batch<'_>,
@@ -259,12 +276,13 @@ impl<'a> Rows<'a> {
     ) -> Result<(), BatchError> {
         let block_index = self.blocks.len() as u32;
         let start = block.as_ptr() as usize;
-        // The position of a slice of the block; both are in the same allocation, which has less than 4 GiB.
+        // Payloads are slices of the block, which is smaller than 4 GiB, so the address difference fits in a `u32`.
         let position_of =
             |payload: Option<&[u8]>| payload.map_or(0, |payload| (payload.as_ptr() as usize - start) as u32);
         if let Some(selected) = &mut self.selected {
             *selected = &selected[selected.partition_point(|offset| *offset < batch.base_offset())..];
         }
+
         for record in batch.records(&block[body]) {
             let record = record?;
             if let Some(selected) = &mut self.selected {
@@ -293,6 +311,7 @@ impl<'a> Rows<'a> {
         self.has_values |= record.value.is_some();
         self.timestamps.push(record.timestamp);
         self.timestamp_validity.append(record.timestamp != -1);
+
         if let Some(key) = &mut self.key {
             key.push(record.key, block, key_position);
         }
@@ -330,10 +349,13 @@ impl<'a> Rows<'a> {
     /// Returns the rows as a `RecordBatch`.
     pub(super) fn finish(mut self) -> Result<Finished, ScanError> {
         let rows = self.offsets.len();
+        debug_assert_eq!(self.timestamps.len(), rows, "every row has a timestamp slot");
+
         if !self.copy_buffer.is_empty() {
             let copy_buffer = std::mem::take(&mut self.copy_buffer);
             self.push_block(Buffer::from_vec(copy_buffer));
         }
+
         let mut problems = Problems::new(rows);
         let mut key = self.key.take().map(|key| key.finish(&self.blocks)).transpose()?;
         let mut value = self.value.take().map(|value| value.finish(&self.blocks)).transpose()?;
@@ -347,8 +369,10 @@ impl<'a> Rows<'a> {
             let bad = bad.map(|(row, bytes)| BadValue { row, bytes, reason: Reason::Value(reason()) });
             problems.note(column, decoding.name(), bad);
         }
+
         let mut fields: BTreeMap<usize, ArrayRef> = BTreeMap::new();
-        let (mut misfits, mut notices) = (false, Notices::default());
+        let mut misfits = false;
+        let mut notices = Notices::default();
         if let Some((projected, json)) = self.json.take() {
             let mut decoded = json.finish()?;
             notices.warnings.extend(decoded.warnings.into_iter().chain(self.shape.text_warnings()));
@@ -359,9 +383,9 @@ impl<'a> Rows<'a> {
                 {
                     misfits = true;
                     match self.shape.on_error {
-                        OnError::Raise => misfit.problem = format!("{}: {FROM_SAMPLE}", misfit.problem),
+                        OnError::Raise => misfit.problem = format!("{}: {INFERRED_TYPE_HINT}", misfit.problem),
                         OnError::Null => {
-                            let warning = format!("values of {} are read as null: {FROM_SAMPLE}", misfit.field);
+                            let warning = format!("values of {} are read as null: {INFERRED_TYPE_HINT}", misfit.field);
                             notices.warnings.insert(warning);
                         }
                         OnError::Column => {}
@@ -372,12 +396,15 @@ impl<'a> Rows<'a> {
             fields = projected.into_iter().zip(decoded.columns).collect();
             notices.left_out = decoded.left_out;
         }
+
         if let Some((projected, values)) = self.schema_values.take() {
             let decoded = values.finish()?;
             problems.note("value", "valid for its schema", decoded.bad);
             fields = projected.into_iter().zip(decoded.columns).collect();
-            (misfits, notices.left_out) = (decoded.outgrown, decoded.left_out);
+            misfits = decoded.outgrown;
+            notices.left_out = decoded.left_out;
         }
+
         if let Some(declared) =
             self.shape.json.as_ref().filter(|_| self.has_values && self.shape.inferred == Inferred::No)
         {
@@ -386,6 +413,7 @@ impl<'a> Rows<'a> {
                 notices.of_model.see(field, field.name(), array);
             }
         }
+
         let mut keys = None;
         if let Some(builder) = self.schema_keys.take() {
             let decoded = builder.finish()?;
@@ -395,12 +423,15 @@ impl<'a> Rows<'a> {
         }
         if let Some(builder) = self.json_keys.take() {
             let (column, has_misfits) = builder.finish(&mut problems, &mut notices)?;
-            (keys, misfits) = (Some(column), misfits || has_misfits);
+            keys = Some(column);
+            misfits |= has_misfits;
         }
+
         let failed = match self.shape.on_error {
             OnError::Raise => self.first_failure(&problems),
             OnError::Null | OnError::Column => None,
         };
+
         let mut headers = self.headers.take().map(HeadersBuilder::finish).transpose()?;
         let mut timestamp_validity = self.timestamp_validity.finish();
         let missing = || ArrowError::InvalidArgumentError("a column is shown twice".to_owned());
@@ -436,6 +467,7 @@ impl<'a> Rows<'a> {
                 Column::Error => problems.column()?,
             });
         }
+
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
         let batch = RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options)?;
         let (batch, failed) = match failed {
@@ -457,16 +489,24 @@ impl<'a> Rows<'a> {
     fn first_failure(&self, problems: &Problems) -> Option<(usize, ScanError)> {
         let (row, problem) = problems.first()?;
         let (partition, _) = self.partition_runs.iter().find(|(_, end)| row < *end)?;
-        let (partition, offset) = (TopicPartition::clone(partition), self.offsets[row]);
+        let partition = TopicPartition::clone(partition);
+        let offset = self.offsets[row];
+
         let error = match &problem.bad.reason {
-            Reason::Field(Misfit { field, value, problem, .. }) => {
-                let (field, value, problem) = (field.clone(), value.clone(), problem.clone());
-                ScanError::Field { partition, offset, field, value, problem }
-            }
-            Reason::Value(reason) => {
-                let (column, wanted, reason) = (problem.column, problem.wanted, reason.clone());
-                ScanError::Decode { partition, offset, column, wanted, reason }
-            }
+            Reason::Field(Misfit { field, value, problem, .. }) => ScanError::Field {
+                partition,
+                offset,
+                field: field.clone(),
+                value: value.clone(),
+                problem: problem.clone(),
+            },
+            Reason::Value(reason) => ScanError::Decode {
+                partition,
+                offset,
+                column: problem.column,
+                wanted: problem.wanted,
+                reason: reason.clone(),
+            },
         };
         Some((row, error))
     }

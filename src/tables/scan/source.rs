@@ -1,7 +1,7 @@
 //! The sources of a scan's record batches.
 //!
-//! A [`Source`] knows the partitions of one topic: their start and end offsets, lookups by time, and how to read a
-//! partition from an offset on ([`Cursor`]). It returns chunks of whole record batches, in the format of the log.
+//! A [`Source`] provides a topic's offset bounds, timestamp lookups and a [`Cursor`] per partition. Cursors return
+//! whole record batches in the log format, so one decoder serves every source.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use super::ScanError;
 /// The size of the chunks that a cursor over a log returns, in bytes.
 const CHUNK_BYTES: usize = 8 << 20;
 
-/// Offsets of one partition: from `start`, up to but not including `end`.
+/// The half-open offset range `start..end` of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartitionRange {
     /// The partition.
@@ -38,7 +38,7 @@ pub struct Chunk {
     pub aborted: Vec<(ProducerId, Offset)>,
 }
 
-/// Reads one partition, forwards.
+/// Reads one partition in offset order.
 pub trait Cursor: Send {
     /// Returns the next batches; `None` when the cursor has reached its end offset.
     ///
@@ -68,14 +68,14 @@ pub trait Source: fmt::Debug + Send + Sync {
     /// Errors of the cluster.
     fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionRange>, ScanError>;
 
-    /// Returns, for each of these partitions, the offset of the first record that is not older than `timestamp`; a
-    /// partition without such a record is left out.
+    /// Returns each partition's first offset whose timestamp is at least `timestamp`. Partitions without such a record
+    /// are omitted.
     ///
     /// # Errors
     /// Errors of the log or the cluster.
     fn offsets_for_time(&self, partitions: &[i32], timestamp: Timestamp) -> Result<BTreeMap<i32, Offset>, ScanError>;
 
-    /// Reads these offsets; the first chunk begins with the batch that contains the first of them.
+    /// Opens a cursor over `range`. Batches are not split, so the first chunk may begin before `range.start`.
     ///
     /// # Errors
     /// Errors of the log or the cluster.
@@ -85,7 +85,7 @@ pub trait Source: fmt::Debug + Send + Sync {
 /// One partition's log in this process.
 #[derive(Debug, Clone)]
 pub struct LocalPartition {
-    /// Its log.
+    /// The partition's log.
     pub reader: LogReader,
     /// The end of the readable records: the high watermark.
     pub end: Offset,
@@ -97,7 +97,7 @@ pub struct LogSource {
     topic: String,
     topic_id: Uuid,
     partitions: BTreeMap<i32, LocalPartition>,
-    /// Deletes the files of the logs when it is dropped.
+    /// Keeps temporary log files alive: dropping the last reference deletes them.
     _temp_dir: Option<Arc<dyn Any + Send + Sync>>,
 }
 
@@ -107,18 +107,18 @@ impl LogSource {
         LogSource { topic: topic.into(), topic_id: Uuid::ZERO, partitions, _temp_dir: None }
     }
 
-    /// Returns the same source with the topic's id.
+    /// Sets the topic id.
     pub fn with_id(self, topic_id: Uuid) -> LogSource {
         LogSource { topic_id, ..self }
     }
 
-    /// Returns the same source, which keeps a temporary folder with its files until its last scan is dropped.
+    /// Keeps the temporary directory that contains the logs alive until the last scan is dropped.
     pub fn with_temp_dir(self, temp_dir: Arc<dyn Any + Send + Sync>) -> LogSource {
         LogSource { _temp_dir: Some(temp_dir), ..self }
     }
 
-    /// Opens a topic in the data dir of a stopped broker: all records of its logs, up to their ends. Also returns
-    /// sentences about damaged parts that are left out. Returns `None` if the dir has no log of the topic.
+    /// Opens a topic in a stopped broker's data directory, readable up to each log end offset. Also returns warnings
+    /// about corrupt data that was skipped. Returns `None` if the directory contains no log for the topic.
     ///
     /// # Errors
     /// The errors of [`ReadOnlyDir::open_topic`].
@@ -136,10 +136,11 @@ impl LogSource {
             let end = log.reader.log_end_offset();
             partitions.insert(partition, LocalPartition { reader: log.reader, end });
         }
+
         (!partitions.is_empty()).then(|| (LogSource::new(topic, partitions), notes))
     }
 
-    /// Returns its logs, by partition.
+    /// Returns the logs, by partition.
     pub fn partitions(&self) -> &BTreeMap<i32, LocalPartition> {
         &self.partitions
     }
@@ -200,18 +201,16 @@ impl Source for LogSource {
 struct LogCursor {
     topic_partition: TopicPartition,
     local: LocalPartition,
+    /// The offsets that remain to be read.
     range: PartitionRange,
     read_committed: bool,
 }
 
-impl Cursor for LogCursor {
-    fn next(&mut self) -> Result<Option<Chunk>, ScanError> {
+impl LogCursor {
+    /// Translates a failed read into an error that explains how the log changed during the scan.
+    fn scan_error(&self, error: ReadError) -> ScanError {
         let PartitionRange { start, end, .. } = self.range;
-        if start >= end {
-            return Ok(None);
-        }
-        let read = self.local.reader.read(start, CHUNK_BYTES, self.local.end.max(end), true);
-        let read = read.map_err(|error| match error {
+        match error {
             ReadError::OffsetOutOfRange { log_start_offset, .. } if start < log_start_offset => {
                 ScanError::Gone { partition: self.topic_partition.clone(), from: start, log_start: log_start_offset }
             }
@@ -228,16 +227,30 @@ impl Cursor for LogCursor {
                 ScanError::Removed { partition: self.topic_partition.clone() }
             }
             source => ScanError::Read { partition: self.topic_partition.clone(), source },
-        })?;
+        }
+    }
+}
+
+impl Cursor for LogCursor {
+    fn next(&mut self) -> Result<Option<Chunk>, ScanError> {
+        let PartitionRange { start, end, .. } = self.range;
+        if start >= end {
+            return Ok(None);
+        }
+
+        let read = self.local.reader.read(start, CHUNK_BYTES, self.local.end.max(end), true);
+        let read = read.map_err(|error| self.scan_error(error))?;
         let Some(next_offset) = last_batch_end(&read.records) else {
             self.range.start = end;
             return Ok(None);
         };
+
         let aborted = match self.read_committed {
             true => self.local.reader.aborted_transactions(start, next_offset),
             false => Vec::new(),
         };
         let aborted = aborted.iter().map(|txn| (txn.producer_id, txn.first_offset)).collect();
+
         self.range.start = next_offset;
         Ok(Some(Chunk { batches: read.records, aborted }))
     }

@@ -11,14 +11,14 @@
 //!             when the high watermark has passed the batch: NOT_ENOUGH_REPLICAS_AFTER_APPEND if fewer are in sync by
 //!             then, REQUEST_TIMED_OUT after timeout_ms. Later requests of the connection are handled meanwhile
 //!   records   exactly one batch per partition; only Kafka's tools may write to internal topics
-//!   a repeat  of one of a producer's last five batches gets the offset of the original, and waits in the same way
-//!   in order  an idempotent producer's batches after one with a retriable error get that error: `refused_batches.rs`
-//!   together  requests that have arrived together share one write for each partition: `burst.rs`
+//!   a retry   of one of a producer's last five batches gets the offset of the original, and waits in the same way
+//!   ordering  an idempotent producer's batches after one with a retriable error get that error: `refused_batches.rs`
+//!   bursts    requests that have arrived together share one write for each partition: `burst.rs`
 //!   quotas    a client over its `producer_byte_rate` is served, and its connection is muted after the response
 //!   in a transaction   the first batch in each partition is verified with the coordinator, or from version 12 on added
-//!             to the transaction: `broker/first_batches.rs`. Such a batch needs a transactional id in the request
+//!             to the transaction: `coordinators/first_batches.rs`. The request must have a transactional id
 //!             (TRANSACTIONAL_ID_AUTHORIZATION_FAILED), and all must come from one producer (INVALID_PRODUCER_ID_MAPPING)
-//!   mirrors   a mirror topic refuses producers with POLICY_VIOLATION. A mirror's append has tag 10000, and always waits
+//!   mirrors   a mirror topic rejects producers with POLICY_VIOLATION. A mirror's append has tag 10000, and always waits
 //!             for the replicas: `replica/mirroring.rs`
 //!   leaders   NOT_LEADER_OR_FOLLOWER if another broker leads, from version 10 on with its id and address
 
@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use strandline_common::ids::{Timestamp, TopicPartition, Uuid};
 use strandline_log::{Admission, AppendError, AppendInfo, FirstBatch, Guard, Origin};
 use strandline_metadata::quotas::PRODUCER_BYTE_RATE;
@@ -42,16 +43,16 @@ use strandline_replica::{LeaderHint, Partition, Replication, Waiter, WriteError}
 
 use super::{Context, Outcome};
 use crate::Node;
-use crate::burst::{Appended, Offer, Step};
+use crate::burst::{Appended, Burst, Offer, Step};
 use crate::coordinators::Transactions;
 use crate::coordinators::first_batches::{Guarded, Joining};
 use crate::metadata::{ClusterMetadata, TopicRef};
 use crate::partitions::Partitions;
-use crate::refused_batches::Sequence;
+use crate::refused_batches::{RefusedBatches, RequestedPartition, Sequence};
 
 /// The client id with which Kafka's own tools may write to internal topics.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
-/// The errors of batches that were not read, or could not be stored.
+/// Errors for batches that were not validated or could not be stored. Their responses omit the log start offset.
 const ERRORS_WITHOUT_LOG_START: [ErrorCode; 6] = [
     ErrorCode::NOT_LEADER_OR_FOLLOWER,
     ErrorCode::NOT_ENOUGH_REPLICAS,
@@ -61,11 +62,24 @@ const ERRORS_WITHOUT_LOG_START: [ErrorCode; 6] = [
     ErrorCode::KAFKA_STORAGE_ERROR,
 ];
 
-/// A partition's response that waits for replication: its index in the response, and what it waits for.
+/// The verification result for each partition of a transactional request.
+type TransactionGuards = HashMap<TopicPartition, Guarded>;
+
+/// An appended batch that awaits replication, and the position of its result in the response.
 struct Pending {
-    place: (usize, usize),
+    topic_position: usize,
+    partition_position: usize,
     partition: Arc<Partition>,
     replication: Replication,
+}
+
+impl Pending {
+    /// Replaces the batch's successful response with an error.
+    fn fail(&self, code: ErrorCode, responses: &mut [TopicProduceResponse]) {
+        let response = &mut responses[self.topic_position].partition_responses[self.partition_position];
+        debug_assert!(response.error_code.is_none(), "only successful appends await replication");
+        *response = error_response(response.index, code, None);
+    }
 }
 
 pub(super) async fn handle(
@@ -73,83 +87,156 @@ pub(super) async fn handle(
     context: &Context,
     request: ProduceRequest,
 ) -> Outcome<ProduceResponse> {
-    let records =
-        request.topic_data.iter().flat_map(|topic| &topic.partition_data).filter_map(|data| data.records.as_ref());
-    context.count_bytes(PRODUCER_BYTE_RATE, records.map(|records| records.len()).sum());
-    let mut responses = Vec::with_capacity(request.topic_data.len());
-    let mut pending = Vec::new();
+    let acks = request.acks;
+    let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
+    context.count_bytes(PRODUCER_BYTE_RATE, record_bytes(&request));
+
+    let (mut responses, pending) = append_request(partitions, context, request).await;
+
+    // The append lock has been released, so later requests can append during this wait.
+    if !pending.is_empty() {
+        wait_for_replicas(&partitions.node, pending, timeout, &mut responses).await;
+    }
+
+    build_outcome(&partitions.metadata, context, acks, responses)
+}
+
+/// Returns the number of bytes that count against the producer's quota.
+fn record_bytes(request: &ProduceRequest) -> usize {
+    let partition_data = request.topic_data.iter().flat_map(|topic| &topic.partition_data);
+    partition_data.filter_map(|data| data.records.as_ref()).map(|records| records.len()).sum()
+}
+
+/// Appends all batches under the connection's append lock. Returns the responses and the appends to await.
+async fn append_request(
+    partitions: &Partitions,
+    context: &Context,
+    request: ProduceRequest,
+) -> (Vec<TopicProduceResponse>, Vec<Pending>) {
     let burst = context.connection.join_burst(|| coalescible_batches(context, &request)).await;
-    let mut turn = context.connection.append_lock.lock().await;
-    let transaction = match &request.transactional_id {
+    let mut refused_batches = context.connection.append_lock.lock().await;
+
+    // Verify under the lock, so that later requests cannot overtake this one while it waits for the coordinator.
+    let verification = match &request.transactional_id {
         Some(id) => Some(verify_transaction(partitions, context, id, &request.topic_data).await),
         None => None,
     };
-    for topic in request.topic_data {
-        let mut results = Vec::with_capacity(topic.partition_data.len());
-        for data in topic.partition_data {
-            let refused = match request.acks {
-                -1..=1 => transaction.as_ref().and_then(|guards| guards.as_ref().err().copied()),
-                _ => Some(ErrorCode::INVALID_REQUIRED_ACKS),
-            };
-            let first = data.records.as_ref().and_then(|records| batches(records).next()?.ok());
-            let sequence = first.and_then(|batch| Sequence::from_batch(&batch));
-            let named = (topic.name.clone(), topic.topic_id, data.index);
-            let topic_ref = resolve_topic(context, &topic.name, topic.topic_id);
-            let step = burst.as_ref().map(|burst| (burst, burst.lock().next_step(&named)));
-            let joined = match step {
-                Some((_, Step::AlreadyAppended(appended))) => Some(appended),
-                Some((burst, Step::AppendCoalesced(batches))) if !turn.contains(&named) => {
-                    let appended = append_coalesced(partitions, topic_ref, data.index, request.acks, &batches).await;
-                    burst.lock().store_results(&named, appended)
-                }
-                _ => None,
-            };
-            let (result, replication) = match joined {
-                Some(appended) => appended,
-                None => match refused.or_else(|| turn.take_inherited_error(&named, sequence?)) {
-                    Some(code) => (error_response(data.index, code, None), None),
-                    None => {
-                        let guards = transaction.as_ref().and_then(|guards| guards.as_ref().ok());
-                        append_single(partitions, context, topic_ref, guards, request.acks, data).await
-                    }
-                },
-            };
-            let place = (responses.len(), results.len());
-            pending.extend(replication.map(|(partition, replication)| Pending { place, partition, replication }));
-            if let Some(sequence) = sequence {
-                turn.record_result(named, sequence, result.error_code);
+    let request_error = match request.acks {
+        -1..=1 => verification.as_ref().and_then(|result| result.as_ref().err().copied()),
+        _ => Some(ErrorCode::INVALID_REQUIRED_ACKS),
+    };
+    let mut appender = RequestAppender {
+        partitions,
+        context,
+        acks: request.acks,
+        request_error,
+        guards: verification.as_ref().and_then(|result| result.as_ref().ok()),
+        burst: burst.as_deref(),
+        refused_batches: &mut refused_batches,
+    };
+
+    let mut responses = Vec::with_capacity(request.topic_data.len());
+    let mut pending = Vec::new();
+    for (topic_position, topic) in request.topic_data.into_iter().enumerate() {
+        let mut partition_responses = Vec::with_capacity(topic.partition_data.len());
+        for (partition_position, data) in topic.partition_data.into_iter().enumerate() {
+            let (response, awaited) = appender.append(&topic.name, topic.topic_id, data).await;
+            partition_responses.push(response);
+            if let Some((partition, replication)) = awaited {
+                pending.push(Pending { topic_position, partition_position, partition, replication });
             }
-            results.push(result);
         }
-        responses.push(TopicProduceResponse {
-            name: topic.name,
-            topic_id: topic.topic_id,
-            partition_responses: results,
-        });
+        responses.push(TopicProduceResponse { name: topic.name, topic_id: topic.topic_id, partition_responses });
     }
-    drop((turn, burst));
-    if !pending.is_empty() {
-        let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
-        wait_for_replicas(&partitions.node, pending, timeout, &mut responses).await;
+
+    (responses, pending)
+}
+
+/// The state shared by the appends of one request.
+struct RequestAppender<'a> {
+    partitions: &'a Partitions,
+    context: &'a Context,
+    acks: i16,
+    /// An error that rejects every batch in the request.
+    request_error: Option<ErrorCode>,
+    guards: Option<&'a TransactionGuards>,
+    burst: Option<&'a Mutex<Burst>>,
+    refused_batches: &'a mut RefusedBatches,
+}
+
+impl RequestAppender<'_> {
+    /// Appends or rejects one partition's batch, and records the result for the batch's successors.
+    async fn append(&mut self, topic_name: &Str, topic_id: Uuid, data: PartitionProduceData) -> Appended {
+        let topic = resolve_topic(self.context, topic_name, topic_id);
+        let requested = (topic_name.clone(), topic_id, data.index);
+        let first_batch = data.records.as_ref().and_then(|records| batches(records).next()?.ok());
+        let sequence = first_batch.and_then(|batch| Sequence::from_batch(&batch));
+
+        let (response, awaited) = if let Some(appended) = self.append_in_burst(topic, &requested).await {
+            appended
+        } else if let Some(code) = self.take_error(&requested, sequence) {
+            (error_response(data.index, code, None), None)
+        } else {
+            append_single(self.partitions, self.context, topic, self.guards, self.acks, data).await
+        };
+
+        if let Some(sequence) = sequence {
+            self.refused_batches.record_result(requested, sequence, response.error_code);
+        }
+        (response, awaited)
     }
-    let failed = responses.iter().flat_map(|topic| &topic.partition_responses).map(|partition| partition.error_code);
-    let failed = failed.filter(|code| !code.is_none()).last();
-    match (request.acks, failed) {
+
+    /// Returns the batch's result from a coalesced write, or `None` if the batch must be handled separately.
+    async fn append_in_burst(&self, topic: TopicRef<'_>, requested: &RequestedPartition) -> Option<Appended> {
+        let burst = self.burst?;
+        debug_assert!(self.request_error.is_none(), "transactional requests and invalid acks never join a burst");
+
+        let step = burst.lock().next_step(requested);
+        match step {
+            Step::AlreadyAppended(appended) => Some(appended),
+            // After a rejection, each batch must be checked for an inherited error.
+            Step::AppendCoalesced(batches) if !self.refused_batches.contains(requested) => {
+                let (_, _, index) = requested;
+                let results = append_coalesced(self.partitions, topic, *index, self.acks, &batches).await;
+                burst.lock().store_results(requested, results)
+            }
+            Step::AppendCoalesced(_) | Step::AppendAlone => None,
+        }
+    }
+
+    /// Returns the error that a batch inherits from its request or from a rejected predecessor.
+    fn take_error(&mut self, requested: &RequestedPartition, sequence: Option<Sequence>) -> Option<ErrorCode> {
+        self.request_error.or_else(|| self.refused_batches.take_inherited_error(requested, sequence?))
+    }
+}
+
+/// Builds the response. With acks=0 there is none, so closing the connection is the only way to report an error.
+fn build_outcome(
+    metadata: &ClusterMetadata,
+    context: &Context,
+    acks: i16,
+    mut responses: Vec<TopicProduceResponse>,
+) -> Outcome<ProduceResponse> {
+    let codes = responses.iter().flat_map(|topic| &topic.partition_responses).map(|partition| partition.error_code);
+    let last_error = codes.filter(|code| !code.is_none()).last();
+
+    match (acks, last_error) {
         (0, None) => Outcome::Nothing,
         (0, Some(code)) => Outcome::Close(format!("a Produce request with acks=0 failed: {code}")),
         (_, None) => Outcome::Reply(ProduceResponse { responses, ..Default::default() }),
         (_, Some(_)) => {
-            let node_endpoints = add_leader_hints(&partitions.metadata, context, &mut responses);
+            let node_endpoints = add_leader_hints(metadata, context, &mut responses);
             Outcome::Reply(ProduceResponse { responses, node_endpoints, ..Default::default() })
         }
     }
 }
 
-/// Returns the batches of a request if all of them may share a write with those of others.
+/// Returns a request's batches if all of them can be coalesced with those of other requests.
 fn coalescible_batches(context: &Context, request: &ProduceRequest) -> Option<Offer> {
     if request.transactional_id.is_some() || !(-1..=1).contains(&request.acks) {
         return None;
     }
+
     let mut batches = Vec::new();
     for topic in &request.topic_data {
         for data in &topic.partition_data {
@@ -157,6 +244,7 @@ fn coalescible_batches(context: &Context, request: &ProduceRequest) -> Option<Of
             batches.push(((topic.name.clone(), topic.topic_id, data.index), batch));
         }
     }
+
     Some(Offer { version_and_acks: (context.version, request.acks), batches })
 }
 
@@ -169,34 +257,40 @@ async fn verify_transaction(
     context: &Context,
     transactional_id: &str,
     topics: &[TopicProduceData],
-) -> Result<HashMap<TopicPartition, Guarded>, ErrorCode> {
+) -> Result<TransactionGuards, ErrorCode> {
     let mode = match context.version {
         12.. => Joining::Added,
         11 => Joining::Verified,
         _ => Joining::VerifiedInOldTerms,
     };
-    let (mut found, mut producer) = (Vec::new(), None);
+
+    let mut first_batches = Vec::new();
+    let mut producer = None;
     for topic in topics {
         for data in &topic.partition_data {
-            // A batch that cannot be read, or whose partition is not here, is refused when it is appended.
+            // Malformed batches and unknown partitions are skipped here, because the append rejects them.
             let Some(Ok(batch)) = data.records.as_ref().and_then(|records| batches(records).next()) else { continue };
             if !batch.is_transactional() {
                 continue;
             }
-            let (producer_id, epoch) = (batch.producer_id(), batch.producer_epoch());
+
+            let producer_id = batch.producer_id();
+            let epoch = batch.producer_epoch();
             if *producer.get_or_insert((producer_id, epoch)) != (producer_id, epoch) {
                 return Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING);
             }
+
             let raises_epoch = mode == Joining::Added;
             let first = FirstBatch { producer_id, epoch, sequence: batch.base_sequence(), raises_epoch };
             if let Ok(partition) =
                 find_partition(partitions, resolve_topic(context, &topic.name, topic.topic_id), data.index).await
             {
-                found.push((partition, first));
+                first_batches.push((partition, first));
             }
         }
     }
-    Ok(context.part::<Transactions>().guard_batches(transactional_id, mode, found).await)
+
+    Ok(context.part::<Transactions>().guard_batches(transactional_id, mode, first_batches).await)
 }
 
 async fn find_partition(partitions: &Partitions, topic: TopicRef<'_>, index: i32) -> Result<Arc<Partition>, ErrorCode> {
@@ -218,14 +312,11 @@ async fn wait_for_replicas(
     responses: &mut [TopicProduceResponse],
 ) {
     let mut remaining = pending.into_iter();
-    let mut code = ErrorCode::NONE;
-    let fail = |Pending { place, .. }: &Pending, code, responses: &mut [TopicProduceResponse]| {
-        let response = &mut responses[place.0].partition_responses[place.1];
-        *response = error_response(response.index, code, None);
-    };
+    let mut interruption = ErrorCode::NONE;
     let waiter = Waiter::new();
     let mut deadline = std::pin::pin!(node.socket_clock.sleep(timeout));
-    // They can be awaited one after another, because the response is sent only when all are done.
+
+    // Waiting sequentially adds no latency, because the response needs every result.
     for pending in remaining.by_ref() {
         let result = loop {
             pending.partition.wait_for_replication(&waiter, pending.replication);
@@ -235,24 +326,27 @@ async fn wait_for_replicas(
             tokio::select! {
                 biased;
                 () = waiter.woken() => {}
-                () = &mut deadline => code = ErrorCode::REQUEST_TIMED_OUT,
+                () = &mut deadline => interruption = ErrorCode::REQUEST_TIMED_OUT,
                 // Another broker will become the leader, and knows whether the batch was committed.
-                () = node.shutdown.begun() => code = ErrorCode::NOT_LEADER_OR_FOLLOWER,
+                () = node.shutdown.begun() => interruption = ErrorCode::NOT_LEADER_OR_FOLLOWER,
             }
-            if !code.is_none() {
-                break Err(code);
+            if !interruption.is_none() {
+                break Err(interruption);
             }
         };
+
         if let Err(code) = result {
-            fail(&pending, code, responses);
+            pending.fail(code, responses);
         }
-        if !code.is_none() {
+        if !interruption.is_none() {
             break;
         }
     }
+
+    // After a timeout or shutdown, batches that are already replicated still succeed.
     for pending in remaining {
-        if let Err(code) = pending.partition.replicated(pending.replication).unwrap_or(Err(code)) {
-            fail(&pending, code, responses);
+        if let Err(code) = pending.partition.replicated(pending.replication).unwrap_or(Err(interruption)) {
+            pending.fail(code, responses);
         }
     }
 }
@@ -267,6 +361,7 @@ fn add_leader_hints(
     if context.version < 10 {
         return endpoints;
     }
+
     for topic in responses {
         let needs_hint =
             |partition: &&mut PartitionProduceResponse| partition.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER;
@@ -284,28 +379,30 @@ fn add_leader_hints(
     endpoints
 }
 
-/// Appends one partition's batch. Returns its response, and what to wait for before it is sent.
+/// Appends one partition's batch with its own write.
 async fn append_single(
     partitions: &Partitions,
     context: &Context,
     topic: TopicRef<'_>,
-    guards: Option<&HashMap<TopicPartition, Guarded>>,
+    guards: Option<&TransactionGuards>,
     acks: i16,
     data: PartitionProduceData,
 ) -> Appended {
     let partition = match find_partition(partitions, topic, data.index).await {
-        Ok(found) => found,
+        Ok(partition) => partition,
         Err(code) => return (error_response(data.index, code, None), None),
     };
     if let Some(traffic) = partition.traffic() {
         traffic.add(Flow::Produces, 1);
     }
+
     if topic_name::is_internal(&partition.id().topic) && context.client_id.as_deref() != Some(ADMIN_CLIENT_ID) {
         return (error_response(data.index, ErrorCode::INVALID_TOPIC_EXCEPTION, None), None);
     }
     if data.mirror.is_set {
         return append_mirrored(partition, data, partitions.node.clock.now());
     }
+
     let guard = match guards.and_then(|guards| guards.get(partition.id())) {
         Some(Ok(guard)) => *guard,
         Some(Err(code)) => return (error_response(data.index, *code, Some(code.message().to_owned())), None),
@@ -315,6 +412,7 @@ async fn append_single(
         Ok(batch) => batch,
         Err((code, message)) => return (error_response(data.index, code, Some(message.to_owned())), None),
     };
+
     let now = partitions.node.clock.now();
     let options = Admission { origin: Origin::Client, guard, transaction_version: 0 };
     match partition.append_admitted(batch, options, now, acks == -1) {
@@ -323,7 +421,7 @@ async fn append_single(
     }
 }
 
-/// Appends the batches of several requests with one write. Returns nothing if each must be appended alone.
+/// Appends the batches of several requests in one write. Returns no results if they must be appended separately.
 async fn append_coalesced(
     partitions: &Partitions,
     topic: TopicRef<'_>,
@@ -331,10 +429,15 @@ async fn append_coalesced(
     acks: i16,
     batches: &[Bytes],
 ) -> Vec<Appended> {
-    let found = find_partition(partitions, topic, index).await.ok();
-    let Some(partition) = found.filter(|found| !topic_name::is_internal(&found.id().topic)) else { return Vec::new() };
+    let partition = find_partition(partitions, topic, index).await.ok();
+    let Some(partition) = partition.filter(|partition| !topic_name::is_internal(&partition.id().topic)) else {
+        return Vec::new();
+    };
+
     let appended: Vec<Appended> = match partition.append_joined(batches, partitions.node.clock.now(), acks == -1) {
-        Ok(all) => all.into_iter().map(|appended| success_response(partition.clone(), acks, appended)).collect(),
+        Ok(results) => {
+            results.into_iter().map(|appended| success_response(partition.clone(), acks, appended)).collect()
+        }
         Err(error) => batches.iter().map(|_| (append_error_response(&partition, &error), None)).collect(),
     };
     if let Some(traffic) = partition.traffic() {
@@ -355,6 +458,7 @@ fn success_response(
         log_start_offset: appended.log_start_offset,
         ..Default::default()
     };
+
     let must_wait = |_: &Replication| acks == -1 || acks == 1 && partition.is_in_bucket();
     (response, replication.filter(must_wait).map(|replication| (partition, replication)))
 }
@@ -364,12 +468,13 @@ fn append_error_response(partition: &Partition, error: &WriteError) -> Partition
     if let Some(traffic) = partition.traffic().filter(|_| code != ErrorCode::NOT_LEADER_OR_FOLLOWER) {
         traffic.add(Flow::FailedProduces, 1);
     }
+
     let mut response = error_response(partition.id().partition, code, Some(error.to_string()));
-    // If a batch was read and then refused, the response has the log start offset. If it could not be read or stored, it
-    // has none.
+    // The log start offset lets a producer detect that retention removed its state.
     if !ERRORS_WITHOUT_LOG_START.contains(&code) {
         response.log_start_offset = partition.log_start_offset();
     }
+
     if let WriteError::Log(
         AppendError::InvalidRecord { record_errors, .. } | AppendError::InvalidTimestamp { record_errors, .. },
     ) = error
@@ -387,8 +492,9 @@ fn append_error_response(partition: &Partition, error: &WriteError) -> Partition
 fn append_mirrored(partition: Arc<Partition>, data: PartitionProduceData, now: Timestamp) -> Appended {
     let offsets = (data.mirror.expected_end, data.mirror.log_start);
     let appended = partition.append_mirrored(&data.records.unwrap_or_default().0, offsets, now);
-    let (response, log_start_offset) =
-        (error_response(data.index, ErrorCode::NONE, None), partition.log_start_offset());
+    let response = error_response(data.index, ErrorCode::NONE, None);
+    let log_start_offset = partition.log_start_offset();
+
     match appended {
         Ok((mirror_end, replication)) => {
             (PartitionProduceResponse { mirror_end, log_start_offset, ..response }, Some((partition, replication)))
@@ -406,11 +512,10 @@ fn append_mirrored(partition: Arc<Partition>, data: PartitionProduceData, now: T
 
 /// Returns the single batch that a partition's records must contain. An incomplete batch after it is ignored.
 fn single_batch(records: Records, is_transactional: bool) -> Result<Bytes, (ErrorCode, &'static str)> {
-    let mut found = batches(&records);
-    let first = match found.next() {
+    let mut parsed = batches(&records);
+    let first = match parsed.next() {
         Some(Ok(batch)) => batch,
-        // Kafka's old formats are refused as invalid. An unknown format or an impossible length means that the data is
-        // corrupt.
+        // Legacy message formats are invalid, whereas an unknown magic or an impossible length indicates corruption.
         Some(Err(BatchError::Magic { magic: 0 | 1, .. })) => {
             return Err((ErrorCode::INVALID_RECORD, "the batch has an old format: its magic must be 2"));
         }
@@ -424,18 +529,21 @@ fn single_batch(records: Records, is_transactional: bool) -> Result<Bytes, (Erro
             ));
         }
     };
+
     if first.is_transactional() && !is_transactional {
         let message = "the batch is transactional, but the request has no transactional id";
         return Err((ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message));
     }
+
     let length = first.size_in_bytes();
-    if matches!(found.next(), Some(Ok(_))) {
+    if matches!(parsed.next(), Some(Ok(_))) {
         return Err((
             ErrorCode::INVALID_RECORD,
             "the records of a partition must be one complete batch: there are \
                                                 several",
         ));
     }
+
     Ok(records.0.slice(..length))
 }
 
