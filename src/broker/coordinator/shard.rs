@@ -263,7 +263,7 @@ impl GroupShard {
             let record = Record::group(&group_id, group.empty_snapshot());
             let replies = std::mem::take(&mut step.replies);
             tombstones.push(record);
-            self.writes.begin(&mut step, tombstones, After::Created { group_id, replies });
+            self.writes.begin(&mut step, tombstones, After::GroupCreated { group_id, replies });
         }
         step
     }
@@ -359,9 +359,9 @@ impl GroupShard {
             return step;
         }
         let reply = Some((token.id(), reply.into()));
-        let after = After::Pending { reply, producer: producer.id, records: records.clone() };
+        let after = After::TransactionalOffsets { reply, producer: producer.id, records: records.clone() };
         let transactional = Some(Transactional::Records { producer, guard });
-        self.writes.begin_in(&mut step, records, transactional, after);
+        self.writes.begin_transactional(&mut step, records, transactional, after);
         step
     }
 
@@ -370,7 +370,12 @@ impl GroupShard {
     pub fn end_transaction(&mut self, token: Token<TransactionEnded>, end: TransactionEnd) -> Step {
         let mut step = Step::default();
         let reply = Some((token.id(), TransactionEnded(ErrorCode::NONE).into()));
-        self.writes.begin_in(&mut step, Vec::new(), Some(Transactional::End(end)), After::Ended { reply, end });
+        self.writes.begin_transactional(
+            &mut step,
+            Vec::new(),
+            Some(Transactional::End(end)),
+            After::TransactionMarker { reply, end },
+        );
         step
     }
 
@@ -441,13 +446,13 @@ impl GroupShard {
             step.reply(token, reply);
         } else {
             let reply = Some((token.id(), reply.into()));
-            self.writes.begin(step, records.clone(), After::Apply { reply, records });
+            self.writes.begin(step, records.clone(), After::ApplyRecords { reply, records });
         }
     }
 
     fn apply_in_pieces(&mut self, step: &mut Step, records: Vec<Record>) {
         for piece in records.chunks(MAX_RECORDS_A_WRITE) {
-            self.writes.begin(step, piece.to_vec(), After::Apply { reply: None, records: piece.to_vec() });
+            self.writes.begin(step, piece.to_vec(), After::ApplyRecords { reply: None, records: piece.to_vec() });
         }
     }
 

@@ -60,44 +60,44 @@ pub struct TransactionEnded(pub ErrorCode);
 #[derive(Debug)]
 pub(super) enum After {
     /// A group was created, and these replies wait. If the write fails, the group is removed.
-    Created { group_id: String, replies: Vec<(ReplyToken, Reply)> },
+    GroupCreated { group_id: String, replies: Vec<(ReplyToken, Reply)> },
     /// A group became empty. Nothing waits for this write. If it fails, the last generation in the log will simply time
     /// out.
-    Emptied,
+    GroupEmptied,
     /// The leader's assignment. If the write succeeds, the members receive it. If it fails, the group rebalances again.
-    Assigned { group_id: String, generation_id: i32, assignments: BTreeMap<String, bytes::Bytes> },
+    AssignmentReceived { group_id: String, generation_id: i32, assignments: BTreeMap<String, bytes::Bytes> },
     /// A static member replaced its predecessor. If the write fails, the predecessor is restored.
-    Replaced(Token<JoinReply>, Box<Replaced>),
+    StaticMemberReplaced(Token<JoinReply>, Box<Replaced>),
     /// The records are offsets in the transaction of a producer. They are pending once they are in the log.
-    Pending { reply: Option<(ReplyToken, Reply)>, producer: ProducerId, records: Vec<Record> },
+    TransactionalOffsets { reply: Option<(ReplyToken, Reply)>, producer: ProducerId, records: Vec<Record> },
     /// The transaction of a producer ends with the write.
-    Ended { reply: Option<(ReplyToken, Reply)>, end: TransactionEnd },
+    TransactionMarker { reply: Option<(ReplyToken, Reply)>, end: TransactionEnd },
     /// A consumer group has changed. The change takes effect once it is in the log.
-    Consumer { reply: Option<(ReplyToken, Reply)>, changed: Box<ChangedGroup> },
+    ConsumerGroupChanged { reply: Option<(ReplyToken, Reply)>, changed: Box<ChangedGroup> },
     /// A streams group has changed. The change takes effect once it is in the log.
-    Streams { reply: Option<(ReplyToken, Reply)>, changed: Box<ChangedStreams> },
+    StreamsGroupChanged { reply: Option<(ReplyToken, Reply)>, changed: Box<ChangedStreams> },
     /// A share group has changed. The change takes effect once it is in the log, and is `None` then.
-    Share { changed: Option<Box<ChangedShare>>, then: ShareReplies },
+    ShareGroupChanged { changed: Option<Box<ChangedShare>>, then: ShareReplies },
     /// The records change offsets or delete groups. They take effect once they are in the log.
-    Apply { reply: Option<(ReplyToken, Reply)>, records: Vec<Record> },
+    ApplyRecords { reply: Option<(ReplyToken, Reply)>, records: Vec<Record> },
     /// The records have taken effect. Readers see their offsets after the write.
-    Applied { reply: Option<(ReplyToken, Reply)>, records: Vec<Record> },
+    RecordsApplied { reply: Option<(ReplyToken, Reply)>, records: Vec<Record> },
 }
 
 impl After {
     /// Removes and returns the replies that wait for the write.
     pub(super) fn take_replies(&mut self) -> Vec<(ReplyToken, Reply)> {
         match self {
-            After::Created { replies, .. } => std::mem::take(replies),
-            After::Replaced(token, replaced) => vec![(token.id(), replaced.success.clone().into())],
-            After::Emptied | After::Assigned { .. } => Vec::new(),
-            After::Share { then, .. } => then.take(),
-            After::Pending { reply, .. }
-            | After::Ended { reply, .. }
-            | After::Consumer { reply, .. }
-            | After::Streams { reply, .. }
-            | After::Apply { reply, .. }
-            | After::Applied { reply, .. } => reply.take().into_iter().collect(),
+            After::GroupCreated { replies, .. } => std::mem::take(replies),
+            After::StaticMemberReplaced(token, replaced) => vec![(token.id(), replaced.success.clone().into())],
+            After::GroupEmptied | After::AssignmentReceived { .. } => Vec::new(),
+            After::ShareGroupChanged { then, .. } => then.take(),
+            After::TransactionalOffsets { reply, .. }
+            | After::TransactionMarker { reply, .. }
+            | After::ConsumerGroupChanged { reply, .. }
+            | After::StreamsGroupChanged { reply, .. }
+            | After::ApplyRecords { reply, .. }
+            | After::RecordsApplied { reply, .. } => reply.take().into_iter().collect(),
         }
     }
 }
@@ -108,44 +108,44 @@ pub(super) struct Replaced {
     pub(super) group_id: String,
     pub(super) new_member_id: String,
     pub(super) predecessor: Member,
-    pub(super) was_leader: Option<String>,
+    pub(super) previous_leader: Option<String>,
     pub(super) success: JoinReply,
 }
 
 /// The writes without a result so far.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
-    next: u64,
+    next_id: u64,
     pending: BTreeMap<WriteId, After>,
 }
 
 impl Writes {
-    pub(super) fn begin(&mut self, step: &mut Step, records: Vec<Record>, after: After) {
-        self.begin_in(step, records, None, after);
+    pub(super) fn begin(&mut self, step: &mut Step, records: Vec<Record>, actions: After) {
+        self.begin_transactional(step, records, None, actions);
     }
 
     /// As [`Writes::begin`], for records of a transaction or its end.
-    pub(super) fn begin_in(
+    pub(super) fn begin_transactional(
         &mut self,
         step: &mut Step,
         records: Vec<Record>,
         transactional: Option<Transactional>,
-        after: After,
+        actions: After,
     ) {
-        let id = WriteId(self.next);
-        self.next += 1;
-        self.pending.insert(id, after);
+        let id = WriteId(self.next_id);
+        self.next_id += 1;
+        self.pending.insert(id, actions);
         step.writes.push(Write { id, records, transactional });
     }
 
     /// Removes and returns the actions that wait for a write.
-    pub(super) fn end(&mut self, id: WriteId) -> Option<After> {
+    pub(super) fn remove(&mut self, id: WriteId) -> Option<After> {
         self.pending.remove(&id)
     }
 
     /// Lets actions wait for a write that is under way.
-    pub(super) fn wait(&mut self, id: WriteId, after: After) {
-        self.pending.insert(id, after);
+    pub(super) fn insert(&mut self, id: WriteId, actions: After) {
+        self.pending.insert(id, actions);
     }
 
     pub(super) fn get_mut(&mut self, id: WriteId) -> Option<&mut After> {
@@ -179,21 +179,26 @@ pub(super) fn write_error(error: ErrorCode) -> ErrorCode {
 impl Reply {
     /// Returns the reply with the error of its failed write.
     pub(super) fn failed(self, error: ErrorCode) -> Reply {
-        let mapped = write_error(error);
+        let client_error = write_error(error);
         match self {
-            Reply::Join(reply) => Reply::Join(JoinReply::error(&reply.member_id, mapped)),
-            Reply::Sync(_) => Reply::Sync(SyncReply::error(mapped)),
-            Reply::Heartbeat(_) => Reply::Heartbeat(mapped),
-            Reply::Leave(_) => Reply::Leave(LeaveReply { error: mapped, members: Vec::new() }),
-            Reply::Commit(reply) => Reply::Commit(reply.failed(mapped)),
+            Reply::Join(reply) => Reply::Join(JoinReply::error(&reply.member_id, client_error)),
+            Reply::Sync(_) => Reply::Sync(SyncReply::error(client_error)),
+            Reply::Heartbeat(_) => Reply::Heartbeat(client_error),
+            Reply::Leave(_) => Reply::Leave(LeaveReply { error: client_error, members: Vec::new() }),
+            Reply::Commit(reply) => Reply::Commit(reply.failed(client_error)),
             Reply::ConsumerHeartbeat(_) => Reply::ConsumerHeartbeat(Err(not_written(error))),
             Reply::ShareHeartbeat(_) => ShareHeartbeatResult(Err(not_written(error))).into(),
-            Reply::ShareOffsets(_) => ShareOffsetsChanged(Err(mapped)).into(),
+            Reply::ShareOffsets(_) => ShareOffsetsChanged(Err(client_error)).into(),
             Reply::StreamsHeartbeat(_) => StreamsHeartbeatResult(Err(not_written(error))).into(),
             Reply::EndTransaction(_) => Reply::EndTransaction(TransactionEnded(error)),
-            Reply::DeleteOffsets(_) => Reply::DeleteOffsets(DeleteOffsetsReply { error: mapped, topics: Vec::new() }),
+            Reply::DeleteOffsets(_) => {
+                Reply::DeleteOffsets(DeleteOffsetsReply { error: client_error, topics: Vec::new() })
+            }
             Reply::DeleteGroups(groups) => Reply::DeleteGroups(
-                groups.into_iter().map(|group| DeletedGroup { group_id: group.group_id, error: mapped }).collect(),
+                groups
+                    .into_iter()
+                    .map(|group| DeletedGroup { group_id: group.group_id, error: client_error })
+                    .collect(),
             ),
         }
     }

@@ -72,7 +72,7 @@ pub struct OldRecords {
     /// Returns the start after the segment in the object store that has the record before an offset.
     pub start_behind: StartBehind,
     /// `follower.fetch.last.tiered.offset.enable`: only what is not in the object store is fetched from the leader.
-    pub skips_copied: bool,
+    pub skips_tiered_records: bool,
 }
 
 /// The settings of the fetchers.
@@ -127,9 +127,9 @@ struct Fetcher {
 #[derive(Debug)]
 enum Change {
     Follow(Arc<Partition>),
-    Leave(Key),
+    Unfollow(Key),
     /// The set of throttled partitions or the limit has changed.
-    Throttles,
+    ThrottlesChanged,
 }
 
 impl Fetcher {
@@ -156,8 +156,8 @@ impl Fetchers {
         let mut state = self.state.lock();
         let epoch = partition.leader_epoch();
         match state.followed.get(partition.id()) {
-            Some((known, known_epoch, _)) if *known == leader && *known_epoch == epoch => return,
-            Some((known, ..)) if *known != leader => state.leave(partition.id(), &self.lost),
+            Some((known_leader, known_epoch, _)) if *known_leader == leader && *known_epoch == epoch => return,
+            Some((known_leader, ..)) if *known_leader != leader => state.unfollow(partition.id(), &self.lost),
             _ => {}
         }
         state.followed.insert(partition.id().clone(), (leader, epoch, partition.clone()));
@@ -166,38 +166,38 @@ impl Fetchers {
 
     /// Notifies all tasks that throttled partitions or limits have changed.
     pub(super) fn throttles_changed(&self) {
-        self.state.lock().tasks.values().for_each(|fetcher| fetcher.send(Change::Throttles));
+        self.state.lock().tasks.values().for_each(|fetcher| fetcher.send(Change::ThrottlesChanged));
     }
 
     /// Returns for how long each leader of followed partitions has not answered, if it owes a response.
-    pub(super) fn silences(&self, now: Duration) -> BTreeMap<NodeId, Duration> {
-        let mut silences = BTreeMap::new();
+    pub(super) fn response_delays(&self, now: Duration) -> BTreeMap<NodeId, Duration> {
+        let mut response_delays = BTreeMap::new();
         for ((leader, _), fetcher) in &self.state.lock().tasks {
             if let Some(since) = *fetcher.unanswered_since.lock() {
-                let longest: &mut Duration = silences.entry(*leader).or_default();
+                let longest: &mut Duration = response_delays.entry(*leader).or_default();
                 *longest = now.saturating_sub(since).max(*longest);
             }
         }
-        silences
+        response_delays
     }
 
     /// Stops fetching a partition.
-    pub(super) fn leave(&self, id: &TopicPartition) {
-        self.state.lock().leave(id, &self.lost);
+    pub(super) fn unfollow(&self, id: &TopicPartition) {
+        self.state.lock().unfollow(id, &self.lost);
     }
 }
 
 impl FetcherState {
-    fn leave(&mut self, id: &TopicPartition, lost: &Arc<LostLeaders>) {
+    fn unfollow(&mut self, id: &TopicPartition, lost: &Arc<LostLeaders>) {
         if let Some((leader, _, partition)) = self.followed.remove(id) {
-            self.send(leader, id, Change::Leave((partition.topic_id(), id.partition)), lost);
+            self.send(leader, id, Change::Unfollow((partition.topic_id(), id.partition)), lost);
         }
     }
 
     /// Sends a change to the task that fetches the partition from `leader`. Starts the task if there is none.
     fn send(&mut self, leader: NodeId, id: &TopicPartition, change: Change, lost: &Arc<LostLeaders>) {
         let Some(rules) = &self.rules else { return };
-        let index = spread(id, rules.fetchers);
+        let index = fetcher_index(id, rules.fetchers);
         let fetcher = self.tasks.entry((leader, index)).or_insert_with(|| {
             let fetcher = Arc::new(Fetcher::default());
             let task = Task {
@@ -209,7 +209,7 @@ impl FetcherState {
                 plan: FetchPlan::new(rules.limits),
                 partitions: HashMap::new(),
                 pauses: Pauses::default(),
-                beginning: HashSet::new(),
+                restarting: HashSet::new(),
             };
             rules.shutdown.spawn(task.run());
             fetcher
@@ -219,37 +219,37 @@ impl FetcherState {
 }
 
 /// How many requests of one task may be in flight.
-const MAX_FLYING: usize = 4;
+const MAX_IN_FLIGHT: usize = 4;
 
 /// A request in flight.
 struct Flight<'a> {
-    number: u64,
+    sequence: u64,
     /// Whether it fetches lagging partitions, for which the leader already has records.
     catches_up: bool,
-    asking: Asking<'a, FetchResponse>,
-    answer: Option<Result<FetchResponse, LinkError>>,
+    future: Asking<'a, FetchResponse>,
+    result: Option<Result<FetchResponse, LinkError>>,
 }
 
 /// Polls all requests in flight, in order, until the first one has its response.
-async fn first_answer(flying: &mut VecDeque<Flight<'_>>) -> Option<(u64, Result<FetchResponse, LinkError>)> {
+async fn next_response(in_flight: &mut VecDeque<Flight<'_>>) -> Option<(u64, Result<FetchResponse, LinkError>)> {
     poll_fn(|context| {
-        for flight in flying.iter_mut().filter(|flight| flight.answer.is_none()) {
-            if let Poll::Ready(answer) = flight.asking.as_mut().poll(context) {
-                flight.answer = Some(answer);
+        for fetch in in_flight.iter_mut().filter(|fetch| fetch.result.is_none()) {
+            if let Poll::Ready(result) = fetch.future.as_mut().poll(context) {
+                fetch.result = Some(result);
             }
         }
-        match flying.front() {
-            Some(flight) if flight.answer.is_none() => Poll::Pending,
+        match in_flight.front() {
+            Some(fetch) if fetch.result.is_none() => Poll::Pending,
             _ => Poll::Ready(()),
         }
     })
     .await;
-    let flight = flying.pop_front()?;
-    flight.answer.map(|answer| (flight.number, answer))
+    let fetch = in_flight.pop_front()?;
+    fetch.result.map(|result| (fetch.sequence, result))
 }
 
 /// Returns the index of the fetcher task for a partition. Partitions are distributed as in Kafka.
-fn spread(id: &TopicPartition, fetchers: i32) -> i32 {
+fn fetcher_index(id: &TopicPartition, fetchers: i32) -> i32 {
     // Java's hash of the name, times 31, plus the partition index.
     let name = id.topic.encode_utf16().fold(0i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
     let hash = name.wrapping_mul(31).wrapping_add(id.partition);
@@ -268,7 +268,7 @@ struct Task {
     partitions: HashMap<Key, Arc<Partition>>,
     pauses: Pauses,
     /// The partitions whose start is being read from the object store.
-    beginning: HashSet<Key>,
+    restarting: HashSet<Key>,
 }
 
 impl Task {
@@ -276,32 +276,32 @@ impl Task {
         let shutdown = self.rules.shutdown.clone();
         tokio::select! {
             () = shutdown.begun() => {}
-            () = self.work() => {}
+            () = self.fetch_loop() => {}
         }
     }
 
-    async fn work(&mut self) {
+    async fn fetch_loop(&mut self) {
         let link = self.link.clone();
         // The requests in flight, in order.
-        let mut flying: VecDeque<Flight<'_>> = VecDeque::new();
+        let mut in_flight: VecDeque<Flight<'_>> = VecDeque::new();
         loop {
-            self.take_changes().await;
+            self.apply_changes().await;
             let now = self.rules.waits.monotonic();
             let (quota, clock) = (&self.rules.throttles.follower, &self.rules.clock);
             self.plan.hold_back(|| quota.free_at(clock.monotonic()).is_some());
             // With lagging partitions, a second request would fetch the same records again, because the first response
             // is not applied yet.
-            let may_follow = flying.len() < MAX_FLYING && !flying.iter().any(|flight| flight.catches_up);
-            if flying.is_empty() || (may_follow && self.plan.has_more(now)) {
-                let own = (self.rules.local, (self.rules.local_epoch)());
-                match self.plan.request(own, now) {
-                    Some((number, request)) => {
+            let can_pipeline = in_flight.len() < MAX_IN_FLIGHT && !in_flight.iter().any(|fetch| fetch.catches_up);
+            if in_flight.is_empty() || (can_pipeline && self.plan.has_more(now)) {
+                let local_replica = (self.rules.local, (self.rules.local_epoch)());
+                match self.plan.request(local_replica, now) {
+                    Some((sequence, request)) => {
                         let catches_up = self.plan.catches_up();
                         self.fetcher.unanswered_since.lock().get_or_insert(now);
-                        flying.push_back(Flight { number, catches_up, asking: link.fetch(request), answer: None });
+                        in_flight.push_back(Flight { sequence, catches_up, future: link.fetch(request), result: None });
                     }
-                    None if flying.is_empty() => {
-                        self.may_request_more(now).await;
+                    None if in_flight.is_empty() => {
+                        self.wait_for_work(now).await;
                         continue;
                     }
                     None => {}
@@ -309,54 +309,54 @@ impl Task {
             }
             tokio::select! {
                 biased;
-                answer = first_answer(&mut flying) => {
-                    if let Some((number, answer)) = answer && !self.answered(number, answer).await {
-                        flying.clear();
+                result = next_response(&mut in_flight) => {
+                    if let Some((sequence, result)) = result && !self.handle_response(sequence, result).await {
+                        in_flight.clear();
                     }
-                    self.rest_from_catching_up();
+                    self.pause_lagging_partitions();
                 }
-                () = self.may_request_more(now) => {}
+                () = self.wait_for_work(now) => {}
             }
         }
     }
 
     /// Pauses the lagging partitions if this task has worked on them for long enough, to leave CPU time to others.
-    fn rest_from_catching_up(&mut self) {
-        if let Some(rest) = self.pauses.due(self.plan.lagging()) {
-            self.plan.rest_from_catching_up(self.rules.waits.monotonic() + rest);
+    fn pause_lagging_partitions(&mut self) {
+        if let Some(pause) = self.pauses.due(self.plan.lagging()) {
+            self.plan.rest_from_catching_up(self.rules.waits.monotonic() + pause);
         }
     }
 
     /// Waits until there may be something new to fetch.
-    async fn may_request_more(&self, now: Duration) {
-        let rested = async {
+    async fn wait_for_work(&self, now: Duration) {
+        let backoff_elapsed = async {
             match self.plan.next_rested() {
-                Some(at) => self.rules.waits.sleep(at.saturating_sub(now)).await,
+                Some(deadline) => self.rules.waits.sleep(deadline.saturating_sub(now)).await,
                 None => pending().await,
             }
         };
         tokio::select! {
-            () = rested => {}
+            () = backoff_elapsed => {}
             () = self.fetcher.changed.notified() => {}
-            () = self.quota_free() => {}
+            () = self.wait_for_quota() => {}
         }
     }
 
     /// Waits until throttled partitions may be fetched again. Never returns if none is held back.
-    async fn quota_free(&self) {
+    async fn wait_for_quota(&self) {
         if !self.plan.holds_back() {
             return pending().await;
         }
-        if let Some(at) = self.rules.throttles.follower.free_at(self.rules.clock.monotonic()) {
-            self.rules.clock.sleep_until(at).await;
+        if let Some(deadline) = self.rules.throttles.follower.free_at(self.rules.clock.monotonic()) {
+            self.rules.clock.sleep_until(deadline).await;
         }
     }
 
-    async fn take_changes(&mut self) {
+    async fn apply_changes(&mut self) {
         let changes = std::mem::take(&mut *self.fetcher.changes.lock());
         for change in changes {
             match change {
-                Change::Leave(key) => {
+                Change::Unfollow(key) => {
                     self.plan.leave(key);
                     self.partitions.remove(&key);
                     if self.partitions.is_empty() {
@@ -364,7 +364,7 @@ impl Task {
                     }
                 }
                 Change::Follow(partition) => self.follow(partition).await,
-                Change::Throttles => {
+                Change::ThrottlesChanged => {
                     let throttled = |(key, partition): (&Key, &Arc<Partition>)| {
                         partition.is_throttled_as_follower().then_some(*key)
                     };
@@ -376,10 +376,10 @@ impl Task {
 
     async fn follow(&mut self, partition: Arc<Partition>) {
         let key = (partition.topic_id(), partition.id().partition);
-        self.beginning.remove(&key);
-        let (working, now) = (partition.clone(), self.rules.clock.now());
+        self.restarting.remove(&key);
+        let (replica, now) = (partition.clone(), self.rules.clock.now());
         // This may truncate the log.
-        let begun = self.rules.shutdown.blocking(move || working.begin_following(now)).await;
+        let begun = self.rules.shutdown.blocking(move || replica.begin_following(now)).await;
         match begun {
             Some(Ok(position)) => {
                 let (id, leader, offset) = (partition.id(), self.leader, position.offset);
@@ -389,11 +389,11 @@ impl Task {
             }
             // This broker is the leader now, or is shutting down.
             Some(Err(FollowError::Overtaken)) | None => {}
-            Some(Err(error)) => self.give_up(key, &partition, &error),
+            Some(Err(error)) => self.mark_failed(key, &partition, &error),
         }
     }
 
-    fn give_up(&mut self, key: Key, partition: &Partition, error: &FollowError) {
+    fn mark_failed(&mut self, key: Key, partition: &Partition, error: &FollowError) {
         let id = partition.id();
         tracing::error!(partition = %id, %error, "stopped following a partition until its leader epoch changes");
         self.plan.leave(key);
@@ -401,9 +401,9 @@ impl Task {
     }
 
     /// Handles a response. Returns `false` if the responses to the later requests are useless.
-    async fn answered(&mut self, number: u64, answer: Result<FetchResponse, LinkError>) -> bool {
+    async fn handle_response(&mut self, sequence: u64, result: Result<FetchResponse, LinkError>) -> bool {
         let now = self.rules.waits.monotonic();
-        let response = match answer {
+        let response = match result {
             Ok(response) => {
                 *self.fetcher.unanswered_since.lock() = None;
                 if self.lost.found(self.leader) {
@@ -425,13 +425,13 @@ impl Task {
             return false;
         }
         // Apply pending changes before the fetched records.
-        self.take_changes().await;
+        self.apply_changes().await;
         for topic in response.responses {
             for data in topic.partitions {
                 let key = (topic.topic_id, data.partition_index);
-                let position = self.plan.requested_position(key, number);
-                if let (Some(at), Some(partition)) = (position, self.partitions.get(&key).cloned()) {
-                    self.give(key, &partition, at, data).await;
+                let position = self.plan.requested_position(key, sequence);
+                if let (Some(requested), Some(partition)) = (position, self.partitions.get(&key).cloned()) {
+                    self.handle_partition_data(key, &partition, requested, data).await;
                 }
             }
         }
@@ -439,14 +439,20 @@ impl Task {
     }
 
     /// Applies the response to one partition.
-    async fn give(&mut self, key: Key, partition: &Arc<Partition>, at: Position, data: PartitionData) {
+    async fn handle_partition_data(
+        &mut self,
+        key: Key,
+        partition: &Arc<Partition>,
+        requested: Position,
+        data: PartitionData,
+    ) {
         let now = self.rules.clock.now();
         let out_of_range = data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE;
         let result = match data.error_code {
             ErrorCode::NONE if data.diverging_epoch.end_offset >= 0 => {
                 let end = (data.diverging_epoch.epoch, data.diverging_epoch.end_offset);
-                let working = partition.clone();
-                self.blocking(move || working.truncate_diverging(&at, end, now)).await
+                let replica = partition.clone();
+                self.run_blocking(move || replica.truncate_diverging(&requested, end, now)).await
             }
             ErrorCode::NONE => {
                 let data = LeaderData {
@@ -456,11 +462,11 @@ impl Task {
                 };
                 let (bytes, high_watermark) = (data.records.len(), data.high_watermark);
                 let begun = self.rules.waits.monotonic();
-                let result = partition.append_fetched(&at, data, now);
+                let result = partition.append_fetched(&requested, data, now);
                 if let Ok(position) = &result {
                     let lag = high_watermark.saturating_sub(position.offset);
-                    let comes_nearer = self.plan.lags(key, lag, position.offset - at.offset);
-                    if lag > 0 && comes_nearer {
+                    let is_catching_up = self.plan.lags(key, lag, position.offset - requested.offset);
+                    if lag > 0 && is_catching_up {
                         self.pauses.worked(self.rules.waits.monotonic().saturating_sub(begun));
                     }
                     if partition.is_throttled_as_follower() {
@@ -469,50 +475,50 @@ impl Task {
                 }
                 result
             }
-            ErrorCode::OFFSET_OUT_OF_RANGE => match self.leader_log(partition, at.leader_epoch).await {
+            ErrorCode::OFFSET_OUT_OF_RANGE => match self.leader_log_range(partition, requested.leader_epoch).await {
                 Ok(log) => {
-                    let working = partition.clone();
-                    self.blocking(move || working.follow_within(&at, log, now)).await
+                    let replica = partition.clone();
+                    self.run_blocking(move || replica.handle_offset_out_of_range(&requested, log, now)).await
                 }
                 Err(reason) => {
                     tracing::info!(partition = %partition.id(), leader = self.leader, reason, "cannot get the offsets of the leader's log");
-                    return self.rest(key);
+                    return self.back_off(key);
                 }
             },
             ErrorCode::OFFSET_MOVED_TO_TIERED_STORAGE => {
-                self.begin_behind(key, partition, at);
-                return self.rest(key);
+                self.spawn_remote_log_restart(key, partition, requested);
+                return self.back_off(key);
             }
             code => {
                 let (id, leader) = (partition.id(), self.leader);
                 tracing::debug!(partition = %id, leader, %code, "cannot fetch a partition");
-                return self.rest(key);
+                return self.back_off(key);
             }
         };
         match result {
             // The leader could not serve the offset, although its log contains it. There may be a new leader.
-            Ok(position) if out_of_range && position == at => self.rest(key),
+            Ok(position) if out_of_range && position == requested => self.back_off(key),
             Ok(position) => self.plan.moved(key, position),
             // The change that made the response outdated is or will be in `changes`.
-            Err(FollowError::Overtaken) => self.rest(key),
+            Err(FollowError::Overtaken) => self.back_off(key),
             Err(error @ FollowError::Refused(_)) => {
-                let (id, leader, offset) = (partition.id(), self.leader, at.offset);
+                let (id, leader, offset) = (partition.id(), self.leader, requested.offset);
                 tracing::error!(partition = %id, leader, offset, %error, "rejected records from a leader");
-                self.rest(key);
+                self.back_off(key);
             }
             // Some batches may have been appended, so the position is read from the log again.
             Err(FollowError::Storage(error)) if error.is_out_of_space() => {
                 self.follow(partition.clone()).await;
-                self.rest(key);
+                self.back_off(key);
             }
-            Err(error) => self.give_up(key, partition, &error),
+            Err(error) => self.mark_failed(key, partition, &error),
         }
     }
 
     /// Begins the log after the records in the object store. This takes a while, so other partitions do not wait for it.
-    fn begin_behind(&mut self, key: Key, partition: &Arc<Partition>, at: Position) {
+    fn spawn_remote_log_restart(&mut self, key: Key, partition: &Arc<Partition>, requested: Position) {
         let Some(old_records) = self.rules.old_records.clone() else { return };
-        if !self.beginning.insert(key) {
+        if !self.restarting.insert(key) {
             return;
         }
         let (partition, fetcher, rules) = (partition.clone(), self.fetcher.clone(), self.rules.clone());
@@ -520,17 +526,18 @@ impl Task {
         let work = async move {
             let begun = async {
                 let leader = Leader { link: &*link, local: rules.local };
-                let first = match old_records.skips_copied {
-                    true => leader.offset(&partition, at.leader_epoch, EARLIEST_PENDING_UPLOAD).await.ok(),
+                let start_offset = match old_records.skips_tiered_records {
+                    true => leader.list_offset(&partition, requested.leader_epoch, EARLIEST_PENDING_UPLOAD).await.ok(),
                     false => None,
                 };
-                let first = match first {
-                    Some(first) => first,
-                    None => leader.offset(&partition, at.leader_epoch, EARLIEST_LOCAL).await?,
+                let start_offset = match start_offset {
+                    Some(start_offset) => start_offset,
+                    None => leader.list_offset(&partition, requested.leader_epoch, EARLIEST_LOCAL).await?,
                 };
-                let start = (old_records.start_behind)(&partition, first).await?;
-                let (working, now) = (partition.clone(), rules.clock.now());
-                let begun = rules.shutdown.blocking(move || working.begin_behind(&at, &start, now)).await;
+                let start = (old_records.start_behind)(&partition, start_offset).await?;
+                let (replica, now) = (partition.clone(), rules.clock.now());
+                let begun =
+                    rules.shutdown.blocking(move || replica.restart_after_remote_log(&requested, &start, now)).await;
                 begun.map_or(Ok(()), |begun| begun.map(drop).map_err(|error| error.to_string()))
             };
             if let Err(reason) = begun.await {
@@ -548,11 +555,11 @@ impl Task {
         });
     }
 
-    fn rest(&mut self, key: Key) {
+    fn back_off(&mut self, key: Key) {
         self.plan.rest(key, self.rules.waits.monotonic());
     }
 
-    async fn blocking(
+    async fn run_blocking(
         &self,
         work: impl FnOnce() -> Result<Position, FollowError> + Send + 'static,
     ) -> Result<Position, FollowError> {
@@ -560,14 +567,14 @@ impl Task {
     }
 
     /// Returns the start and end offset of the leader's log.
-    async fn leader_log(
+    async fn leader_log_range(
         &self,
         partition: &Partition,
         leader_epoch: LeaderEpoch,
     ) -> Result<std::ops::Range<Offset>, String> {
         let leader = Leader { link: &*self.link, local: self.rules.local };
-        let end = leader.offset(partition, leader_epoch, LATEST).await?;
-        let start = leader.offset(partition, leader_epoch, EARLIEST).await?;
+        let end = leader.list_offset(partition, leader_epoch, LATEST).await?;
+        let start = leader.list_offset(partition, leader_epoch, EARLIEST).await?;
         Ok(start..end)
     }
 }
@@ -584,7 +591,7 @@ struct Leader<'a> {
 }
 
 impl Leader<'_> {
-    async fn offset(
+    async fn list_offset(
         &self,
         partition: &Partition,
         current_leader_epoch: LeaderEpoch,

@@ -71,24 +71,30 @@ impl Partition {
         })
     }
 
-    /// Appends the leader's response to the fetch at `at`, and applies its high watermark and log start offset.
+    /// Appends the leader's response to the fetch at `requested`, and applies its high watermark and log start offset.
     ///
     /// # Errors
     /// [`FollowError`]. Batches that were appended before the failure stay.
-    pub fn append_fetched(&self, at: &Position, data: LeaderData, now: Timestamp) -> Result<Position, FollowError> {
+    pub fn append_fetched(
+        &self,
+        requested: &Position,
+        data: LeaderData,
+        now: Timestamp,
+    ) -> Result<Position, FollowError> {
         let stalls = &self.shared_state.stalls;
-        let (mut inner, for_lock) = stalls.lock(&self.inner);
-        self.check_follows(&inner, at)?;
+        let (mut inner, lock_wait) = stalls.lock(&self.inner);
+        self.check_fetch_position(&inner, requested)?;
         // The leader cannot confirm that it had the same records, because it does not know the epochs before its log
         // start. So the log is emptied, because records that are only deleted would exist again after a kill.
-        let is_unknown = at.last_fetched_epoch < at.leader_epoch && at.log_start_offset < at.offset;
-        if is_unknown && data.log_start_offset == at.offset {
+        let has_unverified_records =
+            requested.last_fetched_epoch < requested.leader_epoch && requested.log_start_offset < requested.offset;
+        if has_unverified_records && data.log_start_offset == requested.offset {
             // The producers are only certain if all records were committed. After an unclean election, the marker of an
             // open transaction might never come.
-            if self.high_watermark().min(inner.log.last_stable_offset()) >= at.offset {
+            if self.high_watermark().min(inner.log.last_stable_offset()) >= requested.offset {
                 inner.log.remove_all_records(now)?;
             } else {
-                inner.log.truncate_fully_and_start_at(at.offset, now)?;
+                inner.log.truncate_fully_and_start_at(requested.offset, now)?;
             }
         }
         if let Some(traffic) = self.traffic() {
@@ -96,33 +102,34 @@ impl Partition {
         }
         // DeleteRecords may set the log start offset inside a batch, which the leader sends as a whole.
         let log_start = inner.log.log_start_offset();
-        let first = batches(&data.records).next().and_then(Result::ok);
-        let straddling = first.filter(|batch| batch.base_offset() < at.offset && at.offset <= batch.last_offset());
-        if let Some(batch) = straddling.filter(|batch| log_start == at.offset && batch.verify_crc().is_ok()) {
+        let first_batch = batches(&data.records).next().and_then(Result::ok);
+        let straddling = first_batch
+            .filter(|batch| batch.base_offset() < requested.offset && requested.offset <= batch.last_offset());
+        if let Some(batch) = straddling.filter(|batch| log_start == requested.offset && batch.verify_crc().is_ok()) {
             inner.log.truncate_fully_and_start_at(batch.base_offset(), now)?;
         }
-        let result = stalls.append(&mut inner.log, for_lock, |log| append_in_pieces(log, data.records, now));
+        let result = stalls.append(&mut inner.log, lock_wait, |log| append_in_chunks(log, data.records, now));
         let log_end = inner.log.log_end_offset();
-        let grown = log_end > at.offset;
+        let has_appended = log_end > requested.offset;
         inner.log.delete_records(data.log_start_offset.max(log_start));
-        if inner.log.log_start_offset() != at.log_start_offset {
+        if inner.log.log_start_offset() != requested.log_start_offset {
             self.shared_state.note_log_start();
         }
-        let known = self.high_watermark.fetch_min(log_end, Ordering::AcqRel).min(log_end);
+        let previous_high_watermark = self.high_watermark.fetch_min(log_end, Ordering::AcqRel).min(log_end);
         let high_watermark = data.high_watermark.min(log_end).max(inner.log.log_start_offset());
-        if high_watermark > known {
+        if high_watermark > previous_high_watermark {
             self.high_watermark.store(high_watermark, Ordering::Release);
             inner.log.replicated(high_watermark);
         }
         let position = self.position(&inner);
         drop(inner);
-        if high_watermark > known {
-            self.commits.wake(high_watermark);
+        if high_watermark > previous_high_watermark {
+            self.commit_waiters.wake(high_watermark);
         }
         match result {
             // The valid batches are kept. The rest is fetched again, and the bad batch is then the first one.
             Err(AppendError::Storage(error)) => Err(error.into()),
-            Err(error) if !grown => Err(error.into()),
+            Err(error) if !has_appended => Err(error.into()),
             _ => Ok(position),
         }
     }
@@ -133,22 +140,22 @@ impl Partition {
     /// [`FollowError`].
     pub fn truncate_diverging(
         &self,
-        at: &Position,
+        requested: &Position,
         (epoch, end): (LeaderEpoch, Offset),
         now: Timestamp,
     ) -> Result<Position, FollowError> {
-        let inner = self.lock_as_follower(at)?;
+        let inner = self.lock_as_follower(requested)?;
         let log_end = inner.log.log_end_offset();
-        let (ours, our_end) = inner.log.leader_epochs().end_offset_for(epoch, log_end);
-        let to = match ours {
+        let (local_epoch, local_end) = inner.log.leader_epochs().end_offset_for(epoch, log_end);
+        let to = match local_epoch {
             // This log has neither the epoch nor an earlier one.
             -1 => end,
             // This log lacks the leader's epoch: truncate to the end of the previous one, and fetch again.
-            ours if ours != epoch => our_end,
-            _ => our_end.min(end),
+            local_epoch if local_epoch != epoch => local_end,
+            _ => local_end.min(end),
         };
         drop(inner);
-        self.truncate(at, to.clamp(0, log_end), now)
+        self.truncate(requested, to.clamp(0, log_end), now)
     }
 
     /// Continues within `leader_log`, the offset range of the leader's log, because the leader has no record at this
@@ -156,17 +163,17 @@ impl Partition {
     ///
     /// # Errors
     /// [`FollowError`].
-    pub fn follow_within(
+    pub fn handle_offset_out_of_range(
         &self,
-        at: &Position,
+        requested: &Position,
         leader_log: std::ops::Range<Offset>,
         now: Timestamp,
     ) -> Result<Position, FollowError> {
-        let log_end = self.lock_as_follower(at)?.log.log_end_offset();
+        let log_end = self.lock_as_follower(requested)?.log.log_end_offset();
         if leader_log.end < log_end {
-            return self.truncate(at, leader_log.end, now);
+            return self.truncate(requested, leader_log.end, now);
         }
-        let mut inner = self.lock_as_follower(at)?;
+        let mut inner = self.lock_as_follower(requested)?;
         if leader_log.start > log_end {
             let (id, from, to) = (&self.id, log_end, leader_log.start);
             tracing::info!(partition = %id, from, to, "the leader's log starts after ours ends: restarting the log at that offset");
@@ -180,8 +187,13 @@ impl Partition {
     ///
     /// # Errors
     /// [`FollowError`].
-    pub fn begin_behind(&self, at: &Position, start: &LogStart, now: Timestamp) -> Result<Position, FollowError> {
-        let mut inner = self.lock_as_follower(at)?;
+    pub fn restart_after_remote_log(
+        &self,
+        requested: &Position,
+        start: &LogStart,
+        now: Timestamp,
+    ) -> Result<Position, FollowError> {
+        let mut inner = self.lock_as_follower(requested)?;
         let (id, from, to) = (&self.id, inner.log.log_end_offset(), start.offset);
         tracing::info!(partition = %id, from, to, "continuing after the records in the object store");
         inner.log.begin_behind(start, now)?;
@@ -189,15 +201,15 @@ impl Partition {
         Ok(self.position(&inner))
     }
 
-    fn truncate(&self, at: &Position, to: Offset, now: Timestamp) -> Result<Position, FollowError> {
+    fn truncate(&self, requested: &Position, to: Offset, now: Timestamp) -> Result<Position, FollowError> {
         self.shared_state.cut(&self.id, to, || {
-            let mut inner = self.lock_as_follower(at)?;
-            self.cut(&mut inner, to, now)?;
+            let mut inner = self.lock_as_follower(requested)?;
+            self.truncate_locked(&mut inner, to, now)?;
             Ok(self.position(&inner))
         })
     }
 
-    fn cut(&self, inner: &mut Inner, to: Offset, now: Timestamp) -> Result<(), FollowError> {
+    fn truncate_locked(&self, inner: &mut Inner, to: Offset, now: Timestamp) -> Result<(), FollowError> {
         let (id, from, high_watermark) = (&self.id, inner.log.log_end_offset(), self.high_watermark());
         if to < high_watermark {
             let leader = self.leader_id();
@@ -216,15 +228,15 @@ impl Partition {
         Ok(())
     }
 
-    fn lock_as_follower(&self, at: &Position) -> Result<MutexGuard<'_, Inner>, FollowError> {
+    fn lock_as_follower(&self, requested: &Position) -> Result<MutexGuard<'_, Inner>, FollowError> {
         let inner = self.inner.lock();
-        self.check_follows(&inner, at)?;
+        self.check_fetch_position(&inner, requested)?;
         Ok(inner)
     }
 
-    fn check_follows(&self, inner: &Inner, at: &Position) -> Result<(), FollowError> {
-        let follows = matches!(inner.role, Role::Following) && self.leader_epoch() == at.leader_epoch;
-        if follows && inner.log.log_end_offset() == at.offset { Ok(()) } else { Err(FollowError::Overtaken) }
+    fn check_fetch_position(&self, inner: &Inner, requested: &Position) -> Result<(), FollowError> {
+        let follows = matches!(inner.role, Role::Following) && self.leader_epoch() == requested.leader_epoch;
+        if follows && inner.log.log_end_offset() == requested.offset { Ok(()) } else { Err(FollowError::Overtaken) }
     }
 
     fn position(&self, inner: &Inner) -> Position {
@@ -239,19 +251,19 @@ impl Partition {
 }
 
 /// Appends the complete batches, in pieces that fit into a segment. An incomplete batch at the end is fetched again.
-fn append_in_pieces(log: &mut Log, records: Bytes, now: Timestamp) -> Result<(), AppendError> {
-    let limit = usize::try_from(log.config().segment_bytes).unwrap_or(usize::MAX);
+fn append_in_chunks(log: &mut Log, records: Bytes, now: Timestamp) -> Result<(), AppendError> {
+    let segment_bytes = usize::try_from(log.config().segment_bytes).unwrap_or(usize::MAX);
     let (mut start, mut end) = (0, 0);
-    let mut found = batches(&records);
-    while let Some(batch) = found.next() {
+    let mut remaining = batches(&records);
+    while let Some(batch) = remaining.next() {
         // If the first batch is damaged, the log reports it. If a later one is damaged, the next fetch begins with it.
         let Ok(batch) = batch else {
-            if found.position() == 0 {
+            if remaining.position() == 0 {
                 return log.append_as_follower(records.clone(), now).map(|_| ());
             }
             break;
         };
-        if found.position() - start > limit && end > start {
+        if remaining.position() - start > segment_bytes && end > start {
             log.append_as_follower(records.slice(start..end), now)?;
             start = end;
         }

@@ -29,7 +29,7 @@ use strandline_common::ids::{LeaderEpoch, NodeId, Offset};
 use strandline_protocol::ErrorCode;
 
 /// How long to wait after a request was rejected or could not be sent.
-const REST: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Returns whether a broker may join the ISR: it is registered with this broker epoch, not fenced and not shutting
 /// down.
@@ -50,11 +50,11 @@ pub(super) struct LedPartition {
 #[must_use = "wake the requests that wait for the high watermark, and send the ISR request"]
 pub(super) struct Effects {
     /// Whether the high watermark moved.
-    pub(super) moved: bool,
+    pub(super) high_watermark_advanced: bool,
     /// The ISR to request from the controller.
     pub(super) proposal: Option<IsrProposal>,
     /// Whether the low watermark (the smallest log start offset of all replicas) may have moved.
-    pub(super) low_watermark: bool,
+    pub(super) low_watermark_changed: bool,
 }
 
 /// An ISR that the leader requests.
@@ -97,18 +97,18 @@ struct Follower {
     log_start: Offset,
     /// The leader's log end offset at the follower's last fetch, and the time of that fetch.
     last_fetch: Option<(Offset, Duration)>,
-    caught_up: Option<Duration>,
+    last_caught_up: Option<Duration>,
     broker_epoch: Option<i64>,
 }
 
 impl Follower {
     fn new(node: NodeId, in_sync: bool, now: Duration) -> Follower {
-        let caught_up = in_sync.then_some(now);
-        Follower { node, log_end: -1, log_start: -1, last_fetch: None, caught_up, broker_epoch: None }
+        let last_caught_up = in_sync.then_some(now);
+        Follower { node, log_end: -1, log_start: -1, last_fetch: None, last_caught_up, broker_epoch: None }
     }
 
     fn is_caught_up(&self, log_end: Offset, now: Duration, max_lag: Duration) -> bool {
-        self.log_end == log_end || self.caught_up.is_some_and(|at| now.saturating_sub(at) <= max_lag)
+        self.log_end == log_end || self.last_caught_up.is_some_and(|at| now.saturating_sub(at) <= max_lag)
     }
 }
 
@@ -117,9 +117,9 @@ impl Follower {
 struct SentProposal {
     proposal: IsrProposal,
     /// The replica that would join; `None` if the request removes replicas.
-    joins: Option<NodeId>,
+    joining_replica: Option<NodeId>,
     /// When to send the request again, because no controller could be reached.
-    again: Option<Duration>,
+    retry_at: Option<Duration>,
 }
 
 /// The state of a partition's replicas, as the leader knows it.
@@ -129,14 +129,14 @@ pub(super) struct Leadership {
     leader_epoch: LeaderEpoch,
     partition_epoch: i32,
     /// The log end offset at the start of the leader epoch.
-    epoch_start: Offset,
+    epoch_start_offset: Offset,
     followers: Vec<Follower>,
     isr: Vec<NodeId>,
-    sent: Option<SentProposal>,
+    pending_proposal: Option<SentProposal>,
     /// Whether an answer is pending, even if a newer image has made the request obsolete.
-    unanswered: bool,
+    awaiting_response: bool,
     /// No request is sent before this time.
-    rest_until: Duration,
+    backoff_until: Duration,
     min_in_sync_replicas: i32,
     max_lag: Duration,
     log_end: Offset,
@@ -149,7 +149,7 @@ impl Leadership {
     /// Begins a leader epoch at `log_end`. `high_watermark` is the last known value.
     pub(super) fn new(
         local: NodeId,
-        led: &LedPartition,
+        metadata: &LedPartition,
         (high_watermark, log_end): (Offset, Offset),
         max_lag: Duration,
         now: Duration,
@@ -157,62 +157,62 @@ impl Leadership {
     ) -> (Leadership, Effects) {
         let mut leadership = Leadership {
             local,
-            leader_epoch: led.leader_epoch,
-            partition_epoch: led.partition_epoch,
-            epoch_start: log_end,
+            leader_epoch: metadata.leader_epoch,
+            partition_epoch: metadata.partition_epoch,
+            epoch_start_offset: log_end,
             followers: Vec::new(),
-            isr: led.isr.clone(),
-            sent: None,
-            unanswered: false,
-            rest_until: Duration::ZERO,
-            min_in_sync_replicas: led.min_in_sync_replicas,
+            isr: metadata.isr.clone(),
+            pending_proposal: None,
+            awaiting_response: false,
+            backoff_until: Duration::ZERO,
+            min_in_sync_replicas: metadata.min_in_sync_replicas,
             max_lag,
             log_end,
             high_watermark,
             now,
         };
-        leadership.take_replicas(&led.replicas);
-        let effects = leadership.advance(eligible);
+        leadership.update_followers(&metadata.replicas);
+        let effects = leadership.advance_high_watermark(eligible);
         (leadership, effects)
     }
 
     /// Applies the state in a new image. An older or known one changes nothing.
-    pub(super) fn update(&mut self, led: &LedPartition, now: Duration, eligible: Eligible<'_>) -> Effects {
-        if led.leader_epoch < self.leader_epoch || led.partition_epoch < self.partition_epoch {
+    pub(super) fn apply_metadata(&mut self, metadata: &LedPartition, now: Duration, eligible: Eligible<'_>) -> Effects {
+        if metadata.leader_epoch < self.leader_epoch || metadata.partition_epoch < self.partition_epoch {
             return Effects::default();
         }
         self.now = self.now.max(now);
-        let newer = led.partition_epoch > self.partition_epoch || led.leader_epoch > self.leader_epoch;
-        self.min_in_sync_replicas = led.min_in_sync_replicas;
-        if newer {
+        let is_newer = metadata.partition_epoch > self.partition_epoch || metadata.leader_epoch > self.leader_epoch;
+        self.min_in_sync_replicas = metadata.min_in_sync_replicas;
+        if is_newer {
             // The high watermark no longer waits for a replica that was removed from the ISR, for its lag or because
             // its broker is gone. Its last fetch must not count either, or writes would wait while it catches up.
             for follower in &mut self.followers {
-                if self.isr.contains(&follower.node) && !led.isr.contains(&follower.node) {
-                    follower.caught_up = None;
+                if self.isr.contains(&follower.node) && !metadata.isr.contains(&follower.node) {
+                    follower.last_caught_up = None;
                     follower.last_fetch = None;
                 }
             }
-            self.isr.clone_from(&led.isr);
-            self.partition_epoch = led.partition_epoch;
-            self.sent = None;
-            self.take_replicas(&led.replicas);
+            self.isr.clone_from(&metadata.isr);
+            self.partition_epoch = metadata.partition_epoch;
+            self.pending_proposal = None;
+            self.update_followers(&metadata.replicas);
         }
-        if led.leader_epoch > self.leader_epoch {
-            (self.leader_epoch, self.epoch_start) = (led.leader_epoch, self.log_end);
+        if metadata.leader_epoch > self.leader_epoch {
+            (self.leader_epoch, self.epoch_start_offset) = (metadata.leader_epoch, self.log_end);
             for follower in &mut self.followers {
-                let in_sync = led.isr.contains(&follower.node);
+                let in_sync = metadata.isr.contains(&follower.node);
                 // Another broker may have been the leader in between, without this one noticing, and may have made the
                 // follower truncate its log.
                 follower.log_end = -1;
-                follower.caught_up = in_sync.then_some(self.now);
+                follower.last_caught_up = in_sync.then_some(self.now);
                 follower.last_fetch = in_sync.then_some((self.log_end, self.now));
             }
         }
-        self.advance(eligible)
+        self.advance_high_watermark(eligible)
     }
 
-    fn take_replicas(&mut self, replicas: &[NodeId]) {
+    fn update_followers(&mut self, replicas: &[NodeId]) {
         self.followers.retain(|follower| replicas.contains(&follower.node));
         for node in replicas.iter().filter(|node| **node != self.local) {
             if !self.followers.iter().any(|follower| follower.node == *node) {
@@ -222,19 +222,19 @@ impl Leadership {
     }
 
     /// The log grew to `log_end`. In-sync replicas that were at its end were caught up until now.
-    pub(super) fn appended(&mut self, log_end: Offset, now: Duration, eligible: Eligible<'_>) -> Effects {
+    pub(super) fn handle_append(&mut self, log_end: Offset, now: Duration, eligible: Eligible<'_>) -> Effects {
         self.now = self.now.max(now);
         for follower in &mut self.followers {
             if follower.log_end == self.log_end && self.isr.contains(&follower.node) {
-                follower.caught_up = Some(self.now);
+                follower.last_caught_up = Some(self.now);
             }
         }
         self.log_end = log_end;
-        self.advance(eligible)
+        self.advance_high_watermark(eligible)
     }
 
     /// Returns whether there is no other replica.
-    pub(super) fn is_alone(&self) -> bool {
+    pub(super) fn is_sole_replica(&self) -> bool {
         self.followers.is_empty()
     }
 
@@ -244,66 +244,76 @@ impl Leadership {
     }
 
     /// Handles a follower's fetch. Returns `None` if the broker is not a follower, or has restarted since.
-    pub(super) fn fetched(&mut self, fetch: FollowerFetch, now: Duration, eligible: Eligible<'_>) -> Option<Effects> {
+    pub(super) fn handle_fetch(
+        &mut self,
+        fetch: FollowerFetch,
+        now: Duration,
+        eligible: Eligible<'_>,
+    ) -> Option<Effects> {
         self.now = self.now.max(now);
         let log_end = self.log_end;
         let follower = self.followers.iter_mut().find(|follower| follower.node == fetch.node)?;
-        if follower.broker_epoch.is_some_and(|known| fetch.broker_epoch != -1 && known > fetch.broker_epoch) {
+        if follower.broker_epoch.is_some_and(|known_epoch| fetch.broker_epoch != -1 && known_epoch > fetch.broker_epoch)
+        {
             return None;
         }
-        let caught_up = match follower.last_fetch {
+        let last_caught_up = match follower.last_fetch {
             _ if fetch.offset >= log_end => Some(self.now),
-            Some((end_then, then)) if fetch.offset >= end_then => Some(then),
+            Some((previous_log_end, previous_fetch_time)) if fetch.offset >= previous_log_end => {
+                Some(previous_fetch_time)
+            }
             _ => None,
         };
-        follower.caught_up = follower.caught_up.max(caught_up);
+        follower.last_caught_up = follower.last_caught_up.max(last_caught_up);
         follower.last_fetch = Some((log_end, self.now));
         follower.broker_epoch = Some(fetch.broker_epoch);
-        let low_watermark = follower.log_start != fetch.log_start;
-        let grown = follower.log_end != fetch.offset;
+        let low_watermark_changed = follower.log_start != fetch.log_start;
+        let log_end_changed = follower.log_end != fetch.offset;
         (follower.log_end, follower.log_start) = (fetch.offset, fetch.log_start);
-        let proposal = self.expand(fetch.node, eligible).or_else(|| self.propose_again());
-        let moved = grown && self.advance(eligible).moved;
-        Some(Effects { moved, proposal, low_watermark })
+        let proposal = self.maybe_expand_isr(fetch.node, eligible).or_else(|| self.retry_proposal());
+        let high_watermark_advanced = log_end_changed && self.advance_high_watermark(eligible).high_watermark_advanced;
+        Some(Effects { high_watermark_advanced, proposal, low_watermark_changed })
     }
 
     /// Requests to remove followers that were behind the log's end for too long.
-    pub(super) fn shrink(&mut self, now: Duration, max_lag: Duration, eligible: Eligible<'_>) -> Effects {
+    pub(super) fn maybe_shrink_isr(&mut self, now: Duration, max_lag: Duration, eligible: Eligible<'_>) -> Effects {
         (self.now, self.max_lag) = (self.now.max(now), max_lag);
-        let late = |follower: &&Follower| {
+        let is_lagging = |follower: &&Follower| {
             self.isr.contains(&follower.node) && !follower.is_caught_up(self.log_end, self.now, self.max_lag)
         };
-        let out: Vec<NodeId> = match self.may_propose() {
-            true => self.followers.iter().filter(late).map(|follower| follower.node).collect(),
+        let lagging: Vec<NodeId> = match self.may_propose() {
+            true => self.followers.iter().filter(is_lagging).map(|follower| follower.node).collect(),
             false => Vec::new(),
         };
-        let proposal = match out.is_empty() {
-            true => self.propose_again(),
-            false => Some(self.propose(self.isr.iter().copied().filter(|node| !out.contains(node)).collect(), None)),
+        let proposal = match lagging.is_empty() {
+            true => self.retry_proposal(),
+            false => {
+                Some(self.propose(self.isr.iter().copied().filter(|node| !lagging.contains(node)).collect(), None))
+            }
         };
-        Effects { proposal, ..self.advance(eligible) }
+        Effects { proposal, ..self.advance_high_watermark(eligible) }
     }
 
     /// Handles the controller's answer to the last request.
-    pub(super) fn answered(
+    pub(super) fn handle_isr_response(
         &mut self,
-        answer: Result<&IsrState, ErrorCode>,
+        response: Result<&IsrState, ErrorCode>,
         now: Duration,
         eligible: Eligible<'_>,
     ) -> Effects {
         self.now = self.now.max(now);
-        self.unanswered = false;
-        match answer {
+        self.awaiting_response = false;
+        match response {
             Ok(state) if state.leader_epoch == self.leader_epoch && state.partition_epoch >= self.partition_epoch => {
                 self.isr.clone_from(&state.isr);
                 self.partition_epoch = state.partition_epoch;
-                self.sent = None;
+                self.pending_proposal = None;
             }
             // The answer is for another leader epoch, or older than the last image.
             Ok(_) => {}
             Err(ErrorCode::OPERATION_NOT_ATTEMPTED | ErrorCode::INELIGIBLE_REPLICA) => {
-                self.sent = None;
-                self.rest_until = self.now + REST;
+                self.pending_proposal = None;
+                self.backoff_until = self.now + RETRY_BACKOFF;
             }
             // The leader's metadata is outdated. The next image shows whether the change was applied.
             Err(
@@ -315,19 +325,20 @@ impl Leadership {
                 | ErrorCode::NEW_LEADER_ELECTED,
             ) => {}
             Err(_) => {
-                if let Some(sent) = &mut self.sent {
-                    sent.again = Some(self.now + REST);
+                if let Some(pending_proposal) = &mut self.pending_proposal {
+                    pending_proposal.retry_at = Some(self.now + RETRY_BACKOFF);
                 }
             }
         }
-        self.advance(eligible)
+        self.advance_high_watermark(eligible)
     }
 
     /// Requests the ISR with a follower that has caught up.
-    fn expand(&mut self, node: NodeId, eligible: Eligible<'_>) -> Option<IsrProposal> {
+    fn maybe_expand_isr(&mut self, node: NodeId, eligible: Eligible<'_>) -> Option<IsrProposal> {
         let follower = self.followers.iter().find(|follower| follower.node == node)?;
-        let at_end = follower.log_end >= self.high_watermark && follower.log_end >= self.epoch_start;
-        if !at_end || self.isr.contains(&node) || !self.may_propose() || !may_join(follower, eligible) {
+        let has_committed_records =
+            follower.log_end >= self.high_watermark && follower.log_end >= self.epoch_start_offset;
+        if !has_committed_records || self.isr.contains(&node) || !self.may_propose() || !may_join(follower, eligible) {
             return None;
         }
         let isr = self.isr.iter().copied().chain([node]).collect();
@@ -335,77 +346,88 @@ impl Leadership {
     }
 
     fn may_propose(&self) -> bool {
-        self.sent.is_none() && !self.unanswered && self.now >= self.rest_until
+        self.pending_proposal.is_none() && !self.awaiting_response && self.now >= self.backoff_until
     }
 
-    fn propose(&mut self, isr: Vec<NodeId>, joins: Option<NodeId>) -> IsrProposal {
-        let epoch_of = |node: &NodeId| {
+    fn propose(&mut self, isr: Vec<NodeId>, joining_replica: Option<NodeId>) -> IsrProposal {
+        let broker_epoch_of = |node: &NodeId| {
             let follower = self.followers.iter().find(|follower| follower.node == *node);
             follower.and_then(|follower| follower.broker_epoch).unwrap_or(-1)
         };
         let proposal = IsrProposal {
             leader_epoch: self.leader_epoch,
             partition_epoch: self.partition_epoch,
-            isr: isr.iter().map(|node| (*node, epoch_of(node))).collect(),
+            isr: isr.iter().map(|node| (*node, broker_epoch_of(node))).collect(),
         };
-        self.sent = Some(SentProposal { proposal: proposal.clone(), joins, again: None });
-        self.unanswered = true;
+        self.pending_proposal = Some(SentProposal { proposal: proposal.clone(), joining_replica, retry_at: None });
+        self.awaiting_response = true;
         proposal
     }
 
     /// Returns the request that reached no controller, if its pause is over.
-    fn propose_again(&mut self) -> Option<IsrProposal> {
-        let sent = self.sent.as_mut()?;
-        sent.again.take_if(|again| *again <= self.now)?;
-        self.unanswered = true;
-        Some(sent.proposal.clone())
+    fn retry_proposal(&mut self) -> Option<IsrProposal> {
+        let pending_proposal = self.pending_proposal.as_mut()?;
+        pending_proposal.retry_at.take_if(|retry_at| *retry_at <= self.now)?;
+        self.awaiting_response = true;
+        Some(pending_proposal.proposal.clone())
     }
 
     /// Advances the high watermark as far as possible.
-    fn advance(&mut self, eligible: Eligible<'_>) -> Effects {
+    fn advance_high_watermark(&mut self, eligible: Eligible<'_>) -> Effects {
         if self.is_under_min_isr() {
             return Effects::default();
         }
-        let mut least = self.log_end;
+        let mut min_log_end = self.log_end;
         for follower in &self.followers {
-            if follower.log_end < least && (self.may_be_in_sync(follower.node) || self.waits_for(follower, eligible)) {
-                least = follower.log_end;
+            if follower.log_end < min_log_end
+                && (self.is_in_maximal_isr(follower.node) || self.is_about_to_join(follower, eligible))
+            {
+                min_log_end = follower.log_end;
             }
         }
-        let moved = least > self.high_watermark;
-        if moved {
-            self.high_watermark = least;
+        let high_watermark_advanced = min_log_end > self.high_watermark;
+        if high_watermark_advanced {
+            self.high_watermark = min_log_end;
         }
-        Effects { moved, ..Effects::default() }
+        Effects { high_watermark_advanced, ..Effects::default() }
     }
 
     /// Returns whether a follower that is not in sync is about to join the ISR.
-    fn waits_for(&self, follower: &Follower, eligible: Eligible<'_>) -> bool {
+    fn is_about_to_join(&self, follower: &Follower, eligible: Eligible<'_>) -> bool {
         follower.is_caught_up(self.log_end, self.now, self.max_lag) && may_join(follower, eligible)
     }
 
     /// Returns whether `node` is in the maximal ISR.
-    fn may_be_in_sync(&self, node: NodeId) -> bool {
-        self.isr.contains(&node) || self.sent.as_ref().is_some_and(|sent| sent.joins == Some(node))
+    fn is_in_maximal_isr(&self, node: NodeId) -> bool {
+        self.isr.contains(&node)
+            || self
+                .pending_proposal
+                .as_ref()
+                .is_some_and(|pending_proposal| pending_proposal.joining_replica == Some(node))
     }
 
     /// Returns how many replicas must be in sync. It is at most the number of replicas.
-    pub(super) fn needed(&self) -> usize {
+    pub(super) fn effective_min_isr(&self) -> usize {
         usize::try_from(self.min_in_sync_replicas).unwrap_or(0).min(self.followers.len() + 1)
     }
 
     fn is_under_min_isr(&self) -> bool {
-        self.isr.len() < self.needed()
+        self.isr.len() < self.effective_min_isr()
     }
 
     /// Returns the size of the controller's ISR.
-    pub(super) fn in_sync(&self) -> usize {
+    pub(super) fn isr_size(&self) -> usize {
         self.isr.len()
     }
 
     /// Returns the size of the maximal ISR.
-    pub(super) fn most_in_sync(&self) -> usize {
-        self.isr.len() + usize::from(self.sent.as_ref().is_some_and(|sent| sent.joins.is_some()))
+    pub(super) fn maximal_isr_size(&self) -> usize {
+        self.isr.len()
+            + usize::from(
+                self.pending_proposal
+                    .as_ref()
+                    .is_some_and(|pending_proposal| pending_proposal.joining_replica.is_some()),
+            )
     }
 
     /// Returns the controller's ISR.
@@ -422,13 +444,13 @@ impl Leadership {
     }
 
     /// Returns the log end offset at the start of the leader epoch.
-    pub(super) fn epoch_start(&self) -> Offset {
-        self.epoch_start
+    pub(super) fn epoch_start_offset(&self) -> Offset {
+        self.epoch_start_offset
     }
 
     pub(super) fn set_min_in_sync_replicas(&mut self, min: i32, eligible: Eligible<'_>) -> Effects {
         self.min_in_sync_replicas = min;
-        self.advance(eligible)
+        self.advance_high_watermark(eligible)
     }
 
     /// Returns whether `node` is a follower.
@@ -438,16 +460,22 @@ impl Leadership {
 
     /// Returns the in-sync followers that have `offset`, with their log end offset and the time when they were last
     /// caught up.
-    pub(super) fn holders(&self, offset: Offset) -> impl Iterator<Item = (NodeId, Offset, Option<Duration>)> {
-        let holds = move |follower: &&Follower| {
+    pub(super) fn in_sync_followers_with(
+        &self,
+        offset: Offset,
+    ) -> impl Iterator<Item = (NodeId, Offset, Option<Duration>)> {
+        let contains_offset = move |follower: &&Follower| {
             self.isr.contains(&follower.node) && (follower.log_start.max(0)..=follower.log_end).contains(&offset)
         };
-        self.followers.iter().filter(holds).map(|follower| (follower.node, follower.log_end, follower.caught_up))
+        self.followers
+            .iter()
+            .filter(contains_offset)
+            .map(|follower| (follower.node, follower.log_end, follower.last_caught_up))
     }
 
-    /// Returns the smallest log start offset of the followers for which `counts` is true, but at most `log_start`.
-    pub(super) fn low_watermark(&self, log_start: Offset, counts: impl Fn(NodeId) -> bool) -> Offset {
-        let followers = self.followers.iter().filter(|follower| counts(follower.node));
+    /// Returns the smallest log start offset of the followers for which `is_live` is true, but at most `log_start`.
+    pub(super) fn low_watermark(&self, log_start: Offset, is_live: impl Fn(NodeId) -> bool) -> Offset {
+        let followers = self.followers.iter().filter(|follower| is_live(follower.node));
         followers.map(|follower| follower.log_start).fold(log_start, Offset::min)
     }
 }

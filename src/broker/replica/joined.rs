@@ -6,11 +6,11 @@ use strandline_log::{AppendError, AppendInfo};
 use strandline_record::Batch;
 
 use super::error::WriteError;
-use super::partition::{PLAIN, Partition, Replication};
+use super::partition::{NON_TRANSACTIONAL, Partition, Replication};
 
 impl Partition {
     /// Appends single batches of producers without transactions, and returns for each what
-    /// [`Partition::append_admitted`] would. If one of them is refused or a duplicate, it appends nothing and returns no
+    /// [`Partition::append_as_leader`] would. If one of them is refused or a duplicate, it appends nothing and returns no
     /// results: then each must be appended alone.
     ///
     /// # Errors
@@ -21,7 +21,9 @@ impl Partition {
         now: Timestamp,
         all: bool,
     ) -> Result<Vec<(AppendInfo, Option<Replication>)>, WriteError> {
-        let appended = self.append_with(PLAIN, all, |log| log.append_joined(batches, self.leader_epoch(), PLAIN, now));
+        let appended = self.append_with(NON_TRANSACTIONAL, all, |log| {
+            log.append_joined(batches, self.leader_epoch(), NON_TRANSACTIONAL, now)
+        });
         let (whole, replication) = match appended {
             Ok((whole, replication)) if !whole.duplicate => (whole, replication),
             // They may be in the log although its sync has failed, so they must not be appended again.

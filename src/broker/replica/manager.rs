@@ -256,7 +256,7 @@ impl ReplicaManager {
     fn remove_partition(&self, spec: &PartitionSpec) -> Result<bool, StorageError> {
         let id = spec.id.clone();
         let _claim = self.openings.claim(&id);
-        self.fetchers.leave(&id);
+        self.fetchers.unfollow(&id);
         // A new topic with this name keeps its records.
         let is_removed = match self.get(&id.topic, id.partition) {
             Some(open) => open.topic_id() == spec.topic_id,

@@ -71,8 +71,11 @@ impl Partition {
         if !records.is_empty() {
             self.check_room(Origin::Client, true)?;
         }
-        if leadership.in_sync() < leadership.needed() {
-            return Err(WriteError::NotEnoughReplicas { in_sync: leadership.in_sync(), needed: leadership.needed() });
+        if leadership.isr_size() < leadership.effective_min_isr() {
+            return Err(WriteError::NotEnoughReplicas {
+                in_sync: leadership.isr_size(),
+                needed: leadership.effective_min_isr(),
+            });
         }
         log.replicated(leadership.high_watermark());
         if (end + 1..Offset::MAX / 2).contains(&log_start) {
@@ -85,10 +88,13 @@ impl Partition {
         if log.log_start_offset() != start {
             self.shared_state.note_log_start();
         }
-        let replication = Replication { offset: log.log_end_offset(), led: inner.led };
-        let effects =
-            leadership.appended(self.committable(replication.offset), self.shared_state.now(), &self.eligible());
-        self.show(inner);
+        let replication = Replication { offset: log.log_end_offset(), leadership_period: inner.leadership_period };
+        let effects = leadership.handle_append(
+            self.committable(replication.offset),
+            self.shared_state.now(),
+            &self.isr_eligibility(),
+        );
+        self.publish_leader_state(inner);
         drop(guard);
         self.apply_effects(effects);
         self.wake_followers();

@@ -37,7 +37,8 @@ use super::throttle::Throttled;
 use super::waiters::{Waiter, Waiters, Watches};
 
 /// The rules for producers without transactions.
-pub(super) const PLAIN: Admission = Admission { origin: Origin::Client, guard: Guard::Open, transaction_version: 0 };
+pub(super) const NON_TRANSACTIONAL: Admission =
+    Admission { origin: Origin::Client, guard: Guard::Open, transaction_version: 0 };
 
 /// This broker's role for a partition.
 #[derive(Debug)]
@@ -54,7 +55,7 @@ pub struct Replication {
     /// The high watermark at which all in-sync replicas have the append.
     pub(super) offset: Offset,
     /// The period in which this broker was the leader. Between two periods, the log may have been truncated.
-    pub(super) led: u32,
+    pub(super) leadership_period: u32,
 }
 
 /// The log, and the state that decides who may write it.
@@ -62,7 +63,7 @@ pub struct Replication {
 pub(super) struct Inner {
     pub(super) log: Log,
     pub(super) role: Role,
-    pub(super) led: u32,
+    pub(super) leadership_period: u32,
     /// The assigned replicas and the ISR in the last metadata image.
     replicas: Vec<NodeId>,
     isr: Vec<NodeId>,
@@ -89,10 +90,10 @@ pub struct Partition {
     throttled_as_leader: AtomicBool,
     throttled_as_follower: AtomicBool,
     /// The requests that wait for the log to grow, and the fetch sessions that watch it.
-    pub(super) growth: Waiters,
+    pub(super) append_waiters: Waiters,
     pub(super) watches: Watches,
     /// The requests that wait for the high watermark.
-    pub(super) commits: Waiters,
+    pub(super) commit_waiters: Waiters,
     pub(super) shared_state: Arc<SharedState>,
     /// The counters of its topic, if the broker has metrics.
     traffic: Option<Arc<Traffic>>,
@@ -115,7 +116,13 @@ impl Partition {
             topic_id: spec.topic_id,
             local: spec.local,
             reader: log.reader(),
-            inner: DiskMutex::new(Inner { log, role: Role::Following, led: 0, replicas: Vec::new(), isr: Vec::new() }),
+            inner: DiskMutex::new(Inner {
+                log,
+                role: Role::Following,
+                leadership_period: 0,
+                replicas: Vec::new(),
+                isr: Vec::new(),
+            }),
             leader: AtomicI32::new(-1),
             leader_epoch: AtomicI32::new(-1),
             partition_epoch: AtomicI32::new(-1),
@@ -124,9 +131,9 @@ impl Partition {
             min_in_sync_replicas: AtomicI32::new(spec.min_in_sync_replicas),
             throttled_as_leader: AtomicBool::new(false),
             throttled_as_follower: AtomicBool::new(false),
-            growth: Waiters::default(),
+            append_waiters: Waiters::default(),
             watches: Watches::default(),
-            commits: Waiters::default(),
+            commit_waiters: Waiters::default(),
             traffic: shared_state.metrics.counters().map(|counters| counters.topics.of(&spec.id.topic)),
             shared_state,
         };
@@ -141,35 +148,35 @@ impl Partition {
         if spec.leader_epoch < self.leader_epoch() || spec.partition_epoch < self.partition_epoch() {
             return;
         }
-        let newer_epoch = spec.leader_epoch > self.leader_epoch();
-        let newer = newer_epoch || spec.partition_epoch > self.partition_epoch();
+        let has_new_leader_epoch = spec.leader_epoch > self.leader_epoch();
+        let has_new_state = has_new_leader_epoch || spec.partition_epoch > self.partition_epoch();
         self.min_in_sync_replicas.store(spec.min_in_sync_replicas, Ordering::Relaxed);
         self.set_throttled(spec.throttled);
         inner.replicas.clone_from(&spec.replicas);
         inner.isr.clone_from(&spec.isr);
         let effects = if spec.leader == spec.local {
-            if newer_epoch {
+            if has_new_leader_epoch {
                 inner.log.assign_leader_epoch(spec.leader_epoch);
             }
-            let led = LedPartition {
+            let metadata = LedPartition {
                 leader_epoch: spec.leader_epoch,
                 partition_epoch: spec.partition_epoch,
                 replicas: spec.replicas.clone(),
                 isr: spec.isr.clone(),
                 min_in_sync_replicas: spec.min_in_sync_replicas,
             };
-            let eligible = &self.eligible();
+            let eligible = &self.isr_eligibility();
             match &mut inner.role {
                 Role::Leading(leadership) => {
-                    let before = leadership.in_sync();
-                    let effects = leadership.update(&led, now, eligible);
-                    self.shared_state.count_isr_change(before, leadership.in_sync());
+                    let before = leadership.isr_size();
+                    let effects = leadership.apply_metadata(&metadata, now, eligible);
+                    self.shared_state.count_isr_change(before, leadership.isr_size());
                     effects
                 }
                 Role::Following => {
                     let ends = (self.high_watermark(), self.committable(inner.log.log_end_offset()));
                     let max_lag = self.shared_state.max_lag();
-                    let (leadership, effects) = Leadership::new(spec.local, &led, ends, max_lag, now, eligible);
+                    let (leadership, effects) = Leadership::new(spec.local, &metadata, ends, max_lag, now, eligible);
                     inner.role = Role::Leading(Box::new(leadership));
                     effects
                 }
@@ -177,21 +184,21 @@ impl Partition {
         } else {
             if matches!(inner.role, Role::Leading(_)) {
                 inner.role = Role::Following;
-                inner.led += 1;
+                inner.leadership_period += 1;
             }
             Effects::default()
         };
         self.leader.store(spec.leader, Ordering::Release);
         self.leader_epoch.store(spec.leader_epoch, Ordering::Release);
         self.partition_epoch.store(spec.partition_epoch, Ordering::Release);
-        self.show(&inner);
+        self.publish_leader_state(&inner);
         drop(inner);
         self.apply_effects(effects);
-        if newer_epoch {
+        if has_new_leader_epoch {
             // Waiting requests have an older leader epoch and must get an error.
-            self.commits.wake_all();
+            self.commit_waiters.wake_all();
         }
-        if newer {
+        if has_new_state {
             // A replica that was removed from the ISR must fetch again to rejoin.
             self.wake_followers();
         }
@@ -201,15 +208,15 @@ impl Partition {
     pub(super) fn retire(&self) {
         let mut inner = self.inner.lock();
         inner.role = Role::Following;
-        inner.led += 1;
+        inner.leadership_period += 1;
         self.leader.store(-1, Ordering::Release);
         drop(inner);
         self.wake_followers();
-        self.commits.wake_all();
+        self.commit_waiters.wake_all();
     }
 
     /// Publishes the effects of an event, so that they can be read without the lock.
-    pub(super) fn show(&self, inner: &Inner) {
+    pub(super) fn publish_leader_state(&self, inner: &Inner) {
         if let Role::Leading(leadership) = &inner.role {
             self.high_watermark.store(leadership.high_watermark(), Ordering::Release);
             self.partition_epoch.store(leadership.partition_epoch(), Ordering::Release);
@@ -219,12 +226,12 @@ impl Partition {
     /// Wakes the requests that waited for an event, and sends the requested ISR to the controller. Call it without the
     /// lock, because the woken requests need it.
     pub(super) fn apply_effects(&self, effects: Effects) {
-        if effects.low_watermark {
-            self.commits.wake_all();
-        } else if effects.moved {
-            self.commits.wake(self.high_watermark());
+        if effects.low_watermark_changed {
+            self.commit_waiters.wake_all();
+        } else if effects.high_watermark_advanced {
+            self.commit_waiters.wake(self.high_watermark());
         }
-        if effects.moved {
+        if effects.high_watermark_advanced {
             // Followers need the new high watermark to serve their own readers.
             self.wake_followers();
         }
@@ -236,17 +243,17 @@ impl Partition {
 
     /// Wakes the followers' requests.
     pub(super) fn wake_followers(&self) {
-        self.growth.wake_all();
+        self.append_waiters.wake_all();
         self.watches.mark();
     }
 
-    /// Runs `work` on the leader's state, if this broker is the leader.
-    fn lead(&self, work: impl FnOnce(&mut Leadership) -> Effects) {
+    /// Runs `action` on the leader's state, if this broker is the leader.
+    fn with_leadership(&self, action: impl FnOnce(&mut Leadership) -> Effects) {
         let mut inner = self.inner.lock();
         let Role::Leading(leadership) = &mut inner.role else { return };
-        let effects = work(leadership);
+        let effects = action(leadership);
         let has_new_isr = leadership.partition_epoch() != self.partition_epoch();
-        self.show(&inner);
+        self.publish_leader_state(&inner);
         drop(inner);
         self.apply_effects(effects);
         if has_new_isr {
@@ -256,21 +263,23 @@ impl Partition {
     }
 
     /// Returns a function that checks whether a broker may join the ISR.
-    pub(super) fn eligible(&self) -> impl Fn(NodeId, i64) -> bool + '_ {
+    pub(super) fn isr_eligibility(&self) -> impl Fn(NodeId, i64) -> bool + '_ {
         |node, epoch| self.shared_state.is_eligible(node, epoch) && !self.is_kept_out(node)
     }
 
     /// Requests to remove followers that fell behind from the ISR.
     pub(super) fn shrink_isr(&self, now: Duration) {
-        self.lead(|leadership| leadership.shrink(now, self.shared_state.max_lag(), &self.eligible()));
+        self.with_leadership(|leadership| {
+            leadership.maybe_shrink_isr(now, self.shared_state.max_lag(), &self.isr_eligibility())
+        });
     }
 
     /// Handles the controller's answer to an ISR request.
-    pub(super) fn isr_answered(&self, answer: Result<&IsrState, ErrorCode>, now: Duration) {
-        self.lead(|leadership| {
-            let before = leadership.in_sync();
-            let effects = leadership.answered(answer, now, &self.eligible());
-            self.shared_state.count_isr_change(before, leadership.in_sync());
+    pub(super) fn handle_isr_response(&self, response: Result<&IsrState, ErrorCode>, now: Duration) {
+        self.with_leadership(|leadership| {
+            let before = leadership.isr_size();
+            let effects = leadership.handle_isr_response(response, now, &self.isr_eligibility());
+            self.shared_state.count_isr_change(before, leadership.isr_size());
             effects
         });
     }
@@ -349,7 +358,7 @@ impl Partition {
     /// # Errors
     /// If it fails, nothing was appended.
     pub fn append(&self, records: Bytes, now: Timestamp) -> Result<AppendInfo, WriteError> {
-        self.append_admitted(records, PLAIN, now, false).map(|(appended, _)| appended)
+        self.append_as_leader(records, NON_TRANSACTIONAL, now, false).map(|(appended, _)| appended)
     }
 
     /// As [`Partition::append`], but requires enough in-sync replicas. Returns what to wait for until all of them have
@@ -357,12 +366,12 @@ impl Partition {
     ///
     /// # Errors
     /// If it fails, nothing was appended.
-    pub fn append_for_all(
+    pub fn append_acks_all(
         &self,
         records: Bytes,
         now: Timestamp,
     ) -> Result<(AppendInfo, Option<Replication>), WriteError> {
-        self.append_admitted(records, PLAIN, now, true)
+        self.append_as_leader(records, NON_TRANSACTIONAL, now, true)
     }
 
     /// Notes the first batch of a transaction before its coordinator is asked. Returns the guard to append it with.
@@ -377,45 +386,45 @@ impl Partition {
         }
     }
 
-    /// Appends batches under the rules of `admission`. With `all` it requires enough in-sync replicas, and returns what to
-    /// wait for as [`Partition::append_for_all`] does.
+    /// Appends batches under the rules of `options`. With `all` it requires enough in-sync replicas, and returns what to
+    /// wait for as [`Partition::append_acks_all`] does.
     ///
     /// # Errors
     /// If it fails, nothing was appended.
-    pub fn append_admitted(
+    pub fn append_as_leader(
         &self,
         records: Bytes,
-        admission: Admission,
+        options: Admission,
         now: Timestamp,
         all: bool,
     ) -> Result<(AppendInfo, Option<Replication>), WriteError> {
-        self.append_with(admission, all, |log| log.append(records, self.leader_epoch(), admission, now))
+        self.append_with(options, all, |log| log.append(records, self.leader_epoch(), options, now))
     }
 
     /// Runs `append` if this broker may append, and passes its records on to the followers.
     pub(super) fn append_with(
         &self,
-        admission: Admission,
+        options: Admission,
         all: bool,
         append: impl FnOnce(&mut Log) -> Result<AppendInfo, AppendError>,
     ) -> Result<(AppendInfo, Option<Replication>), WriteError> {
         let stalls = &self.shared_state.stalls;
-        let (mut guard, for_lock) = stalls.lock(&self.inner);
+        let (mut guard, lock_wait) = stalls.lock(&self.inner);
         let inner = &mut *guard;
         let Role::Leading(leadership) = &mut inner.role else {
             return Err(WriteError::NotLeader(self.leader_hint()));
         };
         if inner.log.config().mirror_of.is_some() {
-            return self.refuse_as_mirror(&inner.log, admission).map(|skipped| (skipped, None));
+            return self.refuse_as_mirror(&inner.log, options).map(|skipped| (skipped, None));
         }
-        self.check_room(admission.origin, all)?;
-        if all && leadership.in_sync() < leadership.needed() {
-            let (in_sync, needed) = (leadership.in_sync(), leadership.needed());
+        self.check_room(options.origin, all)?;
+        if all && leadership.isr_size() < leadership.effective_min_isr() {
+            let (in_sync, needed) = (leadership.isr_size(), leadership.effective_min_isr());
             return Err(WriteError::NotEnoughReplicas { in_sync, needed });
         }
         inner.log.replicated(leadership.high_watermark());
-        let appended = stalls.append(&mut inner.log, for_lock, append)?;
-        let replication = Replication { offset: appended.last_offset + 1, led: inner.led };
+        let appended = stalls.append(&mut inner.log, lock_wait, append)?;
+        let replication = Replication { offset: appended.last_offset + 1, leadership_period: inner.leadership_period };
         let replication = |leadership: &Leadership| {
             let known = leadership.high_watermark() >= replication.offset;
             (!known).then_some(replication)
@@ -429,12 +438,13 @@ impl Partition {
                 traffic.add(Flow::BytesIn, appended.size as u64);
             }
             // Without followers there is no lag to measure, so the time is not needed.
-            let now = if leadership.is_alone() { Duration::ZERO } else { self.shared_state.now() };
-            let effects = leadership.appended(self.committable(inner.log.log_end_offset()), now, &self.eligible());
+            let now = if leadership.is_sole_replica() { Duration::ZERO } else { self.shared_state.now() };
+            let effects =
+                leadership.handle_append(self.committable(inner.log.log_end_offset()), now, &self.isr_eligibility());
             let left = replication(leadership);
-            self.show(inner);
+            self.publish_leader_state(inner);
             drop(guard);
-            if !effects.moved {
+            if !effects.high_watermark_advanced {
                 self.wake_followers();
             }
             self.apply_effects(effects);
@@ -448,7 +458,7 @@ impl Partition {
     ///
     /// # Errors
     /// The log cannot be written.
-    pub fn continue_behind(&self, start: &LogStart, now: Timestamp) -> Result<(), StorageError> {
+    pub fn resume_after_remote_log(&self, start: &LogStart, now: Timestamp) -> Result<(), StorageError> {
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
         let Role::Leading(leadership) = &mut inner.role else { return Ok(()) };
@@ -459,8 +469,8 @@ impl Partition {
         inner.log.begin_behind(start, now)?;
         inner.log.assign_leader_epoch(self.leader_epoch());
         let end = self.committable(inner.log.log_end_offset());
-        let effects = leadership.appended(end, self.shared_state.now(), &self.eligible());
-        self.show(inner);
+        let effects = leadership.handle_append(end, self.shared_state.now(), &self.isr_eligibility());
+        self.publish_leader_state(inner);
         drop(guard);
         self.apply_effects(effects);
         self.wake_followers();
@@ -468,39 +478,39 @@ impl Partition {
     }
 
     /// Returns the result of an append that waits for all in-sync replicas, or `None` while it is pending.
-    pub fn replicated(&self, append: Replication) -> Option<Result<(), ErrorCode>> {
+    pub fn replication_result(&self, append: Replication) -> Option<Result<(), ErrorCode>> {
         let inner = self.inner.lock();
         let Role::Leading(leadership) = &inner.role else { return Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)) };
-        if inner.led != append.led {
+        if inner.leadership_period != append.leadership_period {
             return Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
         }
         if leadership.high_watermark() < append.offset {
             return None;
         }
         // All in-sync replicas have it. But there may now be fewer of them than the topic requires.
-        let enough = leadership.needed() <= leadership.most_in_sync();
-        Some(if enough { Ok(()) } else { Err(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND) })
+        let has_min_isr = leadership.effective_min_isr() <= leadership.maximal_isr_size();
+        Some(if has_min_isr { Ok(()) } else { Err(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND) })
     }
 
-    /// Registers `waiter` to be woken when [`Partition::replicated`] may have a result for `append`.
+    /// Registers `waiter` to be woken when [`Partition::replication_result`] may have a result for `append`.
     pub fn wait_for_replication(&self, waiter: &Arc<Waiter>, append: Replication) {
-        self.commits.add(waiter, append.offset);
+        self.commit_waiters.add(waiter, append.offset);
     }
 
-    /// Waits until [`Partition::replicated`] has a result, and returns it.
+    /// Waits until [`Partition::replication_result`] has a result, and returns it.
     ///
     /// # Errors
     /// NOT_ENOUGH_REPLICAS_AFTER_APPEND, or NOT_LEADER_OR_FOLLOWER if another broker becomes the leader before the
     /// result is known.
-    pub async fn replication(&self, append: Replication) -> Result<(), ErrorCode> {
-        if let Some(done) = self.replicated(append) {
-            return done;
+    pub async fn await_replication(&self, append: Replication) -> Result<(), ErrorCode> {
+        if let Some(result) = self.replication_result(append) {
+            return result;
         }
         let waiter = Waiter::new();
         loop {
             self.wait_for_replication(&waiter, append);
-            if let Some(done) = self.replicated(append) {
-                return done;
+            if let Some(result) = self.replication_result(append) {
+                return result;
             }
             waiter.woken().await;
         }
@@ -556,7 +566,7 @@ impl Partition {
     /// the high watermark.
     pub fn is_catching_up(&self) -> bool {
         match &self.inner.lock().role {
-            Role::Leading(leadership) => leadership.epoch_start() > leadership.high_watermark(),
+            Role::Leading(leadership) => leadership.epoch_start_offset() > leadership.high_watermark(),
             Role::Following => false,
         }
     }
@@ -586,13 +596,13 @@ impl Partition {
         if offset > high_watermark || offset < 0 {
             return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
         }
-        let moved = inner.log.delete_records(offset);
+        let log_start_advanced = inner.log.delete_records(offset);
         let log_start = inner.log.log_start_offset();
-        if moved && matches!(&inner.role, Role::Leading(leadership) if !leadership.is_alone()) {
+        if log_start_advanced && matches!(&inner.role, Role::Leading(leadership) if !leadership.is_sole_replica()) {
             self.shared_state.note_log_start();
         }
         drop(inner);
-        if moved {
+        if log_start_advanced {
             // Followers must get the new log start offset.
             self.wake_followers();
         }
@@ -606,13 +616,13 @@ impl Partition {
     pub fn low_watermark(&self) -> Result<Offset, ErrorCode> {
         let inner = self.inner.lock();
         let Role::Leading(leadership) = &inner.role else { return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
-        let counts = |node| self.shared_state.is_eligible(node, -1);
-        Ok(leadership.low_watermark(inner.log.log_start_offset(), counts))
+        let is_live = |node| self.shared_state.is_eligible(node, -1);
+        Ok(leadership.low_watermark(inner.log.log_start_offset(), is_live))
     }
 
     /// Registers `waiter` to be woken when the low watermark or the leader may have changed.
     pub fn wait_for_low_watermark(&self, waiter: &Arc<Waiter>) {
-        self.commits.add(waiter, Offset::MAX);
+        self.commit_waiters.add(waiter, Offset::MAX);
     }
 
     /// Returns the state of the known producers.
@@ -625,7 +635,9 @@ impl Partition {
     pub fn reconfigure(&self, config: LogConfig, min_in_sync_replicas: i32, throttled: Throttled) -> bool {
         self.min_in_sync_replicas.store(min_in_sync_replicas, Ordering::Relaxed);
         self.with_log(|log| log.set_config(config));
-        self.lead(|leadership| leadership.set_min_in_sync_replicas(min_in_sync_replicas, &self.eligible()));
+        self.with_leadership(|leadership| {
+            leadership.set_min_in_sync_replicas(min_in_sync_replicas, &self.isr_eligibility())
+        });
         let before =
             Throttled { as_leader: self.is_throttled_as_leader(), as_follower: self.is_throttled_as_follower() };
         self.set_throttled(throttled);
@@ -656,8 +668,8 @@ impl Partition {
         self.inner.lock().log.is_closed()
     }
 
-    /// Runs `work` on the log itself, for periodic tasks and the shutdown.
-    pub fn with_log<R>(&self, work: impl FnOnce(&mut Log) -> R) -> R {
-        work(&mut self.inner.lock().log)
+    /// Runs `action` on the log itself, for periodic tasks and the shutdown.
+    pub fn with_log<R>(&self, action: impl FnOnce(&mut Log) -> R) -> R {
+        action(&mut self.inner.lock().log)
     }
 }

@@ -141,9 +141,9 @@ impl Partition {
             offset: from.offset,
             log_start: replica.log_start_offset,
         };
-        let effects = leadership.fetched(fetch, now, &self.eligible()).ok_or(unknown)?;
+        let effects = leadership.handle_fetch(fetch, now, &self.isr_eligibility()).ok_or(unknown)?;
         let is_in_sync = leadership.is_in_sync(replica.node);
-        self.show(inner);
+        self.publish_leader_state(inner);
         drop(guard);
         self.apply_effects(effects);
         Ok(Fetched { is_in_sync, ..self.read(from, Offset::MAX)? })
@@ -193,18 +193,18 @@ impl Partition {
     pub fn nearest(&self, offset: Offset, near: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let inner = self.inner.lock();
         let Role::Leading(leadership) = &inner.role else { return None };
-        let near = leadership.holders(offset).filter(|(node, ..)| near(*node));
+        let near = leadership.in_sync_followers_with(offset).filter(|(node, ..)| near(*node));
         near.max_by_key(|(_, log_end, caught_up)| (*log_end, *caught_up)).map(|(node, ..)| node)
     }
 
     /// Registers `waiter` to be woken when the high watermark rises.
     pub fn wait_with(&self, waiter: &Arc<Waiter>) {
-        self.commits.add(waiter, self.high_watermark() + 1);
+        self.commit_waiters.add(waiter, self.high_watermark() + 1);
     }
 
     /// Registers `waiter` to be woken when there is something new for a follower.
     pub fn wait_as_replica(&self, waiter: &Arc<Waiter>) {
-        self.growth.add(waiter, 0);
+        self.append_waiters.add(waiter, 0);
     }
 
     /// Marks `watch` whenever there may be something new for a follower.

@@ -92,7 +92,7 @@ impl ReplicaManager {
         let partition = self.identify(partition, &spec)?;
         partition.apply(&spec, self.clock.monotonic());
         match partition.leader_id() {
-            leader if leader == spec.local || leader < 0 => self.fetchers.leave(&spec.id),
+            leader if leader == spec.local || leader < 0 => self.fetchers.unfollow(&spec.id),
             leader => self.fetchers.follow(leader, &partition),
         }
         Ok(())
@@ -139,7 +139,7 @@ impl ReplicaManager {
     /// automatically.
     pub fn isr_answered(&self, id: &TopicPartition, answer: Result<IsrState, ErrorCode>) {
         if let Some(partition) = self.get(&id.topic, id.partition) {
-            partition.isr_answered(answer.as_ref().map_err(|code| *code), self.clock.monotonic());
+            partition.handle_isr_response(answer.as_ref().map_err(|code| *code), self.clock.monotonic());
         }
     }
 
@@ -188,7 +188,7 @@ impl ReplicaManager {
 
     /// Returns for how long each leader of followed partitions has not answered, if it owes a response.
     pub fn silences_of_leaders(&self, now: Duration) -> Vec<(NodeId, Duration)> {
-        Vec::from_iter(self.fetchers.silences(now))
+        Vec::from_iter(self.fetchers.response_delays(now))
     }
 
     /// As [`ReplicaManager::start_fetchers`], with links to the leaders that need not be connections.

@@ -38,8 +38,8 @@ impl Partition {
         let mut inner = self.inner.lock();
         let stored_end = self.stored_end.fetch_max(end, Ordering::Relaxed).max(end);
         let Role::Leading(leadership) = &mut inner.role else { return };
-        let effects = leadership.appended(stored_end, self.shared_state.now(), &self.eligible());
-        self.show(&inner);
+        let effects = leadership.handle_append(stored_end, self.shared_state.now(), &self.isr_eligibility());
+        self.publish_leader_state(&inner);
         drop(inner);
         self.apply_effects(effects);
     }

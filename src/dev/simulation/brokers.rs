@@ -367,9 +367,9 @@ impl World {
                 partition.truncate_diverging(&at, (epoch, end), now)
             }
             Answer::OutOfRange(log) if self.wrong == Wrong::BeginsAtTheEnd => {
-                partition.follow_within(&at, log.end..log.end, now)
+                partition.handle_offset_out_of_range(&at, log.end..log.end, now)
             }
-            Answer::OutOfRange(log) => partition.follow_within(&at, log, now),
+            Answer::OutOfRange(log) => partition.handle_offset_out_of_range(&at, log, now),
             Answer::Refused => Err(FollowError::Overtaken),
         };
         let position = match done {

@@ -131,7 +131,7 @@ impl World {
         let producer = &self.producers[which];
         let (id, sequence) = (producer.id, producer.queue[place].sequence);
         let batch = producer.batch(sequence, super::NOW);
-        let answer = partition.append_for_all(batch, self.wall(node));
+        let answer = partition.append_acks_all(batch, self.wall(node));
         let producer = &mut self.producers[which];
         match answer {
             Ok((appended, Some(append))) => {
@@ -174,7 +174,7 @@ impl World {
         let batch = self.producers[which].batch(sequence, super::NOW);
         let (partition, now) = (self.partition(node).unwrap(), self.wall(node));
         // The broker must not append it again, whatever it responds. The checks of the logs verify this.
-        if let Err(WriteError::Log(AppendError::Storage(error))) = partition.append_for_all(batch, now) {
+        if let Err(WriteError::Log(AppendError::Storage(error))) = partition.append_acks_all(batch, now) {
             self.stop_on(node, &error);
         }
     }
@@ -186,7 +186,7 @@ impl World {
             let (id, mut refused, mut done) = (producer.id, false, Vec::new());
             producer.queue.retain(|sent| {
                 let Some(way) = &sent.under_way else { return true };
-                match way.partition.replicated(way.append) {
+                match way.partition.replication_result(way.append) {
                     None => true,
                     Some(Ok(())) => {
                         done.push((way.offset, sent.sequence));

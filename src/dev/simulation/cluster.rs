@@ -392,7 +392,7 @@ impl Cluster {
         let broker = self.brokers.iter_mut().find(|broker| broker.id == partition).unwrap();
         let Some(found) = broker.partition() else { return ErrorCode::NOT_LEADER_OR_FOLLOWER };
         let admission = Admission { origin: Origin::Coordinator, guard: Guard::Open, transaction_version: version };
-        let appended = found.append_admitted(marker_batch(&end, now).unwrap(), admission, now, true);
+        let appended = found.append_as_leader(marker_batch(&end, now).unwrap(), admission, now, true);
         broker.replicate(self.clock.monotonic());
         appended.map_or_else(|error| error.code(), |_| ErrorCode::NONE)
     }

@@ -122,7 +122,7 @@ impl World {
         for Write { id, records, .. } in step.writes {
             let now = self.wall(node);
             let Some(coordinator) = self.up(node).and_then(|up| up.coordinator.as_mut()) else { return };
-            match coordinator.partition.append_for_all(batch::<GroupShard>(&records, now).unwrap(), now) {
+            match coordinator.partition.append_acks_all(batch::<GroupShard>(&records, now).unwrap(), now) {
                 Ok((appended, replication)) => {
                     coordinator.under_way.push_back((id, appended.first_offset, replication));
                 }
@@ -156,7 +156,8 @@ impl World {
             let now = self.wall(node);
             while let Some(coordinator) = self.up(node).and_then(|up| up.coordinator.as_mut())
                 && let Some((id, at, replication)) = coordinator.under_way.front().copied()
-                && let Some(end) = replication.map_or(Some(Ok(())), |append| coordinator.partition.replicated(append))
+                && let Some(end) =
+                    replication.map_or(Some(Ok(())), |append| coordinator.partition.replication_result(append))
             {
                 coordinator.under_way.pop_front();
                 coordinator.written = at;

@@ -108,11 +108,11 @@ impl Markers {
         let now = self.node.clock.now();
         let batch = marker_batch(&end, now).map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?;
         let admission = Admission { origin: Origin::Coordinator, guard: Guard::Open, transaction_version: end.version };
-        let appended = found.append_admitted(batch, admission, now, true);
+        let appended = found.append_as_leader(batch, admission, now, true);
         match appended.map_err(|error| error.code())? {
             (_, None) => Ok(()),
             (_, Some(replication)) => tokio::select! {
-                replicated = found.replication(replication) => replicated,
+                replicated = found.await_replication(replication) => replicated,
                 () = self.node.socket_clock.sleep(self.node.request_timeout()) => Err(ErrorCode::REQUEST_TIMED_OUT),
                 () = self.node.shutdown.begun() => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
             },

@@ -206,7 +206,7 @@ impl<C: Coordinator> Shard<C> {
             ErrorCode::UNKNOWN_SERVER_ERROR
         })?;
         let admission = Admission { origin: Origin::Coordinator, guard, transaction_version };
-        let appended = self.partition.append_admitted(batch, admission, now, true);
+        let appended = self.partition.append_as_leader(batch, admission, now, true);
         let was_failing = transactional.is_none() && self.is_failing.swap(appended.is_err(), Ordering::Relaxed);
         appended.map(|(_, replication)| replication).map_err(|error| {
             let code = error.code();
@@ -251,7 +251,7 @@ impl<C: Coordinator> Shard<C> {
             let Some((id, replication, _)) = waiting.front().copied() else { continue };
             let mut replicated = pin!(async {
                 match replication {
-                    Some(replication) => self.partition.replication(replication).await,
+                    Some(replication) => self.partition.await_replication(replication).await,
                     None => Ok(()),
                 }
             });

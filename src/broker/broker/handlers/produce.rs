@@ -320,7 +320,7 @@ async fn wait_for_replicas(
     for pending in remaining.by_ref() {
         let result = loop {
             pending.partition.wait_for_replication(&waiter, pending.replication);
-            if let Some(result) = pending.partition.replicated(pending.replication) {
+            if let Some(result) = pending.partition.replication_result(pending.replication) {
                 break result;
             }
             tokio::select! {
@@ -345,7 +345,7 @@ async fn wait_for_replicas(
 
     // After a timeout or shutdown, batches that are already replicated still succeed.
     for pending in remaining {
-        if let Err(code) = pending.partition.replicated(pending.replication).unwrap_or(Err(interruption)) {
+        if let Err(code) = pending.partition.replication_result(pending.replication).unwrap_or(Err(interruption)) {
             pending.fail(code, responses);
         }
     }
@@ -415,7 +415,7 @@ async fn append_single(
 
     let now = partitions.node.clock.now();
     let options = Admission { origin: Origin::Client, guard, transaction_version: 0 };
-    match partition.append_admitted(batch, options, now, acks == -1) {
+    match partition.append_as_leader(batch, options, now, acks == -1) {
         Ok(appended) => success_response(partition, acks, appended),
         Err(error) => (append_error_response(&partition, &error), None),
     }

@@ -56,7 +56,7 @@ pub(crate) fn start(partitions: &Arc<Partitions>, to_controller: &Arc<ToControll
                 let (old, partition) = (old.clone(), partition.clone());
                 Box::pin(async move { old.start_behind(&partition, offset).await })
             }),
-            skips_copied: values.get(key::FOLLOWER_FETCH_LAST_TIERED_OFFSET_ENABLE),
+            skips_tiered_records: values.get(key::FOLLOWER_FETCH_LAST_TIERED_OFFSET_ENABLE),
         }),
     });
     let (metadata, known) = (metadata.clone(), metadata.clone());

@@ -91,11 +91,11 @@ impl SchemaRegistry {
     async fn append(&self, partition: &Partition, pairs: Pairs) -> Result<(), ErrorCode> {
         let now = self.node.clock.now();
         let batch = batch(&pairs, now)?;
-        let appended = partition.append_for_all(batch, now).map_err(|error| error.code())?;
+        let appended = partition.append_acks_all(batch, now).map_err(|error| error.code())?;
         let (_, Some(replication)) = appended else { return Ok(()) };
         let within = (SCHEMAS.write_timeout)(&self.node.values());
         tokio::select! {
-            replicated = partition.replication(replication) => replicated,
+            replicated = partition.await_replication(replication) => replicated,
             () = self.node.socket_clock.sleep(within) => Err(ErrorCode::REQUEST_TIMED_OUT),
         }
     }

@@ -220,11 +220,11 @@ impl SharePartitions {
     async fn produce(&self, grave: &Grave, batch: Bytes) -> Result<(), ErrorCode> {
         if grave.leader == self.node.id {
             let partition = self.partitions.find(&grave.topic, grave.partition).await?;
-            let appended = partition.append_for_all(batch, self.node.clock.now());
+            let appended = partition.append_acks_all(batch, self.node.clock.now());
             return match appended.map_err(|error| error.code())? {
                 (_, None) => Ok(()),
                 (_, Some(replication)) => tokio::select! {
-                    replicated = partition.replication(replication) => replicated,
+                    replicated = partition.await_replication(replication) => replicated,
                     () = self.node.socket_clock.sleep(self.node.request_timeout()) => Err(ErrorCode::REQUEST_TIMED_OUT),
                 },
             };

@@ -60,7 +60,7 @@ impl RemoteSegments {
         }
         let Some(start) = self.start(partition.id(), partition.topic_id(), epoch).await? else { return Ok(()) };
         let (working, now) = (partition.clone(), self.node.clock.now());
-        let continued = self.node.shutdown.blocking(move || working.continue_behind(&start, now)).await;
+        let continued = self.node.shutdown.blocking(move || working.resume_after_remote_log(&start, now)).await;
         continued.unwrap_or(Ok(())).map_err(|error| {
             tracing::error!(partition = %partition.id(), %error, "could not continue a log after the object store");
             ErrorCode::KAFKA_STORAGE_ERROR

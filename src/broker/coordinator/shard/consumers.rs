@@ -256,7 +256,9 @@ impl GroupShard {
             self.change_group(changed, None, step, now);
             return match reply {
                 // The reply depends on a change that may still be lost.
-                Some(_) if waits => self.writes.begin(step, Vec::new(), After::Applied { reply, records: Vec::new() }),
+                Some(_) if waits => {
+                    self.writes.begin(step, Vec::new(), After::RecordsApplied { reply, records: Vec::new() })
+                }
                 reply => step.replies.extend(reply),
             };
         }
@@ -272,7 +274,7 @@ impl GroupShard {
             }
             None => ChangedGroup { group: Group::Consumer(group), member, rebalances: false },
         };
-        self.writes.begin(step, records, After::Consumer { reply, changed: Box::new(changed) });
+        self.writes.begin(step, records, After::ConsumerGroupChanged { reply, changed: Box::new(changed) });
     }
 
     /// Replaces a group by its changed copy. `unreplicated` is the write with the change, if it waits for replicas.

@@ -192,9 +192,9 @@ impl Coordinator for GroupShard {
 
     fn on_appended(&mut self, id: WriteId, now: Timestamp) -> Step {
         let mut step = Step::default();
-        if let Some(after) = self.writes.end(id) {
+        if let Some(after) = self.writes.remove(id) {
             let after = self.take_effect(after, Some(id), &mut step, now);
-            self.writes.wait(id, after);
+            self.writes.insert(id, after);
         }
         step
     }
@@ -203,7 +203,9 @@ impl Coordinator for GroupShard {
         let mut step = Step::default();
         match self.writes.get_mut(id) {
             // The group returns to its state before the write, and its members try again.
-            Some(After::Assigned { .. } | After::Replaced(..)) => return self.on_written(id, Err(error), now),
+            Some(After::AssignmentReceived { .. } | After::StaticMemberReplaced(..)) => {
+                return self.on_written(id, Err(error), now);
+            }
             Some(after) => {
                 let replies = after.take_replies().into_iter();
                 step.replies.extend(replies.map(|(token, reply)| (token, reply.failed(error))));
@@ -215,18 +217,18 @@ impl Coordinator for GroupShard {
 
     fn on_written(&mut self, id: WriteId, result: Result<(), ErrorCode>, now: Timestamp) -> Step {
         let mut step = Step::default();
-        let Some(mut after) = self.writes.end(id) else { return step };
+        let Some(mut after) = self.writes.remove(id) else { return step };
         if result.is_ok() {
             after = self.take_effect(after, None, &mut step, now);
         }
         match after {
-            After::Assigned { group_id, generation_id, assignments } => {
+            After::AssignmentReceived { group_id, generation_id, assignments } => {
                 self.with_group(&group_id, now, &mut step, |group, cx| {
                     sync::written(group, cx, generation_id, &assignments, result);
                 });
                 return step;
             }
-            After::Replaced(token, replaced) => {
+            After::StaticMemberReplaced(token, replaced) => {
                 let group = match self.groups.get_mut(&replaced.group_id) {
                     Some(Group::Classic(group)) => Some(group),
                     _ => None,
@@ -241,17 +243,19 @@ impl Coordinator for GroupShard {
                 join::replaced(group, &mut cx, token, *replaced, result);
                 return step;
             }
-            After::Share { then, .. } => {
+            After::ShareGroupChanged { then, .. } => {
                 self.share_written(then, result, &mut step, now);
                 return step;
             }
-            After::Created { ref group_id, .. } if result.is_err() => {
+            After::GroupCreated { ref group_id, .. } if result.is_err() => {
                 self.with_group(group_id, now, &mut step, rebalance::unload);
                 self.groups.remove(group_id);
                 self.timers.cancel_group(group_id);
             }
-            After::Applied { ref records, .. } => self.offsets.advance(records, id),
-            After::Ended { end, .. } if result.is_ok() => self.end_pending(end.producer.id, end.committed, now),
+            After::RecordsApplied { ref records, .. } => self.offsets.advance(records, id),
+            After::TransactionMarker { end, .. } if result.is_ok() => {
+                self.end_pending(end.producer.id, end.committed, now)
+            }
             _ => {}
         }
         step.replies.extend(after.take_replies());
@@ -267,30 +271,30 @@ impl GroupShard {
     /// Applies records that are in the log. `unreplicated` is their write, if it waits for replicas.
     fn take_effect(&mut self, after: After, unreplicated: Option<WriteId>, step: &mut Step, now: Timestamp) -> After {
         match after {
-            After::Apply { reply, records } => {
+            After::ApplyRecords { reply, records } => {
                 for record in &records {
                     if let (Some(id), Record::Offset { group_id, topic, partition, .. }) = (unreplicated, record) {
                         self.offsets.keep(group_id, topic, *partition, id);
                     }
                     self.apply_at(record, now);
                 }
-                After::Applied { reply, records }
+                After::RecordsApplied { reply, records }
             }
-            After::Pending { reply, producer, records } => {
+            After::TransactionalOffsets { reply, producer, records } => {
                 records.iter().for_each(|record| self.apply_pending(producer, record, now));
-                After::Applied { reply, records: Vec::new() }
+                After::RecordsApplied { reply, records: Vec::new() }
             }
-            After::Consumer { reply, changed } => {
+            After::ConsumerGroupChanged { reply, changed } => {
                 self.change_group(*changed, unreplicated, step, now);
-                After::Applied { reply, records: Vec::new() }
+                After::RecordsApplied { reply, records: Vec::new() }
             }
-            After::Streams { reply, changed } => {
+            After::StreamsGroupChanged { reply, changed } => {
                 self.change_streams(*changed, unreplicated, now);
-                After::Applied { reply, records: Vec::new() }
+                After::RecordsApplied { reply, records: Vec::new() }
             }
-            After::Share { changed: Some(changed), then } => {
+            After::ShareGroupChanged { changed: Some(changed), then } => {
                 self.change_share(*changed, unreplicated, now);
-                After::Share { changed: None, then }
+                After::ShareGroupChanged { changed: None, then }
             }
             after => after,
         }

@@ -271,12 +271,16 @@ impl GroupShard {
         if !records.is_empty() {
             let record = |record| Record::Share { group_id: group_id.clone(), record };
             let records: Vec<Record> = records.into_iter().map(record).collect();
-            return self.writes.begin(step, records, After::Share { changed: Some(Box::new(changed)), then });
+            return self.writes.begin(
+                step,
+                records,
+                After::ShareGroupChanged { changed: Some(Box::new(changed)), then },
+            );
         }
         self.change_share(changed, None, now);
         match waits {
             // The reply depends on a change that may still be lost.
-            true => self.writes.begin(step, Vec::new(), After::Share { changed: None, then }),
+            true => self.writes.begin(step, Vec::new(), After::ShareGroupChanged { changed: None, then }),
             false => self.share_written(then, Ok(()), step, now),
         }
     }

@@ -136,12 +136,14 @@ impl GroupShard {
         if !records.is_empty() {
             let own = records.into_iter().map(|record| Record::Streams { group_id: group_id.clone(), record });
             let records: Vec<Record> = tombstones.into_iter().chain(own).collect();
-            return self.writes.begin(step, records, After::Streams { reply, changed: Box::new(changed) });
+            return self.writes.begin(step, records, After::StreamsGroupChanged { reply, changed: Box::new(changed) });
         }
         self.change_streams(changed, None, now);
         match reply {
             // The reply depends on a change that may still be lost.
-            Some(_) if waits => self.writes.begin(step, Vec::new(), After::Applied { reply, records: Vec::new() }),
+            Some(_) if waits => {
+                self.writes.begin(step, Vec::new(), After::RecordsApplied { reply, records: Vec::new() })
+            }
             reply => step.replies.extend(reply),
         }
     }

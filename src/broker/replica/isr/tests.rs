@@ -28,7 +28,7 @@ fn leading(isr: &[NodeId]) -> Leadership {
 
 fn fetch(leadership: &mut Leadership, node: NodeId, offset: Offset, seconds: u64) -> Effects {
     let fetch = FollowerFetch { node, broker_epoch: 7, offset, log_start: 0 };
-    leadership.fetched(fetch, at(seconds), ANY).unwrap()
+    leadership.handle_fetch(fetch, at(seconds), ANY).unwrap()
 }
 
 fn nodes(proposal: &Option<IsrProposal>) -> Vec<NodeId> {
@@ -39,21 +39,21 @@ fn nodes(proposal: &Option<IsrProposal>) -> Vec<NodeId> {
 fn a_single_replica_commits_at_once() {
     let alone = LedPartition { replicas: vec![1], isr: vec![1], min_in_sync_replicas: 2, ..led(&[]) };
     let (mut leadership, effects) = Leadership::new(1, &alone, (0, 100), LAG, at(0), ANY);
-    assert!(effects.moved && leadership.high_watermark() == 100);
-    assert!(leadership.appended(101, at(0), ANY).moved && leadership.high_watermark() == 101);
+    assert!(effects.high_watermark_advanced && leadership.high_watermark() == 100);
+    assert!(leadership.handle_append(101, at(0), ANY).high_watermark_advanced && leadership.high_watermark() == 101);
     // The requirement is limited to the number of replicas.
-    assert_eq!(leadership.needed(), 1);
+    assert_eq!(leadership.effective_min_isr(), 1);
 }
 
 #[test]
 fn the_high_watermark_is_the_lowest_end_of_the_isr() {
     let mut leadership = leading(&[1, 2, 3]);
     assert_eq!(leadership.high_watermark(), 90);
-    assert!(!fetch(&mut leadership, 2, 100, 1).moved);
-    assert!(fetch(&mut leadership, 3, 95, 1).moved);
+    assert!(!fetch(&mut leadership, 2, 100, 1).high_watermark_advanced);
+    assert!(fetch(&mut leadership, 3, 95, 1).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 95);
-    assert!(!leadership.appended(110, at(0), ANY).moved);
-    assert!(fetch(&mut leadership, 3, 110, 2).moved);
+    assert!(!leadership.handle_append(110, at(0), ANY).high_watermark_advanced);
+    assert!(fetch(&mut leadership, 3, 110, 2).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 100);
 }
 
@@ -62,7 +62,7 @@ fn the_high_watermark_never_goes_back() {
     let mut leadership = leading(&[1, 2]);
     let _ = fetch(&mut leadership, 2, 100, 1);
     // A follower that lost the end of its log fetches from a lower offset.
-    assert!(!fetch(&mut leadership, 2, 40, 2).moved);
+    assert!(!fetch(&mut leadership, 2, 40, 2).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 100);
 }
 
@@ -70,11 +70,11 @@ fn the_high_watermark_never_goes_back() {
 fn below_min_insync_replicas_the_high_watermark_stays() {
     let few = LedPartition { min_in_sync_replicas: 2, ..led(&[1]) };
     let (mut leadership, effects) = Leadership::new(1, &few, (90, 100), LAG, at(0), ANY);
-    assert!(!effects.moved && !leadership.appended(120, at(0), ANY).moved);
+    assert!(!effects.high_watermark_advanced && !leadership.handle_append(120, at(0), ANY).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 90);
     let enough = LedPartition { partition_epoch: 11, isr: vec![1, 2], ..few };
-    let _ = leadership.update(&enough, at(1), ANY);
-    assert!(fetch(&mut leadership, 2, 120, 2).moved);
+    let _ = leadership.apply_metadata(&enough, at(1), ANY);
+    assert!(fetch(&mut leadership, 2, 120, 2).high_watermark_advanced);
 }
 
 #[test]
@@ -82,17 +82,17 @@ fn only_a_lagging_follower_is_removed_from_the_isr() {
     let mut leadership = leading(&[1, 2, 3]);
     let _ = fetch(&mut leadership, 2, 100, 1);
     let _ = fetch(&mut leadership, 3, 100, 1);
-    let _ = leadership.appended(101, at(0), ANY);
+    let _ = leadership.handle_append(101, at(0), ANY);
     let _ = fetch(&mut leadership, 2, 101, 2);
-    assert_eq!(leadership.shrink(at(31), LAG, ANY).proposal, None);
-    let proposal = leadership.shrink(at(33), LAG, ANY).proposal.unwrap();
+    assert_eq!(leadership.maybe_shrink_isr(at(31), LAG, ANY).proposal, None);
+    let proposal = leadership.maybe_shrink_isr(at(33), LAG, ANY).proposal.unwrap();
     assert_eq!((proposal.leader_epoch, proposal.partition_epoch, proposal.isr), (5, 10, vec![(1, -1), (2, 7)]));
     // Until the controller confirms the change, the high watermark waits for the follower, and no other change is
     // requested.
     assert_eq!(leadership.high_watermark(), 100);
-    assert_eq!(leadership.shrink(at(99), LAG, ANY).proposal, None);
+    assert_eq!(leadership.maybe_shrink_isr(at(99), LAG, ANY).proposal, None);
     let state = IsrState { leader_epoch: 5, partition_epoch: 11, isr: vec![1, 2] };
-    assert!(leadership.answered(Ok(&state), at(99), ANY).moved);
+    assert!(leadership.handle_isr_response(Ok(&state), at(99), ANY).high_watermark_advanced);
     assert_eq!((leadership.high_watermark(), leadership.isr()), (101, &[1, 2][..]));
 }
 
@@ -102,8 +102,8 @@ fn a_follower_that_reaches_the_end_of_its_last_fetch_counts_as_caught_up() {
     for second in 1..100 {
         // The follower is always one append behind.
         let _ = fetch(&mut leadership, 2, 99 + second as Offset, second);
-        let _ = leadership.appended(100 + second as Offset, at(second), ANY);
-        assert_eq!(leadership.shrink(at(second), LAG, ANY).proposal, None);
+        let _ = leadership.handle_append(100 + second as Offset, at(second), ANY);
+        assert_eq!(leadership.maybe_shrink_isr(at(second), LAG, ANY).proposal, None);
     }
 }
 
@@ -112,15 +112,15 @@ fn a_follower_at_the_log_end_stays_in_sync_without_fetches() {
     let mut leadership = leading(&[1, 2]);
     let _ = fetch(&mut leadership, 2, 100, 1);
     let third = FollowerFetch { node: 3, broker_epoch: 7, offset: 100, log_start: 0 };
-    let _ = leadership.fetched(third, at(1), &|node, _| node != 3);
-    assert_eq!(leadership.shrink(at(1_000), LAG, ANY).proposal, None);
+    let _ = leadership.handle_fetch(third, at(1), &|node, _| node != 3);
+    assert_eq!(leadership.maybe_shrink_isr(at(1_000), LAG, ANY).proposal, None);
     // From here on it lags. The high watermark does not wait for a follower that is not in sync and does not fetch,
     // even if it was at the end.
-    let _ = leadership.appended(101, at(1_000), ANY);
-    assert!(fetch(&mut leadership, 2, 101, 1_000).moved);
-    let _ = leadership.appended(102, at(1_000), ANY);
-    assert_eq!(leadership.shrink(at(1_030), LAG, ANY).proposal, None);
-    assert_eq!(nodes(&leadership.shrink(at(1_031), LAG, ANY).proposal), [1]);
+    let _ = leadership.handle_append(101, at(1_000), ANY);
+    assert!(fetch(&mut leadership, 2, 101, 1_000).high_watermark_advanced);
+    let _ = leadership.handle_append(102, at(1_000), ANY);
+    assert_eq!(leadership.maybe_shrink_isr(at(1_030), LAG, ANY).proposal, None);
+    assert_eq!(nodes(&leadership.maybe_shrink_isr(at(1_031), LAG, ANY).proposal), [1]);
 }
 
 #[test]
@@ -133,14 +133,14 @@ fn a_follower_at_the_high_watermark_is_added_to_the_isr() {
     // One request at a time.
     assert_eq!(fetch(&mut leadership, 3, 100, 2).proposal, None);
     // The follower may already be in the ISR.
-    assert!(!leadership.appended(105, at(0), ANY).moved);
-    assert_eq!((leadership.in_sync(), leadership.most_in_sync()), (1, 2));
+    assert!(!leadership.handle_append(105, at(0), ANY).high_watermark_advanced);
+    assert_eq!((leadership.isr_size(), leadership.maximal_isr_size()), (1, 2));
     let state = IsrState { leader_epoch: 5, partition_epoch: 11, isr: vec![1, 2] };
-    let _ = leadership.answered(Ok(&state), at(3), ANY);
+    let _ = leadership.handle_isr_response(Ok(&state), at(3), ANY);
     // Replica 3 was at the end a moment ago and is about to join, so a busy leader waits for it.
-    assert!(!fetch(&mut leadership, 2, 105, 3).moved);
+    assert!(!fetch(&mut leadership, 2, 105, 3).high_watermark_advanced);
     let at_end = fetch(&mut leadership, 3, 105, 3);
-    assert!(at_end.moved);
+    assert!(at_end.high_watermark_advanced);
     assert_eq!(nodes(&at_end.proposal), [1, 2, 3]);
 }
 
@@ -158,8 +158,8 @@ fn a_fenced_broker_is_not_added_to_the_isr() {
     let mut leadership = leading(&[1]);
     let fenced: Eligible<'_> = &|node, _| node != 2;
     let fetched = FollowerFetch { node: 2, broker_epoch: 7, offset: 100, log_start: 0 };
-    assert_eq!(leadership.fetched(fetched, at(1), fenced).unwrap().proposal, None);
-    assert!(leadership.appended(101, at(0), fenced).moved);
+    assert_eq!(leadership.handle_fetch(fetched, at(1), fenced).unwrap().proposal, None);
+    assert!(leadership.handle_append(101, at(0), fenced).high_watermark_advanced);
 }
 
 #[test]
@@ -167,27 +167,27 @@ fn a_refused_isr_change_is_requested_again_after_a_delay() {
     let mut leadership = leading(&[1]);
     let first = fetch(&mut leadership, 2, 100, 10).proposal;
     assert!(first.is_some());
-    let _ = leadership.answered(Err(ErrorCode::INELIGIBLE_REPLICA), at(10), ANY);
+    let _ = leadership.handle_isr_response(Err(ErrorCode::INELIGIBLE_REPLICA), at(10), ANY);
     assert_eq!(fetch(&mut leadership, 2, 100, 10).proposal, None);
     assert_eq!(fetch(&mut leadership, 2, 100, 11).proposal, first);
     // No controller answered.
-    let _ = leadership.answered(Err(ErrorCode::NOT_CONTROLLER), at(11), ANY);
+    let _ = leadership.handle_isr_response(Err(ErrorCode::NOT_CONTROLLER), at(11), ANY);
     assert_eq!(fetch(&mut leadership, 2, 100, 11).proposal, None);
-    assert_eq!(leadership.shrink(at(12), LAG, ANY).proposal, first);
-    assert_eq!(leadership.shrink(at(12), LAG, ANY).proposal, None);
+    assert_eq!(leadership.maybe_shrink_isr(at(12), LAG, ANY).proposal, first);
+    assert_eq!(leadership.maybe_shrink_isr(at(12), LAG, ANY).proposal, None);
 }
 
 #[test]
 fn an_isr_request_that_may_have_succeeded_waits_for_the_image() {
     let mut leadership = leading(&[1]);
     let _ = fetch(&mut leadership, 2, 100, 1);
-    let _ = leadership.answered(Err(ErrorCode::INVALID_UPDATE_VERSION), at(2), ANY);
-    let _ = leadership.appended(105, at(0), ANY);
-    assert_eq!((leadership.high_watermark(), leadership.most_in_sync()), (100, 2));
+    let _ = leadership.handle_isr_response(Err(ErrorCode::INVALID_UPDATE_VERSION), at(2), ANY);
+    let _ = leadership.handle_append(105, at(0), ANY);
+    assert_eq!((leadership.high_watermark(), leadership.maximal_isr_size()), (100, 2));
     let image = LedPartition { partition_epoch: 11, isr: vec![1], ..led(&[]) };
     // Replica 2 is not in the ISR. But it is about to reach the end, and the high watermark waits for it until then.
-    let _ = leadership.update(&image, at(3), ANY);
-    assert_eq!(leadership.most_in_sync(), 1);
+    let _ = leadership.apply_metadata(&image, at(3), ANY);
+    assert_eq!(leadership.maximal_isr_size(), 1);
     assert_eq!(nodes(&fetch(&mut leadership, 2, 105, 4).proposal), [1, 2]);
 }
 
@@ -196,38 +196,38 @@ fn a_replica_removed_from_the_isr_is_not_waited_for() {
     let mut leadership = leading(&[1, 2, 3]);
     let _ = fetch(&mut leadership, 2, 100, 1);
     let _ = fetch(&mut leadership, 3, 100, 1);
-    let _ = leadership.appended(105, at(0), ANY);
+    let _ = leadership.handle_append(105, at(0), ANY);
     let _ = fetch(&mut leadership, 2, 105, 1);
     // Broker 3 died. By its lag alone, the high watermark would still wait for it.
     let image = LedPartition { partition_epoch: 11, isr: vec![1, 2], ..led(&[]) };
-    assert!(leadership.update(&image, at(2), ANY).moved);
+    assert!(leadership.apply_metadata(&image, at(2), ANY).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 105);
     // It returns, and continues where its last fetch has ended.
-    let _ = leadership.appended(200, at(10), ANY);
+    let _ = leadership.handle_append(200, at(10), ANY);
     let _ = fetch(&mut leadership, 3, 100, 11);
-    assert!(fetch(&mut leadership, 2, 200, 11).moved);
+    assert!(fetch(&mut leadership, 2, 200, 11).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 200);
 }
 
 #[test]
 fn offsets_of_followers_from_an_earlier_epoch_do_not_count() {
     let mut leadership = leading(&[1, 2, 3]);
-    assert!(!fetch(&mut leadership, 2, 100, 1).moved);
+    assert!(!fetch(&mut leadership, 2, 100, 1).high_watermark_advanced);
     // Broker 3 was the leader in epoch 6, without the ten records after 90, and this broker did not notice.
     let led = LedPartition { leader_epoch: 7, partition_epoch: 12, ..led(&[1, 2]) };
-    assert!(!leadership.update(&led, at(2), ANY).moved);
+    assert!(!leadership.apply_metadata(&led, at(2), ANY).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 90);
-    assert!(!fetch(&mut leadership, 2, 90, 3).moved);
-    assert!(fetch(&mut leadership, 2, 100, 4).moved);
+    assert!(!fetch(&mut leadership, 2, 90, 3).high_watermark_advanced);
+    assert!(fetch(&mut leadership, 2, 100, 4).high_watermark_advanced);
 }
 
 #[test]
 fn an_outdated_partition_state_is_ignored() {
     let mut leadership = leading(&[1, 2]);
     let old = LedPartition { partition_epoch: 9, isr: vec![1], ..led(&[]) };
-    let _ = leadership.update(&old, at(1), ANY);
+    let _ = leadership.apply_metadata(&old, at(1), ANY);
     let stale = IsrState { leader_epoch: 4, partition_epoch: 99, isr: vec![1] };
-    let _ = leadership.answered(Ok(&stale), at(1), ANY);
+    let _ = leadership.handle_isr_response(Ok(&stale), at(1), ANY);
     assert_eq!((leadership.isr(), leadership.partition_epoch()), (&[1, 2][..], 10));
 }
 
@@ -235,18 +235,18 @@ fn an_outdated_partition_state_is_ignored() {
 fn fetches_of_other_brokers_or_old_broker_epochs_are_refused() {
     let mut leadership = leading(&[1, 2]);
     let of = |node, broker_epoch| FollowerFetch { node, broker_epoch, offset: 100, log_start: 0 };
-    assert!(leadership.fetched(of(9, 7), at(1), ANY).is_none());
-    assert!(leadership.fetched(of(2, 7), at(1), ANY).is_some());
-    assert!(leadership.fetched(of(2, 6), at(1), ANY).is_none());
+    assert!(leadership.handle_fetch(of(9, 7), at(1), ANY).is_none());
+    assert!(leadership.handle_fetch(of(2, 7), at(1), ANY).is_some());
+    assert!(leadership.handle_fetch(of(2, 6), at(1), ANY).is_none());
 }
 
 #[test]
 fn the_low_watermark_is_the_lowest_log_start_of_all_replicas() {
     let mut leadership = leading(&[1, 2, 3]);
     let of = |node, log_start| FollowerFetch { node, broker_epoch: 7, offset: 100, log_start };
-    assert!(leadership.fetched(of(2, 20), at(1), ANY).unwrap().low_watermark);
+    assert!(leadership.handle_fetch(of(2, 20), at(1), ANY).unwrap().low_watermark_changed);
     assert_eq!(leadership.low_watermark(50, |_| true), -1);
-    let _ = leadership.fetched(of(3, 60), at(1), ANY).unwrap();
+    let _ = leadership.handle_fetch(of(3, 60), at(1), ANY).unwrap();
     assert_eq!(leadership.low_watermark(50, |_| true), 20);
     assert_eq!(leadership.low_watermark(50, |node| node == 3), 50);
 }
@@ -255,9 +255,9 @@ fn the_low_watermark_is_the_lowest_log_start_of_all_replicas() {
 fn consumers_are_sent_to_in_sync_followers_with_their_offset() {
     let mut leadership = leading(&[1, 2, 3]);
     let of = |node, offset, log_start| FollowerFetch { node, broker_epoch: 7, offset, log_start };
-    let _ = leadership.fetched(of(2, 100, 20), at(1), ANY);
-    let _ = leadership.fetched(of(3, 95, 0), at(1), ANY);
-    let at = |offset| leadership.holders(offset).map(|(node, ..)| node).collect::<Vec<_>>();
+    let _ = leadership.handle_fetch(of(2, 100, 20), at(1), ANY);
+    let _ = leadership.handle_fetch(of(3, 95, 0), at(1), ANY);
+    let at = |offset| leadership.in_sync_followers_with(offset).map(|(node, ..)| node).collect::<Vec<_>>();
     assert_eq!((at(10), at(95), at(98), at(101)), (vec![3], vec![2, 3], vec![2], vec![]));
 }
 
@@ -318,19 +318,19 @@ impl World {
         match event {
             Event::Append(count) => {
                 self.ends[1] += count;
-                let effects = self.leadership.appended(self.ends[1], self.now, ANY);
+                let effects = self.leadership.handle_append(self.ends[1], self.now, ANY);
                 self.take(effects);
             }
             Event::Fetch(node, behind) => {
                 let end = (self.ends[1] - behind).max(self.ends[node as usize]);
                 self.ends[node as usize] = end;
                 let fetch = FollowerFetch { node, broker_epoch: 7, offset: end, log_start: 0 };
-                let effects = self.leadership.fetched(fetch, self.now, ANY).unwrap();
+                let effects = self.leadership.handle_fetch(fetch, self.now, ANY).unwrap();
                 self.take(effects);
             }
             Event::Pass(seconds) => self.now += at(seconds),
             Event::Shrink => {
-                let effects = self.leadership.shrink(self.now, LAG, ANY);
+                let effects = self.leadership.maybe_shrink_isr(self.now, LAG, ANY);
                 self.take(effects);
             }
             Event::Decide(grant) => {
@@ -349,11 +349,11 @@ impl World {
             Event::Answer(arrives) => {
                 let Some(answer) = self.answer.take() else { return };
                 let answer = if arrives { answer } else { Err(ErrorCode::REQUEST_TIMED_OUT) };
-                let effects = self.leadership.answered(answer.as_ref().map_err(|code| *code), self.now, ANY);
+                let effects = self.leadership.handle_isr_response(answer.as_ref().map_err(|code| *code), self.now, ANY);
                 self.take(effects);
             }
             Event::Image => {
-                let effects = self.leadership.update(&self.truth, self.now, ANY);
+                let effects = self.leadership.apply_metadata(&self.truth, self.now, ANY);
                 self.take(effects);
             }
         }

@@ -13,7 +13,7 @@ async fn an_append_is_replicated_when_all_followers_have_it() {
     let trio = Trio::start();
     let append = trio.append("a").expect("the others have it not yet");
     trio.append("b");
-    trio.leader().replication(append).await.unwrap();
+    trio.leader().await_replication(append).await.unwrap();
     trio.all_until_safe(2).await;
     trio.assert_same();
     assert_eq!(values(&trio.partition(3)), ["a", "b"]);
@@ -46,13 +46,13 @@ async fn the_high_watermark_waits_for_a_lagging_follower_until_it_leaves_the_isr
     trio.append("c");
     let leader = trio.leader();
     until(|| trio.partition(2).log_end_offset() == 3, || "2 does not follow".to_owned()).await;
-    assert_eq!((leader.high_watermark(), leader.replicated(append)), (1, None));
+    assert_eq!((leader.high_watermark(), leader.replication_result(append)), (1, None));
 
     // After replica.lag.time.max.ms the leader requests its removal from the ISR.
     trio.clock.advance(Duration::from_secs(31));
     trio.brokers[&1].manager.shrink_isrs(trio.clock.monotonic());
     assert_eq!(trio.grant().await, [1, 2]);
-    leader.replication(append).await.unwrap();
+    leader.await_replication(append).await.unwrap();
     trio.until_safe(2, 3).await;
 
     // After it has caught up, the leader requests to add it again.
@@ -86,7 +86,7 @@ async fn acks_all_is_refused_below_min_isr() {
         trio.net.cut.lock().insert(node);
     }
     trio.update(1);
-    let refused = trio.leader().append_for_all(batch("a"), NOW).unwrap_err();
+    let refused = trio.leader().append_acks_all(batch("a"), NOW).unwrap_err();
     assert!(matches!(refused, crate::WriteError::NotEnoughReplicas { in_sync: 1, needed: 2 }));
     // Without acks=all the append succeeds. It is committed once enough replicas have it.
     trio.leader().append(batch("b"), NOW).unwrap();
@@ -106,7 +106,7 @@ async fn an_append_fails_when_the_leader_changes() {
     let leader = trio.leader();
     let waiting = tokio::spawn({
         let leader = leader.clone();
-        async move { leader.replication(append).await }
+        async move { leader.await_replication(append).await }
     });
     tokio::task::yield_now().await;
     trio.elect(2, &[2, 3]);
@@ -115,7 +115,7 @@ async fn an_append_fails_when_the_leader_changes() {
     // The same if this broker becomes the leader again, because its log may have been truncated in between.
     trio.elect(1, &[1]);
     trio.update(1);
-    assert_eq!(leader.replicated(append), Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)));
+    assert_eq!(leader.replication_result(append), Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)));
     let refused = trio.partition(1).append(batch("b"), NOW);
     assert!(refused.is_ok());
 }
@@ -399,7 +399,7 @@ async fn a_late_fetch_response_is_ignored() {
     let late = follower.append_fetched(&old, data(stamped(batch("a"), 1, 0)), NOW);
     assert!(matches!(late, Err(FollowError::Overtaken)));
     assert!(matches!(follower.truncate_diverging(&old, (0, 0), NOW), Err(FollowError::Overtaken)));
-    assert!(matches!(follower.follow_within(&old, 0..0, NOW), Err(FollowError::Overtaken)));
+    assert!(matches!(follower.handle_offset_out_of_range(&old, 0..0, NOW), Err(FollowError::Overtaken)));
     assert_eq!(values(&follower), ["first", "a"]);
 }
 

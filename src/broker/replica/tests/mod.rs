@@ -287,7 +287,7 @@ impl Trio {
 
     /// Appends one record to the leader's log, with acks=all.
     fn append(&self, value: &str) -> Option<Replication> {
-        self.leader().append_for_all(batch(value), NOW).unwrap().1
+        self.leader().append_acks_all(batch(value), NOW).unwrap().1
     }
 
     /// Grants the leader's ISR request.

@@ -606,8 +606,8 @@ impl Simulation {
             waiting.retain(|((topic, index), (at, epoch), replication)| {
                 let broker = &simulation.cluster.brokers[*at];
                 let partition = broker.partition().filter(|_| broker.epoch() == *epoch);
-                let done =
-                    partition.map_or(Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)), |it| it.replicated(*replication));
+                let done = partition
+                    .map_or(Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)), |it| it.replication_result(*replication));
                 let done = done.or(is_late.then_some(Err(ErrorCode::REQUEST_TIMED_OUT)));
                 if let Some(Err(code)) = done {
                     let result: &mut PartitionProduceResponse = &mut responses[*topic].partition_responses[*index];
@@ -657,7 +657,7 @@ impl Simulation {
         }
         let partition = self.cluster.brokers[at].partition().unwrap();
         let admission = Admission { origin: Origin::Client, guard, transaction_version: 0 };
-        let appended = partition.append_admitted(records.clone(), admission, self.cluster.now(), true);
+        let appended = partition.append_as_leader(records.clone(), admission, self.cluster.now(), true);
         let (appended, replication) = appended.map_err(|error| error.code())?;
         if replication.is_some() {
             self.replicate_later(at);

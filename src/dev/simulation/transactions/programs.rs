@@ -178,7 +178,7 @@ impl Simulation {
     fn append(&mut self, broker: usize, batch: Bytes, guard: Guard) -> Result<(), ErrorCode> {
         let partition = self.cluster.brokers[broker].partition().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         let admission = Admission { origin: Origin::Client, guard, transaction_version: 0 };
-        let appended = partition.append_admitted(batch, admission, self.cluster.now(), true);
+        let appended = partition.append_as_leader(batch, admission, self.cluster.now(), true);
         appended.map(drop).map_err(|error| error.code())
     }
 

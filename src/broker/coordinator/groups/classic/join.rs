@@ -281,7 +281,7 @@ fn replace_static(
     old_id: &str,
     new_id: String,
 ) {
-    let was_leader = group.leader_id.clone();
+    let previous_leader = group.leader_id.clone();
     let Some(predecessor) = group.members.remove(old_id) else {
         return cx.reply(token, JoinReply::error("", ErrorCode::UNKNOWN_MEMBER_ID));
     };
@@ -300,7 +300,7 @@ fn replace_static(
     if let Some(instance) = &request.group_instance_id {
         group.static_members.insert(instance.clone(), new_id.clone());
     }
-    if was_leader.as_deref() == Some(old_id) {
+    if previous_leader.as_deref() == Some(old_id) {
         group.leader_id = Some(new_id.clone());
     }
     let supports_skipping = request.supports_skipping_assignment;
@@ -318,12 +318,17 @@ fn replace_static(
             } else {
                 // A client that does not support `skip_assignment` gets another member as the leader, so that it
                 // computes no assignment.
-                success.leader = was_leader.clone().unwrap_or_default();
+                success.leader = previous_leader.clone().unwrap_or_default();
                 success.members = Vec::new();
             }
-            let replaced =
-                Replaced { group_id: group.group_id.clone(), new_member_id: new_id, predecessor, was_leader, success };
-            cx.write(vec![record], After::Replaced(token, Box::new(replaced)));
+            let replaced = Replaced {
+                group_id: group.group_id.clone(),
+                new_member_id: new_id,
+                predecessor,
+                previous_leader,
+                success,
+            };
+            cx.write(vec![record], After::StaticMemberReplaced(token, Box::new(replaced)));
         }
         GroupState::Stable => super::rebalance::prepare_or_complete(group, cx),
         // The leader may be computing an assignment for the old id.
@@ -354,7 +359,7 @@ pub(crate) fn replaced(
             group.static_members.insert(instance.clone(), old_id.clone());
         }
         if group.is_leader(&replaced.new_member_id) {
-            group.leader_id = replaced.was_leader.clone();
+            group.leader_id = replaced.previous_leader.clone();
         }
         group.members.insert(old_id.clone(), replaced.predecessor);
         cx.expect_heartbeat(group, &old_id);
@@ -363,7 +368,7 @@ pub(crate) fn replaced(
     reply.generation_id = replaced.success.generation_id;
     reply.protocol_type = replaced.success.protocol_type;
     reply.protocol_name = replaced.success.protocol_name;
-    reply.leader = replaced.was_leader.unwrap_or_default();
+    reply.leader = replaced.previous_leader.unwrap_or_default();
     cx.reply(token, reply);
 }
 

@@ -93,7 +93,7 @@ fn complete(group: &mut ClassicGroup, cx: &mut Context<'_>) {
         group.subscribed_topics = group.compute_subscribed_topics();
         group.transition(GroupState::Empty, cx.now);
         let record = Record::group(&group.group_id, group.snapshot(None));
-        return cx.write(vec![record], After::Emptied);
+        return cx.write(vec![record], After::GroupEmptied);
     }
     group.protocol_name = group.select_protocol();
     group.subscribed_topics = group.compute_subscribed_topics();

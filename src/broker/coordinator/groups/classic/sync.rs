@@ -99,7 +99,7 @@ pub(crate) fn sync(group: &mut ClassicGroup, cx: &mut Context<'_>, token: Token<
                 let assignments: BTreeMap<String, Bytes> = request.assignments.into_iter().collect();
                 let record = Record::group(&group.group_id, group.snapshot(Some(&assignments)));
                 let (group_id, generation_id) = (group.group_id.clone(), group.generation_id);
-                cx.write(vec![record], After::Assigned { group_id, generation_id, assignments });
+                cx.write(vec![record], After::AssignmentReceived { group_id, generation_id, assignments });
             }
         }
         GroupState::Stable => {
