@@ -1,4 +1,7 @@
-//! The result of a request to the groups: records to write, replies to send.
+//! The result of a group coordinator request: records to write and replies to send.
+//!
+//! The coordinator performs no I/O. Work that depends on a write is stored in [`Writes`] until the runtime reports the
+//! outcome, so that a client is never told of a change that a failover could lose.
 
 use std::collections::BTreeMap;
 
@@ -19,36 +22,36 @@ use super::machine::{self, ReplyToken, Token, TransactionEnd, Transactional, Wri
 use super::records::Record;
 use super::shard::{ChangedGroup, ChangedShare, ChangedStreams, ShareOffsetsChanged, ShareReplies};
 
-/// Records of groups to append together.
+/// Group records to append together.
 pub type Write = machine::Write<Record>;
 
-/// The result of a request to the groups.
+/// The result of a group coordinator request.
 pub type Step = machine::Step<Record, Reply, ShareCall>;
 
 replies! {
-    /// To JoinGroup.
+    /// The reply to JoinGroup.
     Join(JoinReply),
-    /// To SyncGroup.
+    /// The reply to SyncGroup.
     Sync(SyncReply),
-    /// To Heartbeat.
+    /// The reply to Heartbeat.
     Heartbeat(ErrorCode),
-    /// To LeaveGroup.
+    /// The reply to LeaveGroup.
     Leave(LeaveReply),
-    /// To OffsetCommit.
+    /// The reply to OffsetCommit.
     Commit(CommitReply),
-    /// To OffsetDelete.
+    /// The reply to OffsetDelete.
     DeleteOffsets(DeleteOffsetsReply),
-    /// To DeleteGroups.
+    /// The reply to DeleteGroups.
     DeleteGroups(Vec<DeletedGroup>),
-    /// To WriteTxnMarkers.
+    /// The reply to WriteTxnMarkers.
     EndTransaction(TransactionEnded),
-    /// To ConsumerGroupHeartbeat.
+    /// The reply to ConsumerGroupHeartbeat.
     ConsumerHeartbeat(HeartbeatResult),
-    /// To ShareGroupHeartbeat.
+    /// The reply to ShareGroupHeartbeat.
     ShareHeartbeat(ShareHeartbeatResult),
-    /// To AlterShareGroupOffsets and DeleteShareGroupOffsets.
+    /// The reply to AlterShareGroupOffsets and DeleteShareGroupOffsets.
     ShareOffsets(ShareOffsetsChanged),
-    /// To StreamsGroupHeartbeat.
+    /// The reply to StreamsGroupHeartbeat.
     StreamsHeartbeat(StreamsHeartbeatResult),
 }
 
@@ -68,9 +71,9 @@ pub(super) enum After {
     AssignmentReceived { group_id: String, generation_id: i32, assignments: BTreeMap<String, bytes::Bytes> },
     /// A static member replaced its predecessor. If the write fails, the predecessor is restored.
     StaticMemberReplaced(Token<JoinReply>, Box<Replaced>),
-    /// The records are offsets in the transaction of a producer. They are pending once they are in the log.
+    /// The records are transactional offset commits. They become pending once they are in the log.
     TransactionalOffsets { reply: Option<(ReplyToken, Reply)>, producer: ProducerId, records: Vec<Record> },
-    /// The transaction of a producer ends with the write.
+    /// The write is the marker that commits or aborts a producer's transaction.
     TransactionMarker { reply: Option<(ReplyToken, Reply)>, end: TransactionEnd },
     /// A consumer group has changed. The change takes effect once it is in the log.
     ConsumerGroupChanged { reply: Option<(ReplyToken, Reply)>, changed: Box<ChangedGroup> },
@@ -112,7 +115,7 @@ pub(super) struct Replaced {
     pub(super) success: JoinReply,
 }
 
-/// The writes without a result so far.
+/// The in-flight writes and their deferred actions.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
     next_id: u64,
@@ -120,6 +123,7 @@ pub(super) struct Writes {
 }
 
 impl Writes {
+    /// Adds a write of `records` to `step`, and defers `actions` until it completes.
     pub(super) fn begin(&mut self, step: &mut Step, records: Vec<Record>, actions: After) {
         self.begin_transactional(step, records, None, actions);
     }
@@ -134,6 +138,8 @@ impl Writes {
     ) {
         let id = WriteId(self.next_id);
         self.next_id += 1;
+        debug_assert!(!self.is_pending(id), "write ids are never reused");
+
         self.pending.insert(id, actions);
         step.writes.push(Write { id, records, transactional });
     }
@@ -143,7 +149,7 @@ impl Writes {
         self.pending.remove(&id)
     }
 
-    /// Lets actions wait for a write that is under way.
+    /// Defers `actions` until the in-flight write `id` completes.
     pub(super) fn insert(&mut self, id: WriteId, actions: After) {
         self.pending.insert(id, actions);
     }
@@ -161,7 +167,7 @@ impl Writes {
     }
 }
 
-/// Returns the error for a member if a write failed with `error`, as Kafka maps it.
+/// Maps a write error as Kafka does, because group clients handle coordinator errors rather than partition errors.
 pub(super) fn write_error(error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION

@@ -10,26 +10,28 @@
 //! The [`Leaders`] trait hides how a leader is reached: over a connection ([`link`](super::link)), or in tests by a
 //! function call.
 
+mod in_flight;
+mod leader_offsets;
+
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::fmt;
-use std::future::{Future, pending, poll_fn};
+use std::future::{Future, pending};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_common::clock::SharedClock;
-use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition};
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
 use strandline_common::shutdown::Shutdown;
 use strandline_log::LogStart;
+use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, PartitionData};
-use strandline_protocol::messages::list_offsets::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
-};
-use strandline_protocol::{ErrorCode, Str};
+use strandline_protocol::messages::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
 use tokio::sync::Notify;
 
+use self::in_flight::{Flight, MAX_IN_FLIGHT, next_response};
+use self::leader_offsets::{EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, Leader};
 use super::Partition;
 use super::error::FollowError;
 use super::following::{LeaderData, Position};
@@ -66,7 +68,7 @@ pub type Beginning = Pin<Box<dyn Future<Output = Result<LogStart, String>> + Sen
 /// Returns the start of a partition's log after an offset.
 pub type StartBehind = Arc<dyn Fn(&Arc<Partition>, Offset) -> Beginning + Send + Sync>;
 
-/// Finds out how a log without records begins.
+/// Determines where a follower restarts its log when the records it needs are in tiered storage.
 #[derive(Clone)]
 pub struct OldRecords {
     /// Returns the start after the segment in the object store that has the record before an offset.
@@ -115,12 +117,12 @@ struct FetcherState {
     followed: HashMap<TopicPartition, (NodeId, LeaderEpoch, Arc<Partition>)>,
 }
 
-/// A task, as seen by other tasks.
+/// The handle through which other tasks notify and monitor a fetcher task.
 #[derive(Debug, Default)]
 struct Fetcher {
     changes: Mutex<Vec<Change>>,
     changed: Notify,
-    /// Since when its requests have had no response, on the clock for waits.
+    /// When the task began waiting for a response, measured on [`FetcherRules::waits`].
     unanswered_since: Mutex<Option<Duration>>,
 }
 
@@ -144,9 +146,10 @@ impl Fetchers {
     pub(super) fn start(&self, rules: FetcherRules) {
         let mut state = self.state.lock();
         state.rules = Some(Arc::new(rules));
-        let waiting: Vec<_> =
+
+        let followed: Vec<_> =
             state.followed.values().map(|(leader, _, partition)| (*leader, partition.clone())).collect();
-        for (leader, partition) in waiting {
+        for (leader, partition) in followed {
             state.send(leader, partition.id(), Change::Follow(partition.clone()), &self.lost);
         }
     }
@@ -160,6 +163,7 @@ impl Fetchers {
             Some((known_leader, ..)) if *known_leader != leader => state.unfollow(partition.id(), &self.lost),
             _ => {}
         }
+
         state.followed.insert(partition.id().clone(), (leader, epoch, partition.clone()));
         state.send(leader, partition.id(), Change::Follow(partition.clone()), &self.lost);
     }
@@ -169,7 +173,7 @@ impl Fetchers {
         self.state.lock().tasks.values().for_each(|fetcher| fetcher.send(Change::ThrottlesChanged));
     }
 
-    /// Returns for how long each leader of followed partitions has not answered, if it owes a response.
+    /// Returns how long each leader with an outstanding fetch has been unresponsive.
     pub(super) fn response_delays(&self, now: Duration) -> BTreeMap<NodeId, Duration> {
         let mut response_delays = BTreeMap::new();
         for ((leader, _), fetcher) in &self.state.lock().tasks {
@@ -214,38 +218,9 @@ impl FetcherState {
             rules.shutdown.spawn(task.run());
             fetcher
         });
+
         fetcher.send(change);
     }
-}
-
-/// How many requests of one task may be in flight.
-const MAX_IN_FLIGHT: usize = 4;
-
-/// A request in flight.
-struct Flight<'a> {
-    sequence: u64,
-    /// Whether it fetches lagging partitions, for which the leader already has records.
-    catches_up: bool,
-    future: Asking<'a, FetchResponse>,
-    result: Option<Result<FetchResponse, LinkError>>,
-}
-
-/// Polls all requests in flight, in order, until the first one has its response.
-async fn next_response(in_flight: &mut VecDeque<Flight<'_>>) -> Option<(u64, Result<FetchResponse, LinkError>)> {
-    poll_fn(|context| {
-        for fetch in in_flight.iter_mut().filter(|fetch| fetch.result.is_none()) {
-            if let Poll::Ready(result) = fetch.future.as_mut().poll(context) {
-                fetch.result = Some(result);
-            }
-        }
-        match in_flight.front() {
-            Some(fetch) if fetch.result.is_none() => Poll::Pending,
-            _ => Poll::Ready(()),
-        }
-    })
-    .await;
-    let fetch = in_flight.pop_front()?;
-    fetch.result.map(|result| (fetch.sequence, result))
 }
 
 /// Returns the index of the fetcher task for a partition. Partitions are distributed as in Kafka.
@@ -287,8 +262,11 @@ impl Task {
         loop {
             self.apply_changes().await;
             let now = self.rules.waits.monotonic();
-            let (quota, clock) = (&self.rules.throttles.follower, &self.rules.clock);
+
+            let quota = &self.rules.throttles.follower;
+            let clock = &self.rules.clock;
             self.plan.hold_back(|| quota.free_at(clock.monotonic()).is_some());
+
             // With lagging partitions, a second request would fetch the same records again, because the first response
             // is not applied yet.
             let can_pipeline = in_flight.len() < MAX_IN_FLIGHT && !in_flight.iter().any(|fetch| fetch.catches_up);
@@ -307,6 +285,8 @@ impl Task {
                     None => {}
                 }
             }
+            debug_assert!((1..=MAX_IN_FLIGHT).contains(&in_flight.len()));
+
             tokio::select! {
                 biased;
                 result = next_response(&mut in_flight) => {
@@ -377,12 +357,17 @@ impl Task {
     async fn follow(&mut self, partition: Arc<Partition>) {
         let key = (partition.topic_id(), partition.id().partition);
         self.restarting.remove(&key);
-        let (replica, now) = (partition.clone(), self.rules.clock.now());
-        // This may truncate the log.
-        let begun = self.rules.shutdown.blocking(move || replica.begin_following(now)).await;
-        match begun {
+
+        let replica = partition.clone();
+        let now = self.rules.clock.now();
+        // This may truncate the log, so it runs on a blocking thread.
+        let result = self.rules.shutdown.blocking(move || replica.begin_following(now)).await;
+
+        match result {
             Some(Ok(position)) => {
-                let (id, leader, offset) = (partition.id(), self.leader, position.offset);
+                let id = partition.id();
+                let leader = self.leader;
+                let offset = position.offset;
                 tracing::debug!(partition = %id, leader, offset, "following a partition");
                 self.plan.follow(key, position, partition.is_throttled_as_follower());
                 self.partitions.insert(key, partition);
@@ -393,6 +378,7 @@ impl Task {
         }
     }
 
+    /// Stops fetching a partition after an error that a retry cannot fix.
     fn mark_failed(&mut self, key: Key, partition: &Partition, error: &FollowError) {
         let id = partition.id();
         tracing::error!(partition = %id, %error, "stopped following a partition until its leader epoch changes");
@@ -400,7 +386,7 @@ impl Task {
         self.partitions.remove(&key);
     }
 
-    /// Handles a response. Returns `false` if the responses to the later requests are useless.
+    /// Handles a response. Returns `false` if the remaining in-flight requests must be discarded.
     async fn handle_response(&mut self, sequence: u64, result: Result<FetchResponse, LinkError>) -> bool {
         let now = self.rules.waits.monotonic();
         let response = match result {
@@ -419,12 +405,14 @@ impl Task {
                 return false;
             }
         };
+
         if let Err(code) = self.plan.answered(response.error_code, response.session_id) {
             tracing::warn!(leader = self.leader, %code, "a leader rejected fetches");
             self.plan.rest_all(now);
             return false;
         }
-        // Apply pending changes before the fetched records.
+
+        // Apply pending changes first, to skip partitions that changed leader while the request was in flight.
         self.apply_changes().await;
         for topic in response.responses {
             for data in topic.partitions {
@@ -435,6 +423,7 @@ impl Task {
                 }
             }
         }
+
         response.error_code.is_none()
     }
 
@@ -451,30 +440,11 @@ impl Task {
         let result = match data.error_code {
             ErrorCode::NONE if data.diverging_epoch.end_offset >= 0 => {
                 let end = (data.diverging_epoch.epoch, data.diverging_epoch.end_offset);
+
                 let replica = partition.clone();
                 self.run_blocking(move || replica.truncate_diverging(&requested, end, now)).await
             }
-            ErrorCode::NONE => {
-                let data = LeaderData {
-                    records: data.records.unwrap_or_default().0,
-                    high_watermark: data.high_watermark,
-                    log_start_offset: data.log_start_offset,
-                };
-                let (bytes, high_watermark) = (data.records.len(), data.high_watermark);
-                let begun = self.rules.waits.monotonic();
-                let result = partition.append_fetched(&requested, data, now);
-                if let Ok(position) = &result {
-                    let lag = high_watermark.saturating_sub(position.offset);
-                    let is_catching_up = self.plan.lags(key, lag, position.offset - requested.offset);
-                    if lag > 0 && is_catching_up {
-                        self.pauses.worked(self.rules.waits.monotonic().saturating_sub(begun));
-                    }
-                    if partition.is_throttled_as_follower() {
-                        self.rules.throttles.follower.record(bytes, self.rules.clock.monotonic());
-                    }
-                }
-                result
-            }
+            ErrorCode::NONE => self.append_records(key, partition, requested, data, now),
             ErrorCode::OFFSET_OUT_OF_RANGE => match self.leader_log_range(partition, requested.leader_epoch).await {
                 Ok(log) => {
                     let replica = partition.clone();
@@ -490,11 +460,13 @@ impl Task {
                 return self.back_off(key);
             }
             code => {
-                let (id, leader) = (partition.id(), self.leader);
+                let id = partition.id();
+                let leader = self.leader;
                 tracing::debug!(partition = %id, leader, %code, "cannot fetch a partition");
                 return self.back_off(key);
             }
         };
+
         match result {
             // The leader could not serve the offset, although its log contains it. There may be a new leader.
             Ok(position) if out_of_range && position == requested => self.back_off(key),
@@ -502,7 +474,9 @@ impl Task {
             // The change that made the response outdated is or will be in `changes`.
             Err(FollowError::Overtaken) => self.back_off(key),
             Err(error @ FollowError::Refused(_)) => {
-                let (id, leader, offset) = (partition.id(), self.leader, requested.offset);
+                let id = partition.id();
+                let leader = self.leader;
+                let offset = requested.offset;
                 tracing::error!(partition = %id, leader, offset, %error, "rejected records from a leader");
                 self.back_off(key);
             }
@@ -515,41 +489,86 @@ impl Task {
         }
     }
 
-    /// Begins the log after the records in the object store. This takes a while, so other partitions do not wait for it.
+    /// Appends fetched records, and accounts for them in the partition's lag and the replication quota.
+    fn append_records(
+        &mut self,
+        key: Key,
+        partition: &Partition,
+        requested: Position,
+        data: PartitionData,
+        now: Timestamp,
+    ) -> Result<Position, FollowError> {
+        let data = LeaderData {
+            records: data.records.unwrap_or_default().0,
+            high_watermark: data.high_watermark,
+            log_start_offset: data.log_start_offset,
+        };
+        let bytes = data.records.len();
+        let high_watermark = data.high_watermark;
+
+        let append_started = self.rules.waits.monotonic();
+        let result = partition.append_fetched(&requested, data, now);
+
+        if let Ok(position) = &result {
+            let lag = high_watermark.saturating_sub(position.offset);
+            let is_catching_up = self.plan.lags(key, lag, position.offset - requested.offset);
+            if lag > 0 && is_catching_up {
+                self.pauses.worked(self.rules.waits.monotonic().saturating_sub(append_started));
+            }
+            if partition.is_throttled_as_follower() {
+                self.rules.throttles.follower.record(bytes, self.rules.clock.monotonic());
+            }
+        }
+        result
+    }
+
+    /// Restarts the log after the tiered records, in a separate task so that other partitions are not delayed.
     fn spawn_remote_log_restart(&mut self, key: Key, partition: &Arc<Partition>, requested: Position) {
         let Some(old_records) = self.rules.old_records.clone() else { return };
         if !self.restarting.insert(key) {
             return;
         }
-        let (partition, fetcher, rules) = (partition.clone(), self.fetcher.clone(), self.rules.clone());
-        let (link, shutdown) = (self.link.clone(), self.rules.shutdown.clone());
+
+        let partition = partition.clone();
+        let fetcher = self.fetcher.clone();
+        let rules = self.rules.clone();
+        let link = self.link.clone();
+        let shutdown = self.rules.shutdown.clone();
+
         let work = async move {
-            let begun = async {
+            let restart = async {
                 let leader = Leader { link: &*link, local: rules.local };
-                let start_offset = match old_records.skips_tiered_records {
-                    true => leader.list_offset(&partition, requested.leader_epoch, EARLIEST_PENDING_UPLOAD).await.ok(),
-                    false => None,
+                let pending_upload_offset = if old_records.skips_tiered_records {
+                    leader.list_offset(&partition, requested.leader_epoch, EARLIEST_PENDING_UPLOAD).await.ok()
+                } else {
+                    None
                 };
-                let start_offset = match start_offset {
+                let start_offset = match pending_upload_offset {
                     Some(start_offset) => start_offset,
                     None => leader.list_offset(&partition, requested.leader_epoch, EARLIEST_LOCAL).await?,
                 };
+
                 let start = (old_records.start_behind)(&partition, start_offset).await?;
-                let (replica, now) = (partition.clone(), rules.clock.now());
-                let begun =
+
+                let replica = partition.clone();
+                let now = rules.clock.now();
+                let outcome =
                     rules.shutdown.blocking(move || replica.restart_after_remote_log(&requested, &start, now)).await;
-                begun.map_or(Ok(()), |begun| begun.map(drop).map_err(|error| error.to_string()))
+                outcome.map_or(Ok(()), |result| result.map(drop).map_err(|error| error.to_string()))
             };
-            if let Err(reason) = begun.await {
+
+            if let Err(reason) = restart.await {
                 tracing::warn!(partition = %partition.id(), reason, "cannot begin after the records in the object store yet");
             }
+
             // The position is read from the log again.
             fetcher.send(Change::Follow(partition));
         };
-        let ended = shutdown.clone();
+
+        let shutdown_signal = shutdown.clone();
         shutdown.spawn(async move {
             tokio::select! {
-                () = ended.begun() => {}
+                () = shutdown_signal.begun() => {}
                 () = work => {}
             }
         });
@@ -576,40 +595,5 @@ impl Task {
         let end = leader.list_offset(partition, leader_epoch, LATEST).await?;
         let start = leader.list_offset(partition, leader_epoch, EARLIEST).await?;
         Ok(start..end)
-    }
-}
-
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
-const EARLIEST_LOCAL: i64 = -4;
-const EARLIEST_PENDING_UPLOAD: i64 = -6;
-
-/// Asks a leader for offsets.
-struct Leader<'a> {
-    link: &'a dyn LeaderLink,
-    local: NodeId,
-}
-
-impl Leader<'_> {
-    async fn list_offset(
-        &self,
-        partition: &Partition,
-        current_leader_epoch: LeaderEpoch,
-        timestamp: i64,
-    ) -> Result<Offset, String> {
-        let id = partition.id();
-        let partition = ListOffsetsPartition { partition_index: id.partition, current_leader_epoch, timestamp };
-        let request = ListOffsetsRequest {
-            replica_id: self.local,
-            topics: vec![ListOffsetsTopic { name: Str::from(&*id.topic), partitions: vec![partition] }],
-            ..Default::default()
-        };
-        let response = self.link.list_offsets(request).await.map_err(|error| error.to_string())?;
-        let found = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
-        match found {
-            Some(found) if found.error_code == ErrorCode::NONE && found.offset >= 0 => Ok(found.offset),
-            Some(found) => Err(found.error_code.to_string()),
-            None => Err("the leader's response lacks the partition".to_owned()),
-        }
     }
 }

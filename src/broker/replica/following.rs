@@ -5,7 +5,7 @@
 //! replicated to the current leader, and the follower truncates them. Records below the high watermark are truncated
 //! only after an unclean election.
 //!
-//! Each operation has the leader epoch and the log end offset that it applies to, so that a late response does nothing.
+//! Each operation receives the [`Position`] that was requested, so that a stale response is rejected.
 
 use std::sync::atomic::Ordering;
 
@@ -52,20 +52,22 @@ impl Partition {
     /// [`FollowError::Overtaken`] if this broker is not a follower; [`FollowError::Storage`] if its log cannot be
     /// written.
     pub fn begin_following(&self, now: Timestamp) -> Result<Position, FollowError> {
-        let follows = || {
+        let lock_if_following = || {
             let inner = self.inner.lock();
             if matches!(inner.role, Role::Following) { Ok(inner) } else { Err(FollowError::Overtaken) }
         };
+
         // Without epochs, the offset where this log diverges from the leader's cannot be found. So everything above the
         // high watermark is truncated.
-        let inner = follows()?;
+        let inner = lock_if_following()?;
         let high_watermark = self.high_watermark();
         if inner.log.leader_epochs().latest().is_some() || inner.log.log_end_offset() <= high_watermark {
             return Ok(self.position(&inner));
         }
         drop(inner);
+
         self.shared_state.cut(&self.id, high_watermark, || {
-            let mut inner = follows()?;
+            let mut inner = lock_if_following()?;
             inner.log.truncate_to(high_watermark, now)?;
             Ok(self.position(&inner))
         })
@@ -84,22 +86,25 @@ impl Partition {
         let stalls = &self.shared_state.stalls;
         let (mut inner, lock_wait) = stalls.lock(&self.inner);
         self.check_fetch_position(&inner, requested)?;
-        // The leader cannot confirm that it had the same records, because it does not know the epochs before its log
-        // start. So the log is emptied, because records that are only deleted would exist again after a kill.
+
+        // The leader cannot detect divergence before its log start offset, because it has discarded those epochs. Empty
+        // the log: merely advancing its start offset would let unverified records reappear after a crash.
         let has_unverified_records =
             requested.last_fetched_epoch < requested.leader_epoch && requested.log_start_offset < requested.offset;
         if has_unverified_records && data.log_start_offset == requested.offset {
-            // The producers are only certain if all records were committed. After an unclean election, the marker of an
-            // open transaction might never come.
+            // Producer state is reliable only if all records were committed. After an unclean election, the marker of
+            // an open transaction might never arrive.
             if self.high_watermark().min(inner.log.last_stable_offset()) >= requested.offset {
                 inner.log.remove_all_records(now)?;
             } else {
                 inner.log.truncate_fully_and_start_at(requested.offset, now)?;
             }
         }
+
         if let Some(traffic) = self.traffic() {
             traffic.add(Flow::ReplicationIn, data.records.len() as u64);
         }
+
         // DeleteRecords may set the log start offset inside a batch, which the leader sends as a whole.
         let log_start = inner.log.log_start_offset();
         let first_batch = batches(&data.records).next().and_then(Result::ok);
@@ -108,6 +113,7 @@ impl Partition {
         if let Some(batch) = straddling.filter(|batch| log_start == requested.offset && batch.verify_crc().is_ok()) {
             inner.log.truncate_fully_and_start_at(batch.base_offset(), now)?;
         }
+
         let result = stalls.append(&mut inner.log, lock_wait, |log| append_in_chunks(log, data.records, now));
         let log_end = inner.log.log_end_offset();
         let has_appended = log_end > requested.offset;
@@ -115,6 +121,7 @@ impl Partition {
         if inner.log.log_start_offset() != requested.log_start_offset {
             self.shared_state.note_log_start();
         }
+
         let previous_high_watermark = self.high_watermark.fetch_min(log_end, Ordering::AcqRel).min(log_end);
         let high_watermark = data.high_watermark.min(log_end).max(inner.log.log_start_offset());
         if high_watermark > previous_high_watermark {
@@ -123,43 +130,45 @@ impl Partition {
         }
         let position = self.position(&inner);
         drop(inner);
+
         if high_watermark > previous_high_watermark {
             self.commit_waiters.wake(high_watermark);
         }
+
         match result {
-            // The valid batches are kept. The rest is fetched again, and the bad batch is then the first one.
             Err(AppendError::Storage(error)) => Err(error.into()),
             Err(error) if !has_appended => Err(error.into()),
+            // The valid batches are kept. The rest is fetched again, and the bad batch is then the first one.
             _ => Ok(position),
         }
     }
 
-    /// Truncates the records that the leader lacks. The leader's log has `epoch` ending at `end`.
+    /// Truncates the records that the leader lacks. The leader's log has `epoch` ending at `leader_end`.
     ///
     /// # Errors
     /// [`FollowError`].
     pub fn truncate_diverging(
         &self,
         requested: &Position,
-        (epoch, end): (LeaderEpoch, Offset),
+        (epoch, leader_end): (LeaderEpoch, Offset),
         now: Timestamp,
     ) -> Result<Position, FollowError> {
         let inner = self.lock_as_follower(requested)?;
         let log_end = inner.log.log_end_offset();
         let (local_epoch, local_end) = inner.log.leader_epochs().end_offset_for(epoch, log_end);
-        let to = match local_epoch {
+        let truncation_offset = match local_epoch {
             // This log has neither the epoch nor an earlier one.
-            -1 => end,
+            -1 => leader_end,
             // This log lacks the leader's epoch: truncate to the end of the previous one, and fetch again.
             local_epoch if local_epoch != epoch => local_end,
-            _ => local_end.min(end),
+            _ => local_end.min(leader_end),
         };
         drop(inner);
-        self.truncate(requested, to.clamp(0, log_end), now)
+
+        self.truncate(requested, truncation_offset.clamp(0, log_end), now)
     }
 
-    /// Continues within `leader_log`, the offset range of the leader's log, because the leader has no record at this
-    /// log's end.
+    /// Handles OFFSET_OUT_OF_RANGE by moving the log end offset into `leader_log`, the leader's offset range.
     ///
     /// # Errors
     /// [`FollowError`].
@@ -173,9 +182,12 @@ impl Partition {
         if leader_log.end < log_end {
             return self.truncate(requested, leader_log.end, now);
         }
+
         let mut inner = self.lock_as_follower(requested)?;
         if leader_log.start > log_end {
-            let (id, from, to) = (&self.id, log_end, leader_log.start);
+            let id = &self.id;
+            let from = log_end;
+            let to = leader_log.start;
             tracing::info!(partition = %id, from, to, "the leader's log starts after ours ends: restarting the log at that offset");
             inner.log.truncate_fully_and_start_at(leader_log.start, now)?;
             self.high_watermark.fetch_max(leader_log.start, Ordering::AcqRel);
@@ -183,7 +195,7 @@ impl Partition {
         Ok(self.position(&inner))
     }
 
-    /// Removes all records, and continues after those in the object store.
+    /// Removes all records, and restarts the log after those in the object store.
     ///
     /// # Errors
     /// [`FollowError`].
@@ -194,8 +206,11 @@ impl Partition {
         now: Timestamp,
     ) -> Result<Position, FollowError> {
         let mut inner = self.lock_as_follower(requested)?;
-        let (id, from, to) = (&self.id, inner.log.log_end_offset(), start.offset);
+        let id = &self.id;
+        let from = inner.log.log_end_offset();
+        let to = start.offset;
         tracing::info!(partition = %id, from, to, "continuing after the records in the object store");
+
         inner.log.begin_behind(start, now)?;
         self.high_watermark.store(start.offset, Ordering::Release);
         Ok(self.position(&inner))
@@ -210,20 +225,28 @@ impl Partition {
     }
 
     fn truncate_locked(&self, inner: &mut Inner, to: Offset, now: Timestamp) -> Result<(), FollowError> {
-        let (id, from, high_watermark) = (&self.id, inner.log.log_end_offset(), self.high_watermark());
+        debug_assert!(matches!(inner.role, Role::Following), "only a follower truncates its log");
+
+        let id = &self.id;
+        let from = inner.log.log_end_offset();
+        let high_watermark = self.high_watermark();
         if to < high_watermark {
             let leader = self.leader_id();
             tracing::error!(partition = %id, from, to, high_watermark, leader, "truncating below the high watermark: the leader lacks committed records, which are lost");
         } else if to < from {
             tracing::info!(partition = %id, from, to, "truncating records that the leader lacks");
         }
-        // First, so that no reader goes past the new end.
+
+        // Lower the high watermark first, so that no reader passes the new log end offset.
         self.high_watermark.store(high_watermark.min(to), Ordering::Release);
+
         let log_start = inner.log.log_start_offset();
         inner.log.truncate_to(to, now)?;
         if inner.log.log_start_offset() != log_start {
             self.shared_state.note_log_start();
         }
+
+        // Truncation removes whole batches, so the log may end before `to`.
         self.high_watermark.fetch_min(inner.log.log_end_offset(), Ordering::AcqRel);
         Ok(())
     }
@@ -234,9 +257,11 @@ impl Partition {
         Ok(inner)
     }
 
+    /// Rejects a response if the role, leader epoch or log end offset changed while its request was in flight.
     fn check_fetch_position(&self, inner: &Inner, requested: &Position) -> Result<(), FollowError> {
-        let follows = matches!(inner.role, Role::Following) && self.leader_epoch() == requested.leader_epoch;
-        if follows && inner.log.log_end_offset() == requested.offset { Ok(()) } else { Err(FollowError::Overtaken) }
+        let is_same_epoch = matches!(inner.role, Role::Following) && self.leader_epoch() == requested.leader_epoch;
+        let is_current = is_same_epoch && inner.log.log_end_offset() == requested.offset;
+        if is_current { Ok(()) } else { Err(FollowError::Overtaken) }
     }
 
     fn position(&self, inner: &Inner) -> Position {
@@ -250,25 +275,29 @@ impl Partition {
     }
 }
 
-/// Appends the complete batches, in pieces that fit into a segment. An incomplete batch at the end is fetched again.
+/// Appends the complete batches, in chunks that fit into a segment. An incomplete batch at the end is fetched again.
 fn append_in_chunks(log: &mut Log, records: Bytes, now: Timestamp) -> Result<(), AppendError> {
     let segment_bytes = usize::try_from(log.config().segment_bytes).unwrap_or(usize::MAX);
-    let (mut start, mut end) = (0, 0);
+    let mut start = 0;
+    let mut end = 0;
     let mut remaining = batches(&records);
+
     while let Some(batch) = remaining.next() {
-        // If the first batch is damaged, the log reports it. If a later one is damaged, the next fetch begins with it.
+        // If the first batch is corrupt, the log reports it. If a later one is corrupt, the next fetch begins with it.
         let Ok(batch) = batch else {
             if remaining.position() == 0 {
                 return log.append_as_follower(records.clone(), now).map(|_| ());
             }
             break;
         };
+
         if remaining.position() - start > segment_bytes && end > start {
             log.append_as_follower(records.slice(start..end), now)?;
             start = end;
         }
         end += batch.size_in_bytes();
     }
+
     if end > start {
         log.append_as_follower(records.slice(start..end), now)?;
     }

@@ -1,22 +1,22 @@
 //! The in-sync replicas and the high watermark of a partition: a state machine without I/O.
 //!
 //! A [`Leadership`] is the state that a leader keeps about its followers. Its inputs are appends, fetches, the time and
-//! the controller's answers. It returns [`Effects`]: whether the high watermark moved, and which ISR to request from
+//! the controller's responses. It returns [`Effects`]: whether the high watermark moved, and which ISR to request from
 //! the controller.
 //!
 //! ```text
 //!   the controller's ISR ──┬── fetch: a follower reached the high watermark ──▶ request: ISR + follower ──┐
 //!            ▲             └── time: a follower was behind for too long ──────▶ request: ISR - follower ──┤
-//!            └── answer or metadata image: the next partition epoch ◀─────────────────────────────────────┘
+//!            └── response or metadata image: the next partition epoch ◀─────────────────────────────────────┘
 //! ```
 //! - **The high watermark** is the smallest log end offset of the *maximal* ISR: the in-sync replicas and those that
 //!   the leader has asked the controller to add. It never decreases. It does not move while fewer than
 //!   `min.insync.replicas` are in sync, so that records below it are on as many disks as the topic requires. It also
 //!   waits for a follower that is at the log's end and may join the ISR. Otherwise a busy leader would be ahead of that
 //!   follower at each of its fetches, and the follower could never join.
-//! - **A follower is caught up** as long as it has fetched up to the current log end offset. Otherwise it was last
-//!   caught up when it had. If it has now reached the log end offset of its previous fetch, it was caught up at the
-//!   time of that fetch. So a follower that is in sync and at the log's end stays in sync without fetching.
+//! - **A follower is caught up** while its fetch offset equals the leader's log end offset, so it stays in the ISR of
+//!   an idle partition without fetching. A follower that reaches the log end offset seen at its previous fetch counts
+//!   as caught up at the time of that fetch, so continuous appends do not evict it.
 //! - **ISR changes** are requested one at a time. If the controller's error only means that the leader's metadata is
 //!   outdated, the request stays pending, because the change may have been applied. The next image decides. After any
 //!   other error, the leader requests the change again after a pause.
@@ -133,7 +133,7 @@ pub(super) struct Leadership {
     followers: Vec<Follower>,
     isr: Vec<NodeId>,
     pending_proposal: Option<SentProposal>,
-    /// Whether an answer is pending, even if a newer image has made the request obsolete.
+    /// Whether a response is pending, even if a newer image has made the request obsolete.
     awaiting_response: bool,
     /// No request is sent before this time.
     backoff_until: Duration,
@@ -171,19 +171,22 @@ impl Leadership {
             high_watermark,
             now,
         };
+
         leadership.update_followers(&metadata.replicas);
         let effects = leadership.advance_high_watermark(eligible);
         (leadership, effects)
     }
 
-    /// Applies the state in a new image. An older or known one changes nothing.
+    /// Applies the state in a new image. Stale epochs are ignored.
     pub(super) fn apply_metadata(&mut self, metadata: &LedPartition, now: Duration, eligible: Eligible<'_>) -> Effects {
         if metadata.leader_epoch < self.leader_epoch || metadata.partition_epoch < self.partition_epoch {
             return Effects::default();
         }
+
         self.now = self.now.max(now);
         let is_newer = metadata.partition_epoch > self.partition_epoch || metadata.leader_epoch > self.leader_epoch;
         self.min_in_sync_replicas = metadata.min_in_sync_replicas;
+
         if is_newer {
             // The high watermark no longer waits for a replica that was removed from the ISR, for its lag or because
             // its broker is gone. Its last fetch must not count either, or writes would wait while it catches up.
@@ -193,13 +196,16 @@ impl Leadership {
                     follower.last_fetch = None;
                 }
             }
+
             self.isr.clone_from(&metadata.isr);
             self.partition_epoch = metadata.partition_epoch;
             self.pending_proposal = None;
             self.update_followers(&metadata.replicas);
         }
+
         if metadata.leader_epoch > self.leader_epoch {
-            (self.leader_epoch, self.epoch_start_offset) = (metadata.leader_epoch, self.log_end);
+            self.leader_epoch = metadata.leader_epoch;
+            self.epoch_start_offset = self.log_end;
             for follower in &mut self.followers {
                 let in_sync = metadata.isr.contains(&follower.node);
                 // Another broker may have been the leader in between, without this one noticing, and may have made the
@@ -209,9 +215,11 @@ impl Leadership {
                 follower.last_fetch = in_sync.then_some((self.log_end, self.now));
             }
         }
+
         self.advance_high_watermark(eligible)
     }
 
+    /// Matches the followers to the assigned `replicas`, preserving the progress of those that remain.
     fn update_followers(&mut self, replicas: &[NodeId]) {
         self.followers.retain(|follower| replicas.contains(&follower.node));
         for node in replicas.iter().filter(|node| **node != self.local) {
@@ -229,6 +237,7 @@ impl Leadership {
                 follower.last_caught_up = Some(self.now);
             }
         }
+
         self.log_end = log_end;
         self.advance_high_watermark(eligible)
     }
@@ -257,6 +266,7 @@ impl Leadership {
         {
             return None;
         }
+
         let last_caught_up = match follower.last_fetch {
             _ if fetch.offset >= log_end => Some(self.now),
             Some((previous_log_end, previous_fetch_time)) if fetch.offset >= previous_log_end => {
@@ -267,34 +277,41 @@ impl Leadership {
         follower.last_caught_up = follower.last_caught_up.max(last_caught_up);
         follower.last_fetch = Some((log_end, self.now));
         follower.broker_epoch = Some(fetch.broker_epoch);
+
         let low_watermark_changed = follower.log_start != fetch.log_start;
         let log_end_changed = follower.log_end != fetch.offset;
-        (follower.log_end, follower.log_start) = (fetch.offset, fetch.log_start);
+        follower.log_end = fetch.offset;
+        follower.log_start = fetch.log_start;
+
         let proposal = self.maybe_expand_isr(fetch.node, eligible).or_else(|| self.retry_proposal());
         let high_watermark_advanced = log_end_changed && self.advance_high_watermark(eligible).high_watermark_advanced;
         Some(Effects { high_watermark_advanced, proposal, low_watermark_changed })
     }
 
-    /// Requests to remove followers that were behind the log's end for too long.
+    /// Proposes removing the followers that have lagged for longer than `max_lag`.
     pub(super) fn maybe_shrink_isr(&mut self, now: Duration, max_lag: Duration, eligible: Eligible<'_>) -> Effects {
-        (self.now, self.max_lag) = (self.now.max(now), max_lag);
+        self.now = self.now.max(now);
+        self.max_lag = max_lag;
+
         let is_lagging = |follower: &&Follower| {
             self.isr.contains(&follower.node) && !follower.is_caught_up(self.log_end, self.now, self.max_lag)
         };
-        let lagging: Vec<NodeId> = match self.may_propose() {
-            true => self.followers.iter().filter(is_lagging).map(|follower| follower.node).collect(),
-            false => Vec::new(),
+        let lagging: Vec<NodeId> = if self.may_propose() {
+            self.followers.iter().filter(is_lagging).map(|follower| follower.node).collect()
+        } else {
+            Vec::new()
         };
-        let proposal = match lagging.is_empty() {
-            true => self.retry_proposal(),
-            false => {
-                Some(self.propose(self.isr.iter().copied().filter(|node| !lagging.contains(node)).collect(), None))
-            }
+
+        let proposal = if lagging.is_empty() {
+            self.retry_proposal()
+        } else {
+            let remaining = self.isr.iter().copied().filter(|node| !lagging.contains(node)).collect();
+            Some(self.propose(remaining, None))
         };
         Effects { proposal, ..self.advance_high_watermark(eligible) }
     }
 
-    /// Handles the controller's answer to the last request.
+    /// Handles the controller's response to the last request.
     pub(super) fn handle_isr_response(
         &mut self,
         response: Result<&IsrState, ErrorCode>,
@@ -303,14 +320,16 @@ impl Leadership {
     ) -> Effects {
         self.now = self.now.max(now);
         self.awaiting_response = false;
+
         match response {
             Ok(state) if state.leader_epoch == self.leader_epoch && state.partition_epoch >= self.partition_epoch => {
                 self.isr.clone_from(&state.isr);
                 self.partition_epoch = state.partition_epoch;
                 self.pending_proposal = None;
             }
-            // The answer is for another leader epoch, or older than the last image.
+            // The response is for another leader epoch, or older than the last image.
             Ok(_) => {}
+            // The change was certainly not applied, so the proposal can be dropped.
             Err(ErrorCode::OPERATION_NOT_ATTEMPTED | ErrorCode::INELIGIBLE_REPLICA) => {
                 self.pending_proposal = None;
                 self.backoff_until = self.now + RETRY_BACKOFF;
@@ -324,23 +343,27 @@ impl Leadership {
                 | ErrorCode::INVALID_REQUEST
                 | ErrorCode::NEW_LEADER_ELECTED,
             ) => {}
+            // The outcome is unknown, so a joining replica stays in the maximal ISR until a retry settles it.
             Err(_) => {
                 if let Some(pending_proposal) = &mut self.pending_proposal {
                     pending_proposal.retry_at = Some(self.now + RETRY_BACKOFF);
                 }
             }
         }
+
         self.advance_high_watermark(eligible)
     }
 
-    /// Requests the ISR with a follower that has caught up.
+    /// Proposes adding `node` to the ISR if it has caught up.
     fn maybe_expand_isr(&mut self, node: NodeId, eligible: Eligible<'_>) -> Option<IsrProposal> {
         let follower = self.followers.iter().find(|follower| follower.node == node)?;
+        // A new leader's high watermark may be stale, so any record before its epoch may already be committed.
         let has_committed_records =
             follower.log_end >= self.high_watermark && follower.log_end >= self.epoch_start_offset;
         if !has_committed_records || self.isr.contains(&node) || !self.may_propose() || !may_join(follower, eligible) {
             return None;
         }
+
         let isr = self.isr.iter().copied().chain([node]).collect();
         Some(self.propose(isr, Some(node)))
     }
@@ -350,6 +373,9 @@ impl Leadership {
     }
 
     fn propose(&mut self, isr: Vec<NodeId>, joining_replica: Option<NodeId>) -> IsrProposal {
+        debug_assert!(self.may_propose(), "ISR changes are proposed one at a time");
+        debug_assert!(joining_replica.is_none_or(|node| !self.is_in_sync(node)), "the replica is already in the ISR");
+
         let broker_epoch_of = |node: &NodeId| {
             let follower = self.followers.iter().find(|follower| follower.node == *node);
             follower.and_then(|follower| follower.broker_epoch).unwrap_or(-1)
@@ -359,12 +385,13 @@ impl Leadership {
             partition_epoch: self.partition_epoch,
             isr: isr.iter().map(|node| (*node, broker_epoch_of(node))).collect(),
         };
+
         self.pending_proposal = Some(SentProposal { proposal: proposal.clone(), joining_replica, retry_at: None });
         self.awaiting_response = true;
         proposal
     }
 
-    /// Returns the request that reached no controller, if its pause is over.
+    /// Returns the request that reached no controller, if its backoff has elapsed.
     fn retry_proposal(&mut self) -> Option<IsrProposal> {
         let pending_proposal = self.pending_proposal.as_mut()?;
         pending_proposal.retry_at.take_if(|retry_at| *retry_at <= self.now)?;
@@ -377,6 +404,8 @@ impl Leadership {
         if self.is_under_min_isr() {
             return Effects::default();
         }
+
+        debug_assert!(!self.is_follower(self.local), "the leader is not its own follower");
         let mut min_log_end = self.log_end;
         for follower in &self.followers {
             if follower.log_end < min_log_end
@@ -385,6 +414,7 @@ impl Leadership {
                 min_log_end = follower.log_end;
             }
         }
+
         let high_watermark_advanced = min_log_end > self.high_watermark;
         if high_watermark_advanced {
             self.high_watermark = min_log_end;
@@ -400,10 +430,7 @@ impl Leadership {
     /// Returns whether `node` is in the maximal ISR.
     fn is_in_maximal_isr(&self, node: NodeId) -> bool {
         self.isr.contains(&node)
-            || self
-                .pending_proposal
-                .as_ref()
-                .is_some_and(|pending_proposal| pending_proposal.joining_replica == Some(node))
+            || self.pending_proposal.as_ref().is_some_and(|pending| pending.joining_replica == Some(node))
     }
 
     /// Returns how many replicas must be in sync. It is at most the number of replicas.
@@ -423,11 +450,7 @@ impl Leadership {
     /// Returns the size of the maximal ISR.
     pub(super) fn maximal_isr_size(&self) -> usize {
         self.isr.len()
-            + usize::from(
-                self.pending_proposal
-                    .as_ref()
-                    .is_some_and(|pending_proposal| pending_proposal.joining_replica.is_some()),
-            )
+            + usize::from(self.pending_proposal.as_ref().is_some_and(|pending| pending.joining_replica.is_some()))
     }
 
     /// Returns the controller's ISR.
@@ -480,6 +503,7 @@ impl Leadership {
     }
 }
 
+/// Returns whether `follower` is eligible for the ISR. Its broker epoch is unknown until its first fetch.
 fn may_join(follower: &Follower, eligible: Eligible<'_>) -> bool {
     follower.broker_epoch.is_some_and(|epoch| eligible(follower.node, epoch))
 }

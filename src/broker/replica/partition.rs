@@ -13,30 +13,30 @@
 //! There are two lists of waiting requests: followers wait for the log to grow; consumers, and produce requests with
 //! acks=all, wait for the high watermark. [`reading`](super::reading) serves followers and consumers.
 
+mod append;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use strandline_common::blocking::DiskMutex;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, ProducerId, Timestamp, TopicPartition, Uuid};
 use strandline_log::producer_state::ProducerEntry;
 use strandline_log::{
-    Admission, AppendError, AppendInfo, FirstBatch, Guard, Log, LogConfig, LogReader, LogStart, Origin, ReadError,
-    StorageError, TimestampOffset,
+    Admission, Guard, Log, LogConfig, LogReader, LogStart, Origin, ReadError, StorageError, TimestampOffset,
 };
-use strandline_metrics::traffic::{Flow, Traffic};
+use strandline_metrics::traffic::Traffic;
 use strandline_protocol::ErrorCode;
 
 use super::PartitionSpec;
-use super::error::{LeaderHint, WriteError};
+use super::error::LeaderHint;
 use super::isr::{Effects, IsrProposal, IsrState, Leadership, LedPartition};
 use super::shared_state::{IsrRequest, SharedState};
 use super::stored::ON_DISK;
 use super::throttle::Throttled;
 use super::waiters::{Waiter, Waiters, Watches};
 
-/// The rules for producers without transactions.
+/// The append options for non-transactional producers.
 pub(super) const NON_TRANSACTIONAL: Admission =
     Admission { origin: Origin::Client, guard: Guard::Open, transaction_version: 0 };
 
@@ -63,13 +63,14 @@ pub struct Replication {
 pub(super) struct Inner {
     pub(super) log: Log,
     pub(super) role: Role,
+    /// Incremented when this broker stops leading, which invalidates the appends that await replication.
     pub(super) leadership_period: u32,
     /// The assigned replicas and the ISR in the last metadata image.
     replicas: Vec<NodeId>,
     isr: Vec<NodeId>,
 }
 
-/// One partition.
+/// This broker's replica of a partition.
 #[derive(Debug)]
 pub struct Partition {
     pub(super) id: TopicPartition,
@@ -77,7 +78,7 @@ pub struct Partition {
     pub(super) local: NodeId,
     pub(super) inner: DiskMutex<Inner>,
     pub(super) reader: LogReader,
-    /// These are set under the lock, and read without it.
+    /// Written under the lock, but atomic so that readers never wait for disk I/O.
     leader: AtomicI32,
     leader_epoch: AtomicI32,
     partition_epoch: AtomicI32,
@@ -95,7 +96,7 @@ pub struct Partition {
     /// The requests that wait for the high watermark.
     pub(super) commit_waiters: Waiters,
     pub(super) shared_state: Arc<SharedState>,
-    /// The counters of its topic, if the broker has metrics.
+    /// The counters of the partition's topic, if the broker has metrics.
     traffic: Option<Arc<Traffic>>,
 }
 
@@ -108,8 +109,10 @@ impl Partition {
         shared_state: Arc<SharedState>,
         now: Duration,
     ) -> Partition {
-        let known = high_watermark.clamp(log.log_start_offset(), log.log_end_offset());
+        // Recovery or retention may have shortened the log since the checkpoint.
+        let high_watermark = high_watermark.clamp(log.log_start_offset(), log.log_end_offset());
         let stored_end = if shared_state.remote().is_some() { log.log_end_offset() } else { ON_DISK };
+
         let partition = Partition {
             initial_end: log.log_end_offset(),
             id: spec.id.clone(),
@@ -126,7 +129,7 @@ impl Partition {
             leader: AtomicI32::new(-1),
             leader_epoch: AtomicI32::new(-1),
             partition_epoch: AtomicI32::new(-1),
-            high_watermark: AtomicI64::new(known),
+            high_watermark: AtomicI64::new(high_watermark),
             stored_end: AtomicI64::new(stored_end),
             min_in_sync_replicas: AtomicI32::new(spec.min_in_sync_replicas),
             throttled_as_leader: AtomicBool::new(false),
@@ -137,6 +140,7 @@ impl Partition {
             traffic: shared_state.metrics.counters().map(|counters| counters.topics.of(&spec.id.topic)),
             shared_state,
         };
+
         partition.apply(spec, now);
         partition
     }
@@ -148,16 +152,19 @@ impl Partition {
         if spec.leader_epoch < self.leader_epoch() || spec.partition_epoch < self.partition_epoch() {
             return;
         }
+
         let has_new_leader_epoch = spec.leader_epoch > self.leader_epoch();
         let has_new_state = has_new_leader_epoch || spec.partition_epoch > self.partition_epoch();
         self.min_in_sync_replicas.store(spec.min_in_sync_replicas, Ordering::Relaxed);
         self.set_throttled(spec.throttled);
         inner.replicas.clone_from(&spec.replicas);
         inner.isr.clone_from(&spec.isr);
+
         let effects = if spec.leader == spec.local {
             if has_new_leader_epoch {
                 inner.log.assign_leader_epoch(spec.leader_epoch);
             }
+
             let metadata = LedPartition {
                 leader_epoch: spec.leader_epoch,
                 partition_epoch: spec.partition_epoch,
@@ -168,15 +175,15 @@ impl Partition {
             let eligible = &self.isr_eligibility();
             match &mut inner.role {
                 Role::Leading(leadership) => {
-                    let before = leadership.isr_size();
+                    let previous_isr_size = leadership.isr_size();
                     let effects = leadership.apply_metadata(&metadata, now, eligible);
-                    self.shared_state.count_isr_change(before, leadership.isr_size());
+                    self.shared_state.count_isr_change(previous_isr_size, leadership.isr_size());
                     effects
                 }
                 Role::Following => {
-                    let ends = (self.high_watermark(), self.committable(inner.log.log_end_offset()));
+                    let offsets = (self.high_watermark(), self.committable(inner.log.log_end_offset()));
                     let max_lag = self.shared_state.max_lag();
-                    let (leadership, effects) = Leadership::new(spec.local, &metadata, ends, max_lag, now, eligible);
+                    let (leadership, effects) = Leadership::new(spec.local, &metadata, offsets, max_lag, now, eligible);
                     inner.role = Role::Leading(Box::new(leadership));
                     effects
                 }
@@ -188,11 +195,13 @@ impl Partition {
             }
             Effects::default()
         };
+
         self.leader.store(spec.leader, Ordering::Release);
         self.leader_epoch.store(spec.leader_epoch, Ordering::Release);
         self.partition_epoch.store(spec.partition_epoch, Ordering::Release);
         self.publish_leader_state(&inner);
         drop(inner);
+
         self.apply_effects(effects);
         if has_new_leader_epoch {
             // Waiting requests have an older leader epoch and must get an error.
@@ -211,11 +220,12 @@ impl Partition {
         inner.leadership_period += 1;
         self.leader.store(-1, Ordering::Release);
         drop(inner);
+
         self.wake_followers();
         self.commit_waiters.wake_all();
     }
 
-    /// Publishes the effects of an event, so that they can be read without the lock.
+    /// Publishes the leader's high watermark and partition epoch to readers that do not take the lock.
     pub(super) fn publish_leader_state(&self, inner: &Inner) {
         if let Role::Leading(leadership) = &inner.role {
             self.high_watermark.store(leadership.high_watermark(), Ordering::Release);
@@ -235,8 +245,10 @@ impl Partition {
             // Followers need the new high watermark to serve their own readers.
             self.wake_followers();
         }
+
         if let Some(IsrProposal { leader_epoch, partition_epoch, isr }) = effects.proposal {
-            let (id, topic_id) = (self.id.clone(), self.topic_id);
+            let id = self.id.clone();
+            let topic_id = self.topic_id;
             self.shared_state.request_isr(IsrRequest { id, topic_id, leader_epoch, partition_epoch, isr });
         }
     }
@@ -255,6 +267,7 @@ impl Partition {
         let has_new_isr = leadership.partition_epoch() != self.partition_epoch();
         self.publish_leader_state(&inner);
         drop(inner);
+
         self.apply_effects(effects);
         if has_new_isr {
             // A replica that was removed from the ISR must fetch again to rejoin.
@@ -267,19 +280,19 @@ impl Partition {
         |node, epoch| self.shared_state.is_eligible(node, epoch) && !self.is_kept_out(node)
     }
 
-    /// Requests to remove followers that fell behind from the ISR.
+    /// Proposes removing lagging followers from the ISR.
     pub(super) fn shrink_isr(&self, now: Duration) {
         self.with_leadership(|leadership| {
             leadership.maybe_shrink_isr(now, self.shared_state.max_lag(), &self.isr_eligibility())
         });
     }
 
-    /// Handles the controller's answer to an ISR request.
+    /// Handles the controller's response to an ISR request.
     pub(super) fn handle_isr_response(&self, response: Result<&IsrState, ErrorCode>, now: Duration) {
         self.with_leadership(|leadership| {
-            let before = leadership.isr_size();
+            let previous_isr_size = leadership.isr_size();
             let effects = leadership.handle_isr_response(response, now, &self.isr_eligibility());
-            self.shared_state.count_isr_change(before, leadership.isr_size());
+            self.shared_state.count_isr_change(previous_isr_size, leadership.isr_size());
             effects
         });
     }
@@ -289,7 +302,7 @@ impl Partition {
         &self.id
     }
 
-    /// Returns the counters of its topic; `None` if the broker has no metrics.
+    /// Returns the counters of the partition's topic; `None` if the broker has no metrics.
     pub fn traffic(&self) -> Option<&Arc<Traffic>> {
         self.traffic.as_ref()
     }
@@ -353,108 +366,8 @@ impl Partition {
         inner.replicas.iter().all(|replica| isr.contains(replica))
     }
 
-    /// Appends a producer's batches, all or none, and wakes the requests that wait for them.
-    ///
-    /// # Errors
-    /// If it fails, nothing was appended.
-    pub fn append(&self, records: Bytes, now: Timestamp) -> Result<AppendInfo, WriteError> {
-        self.append_as_leader(records, NON_TRANSACTIONAL, now, false).map(|(appended, _)| appended)
-    }
-
-    /// As [`Partition::append`], but requires enough in-sync replicas. Returns what to wait for until all of them have
-    /// the batches, or `None` if they already do.
-    ///
-    /// # Errors
-    /// If it fails, nothing was appended.
-    pub fn append_acks_all(
-        &self,
-        records: Bytes,
-        now: Timestamp,
-    ) -> Result<(AppendInfo, Option<Replication>), WriteError> {
-        self.append_as_leader(records, NON_TRANSACTIONAL, now, true)
-    }
-
-    /// Notes the first batch of a transaction before its coordinator is asked. Returns the guard to append it with.
-    ///
-    /// # Errors
-    /// The batch would be refused anyway.
-    pub fn begin_verification(&self, batch: FirstBatch, now: Timestamp) -> Result<Guard, WriteError> {
-        let mut inner = self.inner.lock();
-        match inner.role {
-            Role::Leading(_) => Ok(inner.log.begin_verification(batch, now)?),
-            Role::Following => Err(WriteError::NotLeader(self.leader_hint())),
-        }
-    }
-
-    /// Appends batches under the rules of `options`. With `all` it requires enough in-sync replicas, and returns what to
-    /// wait for as [`Partition::append_acks_all`] does.
-    ///
-    /// # Errors
-    /// If it fails, nothing was appended.
-    pub fn append_as_leader(
-        &self,
-        records: Bytes,
-        options: Admission,
-        now: Timestamp,
-        all: bool,
-    ) -> Result<(AppendInfo, Option<Replication>), WriteError> {
-        self.append_with(options, all, |log| log.append(records, self.leader_epoch(), options, now))
-    }
-
-    /// Runs `append` if this broker may append, and passes its records on to the followers.
-    pub(super) fn append_with(
-        &self,
-        options: Admission,
-        all: bool,
-        append: impl FnOnce(&mut Log) -> Result<AppendInfo, AppendError>,
-    ) -> Result<(AppendInfo, Option<Replication>), WriteError> {
-        let stalls = &self.shared_state.stalls;
-        let (mut guard, lock_wait) = stalls.lock(&self.inner);
-        let inner = &mut *guard;
-        let Role::Leading(leadership) = &mut inner.role else {
-            return Err(WriteError::NotLeader(self.leader_hint()));
-        };
-        if inner.log.config().mirror_of.is_some() {
-            return self.refuse_as_mirror(&inner.log, options).map(|skipped| (skipped, None));
-        }
-        self.check_room(options.origin, all)?;
-        if all && leadership.isr_size() < leadership.effective_min_isr() {
-            let (in_sync, needed) = (leadership.isr_size(), leadership.effective_min_isr());
-            return Err(WriteError::NotEnoughReplicas { in_sync, needed });
-        }
-        inner.log.replicated(leadership.high_watermark());
-        let appended = stalls.append(&mut inner.log, lock_wait, append)?;
-        let replication = Replication { offset: appended.last_offset + 1, leadership_period: inner.leadership_period };
-        let replication = |leadership: &Leadership| {
-            let known = leadership.high_watermark() >= replication.offset;
-            (!known).then_some(replication)
-        };
-        let left = if appended.duplicate {
-            replication(leadership)
-        } else {
-            if let Some(traffic) = &self.traffic {
-                let records = appended.last_offset - appended.first_offset + 1;
-                traffic.add(Flow::RecordsIn, u64::try_from(records).unwrap_or(0));
-                traffic.add(Flow::BytesIn, appended.size as u64);
-            }
-            // Without followers there is no lag to measure, so the time is not needed.
-            let now = if leadership.is_sole_replica() { Duration::ZERO } else { self.shared_state.now() };
-            let effects =
-                leadership.handle_append(self.committable(inner.log.log_end_offset()), now, &self.isr_eligibility());
-            let left = replication(leadership);
-            self.publish_leader_state(inner);
-            drop(guard);
-            if !effects.high_watermark_advanced {
-                self.wake_followers();
-            }
-            self.apply_effects(effects);
-            left
-        };
-        Ok((appended, left))
-    }
-
-    /// Continues after the records in the object store, if this broker leads and its log never had a record. Then its disk
-    /// was lost, or it became the leader before it had copied anything.
+    /// Resumes after the records in the object store, if this broker is the leader and its log was never written. This
+    /// happens after a disk loss, or when a replica is elected before it has replicated anything.
     ///
     /// # Errors
     /// The log cannot be written.
@@ -465,55 +378,19 @@ impl Partition {
         if inner.log.log_end_offset() > 0 {
             return Ok(());
         }
+
         tracing::warn!(partition = %self.id, offset = start.offset, "the leader has no records: continuing after those in the object store");
         inner.log.begin_behind(start, now)?;
         inner.log.assign_leader_epoch(self.leader_epoch());
+
         let end = self.committable(inner.log.log_end_offset());
         let effects = leadership.handle_append(end, self.shared_state.now(), &self.isr_eligibility());
         self.publish_leader_state(inner);
         drop(guard);
+
         self.apply_effects(effects);
         self.wake_followers();
         Ok(())
-    }
-
-    /// Returns the result of an append that waits for all in-sync replicas, or `None` while it is pending.
-    pub fn replication_result(&self, append: Replication) -> Option<Result<(), ErrorCode>> {
-        let inner = self.inner.lock();
-        let Role::Leading(leadership) = &inner.role else { return Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)) };
-        if inner.leadership_period != append.leadership_period {
-            return Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
-        }
-        if leadership.high_watermark() < append.offset {
-            return None;
-        }
-        // All in-sync replicas have it. But there may now be fewer of them than the topic requires.
-        let has_min_isr = leadership.effective_min_isr() <= leadership.maximal_isr_size();
-        Some(if has_min_isr { Ok(()) } else { Err(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND) })
-    }
-
-    /// Registers `waiter` to be woken when [`Partition::replication_result`] may have a result for `append`.
-    pub fn wait_for_replication(&self, waiter: &Arc<Waiter>, append: Replication) {
-        self.commit_waiters.add(waiter, append.offset);
-    }
-
-    /// Waits until [`Partition::replication_result`] has a result, and returns it.
-    ///
-    /// # Errors
-    /// NOT_ENOUGH_REPLICAS_AFTER_APPEND, or NOT_LEADER_OR_FOLLOWER if another broker becomes the leader before the
-    /// result is known.
-    pub async fn await_replication(&self, append: Replication) -> Result<(), ErrorCode> {
-        if let Some(result) = self.replication_result(append) {
-            return result;
-        }
-        let waiter = Waiter::new();
-        loop {
-            self.wait_for_replication(&waiter, append);
-            if let Some(result) = self.replication_result(append) {
-                return result;
-            }
-            waiter.woken().await;
-        }
     }
 
     /// Returns the high watermark: the offset after the last committed record.
@@ -557,7 +434,7 @@ impl Partition {
         let start = inner.log.log_start_offset();
         match inner.log.leader_epochs().end_offset_for(epoch, inner.log.log_end_offset()) {
             // For a deleted epoch, the log start offset is returned instead of its end.
-            (known, end) if known >= 0 && end <= start => (epoch, start),
+            (found_epoch, end) if found_epoch >= 0 && end <= start => (epoch, start),
             found => found,
         }
     }
@@ -592,16 +469,19 @@ impl Partition {
         if inner.log.config().compact && !inner.log.config().delete {
             return Err(ErrorCode::POLICY_VIOLATION);
         }
+
         let offset = if offset == -1 { high_watermark } else { offset };
         if offset > high_watermark || offset < 0 {
             return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
         }
+
         let log_start_advanced = inner.log.delete_records(offset);
         let log_start = inner.log.log_start_offset();
         if log_start_advanced && matches!(&inner.role, Role::Leading(leadership) if !leadership.is_sole_replica()) {
             self.shared_state.note_log_start();
         }
         drop(inner);
+
         if log_start_advanced {
             // Followers must get the new log start offset.
             self.wake_followers();
@@ -638,14 +518,15 @@ impl Partition {
         self.with_leadership(|leadership| {
             leadership.set_min_in_sync_replicas(min_in_sync_replicas, &self.isr_eligibility())
         });
-        let before =
+
+        let previous =
             Throttled { as_leader: self.is_throttled_as_leader(), as_follower: self.is_throttled_as_follower() };
         self.set_throttled(throttled);
-        if before.as_leader {
-            // Throttled fetches may continue now, also because of a new rate.
+        if previous.as_leader {
+            // The throttle may have been lifted or its rate raised, so delayed fetches must check again.
             self.wake_followers();
         }
-        [before, throttled].iter().any(|throttled| *throttled != Throttled::default())
+        [previous, throttled].iter().any(|throttled| *throttled != Throttled::default())
     }
 
     fn set_throttled(&self, throttled: Throttled) {

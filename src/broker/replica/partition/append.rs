@@ -1,0 +1,165 @@
+//! The leader's write path: appending batches, and waiting for the ISR to replicate them (acks=all).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use strandline_common::ids::Timestamp;
+use strandline_log::{Admission, AppendError, AppendInfo, FirstBatch, Guard, Log};
+use strandline_metrics::traffic::Flow;
+use strandline_protocol::ErrorCode;
+
+use super::{NON_TRANSACTIONAL, Partition, Replication, Role};
+use crate::error::WriteError;
+use crate::isr::Leadership;
+use crate::waiters::Waiter;
+
+impl Partition {
+    /// Appends a producer's batches, all or none, and wakes the requests that wait for them.
+    ///
+    /// # Errors
+    /// [`WriteError`]. Nothing was appended.
+    pub fn append(&self, records: Bytes, now: Timestamp) -> Result<AppendInfo, WriteError> {
+        self.append_as_leader(records, NON_TRANSACTIONAL, now, false).map(|(appended, _)| appended)
+    }
+
+    /// As [`Partition::append`], but requires enough in-sync replicas. Returns what to wait for until all of them have
+    /// the batches, or `None` if they already do.
+    ///
+    /// # Errors
+    /// [`WriteError`]. Nothing was appended.
+    pub fn append_acks_all(
+        &self,
+        records: Bytes,
+        now: Timestamp,
+    ) -> Result<(AppendInfo, Option<Replication>), WriteError> {
+        self.append_as_leader(records, NON_TRANSACTIONAL, now, true)
+    }
+
+    /// Registers a transaction's first batch before the coordinator verifies it. Returns the guard for the append.
+    ///
+    /// # Errors
+    /// This broker is not the leader, or the log would reject the batch regardless of the verification.
+    pub fn begin_verification(&self, batch: FirstBatch, now: Timestamp) -> Result<Guard, WriteError> {
+        let mut inner = self.inner.lock();
+        match inner.role {
+            Role::Leading(_) => Ok(inner.log.begin_verification(batch, now)?),
+            Role::Following => Err(WriteError::NotLeader(self.leader_hint())),
+        }
+    }
+
+    /// Appends batches with explicit `options`. With `acks_all`, it enforces `min.insync.replicas` like
+    /// [`Partition::append_acks_all`].
+    ///
+    /// # Errors
+    /// [`WriteError`]. Nothing was appended.
+    pub fn append_as_leader(
+        &self,
+        records: Bytes,
+        options: Admission,
+        now: Timestamp,
+        acks_all: bool,
+    ) -> Result<(AppendInfo, Option<Replication>), WriteError> {
+        self.append_with(options, acks_all, |log| log.append(records, self.leader_epoch(), options, now))
+    }
+
+    /// Runs `append` if this broker may append, and passes its records on to the followers.
+    pub(crate) fn append_with(
+        &self,
+        options: Admission,
+        acks_all: bool,
+        append: impl FnOnce(&mut Log) -> Result<AppendInfo, AppendError>,
+    ) -> Result<(AppendInfo, Option<Replication>), WriteError> {
+        let stalls = &self.shared_state.stalls;
+        let (mut guard, lock_wait) = stalls.lock(&self.inner);
+        let inner = &mut *guard;
+        let Role::Leading(leadership) = &mut inner.role else {
+            return Err(WriteError::NotLeader(self.leader_hint()));
+        };
+        if inner.log.config().mirror_of.is_some() {
+            return self.refuse_as_mirror(&inner.log, options).map(|skipped| (skipped, None));
+        }
+
+        self.check_room(options.origin, acks_all)?;
+        let in_sync = leadership.isr_size();
+        let needed = leadership.effective_min_isr();
+        if acks_all && in_sync < needed {
+            return Err(WriteError::NotEnoughReplicas { in_sync, needed });
+        }
+
+        inner.log.replicated(leadership.high_watermark());
+        let appended = stalls.append(&mut inner.log, lock_wait, append)?;
+        let replication = Replication { offset: appended.last_offset + 1, leadership_period: inner.leadership_period };
+        let pending_replication = |leadership: &Leadership| {
+            let is_committed = leadership.high_watermark() >= replication.offset;
+            (!is_committed).then_some(replication)
+        };
+        if appended.duplicate {
+            // The log is unchanged, but a retry must not be acknowledged before the original batch is committed.
+            return Ok((appended, pending_replication(leadership)));
+        }
+
+        if let Some(traffic) = &self.traffic {
+            let record_count = appended.last_offset - appended.first_offset + 1;
+            traffic.add(Flow::RecordsIn, u64::try_from(record_count).unwrap_or(0));
+            traffic.add(Flow::BytesIn, appended.size as u64);
+        }
+
+        // Without followers there is no lag to measure, so skip reading the clock.
+        let now = if leadership.is_sole_replica() { Duration::ZERO } else { self.shared_state.now() };
+        let committable_end = self.committable(inner.log.log_end_offset());
+        let effects = leadership.handle_append(committable_end, now, &self.isr_eligibility());
+        let pending = pending_replication(leadership);
+        self.publish_leader_state(inner);
+        drop(guard);
+
+        // `apply_effects` wakes the followers only if the high watermark advanced.
+        if !effects.high_watermark_advanced {
+            self.wake_followers();
+        }
+        self.apply_effects(effects);
+        Ok((appended, pending))
+    }
+
+    /// Returns the result of an append that waits for all in-sync replicas, or `None` while it is pending.
+    pub fn replication_result(&self, append: Replication) -> Option<Result<(), ErrorCode>> {
+        let inner = self.inner.lock();
+        let Role::Leading(leadership) = &inner.role else { return Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)) };
+        if inner.leadership_period != append.leadership_period {
+            return Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+        }
+        if leadership.high_watermark() < append.offset {
+            return None;
+        }
+
+        // The append is committed, but the ISR may have shrunk below `min.insync.replicas` in the meantime.
+        let has_min_isr = leadership.effective_min_isr() <= leadership.maximal_isr_size();
+        Some(if has_min_isr { Ok(()) } else { Err(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND) })
+    }
+
+    /// Registers `waiter` to be woken when [`Partition::replication_result`] may have a result for `append`.
+    pub fn wait_for_replication(&self, waiter: &Arc<Waiter>, append: Replication) {
+        self.commit_waiters.add(waiter, append.offset);
+    }
+
+    /// Waits until [`Partition::replication_result`] has a result, and returns it.
+    ///
+    /// # Errors
+    /// NOT_ENOUGH_REPLICAS_AFTER_APPEND, or NOT_LEADER_OR_FOLLOWER if another broker becomes the leader before the
+    /// result is known.
+    pub async fn await_replication(&self, append: Replication) -> Result<(), ErrorCode> {
+        if let Some(result) = self.replication_result(append) {
+            return result;
+        }
+
+        let waiter = Waiter::new();
+        loop {
+            // Register before checking, so that a wakeup between the two steps is not lost.
+            self.wait_for_replication(&waiter, append);
+            if let Some(result) = self.replication_result(append) {
+                return result;
+            }
+            waiter.woken().await;
+        }
+    }
+}
