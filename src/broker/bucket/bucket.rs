@@ -281,7 +281,7 @@ impl Drop for Bucket {
 }
 
 impl Remote for Bucket {
-    fn hurry(&self) {
+    fn request_round(&self) {
         self.shared.files.lock().need_round(self.shared.clock.monotonic());
     }
 

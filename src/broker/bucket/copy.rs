@@ -66,8 +66,8 @@ impl LocalCopy {
         Ok(self.map.insert(map))
     }
 
-    pub(crate) fn kept(&self) -> Option<Kept> {
-        self.map.as_ref()?.kept()
+    pub(crate) fn weak_ref(&self) -> Option<Kept> {
+        self.map.as_ref()?.weak_ref()
     }
 
     pub(crate) fn close(&mut self) {

@@ -383,12 +383,12 @@ impl Map for BucketMap {
         Ok(if is_disk_small { Bytes::copy_from_slice(&bytes) } else { bytes })
     }
 
-    fn glance(&self, start: u64, len: usize) -> io::Result<Bytes> {
+    fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         let (map, position) = self.local(start)?;
-        map.glance(position, len)
+        map.sparse_slice(position, len)
     }
 
-    fn kept(&self) -> Option<Kept> {
-        self.user.inode.copy.lock().as_ref()?.kept()
+    fn weak_ref(&self) -> Option<Kept> {
+        self.user.inode.copy.lock().as_ref()?.weak_ref()
     }
 }

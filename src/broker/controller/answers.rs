@@ -59,7 +59,7 @@ impl Controller {
             };
             let ballot = election::ballot(&request);
             let is_rival =
-                self.core.peers.candidacy.lock().as_ref().zip(ballot).is_some_and(|(own, it)| own.refuses(it));
+                self.core.peers.candidacy.lock().as_ref().zip(ballot).is_some_and(|(own, it)| own.rejects_rival(it));
             let lost = self.core.lost_entry();
             if ballot.is_none() || is_rival || request.last_log_id < lost {
                 // This waits for the disk, so a vote that is being saved counts.
@@ -71,7 +71,7 @@ impl Controller {
             match self.core.raft().vote(request).await {
                 Ok(response) => {
                     if response.vote_granted {
-                        self.core.note_contact();
+                        self.core.record_contact();
                     }
                     wire::encode_vote_response(&response)
                 }
@@ -93,7 +93,7 @@ impl Controller {
                 Err(error) => return refuse(unreadable(&error)),
             };
             let committed = request.leader_commit;
-            if self.core.follows(&request.vote) {
+            if self.core.accepts_leader(&request.vote) {
                 // openraft responds when the disk has the entries. A slow disk is no reason for an election.
                 self.core.note_leader(leader, committed);
                 if wire::is_sign_of_life(&request) {

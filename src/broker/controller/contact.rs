@@ -71,7 +71,7 @@ impl Core {
         self.heard.lock().note(committed.is_some().then(|| position(committed)), applied, now);
         self.peers.forget_silences();
         *self.last_leader_contact.lock() = Some((id, now));
-        self.note_contact();
+        self.record_contact();
     }
 
     /// Returns the last time by which a majority had responded to this node as its leader.

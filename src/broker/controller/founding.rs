@@ -28,7 +28,7 @@ use strandline_metadata::{Image, MetadataRecord};
 use super::error::ControllerError;
 use super::snapshot::SnapshotId;
 use super::types::{StoredMembership, Voter, log_id, membership};
-use super::{Core, ended, snapshot};
+use super::{Core, quorum_stopped_error, snapshot};
 
 /// The pause before a node that did not answer is asked again.
 const REST: Duration = Duration::from_millis(20);
@@ -117,7 +117,7 @@ pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, Stora
 
 impl Core {
     /// Creates a new cluster, or leaves that to another voter.
-    pub(super) async fn found(self: &Arc<Self>) -> Result<(), ControllerError> {
+    pub(super) async fn bootstrap_quorum(self: &Arc<Self>) -> Result<(), ControllerError> {
         if self.identity.named.is_empty() {
             return self.initialize().await;
         }
@@ -152,7 +152,7 @@ impl Core {
             Ok(()) => Ok(()),
             // Another voter was faster.
             Err(error) if error.api_error().is_some() => Ok(()),
-            Err(error) => Err(ended(&self.store, &error)),
+            Err(error) => Err(quorum_stopped_error(&self.store, &error)),
         }
     }
 

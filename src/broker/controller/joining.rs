@@ -161,7 +161,7 @@ impl Core {
 
 /// Registers this node with the current leader, until the controller stops.
 pub(super) async fn join(core: Arc<Core>) {
-    let mut raised = core.raised.subscribe();
+    let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
     let (mut is_in, mut next, mut rest, mut logged) = (false, Next::Leader, REST.0, String::new());
     let mut wants_vote = core.joining.wants_vote || core.joining.wants_first_vote;
@@ -210,7 +210,7 @@ pub(super) async fn join(core: Arc<Core>) {
         tokio::select! {
             () = async { core.clock.sleep(pause.unwrap_or_default()).await }, if pause.is_some() => {}
             changed = metrics.changed() => if changed.is_err() {
-                let _ = raised.changed().await;
+                let _ = raft_restarted.changed().await;
                 metrics = core.raft().server_metrics();
             },
         }
@@ -273,7 +273,7 @@ impl Controller {
 impl Core {
     /// Adds a node as an observer, and as a voter if it requests a vote.
     async fn take_in(self: &Arc<Self>, sender: Voter, wants_vote: bool) -> Result<(), Refusal> {
-        self.deciding_term().ok_or_else(|| self.not_controller())?;
+        self.active_term().ok_or_else(|| self.not_controller())?;
         let id = sender.id;
         // The request may come from this node itself, if it is one of its own bootstrap servers.
         if sender == self.node {
@@ -313,7 +313,7 @@ impl Core {
     /// Updates this node's own address and log dir id in the log, if they have changed.
     async fn update_address(&self) -> Result<(), Refusal> {
         let known = self.voter(self.node.id);
-        if self.has_others() && self.deciding_term().is_some() && known.is_some_and(|known| known != self.node) {
+        if self.has_others() && self.active_term().is_some() && known.is_some_and(|known| known != self.node) {
             return self.add_observer(self.node.clone()).await;
         }
         Ok(())

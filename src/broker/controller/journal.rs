@@ -29,7 +29,7 @@ use std::path::PathBuf;
 
 use bytes::{Bytes, BytesMut};
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use strandline_log::fs::{Durability, SharedFs, read_file, remove_if_there, replace_file};
+use strandline_log::fs::{Durability, SharedFs, read_file, remove_if_exists, replace_file};
 use strandline_log::{FlushJob, Synced};
 use strandline_log::{Log, LogConfig, LogDir};
 use strandline_metadata::topic_name::METADATA_TOPIC;
@@ -485,7 +485,7 @@ impl Journal {
                 "the metadata log is truncated below its committed offset: it loses committed changes"
             );
             // If the file remains, the error is repeated at worst.
-            let _ = remove_if_there(self.fs.as_ref(), &self.log.dir().join(COMMITTED));
+            let _ = remove_if_exists(self.fs.as_ref(), &self.log.dir().join(COMMITTED));
         }
     }
 

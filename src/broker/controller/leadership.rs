@@ -12,7 +12,7 @@
 //!
 //! openraft does nothing else while it waits for the disk, and a disk that is busy with records can take a second to sync
 //! the log. So a leader then sends signs of life instead of heartbeats, and followers respond to them at once. If one
-//! operation of its disk takes longer than [`SLOWEST_DISK`], another node should lead. The leader resigns until the operation has
+//! operation of its disk takes longer than [`DISK_STALL_TIMEOUT`], another node should lead. The leader resigns until the operation has
 //! ended, even if the voters respond, because openraft cannot learn of a successor meanwhile.
 
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use super::types::{Vote, Voter, epoch};
 use super::{Core, election};
 
 /// How often to try to restart openraft after a disk failure, if no client requests a change.
-const REVIVAL: Duration = Duration::from_secs(1);
+const RESTART_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The quorum's leader, as far as this node knows.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -41,11 +41,11 @@ pub struct Leadership {
 }
 
 /// How long a leader may wait for one operation of its disk.
-pub(super) const SLOWEST_DISK: Duration = Duration::from_secs(5);
+pub(super) const DISK_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Core {
     /// Returns whether this node has accepted the leader of this vote or is about to, and its disk works.
-    pub(super) fn follows(&self, vote: &Vote) -> bool {
+    pub(super) fn accepts_leader(&self, vote: &Vote) -> bool {
         vote.committed && self.raft().server_metrics().borrow().vote <= *vote && self.store.failure.lock().is_none()
     }
 
@@ -57,14 +57,14 @@ impl Core {
     }
 
     /// Returns the term in which this node is the leader, if it may decide.
-    pub(super) fn deciding_term(&self) -> Option<u64> {
+    pub(super) fn active_term(&self) -> Option<u64> {
         let term = self.leading_term()?;
         let applied = *self.state.applied.borrow();
         applied.is_some_and(|applied| applied.leader_id.term == term).then_some(term)
     }
 
     /// Waits until this node is no longer the leader in `term`.
-    pub(super) async fn term_is_over(&self, term: u64) {
+    pub(super) async fn wait_for_term_end(&self, term: u64) {
         let mut metrics = self.raft().server_metrics();
         // An error means that openraft has stopped, and that ends the term too.
         let _ = metrics
@@ -73,26 +73,26 @@ impl Core {
     }
 
     /// Returns whether a majority has not responded for the length of an election.
-    fn is_left_alone(&self) -> bool {
+    fn has_lost_quorum(&self) -> bool {
         let silent = self.raft().data_metrics().borrow().millis_since_quorum_ack;
-        let patience = self.timing.election.1 * 2;
-        let is_silent = silent.is_some_and(|silent| u128::from(silent) > patience.as_millis());
-        self.peers.has_resigned() || is_silent && !self.is_followed_within(patience)
+        let quorum_timeout = self.timing.election.1 * 2;
+        let is_silent = silent.is_some_and(|silent| u128::from(silent) > quorum_timeout.as_millis());
+        self.peers.has_resigned() || is_silent && !self.quorum_acknowledged_within(quorum_timeout)
     }
 
     /// Returns whether a committed change has taken this node's vote. openraft would let it go on leading.
-    fn has_lost_vote(&self) -> bool {
+    fn is_removed_from_voters(&self) -> bool {
         let membership = self.raft().server_metrics().borrow().membership_config.clone();
         !membership.voter_ids().any(|id| id == self.node.id) && *self.state.applied.borrow() >= *membership.log_id()
     }
 
     /// Returns whether a majority responded within this time, also to signs of life.
-    fn is_followed_within(&self, time: Duration) -> bool {
+    fn quorum_acknowledged_within(&self, time: Duration) -> bool {
         self.is_majority(|id| self.peers.has_answered_within(id, time))
     }
 
     /// Returns whether a majority responded within this time, also to probes.
-    fn is_reached_within(&self, time: Duration) -> bool {
+    fn quorum_reachable_within(&self, time: Duration) -> bool {
         let is_probed = |id| self.peers.probed.lock().get(&id).is_some_and(|at| self.clock.monotonic() < *at + time);
         self.is_majority(|id| self.peers.has_answered_within(id, time) || is_probed(id))
     }
@@ -113,7 +113,7 @@ impl Core {
     }
 
     /// Shows the followers that this leader is alive: all of them, or only those that are silent.
-    fn show_life(self: &Arc<Core>, to_all: bool) {
+    fn send_keepalives(self: &Arc<Core>, to_all: bool) {
         let vote = self.raft().server_metrics().borrow().vote;
         if !vote.committed || vote.leader_id.voted_for != Some(self.node.id) {
             return;
@@ -121,7 +121,7 @@ impl Core {
         let is_silent = |voter: &Voter| !self.peers.has_answered_within(voter.id, self.timing.heartbeat * 2);
         for voter in self.other_voters().into_iter().filter(|voter| to_all || is_silent(voter)) {
             let core = self.clone();
-            self.spawn_request(async move { core.peers.show_life(&voter, vote).await });
+            self.spawn_request(async move { core.peers.send_keepalive(&voter, vote).await });
         }
     }
 
@@ -137,10 +137,10 @@ impl Core {
         }
     }
 
-    fn look(&self) -> Leadership {
+    fn current_leadership(&self) -> Leadership {
         // This must come first, because it borrows the metrics too. Two borrows at the same time would deadlock if
         // openraft wants to write the metrics in between.
-        let decides = self.deciding_term().filter(|_| self.bootstrap.lock().is_none() && !self.is_left_alone());
+        let decides = self.active_term().filter(|_| self.bootstrap.lock().is_none() && !self.has_lost_quorum());
         let decides = decides.filter(|_| !self.identity.is_in_doubt());
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
@@ -157,21 +157,21 @@ impl Core {
 
     /// Writes the initial records of a new cluster, if this node may decide.
     pub(super) async fn bootstrap(&self) -> Result<(), Refusal> {
-        let Some(records) = self.bootstrap.lock().clone().filter(|_| self.deciding_term().is_some()) else {
+        let Some(records) = self.bootstrap.lock().clone().filter(|_| self.active_term().is_some()) else {
             return Ok(());
         };
         let decide = move |image: &Image| {
             let is_new = *image == Image::default();
             Ok(((), if is_new { records } else { Vec::new() }))
         };
-        self.carry_out(decide).await?;
+        self.commit_change(decide).await?;
         *self.bootstrap.lock() = None;
         Ok(())
     }
 
     /// Publishes the current leader.
     pub(super) fn publish_leadership(&self) {
-        let seen = self.look();
+        let seen = self.current_leadership();
         let mut before = None;
         self.leadership.send_if_modified(|known| {
             let changed = *known != seen;
@@ -202,13 +202,13 @@ fn log_change(node: NodeId, before: &Leadership, seen: &Leadership) {
 }
 
 /// Watches the quorum until the controller stops: publishes the leader, and triggers snapshots that are due.
-pub(super) async fn follow(core: Arc<Core>) {
-    let mut raised = core.raised.subscribe();
+pub(super) async fn watch_quorum(core: Arc<Core>) {
+    let mut raft_restarted = core.raft_restarted.subscribe();
     let mut applied = core.state.applied.subscribe();
     let mut metrics = core.raft().server_metrics();
     loop {
-        if raised.has_changed().unwrap_or(false) {
-            raised.mark_unchanged();
+        if raft_restarted.has_changed().unwrap_or(false) {
+            raft_restarted.mark_unchanged();
             metrics = core.raft().server_metrics();
         }
         metrics.mark_unchanged();
@@ -220,8 +220,8 @@ pub(super) async fn follow(core: Arc<Core>) {
         let leads = core.leading_term().is_some();
         let waits_to_lead = leads && !core.leadership.borrow().is_us;
         tokio::select! {
-            changed = metrics.changed() => if changed.is_err() { ended(&core).await },
-            _ = raised.changed() => metrics = core.raft().server_metrics(),
+            changed = metrics.changed() => if changed.is_err() { wait_for_restart(&core).await },
+            _ = raft_restarted.changed() => metrics = core.raft().server_metrics(),
             _ = applied.changed(), if waits_to_lead => {}
             () = core.state.snapshot_due.notified() => {
                 // This fails only if the quorum has ended.
@@ -233,14 +233,14 @@ pub(super) async fn follow(core: Arc<Core>) {
 }
 
 /// Sends heartbeats while this node is the leader, until the controller stops.
-pub(super) async fn beat(core: Arc<Core>) {
-    let mut raised = core.raised.subscribe();
+pub(super) async fn send_heartbeats(core: Arc<Core>) {
+    let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
     // The disk operation that openraft waits for, and for how many heartbeats it has waited.
     let mut awaited = (0, 0);
     // For how many heartbeats no majority has responded. Time in which this process is paused does not count.
     let mut unanswered = 0u32;
-    let patience = core.timing.election.1 * 2;
+    let quorum_timeout = core.timing.election.1 * 2;
     loop {
         metrics.mark_unchanged();
         let leads = core.leading_term().is_some() && core.has_others();
@@ -249,25 +249,25 @@ pub(super) async fn beat(core: Arc<Core>) {
             core.peers.set_resigned(false);
         }
         tokio::select! {
-            _ = raised.changed() => metrics = core.raft().server_metrics(),
+            _ = raft_restarted.changed() => metrics = core.raft().server_metrics(),
             () = async { core.clock.sleep(core.timing.heartbeat).await }, if leads => {
                 let operation = core.store.awaited.load(Ordering::Relaxed);
                 awaited = (operation, if operation == awaited.0 { awaited.1 + 1 } else { 0 });
-                unanswered = if core.is_reached_within(patience) { 0 } else { unanswered.saturating_add(1) };
-                let hangs = operation != 0 && core.timing.heartbeat * awaited.1 >= SLOWEST_DISK;
-                core.peers.set_resigned(hangs || core.has_lost_vote() || core.timing.heartbeat * unanswered > patience);
+                unanswered = if core.quorum_reachable_within(quorum_timeout) { 0 } else { unanswered.saturating_add(1) };
+                let hangs = operation != 0 && core.timing.heartbeat * awaited.1 >= DISK_STALL_TIMEOUT;
+                core.peers.set_resigned(hangs || core.is_removed_from_voters() || core.timing.heartbeat * unanswered > quorum_timeout);
                 if core.peers.has_resigned() {
                     core.probe_voters();
                 } else if operation == 0 {
                     // This fails only if openraft has stopped.
                     let _ = core.raft().trigger().heartbeat().await;
-                    core.spawn(show_life_if_alive(core.clone()));
+                    core.spawn(send_keepalives_if_responsive(core.clone()));
                 } else {
-                    core.show_life(true);
+                    core.send_keepalives(true);
                 }
             }
             changed = metrics.changed(), if !leads => if changed.is_err() {
-                let _ = raised.changed().await;
+                let _ = raft_restarted.changed().await;
                 metrics = core.raft().server_metrics();
             },
         }
@@ -275,24 +275,24 @@ pub(super) async fn beat(core: Arc<Core>) {
 }
 
 /// Shows the silent followers that this leader is alive, if openraft is: otherwise another node must lead.
-async fn show_life_if_alive(core: Arc<Core>) {
+async fn send_keepalives_if_responsive(core: Arc<Core>) {
     let raft = core.raft();
     tokio::select! {
-        alive = raft.with_raft_state(|_| ()) => if alive.is_ok() { core.show_life(false) },
+        alive = raft.with_raft_state(|_| ()) => if alive.is_ok() { core.send_keepalives(false) },
         () = core.clock.sleep(core.timing.election.1) => {}
     }
 }
 
 /// Called after openraft has stopped. Waits until it was restarted, or restarts it.
-async fn ended(core: &Arc<Core>) {
-    let mut raised = core.raised.subscribe();
+async fn wait_for_restart(core: &Arc<Core>) {
+    let mut raft_restarted = core.raft_restarted.subscribe();
     core.publish_leadership();
     loop {
         tokio::select! {
-            _ = raised.changed() => return,
-            () = core.clock.sleep(REVIVAL) => {
-                let _turn = core.turn.lock().await;
-                if let Err(error) = core.revive().await {
+            _ = raft_restarted.changed() => return,
+            () = core.clock.sleep(RESTART_RETRY_INTERVAL) => {
+                let _turn = core.proposal_lock.lock().await;
+                if let Err(error) = core.restart_raft().await {
                     tracing::warn!(%error, "the metadata quorum cannot continue yet");
                 }
             }

@@ -113,7 +113,7 @@ struct Core {
     /// Replaced when openraft is restarted after a disk failure (`revival`).
     raft: RwLock<Raft>,
     /// Notified after each restart.
-    raised: watch::Sender<()>,
+    raft_restarted: watch::Sender<()>,
     config: Arc<Config>,
     clock: SharedClock,
     state: Arc<AppliedState>,
@@ -134,9 +134,9 @@ struct Core {
     /// Why the last rejected request of each node was rejected.
     rejected: Mutex<HashMap<NodeId, &'static str>>,
     /// Locked while a change is decided, written and applied, so that changes run one after another.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    proposal_lock: Arc<tokio::sync::Mutex<()>>,
     /// Locked during a membership change, because openraft rejects a second one at the same time.
-    members: tokio::sync::Mutex<()>,
+    membership_lock: tokio::sync::Mutex<()>,
     tasks: Shutdown,
     /// The initial records of a new cluster, until they are written.
     bootstrap: Mutex<Option<Vec<MetadataRecord>>>,
@@ -212,7 +212,7 @@ impl Controller {
             let peers = Arc::new(Peers::new(node.clone(), cluster_id.clone(), network, waits.clone(), &voters));
             let alone = is_first_voter && voters.len() == 1;
             let config = timing.openraft(alone)?;
-            let raft = revival::raise(node.id, &config, &peers, &store, &state).await?;
+            let raft = revival::start_raft(node.id, &config, &peers, &store, &state).await?;
             let core = Arc::new(Core {
                 leadership: watch::Sender::new(Leadership::default()),
                 cluster_id,
@@ -224,12 +224,12 @@ impl Controller {
                 heard: Mutex::new(Heard::new(waits.monotonic())),
                 rejected: Mutex::default(),
                 bootstrap: Mutex::new(is_first_voter.then(bootstrap)),
-                turn: Arc::default(),
-                members: tokio::sync::Mutex::default(),
+                proposal_lock: Arc::default(),
+                membership_lock: tokio::sync::Mutex::default(),
                 node,
                 voters,
                 raft: RwLock::new(raft),
-                raised: watch::Sender::new(()),
+                raft_restarted: watch::Sender::new(()),
                 config,
                 clock: waits,
                 state,
@@ -238,15 +238,15 @@ impl Controller {
                 timing,
                 tasks,
             });
-            core.spawn(leadership::follow(core.clone()));
-            core.spawn(leadership::beat(core.clone()));
-            core.spawn(election::stand(core.clone()));
+            core.spawn(leadership::watch_quorum(core.clone()));
+            core.spawn(leadership::send_heartbeats(core.clone()));
+            core.spawn(election::run_election_timer(core.clone()));
             core.spawn(joining::join(core.clone()));
             if is_new && is_first_voter {
-                core.found().await?;
+                core.bootstrap_quorum().await?;
             }
             core.lead_alone().await?;
-            core.bootstrap().await.map_err(|refusal| ended(&core.store, &refusal))?;
+            core.bootstrap().await.map_err(|refusal| quorum_stopped_error(&core.store, &refusal))?;
             core.publish_leadership();
             core.spawn(identity::watch(core.clone()));
             Ok(Arc::new(Controller { core }))
@@ -291,7 +291,7 @@ impl Controller {
             // In a separate task. If it were cancelled half-way, the next change would be decided on an image without this
             // one.
             self.core.spawn(async move {
-                let done = core.carry_out(decide).await;
+                let done = core.commit_change(decide).await;
                 let _ = sender.send(done);
             });
             tokio::select! {
@@ -413,18 +413,18 @@ impl Core {
     }
 
     /// Records that a request from a leader or candidate was accepted.
-    fn note_contact(&self) {
+    fn record_contact(&self) {
         *self.last_contact.lock() = self.clock.monotonic();
         self.contact.notify_one();
     }
 
-    async fn carry_out<T>(
+    async fn commit_change<T>(
         &self,
         decide: impl FnOnce(&Image) -> Result<(T, Vec<MetadataRecord>), Refusal>,
     ) -> Result<T, Refusal> {
-        let turn = self.turn.clone().lock_owned().await;
-        self.revive().await.map_err(|error| Refusal::new(ErrorCode::KAFKA_STORAGE_ERROR, error.to_string()))?;
-        let Some(term) = self.deciding_term() else { return Err(self.not_controller()) };
+        let turn = self.proposal_lock.clone().lock_owned().await;
+        self.restart_raft().await.map_err(|error| Refusal::new(ErrorCode::KAFKA_STORAGE_ERROR, error.to_string()))?;
+        let Some(term) = self.active_term() else { return Err(self.not_controller()) };
         let (answer, records) = decide(&self.state.image.read())?;
         if records.is_empty() {
             return Ok(answer);
@@ -435,12 +435,12 @@ impl Core {
         };
         let batch = batches::records_batch(&records, self.store.clock.now()).map_err(refuse)?;
         let proposal = Proposal { term, records: records.into(), batch };
-        let mut written = self.raft().client_write_ff(proposal).await.map_err(|error| self.stopped(&error))?;
+        let mut written = self.raft().client_write_ff(proposal).await.map_err(|error| self.stopped_error(&error))?;
         let written = tokio::select! {
             written = &mut written => written,
             // The next leader decides whether this change is applied. Later changes on this node are decided on that
             // leader's image.
-            () = self.term_is_over(term) => {
+            () = self.wait_for_term_end(term) => {
                 drop(turn);
                 written.await
             }
@@ -451,7 +451,7 @@ impl Core {
             Ok(Err(ClientWriteError::ForwardToLeader(_) | ClientWriteError::ChangeMembershipError(_))) => {
                 Err(self.not_controller())
             }
-            Err(_) => Err(self.stopped(&Fatal::Stopped)),
+            Err(_) => Err(self.stopped_error(&Fatal::Stopped)),
         }
     }
 
@@ -467,7 +467,7 @@ impl Core {
     }
 
     /// openraft has stopped, because the disk failed or the controller is shutting down.
-    fn stopped(&self, error: &Fatal<NodeId>) -> Refusal {
+    fn stopped_error(&self, error: &Fatal<NodeId>) -> Refusal {
         match self.store.failure.lock().clone() {
             Some(failure) => Refusal::new(ErrorCode::KAFKA_STORAGE_ERROR, failure),
             None if matches!(error, Fatal::Stopped) => {
@@ -479,7 +479,7 @@ impl Core {
 }
 
 /// Returns why the quorum has ended. If the storage failed, this is its error.
-fn ended(store: &Store, error: &dyn std::fmt::Display) -> ControllerError {
+fn quorum_stopped_error(store: &Store, error: &dyn std::fmt::Display) -> ControllerError {
     let failure = store.failure.lock().clone();
     ControllerError::Ended(failure.unwrap_or_else(|| error.to_string()))
 }

@@ -66,7 +66,7 @@ impl Core {
 
     fn refused(&self, error: &Changed) -> Refusal {
         match error {
-            RaftError::Fatal(error) => self.stopped(error),
+            RaftError::Fatal(error) => self.stopped_error(error),
             RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => self.not_controller(),
             RaftError::APIError(ClientWriteError::ChangeMembershipError(change)) => match change {
                 ChangeMembershipError::InProgress(_) => {
@@ -97,16 +97,16 @@ impl Core {
 
     /// Waits for earlier changes of the members. A leader that has lost its vote by one of them makes no further change.
     async fn begin_change(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, Refusal> {
-        let (alone, us) = (self.members.lock().await, self.node.id);
+        let (alone, us) = (self.membership_lock.lock().await, self.node.id);
         let raft = self.raft();
         let votes =
             raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().any(|id| id == us));
-        if votes.await == Ok(true) && self.deciding_term().is_some() { Ok(alone) } else { Err(self.not_controller()) }
+        if votes.await == Ok(true) && self.active_term().is_some() { Ok(alone) } else { Err(self.not_controller()) }
     }
 
     pub(super) fn add_voter(&self, voter: Voter, timeout: Duration) -> BoxFuture<'_, Result<(), Refusal>> {
         Box::pin(async move {
-            self.deciding_term().ok_or_else(|| self.not_controller())?;
+            self.active_term().ok_or_else(|| self.not_controller())?;
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
             if membership.voter_ids().any(|id| id == voter.id) {
                 let sentence = format!("node {} is a voter already", voter.id);

@@ -228,7 +228,7 @@ impl Peers {
     }
 
     /// Shows a follower that its leader is alive, and records its response. Waits for no disk.
-    pub(super) async fn show_life(&self, to: &Voter, vote: Vote) {
+    pub(super) async fn send_keepalive(&self, to: &Voter, vote: Vote) {
         let to = self.located(to);
         let message = wire::encode_append(self.way(&to), &wire::sign_of_life(vote));
         let response = self.network.append(&to, message).await;

@@ -76,7 +76,7 @@ impl QuorumTiming {
             election_timeout_max: millis(self.election.1),
             install_snapshot_timeout: millis(self.request),
             snapshot_policy: SnapshotPolicy::Never,
-            // `election::stand` starts elections. openraft draws each node's random time only once, so two nodes with
+            // `election::run_election_timer` starts elections. openraft draws each node's random time only once, so two nodes with
             // similar times would split the votes again and again.
             enable_elect: false,
             max_in_snapshot_log_to_keep: if alone { 0 } else { KEPT_FOR_OTHERS },

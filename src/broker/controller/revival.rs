@@ -19,10 +19,10 @@ use super::network::{Peers, Ways};
 use super::state_machine::{AppliedState, StateMachine};
 use super::storage::{LogStore, Store};
 use super::types::Raft;
-use super::{Core, ended};
+use super::{Core, quorum_stopped_error};
 
 /// Starts openraft with the existing state.
-pub(super) async fn raise(
+pub(super) async fn start_raft(
     node: NodeId,
     config: &Arc<Config>,
     peers: &Arc<Peers>,
@@ -35,12 +35,12 @@ pub(super) async fn raise(
     }
     let machine = StateMachine { state: state.clone(), store: store.clone() };
     let raft = Raft::new(node, config.clone(), Ways(peers.clone()), LogStore(store.clone()), machine).await;
-    raft.map_err(|error| ended(store, &error))
+    raft.map_err(|error| quorum_stopped_error(store, &error))
 }
 
 impl Core {
-    /// Restarts openraft after a storage failure. The caller must hold `turn`, so that only one task does this.
-    pub(super) async fn revive(&self) -> Result<(), ControllerError> {
+    /// Restarts openraft after a storage failure. The caller must hold `proposal_lock`, so that only one task does this.
+    pub(super) async fn restart_raft(&self) -> Result<(), ControllerError> {
         if self.store.failure.lock().is_none() || self.tasks.has_begun() {
             return Ok(());
         }
@@ -50,9 +50,9 @@ impl Core {
         in_place(|| self.store.journal.lock().mend(self.store.clock.now())).inspect_err(|error| {
             self.store.failed(error);
         })?;
-        let raft = raise(self.node.id, &self.config, &self.peers, &self.store, &self.state).await?;
+        let raft = start_raft(self.node.id, &self.config, &self.peers, &self.store, &self.state).await?;
         *self.raft.write() = raft;
-        self.raised.send_replace(());
+        self.raft_restarted.send_replace(());
         self.lead_alone().await
     }
 
@@ -65,21 +65,24 @@ impl Core {
                 state.vote_ref().leader_id.voted_for == Some(us) && state.server_state != ServerState::Follower;
             voters.voter_ids().eq([us]).then_some(is_elected)
         });
-        match alone.await.map_err(|error| ended(&self.store, &error))? {
+        match alone.await.map_err(|error| quorum_stopped_error(&self.store, &error))? {
             None => return Ok(()),
             // It was elected when the cluster was created.
             Some(true) => {}
-            Some(false) => raft.trigger().elect().await.map_err(|error| ended(&self.store, &error))?,
+            Some(false) => raft.trigger().elect().await.map_err(|error| quorum_stopped_error(&self.store, &error))?,
         }
         let (mut applied, mut metrics) = (self.state.applied.subscribe(), raft.metrics());
-        while self.deciding_term().is_none() {
+        while self.active_term().is_none() {
             if metrics.borrow_and_update().running_state.is_err() {
-                return Err(ended(&self.store, &"this controller did not become the leader of its own quorum"));
+                return Err(quorum_stopped_error(
+                    &self.store,
+                    &"this controller did not become the leader of its own quorum",
+                ));
             }
             tokio::select! {
                 _ = applied.changed() => {}
                 changed = metrics.changed() => {
-                    changed.map_err(|_| ended(&self.store, &"this controller did not become the leader of its own \
+                    changed.map_err(|_| quorum_stopped_error(&self.store, &"this controller did not become the leader of its own \
                                                              quorum"))?;
                 }
             }

@@ -20,7 +20,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
-use strandline_log::fs::{FileSystem, OpenMode, read_file, remove_if_there, with_suffix};
+use strandline_log::fs::{FileSystem, OpenMode, read_file, remove_if_exists, with_suffix};
 use strandline_metadata::{Image, MetadataRecord};
 use strandline_record::{BatchBuilder, BatchOptions, ControlType, batches};
 
@@ -217,7 +217,7 @@ pub(super) fn newest(fs: &dyn FileSystem, dir: &Path) -> Result<Option<(Snapshot
         .filter(|entry| !entry.is_dir)
     {
         if entry.name.ends_with(PART) {
-            remove_if_there(fs, &dir.join(&entry.name)).map_err(failed(&entry.name))?;
+            remove_if_exists(fs, &dir.join(&entry.name)).map_err(failed(&entry.name))?;
         }
         newest = newest.max(SnapshotId::of(&entry.name));
     }
@@ -235,7 +235,7 @@ pub(super) fn read(fs: &dyn FileSystem, dir: &Path, id: SnapshotId) -> Result<Op
 pub(super) fn remove_older(fs: &dyn FileSystem, dir: &Path, id: SnapshotId) -> Result<(), ControllerError> {
     for entry in fs.list(dir).map_err(failed("the metadata log directory"))? {
         if SnapshotId::of(&entry.name).is_some_and(|other| other < id) {
-            remove_if_there(fs, &dir.join(&entry.name)).map_err(failed(&entry.name))?;
+            remove_if_exists(fs, &dir.join(&entry.name)).map_err(failed(&entry.name))?;
         }
     }
     Ok(())

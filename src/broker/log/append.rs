@@ -102,7 +102,7 @@ impl Log {
         admission: impl Into<Admission>,
         now: Timestamp,
     ) -> Result<AppendInfo, AppendError> {
-        self.append_frames(&mut frames(&batches), leader_epoch, admission.into(), now)
+        self.append_frames(&mut split_frames(&batches), leader_epoch, admission.into(), now)
     }
 
     /// Appends single batches of several requests as [`Log::append`] does, and leaves the log as if each had come alone.
@@ -116,7 +116,7 @@ impl Log {
         admission: Admission,
         now: Timestamp,
     ) -> Result<AppendInfo, AppendError> {
-        self.mend()?;
+        self.prepare_for_write()?;
         let size = batches.iter().map(Bytes::len).sum();
         let newest = batches.iter().filter_map(|frame| parse(frame).ok()).map(|batch| batch.max_timestamp()).max();
         let segment = self.active_segment().clone();
@@ -133,7 +133,7 @@ impl Log {
         admission: Admission,
         now: Timestamp,
     ) -> Result<AppendInfo, AppendError> {
-        self.mend()?;
+        self.prepare_for_write()?;
         let append_time = match self.config.timestamp_type {
             TimestampType::LogAppendTime => now,
             TimestampType::CreateTime => -1,
@@ -143,11 +143,11 @@ impl Log {
         let mut producers: Vec<ProducerBatch> = Vec::new();
         let mut scratch = Vec::new();
         for frame in frames {
-            let frame = self.admit(frame?, admission.origin, now, &mut scratch)?;
+            let frame = self.validate_and_convert(frame?, admission.origin, now, &mut scratch)?;
             let batch = parse(&frame)?;
             let last_offset = next + i64::from(batch.last_offset_delta());
             let producer = producer_batch(&batch, next);
-            let marker = marker(&batch)?;
+            let marker = end_txn_marker(&batch)?;
             if let Some(producer) = &producer
                 && let Verdict::Duplicate(known) = self.check_producer(producer, marker, &producers, admission)?
             {
@@ -191,13 +191,13 @@ impl Log {
     /// # Errors
     /// If it fails, nothing was appended.
     pub fn append_as_follower(&mut self, batches: Bytes, now: Timestamp) -> Result<AppendInfo, AppendError> {
-        self.mend()?;
+        self.prepare_for_write()?;
         let mut planned: Vec<Planned> = Vec::new();
         let mut next = self.log_end;
-        for frame in frames(&batches) {
+        for frame in split_frames(&batches) {
             let frame = frame?;
             let batch = parse(&frame)?;
-            batch.verify_crc().map_err(corrupt)?;
+            batch.verify_crc().map_err(corruption_error)?;
             let (base_offset, last_offset) = (batch.base_offset(), batch.last_offset());
             if base_offset < next || last_offset < base_offset {
                 return Err(AppendError::UnexpectedOffset { offset: base_offset, expected: next });
@@ -210,7 +210,7 @@ impl Log {
                 leader_epoch,
                 max_timestamp: batch.max_timestamp(),
                 producer: producer_batch(&batch, base_offset),
-                marker: marker(&batch)?,
+                marker: end_txn_marker(&batch)?,
                 frame,
             });
             next = last_offset + 1;
@@ -234,13 +234,13 @@ impl Log {
         leader_epoch: LeaderEpoch,
         now: Timestamp,
     ) -> Result<u64, AppendError> {
-        self.mend()?;
+        self.prepare_for_write()?;
         let (mut pieces, mut size): (Vec<Vec<Planned>>, u64) = (Vec::new(), 0);
         let (mut next, mut records, mut scratch) = (self.log_end, 0, Vec::new());
-        for frame in frames(batches) {
+        for frame in split_frames(batches) {
             let frame = frame?;
             let batch = parse(&frame)?;
-            check_mirrored(&batch, next, &mut scratch)?;
+            check_mirrored_batch(&batch, next, &mut scratch)?;
             let (base_offset, last_offset) = (batch.base_offset(), batch.last_offset());
             (next, records) = (last_offset + 1, records + u64::from(batch.record_count().unsigned_abs()));
             size += frame.len() as u64;
@@ -297,32 +297,38 @@ impl Log {
 
     /// Checks a batch against the topic's configuration and returns the frame to write. It is the received frame,
     /// unless the topic requires another compression or its own timestamps.
-    fn admit(&self, frame: Bytes, origin: Origin, now: Timestamp, scratch: &mut Vec<u8>) -> Result<Bytes, AppendError> {
+    fn validate_and_convert(
+        &self,
+        frame: Bytes,
+        origin: Origin,
+        now: Timestamp,
+        scratch: &mut Vec<u8>,
+    ) -> Result<Bytes, AppendError> {
         let batch = parse(&frame)?;
         let limit = self.config.max_message_bytes;
         let too_large = |size| AppendError::MessageTooLarge { size, limit };
         if batch.size_in_bytes() > limit {
             return Err(too_large(batch.size_in_bytes()));
         }
-        batch.verify_crc().map_err(corrupt)?;
+        batch.verify_crc().map_err(corruption_error)?;
         if origin == Origin::Client {
-            check_client(&batch)?;
+            check_client_batch(&batch)?;
         }
         let codec = match batch.codec() {
             Err(BatchError::UnknownCodec { codec, .. }) => return Err(AppendError::UnsupportedCompression(codec)),
-            codec => codec.map_err(refused)?,
+            codec => codec.map_err(validation_error)?,
         };
-        let survey = batch.validate(DECOMPRESSED_LIMIT, scratch).map_err(refused)?;
+        let survey = batch.validate(DECOMPRESSED_LIMIT, scratch).map_err(validation_error)?;
         if survey.first_null_key.is_some() && self.config.compact && !batch.is_control() {
             let message =
                 format!("Compacted topic cannot accept message without key in topic partition {}.", self.partition);
-            return Err(AppendError::InvalidRecord { record_errors: without_key(&batch, &message), message });
+            return Err(AppendError::InvalidRecord { record_errors: missing_key_errors(&batch, &message), message });
         }
         let mut written = frame.clone();
         if let Some(compression) = self.config.compression.filter(|wanted| wanted.codec() != codec)
             && !batch.is_control()
         {
-            written = batch.recompressed(compression, DECOMPRESSED_LIMIT).map_err(refused)?;
+            written = batch.recompressed(compression, DECOMPRESSED_LIMIT).map_err(validation_error)?;
             if written.len() > limit {
                 return Err(too_large(written.len()));
             }
@@ -358,11 +364,11 @@ impl Log {
         } else {
             return Ok(());
         };
-        Err(AppendError::InvalidTimestamp { record_errors: self.out_of_range(batch, from, to), message })
+        Err(AppendError::InvalidTimestamp { record_errors: self.timestamp_errors(batch, from, to), message })
     }
 
     /// Returns an error for each record whose timestamp is out of range. Only called when there are such records.
-    fn out_of_range(&self, batch: &Batch<'_>, from: Timestamp, to: Timestamp) -> Vec<RecordError> {
+    fn timestamp_errors(&self, batch: &Batch<'_>, from: Timestamp, to: Timestamp) -> Vec<RecordError> {
         let Ok(body) = batch.body(DECOMPRESSED_LIMIT) else { return Vec::new() };
         let records = body.iter().filter_map(Result::ok).enumerate();
         let blamed = records.filter(|(_, record)| record.timestamp != -1 && !(from..=to).contains(&record.timestamp));
@@ -388,7 +394,7 @@ impl Log {
             parts.push(IoSlice::new(&batch.frame[batch.prefix.len()..]));
         }
         segment.write(&mut parts).map_err(|failure| {
-            self.torn = failure.broken;
+            self.torn = failure.has_torn_tail;
             self.unsynced_removal = true;
             StorageError::io("appending to", &segment.path())(failure.source)
         })?;
@@ -408,13 +414,13 @@ impl Log {
                 last_offset: batch.last_offset,
                 max_timestamp: batch.max_timestamp,
             };
-            segment.note(&info, indexed);
+            segment.index_batch(&info, indexed);
             self.active.since_index = if indexed { size } else { self.active.since_index + size };
             position += size as u64;
             self.epochs.assign(batch.leader_epoch, batch.base_offset);
             // The batch is written, but its producer state is not: the log must be reopened before anything else is
             // appended.
-            self.note_producer(batch, now).inspect_err(|_| self.failed = true)?;
+            self.update_producer_state(batch, now).inspect_err(|_| self.failed = true)?;
         }
         self.log_end = self.segments_end(&planned);
         segment.publish(position);
@@ -435,7 +441,7 @@ impl Log {
         planned.last().map_or(self.log_end, |batch| batch.last_offset + 1)
     }
 
-    fn note_producer(&mut self, batch: &Planned, now: Timestamp) -> Result<(), StorageError> {
+    fn update_producer_state(&mut self, batch: &Planned, now: Timestamp) -> Result<(), StorageError> {
         if let Some(producer) = batch.producer.filter(|producer| producer.transactional) {
             self.verifications.appended(producer.producer_id, producer.epoch, batch.marker.is_some());
         }
@@ -457,7 +463,7 @@ impl Log {
                     let last_stable_offset = self.producers.first_open_txn().unwrap_or(batch.last_offset + 1);
                     let aborted = AbortedTxn::new(done, last_stable_offset);
                     transaction_index::append(&self.handles, &self.dir, self.active_segment().base_offset(), &aborted)?;
-                    self.active_segment().note_aborted();
+                    self.active_segment().mark_has_aborted();
                     self.shared.aborted.write().push(aborted);
                 }
             }
@@ -468,7 +474,7 @@ impl Log {
 }
 
 /// Returns an error for each record without a key, so that a client retries the other records.
-fn without_key(batch: &Batch<'_>, message: &str) -> Vec<RecordError> {
+fn missing_key_errors(batch: &Batch<'_>, message: &str) -> Vec<RecordError> {
     let Ok(body) = batch.body(DECOMPRESSED_LIMIT) else { return Vec::new() };
     let records = (0..).zip(body.iter().filter_map(Result::ok));
     let without = records.filter(|(_, record)| record.key.is_none());
@@ -476,7 +482,7 @@ fn without_key(batch: &Batch<'_>, message: &str) -> Vec<RecordError> {
 }
 
 /// Iterates over the whole frames in `bytes`. Each one is a slice of `bytes`.
-fn frames(bytes: &Bytes) -> impl Iterator<Item = Result<Bytes, AppendError>> + '_ {
+fn split_frames(bytes: &Bytes) -> impl Iterator<Item = Result<Bytes, AppendError>> + '_ {
     let mut at = 0;
     std::iter::from_fn(move || {
         if at >= bytes.len() {
@@ -493,18 +499,18 @@ fn frames(bytes: &Bytes) -> impl Iterator<Item = Result<Bytes, AppendError>> + '
 fn parse(bytes: &[u8]) -> Result<Batch<'_>, AppendError> {
     Batch::parse(bytes).map_err(|error| match error {
         BatchError::Magic { magic, .. } => AppendError::UnsupportedMagic(magic),
-        error => corrupt(error),
+        error => corruption_error(error),
     })
 }
 
-fn corrupt(error: BatchError) -> AppendError {
+fn corruption_error(error: BatchError) -> AppendError {
     AppendError::CorruptMessage(error.to_string())
 }
 
 /// Converts the error: a batch that is complete but has invalid content is an invalid record.
-fn refused(error: BatchError) -> AppendError {
+fn validation_error(error: BatchError) -> AppendError {
     if error.is_corrupt() {
-        return corrupt(error);
+        return corruption_error(error);
     }
     let message = error.to_string();
     let record_errors = match error {
@@ -515,7 +521,7 @@ fn refused(error: BatchError) -> AppendError {
 }
 
 /// Checks the rules for producers that hold for every topic.
-fn check_client(batch: &Batch<'_>) -> Result<(), AppendError> {
+fn check_client_batch(batch: &Batch<'_>) -> Result<(), AppendError> {
     let message = if batch.base_offset() != 0 {
         format!("the base offset of a produced batch is {}: it must be 0", batch.base_offset())
     } else if batch.is_control() {
@@ -534,12 +540,12 @@ fn check_client(batch: &Batch<'_>) -> Result<(), AppendError> {
 }
 
 /// Checks a batch of a mirror for a log that ends at `end`. Compaction may have removed any of its records.
-fn check_mirrored(batch: &Batch<'_>, end: Offset, scratch: &mut Vec<u8>) -> Result<(), AppendError> {
+fn check_mirrored_batch(batch: &Batch<'_>, end: Offset, scratch: &mut Vec<u8>) -> Result<(), AppendError> {
     let invalid = |message: &str| {
         let message = format!("the batch of a mirror at offset {} {message}", batch.base_offset());
         Err(AppendError::InvalidRecord { record_errors: Vec::new(), message })
     };
-    batch.verify_crc().map_err(corrupt)?;
+    batch.verify_crc().map_err(corruption_error)?;
     if batch.has_producer_id() || batch.is_transactional() || batch.is_control() {
         return invalid("must have no producer id, and belong to no transaction");
     }
@@ -547,11 +553,11 @@ fn check_mirrored(batch: &Batch<'_>, end: Offset, scratch: &mut Vec<u8>) -> Resu
         return invalid(&format!("must have ascending offsets from {end} on"));
     }
     if i64::from(batch.record_count()) == i64::from(batch.last_offset_delta()) + 1 {
-        return batch.validate(DECOMPRESSED_LIMIT, scratch).map(drop).map_err(refused);
+        return batch.validate(DECOMPRESSED_LIMIT, scratch).map(drop).map_err(validation_error);
     }
     let (mut next, mut count) = (batch.base_offset(), 0);
-    for record in batch.body(DECOMPRESSED_LIMIT).map_err(refused)?.iter() {
-        let offset = record.map_err(refused)?.offset;
+    for record in batch.body(DECOMPRESSED_LIMIT).map_err(validation_error)?.iter() {
+        let offset = record.map_err(validation_error)?.offset;
         if !(next..=batch.last_offset()).contains(&offset) {
             return invalid("must have records with ascending offsets within its own");
         }
@@ -575,6 +581,6 @@ pub(super) fn producer_batch(batch: &Batch<'_>, base_offset: Offset) -> Option<P
 }
 
 /// Returns the transaction marker in a control batch.
-fn marker(batch: &Batch<'_>) -> Result<Option<EndTxnMarker>, AppendError> {
-    if batch.is_control() { EndTxnMarker::read(batch).map_err(refused) } else { Ok(None) }
+fn end_txn_marker(batch: &Batch<'_>) -> Result<Option<EndTxnMarker>, AppendError> {
+    if batch.is_control() { EndTxnMarker::read(batch).map_err(validation_error) } else { Ok(None) }
 }

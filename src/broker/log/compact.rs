@@ -35,7 +35,7 @@ use strandline_common::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
 use super::config::LogConfig;
 use super::error::StorageError;
 use super::fs::handles::Handles;
-use super::fs::{Durability, remove_if_there, with_suffix};
+use super::fs::{Durability, remove_if_exists, with_suffix};
 use super::log::Log;
 use super::producer_snapshot;
 use super::producer_state::ProducerEntry;
@@ -206,7 +206,7 @@ impl Log {
         let same = current.is_some_and(|current| current.iter().zip(&cleaned.old).all(|(a, b)| Arc::ptr_eq(a, b)));
         let (true, Some(range), false) = (same, range, self.closed || self.failed) else {
             let path = &cleaned.path;
-            remove_if_there(self.handles.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
+            remove_if_exists(self.handles.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
             return Ok(None);
         };
         if self.active_segment().size() == 0 {
@@ -258,7 +258,7 @@ impl Log {
         };
         let segment = steps().map_err(StorageError::io("swapping in", &path))?;
         if !aborted.is_empty() {
-            segment.note_aborted();
+            segment.mark_has_aborted();
         }
         self.shared.aborted.write().retain(|txn| !emptied.contains(&txn.last_offset));
         Ok(segment)
@@ -272,7 +272,7 @@ impl Log {
         let snapshots = files.iter().filter_map(|file| producer_snapshot::offset_of(&file.name));
         for path in snapshots.filter(|offset| *offset <= marker).flat_map(|at| producer_snapshot::files(&self.dir, at))
         {
-            remove_if_there(fs, &path).map_err(StorageError::io("removing", &path))?;
+            remove_if_exists(fs, &path).map_err(StorageError::io("removing", &path))?;
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
 
 use super::error::StorageError;
 use super::fs::names::create_folder;
-use super::fs::{FileSystem, OpenMode, copy_file, remove_if_there, share_or_copy};
+use super::fs::{FileSystem, OpenMode, copy_file, remove_if_exists, share_or_copy};
 use super::leader_epoch::{self, LeaderEpochs};
 use super::log::{Log, View};
 use super::segment::{self, INDEX, LOG, SUFFIXES, Segment, TIME_INDEX, TXN_INDEX};
@@ -183,7 +183,7 @@ fn write_closed(fs: &dyn FileSystem, segment: &Arc<Segment>, dir: &Path, earlier
         if !is_missing && segment.paths() == sources && is_whole()? {
             return Ok(copied);
         }
-        targets.iter().try_for_each(|target| remove_if_there(fs, target))?;
+        targets.iter().try_for_each(|target| remove_if_exists(fs, target))?;
     }
     let bytes = segment.slice(0, segment.size())?;
     fs.open(&targets[0], OpenMode::Fresh)?.write_at(0, &mut [IoSlice::new(&bytes)])?;

@@ -26,7 +26,7 @@ use super::config::LogConfig;
 use super::error::{RecoveryReport, StorageError};
 use super::fs::handles::Handles;
 use super::fs::names::NameRules;
-use super::fs::{Durability, FileLock, FileSystem, holder_text, read_file, remove_if_there, replace_file};
+use super::fs::{Durability, FileLock, FileSystem, read_file, read_lock_holder, remove_if_exists, replace_file};
 use super::log::{Log, LogOptions};
 use super::meta_properties::MetaProperties;
 use super::partition_metadata;
@@ -69,7 +69,7 @@ impl DeletedLog {
     /// # Errors
     /// Remaining files are removed when the log dir is opened next.
     pub fn delete(&self) -> Result<(), StorageError> {
-        self.segments.iter().for_each(|segment| segment.removed());
+        self.segments.iter().for_each(|segment| segment.mark_removed());
         self.handles.fs().remove_dir_all(&self.dir).map_err(StorageError::io("removing", &self.dir))
     }
 }
@@ -86,7 +86,7 @@ impl LogDir {
         let path = root.join(LOCK);
         let lock = match fs.lock(&path) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                let holder = holder_text(fs.as_ref(), &path);
+                let holder = read_lock_holder(fs.as_ref(), &path);
                 return Err(StorageError::Locked { path: root.to_owned(), holder });
             }
             lock => lock.map_err(StorageError::io("locking", &path))?,
@@ -132,7 +132,7 @@ impl LogDir {
         // Kafka wrote an empty file once.
         let content = serde_json::from_slice::<serde_json::Value>(&text).ok();
         self.previous_broker_epoch = content.and_then(|content| content.get("brokerEpoch")?.as_i64());
-        remove_if_there(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
+        remove_if_exists(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
         self.fs().sync_dir(&self.root).map_err(StorageError::io("syncing", &self.root))
     }
 

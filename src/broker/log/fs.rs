@@ -149,7 +149,7 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
 /// were when the last confirmed round began, so only the last segment of a log can be incomplete.
 pub trait Remote: Send + Sync {
     /// Lets the next round begin soon, because a request waits for it.
-    fn hurry(&self);
+    fn request_round(&self);
     /// Waits until all changes before this call are stored. Fails if they never will be.
     fn stored(&self) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
     /// Sets the function that is called before each round.
@@ -203,12 +203,12 @@ pub trait Map: fmt::Debug + Send + Sync {
     /// the file will not shrink below them. A range outside of the map is an error.
     fn slice(&self, start: u64, len: usize) -> io::Result<Bytes>;
     /// As [`Map::slice`], for a reader that reads only a few bytes of a long range.
-    fn glance(&self, start: u64, len: usize) -> io::Result<Bytes> {
+    fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         self.slice(start, len)
     }
     /// Returns a weak reference that is valid as long as the map or a slice of it exists, or `None` if slices are
     /// copies.
-    fn kept(&self) -> Option<Kept> {
+    fn weak_ref(&self) -> Option<Kept> {
         None
     }
 }
@@ -234,12 +234,12 @@ pub fn read_file(fs: &dyn FileSystem, path: &Path, limit: usize) -> io::Result<O
 }
 
 /// How many bytes [`copy_file`] holds in memory.
-const COPIED_AT_ONCE: usize = 1 << 20;
+const COPY_BUFFER_BYTES: usize = 1 << 20;
 
 /// Copies the first `len` bytes of a file to a new one. Returns an error if it is shorter.
 pub fn copy_file(fs: &dyn FileSystem, from: &Path, to: &Path, len: u64) -> io::Result<()> {
     let (source, target) = (fs.open(from, OpenMode::Read)?, fs.open(to, OpenMode::Fresh)?);
-    let mut buffer = vec![0; COPIED_AT_ONCE.min(usize::try_from(len).unwrap_or(COPIED_AT_ONCE))];
+    let mut buffer = vec![0; COPY_BUFFER_BYTES.min(usize::try_from(len).unwrap_or(COPY_BUFFER_BYTES))];
     let mut at = 0;
     while at < len {
         let most = usize::try_from(len - at).unwrap_or(buffer.len()).min(buffer.len());
@@ -255,24 +255,24 @@ pub fn copy_file(fs: &dyn FileSystem, from: &Path, to: &Path, len: u64) -> io::R
 }
 
 /// How many bytes at the start and the end of two files of the same size are compared.
-const COMPARED: u64 = 4096;
+const COMPARED_BYTES: u64 = 4096;
 
 /// Creates a file that uses the space of a closed one: a file with the same blocks, or else a second name.
-fn share(fs: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
+fn reflink_or_link(fs: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
     fs.reflink(from, to).or_else(|_| fs.link(from, to))
 }
 
-/// Creates the file `to` with the content of a closed one. It uses the space of that file if it can, or else of `twin` if
+/// Creates the file `to` with the content of a closed one. It uses the space of that file if it can, or else of `existing_copy` if
 /// that has the same content. Otherwise the file is copied. Returns the number of copied bytes.
-pub fn share_or_copy(fs: &dyn FileSystem, from: &Path, to: &Path, twin: Option<&Path>) -> io::Result<u64> {
-    match share(fs, from, to) {
+pub fn share_or_copy(fs: &dyn FileSystem, from: &Path, to: &Path, existing_copy: Option<&Path>) -> io::Result<u64> {
+    match reflink_or_link(fs, from, to) {
         Ok(()) => Ok(0),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => Err(error),
         Err(_) => {
             let len = fs.stat(from)?.ok_or(io::ErrorKind::NotFound)?.len;
-            if let Some(twin) = twin
-                && is_twin(fs, from, twin, len).unwrap_or(false)
-                && share(fs, twin, to).is_ok()
+            if let Some(existing_copy) = existing_copy
+                && is_same_segment(fs, from, existing_copy, len).unwrap_or(false)
+                && reflink_or_link(fs, existing_copy, to).is_ok()
             {
                 return Ok(0);
             }
@@ -282,13 +282,13 @@ pub fn share_or_copy(fs: &dyn FileSystem, from: &Path, to: &Path, twin: Option<&
 }
 
 /// Returns whether two segments of the same name are equal: compaction changes the size, or the batches at an end.
-fn is_twin(fs: &dyn FileSystem, one: &Path, other: &Path, len: u64) -> io::Result<bool> {
+fn is_same_segment(fs: &dyn FileSystem, one: &Path, other: &Path, len: u64) -> io::Result<bool> {
     if fs.stat(other)?.is_none_or(|stat| stat.len != len) {
         return Ok(false);
     }
     let (one, other) = (fs.open(one, OpenMode::Read)?, fs.open(other, OpenMode::Read)?);
-    let mut bytes = [vec![0; COMPARED as usize], vec![0; COMPARED as usize]];
-    for at in [0, len.saturating_sub(COMPARED)] {
+    let mut bytes = [vec![0; COMPARED_BYTES as usize], vec![0; COMPARED_BYTES as usize]];
+    for at in [0, len.saturating_sub(COMPARED_BYTES)] {
         let [ours, theirs] = &mut bytes;
         if one.read_at(at, ours)? != other.read_at(at, theirs)? || ours != theirs {
             return Ok(false);
@@ -302,15 +302,15 @@ fn is_twin(fs: &dyn FileSystem, one: &Path, other: &Path, len: u64) -> io::Resul
 /// Crash: the copy is renamed over the name when it is complete and synced.
 pub fn unshare(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     let Some(Stat { len, is_linked: true, .. }) = fs.stat(path)? else { return Ok(()) };
-    let beside = with_suffix(path, ".tmp");
-    remove_if_there(fs, &beside)?;
-    fs.reflink(path, &beside).or_else(|_| copy_file(fs, path, &beside, len))?;
-    fs.open(&beside, OpenMode::Create)?.sync()?;
-    fs.rename(&beside, path)
+    let temp_path = with_suffix(path, ".tmp");
+    remove_if_exists(fs, &temp_path)?;
+    fs.reflink(path, &temp_path).or_else(|_| copy_file(fs, path, &temp_path, len))?;
+    fs.open(&temp_path, OpenMode::Create)?.sync()?;
+    fs.rename(&temp_path, path)
 }
 
 /// Returns the holder's name in a lock file.
-pub(super) fn holder_text(fs: &dyn FileSystem, path: &Path) -> String {
+pub(super) fn read_lock_holder(fs: &dyn FileSystem, path: &Path) -> String {
     let text = read_file(fs, path, 4096).ok().flatten().unwrap_or_default();
     match String::from_utf8_lossy(&text).trim() {
         "" => "(unknown)".to_owned(),
@@ -329,14 +329,14 @@ pub enum Durability {
 
 /// Replaces a small file atomically: writes it as `name.tmp` and renames it.
 pub fn replace_file(fs: &dyn FileSystem, path: &Path, bytes: &[u8], durability: Durability) -> io::Result<()> {
-    let beside = with_suffix(path, ".tmp");
-    let file = fs.open(&beside, OpenMode::Fresh)?;
+    let temp_path = with_suffix(path, ".tmp");
+    let file = fs.open(&temp_path, OpenMode::Fresh)?;
     file.write_at(0, &mut [IoSlice::new(bytes)])?;
     if durability == Durability::Synced {
         file.sync()?;
     }
     drop(file);
-    fs.rename(&beside, path)?;
+    fs.rename(&temp_path, path)?;
     match (durability, path.parent()) {
         (Durability::Synced, Some(dir)) => fs.sync_dir(dir),
         _ => Ok(()),
@@ -351,7 +351,7 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 /// Removes a file. Succeeds if it does not exist.
-pub fn remove_if_there(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
+pub fn remove_if_exists(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     match fs.remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,

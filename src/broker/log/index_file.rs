@@ -12,7 +12,7 @@ use bytes::Bytes;
 use strandline_common::blocking::DiskRwLock;
 
 use super::fs::handles::{Handle, Handles};
-use super::fs::{Durability, remove_if_there, replace_file};
+use super::fs::{Durability, remove_if_exists, replace_file};
 
 /// An index's file and its entries.
 #[derive(Debug)]
@@ -173,6 +173,6 @@ impl IndexFile {
     /// Removes the file.
     pub(crate) fn remove(&self) -> io::Result<()> {
         self.file.close();
-        remove_if_there(self.handles.fs().as_ref(), &self.file.path())
+        remove_if_exists(self.handles.fs().as_ref(), &self.file.path())
     }
 }

@@ -276,7 +276,7 @@ impl Log {
     /// If it fails, the folder keeps its name.
     pub fn rename_dir(&mut self, to: PathBuf) -> Result<(), StorageError> {
         self.handles.fs().rename(&self.dir, &to).map_err(StorageError::io("renaming", &self.dir))?;
-        self.segments.iter().for_each(|segment| segment.moved(&to));
+        self.segments.iter().for_each(|segment| segment.set_dir(&to));
         self.dir = to;
         Ok(())
     }
@@ -325,11 +325,11 @@ impl Log {
     ///
     /// # Errors
     /// The disk still does not accept writes.
-    pub(super) fn mend(&mut self) -> Result<(), StorageError> {
+    pub(super) fn prepare_for_write(&mut self) -> Result<(), StorageError> {
         self.check_writable()?;
         if self.torn {
             let segment = self.active_segment();
-            segment.cut_tail().map_err(StorageError::io("cutting", &segment.path()))?;
+            segment.truncate_unpublished().map_err(StorageError::io("cutting", &segment.path()))?;
             self.torn = false;
         }
         Ok(())

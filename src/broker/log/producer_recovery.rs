@@ -11,7 +11,7 @@ use strandline_record::EndTxnMarker;
 use super::append::producer_batch;
 use super::error::{Damage, StorageError};
 use super::fs::handles::Handles;
-use super::fs::{read_file, remove_if_there};
+use super::fs::{read_file, remove_if_exists};
 use super::producer_state::ProducerStates;
 use super::segment::{Segment, TXN_INDEX};
 use super::transaction_index::{self, AbortedTxn};
@@ -32,7 +32,7 @@ pub(super) fn load_producers(
 ) -> Result<(ProducerStates, Vec<AbortedTxn>, Offset), StorageError> {
     let found = find_producers(handles, dir, segments, log_end, trust_absence, notes)?;
     for path in &found.bad {
-        remove_if_there(handles.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
+        remove_if_exists(handles.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
     }
     // Entries that the indexes have and the markers do not were truncated or never completely written.
     if found.aborted != found.indexed {

@@ -22,7 +22,7 @@ use strandline_record::{Batch, batches};
 use super::error::{RecoveryReport, StorageError};
 use super::fs::handles::Handles;
 use super::fs::names::{check_folder, create_folder};
-use super::fs::{Entry, FileSystem, OpenMode, remove_if_there, unshare};
+use super::fs::{Entry, FileSystem, OpenMode, remove_if_exists, unshare};
 use super::leader_epoch::LeaderEpochs;
 use super::log::{Active, Log, LogOptions, Shared, View, shape};
 use super::order::Order;
@@ -94,7 +94,7 @@ impl Opening {
             for (index, segment) in segments.iter().enumerate() {
                 let end = segments.get(index + 1).map_or(log_end, |next| next.base_offset());
                 if aborted.iter().any(|txn| (segment.base_offset()..end).contains(&txn.last_offset)) {
-                    segment.note_aborted();
+                    segment.mark_has_aborted();
                 }
             }
         }
@@ -121,7 +121,7 @@ impl Opening {
             active.reopen().map_err(StorageError::io("reading", &active.path()))?;
             created = active.modified().ok().flatten().unwrap_or(now);
             if !clean {
-                active.has_space();
+                active.mark_preallocated();
             }
         }
         let local_log_start = segments.first().map_or(0, |segment| segment.base_offset()).clamp(log_start, log_end);
@@ -184,7 +184,7 @@ impl Opening {
         let Names { kept, swaps, dead } = sort_out(entries);
         for name in dead {
             let path = dir.join(&name);
-            remove_if_there(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
+            remove_if_exists(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
         }
         if swaps.is_empty() { Ok(kept) } else { self.finish_swap(dir, kept, &swaps) }
     }
@@ -199,7 +199,7 @@ impl Opening {
             let replaced = !is_index && base_of(&name).is_some_and(|base| range.contains(&base));
             if replaced && SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
                 let path = dir.join(&name);
-                remove_if_there(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
+                remove_if_exists(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
             } else {
                 names.push(name);
             }
@@ -215,7 +215,7 @@ impl Opening {
                 self.note(format!("{name} replaced the segments that it was compacted from"));
             } else {
                 let path = dir.join(name);
-                remove_if_there(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
+                remove_if_exists(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
             }
         }
         names.sort_unstable();
@@ -252,7 +252,7 @@ impl Opening {
             let index = [INDEX, TIME_INDEX, TXN_INDEX].iter().any(|suffix| name.ends_with(suffix));
             if index && base_of(name).is_some_and(|base| !sizes.contains_key(&base)) {
                 let path = dir.join(name);
-                remove_if_there(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
+                remove_if_exists(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
             }
         }
         let bases: Vec<(Offset, u64)> = sizes.into_iter().collect();
@@ -462,7 +462,7 @@ impl Segment {
     /// Unlinks all files named after the segment's base offset.
     pub(super) fn remove_all(&self, fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
         self.remove()?;
-        remove_if_there(fs, &segment::path(dir, self.base_offset(), TXN_INDEX))?;
-        producer_snapshot::files(dir, self.base_offset()).iter().try_for_each(|path| remove_if_there(fs, path))
+        remove_if_exists(fs, &segment::path(dir, self.base_offset(), TXN_INDEX))?;
+        producer_snapshot::files(dir, self.base_offset()).iter().try_for_each(|path| remove_if_exists(fs, path))
     }
 }

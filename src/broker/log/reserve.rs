@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 use strandline_common::ids::Timestamp;
 
-use super::fs::remove_if_there;
+use super::fs::remove_if_exists;
 use super::log::Log;
 use super::segment::Segment;
 
@@ -52,14 +52,14 @@ impl Log {
     /// Gives a segment that has no file yet the reserved one, if it is ready.
     pub(super) fn use_reserved_file(&self, segment: &Segment) {
         if self.active.reserved && self.handles.fs().rename(&self.reserved_file(), &segment.path()).is_ok() {
-            segment.has_space();
+            segment.mark_preallocated();
         }
     }
 
     /// Removes the reserved file of a log that is being closed. If that fails, opening the log removes it.
     pub(super) fn free_reserved_file(&self) {
         if self.active.reserved {
-            let _ = remove_if_there(self.handles.fs().as_ref(), &self.reserved_file());
+            let _ = remove_if_exists(self.handles.fs().as_ref(), &self.reserved_file());
         }
     }
 

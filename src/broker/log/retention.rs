@@ -20,7 +20,7 @@ use strandline_common::ids::{Offset, Timestamp};
 
 use super::error::StorageError;
 use super::fs::SharedFs;
-use super::fs::remove_if_there;
+use super::fs::remove_if_exists;
 use super::log::Log;
 use super::producer_snapshot;
 use super::segment::{self, Segment, TXN_INDEX};
@@ -65,7 +65,7 @@ impl RemovedSegments {
             segment.remove().map_err(StorageError::io("removing", &segment.path()))?;
         }
         for path in &self.extra {
-            remove_if_there(self.fs.as_ref(), path).map_err(StorageError::io("removing", path))?;
+            remove_if_exists(self.fs.as_ref(), path).map_err(StorageError::io("removing", path))?;
         }
         Ok(())
     }

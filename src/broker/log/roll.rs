@@ -69,7 +69,7 @@ impl FlushJob {
         }
         for segment in &self.segments {
             segment.sync()?;
-            segment.flush_around(&self.dir).map_err(StorageError::io("syncing what belongs to", &segment.path()))?;
+            segment.sync_metadata(&self.dir).map_err(StorageError::io("syncing what belongs to", &segment.path()))?;
         }
         if self.synced.epochs.is_some() && !leader_epoch::sync(self.handles.fs().as_ref(), &self.dir)? {
             self.synced.epochs = None;
@@ -117,7 +117,7 @@ impl Log {
         if segment.size() <= limit {
             return Ok(None);
         }
-        segment.complete_times().map_err(StorageError::io("reading", &segment.path()))?;
+        segment.index_max_timestamp().map_err(StorageError::io("reading", &segment.path()))?;
         let flush = if self.config.compact { self.flush_job() } else { None };
         let is_safe = self.config.compact || self.recovery_point >= self.log_end;
         let durability = if is_safe { Durability::Synced } else { Durability::Lazy };
@@ -224,7 +224,7 @@ impl Log {
     /// nothing.
     pub(super) fn make_active_file(&self) -> Result<(), StorageError> {
         let active = self.active_segment();
-        active.make_file().map_err(StorageError::io("making", &active.path()))
+        active.create_file().map_err(StorageError::io("making", &active.path()))
     }
 
     /// Syncs the names of the segments.
@@ -238,7 +238,7 @@ impl Log {
         self.use_reserved_file(&segment);
         if old.size() == 0 {
             // Only its name is wrong. At any time, a file with the log end offset exists.
-            segment.make_file().map_err(StorageError::io("making", &segment.path()))?;
+            segment.create_file().map_err(StorageError::io("making", &segment.path()))?;
             old.remove().map_err(StorageError::io("removing", &old.path()))?;
             self.segments.pop();
         } else {
@@ -389,7 +389,7 @@ impl Log {
     }
 
     fn close_as(&mut self, now: Timestamp, durability: Durability) -> Result<(), StorageError> {
-        self.mend()?;
+        self.prepare_for_write()?;
         let segment = Arc::clone(self.active_segment());
         if segment.size() > 0 {
             segment.seal(durability).map_err(StorageError::io("closing", &segment.path()))?;

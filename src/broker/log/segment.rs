@@ -26,7 +26,7 @@ use strandline_record::{Batch, batches};
 
 use super::error::StorageError;
 use super::fs::handles::{Handle, Handles};
-use super::fs::{Durability, OpenMode, remove_if_there};
+use super::fs::{Durability, OpenMode, remove_if_exists};
 use super::index_file::IndexFile;
 use super::offset_index::{self, OffsetIndex};
 use super::order::Order;
@@ -44,10 +44,10 @@ pub(crate) const TIME_INDEX: &str = ".timeindex";
 pub(crate) const TXN_INDEX: &str = ".txnindex";
 
 /// How many bytes a walk reads first, and at most, if the segment is not mapped.
-const FIRST_WINDOW: u64 = 16 << 10;
-const LARGEST_WINDOW: u64 = 1 << 20;
+const INITIAL_WINDOW_BYTES: u64 = 16 << 10;
+const MAX_WINDOW_BYTES: u64 = 1 << 20;
 /// A segment is full if less than this part of it is unused.
-const NEGLIGIBLE: u64 = 32;
+const FULL_SLACK_DIVISOR: u64 = 32;
 
 /// Returns the path of a segment's file.
 pub(crate) fn path(dir: &Path, base_offset: Offset, suffix: &str) -> PathBuf {
@@ -60,8 +60,8 @@ pub(crate) struct Segment {
     base_offset: Offset,
     log: Arc<Handle>,
     handles: Handles,
-    offsets: IndexFile,
-    times: IndexFile,
+    offset_index: IndexFile,
+    time_index: IndexFile,
     /// The published size of the file.
     size: AtomicU64,
     /// The largest timestamp and the last offset of its batch, if known.
@@ -74,9 +74,9 @@ pub(crate) struct Segment {
     /// Whether the segment contains markers of aborted transactions, and so has an index of them.
     has_aborted: AtomicBool,
     /// Whether the file may have space after its end.
-    has_space: AtomicBool,
+    is_preallocated: AtomicBool,
     /// Whether an earlier broker wrote the segment and this one did not scan it.
-    trusted: bool,
+    is_unverified: bool,
 }
 
 /// The part of the log's configuration that a segment needs.
@@ -94,7 +94,7 @@ pub(crate) struct WriteFailure {
     /// The error.
     pub(crate) source: io::Error,
     /// Whether the partial write could not be truncated.
-    pub(crate) broken: bool,
+    pub(crate) has_torn_tail: bool,
 }
 
 impl Segment {
@@ -108,8 +108,8 @@ impl Segment {
             base_offset,
             log: handles.handle(path(dir, base_offset, LOG)),
             handles: handles.clone(),
-            offsets: index(INDEX),
-            times: index(TIME_INDEX),
+            offset_index: index(INDEX),
+            time_index: index(TIME_INDEX),
             size: AtomicU64::new(size),
             max_timestamp: Mutex::new(None),
             map_len: shape.map_len,
@@ -117,8 +117,8 @@ impl Segment {
             // The name of an empty segment may not have been synced when it was closed.
             unsynced_name: AtomicBool::new(fresh || size == 0),
             has_aborted: AtomicBool::new(false),
-            has_space: AtomicBool::new(false),
-            trusted: !fresh,
+            is_preallocated: AtomicBool::new(false),
+            is_unverified: !fresh,
         }
     }
 
@@ -128,7 +128,7 @@ impl Segment {
     }
 
     /// Creates the empty file. If all batches before it are removed, only its name preserves the log end offset.
-    pub(crate) fn make_file(&self) -> io::Result<()> {
+    pub(crate) fn create_file(&self) -> io::Result<()> {
         self.log.file().map(drop)
     }
 
@@ -166,7 +166,7 @@ impl Segment {
 
     /// The paths of the batches, the offset index and the time index.
     pub(crate) fn paths(&self) -> [PathBuf; 3] {
-        [&self.log, self.offsets.handle(), self.times.handle()].map(|handle| handle.path())
+        [&self.log, self.offset_index.handle(), self.time_index.handle()].map(|handle| handle.path())
     }
 
     /// Returns the published bytes `start..end`, without a copy.
@@ -179,25 +179,25 @@ impl Segment {
 
     /// As [`Segment::slice`], for a reader that reads only a few batches of a long range. If slices are copies, it
     /// returns only `window` bytes, or the first batch if that is longer.
-    fn glance(&self, start: u64, end: u64, window: u64) -> io::Result<Bytes> {
+    fn sparse_slice(&self, start: u64, end: u64, window: u64) -> io::Result<Bytes> {
         if end <= start {
             return Ok(Bytes::new());
         }
         let map = self.log.map(end, self.map_len)?;
-        if end - start <= window || map.kept().is_some() {
-            return map.glance(start, (end - start) as usize);
+        if end - start <= window || map.weak_ref().is_some() {
+            return map.sparse_slice(start, (end - start) as usize);
         }
-        let bytes = map.glance(start, window as usize)?;
+        let bytes = map.sparse_slice(start, window as usize)?;
         // A batch begins with its offset, and the length of the rest.
         let first = 12 + u64::from(bytes.get(8..12).map_or(0, |mut length| length.get_u32()));
-        if first <= window { Ok(bytes) } else { map.glance(start, first.min(end - start) as usize) }
+        if first <= window { Ok(bytes) } else { map.sparse_slice(start, first.min(end - start) as usize) }
     }
 
     /// As [`Segment::slice`], for readers that parse the batches. If the segment was not scanned, the slice ends before
     /// the first batch that is incomplete or out of order. So a read always ends after the offset where it began.
     pub(crate) fn slice_in_order(&self, start: u64, end: u64) -> io::Result<Bytes> {
         let mut bytes = self.slice(start, end)?;
-        if self.trusted {
+        if self.is_unverified {
             let (mut order, mut good) = (Order::new(self.base_offset), 0);
             for batch in batches(&bytes).map_while(Result::ok).take_while(|batch| order.take(batch).is_ok()) {
                 good += batch.size_in_bytes();
@@ -209,18 +209,18 @@ impl Segment {
 
     /// Writes batches after the published ones, all or none of them. [`Segment::publish`] makes them visible.
     pub(crate) fn write(&self, parts: &mut [IoSlice<'_>]) -> Result<(), WriteFailure> {
-        let failure = |source| WriteFailure { source, broken: false };
+        let failure = |source| WriteFailure { source, has_torn_tail: false };
         let file = self.log.file().map_err(failure)?;
         let position = self.size();
         file.write_at(position, parts).map_err(|source| {
             // No reader has the bytes after `position`, so the file may shrink to it.
-            let broken = file.set_len(position).is_err();
-            WriteFailure { source, broken }
+            let has_torn_tail = file.set_len(position).is_err();
+            WriteFailure { source, has_torn_tail }
         })
     }
 
     /// Truncates everything after the published bytes. No reader has it.
-    pub(crate) fn cut_tail(&self) -> io::Result<()> {
+    pub(crate) fn truncate_unpublished(&self) -> io::Result<()> {
         self.log.file()?.set_len(self.size())
     }
 
@@ -230,66 +230,66 @@ impl Segment {
     }
 
     /// Updates the indexes with a batch. `indexed` says whether it gets an entry.
-    pub(crate) fn note(&self, batch: &BatchInfo, indexed: bool) {
+    pub(crate) fn index_batch(&self, batch: &BatchInfo, indexed: bool) {
         let mut max = self.max_timestamp.lock();
         if max.is_none_or(|max| batch.max_timestamp > max.timestamp) {
             *max = Some(time_index::Entry { timestamp: batch.max_timestamp, offset: batch.last_offset });
         }
         if indexed {
             let entry = offset_index::Entry { offset: batch.last_offset, position: batch.position };
-            self.offsets.push(&offset_index::encode(self.base_offset, entry));
+            self.offset_index.push(&offset_index::encode(self.base_offset, entry));
             if let Some(max) = *max {
-                self.push_time(max);
+                self.push_time_entry(max);
             }
         }
     }
 
     /// Adds a time index entry, unless the last entry has the same or a later timestamp.
-    fn push_time(&self, entry: time_index::Entry) {
+    fn push_time_entry(&self, entry: time_index::Entry) {
         let known =
-            self.times.with(|_| true, || Ok(Vec::new()), |bytes| TimeIndex::new(self.base_offset, bytes).last());
+            self.time_index.with(|_| true, || Ok(Vec::new()), |bytes| TimeIndex::new(self.base_offset, bytes).last());
         if entry.timestamp >= 0 && !matches!(known, Ok(Some(last)) if last.timestamp >= entry.timestamp) {
-            self.times.push(&time_index::encode(self.base_offset, entry));
+            self.time_index.push(&time_index::encode(self.base_offset, entry));
         }
     }
 
     /// Returns the size of the larger index in bytes.
     pub(crate) fn index_len(&self) -> usize {
-        self.offsets.len().max(self.times.len())
+        self.offset_index.len().max(self.time_index.len())
     }
 
-    fn with_offsets<T>(&self, f: impl FnOnce(OffsetIndex<'_>) -> T) -> io::Result<T> {
+    fn with_offset_index<T>(&self, f: impl FnOnce(OffsetIndex<'_>) -> T) -> io::Result<T> {
         let base = self.base_offset;
         let check = |bytes: &[u8]| {
             let index = OffsetIndex::new(base, bytes);
-            index.is_sound(self.size()) && index.last().is_none_or(|last| self.is_at(last))
+            index.is_sound(self.size()) && index.last().is_none_or(|last| self.entry_matches_log(last))
         };
-        self.offsets.with(check, || Ok(self.build_indexes()?.0), |bytes| f(OffsetIndex::new(base, bytes)))
+        self.offset_index.with(check, || Ok(self.build_indexes()?.0), |bytes| f(OffsetIndex::new(base, bytes)))
     }
 
     /// Returns whether the batch of an index entry is at the entry's position.
-    fn is_at(&self, entry: offset_index::Entry) -> bool {
-        let bytes = self.glance(entry.position.into(), self.size(), FIRST_WINDOW);
+    fn entry_matches_log(&self, entry: offset_index::Entry) -> bool {
+        let bytes = self.sparse_slice(entry.position.into(), self.size(), INITIAL_WINDOW_BYTES);
         bytes.is_ok_and(|bytes| Batch::parse(&bytes).is_ok_and(|batch| batch.last_offset() == entry.offset))
     }
 
-    fn with_times<T>(&self, f: impl FnOnce(TimeIndex<'_>) -> T) -> io::Result<T> {
+    fn with_time_index<T>(&self, f: impl FnOnce(TimeIndex<'_>) -> T) -> io::Result<T> {
         let base = self.base_offset;
         let check =
             |bytes: &[u8]| TimeIndex::new(base, bytes).is_sound(i64::MAX) && (!bytes.is_empty() || self.size() == 0);
-        self.times.with(check, || Ok(self.build_indexes()?.1), |bytes| f(TimeIndex::new(base, bytes)))
+        self.time_index.with(check, || Ok(self.build_indexes()?.1), |bytes| f(TimeIndex::new(base, bytes)))
     }
 
     /// Walks all batches and returns the entries of both indexes.
     pub(crate) fn build_indexes(&self) -> io::Result<(Vec<u8>, Vec<u8>)> {
-        let (mut offsets, mut times) = (Vec::new(), Vec::new());
+        let (mut offset_index, mut time_index) = (Vec::new(), Vec::new());
         let mut pending = 0;
         let mut max = time_index::Entry { timestamp: -1, offset: self.base_offset };
         let mut last = -1;
         let mut put_time = |max: time_index::Entry| {
             if max.timestamp > last {
                 last = max.timestamp;
-                times.extend_from_slice(&time_index::encode(self.base_offset, max));
+                time_index.extend_from_slice(&time_index::encode(self.base_offset, max));
             }
         };
         self.walk(0, |info| {
@@ -299,35 +299,35 @@ impl Segment {
             if pending > self.index_interval {
                 pending = 0;
                 let entry = offset_index::Entry { offset: info.last_offset, position: info.position };
-                offsets.extend_from_slice(&offset_index::encode(self.base_offset, entry));
+                offset_index.extend_from_slice(&offset_index::encode(self.base_offset, entry));
                 put_time(max);
             }
             pending += info.size;
             true
         })?;
         put_time(max);
-        Ok((offsets, times))
+        Ok((offset_index, time_index))
     }
 
     /// Calls `visit` for each batch from `position` on, until it returns `false`. A batch must begin at `position`.
     pub(crate) fn walk(&self, position: u32, mut visit: impl FnMut(BatchInfo) -> bool) -> io::Result<()> {
-        self.walk_batches(position, |at, batch| visit(BatchInfo::of(batch, at)))
+        self.walk_batches(position, |at, batch| visit(BatchInfo::new(batch, at)))
     }
 
     /// As [`Segment::walk`], but passes the batch itself.
     pub(crate) fn walk_batches(&self, position: u32, mut visit: impl FnMut(u32, &Batch<'_>) -> bool) -> io::Result<()> {
-        let (mut at, size, mut window) = (position, self.size(), FIRST_WINDOW);
+        let (mut at, size, mut window) = (position, self.size(), INITIAL_WINDOW_BYTES);
         let mut order = Order::new(self.base_offset);
         loop {
-            let (start, bytes) = (at, self.glance(at.into(), size, window)?);
+            let (start, bytes) = (at, self.sparse_slice(at.into(), size, window)?);
             let is_part = u64::from(start) + (bytes.len() as u64) < size;
             for batch in batches(&bytes) {
                 let batch = match batch {
                     // The next window begins with this batch.
                     Err(_) if is_part && at > start => break,
-                    batch => batch.map_err(|error| self.damaged(at, &error.to_string()))?,
+                    batch => batch.map_err(|error| self.corruption_error(at, &error.to_string()))?,
                 };
-                order.take(&batch).map_err(|text| self.damaged(at, &text))?;
+                order.take(&batch).map_err(|text| self.corruption_error(at, &text))?;
                 if !visit(at, &batch) {
                     return Ok(());
                 }
@@ -336,17 +336,17 @@ impl Segment {
             if !is_part || at == start {
                 return Ok(());
             }
-            window = LARGEST_WINDOW.min(2 * window);
+            window = MAX_WINDOW_BYTES.min(2 * window);
         }
     }
 
-    fn damaged(&self, at: u32, text: &str) -> io::Error {
+    fn corruption_error(&self, at: u32, text: &str) -> io::Error {
         io::Error::new(io::ErrorKind::InvalidData, format!("{} at byte {at}: {text}", self.path().display()))
     }
 
     /// Returns the batch that contains `offset`, or the next one after it.
     pub(crate) fn find(&self, offset: Offset) -> io::Result<Option<BatchInfo>> {
-        let from = self.with_offsets(|index| index.floor(offset))?;
+        let from = self.with_offset_index(|index| index.floor(offset))?;
         let mut found = None;
         let mut seek = |from| {
             self.walk(from, |info| {
@@ -367,18 +367,18 @@ impl Segment {
 
     /// Returns the position from which to walk to reach `offset`.
     pub(crate) fn position_before(&self, offset: Offset) -> io::Result<u32> {
-        self.with_offsets(|index| index.floor(offset))
+        self.with_offset_index(|index| index.floor(offset))
     }
 
     /// Returns a position at or before `position` where a batch begins, according to the index alone.
     pub(crate) fn floor_position(&self, position: u32) -> io::Result<u32> {
-        self.with_offsets(|index| index.floor_position(position))
+        self.with_offset_index(|index| index.floor_position(position))
     }
 
     /// Returns the offset after the last batch.
     pub(crate) fn next_offset(&self) -> io::Result<Offset> {
         let mut next = self.base_offset;
-        let from = self.with_offsets(|index| index.floor(Offset::MAX))?;
+        let from = self.with_offset_index(|index| index.floor(Offset::MAX))?;
         self.walk(from, |info| {
             next = info.last_offset + 1;
             true
@@ -392,15 +392,15 @@ impl Segment {
         if let Some(max) = *self.max_timestamp.lock() {
             return Ok(Some(max));
         }
-        let last = self.with_times(|index| index.last())?;
+        let last = self.with_time_index(|index| index.last())?;
         *self.max_timestamp.lock() = last;
         Ok(last)
     }
 
     /// Returns the first batch at or after `offset` that has a timestamp at or after `timestamp`.
     pub(crate) fn find_timestamp(&self, timestamp: Timestamp, offset: Offset) -> io::Result<Option<BatchInfo>> {
-        let floor = self.with_times(|index| index.floor(timestamp))?.max(offset);
-        let from = self.with_offsets(|index| index.floor(floor))?;
+        let floor = self.with_time_index(|index| index.floor(timestamp))?.max(offset);
+        let from = self.with_offset_index(|index| index.floor(floor))?;
         let mut found = None;
         self.walk(from, |info| {
             found = (info.last_offset >= offset && info.max_timestamp >= timestamp).then_some(info);
@@ -423,7 +423,7 @@ impl Segment {
     }
 
     /// Syncs the indexes and the names.
-    pub(crate) fn flush_around(&self, dir: &Path) -> io::Result<()> {
+    pub(crate) fn sync_metadata(&self, dir: &Path) -> io::Result<()> {
         if self.size() == 0 {
             return Ok(());
         }
@@ -444,24 +444,24 @@ impl Segment {
 
     /// Writes the missing entries to the index files.
     pub(crate) fn flush_indexes(&self, durability: Durability) -> io::Result<()> {
-        self.offsets.flush(durability)?;
-        self.times.flush(durability)
+        self.offset_index.flush(durability)?;
+        self.time_index.flush(durability)
     }
 
     /// Records that the segment's index of aborted transactions has an entry.
-    pub(crate) fn note_aborted(&self) {
+    pub(crate) fn mark_has_aborted(&self) {
         self.has_aborted.store(true, Ordering::Release);
     }
 
     /// Records that the file may have space after its end.
-    pub(crate) fn has_space(&self) {
-        self.has_space.store(true, Ordering::Release);
+    pub(crate) fn mark_preallocated(&self) {
+        self.is_preallocated.store(true, Ordering::Release);
     }
 
     /// Gives the file space for `len` bytes, if the system can.
     pub(crate) fn reserve(&self, len: u64) {
         if let Ok(file) = self.log.file() {
-            self.has_space();
+            self.mark_preallocated();
             file.reserve(len);
         }
     }
@@ -469,21 +469,21 @@ impl Segment {
     /// Closes the segment for appends: adds the last entry to the time index, and frees the memory of the indexes. It also frees
     /// the space after the end, unless the segment is full: that would gain little, and the next append would wait for the disk.
     pub(crate) fn seal(&self, durability: Durability) -> io::Result<()> {
-        let is_full = self.size() >= self.map_len - self.map_len / NEGLIGIBLE;
-        if self.has_space.swap(false, Ordering::AcqRel) && !is_full {
-            self.cut_tail()?;
+        let is_full = self.size() >= self.map_len - self.map_len / FULL_SLACK_DIVISOR;
+        if self.is_preallocated.swap(false, Ordering::AcqRel) && !is_full {
+            self.truncate_unpublished()?;
         }
-        self.complete_times()?;
+        self.index_max_timestamp()?;
         self.flush_indexes(durability)?;
-        self.offsets.close();
-        self.times.close();
+        self.offset_index.close();
+        self.time_index.close();
         Ok(())
     }
 
     /// Adds the entry of the largest timestamp so far to the time index.
-    pub(crate) fn complete_times(&self) -> io::Result<()> {
+    pub(crate) fn index_max_timestamp(&self) -> io::Result<()> {
         if let Some(max) = self.max_timestamp()? {
-            self.push_time(max);
+            self.push_time_entry(max);
         }
         Ok(())
     }
@@ -491,19 +491,19 @@ impl Segment {
     /// Reads what a growing segment needs in memory, after it was closed.
     pub(crate) fn reopen(&self) -> io::Result<()> {
         self.max_timestamp()?;
-        self.with_offsets(|_| ())
+        self.with_offset_index(|_| ())
     }
 
     /// Closes all files. The next use reopens them.
     pub(crate) fn close(&self) {
         self.log.close();
-        self.offsets.close();
-        self.times.close();
+        self.offset_index.close();
+        self.time_index.close();
     }
 
     /// Renames the segment's files to `name.log` + `suffix`. Readers that use them are not affected.
     pub(crate) fn add_suffix(&self, suffix: &str) -> io::Result<()> {
-        for handle in [&self.log, self.offsets.handle(), self.times.handle()] {
+        for handle in [&self.log, self.offset_index.handle(), self.time_index.handle()] {
             let to = super::fs::with_suffix(&handle.path(), suffix);
             match handle.rename(&to) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => handle.moved(to),
@@ -515,27 +515,27 @@ impl Segment {
 
     /// Makes a flush that still has this segment ignore its files, because another segment has taken its name.
     pub(crate) fn retire(&self) {
-        self.offsets.retire();
-        self.times.retire();
+        self.offset_index.retire();
+        self.time_index.retire();
     }
 
     /// Unlinks the segment's files.
     pub(crate) fn remove(&self) -> io::Result<()> {
         self.retire();
-        self.offsets.remove()?;
-        self.times.remove()?;
+        self.offset_index.remove()?;
+        self.time_index.remove()?;
         self.log.close_removed(self.size());
-        remove_if_there(self.handles.fs().as_ref(), &self.log.path())
+        remove_if_exists(self.handles.fs().as_ref(), &self.log.path())
     }
 
     /// Records that the segment's folder is being removed with its content.
-    pub(crate) fn removed(&self) {
+    pub(crate) fn mark_removed(&self) {
         self.log.close_removed(self.size());
     }
 
     /// Updates the paths after the folder was renamed to `dir`.
-    pub(crate) fn moved(&self, dir: &Path) {
-        for handle in [&self.log, self.offsets.handle(), self.times.handle()] {
+    pub(crate) fn set_dir(&self, dir: &Path) {
+        for handle in [&self.log, self.offset_index.handle(), self.time_index.handle()] {
             if let Some(name) = handle.path().file_name() {
                 handle.moved(dir.join(name));
             }
@@ -544,16 +544,16 @@ impl Segment {
 
     /// Rebuilds both indexes after the file's content was found to differ from them.
     pub(crate) fn rebuild_indexes(&self) -> io::Result<()> {
-        let (offsets, times) = self.build_indexes()?;
-        self.set_indexes(offsets, times);
+        let (offset_index, time_index) = self.build_indexes()?;
+        self.set_indexes(offset_index, time_index);
         Ok(())
     }
 
     /// Replaces the entries of both indexes with those from [`Segment::build_indexes`].
-    pub(crate) fn set_indexes(&self, offsets: Vec<u8>, times: Vec<u8>) {
-        let last = TimeIndex::new(self.base_offset, &times).last();
-        self.offsets.set(offsets);
-        self.times.set(times);
+    pub(crate) fn set_indexes(&self, offset_index: Vec<u8>, time_index: Vec<u8>) {
+        let last = TimeIndex::new(self.base_offset, &time_index).last();
+        self.offset_index.set(offset_index);
+        self.time_index.set(time_index);
         *self.max_timestamp.lock() = last;
     }
 
@@ -590,7 +590,7 @@ pub(crate) struct BatchInfo {
 
 impl BatchInfo {
     /// Returns the fields of `batch`, which begins at `position`.
-    pub(crate) fn of(batch: &Batch<'_>, position: u32) -> BatchInfo {
+    pub(crate) fn new(batch: &Batch<'_>, position: u32) -> BatchInfo {
         BatchInfo {
             position,
             size: batch.size_in_bytes(),

@@ -18,7 +18,7 @@ use strandline_common::ids::{Offset, ProducerId};
 
 use super::error::{Damage, StorageError};
 use super::fs::handles::Handles;
-use super::fs::{Durability, OpenMode, read_file, remove_if_there, replace_file, unshare};
+use super::fs::{Durability, OpenMode, read_file, remove_if_exists, replace_file, unshare};
 use super::producer_state::CompletedTxn;
 use super::segment::{self, TXN_INDEX};
 
@@ -98,7 +98,7 @@ pub(crate) fn replace(handles: &Handles, dir: &Path, base: Offset, entries: &[Ab
     let (fs, path) = (handles.fs().as_ref(), segment::path(dir, base, TXN_INDEX));
     let bytes: Vec<u8> = entries.iter().flat_map(AbortedTxn::encode).collect();
     match bytes.is_empty() {
-        true => remove_if_there(fs, &path).map_err(StorageError::io("removing", &path)),
+        true => remove_if_exists(fs, &path).map_err(StorageError::io("removing", &path)),
         false => replace_file(fs, &path, &bytes, Durability::Synced).map_err(StorageError::io("writing", &path)),
     }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use strandline_common::ids::{Offset, Timestamp};
 
 use super::error::StorageError;
-use super::fs::{Durability, OpenMode, remove_if_there, with_suffix};
+use super::fs::{Durability, OpenMode, remove_if_exists, with_suffix};
 use super::log::{Active, Log};
 use super::producer_recovery::{find_producers, load_producers};
 use super::producer_state::ProducerStates;
@@ -26,7 +26,7 @@ impl Log {
     /// # Errors
     /// If the copy fails, nothing has changed. After a later failure the log accepts no more writes, and must be reopened.
     pub fn truncate_to(&mut self, offset: Offset, now: Timestamp) -> Result<bool, StorageError> {
-        self.mend()?;
+        self.prepare_for_write()?;
         if offset >= self.log_end {
             // A leader records its epoch even if it writes nothing. No other replica may know that epoch.
             self.epochs.truncate_from_end(self.log_end);
@@ -75,7 +75,7 @@ impl Log {
             Ok(keep) => Ok((beside, keep)),
             Err(source) => {
                 // Opening the log removes a file that stays.
-                let _ = remove_if_there(fs.as_ref(), &beside);
+                let _ = remove_if_exists(fs.as_ref(), &beside);
                 Err(StorageError::Io { what: "cutting", path: old.path(), source })
             }
         }
@@ -140,7 +140,7 @@ impl Log {
 
     /// Removes all segments and continues at `offset`. Earlier records, from `log_start` on, are in the object store.
     pub(super) fn restart(&mut self, offset: Offset, log_start: Offset, now: Timestamp) -> Result<(), StorageError> {
-        self.mend()?;
+        self.prepare_for_write()?;
         while let Some(segment) = self.segments.pop() {
             let removed = segment.remove_all(self.handles.fs().as_ref(), &self.dir);
             if let Err(source) = removed {

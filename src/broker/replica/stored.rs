@@ -29,7 +29,7 @@ impl Partition {
         if log_end <= stored_end {
             return log_end;
         }
-        self.shared_state.remote().inspect(|remote| remote.hurry());
+        self.shared_state.remote().inspect(|remote| remote.request_round());
         stored_end
     }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use futures_util::{StreamExt, TryStreamExt};
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_log::fs::{FileSystem, OpenMode, remove_if_there, share_or_copy};
+use strandline_log::fs::{FileSystem, OpenMode, remove_if_exists, share_or_copy};
 use strandline_log::{AbortedTxn, partition_metadata};
 use strandline_tiered::object::Damaged;
 use strandline_tiered::topics::TopicsError;
@@ -160,7 +160,7 @@ impl Download<'_> {
                 // Retention has deleted it.
                 Err(_) => {
                     let path = segment_path(&self.dir, segment.start, "log");
-                    remove_if_there(self.fs, &path).map_err(CopyError::file(&path))?;
+                    remove_if_exists(self.fs, &path).map_err(CopyError::file(&path))?;
                     break;
                 }
             }

@@ -119,7 +119,7 @@ proptest! {
         let (mut changes, mut states, mut confirmed) = (Vec::new(), vec![State::new()], 0);
         for (number, step) in (1..).zip(steps.into_iter().chain([Step::Kill])) {
             match step {
-                Step::Hurry => bucket.hurry(),
+                Step::Hurry => bucket.request_round(),
                 Step::Store => {
                     wait(bucket.stored()).unwrap();
                     confirmed = changes.len();

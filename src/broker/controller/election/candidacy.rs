@@ -51,7 +51,7 @@ pub(crate) enum Effect {
     /// Asks a voter for its state.
     RequestPreVote(NodeId),
     /// Raises this node's term without a vote, because openraft's election is for the term after its own.
-    RaiseTerm(u64, LastEntry),
+    AdvanceTerm(u64, LastEntry),
     RequestVote(NodeId, Ballot),
     /// Reads this node's state.
     ReadState,
@@ -77,9 +77,9 @@ pub(crate) enum Event {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Phase {
-    PreVotes,
-    RaisingTerm,
-    Votes,
+    CollectingPreVotes,
+    AdvancingTerm,
+    CollectingVotes,
     CheckingState,
     Electing,
     AwaitingResult,
@@ -89,35 +89,35 @@ enum Phase {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Candidacy {
     /// The voters. During a change there are two sets of them, and each needs a majority.
-    sets: Vec<BTreeSet<NodeId>>,
+    voter_sets: Vec<BTreeSet<NodeId>>,
     /// This node's state that the ballot is based on.
     own: VoterState,
     /// Until the pre-votes are over, its term is one above the highest that is known so far.
     ballot: Ballot,
     phase: Phase,
     /// This node and the voters that have not refused the pre-vote.
-    possible: BTreeSet<NodeId>,
+    potential_supporters: BTreeSet<NodeId>,
     /// This node and the voters that have granted the pre-vote.
-    willing: BTreeSet<NodeId>,
+    pre_votes: BTreeSet<NodeId>,
     /// This node and the voters that have granted the ballot.
-    granted: BTreeSet<NodeId>,
+    votes: BTreeSet<NodeId>,
 }
 
 impl Candidacy {
     /// Begins an attempt of the voter `id`, whose state is `own`.
-    pub(crate) fn begin(id: NodeId, sets: Vec<BTreeSet<NodeId>>, own: VoterState) -> (Candidacy, Vec<Effect>) {
+    pub(crate) fn begin(id: NodeId, voter_sets: Vec<BTreeSet<NodeId>>, own: VoterState) -> (Candidacy, Vec<Effect>) {
         let mut candidacy = Candidacy {
-            possible: sets.iter().flatten().copied().chain([id]).collect(),
-            sets,
+            potential_supporters: voter_sets.iter().flatten().copied().chain([id]).collect(),
+            voter_sets,
             own,
             ballot: Ballot { term: own.term + 1, candidate: id, last: own.last },
-            phase: Phase::PreVotes,
-            willing: BTreeSet::from([id]),
-            granted: BTreeSet::from([id]),
+            phase: Phase::CollectingPreVotes,
+            pre_votes: BTreeSet::from([id]),
+            votes: BTreeSet::from([id]),
         };
-        let effects = match candidacy.is_majority(&candidacy.willing) {
+        let effects = match candidacy.is_majority(&candidacy.pre_votes) {
             true => candidacy.request_votes(),
-            false => candidacy.others(&candidacy.possible).map(Effect::RequestPreVote).collect(),
+            false => candidacy.others(&candidacy.potential_supporters).map(Effect::RequestPreVote).collect(),
         };
         (candidacy, effects)
     }
@@ -127,16 +127,16 @@ impl Candidacy {
         let Ballot { term, candidate, last } = self.ballot;
         let vote = |state: &VoterState| (state.term, state.voted_for);
         match (self.phase, event) {
-            (Phase::PreVotes, Event::PreVote(voter, state)) => self.count_pre_vote(voter, state, has_contact),
+            (Phase::CollectingPreVotes, Event::PreVote(voter, state)) => self.count_pre_vote(voter, state, has_contact),
             // The majority was complete without this voter.
             (_, Event::PreVote(..)) => Vec::new(),
-            (Phase::RaisingTerm, Event::State(Some(state))) if vote(&state) == (term - 1, None) => {
+            (Phase::AdvancingTerm, Event::State(Some(state))) if vote(&state) == (term - 1, None) => {
                 self.own = state;
                 self.request_votes()
             }
-            (Phase::Votes, Event::Vote(voter, true)) => {
-                self.granted.insert(voter);
-                self.check_state()
+            (Phase::CollectingVotes, Event::Vote(voter, true)) => {
+                self.votes.insert(voter);
+                self.advance_if_all_granted()
             }
             (Phase::CheckingState, Event::State(Some(state)))
                 if vote(&state) == vote(&self.own) && state.last == last =>
@@ -158,32 +158,32 @@ impl Candidacy {
         match state.filter(|state| state.last <= self.own.last) {
             Some(state) => {
                 self.ballot.term = self.ballot.term.max(state.term + 1);
-                self.willing.insert(voter);
+                self.pre_votes.insert(voter);
             }
-            None => _ = self.possible.remove(&voter),
+            None => _ = self.potential_supporters.remove(&voter),
         }
-        let has_majority = self.is_majority(&self.willing);
-        if has_majority && has_contact || !self.is_majority(&self.possible) {
+        let has_majority = self.is_majority(&self.pre_votes);
+        if has_majority && has_contact || !self.is_majority(&self.potential_supporters) {
             vec![Effect::End(Attempt::Refused)]
         } else if !has_majority {
             Vec::new()
         } else if self.ballot.term > self.own.term + 1 {
-            self.enter(Phase::RaisingTerm, Effect::RaiseTerm(self.ballot.term - 1, self.ballot.last))
+            self.enter(Phase::AdvancingTerm, Effect::AdvanceTerm(self.ballot.term - 1, self.ballot.last))
         } else {
             self.request_votes()
         }
     }
 
     fn request_votes(&mut self) -> Vec<Effect> {
-        self.phase = Phase::Votes;
-        let mut effects = self.check_state();
-        effects.extend(self.others(&self.willing).map(|voter| Effect::RequestVote(voter, self.ballot)));
+        self.phase = Phase::CollectingVotes;
+        let mut effects = self.advance_if_all_granted();
+        effects.extend(self.others(&self.pre_votes).map(|voter| Effect::RequestVote(voter, self.ballot)));
         effects
     }
 
     /// Continues if all votes are granted.
-    fn check_state(&mut self) -> Vec<Effect> {
-        if self.granted == self.willing { self.enter(Phase::CheckingState, Effect::ReadState) } else { Vec::new() }
+    fn advance_if_all_granted(&mut self) -> Vec<Effect> {
+        if self.votes == self.pre_votes { self.enter(Phase::CheckingState, Effect::ReadState) } else { Vec::new() }
     }
 
     fn enter(&mut self, phase: Phase, effect: Effect) -> Vec<Effect> {
@@ -192,7 +192,7 @@ impl Candidacy {
     }
 
     fn is_majority(&self, voters: &BTreeSet<NodeId>) -> bool {
-        self.sets.iter().all(|set| set.intersection(voters).count() * 2 > set.len())
+        self.voter_sets.iter().all(|set| set.intersection(voters).count() * 2 > set.len())
     }
 
     fn others<'a>(&'a self, voters: &'a BTreeSet<NodeId>) -> impl Iterator<Item = NodeId> + 'a {
@@ -201,23 +201,23 @@ impl Candidacy {
 
     /// Returns whether the pre-votes are over, so that this node asks for votes.
     pub(crate) fn is_campaigning(&self) -> bool {
-        self.phase != Phase::PreVotes
+        self.phase != Phase::CollectingPreVotes
     }
 
     /// Returns the requests to repeat like a heartbeat, so that the voters that have granted them start no election.
-    pub(crate) fn repeated(&self) -> Vec<(NodeId, Ballot)> {
-        self.others(&self.granted).map(|voter| (voter, self.ballot)).collect()
+    pub(crate) fn requests_to_repeat(&self) -> Vec<(NodeId, Ballot)> {
+        self.others(&self.votes).map(|voter| (voter, self.ballot)).collect()
     }
 
     /// Returns whether a voter has granted exactly this ballot.
     pub(crate) fn has_granted(&self, voter: NodeId, ballot: Ballot) -> bool {
-        self.ballot == ballot && self.granted.contains(&voter)
+        self.ballot == ballot && self.votes.contains(&voter)
     }
 
     /// Returns whether this candidate refuses its vote to another one. Of two for one term, the one with the lower id votes
     /// for the other, unless it has its majority already.
-    pub(crate) fn refuses(&self, other: Ballot) -> bool {
-        let has_majority = self.phase > Phase::Votes;
+    pub(crate) fn rejects_rival(&self, other: Ballot) -> bool {
+        let has_majority = self.phase > Phase::CollectingVotes;
         self.is_campaigning()
             && self.ballot.term == other.term
             && (has_majority || self.ballot.candidate > other.candidate)

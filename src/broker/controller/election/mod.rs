@@ -33,7 +33,7 @@ use strandline_common::ids::NodeId;
 
 pub(super) use self::candidacy::Candidacy;
 use self::candidacy::{Attempt, Ballot, Effect, Event, LastEntry, VoterState};
-use super::leadership::SLOWEST_DISK;
+use super::leadership::DISK_STALL_TIMEOUT;
 use super::types::{LogId, Vote, Voter};
 use super::{Core, vote};
 
@@ -59,7 +59,7 @@ pub(super) fn ballot(request: &VoteRequest<NodeId>) -> Option<Ballot> {
     Some(Ballot { term: leader.term, candidate: leader.voted_for?, last: last_entry(request.last_log_id) })
 }
 
-fn request(ballot: Ballot) -> VoteRequest<NodeId> {
+fn vote_request(ballot: Ballot) -> VoteRequest<NodeId> {
     VoteRequest { vote: Vote::new(ballot.term, ballot.candidate), last_log_id: last_log_id(ballot.last) }
 }
 
@@ -69,11 +69,11 @@ pub(super) fn pre_vote() -> VoteRequest<NodeId> {
 }
 
 /// Starts an election whenever the requests of a leader end, until the controller stops.
-pub(super) async fn stand(core: Arc<Core>) {
+pub(super) async fn run_election_timer(core: Arc<Core>) {
     let seed = core.timing.seed.map(|seed| seed.wrapping_add(core.node.id.unsigned_abs().into()));
     let mut random = StdRng::seed_from_u64(seed.unwrap_or_else(rand::random));
-    let (spread, patience) = core.timing.election;
-    let mut raised = core.raised.subscribe();
+    let (spread, election_timeout) = core.timing.election;
+    let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
     let (mut has_tried, mut lost) = (false, 0);
     loop {
@@ -85,16 +85,17 @@ pub(super) async fn stand(core: Arc<Core>) {
         };
         let factor = 1 << lost.min(MAX_DOUBLINGS);
         let drawn = (spread * factor).mul_f64(random.random_range(0.0..1.0));
-        let wait = if core.has_contact() || had_leader && !has_tried { patience + drawn } else { spread / 2 + drawn };
+        let wait =
+            if core.has_contact() || had_leader && !has_tried { election_timeout + drawn } else { spread / 2 + drawn };
         tokio::select! {
             biased;
             () = core.contact.notified() => (has_tried, lost) = (false, 0),
             changed = metrics.changed() => if changed.is_err() {
-                let _ = raised.changed().await;
+                let _ = raft_restarted.changed().await;
                 metrics = core.raft().server_metrics();
             },
             () = async { core.clock.sleep(wait).await }, if follows => {
-                (has_tried, lost) = match core.run_for_leader(patience * factor).await {
+                (has_tried, lost) = match core.attempt_election(election_timeout * factor).await {
                     Attempt::Won => (false, 0),
                     Attempt::Refused => (true, lost),
                     Attempt::Lost => (true, lost + 1),
@@ -128,10 +129,11 @@ impl Core {
     }
 
     /// Tries once to become the leader. `timeout` is that of the pre-vote.
-    async fn run_for_leader(self: &Arc<Self>, timeout: Duration) -> Attempt {
+    async fn attempt_election(self: &Arc<Self>, timeout: Duration) -> Attempt {
         let Some(own) = self.own_state().await.filter(|_| self.lost_entry().is_none()) else { return Attempt::Refused };
-        let sets = self.raft().server_metrics().borrow().membership_config.membership().get_joint_config().clone();
-        let (candidacy, effects) = Candidacy::begin(self.node.id, sets, voter_state(own));
+        let voter_sets =
+            self.raft().server_metrics().borrow().membership_config.membership().get_joint_config().clone();
+        let (candidacy, effects) = Candidacy::begin(self.node.id, voter_sets, voter_state(own));
         *self.peers.candidacy.lock() = Some(candidacy);
         let attempt = self.campaign(effects, timeout).await;
         *self.peers.candidacy.lock() = None;
@@ -149,9 +151,9 @@ impl Core {
                     return attempt;
                 }
                 if !is_campaigning && !matches!(effect, Effect::RequestPreVote(_)) {
-                    (is_campaigning, deadline) = (true, self.clock.sleep(2 * SLOWEST_DISK));
+                    (is_campaigning, deadline) = (true, self.clock.sleep(2 * DISK_STALL_TIMEOUT));
                 }
-                events.push(self.answer(effect, &voters));
+                events.push(self.execute_effect(effect, &voters));
             }
             tokio::select! {
                 biased;
@@ -169,7 +171,7 @@ impl Core {
     }
 
     /// Carries out one effect, and returns its answer.
-    async fn answer(&self, effect: Effect, voters: &[Voter]) -> Event {
+    async fn execute_effect(&self, effect: Effect, voters: &[Voter]) -> Event {
         let ask = async |id: NodeId, request: VoteRequest<NodeId>| {
             self.peers.request_vote(voters.iter().find(|voter| voter.id == id)?, &request).await
         };
@@ -179,15 +181,15 @@ impl Core {
                 return Event::PreVote(id, state.map(|(state, _)| voter_state(state)));
             }
             Effect::RequestVote(id, ballot) => {
-                let (vote, response) = (request(ballot).vote, ask(id, request(ballot)).await);
+                let (vote, response) = (vote_request(ballot).vote, ask(id, vote_request(ballot)).await);
                 return Event::Vote(id, response.is_some_and(|(it, _)| it.vote_granted && it.vote == vote));
             }
             Effect::AwaitResult(ballot) => {
-                let (vote, mut metrics) = (request(ballot).vote, self.raft().server_metrics());
+                let (vote, mut metrics) = (vote_request(ballot).vote, self.raft().server_metrics());
                 let ended = metrics.wait_for(|metrics| metrics.vote > vote).await;
                 return Event::Result(ended.is_ok_and(|ended| ended.state == ServerState::Leader));
             }
-            Effect::RaiseTerm(term, last) => {
+            Effect::AdvanceTerm(term, last) => {
                 self.raft().vote(VoteRequest { vote: vote::undecided(term), last_log_id: last_log_id(last) }).await.ok()
             }
             Effect::Elect if self.raft().trigger().elect().await.is_err() => None,
@@ -198,11 +200,12 @@ impl Core {
 
     /// Sends the request again to the voters that have granted it.
     fn repeat_requests(self: &Arc<Self>, voters: &[Voter]) {
-        let repeated = self.peers.candidacy.lock().as_ref().map(Candidacy::repeated).unwrap_or_default();
-        for (id, ballot) in repeated {
+        let requests_to_repeat =
+            self.peers.candidacy.lock().as_ref().map(Candidacy::requests_to_repeat).unwrap_or_default();
+        for (id, ballot) in requests_to_repeat {
             let Some(voter) = voters.iter().find(|voter| voter.id == id).cloned() else { continue };
             let core = self.clone();
-            self.spawn_request(async move { _ = core.peers.request_vote(&voter, &request(ballot)).await });
+            self.spawn_request(async move { _ = core.peers.request_vote(&voter, &vote_request(ballot)).await });
         }
     }
 }

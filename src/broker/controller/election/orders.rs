@@ -125,7 +125,7 @@ impl World {
     fn end(&mut self, id: NodeId) {
         self.node(id).candidacy = None;
         self.messages.retain(|message| match message {
-            Message::Effect(_, Effect::RequestVote(..) | Effect::RaiseTerm(..) | Effect::Elect) => true,
+            Message::Effect(_, Effect::RequestVote(..) | Effect::AdvanceTerm(..) | Effect::Elect) => true,
             Message::Effect(of, _) | Message::Event(of, _) => *of != id,
             Message::Append { .. } => true,
         });
@@ -172,7 +172,7 @@ impl World {
             Effect::RequestPreVote(voter) => Event::PreVote(voter, Some(self.node(voter).state())),
             Effect::RequestVote(voter, ballot) => {
                 let voter_node = self.node(voter);
-                let is_rival = voter_node.candidacy.as_ref().is_some_and(|own| own.refuses(ballot));
+                let is_rival = voter_node.candidacy.as_ref().is_some_and(|own| own.rejects_rival(ballot));
                 Event::Vote(voter, !is_rival && voter_node.vote(ballot.term, Some(id), ballot.last))
             }
             Effect::AwaitResult(ballot) => {
@@ -182,7 +182,7 @@ impl World {
             }
             own => {
                 match own {
-                    Effect::RaiseTerm(term, last) => _ = self.node(id).vote(term, None, last),
+                    Effect::AdvanceTerm(term, last) => _ = self.node(id).vote(term, None, last),
                     Effect::Elect => self.elect(id),
                     _ => {}
                 }

@@ -62,7 +62,7 @@ async fn the_log_does_not_grow_for_ever() {
 async fn a_pending_change_does_not_delay_the_shutdown() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, NEVER).await;
-    let turn = controller.core.turn.clone().lock_owned().await;
+    let turn = controller.core.proposal_lock.clone().lock_owned().await;
     let (made, closed) = tokio::join!(
         make(&controller, "late"),
         soon(async {
@@ -224,7 +224,7 @@ async fn a_change_of_another_term_is_dropped() {
     let before = image(&controller);
     let records = topic("late");
     let batch = batches::records_batch(&records, NOW).unwrap();
-    let term = controller.core.deciding_term().unwrap();
+    let term = controller.core.active_term().unwrap();
     let proposal = Proposal { term: term - 1, records: records.into(), batch };
     let written = controller.core.raft().client_write(proposal).await.unwrap();
     assert_eq!(written.data, Outcome::Nothing);

@@ -24,7 +24,7 @@ use super::markers::{Fate, Markers};
 use super::{Cleaned, Compaction, LastBatch};
 use crate::append::DECOMPRESSED_LIMIT;
 use crate::error::StorageError;
-use crate::fs::{File, OpenMode, remove_if_there, with_suffix};
+use crate::fs::{File, OpenMode, remove_if_exists, with_suffix};
 use crate::log::shape;
 use crate::segment::{self, LOG, Segment};
 use crate::transaction_index::AbortedTxn;
@@ -167,7 +167,7 @@ impl Rewrite {
         self.markers = markers;
         written.map(Some).map_err(|source| {
             // If the removal fails, the next opening of the log removes the file.
-            let _ = remove_if_there(fs.as_ref(), &path);
+            let _ = remove_if_exists(fs.as_ref(), &path);
             StorageError::Io { what: "compacting into", path, source }
         })
     }

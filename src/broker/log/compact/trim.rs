@@ -14,7 +14,7 @@ use strandline_common::ids::{Offset, Timestamp};
 use super::Cleaned;
 use super::markers::Effects;
 use crate::error::StorageError;
-use crate::fs::{OpenMode, remove_if_there, with_suffix};
+use crate::fs::{OpenMode, remove_if_exists, with_suffix};
 use crate::log::Log;
 use crate::retention::RemovedSegments;
 use crate::segment::{BatchInfo, Segment};
@@ -57,7 +57,7 @@ impl Log {
         let path = with_suffix(&segment.path(), ".cleaned");
         let cleaned = self.copy_from(segment, kept.position.into(), &path).map_err(|source| {
             // If the removal fails, the next opening of the log removes the file.
-            let _ = remove_if_there(self.handles.fs().as_ref(), &path);
+            let _ = remove_if_exists(self.handles.fs().as_ref(), &path);
             StorageError::Io { what: "trimming into", path: path.clone(), source }
         })?;
         // Readers must get an error for the removed offsets, not a gap.

@@ -351,13 +351,13 @@ impl Map for FaultyMap {
         self.under.slice(start, len)
     }
 
-    fn glance(&self, start: u64, len: usize) -> io::Result<Bytes> {
+    fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         self.faults.check(&self.path, Act::Reads)?;
-        self.under.glance(start, len)
+        self.under.sparse_slice(start, len)
     }
 
-    fn kept(&self) -> Option<Kept> {
-        self.under.kept()
+    fn weak_ref(&self) -> Option<Kept> {
+        self.under.weak_ref()
     }
 }
 

@@ -216,7 +216,7 @@ impl Handle {
                 let map = open.file.map(whole.max(len))?;
                 open.map = Some(Arc::clone(&map));
                 maps.retain(|map| map.strong_count() > 0);
-                maps.extend(map.kept());
+                maps.extend(map.weak_ref());
                 Ok(map)
             }
         })

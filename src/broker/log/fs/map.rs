@@ -35,25 +35,27 @@ impl Map for FileMap {
     }
 
     fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        self.part(start, len, true)
+        self.slice_range(start, len, true)
     }
 
-    fn glance(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        self.part(start, len, false)
+    fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+        self.slice_range(start, len, false)
     }
 
-    fn kept(&self) -> Option<Kept> {
+    fn weak_ref(&self) -> Option<Kept> {
         let raw: Arc<dyn Any + Send + Sync> = self.raw.clone();
         Some(Arc::downgrade(&raw))
     }
 }
 
 impl FileMap {
-    fn part(&self, start: u64, len: usize, is_read: bool) -> io::Result<Bytes> {
+    fn slice_range(&self, start: u64, len: usize, is_fully_read: bool) -> io::Result<Bytes> {
         let end = start.checked_add(len as u64).filter(|end| *end <= self.len());
         match end {
             Some(_) if len == 0 => Ok(Bytes::new()),
-            Some(_) => Ok(Bytes::from_owner(Slice { raw: Arc::clone(&self.raw), start: start as usize, len, is_read })),
+            Some(_) => {
+                Ok(Bytes::from_owner(Slice { raw: Arc::clone(&self.raw), start: start as usize, len, is_fully_read }))
+            }
             None => Err(io::Error::new(io::ErrorKind::InvalidInput, "a slice past the end of a map")),
         }
     }
@@ -65,12 +67,12 @@ struct Slice {
     start: usize,
     len: usize,
     /// Whether the reader reads all of it, not only a few bytes.
-    is_read: bool,
+    is_fully_read: bool,
 }
 
 impl Drop for Slice {
     fn drop(&mut self) {
-        if self.is_read {
+        if self.is_fully_read {
             resident::left(&self.raw, self.start, self.len);
         }
     }

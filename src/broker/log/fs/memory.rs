@@ -15,7 +15,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use strandline_common::ids::Timestamp;
 
-use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, Stat, Volume, holder_text};
+use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, Stat, Volume, read_lock_holder};
 
 /// The size that a disk in memory reports.
 const TOTAL: u64 = 1 << 30;
@@ -493,7 +493,7 @@ impl FileSystem for MemoryFs {
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
         let held = self.state.lock().locks.contains(path);
-        Ok(held.then(|| holder_text(self, path)))
+        Ok(held.then(|| read_lock_holder(self, path)))
     }
 }
 

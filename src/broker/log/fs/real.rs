@@ -19,7 +19,7 @@ use unix as system;
 use windows as system;
 
 use super::writeback::{self, Writeback};
-use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, SharedFs, Stat, Volume, holder_text};
+use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, SharedFs, Stat, Volume, read_lock_holder};
 
 /// Returns how many files and sockets this process may have open now; `None` without a limit.
 pub(super) fn open_files_limit() -> Option<usize> {
@@ -144,7 +144,7 @@ impl FileSystem for RealFs {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => file?,
         };
-        system::lock_holder(&file, || holder_text(self, path))
+        system::lock_holder(&file, || read_lock_holder(self, path))
     }
 }
 

@@ -136,7 +136,7 @@ mod tests {
         file.as_file().set_len(len as u64).unwrap();
         let fs = WatchedFs::of(Faults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
         let map = fs.open(file.path(), OpenMode::Read).unwrap().map(len as u64).unwrap();
-        assert_eq!(map.glance(0, len).unwrap()[0], 0);
+        assert_eq!(map.sparse_slice(0, len).unwrap()[0], 0);
         assert!(resident(file.path()) > 0);
     }
 

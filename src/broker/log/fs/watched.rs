@@ -239,12 +239,12 @@ impl Map for WatchedMap {
         self.under.slice(start, len).inspect_err(|error| report(&*self.on_failure, &self.path, error))
     }
 
-    fn glance(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        self.under.glance(start, len).inspect_err(|error| report(&*self.on_failure, &self.path, error))
+    fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+        self.under.sparse_slice(start, len).inspect_err(|error| report(&*self.on_failure, &self.path, error))
     }
 
-    fn kept(&self) -> Option<Kept> {
-        self.under.kept()
+    fn weak_ref(&self) -> Option<Kept> {
+        self.under.weak_ref()
     }
 }
 
