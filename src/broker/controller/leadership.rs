@@ -1,19 +1,17 @@
-//! The quorum's leader, and when it may decide on changes.
+//! Quorum leadership: when a leader becomes the active controller, and when it resigns.
 //!
-//! A leader may decide after it has applied an entry of its own term. This is its first entry, a blank one. Its image
-//! then has everything that earlier leaders committed. Before it announces its leadership, it also writes the initial
-//! records of a new cluster.
+//! A leader may propose changes once it has applied the blank entry that opens its term, because its image then contains
+//! everything that earlier leaders committed. In a new cluster, it writes the bootstrap records before announcing itself.
 //!
-//! A leader that got no response from a majority for the length of an election stops announcing its leadership, because
-//! there may be another leader. If that lasts as long again, it resigns: it sends no more heartbeats and entries, which
-//! would keep voters from an election if only their responses are lost. openraft cannot step down by itself, so the node
-//! asks the voters for their state instead. If a majority responds, it continues, and learns whether it was replaced.
-//! A leader whose vote was removed resigns for good.
+//! A leader that hears from no majority for the quorum timeout (twice the election timeout) stops announcing itself,
+//! because it may have been replaced. After another such period it resigns and stops sending heartbeats and entries, which
+//! would suppress elections if only the responses were being lost. openraft cannot step down, so the node probes the voters
+//! instead. If a majority responds, it resumes and learns of any successor. A leader that is removed from the voters
+//! resigns permanently.
 //!
-//! openraft does nothing else while it waits for the disk, and a disk that is busy with records can take a second to sync
-//! the log. So a leader then sends signs of life instead of heartbeats, and followers respond to them at once. If one
-//! operation of its disk takes longer than [`DISK_STALL_TIMEOUT`], another node should lead. The leader resigns until the operation has
-//! ended, even if the voters respond, because openraft cannot learn of a successor meanwhile.
+//! openraft blocks while it waits for the disk, and an fsync on a busy disk can take a second. Meanwhile the leader sends
+//! keepalives, which followers answer immediately. If one disk operation exceeds [`DISK_STALL_TIMEOUT`], the leader resigns
+//! until it completes, even if the voters respond, because a blocked openraft cannot learn of a successor.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,7 +38,7 @@ pub struct Leadership {
     pub is_us: bool,
 }
 
-/// How long a leader may wait for one operation of its disk.
+/// How long one disk operation may take before the leader resigns.
 pub(super) const DISK_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Core {
@@ -72,35 +70,37 @@ impl Core {
             .await;
     }
 
-    /// Returns whether a majority has not responded for the length of an election.
+    /// Returns whether this leader has resigned, or has heard from no majority for the quorum timeout.
     fn has_lost_quorum(&self) -> bool {
-        let silent = self.raft().data_metrics().borrow().millis_since_quorum_ack;
+        let silent_ms = self.raft().data_metrics().borrow().millis_since_quorum_ack;
         let quorum_timeout = self.timing.election.1 * 2;
-        let is_silent = silent.is_some_and(|silent| u128::from(silent) > quorum_timeout.as_millis());
+        let is_silent = silent_ms.is_some_and(|silent_ms| u128::from(silent_ms) > quorum_timeout.as_millis());
         self.peers.has_resigned() || is_silent && !self.quorum_acknowledged_within(quorum_timeout)
     }
 
-    /// Returns whether a committed change has taken this node's vote. openraft would let it go on leading.
+    /// Returns whether a committed change has removed this node from the voters. openraft would keep it as leader.
     fn is_removed_from_voters(&self) -> bool {
         let membership = self.raft().server_metrics().borrow().membership_config.clone();
         !membership.voter_ids().any(|id| id == self.node.id) && *self.state.applied.borrow() >= *membership.log_id()
     }
 
-    /// Returns whether a majority responded within this time, also to signs of life.
-    fn quorum_acknowledged_within(&self, time: Duration) -> bool {
-        self.is_majority(|id| self.peers.has_answered_within(id, time))
+    /// Returns whether a majority responded to replication or keepalives within `window`.
+    fn quorum_acknowledged_within(&self, window: Duration) -> bool {
+        self.is_majority(|id| self.peers.has_answered_within(id, window))
     }
 
-    /// Returns whether a majority responded within this time, also to probes.
-    fn quorum_reachable_within(&self, time: Duration) -> bool {
-        let is_probed = |id| self.peers.probed.lock().get(&id).is_some_and(|at| self.clock.monotonic() < *at + time);
-        self.is_majority(|id| self.peers.has_answered_within(id, time) || is_probed(id))
+    /// Returns whether a majority responded to replication, keepalives or probes within `window`.
+    fn quorum_reachable_within(&self, window: Duration) -> bool {
+        let is_probed = |id| {
+            self.peers.probed.lock().get(&id).is_some_and(|probed_at| self.clock.monotonic() < *probed_at + window)
+        };
+        self.is_majority(|id| self.peers.has_answered_within(id, window) || is_probed(id))
     }
 
-    /// Returns whether this node and the voters for which `counts` is true are a majority.
-    fn is_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+    /// Returns whether this node and the voters for which `has_responded` is true are a majority.
+    fn is_majority(&self, has_responded: impl Fn(NodeId) -> bool) -> bool {
         let voters = self.other_voters();
-        (voters.iter().filter(|voter| counts(voter.id)).count() + 1) * 2 > voters.len() + 1
+        (voters.iter().filter(|voter| has_responded(voter.id)).count() + 1) * 2 > voters.len() + 1
     }
 
     /// Returns the voters besides this node.
@@ -112,12 +112,13 @@ impl Core {
         others.filter_map(|id| membership.get_node(&id).cloned()).collect()
     }
 
-    /// Shows the followers that this leader is alive: all of them, or only those that are silent.
+    /// Sends a keepalive to each silent follower, or to every follower if `to_all` is set.
     fn send_keepalives(self: &Arc<Core>, to_all: bool) {
         let vote = self.raft().server_metrics().borrow().vote;
         if !vote.committed || vote.leader_id.voted_for != Some(self.node.id) {
             return;
         }
+
         let is_silent = |voter: &Voter| !self.peers.has_answered_within(voter.id, self.timing.heartbeat * 2);
         for voter in self.other_voters().into_iter().filter(|voter| to_all || is_silent(voter)) {
             let core = self.clone();
@@ -125,7 +126,7 @@ impl Core {
         }
     }
 
-    /// Asks each voter for its state, and records that it has responded. A voter does not take this for a heartbeat.
+    /// Asks each voter for its state, and records that it has responded. Unlike a heartbeat, a probe does not delay elections.
     fn probe_voters(self: &Arc<Core>) {
         for voter in self.other_voters() {
             let core = self.clone();
@@ -137,21 +138,25 @@ impl Core {
         }
     }
 
+    /// Derives the leadership from openraft's state. This node reports itself as leader only while it is active.
     fn current_leadership(&self) -> Leadership {
         // This must come first, because it borrows the metrics too. Two borrows at the same time would deadlock if
         // openraft wants to write the metrics in between.
-        let decides = self.active_term().filter(|_| self.bootstrap.lock().is_none() && !self.has_lost_quorum());
-        let decides = decides.filter(|_| !self.identity.is_in_doubt());
+        let active_term = self.active_term().filter(|_| self.bootstrap.lock().is_none() && !self.has_lost_quorum());
+        let active_term = active_term.filter(|_| !self.identity.is_in_doubt());
+
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
-        let leads = metrics.state == ServerState::Leader;
-        let is_us = leads && decides == Some(metrics.vote.leader_id.term);
-        let leader = metrics.current_leader.filter(|_| !leads || is_us);
+        let is_leader = metrics.state == ServerState::Leader;
+        let is_us = is_leader && active_term == Some(metrics.vote.leader_id.term);
+
+        let leader = metrics.current_leader.filter(|_| !is_leader || is_us);
         let leader = leader.and_then(|id| membership.get_node(&id)).map(|voter| self.peers.located(voter));
         // A node that is not in the quorum yet uses the leader from another node's response.
-        let is_in = membership.get_node(&self.node.id).is_some();
-        let leader = leader.or_else(|| self.joining.reported_leader().filter(|_| !is_in));
+        let is_member = membership.get_node(&self.node.id).is_some();
+        let leader = leader.or_else(|| self.joining.reported_leader().filter(|_| !is_member));
+
         Leadership { leader, epoch: epoch(metrics.vote.leader_id.term), is_us }
     }
 
@@ -160,6 +165,7 @@ impl Core {
         let Some(records) = self.bootstrap.lock().clone().filter(|_| self.active_term().is_some()) else {
             return Ok(());
         };
+
         let decide = move |image: &Image| {
             let is_new = *image == Image::default();
             Ok(((), if is_new { records } else { Vec::new() }))
@@ -171,32 +177,33 @@ impl Core {
 
     /// Publishes the current leader.
     pub(super) fn publish_leadership(&self) {
-        let seen = self.current_leadership();
-        let mut before = None;
-        self.leadership.send_if_modified(|known| {
-            let changed = *known != seen;
+        let current = self.current_leadership();
+        let mut previous = None;
+        self.leadership.send_if_modified(|published| {
+            let changed = *published != current;
             if changed {
-                before = Some(std::mem::replace(known, seen.clone()));
+                previous = Some(std::mem::replace(published, current.clone()));
             }
             changed
         });
-        if let Some(before) = before {
-            log_change(self.node.id, &before, &seen);
+
+        if let Some(previous) = previous {
+            log_change(self.node.id, &previous, &current);
         }
     }
 }
 
 /// Logs a change of the quorum's leader.
-fn log_change(node: NodeId, before: &Leadership, seen: &Leadership) {
+fn log_change(node: NodeId, previous: &Leadership, seen: &Leadership) {
     let id = |leadership: &Leadership| leadership.leader.as_ref().map(|leader| leader.id);
     match id(seen) {
-        Some(_) if seen.is_us && !before.is_us => {
+        Some(_) if seen.is_us && !previous.is_us => {
             tracing::info!(node, epoch = seen.epoch, "this node is the active controller");
         }
-        Some(leader) if !seen.is_us && Some(leader) != id(before) => {
+        Some(leader) if !seen.is_us && Some(leader) != id(previous) => {
             tracing::info!(node, leader, epoch = seen.epoch, "another node is the active controller");
         }
-        None if id(before).is_some() => tracing::warn!(node, epoch = seen.epoch, "no active controller is known"),
+        None if id(previous).is_some() => tracing::warn!(node, epoch = seen.epoch, "no active controller is known"),
         _ => tracing::debug!(node, ?seen, "the quorum's leader"),
     }
 }
@@ -206,6 +213,7 @@ pub(super) async fn watch_quorum(core: Arc<Core>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut applied = core.state.applied.subscribe();
     let mut metrics = core.raft().server_metrics();
+
     loop {
         if raft_restarted.has_changed().unwrap_or(false) {
             raft_restarted.mark_unchanged();
@@ -213,21 +221,24 @@ pub(super) async fn watch_quorum(core: Arc<Core>) {
         }
         metrics.mark_unchanged();
         applied.mark_unchanged();
+
         if let Err(refusal) = core.bootstrap().await {
             tracing::debug!(%refusal, "could not write the first metadata records");
         }
         core.publish_leadership();
-        let leads = core.leading_term().is_some();
-        let waits_to_lead = leads && !core.leadership.borrow().is_us;
+
+        let is_leader = core.leading_term().is_some();
+        let awaits_activation = is_leader && !core.leadership.borrow().is_us;
+
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { wait_for_restart(&core).await },
             _ = raft_restarted.changed() => metrics = core.raft().server_metrics(),
-            _ = applied.changed(), if waits_to_lead => {}
+            _ = applied.changed(), if awaits_activation => {}
             () = core.state.snapshot_due.notified() => {
                 // This fails only if the quorum has ended.
                 let _ = core.raft().trigger().snapshot().await;
             }
-            () = async { core.clock.sleep(core.timing.heartbeat).await }, if leads && core.has_others() => {}
+            () = async { core.clock.sleep(core.timing.heartbeat).await }, if is_leader && core.has_others() => {}
         }
     }
 }
@@ -237,25 +248,33 @@ pub(super) async fn send_heartbeats(core: Arc<Core>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
     // The disk operation that openraft waits for, and for how many heartbeats it has waited.
-    let mut awaited = (0, 0);
+    let mut pending_operation = 0;
+    let mut stalled_ticks = 0u32;
     // For how many heartbeats no majority has responded. Time in which this process is paused does not count.
-    let mut unanswered = 0u32;
+    let mut unanswered_ticks = 0u32;
     let quorum_timeout = core.timing.election.1 * 2;
+
     loop {
         metrics.mark_unchanged();
-        let leads = core.leading_term().is_some() && core.has_others();
-        if !leads {
-            unanswered = 0;
+        let is_leader = core.leading_term().is_some() && core.has_others();
+        if !is_leader {
+            unanswered_ticks = 0;
             core.peers.set_resigned(false);
         }
+
         tokio::select! {
             _ = raft_restarted.changed() => metrics = core.raft().server_metrics(),
-            () = async { core.clock.sleep(core.timing.heartbeat).await }, if leads => {
+            () = async { core.clock.sleep(core.timing.heartbeat).await }, if is_leader => {
                 let operation = core.store.awaited.load(Ordering::Relaxed);
-                awaited = (operation, if operation == awaited.0 { awaited.1 + 1 } else { 0 });
-                unanswered = if core.quorum_reachable_within(quorum_timeout) { 0 } else { unanswered.saturating_add(1) };
-                let hangs = operation != 0 && core.timing.heartbeat * awaited.1 >= DISK_STALL_TIMEOUT;
-                core.peers.set_resigned(hangs || core.is_removed_from_voters() || core.timing.heartbeat * unanswered > quorum_timeout);
+                stalled_ticks = if operation == pending_operation { stalled_ticks + 1 } else { 0 };
+                pending_operation = operation;
+                let is_disk_stalled = operation != 0 && core.timing.heartbeat * stalled_ticks >= DISK_STALL_TIMEOUT;
+
+                let is_reachable = core.quorum_reachable_within(quorum_timeout);
+                unanswered_ticks = if is_reachable { 0 } else { unanswered_ticks.saturating_add(1) };
+                let is_isolated = core.timing.heartbeat * unanswered_ticks > quorum_timeout;
+
+                core.peers.set_resigned(is_disk_stalled || core.is_removed_from_voters() || is_isolated);
                 if core.peers.has_resigned() {
                     core.probe_voters();
                 } else if operation == 0 {
@@ -266,7 +285,7 @@ pub(super) async fn send_heartbeats(core: Arc<Core>) {
                     core.send_keepalives(true);
                 }
             }
-            changed = metrics.changed(), if !leads => if changed.is_err() {
+            changed = metrics.changed(), if !is_leader => if changed.is_err() {
                 let _ = raft_restarted.changed().await;
                 metrics = core.raft().server_metrics();
             },
@@ -274,7 +293,7 @@ pub(super) async fn send_heartbeats(core: Arc<Core>) {
     }
 }
 
-/// Shows the silent followers that this leader is alive, if openraft is: otherwise another node must lead.
+/// Sends keepalives to silent followers only if openraft responds, so that a hung leader cannot suppress elections.
 async fn send_keepalives_if_responsive(core: Arc<Core>) {
     let raft = core.raft();
     tokio::select! {
@@ -287,6 +306,7 @@ async fn send_keepalives_if_responsive(core: Arc<Core>) {
 async fn wait_for_restart(core: &Arc<Core>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
     core.publish_leadership();
+
     loop {
         tokio::select! {
             _ = raft_restarted.changed() => return,

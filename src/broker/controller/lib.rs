@@ -1,12 +1,11 @@
 //! The controller: stores and replicates the cluster metadata with Raft.
 //!
-//! [`Controller::propose`] is the only way to change the metadata image. It gets the records of a change from the
-//! caller, and passes them to the quorum as one entry of `__cluster_metadata-0`, a batch in Kafka's format. When a
-//! majority of the voters has the entry on disk, every node applies it. So an image is never ahead of its log, and a
-//! change is applied as a whole or not at all. A quorum of one node runs the same code: it elects itself when it
-//! starts.
+//! [`Controller::propose`] is the only way to change the metadata image. The caller's records are replicated as one
+//! entry of `__cluster_metadata-0`, a batch in Kafka's format. Every node applies the entry once a majority of the voters
+//! has persisted it, so changes are atomic and an image is never ahead of its log. A single-node quorum runs the same
+//! code, and elects itself at startup.
 //!
-//! | to know | read |
+//! | Topic | Modules |
 //! |---|---|
 //! | what an entry is, and why a change that was decided on an old image is never applied | `types`, `batches` |
 //! | how entries, snapshots and votes are stored, and what a crash leaves | `journal`, `snapshot`, `vote`, `control` |
@@ -130,6 +129,7 @@ struct Core {
     last_contact: Mutex<Duration>,
     /// The last other node that sent requests as the leader, and when.
     last_leader_contact: Mutex<Option<(NodeId, Duration)>>,
+    /// How current this node's view of the quorum is.
     heard: Mutex<Heard>,
     /// Why the last rejected request of each node was rejected.
     rejected: Mutex<HashMap<NodeId, &'static str>>,
@@ -174,22 +174,27 @@ impl Controller {
             let ControllerOptions { mut node, cluster_id, voters, bootstrap_servers, wants_vote, connector, .. } =
                 options;
             let ControllerOptions { network, clock, durable, limits, timing, .. } = options;
-            let listens_everywhere = node.host.is_empty() && node.port != 0;
-            if listens_everywhere {
+
+            let is_wildcard_listener = node.host.is_empty() && node.port != 0;
+            if is_wildcard_listener {
                 node.host = host_name();
             }
+
             let (journal, mut restored) = in_place(|| Journal::open(dir, &node, clock.now(), limits))?;
             // The machine's own name is only a guess at how others reach it, so a name in the settings comes first.
-            let is_named =
+            let is_bootstrap_server =
                 |own: &Voter| own.host != "localhost" && bootstrap_servers.contains(&(own.host.clone(), node.port));
-            if let Some(own) = restored.own.take().filter(|own| listens_everywhere && is_named(own)) {
+            if let Some(own) = restored.own.take().filter(|own| is_wildcard_listener && is_bootstrap_server(own)) {
                 node.host = own.host;
             }
+
             let servers: Vec<Voter> = bootstrap_servers.into_iter().map(joining::server).collect();
             let voters = if restored.founders.is_empty() { voters } else { std::mem::take(&mut restored.founders) };
-            let (is_new, is_first_voter) = (journal.is_pristine(), voters.iter().any(|voter| voter.id == node.id));
-            let given = std::mem::take(&mut restored.given);
-            let bootstrap = || bootstrap().into_iter().chain(given).collect();
+            let is_new = journal.is_pristine();
+            let is_initial_voter = voters.iter().any(|voter| voter.id == node.id);
+            let restored_records = std::mem::take(&mut restored.given);
+            let bootstrap = || bootstrap().into_iter().chain(restored_records).collect();
+
             let tasks = Shutdown::new();
             let store = Arc::new(Store {
                 fs: dir.handles().fs().clone(),
@@ -206,24 +211,27 @@ impl Controller {
                 delay: Mutex::default(),
             });
             let state = Arc::new(AppliedState::new(restored));
-            let waits = connector.clock.clone();
+
+            let timer_clock = connector.clock.clone();
             let network =
                 network.unwrap_or_else(|| Arc::new(Connections::new(connector, timing.request, 2 * timing.answer)));
-            let peers = Arc::new(Peers::new(node.clone(), cluster_id.clone(), network, waits.clone(), &voters));
-            let alone = is_first_voter && voters.len() == 1;
-            let config = timing.openraft(alone)?;
+            let peers = Arc::new(Peers::new(node.clone(), cluster_id.clone(), network, timer_clock.clone(), &voters));
+
+            let is_sole_voter = is_initial_voter && voters.len() == 1;
+            let config = timing.openraft(is_sole_voter)?;
             let raft = revival::start_raft(node.id, &config, &peers, &store, &state).await?;
+
             let core = Arc::new(Core {
                 leadership: watch::Sender::new(Leadership::default()),
                 cluster_id,
                 identity: Identity::new(&node, voters.iter().chain(&servers).cloned(), !is_new),
-                joining: Joining::new(servers, wants_vote, is_new && is_first_voter),
+                joining: Joining::new(servers, wants_vote, is_new && is_initial_voter),
                 contact: Notify::new(),
                 last_contact: Mutex::default(),
                 last_leader_contact: Mutex::default(),
-                heard: Mutex::new(Heard::new(waits.monotonic())),
+                heard: Mutex::new(Heard::new(timer_clock.monotonic())),
                 rejected: Mutex::default(),
-                bootstrap: Mutex::new(is_first_voter.then(bootstrap)),
+                bootstrap: Mutex::new(is_initial_voter.then(bootstrap)),
                 proposal_lock: Arc::default(),
                 membership_lock: tokio::sync::Mutex::default(),
                 node,
@@ -231,18 +239,20 @@ impl Controller {
                 raft: RwLock::new(raft),
                 raft_restarted: watch::Sender::new(()),
                 config,
-                clock: waits,
+                clock: timer_clock,
                 state,
                 store,
                 peers,
                 timing,
                 tasks,
             });
+
             core.spawn(leadership::watch_quorum(core.clone()));
             core.spawn(leadership::send_heartbeats(core.clone()));
             core.spawn(election::run_election_timer(core.clone()));
             core.spawn(joining::join(core.clone()));
-            if is_new && is_first_voter {
+
+            if is_new && is_initial_voter {
                 core.bootstrap_quorum().await?;
             }
             core.lead_alone().await?;
@@ -253,11 +263,11 @@ impl Controller {
         })
     }
 
-    /// Reads the image, as far as this node has applied it. `look` must be short, because changes wait for it.
-    pub fn read<R>(&self, look: impl FnOnce(&Image) -> R) -> R {
+    /// Reads the image, as far as this node has applied it. `reader` must be short, because changes wait for it.
+    pub fn read<R>(&self, reader: impl FnOnce(&Image) -> R) -> R {
         #[cfg(debug_assertions)]
         let _reading = reading::Reading::begin();
-        look(&self.core.state.image.read())
+        reader(&self.core.state.image.read())
     }
 
     /// Returns the offset of the last record in the image; -1 if there is none.
@@ -265,8 +275,7 @@ impl Controller {
         self.core.state.end() - 1
     }
 
-    /// Changes the image by the records that `decide` returns. Returns after the quorum has them and they are applied
-    /// on this node.
+    /// Commits the records that `decide` returns, and waits until this node has applied them.
     ///
     /// `decide` gets the newest image. Its change is applied once or not at all, even if the caller stops waiting.
     ///
@@ -288,20 +297,21 @@ impl Controller {
         Box::pin(async move {
             let (sender, receiver) = oneshot::channel();
             let core = self.core.clone();
-            // In a separate task. If it were cancelled half-way, the next change would be decided on an image without this
-            // one.
+            // A separate task survives cancellation of the caller. Otherwise the next change could be computed from an
+            // image that lacks this one.
             self.core.spawn(async move {
-                let done = core.commit_change(decide).await;
-                let _ = sender.send(done);
+                let result = core.commit_change(decide).await;
+                let _ = sender.send(result);
             });
+
             tokio::select! {
-                done = receiver => {
-                    done.unwrap_or_else(|_| Err(Refusal::new(ErrorCode::NOT_CONTROLLER, "the controller is stopping")))
+                result = receiver => {
+                    result.unwrap_or_else(|_| Err(Refusal::new(ErrorCode::NOT_CONTROLLER, "the controller is stopping")))
                 }
-                // As the only node, it does not wait for others, so it needs no timeout.
+                // A single node waits for no peers, so it needs no timeout.
                 () = async { self.core.clock.sleep(self.core.timing.request).await }, if self.core.has_others() => {
-                    let sentence = "the controllers did not confirm the change in time: it may still take effect";
-                    Err(Refusal::new(ErrorCode::REQUEST_TIMED_OUT, sentence))
+                    let message = "the controllers did not confirm the change in time: it may still take effect";
+                    Err(Refusal::new(ErrorCode::REQUEST_TIMED_OUT, message))
                 }
             }
         })
@@ -321,10 +331,10 @@ impl Controller {
     /// that was. If this node is the leader now, that node was its predecessor.
     pub fn take_predecessor(&self) -> Option<(NodeId, Duration)> {
         let last = self.core.last_leader_contact.lock().take();
-        last.map(|(id, at)| (id, self.core.clock.monotonic().saturating_sub(at)))
+        last.map(|(id, received_at)| (id, self.core.clock.monotonic().saturating_sub(received_at)))
     }
 
-    /// Returns whether this start of the node has applied the record that deletes a topic.
+    /// Returns whether this node has applied the topic's deletion since startup.
     pub fn has_deleted(&self, topic_id: Uuid) -> bool {
         self.core.state.deleted.lock().contains(&topic_id)
     }
@@ -364,6 +374,7 @@ impl Controller {
             tracing::debug!(node = self.core.node.id, "openraft has ended");
             self.core.tasks.finish().await;
             tracing::debug!(node = self.core.node.id, "this controller's tasks have ended");
+
             self.core.state.end_subscriptions();
             self.core.leadership.send_replace(Leadership::default());
         })
@@ -388,10 +399,11 @@ impl Core {
         self.raft.read().clone()
     }
 
-    /// Starts a task that is cancelled when the controller stops, because the responses that it waits for may never
-    /// come. After that it does not continue, so it cannot decide on a change without an earlier one.
+    /// Spawns a task that is cancelled at shutdown, when the responses it awaits may never arrive. Cancellation takes
+    /// priority, so that a queued change cannot run after an earlier one was abandoned.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let (tasks, task) = (self.tasks.clone(), task.boxed());
+        let tasks = self.tasks.clone();
+        let task = task.boxed();
         self.tasks.spawn(async move {
             tokio::select! {
                 biased;
@@ -418,34 +430,40 @@ impl Core {
         self.contact.notify_one();
     }
 
+    /// Computes a change from the current image, replicates it, and waits until it is applied.
     async fn commit_change<T>(
         &self,
         decide: impl FnOnce(&Image) -> Result<(T, Vec<MetadataRecord>), Refusal>,
     ) -> Result<T, Refusal> {
-        let turn = self.proposal_lock.clone().lock_owned().await;
+        let proposal_guard = self.proposal_lock.clone().lock_owned().await;
         self.restart_raft().await.map_err(|error| Refusal::new(ErrorCode::KAFKA_STORAGE_ERROR, error.to_string()))?;
         let Some(term) = self.active_term() else { return Err(self.not_controller()) };
+
         let (answer, records) = decide(&self.state.image.read())?;
         if records.is_empty() {
             return Ok(answer);
         }
-        let refuse = |error: ControllerError| {
+
+        let storage_error = |error: ControllerError| {
             tracing::error!(%error, "could not write a metadata change");
             Refusal::new(ErrorCode::KAFKA_STORAGE_ERROR, error.to_string())
         };
-        let batch = batches::records_batch(&records, self.store.clock.now()).map_err(refuse)?;
+        let batch = batches::records_batch(&records, self.store.clock.now()).map_err(storage_error)?;
         let proposal = Proposal { term, records: records.into(), batch };
-        let mut written = self.raft().client_write_ff(proposal).await.map_err(|error| self.stopped_error(&error))?;
-        let written = tokio::select! {
-            written = &mut written => written,
+
+        let mut pending_write =
+            self.raft().client_write_ff(proposal).await.map_err(|error| self.stopped_error(&error))?;
+        let write_result = tokio::select! {
+            result = &mut pending_write => result,
             // The next leader decides whether this change is applied. Later changes on this node are decided on that
             // leader's image.
             () = self.wait_for_term_end(term) => {
-                drop(turn);
-                written.await
+                drop(proposal_guard);
+                pending_write.await
             }
         };
-        match written {
+
+        match write_result {
             Ok(Ok(ClientWriteResponse { data: Outcome::Applied, .. })) => Ok(answer),
             Ok(Ok(_)) => Err(self.not_controller()),
             Ok(Err(ClientWriteError::ForwardToLeader(_) | ClientWriteError::ChangeMembershipError(_))) => {
@@ -457,16 +475,16 @@ impl Core {
 
     fn not_controller(&self) -> Refusal {
         let leadership = self.leadership.borrow();
-        let sentence = match &leadership.leader {
+        let message = match &leadership.leader {
             Some(leader) if leader.id != self.node.id => {
                 format!("{leader} is the active controller, not controller {}", self.node.id)
             }
             _ => format!("controller {} is not the active one", self.node.id),
         };
-        Refusal::new(ErrorCode::NOT_CONTROLLER, sentence)
+        Refusal::new(ErrorCode::NOT_CONTROLLER, message)
     }
 
-    /// openraft has stopped, because the disk failed or the controller is shutting down.
+    /// Returns the error to report after openraft has stopped. A storage failure takes precedence as the root cause.
     fn stopped_error(&self, error: &Fatal<NodeId>) -> Refusal {
         match self.store.failure.lock().clone() {
             Some(failure) => Refusal::new(ErrorCode::KAFKA_STORAGE_ERROR, failure),

@@ -1,4 +1,4 @@
-//! One attempt of a voter to become the leader: a state machine without I/O.
+//! A voter's attempt to become the leader, as a state machine without I/O.
 //!
 //! ```text
 //! pre-votes ──▶ own term raised ──▶ votes ──▶ own state unchanged ──▶ openraft's election ──▶ its result
@@ -7,7 +7,7 @@
 //! ```
 //! openraft gets a collected vote only for exactly the request that the voter has granted: the same term, candidate and last
 //! entry ([`Candidacy::has_granted`]). So it cannot tell that vote from a response to its own request, and Raft's rules hold.
-//! `orders` checks this for all orders of the messages between three voters.
+//! `orders` checks this for every message ordering between three voters.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use strandline_common::ids::NodeId;
 /// The term and the index of a log's last entry; `None` for an empty log. The greater one is the more complete log.
 pub(crate) type LastEntry = Option<(u64, u64)>;
 
-/// A voter's vote and log, as its disk has them.
+/// A voter's vote and log, as persisted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct VoterState {
     pub(crate) term: u64,
@@ -41,7 +41,7 @@ pub(crate) enum Attempt {
     Won,
     /// No majority granted the pre-vote, so nothing has changed.
     Refused,
-    /// The pre-vote timed out, or a vote was refused.
+    /// The pre-vote timed out, or a vote was rejected.
     Lost,
 }
 
@@ -50,7 +50,7 @@ pub(crate) enum Attempt {
 pub(crate) enum Effect {
     /// Asks a voter for its state.
     RequestPreVote(NodeId),
-    /// Raises this node's term without a vote, because openraft's election is for the term after its own.
+    /// Advances this node's term without a vote, because openraft's election is for the term after its own.
     AdvanceTerm(u64, LastEntry),
     RequestVote(NodeId, Ballot),
     /// Reads this node's state.
@@ -75,6 +75,7 @@ pub(crate) enum Event {
     Result(bool),
 }
 
+/// The phases of an attempt, in chronological order: [`Candidacy::rejects_rival`] compares them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Phase {
     CollectingPreVotes,
@@ -88,14 +89,14 @@ enum Phase {
 /// An attempt to become the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Candidacy {
-    /// The voters. During a change there are two sets of them, and each needs a majority.
+    /// The voters. Joint consensus has two sets, and requires a majority of each.
     voter_sets: Vec<BTreeSet<NodeId>>,
     /// This node's state that the ballot is based on.
-    own: VoterState,
+    own_state: VoterState,
     /// Until the pre-votes are over, its term is one above the highest that is known so far.
     ballot: Ballot,
     phase: Phase,
-    /// This node and the voters that have not refused the pre-vote.
+    /// This node and the voters that have not rejected the pre-vote.
     potential_supporters: BTreeSet<NodeId>,
     /// This node and the voters that have granted the pre-vote.
     pre_votes: BTreeSet<NodeId>,
@@ -104,20 +105,25 @@ pub(crate) struct Candidacy {
 }
 
 impl Candidacy {
-    /// Begins an attempt of the voter `id`, whose state is `own`.
-    pub(crate) fn begin(id: NodeId, voter_sets: Vec<BTreeSet<NodeId>>, own: VoterState) -> (Candidacy, Vec<Effect>) {
+    /// Begins an attempt of the voter `id`, whose state is `own_state`.
+    pub(crate) fn begin(
+        id: NodeId,
+        voter_sets: Vec<BTreeSet<NodeId>>,
+        own_state: VoterState,
+    ) -> (Candidacy, Vec<Effect>) {
         let mut candidacy = Candidacy {
             potential_supporters: voter_sets.iter().flatten().copied().chain([id]).collect(),
             voter_sets,
-            own,
-            ballot: Ballot { term: own.term + 1, candidate: id, last: own.last },
+            own_state,
+            ballot: Ballot { term: own_state.term + 1, candidate: id, last: own_state.last },
             phase: Phase::CollectingPreVotes,
             pre_votes: BTreeSet::from([id]),
             votes: BTreeSet::from([id]),
         };
+
         let effects = match candidacy.is_majority(&candidacy.pre_votes) {
             true => candidacy.request_votes(),
-            false => candidacy.others(&candidacy.potential_supporters).map(Effect::RequestPreVote).collect(),
+            false => candidacy.peers_in(&candidacy.potential_supporters).map(Effect::RequestPreVote).collect(),
         };
         (candidacy, effects)
     }
@@ -125,13 +131,14 @@ impl Candidacy {
     /// Handles the answer to an effect. `has_contact` is whether a leader or a candidate has recently sent a request.
     pub(crate) fn handle(&mut self, event: Event, has_contact: bool) -> Vec<Effect> {
         let Ballot { term, candidate, last } = self.ballot;
-        let vote = |state: &VoterState| (state.term, state.voted_for);
+        let term_and_vote = |state: &VoterState| (state.term, state.voted_for);
+
         match (self.phase, event) {
             (Phase::CollectingPreVotes, Event::PreVote(voter, state)) => self.count_pre_vote(voter, state, has_contact),
             // The majority was complete without this voter.
             (_, Event::PreVote(..)) => Vec::new(),
-            (Phase::AdvancingTerm, Event::State(Some(state))) if vote(&state) == (term - 1, None) => {
-                self.own = state;
+            (Phase::AdvancingTerm, Event::State(Some(state))) if term_and_vote(&state) == (term - 1, None) => {
+                self.own_state = state;
                 self.request_votes()
             }
             (Phase::CollectingVotes, Event::Vote(voter, true)) => {
@@ -139,13 +146,13 @@ impl Candidacy {
                 self.advance_if_all_granted()
             }
             (Phase::CheckingState, Event::State(Some(state)))
-                if vote(&state) == vote(&self.own) && state.last == last =>
+                if term_and_vote(&state) == term_and_vote(&self.own_state) && state.last == last =>
             {
                 self.enter(Phase::Electing, Effect::Elect)
             }
             // A leader has appended its first entry already.
             (Phase::Electing, Event::State(Some(state)))
-                if vote(&state) == (term, Some(candidate)) && (state.has_leader || state.last == last) =>
+                if term_and_vote(&state) == (term, Some(candidate)) && (state.has_leader || state.last == last) =>
             {
                 self.enter(Phase::AwaitingResult, Effect::AwaitResult(self.ballot))
             }
@@ -154,39 +161,49 @@ impl Candidacy {
         }
     }
 
+    /// Counts a pre-vote, which is granted unless the voter has a leader or a more complete log, or did not respond.
     fn count_pre_vote(&mut self, voter: NodeId, state: Option<VoterState>, has_contact: bool) -> Vec<Effect> {
-        match state.filter(|state| state.last <= self.own.last) {
+        debug_assert_eq!(self.phase, Phase::CollectingPreVotes);
+
+        match state.filter(|state| state.last <= self.own_state.last) {
             Some(state) => {
                 self.ballot.term = self.ballot.term.max(state.term + 1);
                 self.pre_votes.insert(voter);
             }
             None => _ = self.potential_supporters.remove(&voter),
         }
+
         let has_majority = self.is_majority(&self.pre_votes);
         if has_majority && has_contact || !self.is_majority(&self.potential_supporters) {
             vec![Effect::End(Attempt::Refused)]
         } else if !has_majority {
             Vec::new()
-        } else if self.ballot.term > self.own.term + 1 {
+        } else if self.ballot.term > self.own_state.term + 1 {
             self.enter(Phase::AdvancingTerm, Effect::AdvanceTerm(self.ballot.term - 1, self.ballot.last))
         } else {
             self.request_votes()
         }
     }
 
+    /// Requests a vote from each voter that granted the pre-vote.
     fn request_votes(&mut self) -> Vec<Effect> {
+        debug_assert!(self.is_majority(&self.pre_votes), "votes require a pre-vote majority");
+        debug_assert_eq!(self.ballot.term, self.own_state.term + 1, "openraft campaigns for the term after its own");
+
         self.phase = Phase::CollectingVotes;
         let mut effects = self.advance_if_all_granted();
-        effects.extend(self.others(&self.pre_votes).map(|voter| Effect::RequestVote(voter, self.ballot)));
+        effects.extend(self.peers_in(&self.pre_votes).map(|voter| Effect::RequestVote(voter, self.ballot)));
         effects
     }
 
-    /// Continues if all votes are granted.
+    /// Once all votes are granted, rereads this node's state, because a change in the meantime invalidates the ballot.
     fn advance_if_all_granted(&mut self) -> Vec<Effect> {
         if self.votes == self.pre_votes { self.enter(Phase::CheckingState, Effect::ReadState) } else { Vec::new() }
     }
 
     fn enter(&mut self, phase: Phase, effect: Effect) -> Vec<Effect> {
+        debug_assert!(phase > self.phase, "phases only advance");
+
         self.phase = phase;
         vec![effect]
     }
@@ -195,7 +212,7 @@ impl Candidacy {
         self.voter_sets.iter().all(|set| set.intersection(voters).count() * 2 > set.len())
     }
 
-    fn others<'a>(&'a self, voters: &'a BTreeSet<NodeId>) -> impl Iterator<Item = NodeId> + 'a {
+    fn peers_in<'a>(&'a self, voters: &'a BTreeSet<NodeId>) -> impl Iterator<Item = NodeId> + 'a {
         voters.iter().copied().filter(|voter| *voter != self.ballot.candidate)
     }
 
@@ -206,7 +223,7 @@ impl Candidacy {
 
     /// Returns the requests to repeat like a heartbeat, so that the voters that have granted them start no election.
     pub(crate) fn requests_to_repeat(&self) -> Vec<(NodeId, Ballot)> {
-        self.others(&self.votes).map(|voter| (voter, self.ballot)).collect()
+        self.peers_in(&self.votes).map(|voter| (voter, self.ballot)).collect()
     }
 
     /// Returns whether a voter has granted exactly this ballot.
@@ -214,12 +231,12 @@ impl Candidacy {
         self.ballot == ballot && self.votes.contains(&voter)
     }
 
-    /// Returns whether this candidate refuses its vote to another one. Of two for one term, the one with the lower id votes
-    /// for the other, unless it has its majority already.
-    pub(crate) fn rejects_rival(&self, other: Ballot) -> bool {
+    /// Returns whether this candidate denies its vote to a rival for the same term. To avoid a split vote, the lower id
+    /// yields, unless it already has a majority.
+    pub(crate) fn rejects_rival(&self, rival: Ballot) -> bool {
         let has_majority = self.phase > Phase::CollectingVotes;
         self.is_campaigning()
-            && self.ballot.term == other.term
-            && (has_majority || self.ballot.candidate > other.candidate)
+            && self.ballot.term == rival.term
+            && (has_majority || self.ballot.candidate > rival.candidate)
     }
 }

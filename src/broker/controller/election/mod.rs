@@ -1,20 +1,19 @@
 //! Elections: when a voter becomes a candidate, and how it wins on slow disks and slow links.
 //!
 //! ```text
-//! no request of a leader   for the election timeout and a random time
-//! pre-vote                 the voter asks the others for their state. It continues if a majority has no leader and no
-//!                          longer log. So a voter that is cut off or behind never raises the term
-//! votes                    it requests the votes of that majority for the next term, and waits for their disks
-//! openraft's election      it enters that term. openraft gets the votes that were granted already
+//! timeout               no leader has made contact for the election timeout plus random jitter
+//! pre-vote              the voter continues only if a majority has neither a leader nor a more complete log, so that
+//!                       a partitioned or lagging voter never advances the term
+//! votes                 it requests that majority's votes for the next term, and waits until they are persisted
+//! openraft's election   it enters that term, and openraft receives the votes already granted
 //! ```
-//! openraft waits for a vote only as long as a leader's lease lasts, which is short for a fast failover. A voter needs
-//! two syncs to grant one. That is why the votes are collected first. `candidacy` decides each step of an attempt, and this
-//! file carries the steps out.
+//! Votes are collected first because granting one takes two fsyncs, while openraft waits only for the length of a leader
+//! lease, which is kept short for fast failover. `candidacy` is the state machine, and this module executes its effects.
 //!
-//! From the first vote until it leads, the candidate repeats its request like a heartbeat, so that no other voter
-//! starts an election while it waits for its own disk. After each lost election the random time doubles.
+//! Until it leads, the candidate repeats its request at the heartbeat interval, so that its supporters do not start an
+//! election while it waits for its own disk. The jitter doubles after each lost election.
 //!
-//! A voter whose log has lost committed entries is no candidate, and votes as if it still had them.
+//! A voter whose log has lost committed entries does not become a candidate, and votes as if it still had them.
 
 mod candidacy;
 #[cfg(test)]
@@ -37,8 +36,8 @@ use super::leadership::DISK_STALL_TIMEOUT;
 use super::types::{LogId, Vote, Voter};
 use super::{Core, vote};
 
-/// How often the random time and the timeout of a pre-vote may double.
-const MAX_DOUBLINGS: u32 = 3;
+/// Caps the exponential backoff of the jitter and the pre-vote timeout.
+const MAX_BACKOFF_EXPONENT: u32 = 3;
 
 fn last_entry(last: Option<LogId>) -> LastEntry {
     last.map(|last| (last.leader_id.term, last.index))
@@ -49,7 +48,8 @@ fn last_log_id(last: LastEntry) -> Option<LogId> {
 }
 
 fn voter_state(VoteResponse { vote, last_log_id, .. }: VoteResponse<NodeId>) -> VoterState {
-    let (term, voted_for) = (vote.leader_id.term, vote.leader_id.voted_for);
+    let term = vote.leader_id.term;
+    let voted_for = vote.leader_id.voted_for;
     VoterState { term, voted_for, has_leader: vote.committed, last: last_entry(last_log_id) }
 }
 
@@ -68,37 +68,42 @@ pub(super) fn pre_vote() -> VoteRequest<NodeId> {
     VoteRequest { vote: vote::undecided(0), last_log_id: None }
 }
 
-/// Starts an election whenever the requests of a leader end, until the controller stops.
+/// Starts an election whenever the leader falls silent, until the controller stops.
 pub(super) async fn run_election_timer(core: Arc<Core>) {
     let seed = core.timing.seed.map(|seed| seed.wrapping_add(core.node.id.unsigned_abs().into()));
-    let mut random = StdRng::seed_from_u64(seed.unwrap_or_else(rand::random));
-    let (spread, election_timeout) = core.timing.election;
+    let mut rng = StdRng::seed_from_u64(seed.unwrap_or_else(rand::random));
+    let (max_jitter, election_timeout) = core.timing.election;
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
-    let (mut has_tried, mut lost) = (false, 0);
+    let mut has_tried = false;
+    let mut lost_elections = 0;
+
     loop {
-        let (follows, had_leader) = {
+        let (is_eligible, had_leader) = {
             let metrics = metrics.borrow_and_update();
             let mut voters = metrics.membership_config.voter_ids();
-            let follows = metrics.state != ServerState::Leader && voters.any(|id| id == core.node.id);
-            (follows, metrics.vote.committed)
+            let is_eligible = metrics.state != ServerState::Leader && voters.any(|id| id == core.node.id);
+            (is_eligible, metrics.vote.committed)
         };
-        let factor = 1 << lost.min(MAX_DOUBLINGS);
-        let drawn = (spread * factor).mul_f64(random.random_range(0.0..1.0));
-        let wait =
-            if core.has_contact() || had_leader && !has_tried { election_timeout + drawn } else { spread / 2 + drawn };
+
+        let backoff = 1 << lost_elections.min(MAX_BACKOFF_EXPONENT);
+        let jitter = (max_jitter * backoff).mul_f64(rng.random_range(0.0..1.0));
+        // The full timeout only protects a leader that may still be alive.
+        let may_have_leader = core.has_contact() || had_leader && !has_tried;
+        let wait = if may_have_leader { election_timeout + jitter } else { max_jitter / 2 + jitter };
+
         tokio::select! {
             biased;
-            () = core.contact.notified() => (has_tried, lost) = (false, 0),
+            () = core.contact.notified() => (has_tried, lost_elections) = (false, 0),
             changed = metrics.changed() => if changed.is_err() {
                 let _ = raft_restarted.changed().await;
                 metrics = core.raft().server_metrics();
             },
-            () = async { core.clock.sleep(wait).await }, if follows => {
-                (has_tried, lost) = match core.attempt_election(election_timeout * factor).await {
+            () = async { core.clock.sleep(wait).await }, if is_eligible => {
+                (has_tried, lost_elections) = match core.attempt_election(election_timeout * backoff).await {
                     Attempt::Won => (false, 0),
-                    Attempt::Refused => (true, lost),
-                    Attempt::Lost => (true, lost + 1),
+                    Attempt::Refused => (true, lost_elections),
+                    Attempt::Lost => (true, lost_elections + 1),
                 };
             }
         }
@@ -112,7 +117,7 @@ impl Core {
         !last.is_zero() && self.clock.monotonic().saturating_sub(last) < self.timing.election.1
     }
 
-    /// Returns whether this node refuses a pre-vote: it leads, follows a leader, or takes part in an election.
+    /// Returns whether this node rejects a pre-vote: it leads, follows a leader, or takes part in an election.
     pub(super) fn has_leader(&self) -> bool {
         let leads = self.leading_term().is_some() && !self.peers.has_resigned();
         leads || self.has_contact() || self.peers.candidacy.lock().as_ref().is_some_and(Candidacy::is_campaigning)
@@ -130,36 +135,47 @@ impl Core {
 
     /// Tries once to become the leader. `timeout` is that of the pre-vote.
     async fn attempt_election(self: &Arc<Self>, timeout: Duration) -> Attempt {
-        let Some(own) = self.own_state().await.filter(|_| self.lost_entry().is_none()) else { return Attempt::Refused };
+        let Some(own_state) = self.own_state().await.filter(|_| self.lost_entry().is_none()) else {
+            return Attempt::Refused;
+        };
+
         let voter_sets =
             self.raft().server_metrics().borrow().membership_config.membership().get_joint_config().clone();
-        let (candidacy, effects) = Candidacy::begin(self.node.id, voter_sets, voter_state(own));
+        let (candidacy, effects) = Candidacy::begin(self.node.id, voter_sets, voter_state(own_state));
         *self.peers.candidacy.lock() = Some(candidacy);
         let attempt = self.campaign(effects, timeout).await;
         *self.peers.candidacy.lock() = None;
         attempt
     }
 
-    /// Carries out the effects of this node's candidacy, until it ends or its time is over.
+    /// Executes the effects of this node's candidacy until it ends or times out.
     async fn campaign(self: &Arc<Self>, mut effects: Vec<Effect>, timeout: Duration) -> Attempt {
-        let (voters, mut events) = (self.other_voters(), FuturesUnordered::new());
-        let (mut deadline, mut heartbeat) = (self.clock.sleep(timeout), self.clock.sleep(self.timing.heartbeat));
+        let voters = self.other_voters();
+        let mut events = FuturesUnordered::new();
+        let mut deadline = self.clock.sleep(timeout);
+        let mut heartbeat = self.clock.sleep(self.timing.heartbeat);
         let mut is_campaigning = false;
+
         loop {
             for effect in effects.drain(..) {
                 if let Effect::End(attempt) = effect {
                     return attempt;
                 }
                 if !is_campaigning && !matches!(effect, Effect::RequestPreVote(_)) {
-                    (is_campaigning, deadline) = (true, self.clock.sleep(2 * DISK_STALL_TIMEOUT));
+                    // Unlike pre-votes, the remaining phases wait for disks, so they need a longer deadline.
+                    is_campaigning = true;
+                    deadline = self.clock.sleep(2 * DISK_STALL_TIMEOUT);
                 }
                 events.push(self.execute_effect(effect, &voters));
             }
+
             tokio::select! {
                 biased;
                 Some(event) = events.next() => {
                     let has_contact = self.has_contact();
-                    effects.extend(self.peers.candidacy.lock().iter_mut().flat_map(|own| own.handle(event, has_contact)));
+                    if let Some(candidacy) = self.peers.candidacy.lock().as_mut() {
+                        effects.extend(candidacy.handle(event, has_contact));
+                    }
                 }
                 () = &mut heartbeat => {
                     self.repeat_requests(&voters);
@@ -170,24 +186,30 @@ impl Core {
         }
     }
 
-    /// Carries out one effect, and returns its answer.
+    /// Executes one effect and returns the resulting event.
     async fn execute_effect(&self, effect: Effect, voters: &[Voter]) -> Event {
-        let ask = async |id: NodeId, request: VoteRequest<NodeId>| {
+        let send_request = async |id: NodeId, request: VoteRequest<NodeId>| {
             self.peers.request_vote(voters.iter().find(|voter| voter.id == id)?, &request).await
         };
-        let own = match effect {
+
+        let own_state = match effect {
             Effect::RequestPreVote(id) => {
-                let state = ask(id, pre_vote()).await.filter(|(_, has_leader)| !has_leader);
+                let state = send_request(id, pre_vote()).await.filter(|(_, has_leader)| !has_leader);
                 return Event::PreVote(id, state.map(|(state, _)| voter_state(state)));
             }
             Effect::RequestVote(id, ballot) => {
-                let (vote, response) = (vote_request(ballot).vote, ask(id, vote_request(ballot)).await);
-                return Event::Vote(id, response.is_some_and(|(it, _)| it.vote_granted && it.vote == vote));
+                let vote = vote_request(ballot).vote;
+                let response = send_request(id, vote_request(ballot)).await;
+                return Event::Vote(
+                    id,
+                    response.is_some_and(|(response, _)| response.vote_granted && response.vote == vote),
+                );
             }
             Effect::AwaitResult(ballot) => {
-                let (vote, mut metrics) = (vote_request(ballot).vote, self.raft().server_metrics());
-                let ended = metrics.wait_for(|metrics| metrics.vote > vote).await;
-                return Event::Result(ended.is_ok_and(|ended| ended.state == ServerState::Leader));
+                let vote = vote_request(ballot).vote;
+                let mut metrics = self.raft().server_metrics();
+                let outcome = metrics.wait_for(|metrics| metrics.vote > vote).await;
+                return Event::Result(outcome.is_ok_and(|outcome| outcome.state == ServerState::Leader));
             }
             Effect::AdvanceTerm(term, last) => {
                 self.raft().vote(VoteRequest { vote: vote::undecided(term), last_log_id: last_log_id(last) }).await.ok()
@@ -195,7 +217,7 @@ impl Core {
             Effect::Elect if self.raft().trigger().elect().await.is_err() => None,
             Effect::Elect | Effect::ReadState | Effect::End(_) => self.own_state().await,
         };
-        Event::State(own.map(voter_state))
+        Event::State(own_state.map(voter_state))
     }
 
     /// Sends the request again to the voters that have granted it.
