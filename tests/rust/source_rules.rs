@@ -83,13 +83,21 @@ const RESTRICTIONS: &[Restriction] = &[
 
 /// Where `unsafe` may be, each with its SAFETY line.
 const UNSAFE: &[&str] = &[
+    "src/broker/broker/tiered/cache/chunk_files.rs",
+    "src/broker/bucket/fs.rs",
+    "src/broker/bucket/tests/small_disk.rs",
     "src/broker/log/fs",
+    "src/broker/log/index_file.rs",
+    "src/broker/log/recovery.rs",
+    "src/broker/log/segment.rs",
+    "src/broker/log/tests/windows.rs",
     "src/wire/common/buffer.rs",
     "src/wire/protocol/primitives/string.rs",
     "src/wire/security/kerberos/exit.rs",
     "src/wire/security/kerberos/library.rs",
     "src/wire/security/kerberos/loader.rs",
     "src/tools/cli/os/windows.rs",
+    "src/tools/snapshot/verify.rs",
     "src/bindings/",
 ];
 

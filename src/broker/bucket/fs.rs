@@ -371,21 +371,24 @@ impl BucketMap {
     }
 }
 
+#[allow(unsafe_code)]
 impl Map for BucketMap {
     fn len(&self) -> u64 {
         self.len
     }
 
-    fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         let (map, position) = self.local(start)?;
-        let bytes = map.slice(position, len)?;
+        let bytes = unsafe { map.slice(position, len) }?;
         let is_disk_small = self.user.shared.cache.is_disk_small.load(Relaxed);
         Ok(if is_disk_small { Bytes::copy_from_slice(&bytes) } else { bytes })
     }
 
-    fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         let (map, position) = self.local(start)?;
-        map.sparse_slice(position, len)
+        unsafe { map.sparse_slice(position, len) }
     }
 
     fn weak_ref(&self) -> Option<Kept> {

@@ -1,8 +1,8 @@
-//! Appending: batches are checked, given offsets and timestamps, and written once.
+//! The append path: validates batches, assigns offsets and timestamps, and writes them to the active segment.
 //!
-//! All batches of an append are checked before a byte is written, and are written with one vectored write. Of each
-//! batch, 16 bytes are stamped (base offset, length, leader epoch); the rest is the producer's frame, unchanged. So an
-//! append succeeds as a whole or not at all. It costs a CRC, a walk over the records and one write to the disk.
+//! An append is atomic: every batch is validated before any byte is written, and all batches go out in one vectored
+//! write. The first 16 bytes of each batch (base offset, length, leader epoch) are replaced. The CRC does not cover them,
+//! so the rest is written straight from the producer's buffer.
 
 use std::io::IoSlice;
 
@@ -48,7 +48,7 @@ pub enum Origin {
     Coordinator,
 }
 
-/// What an append may do. An [`Origin`] alone may also begin transactions.
+/// The validation rules for an append. Converting from an [`Origin`] skips transaction verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Admission {
     /// The source.
@@ -67,6 +67,7 @@ impl From<Origin> for Admission {
 
 /// A batch that is ready to be written.
 struct Planned {
+    /// Replaces the start of `frame` on disk, so that the frame need not be copied.
     prefix: [u8; 16],
     frame: Bytes,
     base_offset: Offset,
@@ -105,7 +106,7 @@ impl Log {
         self.append_frames(&mut split_frames(&batches), leader_epoch, admission.into(), now)
     }
 
-    /// Appends single batches of several requests as [`Log::append`] does, and leaves the log as if each had come alone.
+    /// Appends one batch from each of several requests in a single write, with the same result as separate appends.
     ///
     /// # Errors
     /// Also [`AppendError::RecordListTooLarge`] if one of them might begin a new segment.
@@ -117,12 +118,17 @@ impl Log {
         now: Timestamp,
     ) -> Result<AppendInfo, AppendError> {
         self.prepare_for_write()?;
+
         let size = batches.iter().map(Bytes::len).sum();
-        let newest = batches.iter().filter_map(|frame| parse(frame).ok()).map(|batch| batch.max_timestamp()).max();
+        let max_timestamp =
+            batches.iter().filter_map(|frame| parse(frame).ok()).map(|batch| batch.max_timestamp()).max();
         let segment = self.active_segment().clone();
-        if segment.size() == 0 || self.is_complete(&segment, size as u64, batches.len(), newest.unwrap_or(-1), now)? {
+        if segment.size() == 0
+            || self.is_complete(&segment, size as u64, batches.len(), max_timestamp.unwrap_or(-1), now)?
+        {
             return Err(AppendError::RecordListTooLarge { size, limit: self.config.segment_bytes });
         }
+
         self.append_frames(&mut batches.iter().cloned().map(Ok), leader_epoch, admission, now)
     }
 
@@ -134,36 +140,40 @@ impl Log {
         now: Timestamp,
     ) -> Result<AppendInfo, AppendError> {
         self.prepare_for_write()?;
+
         let append_time = match self.config.timestamp_type {
             TimestampType::LogAppendTime => now,
             TimestampType::CreateTime => -1,
         };
-        let mut next = self.log_end;
+        let mut next_offset = self.log_end;
         let mut planned: Vec<Planned> = Vec::new();
         let mut producers: Vec<ProducerBatch> = Vec::new();
         let mut scratch = Vec::new();
+
         for frame in frames {
             let frame = self.validate_and_convert(frame?, admission.origin, now, &mut scratch)?;
             let batch = parse(&frame)?;
-            let last_offset = next + i64::from(batch.last_offset_delta());
-            let producer = producer_batch(&batch, next);
+            let last_offset = next_offset + i64::from(batch.last_offset_delta());
+            let producer = producer_batch(&batch, next_offset);
             let marker = end_txn_marker(&batch)?;
+
             if let Some(producer) = &producer
-                && let Verdict::Duplicate(known) = self.check_producer(producer, marker, &producers, admission)?
+                && let Verdict::Duplicate(original) = self.check_producer(producer, marker, &producers, admission)?
             {
                 return Ok(AppendInfo {
-                    first_offset: known.first_offset(),
-                    last_offset: known.last_offset,
-                    log_append_time: known.timestamp,
+                    first_offset: original.first_offset(),
+                    last_offset: original.last_offset,
+                    log_append_time: original.timestamp,
                     log_start_offset: self.log_start,
                     duplicate: true,
                     size: 0,
                 });
             }
+
             producers.extend(producer);
             planned.push(Planned {
-                prefix: batch.stamped_prefix(next, leader_epoch),
-                base_offset: next,
+                prefix: batch.stamped_prefix(next_offset, leader_epoch),
+                base_offset: next_offset,
                 last_offset,
                 leader_epoch,
                 max_timestamp: batch.max_timestamp(),
@@ -171,13 +181,14 @@ impl Log {
                 marker,
                 frame,
             });
-            next = last_offset + 1;
+            next_offset = last_offset + 1;
         }
+
         let first_offset = self.log_end;
         let size = self.write(planned, now)?;
         Ok(AppendInfo {
             first_offset,
-            last_offset: next - 1,
+            last_offset: next_offset - 1,
             log_append_time: append_time,
             log_start_offset: self.log_start,
             duplicate: false,
@@ -193,15 +204,18 @@ impl Log {
     pub fn append_as_follower(&mut self, batches: Bytes, now: Timestamp) -> Result<AppendInfo, AppendError> {
         self.prepare_for_write()?;
         let mut planned: Vec<Planned> = Vec::new();
-        let mut next = self.log_end;
+        let mut next_offset = self.log_end;
         for frame in split_frames(&batches) {
             let frame = frame?;
             let batch = parse(&frame)?;
             batch.verify_crc().map_err(corruption_error)?;
-            let (base_offset, last_offset) = (batch.base_offset(), batch.last_offset());
-            if base_offset < next || last_offset < base_offset {
-                return Err(AppendError::UnexpectedOffset { offset: base_offset, expected: next });
+
+            let base_offset = batch.base_offset();
+            let last_offset = batch.last_offset();
+            if base_offset < next_offset || last_offset < base_offset {
+                return Err(AppendError::UnexpectedOffset { offset: base_offset, expected: next_offset });
             }
+
             let leader_epoch = batch.partition_leader_epoch();
             planned.push(Planned {
                 prefix: batch.stamped_prefix(base_offset, leader_epoch),
@@ -213,21 +227,23 @@ impl Log {
                 marker: end_txn_marker(&batch)?,
                 frame,
             });
-            next = last_offset + 1;
+            next_offset = last_offset + 1;
         }
+
         let first_offset = planned.first().map_or(self.log_end, |batch| batch.base_offset);
         let size = self.write(planned, now)?;
         self.keep_to_follower_window(size);
+
         let log_start_offset = self.log_start;
         let last_offset = self.log_end - 1;
         Ok(AppendInfo { first_offset, last_offset, log_append_time: -1, log_start_offset, duplicate: false, size })
     }
 
-    /// Appends the batches of a mirror. They keep their offsets, which may skip ahead, and get `leader_epoch`. They have no
-    /// producer, and no limit of size or time applies to them. Returns the number of records.
+    /// Appends mirrored batches under `leader_epoch`, preserving their offsets and any gaps. They must have no producer id,
+    /// and are exempt from the message size and timestamp limits. Returns the number of records.
     ///
     /// # Errors
-    /// If a batch is refused, nothing was appended. If the disk fails, some may have been.
+    /// If a batch is rejected, nothing was appended. If the disk fails, some may have been.
     pub fn append_mirrored(
         &mut self,
         batches: &Bytes,
@@ -235,36 +251,54 @@ impl Log {
         now: Timestamp,
     ) -> Result<u64, AppendError> {
         self.prepare_for_write()?;
-        let (mut pieces, mut size): (Vec<Vec<Planned>>, u64) = (Vec::new(), 0);
-        let (mut next, mut records, mut scratch) = (self.log_end, 0, Vec::new());
+
+        // Each group becomes one write, so it must fit the size and 32-bit relative offsets of one segment.
+        let mut groups: Vec<Vec<Planned>> = Vec::new();
+        let mut group_size = 0;
+        let mut next_offset = self.log_end;
+        let mut record_count = 0;
+        let mut scratch = Vec::new();
         for frame in split_frames(batches) {
             let frame = frame?;
             let batch = parse(&frame)?;
-            check_mirrored_batch(&batch, next, &mut scratch)?;
-            let (base_offset, last_offset) = (batch.base_offset(), batch.last_offset());
-            (next, records) = (last_offset + 1, records + u64::from(batch.record_count().unsigned_abs()));
-            size += frame.len() as u64;
-            let (prefix, max_timestamp) = (batch.stamped_prefix(base_offset, leader_epoch), batch.max_timestamp());
-            // One write goes to one segment, whose size and range of offsets are limited.
-            let fits = |piece: &&mut Vec<Planned>| {
-                size <= self.config.segment_bytes && last_offset - piece[0].base_offset <= i64::from(i32::MAX)
+            check_mirrored_batch(&batch, next_offset, &mut scratch)?;
+
+            let base_offset = batch.base_offset();
+            let last_offset = batch.last_offset();
+            let frame_size = frame.len() as u64;
+            next_offset = last_offset + 1;
+            record_count += u64::from(batch.record_count().unsigned_abs());
+            let planned = Planned {
+                prefix: batch.stamped_prefix(base_offset, leader_epoch),
+                base_offset,
+                last_offset,
+                leader_epoch,
+                max_timestamp: batch.max_timestamp(),
+                producer: None,
+                marker: None,
+                frame,
             };
-            let (producer, marker, length) = (None, None, frame.len() as u64);
-            let planned =
-                Planned { prefix, frame, base_offset, last_offset, leader_epoch, max_timestamp, producer, marker };
-            match pieces.last_mut().filter(fits) {
-                Some(piece) => piece.push(planned),
+
+            group_size += frame_size;
+            let fits = |group: &&mut Vec<Planned>| {
+                group_size <= self.config.segment_bytes && last_offset - group[0].base_offset <= i64::from(i32::MAX)
+            };
+            match groups.last_mut().filter(fits) {
+                Some(group) => group.push(planned),
                 None => {
-                    size = length;
-                    pieces.push(vec![planned]);
+                    group_size = frame_size;
+                    groups.push(vec![planned]);
                 }
             }
         }
-        pieces.into_iter().try_for_each(|piece| self.write(piece, now).map(drop))?;
-        Ok(records)
+
+        for group in groups {
+            self.write(group, now)?;
+        }
+        Ok(record_count)
     }
 
-    /// Notes the first batch of a transaction before its coordinator is asked. Returns the guard to append it with.
+    /// Registers a transaction's first batch before the coordinator verifies it. Returns the guard that its append needs.
     ///
     /// # Errors
     /// [`AppendError::InvalidProducerEpoch`] if the producer has a newer epoch.
@@ -285,6 +319,7 @@ impl Log {
     ) -> Result<Verdict, AppendError> {
         let verified =
             || batch.transactional.then(|| self.verifications.verified(batch.producer_id, admission.guard)).flatten();
+
         match (marker, admission.origin) {
             (Some(marker), _) => {
                 self.producers.check_marker(batch, marker.coordinator_epoch, admission.transaction_version)?;
@@ -314,34 +349,38 @@ impl Log {
         if origin == Origin::Client {
             check_client_batch(&batch)?;
         }
+
         let codec = match batch.codec() {
             Err(BatchError::UnknownCodec { codec, .. }) => return Err(AppendError::UnsupportedCompression(codec)),
             codec => codec.map_err(validation_error)?,
         };
-        let survey = batch.validate(DECOMPRESSED_LIMIT, scratch).map_err(validation_error)?;
-        if survey.first_null_key.is_some() && self.config.compact && !batch.is_control() {
+        let summary = batch.validate(DECOMPRESSED_LIMIT, scratch).map_err(validation_error)?;
+        if summary.first_null_key.is_some() && self.config.compact && !batch.is_control() {
             let message =
                 format!("Compacted topic cannot accept message without key in topic partition {}.", self.partition);
             return Err(AppendError::InvalidRecord { record_errors: missing_key_errors(&batch, &message), message });
         }
-        let mut written = frame.clone();
-        if let Some(compression) = self.config.compression.filter(|wanted| wanted.codec() != codec)
+
+        let mut converted = frame.clone();
+        if let Some(compression) = self.config.compression.filter(|configured| configured.codec() != codec)
             && !batch.is_control()
         {
-            written = batch.recompressed(compression, DECOMPRESSED_LIMIT).map_err(validation_error)?;
-            if written.len() > limit {
-                return Err(too_large(written.len()));
+            converted = batch.recompressed(compression, DECOMPRESSED_LIMIT).map_err(validation_error)?;
+            if converted.len() > limit {
+                return Err(too_large(converted.len()));
             }
         }
-        let batch = parse(&written)?;
+
+        let batch = parse(&converted)?;
         match self.config.timestamp_type {
             TimestampType::LogAppendTime => Ok(batch.with_timestamps(TimestampType::LogAppendTime, now)),
             TimestampType::CreateTime => {
-                self.check_timestamps(&batch, survey.min_timestamp, survey.max_timestamp, now)?;
-                if batch.max_timestamp() != survey.max_timestamp {
-                    return Ok(batch.with_timestamps(TimestampType::CreateTime, survey.max_timestamp));
+                self.check_timestamps(&batch, summary.min_timestamp, summary.max_timestamp, now)?;
+                // The time index and retention rely on the header's maximum, so correct it if the producer got it wrong.
+                if batch.max_timestamp() != summary.max_timestamp {
+                    return Ok(batch.with_timestamps(TimestampType::CreateTime, summary.max_timestamp));
                 }
-                Ok(written)
+                Ok(converted)
             }
         }
     }
@@ -353,27 +392,32 @@ impl Log {
         max: Timestamp,
         now: Timestamp,
     ) -> Result<(), AppendError> {
-        let from = now.saturating_sub(self.config.timestamp_before_max_ms);
-        let to = now.saturating_add(self.config.timestamp_after_max_ms);
+        let earliest = now.saturating_sub(self.config.timestamp_before_max_ms);
+        let latest = now.saturating_add(self.config.timestamp_after_max_ms);
+
         let message = if batch.timestamp_type() == TimestampType::LogAppendTime {
             "a producer must not set the timestamp type LogAppendTime".to_owned()
-        } else if min < from && min != -1 {
-            timestamp_text(min, from, to)
-        } else if max > to {
-            timestamp_text(max, from, to)
+        } else if min < earliest && min != -1 {
+            timestamp_text(min, earliest, latest)
+        } else if max > latest {
+            timestamp_text(max, earliest, latest)
         } else {
             return Ok(());
         };
-        Err(AppendError::InvalidTimestamp { record_errors: self.timestamp_errors(batch, from, to), message })
+        Err(AppendError::InvalidTimestamp { record_errors: self.timestamp_errors(batch, earliest, latest), message })
     }
 
     /// Returns an error for each record whose timestamp is out of range. Only called when there are such records.
-    fn timestamp_errors(&self, batch: &Batch<'_>, from: Timestamp, to: Timestamp) -> Vec<RecordError> {
+    fn timestamp_errors(&self, batch: &Batch<'_>, earliest: Timestamp, latest: Timestamp) -> Vec<RecordError> {
         let Ok(body) = batch.body(DECOMPRESSED_LIMIT) else { return Vec::new() };
         let records = body.iter().filter_map(Result::ok).enumerate();
-        let blamed = records.filter(|(_, record)| record.timestamp != -1 && !(from..=to).contains(&record.timestamp));
-        let error = |(index, message)| RecordError { batch_index: index as i32, message };
-        blamed.map(|(index, record)| error((index, timestamp_text(record.timestamp, from, to)))).collect()
+        records
+            .filter(|(_, record)| record.timestamp != -1 && !(earliest..=latest).contains(&record.timestamp))
+            .map(|(index, record)| RecordError {
+                batch_index: index as i32,
+                message: timestamp_text(record.timestamp, earliest, latest),
+            })
+            .collect()
     }
 
     /// Writes the checked batches, updates indexes, producers and epochs, then publishes the batches to readers. All or
@@ -384,8 +428,9 @@ impl Log {
         if size as u64 > self.config.segment_bytes {
             return Err(AppendError::RecordListTooLarge { size, limit: self.config.segment_bytes });
         }
-        let newest = planned.iter().map(|batch| batch.max_timestamp).max().unwrap_or(-1);
-        self.roll_if_due(size as u64, newest, last.last_offset, now)?;
+
+        let max_timestamp = planned.iter().map(|batch| batch.max_timestamp).max().unwrap_or(-1);
+        self.roll_if_due(size as u64, max_timestamp, last.last_offset, now)?;
 
         let segment = self.active_segment().clone();
         let mut parts = Vec::with_capacity(planned.len() * 2);
@@ -406,7 +451,7 @@ impl Log {
         }
         for batch in &planned {
             let size = batch.frame.len();
-            let indexed = self.active.since_index > self.config.index_interval_bytes;
+            let needs_index_entry = self.active.since_index > self.config.index_interval_bytes;
             let info = BatchInfo {
                 position: position as u32,
                 size,
@@ -414,20 +459,26 @@ impl Log {
                 last_offset: batch.last_offset,
                 max_timestamp: batch.max_timestamp,
             };
-            segment.index_batch(&info, indexed);
-            self.active.since_index = if indexed { size } else { self.active.since_index + size };
+            segment.index_batch(&info, needs_index_entry);
+            self.active.since_index = if needs_index_entry { size } else { self.active.since_index + size };
             position += size as u64;
+
             self.epochs.assign(batch.leader_epoch, batch.base_offset);
             // The batch is written, but its producer state is not: the log must be reopened before anything else is
             // appended.
             self.update_producer_state(batch, now).inspect_err(|_| self.failed = true)?;
         }
-        self.log_end = self.segments_end(&planned);
+        debug_assert_eq!(position - start, size as u64, "every written byte belongs to a batch");
+
+        // Publish last, so that readers never see a batch before its index and transaction state.
+        self.log_end = last.last_offset + 1;
         segment.publish(position);
         self.publish();
+
         self.reserve_active_segment(start, now);
         self.reserve_next_segment(now);
         self.count_appended(&segment, start);
+
         // A new epoch is written to its file with its first batch. If that fails, the next append tries again. The file
         // is not synced, because recovery also finds the epoch in the batches.
         let _ = self.epochs.flush(self.handles.fs().as_ref(), &self.dir, Durability::Lazy);
@@ -437,21 +488,19 @@ impl Log {
         Ok(size)
     }
 
-    fn segments_end(&self, planned: &[Planned]) -> Offset {
-        planned.last().map_or(self.log_end, |batch| batch.last_offset + 1)
-    }
-
+    /// Applies a written batch to the producer state, and indexes the transaction if the batch aborts one.
     fn update_producer_state(&mut self, batch: &Planned, now: Timestamp) -> Result<(), StorageError> {
         if let Some(producer) = batch.producer.filter(|producer| producer.transactional) {
             self.verifications.appended(producer.producer_id, producer.epoch, batch.marker.is_some());
         }
+
         match (&batch.producer, batch.marker) {
             (Some(producer), None) => {
                 self.producers.update(producer);
                 self.producers.note_append_time(producer, now);
             }
             (Some(producer), Some(marker)) => {
-                let done = self.producers.end_txn(
+                let completed_txn = self.producers.end_txn(
                     producer.producer_id,
                     producer.epoch,
                     marker.coordinator_epoch,
@@ -459,9 +508,10 @@ impl Log {
                     producer.timestamp,
                     !marker.committed,
                 );
-                if let Some(done) = done.filter(|done| done.aborted) {
+
+                if let Some(completed_txn) = completed_txn.filter(|completed_txn| completed_txn.aborted) {
                     let last_stable_offset = self.producers.first_open_txn().unwrap_or(batch.last_offset + 1);
-                    let aborted = AbortedTxn::new(done, last_stable_offset);
+                    let aborted = AbortedTxn::new(completed_txn, last_stable_offset);
                     transaction_index::append(&self.handles, &self.dir, self.active_segment().base_offset(), &aborted)?;
                     self.active_segment().mark_has_aborted();
                     self.shared.aborted.write().push(aborted);
@@ -477,21 +527,21 @@ impl Log {
 fn missing_key_errors(batch: &Batch<'_>, message: &str) -> Vec<RecordError> {
     let Ok(body) = batch.body(DECOMPRESSED_LIMIT) else { return Vec::new() };
     let records = (0..).zip(body.iter().filter_map(Result::ok));
-    let without = records.filter(|(_, record)| record.key.is_none());
-    without.map(|(batch_index, _)| RecordError { batch_index, message: message.to_owned() }).collect()
+    let keyless = records.filter(|(_, record)| record.key.is_none());
+    keyless.map(|(batch_index, _)| RecordError { batch_index, message: message.to_owned() }).collect()
 }
 
 /// Iterates over the whole frames in `bytes`. Each one is a slice of `bytes`.
 fn split_frames(bytes: &Bytes) -> impl Iterator<Item = Result<Bytes, AppendError>> + '_ {
-    let mut at = 0;
+    let mut position = 0;
     std::iter::from_fn(move || {
-        if at >= bytes.len() {
+        if position >= bytes.len() {
             return None;
         }
-        let batch = parse(&bytes[at..]).map(|batch| batch.size_in_bytes());
-        let start = at;
+        let batch = parse(&bytes[position..]).map(|batch| batch.size_in_bytes());
+        let start = position;
         // The bytes after a bad frame cannot be parsed, because their start is unknown.
-        at = batch.as_ref().map_or(bytes.len(), |size| start + size);
+        position = batch.as_ref().map_or(bytes.len(), |size| start + size);
         Some(batch.map(|size| bytes.slice(start..start + size)))
     })
 }
@@ -552,17 +602,22 @@ fn check_mirrored_batch(batch: &Batch<'_>, end: Offset, scratch: &mut Vec<u8>) -
     if batch.base_offset() < end || batch.last_offset_delta() < 0 || batch.last_offset() >= Offset::MAX / 2 {
         return invalid(&format!("must have ascending offsets from {end} on"));
     }
+
     if i64::from(batch.record_count()) == i64::from(batch.last_offset_delta()) + 1 {
         return batch.validate(DECOMPRESSED_LIMIT, scratch).map(drop).map_err(validation_error);
     }
-    let (mut next, mut count) = (batch.base_offset(), 0);
+
+    let mut next_offset = batch.base_offset();
+    let mut count = 0;
     for record in batch.body(DECOMPRESSED_LIMIT).map_err(validation_error)?.iter() {
         let offset = record.map_err(validation_error)?.offset;
-        if !(next..=batch.last_offset()).contains(&offset) {
+        if !(next_offset..=batch.last_offset()).contains(&offset) {
             return invalid("must have records with ascending offsets within its own");
         }
-        (next, count) = (offset + 1, count + 1);
+        next_offset = offset + 1;
+        count += 1;
     }
+
     if count == batch.record_count() { Ok(()) } else { invalid("must have as many records as its header says") }
 }
 

@@ -7,9 +7,9 @@
 //! All calls block, so async code must call them from a thread of its own.
 //!
 //! What a crash preserves, and so what callers may rely on:
-//! - The bytes of a file are safe after [`File::sync`] has returned. Until then, any prefix of the writes may be on the
+//! - The bytes of a file are durable after [`File::sync`] has returned. Until then, any prefix of the writes may be on the
 //!   disk, and the last one may be torn or zeroed.
-//! - Names (a new file, a rename, a removal) are safe after [`FileSystem::sync_dir`] of their folder has returned.
+//! - Names (a new file, a rename, a removal) are durable after [`FileSystem::sync_dir`] of their directory has returned.
 //!   Until then they are applied in order, and the last ones may be missing.
 //!
 //! It handles paths and bytes and does not know about segments.
@@ -57,12 +57,12 @@ pub enum OpenMode {
     Fresh,
 }
 
-/// One name in a folder.
+/// One name in a directory.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {
-    /// The name without its folder. Names that are not UTF-8 are left out, because the log never uses them.
+    /// The name without its directory. Names that are not UTF-8 are omitted, because the log never uses them.
     pub name: String,
-    /// Whether it is a folder.
+    /// Whether it is a directory.
     pub is_dir: bool,
 }
 
@@ -88,39 +88,38 @@ pub struct Volume {
     pub usable: u64,
 }
 
-/// Files and folders. Paths are used as given.
+/// Files and directories. Paths are used as given.
 pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// Opens a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
-    /// Returns the names in a folder, in no particular order.
+    /// Returns the names in a directory, in no particular order.
     fn list(&self, dir: &Path) -> io::Result<Vec<Entry>>;
     /// Returns a file's metadata, or `None` if it does not exist.
     fn stat(&self, path: &Path) -> io::Result<Option<Stat>>;
-    /// Creates a folder and its parents. Succeeds if it already exists.
+    /// Creates a directory and its parents. Succeeds if it already exists.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
-    /// Renames a file or a folder atomically. An existing file with the new name is replaced.
+    /// Renames a file or a directory atomically. An existing file with the new name is replaced.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Creates the file `name` with the content of `file`, without copying it: both use the same blocks until one of them
-    /// is changed. Fails if `name` exists or would be on another volume, or the file system has no shared blocks.
+    /// Creates `name` as a copy-on-write clone of `file`. Fails if `name` exists or is on another volume, or if the file
+    /// system does not support reflinks.
     fn reflink(&self, file: &Path, name: &Path) -> io::Result<()>;
-    /// Gives a file a second name, which must not exist. Neither name may be used to change the file after that: see
-    /// [`unshare`]. Fails if the new name would be on another volume, or the file system has no links.
+    /// Creates the hard link `name`. Call [`unshare`] before modifying the file through either name. Fails if `name` exists
+    /// or is on another volume, or if the file system does not support hard links.
     fn link(&self, file: &Path, name: &Path) -> io::Result<()>;
-    /// Makes a new file in the background. It has the name only when it has space for `len` bytes, and never if there is
-    /// too little space. Not all systems can do that.
+    /// Preallocates a new file of `len` bytes in the background, where supported. The file appears at `path` only once the
+    /// allocation has succeeded.
     fn reserve(&self, _path: &Path, _len: u64) {}
-    /// Lets the system forget, in the background, the cached pages of a range that are on the disk and not mapped. Not all
-    /// systems can do that.
+    /// Evicts a range's clean, unmapped pages from the page cache in the background, where supported.
     fn drop_pages(&self, _path: PathBuf, _bytes: Range<u64>) {}
-    /// Returns a number that grows while the disk takes the pages of fast-growing files. Not all systems have it.
+    /// Returns a counter that advances while background writeback makes progress, or 0 where unsupported.
     fn progress(&self) -> u64 {
         0
     }
     /// Unlinks a file. Handles and maps of the file stay valid.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
-    /// Removes a folder with its content.
+    /// Removes a directory with its content.
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
-    /// Syncs the names in a folder.
+    /// Syncs the names in a directory.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Returns the space of the volume that contains `dir`.
     fn volume(&self, dir: &Path) -> io::Result<Volume>;
@@ -130,35 +129,35 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// Returns the holder of the lock at `path`, as far as it is known, or `None` if the lock is free. The file is
     /// neither created nor written, and the lock is not kept.
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>>;
-    /// Returns what a symbolic link contains; `None` if `path` is no link.
+    /// Returns the target of a symbolic link, or `None` if `path` is not a link.
     fn read_link(&self, _path: &Path) -> io::Result<Option<PathBuf>> {
         Ok(None)
     }
-    /// Gives a file or folder the permissions of `like`, and its owner and group as far as this process may. Without
+    /// Gives a file or directory the permissions of `like`, and its owner and group as far as this process may. Without
     /// `like`, only its owner keeps access.
     fn set_access(&self, _path: &Path, _like: Option<&Path>) -> io::Result<()> {
         Ok(())
     }
-    /// Returns the rounds of a file system that keeps its files in an object store; `None` for a disk.
+    /// Returns the upload interface if an object store backs this file system, or `None` for a local disk.
     fn remote(&self) -> Option<&dyn Remote> {
         None
     }
 }
 
-/// A file system that stores its changes elsewhere, in rounds. A sync does nothing. After a crash it has all files as they
-/// were when the last confirmed round began, so only the last segment of a log can be incomplete.
+/// A file system that uploads its changes in rounds, and for which a sync is a no-op. A crash restores all files to the
+/// start of the last confirmed round, so only the last segment of a log can be incomplete.
 pub trait Remote: Send + Sync {
-    /// Lets the next round begin soon, because a request waits for it.
+    /// Schedules the next round early, because a request is waiting for it.
     fn request_round(&self);
     /// Waits until all changes before this call are stored. Fails if they never will be.
     fn stored(&self) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
     /// Sets the function that is called before each round.
     fn before_each_round(&self, before: BeforeRound);
-    /// Returns whether so many bytes are not stored that producers must be refused.
+    /// Returns whether the upload backlog is so large that produce requests must be rejected.
     fn is_behind(&self) -> bool;
 }
 
-/// Runs before a round notes the files, and must not block. Its result is called when the round is confirmed.
+/// Runs before a round captures the files, and must not block. Its result is called when the round is confirmed.
 pub type BeforeRound = Box<dyn Fn() -> Box<dyn FnOnce() + Send> + Send + Sync>;
 
 /// A file system that several modules share.
@@ -185,8 +184,8 @@ pub trait File: fmt::Debug + Send + Sync {
     fn len(&self) -> io::Result<u64>;
     /// Truncates or zero-fills the file to `len`. Must not truncate bytes that a reader of a map was given.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Gives the file space for `len` bytes without changing its length, unless there is little space. Not all systems can
-    /// do that. [`File::set_len`] frees the space after the end.
+    /// Preallocates `len` bytes without changing the file's length, where supported and unless disk space is low.
+    /// [`File::set_len`] releases the unused space.
     fn reserve(&self, _len: u64) {}
     /// Syncs the bytes and the length.
     fn sync(&self) -> io::Result<()>;
@@ -195,16 +194,24 @@ pub trait File: fmt::Debug + Send + Sync {
 }
 
 /// A mapped file. It stays valid after the file is closed or unlinked.
-#[allow(clippy::len_without_is_empty)]
+#[allow(clippy::len_without_is_empty, unsafe_code)]
 pub trait Map: fmt::Debug + Send + Sync {
     /// Returns how many bytes are mapped, whether or not the file has them yet.
     fn len(&self) -> u64;
-    /// Returns the bytes `start..start + len`, without a copy. The caller guarantees that they were written and that
-    /// the file will not shrink below them. A range outside of the map is an error.
-    fn slice(&self, start: u64, len: usize) -> io::Result<Bytes>;
-    /// As [`Map::slice`], for a reader that reads only a few bytes of a long range.
-    fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        self.slice(start, len)
+    /// Returns the bytes `start..start + len`, zero-copy where possible. A range outside the map is an error.
+    ///
+    /// # Safety
+    /// A range inside the map must already exist in the file, and must not be overwritten or truncated while the returned
+    /// bytes or their clones are in use. Reading past the end of a mapped file raises SIGBUS.
+    // SAFETY: a map cannot detect changes to its file, so only the caller can rule them out.
+    unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes>;
+    /// As [`Map::slice`], for a reader that touches only a few bytes of a long range.
+    ///
+    /// # Safety
+    /// As for [`Map::slice`].
+    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+        unsafe { self.slice(start, len) }
     }
     /// Returns a weak reference that is valid as long as the map or a slice of it exists, or `None` if slices are
     /// copies.
@@ -222,14 +229,16 @@ pub fn read_file(fs: &dyn FileSystem, path: &Path, limit: usize) -> io::Result<O
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         file => file?,
     };
+
     let len = file.len()?;
     if len > limit as u64 {
-        let text = format!("{} has {len} bytes: at most {limit} are expected", path.display());
-        return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        let message = format!("{} has {len} bytes: at most {limit} are expected", path.display());
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
     }
+
     let mut bytes = vec![0; len as usize];
-    let read = file.read_at(0, &mut bytes)?;
-    bytes.truncate(read);
+    let bytes_read = file.read_at(0, &mut bytes)?;
+    bytes.truncate(bytes_read);
     Ok(Some(bytes))
 }
 
@@ -238,18 +247,21 @@ const COPY_BUFFER_BYTES: usize = 1 << 20;
 
 /// Copies the first `len` bytes of a file to a new one. Returns an error if it is shorter.
 pub fn copy_file(fs: &dyn FileSystem, from: &Path, to: &Path, len: u64) -> io::Result<()> {
-    let (source, target) = (fs.open(from, OpenMode::Read)?, fs.open(to, OpenMode::Fresh)?);
+    let source = fs.open(from, OpenMode::Read)?;
+    let target = fs.open(to, OpenMode::Fresh)?;
+
     let mut buffer = vec![0; COPY_BUFFER_BYTES.min(usize::try_from(len).unwrap_or(COPY_BUFFER_BYTES))];
-    let mut at = 0;
-    while at < len {
-        let most = usize::try_from(len - at).unwrap_or(buffer.len()).min(buffer.len());
-        let read = source.read_at(at, &mut buffer[..most])?;
-        if read == 0 {
-            let text = format!("{} ends at byte {at}: it must have {len}", from.display());
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
+    let mut position = 0;
+    while position < len {
+        let chunk_len = usize::try_from(len - position).unwrap_or(buffer.len()).min(buffer.len());
+        let bytes_read = source.read_at(position, &mut buffer[..chunk_len])?;
+        if bytes_read == 0 {
+            let message = format!("{} ends at byte {position}: it must have {len}", from.display());
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, message));
         }
-        target.write_at(at, &mut [IoSlice::new(&buffer[..read])])?;
-        at += read as u64;
+
+        target.write_at(position, &mut [IoSlice::new(&buffer[..bytes_read])])?;
+        position += bytes_read as u64;
     }
     Ok(())
 }
@@ -257,13 +269,13 @@ pub fn copy_file(fs: &dyn FileSystem, from: &Path, to: &Path, len: u64) -> io::R
 /// How many bytes at the start and the end of two files of the same size are compared.
 const COMPARED_BYTES: u64 = 4096;
 
-/// Creates a file that uses the space of a closed one: a file with the same blocks, or else a second name.
+/// Duplicates a closed file without using more space. Prefers a reflink, which needs no [`unshare`] before a write.
 fn reflink_or_link(fs: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
     fs.reflink(from, to).or_else(|_| fs.link(from, to))
 }
 
-/// Creates the file `to` with the content of a closed one. It uses the space of that file if it can, or else of `existing_copy` if
-/// that has the same content. Otherwise the file is copied. Returns the number of copied bytes.
+/// Duplicates the closed file `from` as `to`. Shares storage with `from` if possible, then with `existing_copy` if its
+/// content matches, and otherwise copies the file. Returns the number of bytes copied.
 pub fn share_or_copy(fs: &dyn FileSystem, from: &Path, to: &Path, existing_copy: Option<&Path>) -> io::Result<u64> {
     match reflink_or_link(fs, from, to) {
         Ok(()) => Ok(0),
@@ -281,31 +293,38 @@ pub fn share_or_copy(fs: &dyn FileSystem, from: &Path, to: &Path, existing_copy:
     }
 }
 
-/// Returns whether two segments of the same name are equal: compaction changes the size, or the batches at an end.
-fn is_same_segment(fs: &dyn FileSystem, one: &Path, other: &Path, len: u64) -> io::Result<bool> {
-    if fs.stat(other)?.is_none_or(|stat| stat.len != len) {
+/// Returns whether two segments of the same name are equal. Comparing the size and both ends is enough, because
+/// compaction changes at least one of them.
+fn is_same_segment(fs: &dyn FileSystem, left: &Path, right: &Path, len: u64) -> io::Result<bool> {
+    if fs.stat(right)?.is_none_or(|stat| stat.len != len) {
         return Ok(false);
     }
-    let (one, other) = (fs.open(one, OpenMode::Read)?, fs.open(other, OpenMode::Read)?);
-    let mut bytes = [vec![0; COMPARED_BYTES as usize], vec![0; COMPARED_BYTES as usize]];
-    for at in [0, len.saturating_sub(COMPARED_BYTES)] {
-        let [ours, theirs] = &mut bytes;
-        if one.read_at(at, ours)? != other.read_at(at, theirs)? || ours != theirs {
+
+    let left = fs.open(left, OpenMode::Read)?;
+    let right = fs.open(right, OpenMode::Read)?;
+    let mut left_bytes = vec![0; COMPARED_BYTES as usize];
+    let mut right_bytes = vec![0; COMPARED_BYTES as usize];
+    for position in [0, len.saturating_sub(COMPARED_BYTES)] {
+        let left_len = left.read_at(position, &mut left_bytes)?;
+        let right_len = right.read_at(position, &mut right_bytes)?;
+        if left_len != right_len || left_bytes != right_bytes {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-/// Gives a name a file of its own before the file is changed, if it has another name too.
+/// Replaces a hard-linked file with a private copy, so that writes do not affect its other names.
 ///
 /// Crash: the copy is renamed over the name when it is complete and synced.
 pub fn unshare(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     let Some(Stat { len, is_linked: true, .. }) = fs.stat(path)? else { return Ok(()) };
+
     let temp_path = with_suffix(path, ".tmp");
     remove_if_exists(fs, &temp_path)?;
     fs.reflink(path, &temp_path).or_else(|_| copy_file(fs, path, &temp_path, len))?;
     fs.open(&temp_path, OpenMode::Create)?.sync()?;
+
     fs.rename(&temp_path, path)
 }
 
@@ -336,6 +355,7 @@ pub fn replace_file(fs: &dyn FileSystem, path: &Path, bytes: &[u8], durability: 
         file.sync()?;
     }
     drop(file);
+
     fs.rename(&temp_path, path)?;
     match (durability, path.parent()) {
         (Durability::Synced, Some(dir)) => fs.sync_dir(dir),

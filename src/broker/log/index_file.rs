@@ -84,6 +84,7 @@ impl IndexFile {
         })
     }
 
+    #[allow(unsafe_code)]
     fn load(&self) -> io::Result<Option<Bytes>> {
         let len = match self.file.reader() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -91,7 +92,8 @@ impl IndexFile {
         };
         match len {
             0 => Ok(Some(Bytes::new())),
-            _ => Ok(Some(self.file.map(len, len)?.slice(0, len as usize)?)),
+            // SAFETY: the file has `len` bytes, and an index file is only appended to or replaced by a rename.
+            _ => Ok(Some(unsafe { self.file.map(len, len)?.slice(0, len as usize) }?)),
         }
     }
 

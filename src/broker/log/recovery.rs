@@ -440,6 +440,7 @@ pub(super) fn check(bytes: &[u8], base: Offset, mut visit: impl FnMut(&Batch<'_>
 ///
 /// # Errors
 /// File system errors.
+#[allow(unsafe_code)]
 pub fn damage_in(fs: &dyn FileSystem, path: &Path) -> io::Result<Option<String>> {
     let base = path.file_name().and_then(|name| base_of(name.to_str()?)).ok_or(io::ErrorKind::InvalidInput)?;
     let file = fs.open(path, OpenMode::Read)?;
@@ -447,7 +448,8 @@ pub fn damage_in(fs: &dyn FileSystem, path: &Path) -> io::Result<Option<String>>
     if len == 0 {
         return Ok(None);
     }
-    let bytes = file.map(len)?.slice(0, usize::try_from(len).map_err(|_| io::ErrorKind::InvalidData)?)?;
+    // SAFETY: the file has `len` bytes, and the batches of a segment are never modified in place.
+    let bytes = unsafe { file.map(len)?.slice(0, usize::try_from(len).map_err(|_| io::ErrorKind::InvalidData)?) }?;
     let Checked { good, next, bad } = check(&bytes, base, |_| {});
     Ok(bad.map(|text| format!("damaged at byte {good}, offset {next}: {text}")))
 }

@@ -26,7 +26,7 @@ use strandline_record::{Batch, batches};
 
 use super::error::StorageError;
 use super::fs::handles::{Handle, Handles};
-use super::fs::{Durability, OpenMode, remove_if_exists};
+use super::fs::{Durability, Map, OpenMode, remove_if_exists};
 use super::index_file::IndexFile;
 use super::offset_index::{self, OffsetIndex};
 use super::order::Order;
@@ -46,7 +46,7 @@ pub(crate) const TXN_INDEX: &str = ".txnindex";
 /// How many bytes a walk reads first, and at most, if the segment is not mapped.
 const INITIAL_WINDOW_BYTES: u64 = 16 << 10;
 const MAX_WINDOW_BYTES: u64 = 1 << 20;
-/// A segment is full if less than this part of it is unused.
+/// A segment counts as full if at most its maximum size divided by this is unused.
 const FULL_SLACK_DIVISOR: u64 = 32;
 
 /// Returns the path of a segment's file.
@@ -73,7 +73,7 @@ pub(crate) struct Segment {
     unsynced_name: AtomicBool,
     /// Whether the segment contains markers of aborted transactions, and so has an index of them.
     has_aborted: AtomicBool,
-    /// Whether the file may have space after its end.
+    /// Whether disk space may be preallocated past the end of the file.
     is_preallocated: AtomicBool,
     /// Whether an earlier broker wrote the segment and this one did not scan it.
     is_unverified: bool,
@@ -104,6 +104,7 @@ impl Segment {
             // The index files of an empty segment may be those from before a truncation.
             if fresh || size == 0 { IndexFile::fresh(handles, handle) } else { IndexFile::closed(handles, handle) }
         };
+
         Segment {
             base_offset,
             log: handles.handle(path(dir, base_offset, LOG)),
@@ -170,27 +171,45 @@ impl Segment {
     }
 
     /// Returns the published bytes `start..end`, without a copy.
+    #[allow(unsafe_code)]
     pub(crate) fn slice(&self, start: u64, end: u64) -> io::Result<Bytes> {
         if end <= start {
             return Ok(Bytes::new());
         }
-        self.log.map(end, self.map_len)?.slice(start, (end - start) as usize)
+
+        let map = self.map_published(end)?;
+        // SAFETY: the range is published, and published bytes are immutable while readers exist.
+        unsafe { map.slice(start, (end - start) as usize) }
+    }
+
+    /// Returns a map that covers the first `end` bytes. Fails unless all of them are published.
+    fn map_published(&self, end: u64) -> io::Result<Arc<dyn Map>> {
+        if end > self.size() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        self.log.map(end, self.map_len)
     }
 
     /// As [`Segment::slice`], for a reader that reads only a few batches of a long range. If slices are copies, it
     /// returns only `window` bytes, or the first batch if that is longer.
+    #[allow(unsafe_code)]
     fn sparse_slice(&self, start: u64, end: u64, window: u64) -> io::Result<Bytes> {
         if end <= start {
             return Ok(Bytes::new());
         }
-        let map = self.log.map(end, self.map_len)?;
-        if end - start <= window || map.weak_ref().is_some() {
-            return map.sparse_slice(start, (end - start) as usize);
+
+        let map = self.map_published(end)?;
+        let available = end - start;
+        // SAFETY: the range is clamped to published bytes, which are immutable while readers exist.
+        let read = |len: u64| unsafe { map.sparse_slice(start, len.min(available) as usize) };
+        if available <= window || map.weak_ref().is_some() {
+            return read(available);
         }
-        let bytes = map.sparse_slice(start, window as usize)?;
-        // A batch begins with its offset, and the length of the rest.
-        let first = 12 + u64::from(bytes.get(8..12).map_or(0, |mut length| length.get_u32()));
-        if first <= window { Ok(bytes) } else { map.sparse_slice(start, first.min(end - start) as usize) }
+
+        let bytes = read(window)?;
+        // A batch begins with an 8-byte offset and the 4-byte length of the remainder.
+        let first_batch_size = 12 + u64::from(bytes.get(8..12).map_or(0, |mut length| length.get_u32()));
+        if first_batch_size <= window { Ok(bytes) } else { read(first_batch_size) }
     }
 
     /// As [`Segment::slice`], for readers that parse the batches. If the segment was not scanned, the slice ends before
@@ -198,11 +217,12 @@ impl Segment {
     pub(crate) fn slice_in_order(&self, start: u64, end: u64) -> io::Result<Bytes> {
         let mut bytes = self.slice(start, end)?;
         if self.is_unverified {
-            let (mut order, mut good) = (Order::new(self.base_offset), 0);
+            let mut order = Order::new(self.base_offset);
+            let mut valid_len = 0;
             for batch in batches(&bytes).map_while(Result::ok).take_while(|batch| order.take(batch).is_ok()) {
-                good += batch.size_in_bytes();
+                valid_len += batch.size_in_bytes();
             }
-            bytes.truncate(good);
+            bytes.truncate(valid_len);
         }
         Ok(bytes)
     }
@@ -211,6 +231,7 @@ impl Segment {
     pub(crate) fn write(&self, parts: &mut [IoSlice<'_>]) -> Result<(), WriteFailure> {
         let failure = |source| WriteFailure { source, has_torn_tail: false };
         let file = self.log.file().map_err(failure)?;
+
         let position = self.size();
         file.write_at(position, parts).map_err(|source| {
             // No reader has the bytes after `position`, so the file may shrink to it.
@@ -219,7 +240,7 @@ impl Segment {
         })
     }
 
-    /// Truncates everything after the published bytes. No reader has it.
+    /// Truncates everything after the published bytes. Readers cannot reference that range.
     pub(crate) fn truncate_unpublished(&self) -> io::Result<()> {
         self.log.file()?.set_len(self.size())
     }
@@ -229,13 +250,14 @@ impl Segment {
         self.size.store(size, Ordering::Release);
     }
 
-    /// Updates the indexes with a batch. `indexed` says whether it gets an entry.
-    pub(crate) fn index_batch(&self, batch: &BatchInfo, indexed: bool) {
+    /// Updates the indexes with a batch. `needs_entry` says whether it gets an entry.
+    pub(crate) fn index_batch(&self, batch: &BatchInfo, needs_entry: bool) {
         let mut max = self.max_timestamp.lock();
         if max.is_none_or(|max| batch.max_timestamp > max.timestamp) {
             *max = Some(time_index::Entry { timestamp: batch.max_timestamp, offset: batch.last_offset });
         }
-        if indexed {
+
+        if needs_entry {
             let entry = offset_index::Entry { offset: batch.last_offset, position: batch.position };
             self.offset_index.push(&offset_index::encode(self.base_offset, entry));
             if let Some(max) = *max {
@@ -246,9 +268,9 @@ impl Segment {
 
     /// Adds a time index entry, unless the last entry has the same or a later timestamp.
     fn push_time_entry(&self, entry: time_index::Entry) {
-        let known =
+        let last_entry =
             self.time_index.with(|_| true, || Ok(Vec::new()), |bytes| TimeIndex::new(self.base_offset, bytes).last());
-        if entry.timestamp >= 0 && !matches!(known, Ok(Some(last)) if last.timestamp >= entry.timestamp) {
+        if entry.timestamp >= 0 && !matches!(last_entry, Ok(Some(last)) if last.timestamp >= entry.timestamp) {
             self.time_index.push(&time_index::encode(self.base_offset, entry));
         }
     }
@@ -258,13 +280,14 @@ impl Segment {
         self.offset_index.len().max(self.time_index.len())
     }
 
-    fn with_offset_index<T>(&self, f: impl FnOnce(OffsetIndex<'_>) -> T) -> io::Result<T> {
+    /// Calls `lookup` with the offset index, rebuilding it first if its file is missing or invalid.
+    fn with_offset_index<T>(&self, lookup: impl FnOnce(OffsetIndex<'_>) -> T) -> io::Result<T> {
         let base = self.base_offset;
-        let check = |bytes: &[u8]| {
+        let is_valid = |bytes: &[u8]| {
             let index = OffsetIndex::new(base, bytes);
             index.is_sound(self.size()) && index.last().is_none_or(|last| self.entry_matches_log(last))
         };
-        self.offset_index.with(check, || Ok(self.build_indexes()?.0), |bytes| f(OffsetIndex::new(base, bytes)))
+        self.offset_index.with(is_valid, || Ok(self.build_indexes()?.0), |bytes| lookup(OffsetIndex::new(base, bytes)))
     }
 
     /// Returns whether the batch of an index entry is at the entry's position.
@@ -273,96 +296,110 @@ impl Segment {
         bytes.is_ok_and(|bytes| Batch::parse(&bytes).is_ok_and(|batch| batch.last_offset() == entry.offset))
     }
 
-    fn with_time_index<T>(&self, f: impl FnOnce(TimeIndex<'_>) -> T) -> io::Result<T> {
+    /// Calls `lookup` with the time index, rebuilding it first if its file is missing or invalid.
+    fn with_time_index<T>(&self, lookup: impl FnOnce(TimeIndex<'_>) -> T) -> io::Result<T> {
         let base = self.base_offset;
-        let check =
+        let is_valid =
             |bytes: &[u8]| TimeIndex::new(base, bytes).is_sound(i64::MAX) && (!bytes.is_empty() || self.size() == 0);
-        self.time_index.with(check, || Ok(self.build_indexes()?.1), |bytes| f(TimeIndex::new(base, bytes)))
+        self.time_index.with(is_valid, || Ok(self.build_indexes()?.1), |bytes| lookup(TimeIndex::new(base, bytes)))
     }
 
     /// Walks all batches and returns the entries of both indexes.
     pub(crate) fn build_indexes(&self) -> io::Result<(Vec<u8>, Vec<u8>)> {
-        let (mut offset_index, mut time_index) = (Vec::new(), Vec::new());
-        let mut pending = 0;
+        let mut offset_index = Vec::new();
+        let mut time_index = Vec::new();
+        let mut bytes_since_entry = 0;
         let mut max = time_index::Entry { timestamp: -1, offset: self.base_offset };
-        let mut last = -1;
-        let mut put_time = |max: time_index::Entry| {
-            if max.timestamp > last {
-                last = max.timestamp;
+        let mut last_indexed_timestamp = -1;
+
+        let mut push_time_entry = |max: time_index::Entry| {
+            if max.timestamp > last_indexed_timestamp {
+                last_indexed_timestamp = max.timestamp;
                 time_index.extend_from_slice(&time_index::encode(self.base_offset, max));
             }
         };
+
         self.walk(0, |info| {
             if info.max_timestamp > max.timestamp {
                 max = time_index::Entry { timestamp: info.max_timestamp, offset: info.last_offset };
             }
-            if pending > self.index_interval {
-                pending = 0;
+            if bytes_since_entry > self.index_interval {
+                bytes_since_entry = 0;
                 let entry = offset_index::Entry { offset: info.last_offset, position: info.position };
                 offset_index.extend_from_slice(&offset_index::encode(self.base_offset, entry));
-                put_time(max);
+                push_time_entry(max);
             }
-            pending += info.size;
+            bytes_since_entry += info.size;
             true
         })?;
-        put_time(max);
+
+        // The last entry must hold the segment's largest timestamp, because `max_timestamp` reads it from there.
+        push_time_entry(max);
         Ok((offset_index, time_index))
     }
 
     /// Calls `visit` for each batch from `position` on, until it returns `false`. A batch must begin at `position`.
     pub(crate) fn walk(&self, position: u32, mut visit: impl FnMut(BatchInfo) -> bool) -> io::Result<()> {
-        self.walk_batches(position, |at, batch| visit(BatchInfo::new(batch, at)))
+        self.walk_batches(position, |batch_position, batch| visit(BatchInfo::new(batch, batch_position)))
     }
 
     /// As [`Segment::walk`], but passes the batch itself.
     pub(crate) fn walk_batches(&self, position: u32, mut visit: impl FnMut(u32, &Batch<'_>) -> bool) -> io::Result<()> {
-        let (mut at, size, mut window) = (position, self.size(), INITIAL_WINDOW_BYTES);
+        let mut batch_position = position;
+        let size = self.size();
+        let mut window = INITIAL_WINDOW_BYTES;
         let mut order = Order::new(self.base_offset);
+
         loop {
-            let (start, bytes) = (at, self.sparse_slice(at.into(), size, window)?);
-            let is_part = u64::from(start) + (bytes.len() as u64) < size;
+            let window_start = batch_position;
+            let bytes = self.sparse_slice(batch_position.into(), size, window)?;
+            let is_partial = u64::from(window_start) + (bytes.len() as u64) < size;
+
             for batch in batches(&bytes) {
                 let batch = match batch {
                     // The next window begins with this batch.
-                    Err(_) if is_part && at > start => break,
-                    batch => batch.map_err(|error| self.corruption_error(at, &error.to_string()))?,
+                    Err(_) if is_partial && batch_position > window_start => break,
+                    batch => batch.map_err(|error| self.corruption_error(batch_position, &error.to_string()))?,
                 };
-                order.take(&batch).map_err(|text| self.corruption_error(at, &text))?;
-                if !visit(at, &batch) {
+                order.take(&batch).map_err(|reason| self.corruption_error(batch_position, &reason))?;
+                if !visit(batch_position, &batch) {
                     return Ok(());
                 }
-                at += batch.size_in_bytes() as u32;
+                batch_position += batch.size_in_bytes() as u32;
             }
-            if !is_part || at == start {
+
+            if !is_partial || batch_position == window_start {
                 return Ok(());
             }
             window = MAX_WINDOW_BYTES.min(2 * window);
         }
     }
 
-    fn corruption_error(&self, at: u32, text: &str) -> io::Error {
-        io::Error::new(io::ErrorKind::InvalidData, format!("{} at byte {at}: {text}", self.path().display()))
+    fn corruption_error(&self, position: u32, reason: &str) -> io::Error {
+        io::Error::new(io::ErrorKind::InvalidData, format!("{} at byte {position}: {reason}", self.path().display()))
     }
 
     /// Returns the batch that contains `offset`, or the next one after it.
     pub(crate) fn find(&self, offset: Offset) -> io::Result<Option<BatchInfo>> {
-        let from = self.with_offset_index(|index| index.floor(offset))?;
-        let mut found = None;
-        let mut seek = |from| {
-            self.walk(from, |info| {
-                found = (info.last_offset >= offset).then_some(info);
-                found.is_none()
+        let start_position = self.with_offset_index(|index| index.floor(offset))?;
+
+        let mut matching_batch = None;
+        let mut seek = |start_position| {
+            self.walk(start_position, |info| {
+                matching_batch = (info.last_offset >= offset).then_some(info);
+                matching_batch.is_none()
             })
         };
-        match seek(from) {
-            Err(error) if error.kind() == io::ErrorKind::InvalidData && from > 0 => {
+
+        match seek(start_position) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData && start_position > 0 => {
                 // The index is wrong, unless a walk from the start fails too.
                 seek(0)?;
                 self.rebuild_indexes()?;
             }
             result => result?,
         }
-        Ok(found)
+        Ok(matching_batch)
     }
 
     /// Returns the position from which to walk to reach `offset`.
@@ -377,13 +414,13 @@ impl Segment {
 
     /// Returns the offset after the last batch.
     pub(crate) fn next_offset(&self) -> io::Result<Offset> {
-        let mut next = self.base_offset;
-        let from = self.with_offset_index(|index| index.floor(Offset::MAX))?;
-        self.walk(from, |info| {
-            next = info.last_offset + 1;
+        let mut next_offset = self.base_offset;
+        let start_position = self.with_offset_index(|index| index.floor(Offset::MAX))?;
+        self.walk(start_position, |info| {
+            next_offset = info.last_offset + 1;
             true
         })?;
-        Ok(next)
+        Ok(next_offset)
     }
 
     /// Returns the largest timestamp, and the last offset of the first batch that has it, or `None` if the segment is
@@ -392,6 +429,7 @@ impl Segment {
         if let Some(max) = *self.max_timestamp.lock() {
             return Ok(Some(max));
         }
+
         let last = self.with_time_index(|index| index.last())?;
         *self.max_timestamp.lock() = last;
         Ok(last)
@@ -400,13 +438,14 @@ impl Segment {
     /// Returns the first batch at or after `offset` that has a timestamp at or after `timestamp`.
     pub(crate) fn find_timestamp(&self, timestamp: Timestamp, offset: Offset) -> io::Result<Option<BatchInfo>> {
         let floor = self.with_time_index(|index| index.floor(timestamp))?.max(offset);
-        let from = self.with_offset_index(|index| index.floor(floor))?;
-        let mut found = None;
-        self.walk(from, |info| {
-            found = (info.last_offset >= offset && info.max_timestamp >= timestamp).then_some(info);
-            found.is_none()
+        let start_position = self.with_offset_index(|index| index.floor(floor))?;
+
+        let mut matching_batch = None;
+        self.walk(start_position, |info| {
+            matching_batch = (info.last_offset >= offset && info.max_timestamp >= timestamp).then_some(info);
+            matching_batch.is_none()
         })?;
-        Ok(found)
+        Ok(matching_batch)
     }
 
     /// Syncs the batches.
@@ -422,18 +461,20 @@ impl Segment {
         file.sync().map_err(|source| StorageError::SyncFailed { path: self.path(), source })
     }
 
-    /// Syncs the indexes and the names.
+    /// Syncs the indexes and directory entries. [`Segment::sync`] syncs the batches.
     pub(crate) fn sync_metadata(&self, dir: &Path) -> io::Result<()> {
         if self.size() == 0 {
             return Ok(());
         }
+
         self.flush_indexes(Durability::Synced)?;
         if self.has_aborted.load(Ordering::Acquire) {
             self.handles.fs().open(&path(dir, self.base_offset, TXN_INDEX), OpenMode::Create)?.sync()?;
         }
+
         if self.unsynced_name.load(Ordering::Acquire) {
             self.handles.fs().sync_dir(dir)?;
-            // The folder may be as new as the segment.
+            // The directory may be as new as the segment.
             if let Some(root) = dir.parent() {
                 self.handles.fs().sync_dir(root)?;
             }
@@ -453,12 +494,12 @@ impl Segment {
         self.has_aborted.store(true, Ordering::Release);
     }
 
-    /// Records that the file may have space after its end.
+    /// Records that disk space may be preallocated past the end of the file.
     pub(crate) fn mark_preallocated(&self) {
         self.is_preallocated.store(true, Ordering::Release);
     }
 
-    /// Gives the file space for `len` bytes, if the system can.
+    /// Preallocates `len` bytes of disk space, where supported.
     pub(crate) fn reserve(&self, len: u64) {
         if let Ok(file) = self.log.file() {
             self.mark_preallocated();
@@ -466,13 +507,15 @@ impl Segment {
         }
     }
 
-    /// Closes the segment for appends: adds the last entry to the time index, and frees the memory of the indexes. It also frees
-    /// the space after the end, unless the segment is full: that would gain little, and the next append would wait for the disk.
+    /// Closes the segment for appends: completes the time index and releases the in-memory indexes.
+    ///
+    /// Preallocated space is released unless the segment is full, where the gain would not justify stalling the next append.
     pub(crate) fn seal(&self, durability: Durability) -> io::Result<()> {
         let is_full = self.size() >= self.map_len - self.map_len / FULL_SLACK_DIVISOR;
         if self.is_preallocated.swap(false, Ordering::AcqRel) && !is_full {
             self.truncate_unpublished()?;
         }
+
         self.index_max_timestamp()?;
         self.flush_indexes(durability)?;
         self.offset_index.close();
@@ -488,7 +531,7 @@ impl Segment {
         Ok(())
     }
 
-    /// Reads what a growing segment needs in memory, after it was closed.
+    /// Loads the index state that a closed segment needs to accept appends again.
     pub(crate) fn reopen(&self) -> io::Result<()> {
         self.max_timestamp()?;
         self.with_offset_index(|_| ())
@@ -528,12 +571,12 @@ impl Segment {
         remove_if_exists(self.handles.fs().as_ref(), &self.log.path())
     }
 
-    /// Records that the segment's folder is being removed with its content.
+    /// Records that the segment's directory is being removed with its content.
     pub(crate) fn mark_removed(&self) {
         self.log.close_removed(self.size());
     }
 
-    /// Updates the paths after the folder was renamed to `dir`.
+    /// Updates the paths after the directory was renamed to `dir`.
     pub(crate) fn set_dir(&self, dir: &Path) {
         for handle in [&self.log, self.offset_index.handle(), self.time_index.handle()] {
             if let Some(name) = handle.path().file_name() {

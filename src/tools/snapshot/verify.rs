@@ -20,11 +20,13 @@ use super::folder::{Manifest, Reference, damaged, partition_of};
 use super::life::{folder_in_store, remote_ranges};
 
 /// Returns the content of a file, without a copy.
+#[allow(unsafe_code)]
 pub(super) fn mapped(fs: &dyn FileSystem, path: &Path) -> io::Result<Bytes> {
     let file = fs.open(path, OpenMode::Read)?;
     match file.len()? {
         0 => Ok(Bytes::new()),
-        len => file.map(len)?.slice(0, usize::try_from(len).map_err(|_| io::ErrorKind::InvalidData)?),
+        // SAFETY: the file has `len` bytes, and a snapshot's files are never modified in place.
+        len => unsafe { file.map(len)?.slice(0, usize::try_from(len).map_err(|_| io::ErrorKind::InvalidData)?) },
     }
 }
 

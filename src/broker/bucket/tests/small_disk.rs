@@ -34,6 +34,7 @@ fn a_growing_file_keeps_only_its_end_and_appends_without_a_download() {
 }
 
 #[test]
+#[allow(unsafe_code)]
 fn eviction_at_any_moment_never_changes_the_content_of_a_file() {
     for seed in 0..12 {
         let mut dice = Dice(seed);
@@ -54,7 +55,8 @@ fn eviction_at_any_moment_never_changes_the_content_of_a_file() {
                 7..10 => evict(&bucket, "log"),
                 10..12 => {
                     let map = file.map(expected.len() as u64).unwrap();
-                    let bytes = map.slice(position as u64, expected.len() - position).unwrap();
+                    // SAFETY: these bytes are written, and do not change while the slice is in use.
+                    let bytes = unsafe { map.slice(position as u64, expected.len() - position) }.unwrap();
                     assert!(bytes == expected[position..], "seed {seed}, step {step}");
                 }
                 _ => {

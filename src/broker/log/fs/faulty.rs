@@ -341,19 +341,22 @@ struct FaultyMap {
     faults: Faults,
 }
 
+#[allow(unsafe_code)]
 impl Map for FaultyMap {
     fn len(&self) -> u64 {
         self.under.len()
     }
 
-    fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         self.faults.check(&self.path, Act::Reads)?;
-        self.under.slice(start, len)
+        unsafe { self.under.slice(start, len) }
     }
 
-    fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         self.faults.check(&self.path, Act::Reads)?;
-        self.under.sparse_slice(start, len)
+        unsafe { self.under.sparse_slice(start, len) }
     }
 
     fn weak_ref(&self) -> Option<Kept> {
@@ -431,21 +434,25 @@ mod tests {
     }
 
     #[test]
+    #[allow(unsafe_code)]
     fn a_disk_with_failing_reads_allows_writes_and_keeps_slices_valid() {
         let (faults, disk, file) = disk();
         let map = file.map(8).unwrap();
-        let taken = map.slice(0, 4).unwrap();
+        // SAFETY: these bytes are written, and do not change while the slice is in use.
+        let taken = unsafe { map.slice(0, 4) }.unwrap();
         faults.set(vec![fault(Breakage::Reads, None, None)]);
         assert!(disk.open(Path::new(PATH), OpenMode::Read).is_err());
         assert!(file.read_at(0, &mut [0; 4]).is_err());
-        assert_eq!(map.slice(0, 4).unwrap_err().raw_os_error(), Some(os::DISK_FAILED[0]));
+        // SAFETY: the call fails, so no bytes are read.
+        assert_eq!(unsafe { map.slice(0, 4) }.unwrap_err().raw_os_error(), Some(os::DISK_FAILED[0]));
         assert_eq!(&taken[..], b"good");
         file.write_at(4, &mut [IoSlice::new(b"ab")]).unwrap();
         file.sync().unwrap();
         assert_eq!((file.len().unwrap(), disk.list(Path::new("/data/flights-0")).unwrap().len()), (6, 1));
         faults.set(vec![fault(Breakage::All, Some("*.log"), Some(2))]);
         assert!(file.sync().is_err() && file.read_at(0, &mut [0; 4]).is_err());
-        assert_eq!(&map.slice(4, 2).unwrap()[..], b"ab");
+        // SAFETY: these bytes are written, and do not change while the slice is in use.
+        assert_eq!(&unsafe { map.slice(4, 2) }.unwrap()[..], b"ab");
     }
 
     #[test]

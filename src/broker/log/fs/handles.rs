@@ -310,6 +310,7 @@ mod tests {
     use crate::fs::RealFs;
 
     #[test]
+    #[allow(unsafe_code)]
     fn no_more_files_than_the_limit_stay_open_and_closed_ones_open_again() {
         let dir = tempfile::tempdir().unwrap();
         let pool = Handles::new(RealFs::shared(), 8);
@@ -317,7 +318,8 @@ mod tests {
         let mut slices = Vec::new();
         for handle in &all {
             handle.file().unwrap().write_at(0, &mut [IoSlice::new(b"kept")]).unwrap();
-            slices.push(handle.map(4, 100).unwrap().slice(0, 4).unwrap());
+            // SAFETY: these bytes are written, and do not change while the slice is in use.
+            slices.push(unsafe { handle.map(4, 100).unwrap().slice(0, 4) }.unwrap());
             assert!(pool.open_count() <= 8);
         }
         for (handle, slice) in all.iter().zip(&slices) {
@@ -330,6 +332,7 @@ mod tests {
     }
 
     #[test]
+    #[allow(unsafe_code)]
     fn bytes_of_an_unlinked_file_are_counted_for_as_long_as_a_slice_is_held() {
         let dir = tempfile::tempdir().unwrap();
         let pool = Handles::new(RealFs::shared(), 8);
@@ -341,7 +344,8 @@ mod tests {
         for handle in [&held, &twice, &free] {
             handle.file().unwrap().write_at(0, &mut [IoSlice::new(b"kept")]).unwrap();
         }
-        let slice = |handle: &Arc<Handle>| handle.map(4, 100).unwrap().slice(0, 4).unwrap();
+        // SAFETY: these bytes are written, and do not change while the slice is in use.
+        let slice = |handle: &Arc<Handle>| unsafe { handle.map(4, 100).unwrap().slice(0, 4) }.unwrap();
         let (one, two) = (slice(&held), slice(&twice));
         // Closed and mapped again, as when too many files are open.
         twice.close();

@@ -1,8 +1,7 @@
-//! Memory maps of files, for reading: the only module of the log with memory that Rust does not own.
+//! Read-only memory maps of files (Unix only).
 //!
-//! A segment is mapped once, at its maximum size. Pages past the end of the file are addresses without bytes. So no
-//! slice of the whole map is ever created: each reader gets a slice of exactly the range that was published to it.
-//! Windows has no such maps.
+//! A segment is mapped once, at its maximum size, so that appends need no remapping. Accessing a page past the end of the
+//! file raises SIGBUS, so no reference to the whole map is ever created: each reader gets exactly its published range.
 #![cfg(unix)]
 
 use std::any::Any;
@@ -21,7 +20,7 @@ pub(super) struct FileMap {
 }
 
 impl FileMap {
-    /// Maps the first `len` bytes of `file`, which may have fewer.
+    /// Maps the first `len` bytes of `file`, which may still be shorter.
     pub(super) fn new(file: &std::fs::File, len: u64) -> io::Result<FileMap> {
         let len = usize::try_from(len).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
         let raw = MmapOptions::new().len(len.max(1)).map_raw_read_only(file)?;
@@ -29,17 +28,20 @@ impl FileMap {
     }
 }
 
+#[allow(unsafe_code)]
 impl Map for FileMap {
     fn len(&self) -> u64 {
         self.raw.len() as u64
     }
 
-    fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        self.slice_range(start, len, true)
+    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+        unsafe { self.slice_range(start, len, true) }
     }
 
-    fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        self.slice_range(start, len, false)
+    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+        unsafe { self.slice_range(start, len, false) }
     }
 
     fn weak_ref(&self) -> Option<Kept> {
@@ -49,15 +51,18 @@ impl Map for FileMap {
 }
 
 impl FileMap {
-    fn slice_range(&self, start: u64, len: usize, is_fully_read: bool) -> io::Result<Bytes> {
-        let end = start.checked_add(len as u64).filter(|end| *end <= self.len());
-        match end {
-            Some(_) if len == 0 => Ok(Bytes::new()),
-            Some(_) => {
-                Ok(Bytes::from_owner(Slice { raw: Arc::clone(&self.raw), start: start as usize, len, is_fully_read }))
-            }
-            None => Err(io::Error::new(io::ErrorKind::InvalidInput, "a slice past the end of a map")),
+    /// Checks a range against the bounds of the map and returns its bytes.
+    // SAFETY: callers must uphold the contract of `Map::slice`.
+    #[allow(unsafe_code)]
+    unsafe fn slice_range(&self, start: u64, len: usize, is_fully_read: bool) -> io::Result<Bytes> {
+        if start.checked_add(len as u64).is_none_or(|end| end > self.len()) {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "a slice past the end of a map"));
         }
+        if len == 0 {
+            return Ok(Bytes::new());
+        }
+
+        Ok(Bytes::from_owner(Slice { raw: Arc::clone(&self.raw), start: start as usize, len, is_fully_read }))
     }
 }
 
@@ -66,7 +71,7 @@ struct Slice {
     raw: Arc<MmapRaw>,
     start: usize,
     len: usize,
-    /// Whether the reader reads all of it, not only a few bytes.
+    /// Whether the reader touches the whole range, so that its pages count as resident.
     is_fully_read: bool,
 }
 
@@ -81,10 +86,10 @@ impl Drop for Slice {
 impl AsRef<[u8]> for Slice {
     #[allow(unsafe_code)]
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: `start + len` is within the map (`FileMap::slice` checked it) and the map lives as long as `self`.
-        // The bytes do not change and do not go away: the caller of `slice` promises that the range was written, the
-        // log writes a byte once and never again, and it never shrinks a file below what it published (a truncation
-        // makes a new file, a deletion unlinks).
+        debug_assert!(self.start + self.len <= self.raw.len(), "a slice lies within its map");
+
+        // SAFETY: `FileMap::slice_range` checked the bounds, and `self.raw` keeps the map alive. The caller of `Map::slice`
+        // guarantees that the bytes exist in the file and do not change while they are in use.
         unsafe { std::slice::from_raw_parts(self.raw.as_ptr().add(self.start), self.len) }
     }
 }

@@ -564,12 +564,14 @@ struct MemoryMap {
     len: u64,
 }
 
+#[allow(unsafe_code)]
 impl Map for MemoryMap {
     fn len(&self) -> u64 {
         self.len
     }
 
-    fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+    // SAFETY: the bytes are a copy, so later changes to the file cannot affect them.
+    unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         let state = self.state.lock();
         let file = &state.inodes[self.inode].data;
         let range = start as usize..start as usize + len;

@@ -134,12 +134,14 @@ impl File for ReadOnlyFile {
 #[derive(Debug)]
 struct Copied(Bytes);
 
+#[allow(unsafe_code)]
 impl Map for Copied {
     fn len(&self) -> u64 {
         self.0.len() as u64
     }
 
-    fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+    // SAFETY: the bytes are a copy, so later changes to the file cannot affect them.
+    unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         let start = usize::try_from(start).unwrap_or(usize::MAX);
         match start.checked_add(len).filter(|end| *end <= self.0.len()) {
             Some(end) => Ok(self.0.slice(start..end)),
@@ -154,6 +156,7 @@ mod tests {
     use crate::fs::RealFs;
 
     #[test]
+    #[allow(unsafe_code)]
     fn a_read_only_file_system_reads_files_and_refuses_changes() {
         let dir = tempfile::tempdir().unwrap();
         let (log, index) = (dir.path().join("0.log"), dir.path().join("0.index"));
@@ -164,7 +167,8 @@ mod tests {
         let kept = [&log, &index].map(|path| {
             let file = fs.open(path, OpenMode::Read).unwrap();
             assert!(file.write_at(0, &mut []).is_err() && file.set_len(0).is_err() && file.sync().is_err());
-            file.map(7).unwrap().slice(2, 3).unwrap()
+            // SAFETY: these bytes are written, and do not change while the slice is in use.
+            unsafe { file.map(7).unwrap().slice(2, 3) }.unwrap()
         });
         assert_eq!(kept, [&b"tch"[..]; 2]);
         // Readers of an index are not affected when it shrinks.

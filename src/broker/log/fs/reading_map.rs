@@ -14,12 +14,14 @@ pub(super) struct ReadingMap {
     pub(super) len: u64,
 }
 
+#[allow(unsafe_code)]
 impl Map for ReadingMap {
     fn len(&self) -> u64 {
         self.len
     }
 
-    fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+    // SAFETY: the bytes are a copy, so later changes to the file cannot affect them.
+    unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         if start.checked_add(len as u64).is_none_or(|end| end > self.len) {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "a slice past the end of a map"));
         }

@@ -257,16 +257,19 @@ mod tests {
 
     #[test]
     #[cfg(unix)]
+    #[allow(unsafe_code)]
     fn a_map_sees_later_writes() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealFs.open(&dir.path().join("a"), OpenMode::Create).unwrap();
         let map = file.map(1 << 30).unwrap();
         file.write_at(0, &mut [IoSlice::new(b"one"), IoSlice::new(b""), IoSlice::new(b"two")]).unwrap();
-        let slice = map.slice(1, 4).unwrap();
+        // SAFETY: these bytes are written, and do not change while the slice is in use.
+        let slice = unsafe { map.slice(1, 4) }.unwrap();
         drop(map);
         RealFs.remove_file(&dir.path().join("a")).unwrap();
         assert_eq!(&slice[..], b"netw");
-        assert!(file.map(10).unwrap().slice(5, 6).is_err());
+        // SAFETY: the call fails, so no bytes are read.
+        assert!(unsafe { file.map(10).unwrap().slice(5, 6) }.is_err());
     }
 
     #[test]

@@ -114,15 +114,18 @@ mod tests {
     }
 
     #[test]
+    #[allow(unsafe_code)]
     fn pages_are_unmapped_after_their_readers_are_done() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         let piece: Vec<u8> = (0..1 << 20).map(|at| (at % 251) as u8).collect();
         let pieces = 160;
         (0..pieces).for_each(|_| file.write_all(&piece).unwrap());
         let map = FileMap::new(file.as_file(), (pieces * piece.len()) as u64).unwrap();
-        let held = map.slice(0, piece.len()).unwrap();
+        // SAFETY: these bytes are written, and do not change while the slice is in use.
+        let held = unsafe { map.slice(0, piece.len()) }.unwrap();
         for at in 0..pieces {
-            assert_eq!(map.slice((at * piece.len()) as u64, piece.len()).unwrap(), piece);
+            // SAFETY: these bytes are written, and do not change while the slice is in use.
+            assert_eq!(unsafe { map.slice((at * piece.len()) as u64, piece.len()) }.unwrap(), piece);
         }
         let resident = resident(file.path());
         assert!(resident <= MOST + (4 << 20), "{resident} bytes of the map are resident");
@@ -130,13 +133,15 @@ mod tests {
     }
 
     #[test]
-    fn a_glance_through_the_wrappers_of_a_broker_unmaps_nothing() {
+    #[allow(unsafe_code)]
+    fn a_sparse_slice_through_the_wrappers_of_a_broker_unmaps_nothing() {
         use crate::fs::{OpenMode, RealFs, faulty::Faults, watched::WatchedFs};
         let (file, len) = (tempfile::NamedTempFile::new().unwrap(), 2 * MOST);
         file.as_file().set_len(len as u64).unwrap();
         let fs = WatchedFs::of(Faults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
         let map = fs.open(file.path(), OpenMode::Read).unwrap().map(len as u64).unwrap();
-        assert_eq!(map.sparse_slice(0, len).unwrap()[0], 0);
+        // SAFETY: these bytes are written, and do not change while the slice is in use.
+        assert_eq!(unsafe { map.sparse_slice(0, len) }.unwrap()[0], 0);
         assert!(resident(file.path()) > 0);
     }
 

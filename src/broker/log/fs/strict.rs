@@ -294,13 +294,15 @@ struct StrictMap {
     used: Arc<Use>,
 }
 
+#[allow(unsafe_code)]
 impl Map for StrictMap {
     fn len(&self) -> u64 {
         self.under.len()
     }
 
-    fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        Ok(Bytes::from_owner(Slice { bytes: self.under.slice(start, len)?, _used: self.used.clone() }))
+    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+        Ok(Bytes::from_owner(Slice { bytes: unsafe { self.under.slice(start, len) }?, _used: self.used.clone() }))
     }
 }
 

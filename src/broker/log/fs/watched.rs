@@ -230,17 +230,20 @@ impl fmt::Debug for WatchedMap {
     }
 }
 
+#[allow(unsafe_code)]
 impl Map for WatchedMap {
     fn len(&self) -> u64 {
         self.under.len()
     }
 
-    fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        self.under.slice(start, len).inspect_err(|error| report(&*self.on_failure, &self.path, error))
+    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+        unsafe { self.under.slice(start, len) }.inspect_err(|error| report(&*self.on_failure, &self.path, error))
     }
 
-    fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        self.under.sparse_slice(start, len).inspect_err(|error| report(&*self.on_failure, &self.path, error))
+    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+        unsafe { self.under.sparse_slice(start, len) }.inspect_err(|error| report(&*self.on_failure, &self.path, error))
     }
 
     fn weak_ref(&self) -> Option<Kept> {

@@ -39,8 +39,10 @@ fn write(fs: &dyn FileSystem, path: &str, text: &str) -> Arc<dyn File> {
     file
 }
 
+#[allow(unsafe_code)]
 fn text(file: &Arc<dyn File>) -> Bytes {
-    file.map(100).unwrap().slice(0, file.len().unwrap() as usize).unwrap()
+    // SAFETY: these bytes are written, and do not change while the slice is in use.
+    unsafe { file.map(100).unwrap().slice(0, file.len().unwrap() as usize) }.unwrap()
 }
 
 fn names(fs: &dyn FileSystem, dir: &str) -> Vec<String> {
@@ -70,9 +72,11 @@ fn strict_refuses_to_replace_an_open_file_or_to_move_its_folder() {
 }
 
 #[test]
+#[allow(unsafe_code)]
 fn strict_keeps_the_name_of_a_deleted_file_while_it_is_mapped() {
     let fs = strict();
-    let slice = write(&fs, "/data/t-0/a", "old").map(3).unwrap().slice(0, 3).unwrap();
+    // SAFETY: these bytes are written, and do not change while the slice is in use.
+    let slice = unsafe { write(&fs, "/data/t-0/a", "old").map(3).unwrap().slice(0, 3) }.unwrap();
     fs.remove_file(at("/data/t-0/a")).unwrap();
     assert_eq!(names(&fs, "/data/t-0"), ["a"]);
     assert_refused(fs.open(at("/data/t-0/a"), OpenMode::Create), "is deleted");

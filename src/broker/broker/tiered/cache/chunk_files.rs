@@ -54,9 +54,11 @@ pub(super) struct StoredChunk {
 impl StoredChunk {
     /// Returns the bytes in a range, or those up to the end of the chunk. Each reader gets a slice of its own from the
     /// map, because pages count as this process's memory until their slice is dropped.
+    #[allow(unsafe_code)]
     pub(super) fn read(self: Arc<Self>, range: Range<u64>) -> io::Result<Bytes> {
         let len = range.end.min(self.map.len()).saturating_sub(range.start);
-        let bytes = self.map.slice(range.start, len as usize)?;
+        // SAFETY: the map covers exactly the written chunk. The result keeps `self` alive, so the file is not reused.
+        let bytes = unsafe { self.map.slice(range.start, len as usize) }?;
         Ok(Bytes::from_owner(Slice { bytes, _chunk: self }))
     }
 }
