@@ -18,14 +18,14 @@
 //!
 //! | group | crate | what it contains |
 //! |---|---|---|
-//! | **wire** | `common` | ids, the clock, transports, shutdown, page-aligned buffers |
+//! | **base** | `common` | ids, the clock, transports, shutdown, page-aligned buffers |
 //! | | `config` | each broker, topic and client key once: type, default, range, text, whether it may change |
 //! | | `metrics` | the table of all metrics, their counters and their text format |
-//! | | `record` | views of batches and records, the builder, compression, CRC |
+//! | | `store` | object stores by their URL: folders, S3, GCS, Azure |
+//! | **wire** | `record` | views of batches and records, the builder, compression, CRC |
 //! | | `protocol` | the wire protocol: primitive types, one file per API with its message as a table, error codes |
 //! | | `security` | TLS, and the SASL mechanisms as state machines for both sides |
 //! | | `connection` | one connection to one broker, for clients and between brokers |
-//! | | `store` | object stores by their URL: folders, S3, GCS, Azure |
 //! | **formats** | `json` | the one reader and the one writer of JSON text |
 //! | | `registry` | schemas in Avro, JSON Schema and Protobuf; a registry as a state machine; the HTTP client for other registries |
 //! | | `columns` | JSON values as Arrow columns, and back; the one join of two types |

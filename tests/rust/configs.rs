@@ -1,6 +1,6 @@
 //! Every config key that is marked as honoured is read somewhere.
 //!
-//! Each entry of the tables in `src/wire/config` defines a constant. If no other file uses the constant, the key has no
+//! Each entry of the tables in `src/base/config` defines a constant. If no other file uses the constant, the key has no
 //! effect. The table must then say so: `NoEffect` with a reason, or `NotYet`.
 
 use std::fs;
@@ -34,7 +34,7 @@ fn every_key_that_is_honoured_is_read() {
     sources(&root, &mut files);
     let mut unread = Vec::new();
     for table in ["broker", "topic", "client"] {
-        let own = root.join(format!("wire/config/{table}.rs"));
+        let own = root.join(format!("base/config/{table}.rs"));
         let text = fs::read_to_string(&own).unwrap();
         let names = honoured(&text);
         assert!(names.len() > 15, "{table}: {names:?}");
@@ -42,7 +42,7 @@ fn every_key_that_is_honoured_is_read() {
             let word = Regex::new(&format!(r"\b{name}\b")).unwrap();
             // A broker key may be only the default of a topic key, in `topic.rs`.
             if !files.iter().any(|(path, text)| *path != own && word.is_match(text)) {
-                unread.push(format!("src/wire/config/{table}.rs: {name}"));
+                unread.push(format!("src/base/config/{table}.rs: {name}"));
             }
         }
     }

@@ -39,8 +39,8 @@ const RESTRICTIONS: &[Restriction] = &[
         // The bindings wait for a person's Ctrl-C in the real world's time, and files and log lines have times of their own.
         // The watchdog of appends must run while the timers of the clock do not.
         files: &[
-            "src/wire/common/log_levels.rs",
-            "src/wire/common/clock.rs",
+            "src/base/common/log_levels.rs",
+            "src/base/common/clock.rs",
             "src/broker/log/fs/real.rs",
             "src/broker/log/fs/windows.rs",
             "src/broker/replica/stalls.rs",
@@ -59,7 +59,7 @@ const RESTRICTIONS: &[Restriction] = &[
             &["unix", "net"],
             &["net", "ToSocketAddrs"],
         ],
-        files: &["src/wire/common/transport.rs"],
+        files: &["src/base/common/transport.rs"],
         instead: "use the common::transport::Transport that you are given",
         open_to_tests: false,
     },
@@ -69,8 +69,8 @@ const RESTRICTIONS: &[Restriction] = &[
         // object store may be a folder.
         files: &[
             "src/broker/log/fs",
-            "src/wire/common/os/",
-            "src/wire/store/",
+            "src/base/common/os/",
+            "src/base/store/",
             "src/tools/cli/",
             "src/formats/load/packed.rs",
             "src/wire/security/files.rs",
@@ -91,7 +91,7 @@ const UNSAFE: &[&str] = &[
     "src/broker/log/recovery.rs",
     "src/broker/log/segment.rs",
     "src/broker/log/tests/windows.rs",
-    "src/wire/common/buffer.rs",
+    "src/base/common/buffer.rs",
     "src/wire/protocol/primitives/string.rs",
     "src/wire/security/kerberos/exit.rs",
     "src/wire/security/kerberos/library.rs",
@@ -102,7 +102,7 @@ const UNSAFE: &[&str] = &[
 ];
 
 /// The groups of crates. A crate depends only on crates of its own group and of earlier ones.
-const GROUPS: [&str; 8] = ["wire", "formats", "broker", "client", "tables", "tools", "bindings", "dev"];
+const GROUPS: [&str; 9] = ["base", "wire", "formats", "broker", "client", "tables", "tools", "bindings", "dev"];
 
 /// Returns the name of each crate, with the position of its group in [`GROUPS`].
 fn crates() -> BTreeMap<String, usize> {
@@ -304,7 +304,7 @@ fn a_source_that_keeps_the_rules_passes() {
         ("src/broker/log/a.rs", "use std::time::{Duration, Instant}; use crate::{common, record::Batch};"),
         ("src/broker/log/a.rs", "mod tests { use std::fs; }"),
         ("src/broker/log/fs/real.rs", "use std::fs;\n// SAFETY: nobody writes.\nfn f() { unsafe { g() } }"),
-        ("src/wire/common/clock.rs", "use std::time::SystemTime;"),
+        ("src/base/common/clock.rs", "use std::time::SystemTime;"),
     ] {
         assert_eq!(judge(file, text), "", "{file}: {text}");
     }
