@@ -12,7 +12,7 @@ use strandline_broker::{Broker, BrokerOptions, Connection, Listener, Reply};
 use strandline_common::clock::SystemClock;
 use strandline_common::principal::Principal;
 use strandline_common::transport::Tcp;
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_metrics::Metrics;
@@ -77,7 +77,7 @@ pub(crate) struct Server {
 impl Server {
     pub(crate) async fn start(fs: &MemoryFs, properties: &[(&str, &str)]) -> Server {
         let all = [("log.dirs", "/data"), ("offsets.topic.num.partitions", "2")];
-        let values = Values::broker(all.into_iter().chain(properties.iter().copied())).unwrap().0;
+        let values = ConfigValues::broker(all.into_iter().chain(properties.iter().copied())).unwrap().0;
         let options = BrokerOptions {
             properties: Arc::new(values),
             clock: SystemClock::shared(),

@@ -15,8 +15,8 @@ use strandline_cluster::{BrokerSettings, BrokerState, Links, LocalCluster, Local
 use strandline_common::clock::{SharedClock, SystemClock};
 use strandline_common::ids::NodeId;
 use strandline_common::transport::Tcp;
-use strandline_config::{Scope, Values};
-use strandline_controller::Applied;
+use strandline_config::{ConfigScope, ConfigValues};
+use strandline_controller::MetadataUpdate;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_metadata::MetadataRecord;
 use strandline_network::MetadataScope;
@@ -24,7 +24,7 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use strandline_protocol::messages::metadata::MetadataRequest;
 use strandline_record::batches;
-use strandline_security::Security;
+use strandline_security::ClientSecurity;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -59,15 +59,15 @@ impl Shore {
             clock: SystemClock::shared(),
             runtime,
             tokens: None,
-            security: Security::default(),
+            security: ClientSecurity::default(),
         };
         Shore { cluster, disk, connector }
     }
 
-    fn values(&self, scope: Scope, own: &[(&str, &str)]) -> Values {
+    fn values(&self, scope: ConfigScope, own: &[(&str, &str)]) -> ConfigValues {
         let bootstrap = self.cluster.bootstrap_servers();
         let all = [("bootstrap.servers", bootstrap.as_str())];
-        Values::client(scope, all.into_iter().chain(own.iter().copied())).unwrap().0
+        ConfigValues::client(scope, all.into_iter().chain(own.iter().copied())).unwrap().0
     }
 
     pub(crate) async fn create(&self, topic: &str, replicas: i16) {
@@ -75,7 +75,7 @@ impl Shore {
     }
 
     pub(crate) fn admin(&self) -> Admin {
-        Admin::new(self.connector.clone(), &self.values(Scope::Admin, &[])).unwrap()
+        Admin::new(self.connector.clone(), &self.values(ConfigScope::Admin, &[])).unwrap()
     }
 
     pub(crate) async fn make(&self, topic: NewTopic) {
@@ -91,11 +91,11 @@ impl Shore {
     }
 
     pub(crate) fn producer_with(&self, own: &[(&str, &str)]) -> Producer {
-        Producer::new(self.connector.clone(), &self.values(Scope::Producer, own)).unwrap()
+        Producer::new(self.connector.clone(), &self.values(ConfigScope::Producer, own)).unwrap()
     }
 
     pub(crate) fn consumer_with(&self, own: &[(&str, &str)]) -> Consumer {
-        Consumer::new(self.connector.clone(), &self.values(Scope::Consumer, own)).unwrap()
+        Consumer::new(self.connector.clone(), &self.values(ConfigScope::Consumer, own)).unwrap()
     }
 
     pub(crate) async fn send(&self, producer: &Producer, topic: &str, numbers: std::ops::Range<u32>) {
@@ -235,8 +235,8 @@ async fn hands_over(enabled: &str) -> bool {
     let mut news = shore.cluster.broker(witness).unwrap().controller().subscribe();
     shore.cluster.stop_broker(stopped).await.unwrap();
     let mut is_listed = false;
-    let mut note = |news: Applied| {
-        if let Applied::Records { records, .. } = news {
+    let mut note = |news: MetadataUpdate| {
+        if let MetadataUpdate::Records { records, .. } = news {
             is_listed |= records.iter().any(|record| {
                 matches!(record, MetadataRecord::BrokerRegistrationChange(change) if change.in_controlled_shutdown == 1)
             });

@@ -6,7 +6,7 @@ use std::path::Path;
 use strandline_admin::doctor::Code;
 use strandline_broker::served_apis;
 use strandline_config::docs::{markdown, without_effect};
-use strandline_config::{Scope, names};
+use strandline_config::{ConfigScope, names};
 use strandline_metrics::table;
 
 /// Returns the table of APIs, ordered by key.
@@ -55,13 +55,13 @@ fn the_tables_of_the_docs_are_those_of_the_code() {
     check("metrics.md", "metrics", &table::markdown());
     check("doctor.md", "findings", &findings());
     let scopes = [
-        ("topic", Scope::Topic),
-        ("group", Scope::Group),
-        ("client-metrics", Scope::ClientMetrics),
-        ("broker", Scope::Broker),
-        ("client", Scope::Client),
-        ("producer", Scope::Producer),
-        ("consumer", Scope::Consumer),
+        ("topic", ConfigScope::Topic),
+        ("group", ConfigScope::Group),
+        ("client-metrics", ConfigScope::ClientMetrics),
+        ("broker", ConfigScope::Broker),
+        ("client", ConfigScope::Client),
+        ("producer", ConfigScope::Producer),
+        ("consumer", ConfigScope::Consumer),
     ];
     for (mark, scope) in scopes {
         check("configuration.md", mark, &markdown(scope));

@@ -6,18 +6,18 @@ use std::process::Command;
 use std::sync::Arc;
 
 use strandline_admin::Admin;
-use strandline_admin::doctor::{Code, Question, Report, Severity, examine};
+use strandline_admin::doctor::{Code, DiagnosisScope, DoctorReport, Severity, examine};
 use strandline_client::Connector;
 use strandline_cluster::{BrokerSettings, RunningBroker};
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::TopicPartition;
 use strandline_common::transport::Tcp;
-use strandline_config::{Scope, Values};
+use strandline_config::{ConfigScope, ConfigValues};
 use strandline_log::fs::memory::MemoryFs;
 use strandline_network::config::NetworkConfig;
 use strandline_network::offsets::CommittedOffset;
 use strandline_protocol::ErrorCode;
-use strandline_security::Security;
+use strandline_security::ClientSecurity;
 use tokio::runtime::Runtime;
 
 use crate::nodes::free_port;
@@ -48,23 +48,23 @@ impl Patient {
         self.broker.as_ref().unwrap().address().to_string()
     }
 
-    fn client(&self) -> (Connector, Values) {
+    fn client(&self) -> (Connector, ConfigValues) {
         let connector = Connector {
             transport: Tcp::shared(),
             clock: SystemClock::shared(),
             runtime: self.runtime.handle().clone(),
             tokens: None,
-            security: Security::default(),
+            security: ClientSecurity::default(),
         };
         let address = self.address();
-        (connector, Values::client(Scope::Admin, [("bootstrap.servers", address.as_str())]).unwrap().0)
+        (connector, ConfigValues::client(ConfigScope::Admin, [("bootstrap.servers", address.as_str())]).unwrap().0)
     }
 
-    fn examined(&self, topic: Option<&str>, group: Option<&str>) -> Report {
+    fn examined(&self, topic: Option<&str>, group: Option<&str>) -> DoctorReport {
         let (connector, values) = self.client();
         let config = NetworkConfig::new(&connector, &values).unwrap();
         let topics = topic.into_iter().map(str::to_owned).collect();
-        let question = Question { topics, group: group.map(str::to_owned), reader: None };
+        let question = DiagnosisScope { topics, group: group.map(str::to_owned), reader: None };
         self.runtime.block_on(examine(&connector, &config, &question))
     }
 }
@@ -78,7 +78,7 @@ impl Drop for Patient {
 }
 
 /// Returns the codes of the findings that are not fine.
-fn codes(report: &Report) -> Vec<Code> {
+fn codes(report: &DoctorReport) -> Vec<Code> {
     report.findings.iter().filter(|finding| finding.severity != Severity::Fine).map(|finding| finding.code).collect()
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use strandline_config::{Scope, Values, all, properties};
+use strandline_config::{ConfigScope, ConfigValues, all, properties};
 use strandline_protocol::messages::{ForRequest, for_api};
 use strandline_protocol::primitives::Seed;
 use strandline_protocol::{ApiKey, Message, Request, decode_request_header, decode_response, encode_request};
@@ -134,8 +134,8 @@ fn with_body(batch: &[u8], codec: Codec, body: &[u8]) -> Vec<u8> {
 fn config(corpus: &mut Corpus) {
     let files = corpus.entry("config").or_default();
     let none: [(&str, &str); 0] = [];
-    let broker = Arc::new(Values::broker(none).unwrap().0);
-    let topic = Values::topic("t", broker.clone(), none).unwrap();
+    let broker = Arc::new(ConfigValues::broker(none).unwrap().0);
+    let topic = ConfigValues::topic("t", broker.clone(), none).unwrap();
     for (name, values) in [("broker", &*broker), ("topic", &topic)] {
         // All keys at their defaults, a few hundred at a time: one file of all would be slow to mutate.
         let lines: Vec<_> = values
@@ -148,7 +148,9 @@ fn config(corpus: &mut Corpus) {
             files.insert(format!("{name}-{at}"), format!("{}{}", &name[..1], lines.concat()).into_bytes());
         }
     }
-    for (name, scope) in [("producer", Scope::Producer), ("consumer", Scope::Consumer), ("admin", Scope::Admin)] {
+    for (name, scope) in
+        [("producer", ConfigScope::Producer), ("consumer", ConfigScope::Consumer), ("admin", ConfigScope::Admin)]
+    {
         let lines = all(scope).filter(|def| def.name.len() % 5 == 0);
         let text: String = lines.filter_map(|def| Some(format!("{}={}\n", def.name, def.default_text()?))).collect();
         files.insert(name.to_owned(), format!("{}{text}", &name[..1]).into_bytes());

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use strandline_cluster::{BoundBroker, BrokerSettings, RunningBroker};
-use strandline_common::transport::{BoxStream, Listener, Pending, Tcp, Transport};
-use strandline_controller::Voter;
+use strandline_common::transport::{BoxStream, IoFuture, Listener, Tcp, Transport};
+use strandline_controller::QuorumNode;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest};
@@ -33,11 +33,11 @@ struct Cut {
 }
 
 impl Transport for Cut {
-    fn bind<'a>(&'a self, host: &'a str, port: u16) -> Pending<'a, Box<dyn Listener>> {
+    fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn Listener>> {
         Tcp.bind(host, port)
     }
 
-    fn connect<'a>(&'a self, host: &'a str, port: u16) -> Pending<'a, BoxStream> {
+    fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
         if self.ports.contains(&port) {
             return Box::pin(std::future::ready(Err(io::ErrorKind::HostUnreachable.into())));
         }
@@ -89,9 +89,14 @@ impl Brokers {
         }
         let voter = |broker: &BoundBroker| {
             let address = broker.controller_address().unwrap();
-            Voter { id: broker.id(), host: address.ip().to_string(), port: address.port(), ..Voter::default() }
+            QuorumNode {
+                id: broker.id(),
+                host: address.ip().to_string(),
+                port: address.port(),
+                ..QuorumNode::default()
+            }
         };
-        let voters: Vec<Voter> = bound.iter().map(voter).collect();
+        let voters: Vec<QuorumNode> = bound.iter().map(voter).collect();
         let starting = bound.into_iter().map(|broker| broker.start(voters.clone()));
         let running = futures_util::future::join_all(starting).await.into_iter().map(Result::unwrap).collect();
         Brokers { running, ports, transport }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use strandline_cluster::{BrokerSettings, RunningBroker};
 use strandline_common::ids::Uuid;
 use strandline_log::fs::memory::MemoryFs;
-use strandline_log::fs::{Entry, File, FileLock, FileSystem, OpenMode, Stat, Volume};
+use strandline_log::fs::{DirEntry, File, FileLock, FileStat, FileSystem, OpenMode, VolumeSpace};
 use strandline_metadata::records::{
     ConfigRecord, PartitionChangeRecord, PartitionRecord, RemoveTopicRecord, TopicRecord,
 };
@@ -44,15 +44,15 @@ impl FileSystem for HeldFs {
 
     unchanged! {
         open(path: &Path, mode: OpenMode) -> Arc<dyn File>;
-        list(dir: &Path) -> Vec<Entry>;
-        stat(path: &Path) -> Option<Stat>;
+        list(dir: &Path) -> Vec<DirEntry>;
+        stat(path: &Path) -> Option<FileStat>;
         rename(from: &Path, to: &Path) -> ();
         reflink(file: &Path, name: &Path) -> ();
         link(file: &Path, name: &Path) -> ();
         remove_file(path: &Path) -> ();
         remove_dir_all(dir: &Path) -> ();
         sync_dir(dir: &Path) -> ();
-        volume(dir: &Path) -> Volume;
+        volume(dir: &Path) -> VolumeSpace;
         lock(path: &Path) -> Box<dyn FileLock>;
         lock_holder(path: &Path) -> Option<String>;
     }

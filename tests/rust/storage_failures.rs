@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 
 use strandline_cluster::{BrokerSettings, RunningBroker};
 use strandline_log::fs::FileSystem;
-use strandline_log::fs::faulty::{Breakage, DiskFault, Faults};
+use strandline_log::fs::faulty::{DiskFault, DiskFaults, FaultKind};
 use strandline_log::fs::memory::{Fault, MemoryFs, choices};
 use strandline_protocol::ErrorCode;
 
@@ -61,7 +61,7 @@ fn a_disk_that_fails(kind: io::ErrorKind, written: usize) {
 #[test]
 fn a_disk_that_cannot_be_read_refuses_reads_and_takes_writes() {
     let runtime = Runtime::new().unwrap();
-    let faults = Faults::default();
+    let faults = DiskFaults::default();
     let mut settings = BrokerSettings::new().with_file_system(faults.of(Arc::new(MemoryFs::new())));
     settings.set("listeners", "PLAINTEXT://127.0.0.1:0");
     settings.set("log.dirs", "/data");
@@ -69,7 +69,7 @@ fn a_disk_that_cannot_be_read_refuses_reads_and_takes_writes() {
     let mut wire = Wire::connect(broker.address());
     assert_eq!(wire.create("tide"), ErrorCode::NONE);
     assert_eq!(wire.produce("tide", batch(&["ebb"])).error_code, ErrorCode::NONE);
-    faults.set(vec![DiskFault { breakage: Breakage::Reads, names: Some("tide-0/*".to_owned()), times: None }]);
+    faults.set(vec![DiskFault { breakage: FaultKind::Reads, names: Some("tide-0/*".to_owned()), times: None }]);
     for _ in 0..3 {
         assert_eq!(wire.fetch("tide", 0), (ErrorCode::KAFKA_STORAGE_ERROR, Vec::new()));
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_admin::configs::{Alteration, Resource};
+use strandline_admin::configs::{ConfigChange, ConfigResource};
 use strandline_admin::topics::NewTopic;
 use strandline_client::producer::{Producer, Record};
 use strandline_common::clock::{Clock, ManualClock};
@@ -55,7 +55,7 @@ impl Throttled {
         }
     }
 
-    async fn configure(&self, changes: &[(Resource, Vec<Alteration>)]) {
+    async fn configure(&self, changes: &[(ConfigResource, Vec<ConfigChange>)]) {
         let admin = self.shore.admin();
         for (_, changed) in admin.alter_configs(changes, false).await.unwrap() {
             changed.unwrap();
@@ -120,10 +120,10 @@ fn a_move_takes_its_time(side: &'static str) {
     run(async move {
         let throttled = Throttled::with(20).await;
         let set =
-            |key: &str, value: String| vec![Alteration::Set(format!("{side}.replication.throttled.{key}"), value)];
+            |key: &str, value: String| vec![ConfigChange::Set(format!("{side}.replication.throttled.{key}"), value)];
         let changes = [
-            (Resource::Topic("t".to_owned()), set("replicas", "*".to_owned())),
-            (Resource::Broker(None), set("rate", RATE.to_string())),
+            (ConfigResource::Topic("t".to_owned()), set("replicas", "*".to_owned())),
+            (ConfigResource::Broker(None), set("rate", RATE.to_string())),
         ];
         throttled.configure(&changes).await;
         throttled.begin_move(&[0, 2]).await;
@@ -167,14 +167,16 @@ fn a_move_speeds_up_when_its_leader_is_no_longer_throttled() {
     run(async {
         let throttled = Throttled::with(20).await;
         let rate = "leader.replication.throttled.rate".to_owned();
-        let all = vec![Alteration::Set("leader.replication.throttled.replicas".to_owned(), "0:0".to_owned())];
-        let slow = vec![Alteration::Set(rate.clone(), "1".to_owned())];
-        throttled.configure(&[(Resource::Topic("t".to_owned()), all), (Resource::Broker(Some(0)), slow)]).await;
+        let all = vec![ConfigChange::Set("leader.replication.throttled.replicas".to_owned(), "0:0".to_owned())];
+        let slow = vec![ConfigChange::Set(rate.clone(), "1".to_owned())];
+        throttled
+            .configure(&[(ConfigResource::Topic("t".to_owned()), all), (ConfigResource::Broker(Some(0)), slow)])
+            .await;
         throttled.begin_move(&[0, 2]).await;
         throttled.until_reached(1).await;
         throttled.send(10).await;
         assert!(throttled.reach().await < 20 && !throttled.is_at(&[0, 2]));
-        throttled.configure(&[(Resource::Broker(Some(0)), vec![Alteration::Delete(rate)])]).await;
+        throttled.configure(&[(ConfigResource::Broker(Some(0)), vec![ConfigChange::Delete(rate)])]).await;
         throttled.until_at(&[0, 2]).await;
         throttled.end().await;
     });

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use strandline_metadata::records::PartitionChangeRecord;
-use strandline_metadata::{Image, MetadataRecord};
+use strandline_metadata::{MetadataImage, MetadataRecord};
 use tokio::sync::oneshot;
 
 use crate::cluster::{PATIENCE, Shore, run};
@@ -28,7 +28,7 @@ fn no_wait_returns_before_a_partition_knows_of_a_change() {
         let change = PartitionChangeRecord { topic_id, partition_id: 0, leader, ..Default::default() };
         let active = cluster.broker(shore.controller()).unwrap();
         active.controller().propose(|_| Ok(((), vec![MetadataRecord::PartitionChange(change)]))).await.unwrap();
-        while broker.controller().read(|image: &Image| image.partition("t", 0).unwrap().leader_epoch) == epoch {
+        while broker.controller().read(|image: &MetadataImage| image.partition("t", 0).unwrap().leader_epoch) == epoch {
             news.recv().await.unwrap();
         }
 

@@ -23,14 +23,14 @@ const HUGE_PAGE: usize = 2 << 20;
 /// A buffer to fill.
 #[derive(Debug)]
 pub struct Buffer {
-    memory: Memory,
+    memory: BufferStorage,
     len: usize,
 }
 
 #[derive(Debug)]
-enum Memory {
+enum BufferStorage {
     Small(Vec<u8>),
-    Pooled(Pooled),
+    Pooled(PooledBuffer),
 }
 
 impl Buffer {
@@ -47,8 +47,8 @@ impl Buffer {
     /// Returns all of its bytes. Bytes that were not written yet have any value.
     pub fn bytes_mut(&mut self) -> &mut [u8] {
         match &mut self.memory {
-            Memory::Small(vec) => vec,
-            Memory::Pooled(pooled) => pooled.map.as_mut().map_or(&mut [], |map| &mut map[..self.len]),
+            BufferStorage::Small(vec) => vec,
+            BufferStorage::Pooled(pooled) => pooled.map.as_mut().map_or(&mut [], |map| &mut map[..self.len]),
         }
     }
 
@@ -57,7 +57,7 @@ impl Buffer {
     /// Its first byte then allocates a whole huge page, so this is not for a size that a client has only announced.
     pub fn prefer_huge_pages(&self) {
         #[cfg(target_os = "linux")]
-        if let Memory::Pooled(Pooled { map: Some(map), .. }) = &self.memory
+        if let BufferStorage::Pooled(PooledBuffer { map: Some(map), .. }) = &self.memory
             && self.len >= HUGE_PAGE
         {
             // A kernel without huge pages refuses the advice, and the map works all the same.
@@ -68,26 +68,26 @@ impl Buffer {
     /// Returns the filled buffer as shared bytes. Its memory returns to the pool when the last slice is dropped.
     pub fn freeze(self) -> Bytes {
         match self.memory {
-            Memory::Small(vec) => Bytes::from(vec),
-            Memory::Pooled(pooled) => Bytes::from_owner(pooled).slice(..self.len),
+            BufferStorage::Small(vec) => Bytes::from(vec),
+            BufferStorage::Pooled(pooled) => Bytes::from_owner(pooled).slice(..self.len),
         }
     }
 }
 
 /// A map that belongs to a pool.
 #[derive(Debug)]
-struct Pooled {
+struct PooledBuffer {
     map: Option<MmapMut>,
-    home: Weak<Mutex<Shelf>>,
+    home: Weak<Mutex<FreeLists>>,
 }
 
-impl AsRef<[u8]> for Pooled {
+impl AsRef<[u8]> for PooledBuffer {
     fn as_ref(&self) -> &[u8] {
         self.map.as_deref().unwrap_or(&[])
     }
 }
 
-impl Drop for Pooled {
+impl Drop for PooledBuffer {
     fn drop(&mut self) {
         if let (Some(map), Some(home)) = (self.map.take(), self.home.upgrade()) {
             home.lock().put(map);
@@ -97,13 +97,13 @@ impl Drop for Pooled {
 
 /// The unused maps by size: `classes[i]` contains maps of `POOLED_FROM << i` bytes.
 #[derive(Debug)]
-struct Shelf {
+struct FreeLists {
     classes: Vec<Vec<MmapMut>>,
     kept: usize,
     limit: usize,
 }
 
-impl Shelf {
+impl FreeLists {
     fn put(&mut self, map: MmapMut) {
         let fits = self.kept + map.len() <= self.limit;
         if let (true, Some(class)) = (fits, class_of(map.len())) {
@@ -128,21 +128,21 @@ fn class_of(len: usize) -> Option<usize> {
 /// A pool of large buffers. Clones share it.
 #[derive(Debug, Clone)]
 pub struct BufferPool {
-    shelf: Arc<Mutex<Shelf>>,
+    shelf: Arc<Mutex<FreeLists>>,
 }
 
 impl BufferPool {
     /// Creates a pool that keeps at most `limit` unused bytes.
     pub fn new(limit: usize) -> BufferPool {
         let classes = class_of(POOLED_UP_TO).map_or(0, |last| last + 1);
-        let shelf = Shelf { classes: (0..classes).map(|_| Vec::new()).collect(), kept: 0, limit };
+        let shelf = FreeLists { classes: (0..classes).map(|_| Vec::new()).collect(), kept: 0, limit };
         BufferPool { shelf: Arc::new(Mutex::new(shelf)) }
     }
 
     /// Returns a buffer for `len` bytes. Fails if the system has no memory for it.
     pub fn take(&self, len: usize) -> io::Result<Buffer> {
         if len < POOLED_FROM {
-            return Ok(Buffer { memory: Memory::Small(vec![0; len]), len });
+            return Ok(Buffer { memory: BufferStorage::Small(vec![0; len]), len });
         }
         let map = match class_of(len) {
             Some(class) => match self.shelf.lock().take(class) {
@@ -151,8 +151,8 @@ impl BufferPool {
             },
             None => MmapMut::map_anon(len.next_multiple_of(HUGE_PAGE))?,
         };
-        let pooled = Pooled { map: Some(map), home: Arc::downgrade(&self.shelf) };
-        Ok(Buffer { memory: Memory::Pooled(pooled), len })
+        let pooled = PooledBuffer { map: Some(map), home: Arc::downgrade(&self.shelf) };
+        Ok(Buffer { memory: BufferStorage::Pooled(pooled), len })
     }
 
     /// Returns the number of unused bytes in the pool.

@@ -6,7 +6,7 @@
 //! no clock: they receive the time with each event.
 //!
 //! A test that advances a manual clock must know when the due work is done. So a broker does its timed work within a
-//! [`Turn`]: [`Clock::turn`] returns one after a wait, [`Clock::busy`] returns one for work that may lead to a new
+//! [`WorkGuard`]: [`Clock::turn`] returns one after a wait, [`Clock::busy`] returns one for work that may lead to a new
 //! wait, and [`ManualClock::settled`] waits until there are none. A turn is held until the next wait has been
 //! registered, so a settled clock knows every next wait. With the system clock, turns have no effect.
 
@@ -26,23 +26,23 @@ use super::ids::Timestamp;
 /// A future that ends when its time has come.
 pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// A future that ends with a turn to work.
-pub type NextTurn = Pin<Box<dyn Future<Output = Turn> + Send>>;
+pub type WorkGuardFuture = Pin<Box<dyn Future<Output = WorkGuard> + Send>>;
 
 /// Marks due work in progress. Drop it when the work is done and the next wait has been registered.
 #[derive(Debug, Default)]
-pub struct Turn {
+pub struct WorkGuard {
     /// The number of turns, if the clock counts them.
     turns: Option<watch::Sender<usize>>,
 }
 
-impl Turn {
-    fn of(turns: &watch::Sender<usize>) -> Turn {
+impl WorkGuard {
+    fn of(turns: &watch::Sender<usize>) -> WorkGuard {
         turns.send_modify(|count| *count += 1);
-        Turn { turns: Some(turns.clone()) }
+        WorkGuard { turns: Some(turns.clone()) }
     }
 }
 
-impl Drop for Turn {
+impl Drop for WorkGuard {
     fn drop(&mut self) {
         if let Some(turns) = &self.turns {
             turns.send_modify(|count| *count -= 1);
@@ -66,17 +66,17 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
     }
 
     /// Waits like [`Clock::sleep`], and returns a turn for the due work.
-    fn turn(&self, duration: Duration) -> NextTurn {
+    fn turn(&self, duration: Duration) -> WorkGuardFuture {
         let sleep = self.sleep(duration);
         Box::pin(async move {
             sleep.await;
-            Turn::default()
+            WorkGuard::default()
         })
     }
 
     /// Returns a turn for work that may lead to a wait.
-    fn busy(&self) -> Turn {
-        Turn::default()
+    fn busy(&self) -> WorkGuard {
+        WorkGuard::default()
     }
 }
 
@@ -138,22 +138,22 @@ impl Clock for TimeOfDay {
 /// A clock that only advances when a test advances it.
 #[derive(Debug)]
 pub struct ManualClock {
-    state: Mutex<Manual>,
+    state: Mutex<ManualClockState>,
     turns: watch::Sender<usize>,
 }
 
 #[derive(Debug)]
-struct Manual {
+struct ManualClockState {
     start: Timestamp,
     elapsed: Duration,
-    sleepers: BTreeMap<(Duration, u64), oneshot::Sender<Turn>>,
+    sleepers: BTreeMap<(Duration, u64), oneshot::Sender<WorkGuard>>,
     next: u64,
 }
 
 impl ManualClock {
     /// Creates a clock that returns `now` until it is advanced.
     pub fn new(now: Timestamp) -> Arc<ManualClock> {
-        let state = Manual { start: now, elapsed: Duration::ZERO, sleepers: BTreeMap::new(), next: 0 };
+        let state = ManualClockState { start: now, elapsed: Duration::ZERO, sleepers: BTreeMap::new(), next: 0 };
         Arc::new(ManualClock { state: Mutex::new(state), turns: watch::Sender::new(0) })
     }
 
@@ -169,7 +169,7 @@ impl ManualClock {
         drop(state);
         // All turns are created before the first one is sent, because otherwise the clock could seem settled in
         // between.
-        let due: Vec<_> = due.into_values().map(|sleeper| (sleeper, Turn::of(&self.turns))).collect();
+        let due: Vec<_> = due.into_values().map(|sleeper| (sleeper, WorkGuard::of(&self.turns))).collect();
         for (sleeper, turn) in due {
             // A sleeper that was dropped no longer waits.
             let _ = sleeper.send(turn);
@@ -213,7 +213,7 @@ impl Clock for ManualClock {
         })
     }
 
-    fn turn(&self, duration: Duration) -> NextTurn {
+    fn turn(&self, duration: Duration) -> WorkGuardFuture {
         let mut state = self.state.lock();
         if duration.is_zero() {
             return Box::pin(std::future::ready(self.busy()));
@@ -229,8 +229,8 @@ impl Clock for ManualClock {
         })
     }
 
-    fn busy(&self) -> Turn {
-        Turn::of(&self.turns)
+    fn busy(&self) -> WorkGuard {
+        WorkGuard::of(&self.turns)
     }
 }
 

@@ -101,7 +101,7 @@ impl Level {
 }
 
 /// The levels of a log.
-struct Levels {
+struct LogLevels {
     /// The directives with which the process was started.
     given: String,
     /// The levels that were set since.
@@ -110,7 +110,7 @@ struct Levels {
     filter: RwLock<Targets>,
 }
 
-static LEVELS_OF_THIS_PROCESS: OnceLock<Arc<Levels>> = OnceLock::new();
+static LEVELS_OF_THIS_PROCESS: OnceLock<Arc<LogLevels>> = OnceLock::new();
 
 /// Starts the log on stderr with these directives, such as `info,strandline::replica=debug`. If the process already has a
 /// log, that one stays, and its levels cannot change.
@@ -118,7 +118,7 @@ static LEVELS_OF_THIS_PROCESS: OnceLock<Arc<Levels>> = OnceLock::new();
 /// # Errors
 /// A directive is wrong.
 pub fn start(directives: &str, has_colours: bool) -> Result<(), ParseError> {
-    let levels = Levels::new(directives)?;
+    let levels = LogLevels::new(directives)?;
     if tracing::subscriber::set_global_default(levels.log(std::io::stderr, has_colours)).is_ok() {
         LEVELS_OF_THIS_PROCESS.get_or_init(|| levels);
     }
@@ -130,9 +130,9 @@ fn parse(directives: &str) -> Result<Targets, ParseError> {
 }
 
 /// A line of the log: time, level, logger, message and fields.
-struct Line;
+struct LineFormatter;
 
-impl<S, N> FormatEvent<S, N> for Line
+impl<S, N> FormatEvent<S, N> for LineFormatter
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -166,10 +166,10 @@ pub fn set(changes: Vec<(String, Option<Level>)>) {
     }
 }
 
-impl Levels {
-    fn new(directives: &str) -> Result<Arc<Levels>, ParseError> {
+impl LogLevels {
+    fn new(directives: &str) -> Result<Arc<LogLevels>, ParseError> {
         let given = format!("{QUIET},{directives}");
-        Ok(Arc::new(Levels { filter: RwLock::new(parse(&given)?), given, set: Mutex::default() }))
+        Ok(Arc::new(LogLevels { filter: RwLock::new(parse(&given)?), given, set: Mutex::default() }))
     }
 
     /// Returns a log with these levels.
@@ -181,7 +181,8 @@ impl Levels {
         // It runs once for each place that logs: `tracing` caches the answer.
         let filter =
             filter_fn(move |place| levels.filter.read().would_enable(&logger_of(place.target()), place.level()));
-        let lines = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(has_colours).event_format(Line);
+        let lines =
+            tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(has_colours).event_format(LineFormatter);
         tracing_subscriber::registry().with(lines).with(filter)
     }
 
@@ -254,7 +255,7 @@ mod tests {
     // One test, because `tracing` has one cache for all threads.
     #[test]
     fn loggers_filter_and_name_the_lines() {
-        let levels = Levels::new("WARN,strandline::replica=debug,strandline::broker=info,x[span]=debug,").unwrap();
+        let levels = LogLevels::new("WARN,strandline::replica=debug,strandline::broker=info,x[span]=debug,").unwrap();
         let written = Arc::new(Written::default());
         let level = |logger: &str| levels.all()[logger].name();
         let named = |name| Some(Level::named(name).unwrap());

@@ -18,20 +18,20 @@ use std::time::Duration;
 
 /// The windows over which the rate is measured (`replication.quota.window.*`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Windows {
+pub struct QuotaWindows {
     /// The number of windows.
     pub number: u32,
     /// The length of each window.
     pub length: Duration,
 }
 
-impl Default for Windows {
-    fn default() -> Windows {
-        Windows { number: 11, length: Duration::from_secs(1) }
+impl Default for QuotaWindows {
+    fn default() -> QuotaWindows {
+        QuotaWindows { number: 11, length: Duration::from_secs(1) }
     }
 }
 
-impl Windows {
+impl QuotaWindows {
     /// Returns how long counted bytes are kept.
     fn memory(self) -> Duration {
         self.length.saturating_mul(self.number)
@@ -40,7 +40,7 @@ impl Windows {
 
 /// The bytes that were counted in one window.
 #[derive(Debug)]
-struct Counted {
+struct WindowSample {
     start: Duration,
     /// When bytes were last added.
     last: Duration,
@@ -52,15 +52,15 @@ struct Counted {
 pub struct Quota {
     /// The limit in bytes per second.
     rate: u64,
-    windows: Windows,
+    windows: QuotaWindows,
     /// The oldest first.
-    counted: VecDeque<Counted>,
+    counted: VecDeque<WindowSample>,
 }
 
 impl Default for Quota {
     /// Without a limit.
     fn default() -> Quota {
-        Quota { rate: u64::MAX, windows: Windows::default(), counted: VecDeque::new() }
+        Quota { rate: u64::MAX, windows: QuotaWindows::default(), counted: VecDeque::new() }
     }
 }
 
@@ -71,7 +71,7 @@ impl Quota {
     }
 
     /// Sets the windows over which the rate is measured.
-    pub fn set_windows(&mut self, windows: Windows) {
+    pub fn set_windows(&mut self, windows: QuotaWindows) {
         self.windows = windows;
     }
 
@@ -89,7 +89,7 @@ impl Quota {
                 if self.counted.len() > self.windows.number as usize {
                     self.counted.pop_front();
                 }
-                self.counted.push_back(Counted { start: now, last: now, bytes });
+                self.counted.push_back(WindowSample { start: now, last: now, bytes });
             }
         }
     }
@@ -207,7 +207,7 @@ mod tests {
         quota.set_rate(u64::MAX);
         assert_eq!(quota.free_at(START), None);
         quota.set_rate(1_000);
-        quota.set_windows(Windows { number: 2, length: Duration::from_secs(2) });
+        quota.set_windows(QuotaWindows { number: 2, length: Duration::from_secs(2) });
         assert_eq!(quota.free_at(START), Some(after(4_000)));
     }
 

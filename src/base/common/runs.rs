@@ -6,14 +6,14 @@ use super::ids::Offset;
 
 /// Values by offset. Neighbouring offsets with the same value take the space of one.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Runs<T> {
+pub struct OffsetRangeMap<T> {
     /// The last offset and the value of each run, by its first offset.
     runs: BTreeMap<Offset, (Offset, T)>,
 }
 
 /// Neighbouring offsets with the same value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Run<T> {
+pub struct OffsetRun<T> {
     /// The first offset.
     pub first: Offset,
     /// The last offset.
@@ -22,13 +22,13 @@ pub struct Run<T> {
     pub value: T,
 }
 
-impl<T> Default for Runs<T> {
-    fn default() -> Runs<T> {
-        Runs { runs: BTreeMap::new() }
+impl<T> Default for OffsetRangeMap<T> {
+    fn default() -> OffsetRangeMap<T> {
+        OffsetRangeMap { runs: BTreeMap::new() }
     }
 }
 
-impl<T: Clone + PartialEq> Runs<T> {
+impl<T: Clone + PartialEq> OffsetRangeMap<T> {
     /// Returns whether no offset has a value.
     pub fn is_empty(&self) -> bool {
         self.runs.is_empty()
@@ -40,20 +40,20 @@ impl<T: Clone + PartialEq> Runs<T> {
     }
 
     /// Returns the first run.
-    pub fn first(&self) -> Option<Run<&T>> {
-        self.runs.first_key_value().map(|(first, (last, value))| Run { first: *first, last: *last, value })
+    pub fn first(&self) -> Option<OffsetRun<&T>> {
+        self.runs.first_key_value().map(|(first, (last, value))| OffsetRun { first: *first, last: *last, value })
     }
 
     /// Returns the runs that end at or after `offset`, in their order.
-    pub fn from(&self, offset: Offset) -> impl Iterator<Item = Run<&T>> {
+    pub fn from(&self, offset: Offset) -> impl Iterator<Item = OffsetRun<&T>> {
         let begins = self.runs.range(..=offset).next_back().filter(|(_, (last, _))| *last >= offset);
         let begin = begins.map_or(offset, |(first, _)| *first);
-        self.runs.range(begin..).map(|(first, (last, value))| Run { first: *first, last: *last, value })
+        self.runs.range(begin..).map(|(first, (last, value))| OffsetRun { first: *first, last: *last, value })
     }
 
     /// Returns the parts of the runs that are within a range.
-    pub fn within(&self, first: Offset, last: Offset) -> impl Iterator<Item = Run<&T>> {
-        self.from(first).take_while(move |run| run.first <= last).map(move |run| Run {
+    pub fn within(&self, first: Offset, last: Offset) -> impl Iterator<Item = OffsetRun<&T>> {
+        self.from(first).take_while(move |run| run.first <= last).map(move |run| OffsetRun {
             first: run.first.max(first),
             last: run.last.min(last),
             value: run.value,
@@ -71,14 +71,14 @@ impl<T: Clone + PartialEq> Runs<T> {
     }
 
     /// Changes the values that a range has; none if it ends before it begins.
-    pub fn change(&mut self, first: Offset, last: Offset, mut change: impl FnMut(Run<&mut T>)) {
+    pub fn change(&mut self, first: Offset, last: Offset, mut change: impl FnMut(OffsetRun<&mut T>)) {
         if first > last {
             return;
         }
         self.cut(first);
         self.cut(last + 1);
         for (first, (last, value)) in self.runs.range_mut(first..=last) {
-            change(Run { first: *first, last: *last, value });
+            change(OffsetRun { first: *first, last: *last, value });
         }
         self.join(first, last);
     }
@@ -142,13 +142,13 @@ mod tests {
 
     use super::*;
 
-    fn all(runs: &Runs<u8>) -> Vec<(Offset, Offset, u8)> {
+    fn all(runs: &OffsetRangeMap<u8>) -> Vec<(Offset, Offset, u8)> {
         runs.from(0).map(|run| (run.first, run.last, *run.value)).collect()
     }
 
     #[test]
     fn neighbours_with_the_same_value_are_joined() {
-        let mut runs = Runs::default();
+        let mut runs = OffsetRangeMap::default();
         runs.set(0, 4, 1);
         runs.set(10, 14, 1);
         runs.set(5, 9, 1);
@@ -171,7 +171,7 @@ mod tests {
         fn runs_are_a_map_of_offsets(
             steps in proptest::collection::vec((0..40_i64, 0..12_i64, 0..3_u8, 0..4_u8), 1..40),
         ) {
-            let (mut runs, mut model) = (Runs::default(), BTreeMap::new());
+            let (mut runs, mut model) = (OffsetRangeMap::default(), BTreeMap::new());
             for (first, length, value, kind) in steps {
                 let last = first + length;
                 match kind {

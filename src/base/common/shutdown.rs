@@ -20,9 +20,9 @@ pub struct Shutdown {
 
 /// Sends its signal when it is dropped.
 #[derive(Debug)]
-pub struct BeginOnDrop(Shutdown);
+pub struct ShutdownOnDrop(Shutdown);
 
-impl Drop for BeginOnDrop {
+impl Drop for ShutdownOnDrop {
     fn drop(&mut self) {
         self.0.begin();
     }
@@ -42,9 +42,9 @@ impl Shutdown {
 
     /// Creates a signal that is sent when the guard is dropped. A task that waits for blocking work keeps the guard, so
     /// that the work ends with the task, also if that is aborted.
-    pub fn scoped() -> (Shutdown, BeginOnDrop) {
+    pub fn scoped() -> (Shutdown, ShutdownOnDrop) {
         let signal = Shutdown::new();
-        (signal.clone(), BeginOnDrop(signal))
+        (signal.clone(), ShutdownOnDrop(signal))
     }
 
     /// Returns the result of a future; `None` if the signal is sent first.

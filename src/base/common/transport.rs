@@ -22,14 +22,14 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + fmt::Debug + 'static> Stream for
 pub type BoxStream = Box<dyn Stream>;
 
 /// A pending result.
-pub type Pending<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
+pub type IoFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
 /// Listens and connects.
 pub trait Transport: Send + Sync + fmt::Debug + 'static {
     /// Binds `host:port`. Port 0 chooses any free port, and an empty host means all addresses.
-    fn bind<'a>(&'a self, host: &'a str, port: u16) -> Pending<'a, Box<dyn Listener>>;
+    fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn Listener>>;
     /// Connects to `host:port`.
-    fn connect<'a>(&'a self, host: &'a str, port: u16) -> Pending<'a, BoxStream>;
+    fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream>;
 }
 
 /// A transport that several modules share.
@@ -43,7 +43,7 @@ pub trait Listener: Send + Sync + fmt::Debug {
     /// accepted from now on. Without a limit, the system decides.
     fn limit_send_buffer(&self, bytes: usize) -> io::Result<()>;
     /// Returns the next connection and the client's address.
-    fn accept(&self) -> Pending<'_, (BoxStream, SocketAddr)>;
+    fn accept(&self) -> IoFuture<'_, (BoxStream, SocketAddr)>;
 }
 
 /// TCP, with Nagle's algorithm off.
@@ -58,7 +58,7 @@ impl Tcp {
 }
 
 impl Transport for Tcp {
-    fn bind<'a>(&'a self, host: &'a str, port: u16) -> Pending<'a, Box<dyn Listener>> {
+    fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn Listener>> {
         Box::pin(async move {
             let listener = match host {
                 // One socket for IPv4 and IPv6, if the machine has IPv6.
@@ -74,7 +74,7 @@ impl Transport for Tcp {
         })
     }
 
-    fn connect<'a>(&'a self, host: &'a str, port: u16) -> Pending<'a, BoxStream> {
+    fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
         Box::pin(async move {
             let stream = TcpStream::connect((host, port)).await?;
             stream.set_nodelay(true)?;
@@ -107,7 +107,7 @@ impl Listener for TcpListener {
         Ok(rustix::net::sockopt::set_socket_send_buffer_size(self, bytes)?)
     }
 
-    fn accept(&self) -> Pending<'_, (BoxStream, SocketAddr)> {
+    fn accept(&self) -> IoFuture<'_, (BoxStream, SocketAddr)> {
         Box::pin(async move {
             let (stream, mut peer) = TcpListener::accept(self).await?;
             stream.set_nodelay(true)?;

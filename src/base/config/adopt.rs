@@ -13,14 +13,14 @@
 
 use std::borrow::Cow;
 
-use super::error::{ConfigError, Owner};
-use super::key::{ConfigType, KeyDef, Scope};
-use super::values::Notice;
+use super::error::{ConfigError, ConfigOwner};
+use super::key::{ConfigScope, ConfigType, KeyDef};
+use super::values::ConfigWarning;
 use super::{find, misspelt, nearest};
 
 /// Where a setting comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
+pub enum SettingOrigin {
     /// A file or a dict, which may also be for other programs.
     Shared,
     /// Written for this client.
@@ -29,17 +29,17 @@ pub enum Origin {
 
 /// The settings that count, by Kafka's names, and notices about the others.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Adopted {
+pub struct NormalizedSettings {
     /// Names and values, in their order.
     pub pairs: Vec<(&'static str, String)>,
     /// Those for the schema registry.
     pub registry: Vec<(String, String)>,
     /// Sentences for the user.
-    pub notices: Vec<Notice>,
+    pub notices: Vec<ConfigWarning>,
 }
 
 /// The kinds of clients that have keys of their own.
-const KINDS: [Scope; 3] = [Scope::Producer, Scope::Consumer, Scope::Admin];
+const KINDS: [ConfigScope; 3] = [ConfigScope::Producer, ConfigScope::Consumer, ConfigScope::Admin];
 
 const REGISTRY: &str = "they are for schema registry serializers";
 const SERIALIZERS: &str = "this client treats keys and values as bytes";
@@ -168,18 +168,18 @@ const REFUSED: &[(&str, &[&str], &str)] = &[
     ("socks5.proxy", &[], "connections through a proxy are not supported"),
 ];
 
-/// Returns the settings of a client of this scope; [`Scope::Client`] means all clients together.
+/// Returns the settings of a client of this scope; [`ConfigScope::Client`] means all clients together.
 ///
 /// # Errors
 /// A setting is misspelt, or would change what the user gets.
-pub fn adopt<P, K, V>(scope: Scope, origin: Origin, pairs: P) -> Result<Adopted, ConfigError>
+pub fn adopt<P, K, V>(scope: ConfigScope, origin: SettingOrigin, pairs: P) -> Result<NormalizedSettings, ConfigError>
 where
     P: IntoIterator<Item = (K, V)>,
     K: AsRef<str>,
     V: AsRef<str>,
 {
-    let owner = Owner::new(scope, "");
-    let mut adopted = Adopted::default();
+    let owner = ConfigOwner::new(scope, "");
+    let mut adopted = NormalizedSettings::default();
     let mut without_effect: Vec<(&str, Vec<String>)> = Vec::new();
     let mut ignore = |name: &str, why: &'static str| match without_effect.iter_mut().find(|(known, _)| *known == why) {
         Some((_, names)) => names.push(name.to_owned()),
@@ -189,7 +189,7 @@ where
         // Python's clients have underscores for the dots.
         let (name, text) = (&*name.as_ref().replace('_', "."), text.as_ref());
         let kinds = || KINDS.iter().filter_map(|kind| find(*kind, name));
-        if let Some(def) = find(scope, name).or_else(|| kinds().next().filter(|_| scope == Scope::Client)) {
+        if let Some(def) = find(scope, name).or_else(|| kinds().next().filter(|_| scope == ConfigScope::Client)) {
             adopted.pairs.push((def.name, translated(name, def, text).into_owned()));
         } else if kinds().next().is_some() {
             ignore(name, "they are for another kind of client");
@@ -203,12 +203,12 @@ where
             ignore(name, why);
         } else {
             let similar = scopes(scope).find_map(|scope| match origin {
-                Origin::Own => nearest(scope, name),
-                Origin::Shared => misspelt(scope, name),
+                SettingOrigin::Own => nearest(scope, name),
+                SettingOrigin::Shared => misspelt(scope, name),
             });
             // An unknown setting of security may matter, even if it looks like nothing that is known.
             let matters = ["security.", "ssl.", "sasl."].iter().any(|start| name.starts_with(start));
-            if origin == Origin::Own || similar.is_some() || matters {
+            if origin == SettingOrigin::Own || similar.is_some() || matters {
                 let nearest = similar.or_else(|| scopes(scope).find_map(|scope| nearest(scope, name)));
                 return Err(ConfigError::Unknown { owner, name: name.to_owned(), nearest });
             }
@@ -224,8 +224,8 @@ where
 }
 
 /// Returns the scopes whose keys a setting may mean.
-fn scopes(scope: Scope) -> impl Iterator<Item = Scope> {
-    KINDS.into_iter().filter(move |kind| scope == Scope::Client || scope == *kind)
+fn scopes(scope: ConfigScope) -> impl Iterator<Item = ConfigScope> {
+    KINDS.into_iter().filter(move |kind| scope == ConfigScope::Client || scope == *kind)
 }
 
 /// Returns whether a setting is for the client of a schema registry.
@@ -279,23 +279,23 @@ fn translated<'a>(name: &str, def: &KeyDef, text: &'a str) -> Cow<'a, str> {
 mod tests {
     use super::*;
 
-    fn adopted(scope: Scope, pairs: &[(&str, &str)]) -> Result<Adopted, String> {
-        adopt(scope, Origin::Shared, pairs.iter().copied()).map_err(|error| error.to_string())
+    fn adopted(scope: ConfigScope, pairs: &[(&str, &str)]) -> Result<NormalizedSettings, String> {
+        adopt(scope, SettingOrigin::Shared, pairs.iter().copied()).map_err(|error| error.to_string())
     }
 
     #[test]
     fn the_names_of_each_client_lead_to_kafkas_keys() {
         for (scope, name, value, expected) in [
-            (Scope::Producer, "queue.buffering.max.ms", "5", ("linger.ms", "5")),
-            (Scope::Producer, "queue.buffering.max.kbytes", "1024", ("buffer.memory", "1048576")),
-            (Scope::Producer, "request.required.acks", "-1", ("acks", "-1")),
-            (Scope::Producer, "message.timeout.ms", "30000", ("delivery.timeout.ms", "30000")),
-            (Scope::Producer, "max.batch.size", "9", ("batch.size", "9")),
-            (Scope::Consumer, "auto.offset.reset", "smallest", ("auto.offset.reset", "earliest")),
-            (Scope::Consumer, "enable.auto.commit", "0", ("enable.auto.commit", "false")),
-            (Scope::Consumer, "request.timeout.ms", "30000.0", ("request.timeout.ms", "30000")),
-            (Scope::Admin, "metadata.broker.list", "a:1", ("bootstrap.servers", "a:1")),
-            (Scope::Admin, "ssl.check.hostname", "False", ("ssl.endpoint.identification.algorithm", "none")),
+            (ConfigScope::Producer, "queue.buffering.max.ms", "5", ("linger.ms", "5")),
+            (ConfigScope::Producer, "queue.buffering.max.kbytes", "1024", ("buffer.memory", "1048576")),
+            (ConfigScope::Producer, "request.required.acks", "-1", ("acks", "-1")),
+            (ConfigScope::Producer, "message.timeout.ms", "30000", ("delivery.timeout.ms", "30000")),
+            (ConfigScope::Producer, "max.batch.size", "9", ("batch.size", "9")),
+            (ConfigScope::Consumer, "auto.offset.reset", "smallest", ("auto.offset.reset", "earliest")),
+            (ConfigScope::Consumer, "enable.auto.commit", "0", ("enable.auto.commit", "false")),
+            (ConfigScope::Consumer, "request.timeout.ms", "30000.0", ("request.timeout.ms", "30000")),
+            (ConfigScope::Admin, "metadata.broker.list", "a:1", ("bootstrap.servers", "a:1")),
+            (ConfigScope::Admin, "ssl.check.hostname", "False", ("ssl.endpoint.identification.algorithm", "none")),
         ] {
             let found = adopted(scope, &[(name, value)]).unwrap();
             assert_eq!(found.pairs, [(expected.0, expected.1.to_owned())], "{name}");
@@ -313,7 +313,7 @@ mod tests {
             ("linger.ms", "5"),
             ("com.example.team", "x"),
         ];
-        let found = adopted(Scope::Consumer, &pairs).unwrap();
+        let found = adopted(ConfigScope::Consumer, &pairs).unwrap();
         assert!(found.pairs.is_empty());
         assert_eq!(found.registry, [("schema.registry.url".to_owned(), "http://a".to_owned())]);
         assert_eq!(
@@ -326,7 +326,7 @@ mod tests {
                 "com.example.team has no effect on the consumer: no Kafka client has such a setting",
             ]
         );
-        assert_eq!(adopted(Scope::Client, &pairs[4..5]).unwrap().pairs, [("linger.ms", "5".to_owned())]);
+        assert_eq!(adopted(ConfigScope::Client, &pairs[4..5]).unwrap().pairs, [("linger.ms", "5".to_owned())]);
     }
 
     #[test]
@@ -337,11 +337,14 @@ mod tests {
             ("partitioner", "consistent", "send(partition=...)"),
             ("enable.auto.offset.store", "False", "enable.auto.commit=false"),
         ] {
-            let error = adopted(Scope::Consumer, &[(name, value)]).unwrap_err();
+            let error = adopted(ConfigScope::Consumer, &[(name, value)]).unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
-        assert_eq!(adopted(Scope::Producer, &[("partitioner", "murmur2_random")]), Ok(Adopted::default()));
-        let own = adopt(Scope::Consumer, Origin::Own, [("polling", "5")]).unwrap_err();
+        assert_eq!(
+            adopted(ConfigScope::Producer, &[("partitioner", "murmur2_random")]),
+            Ok(NormalizedSettings::default())
+        );
+        let own = adopt(ConfigScope::Consumer, SettingOrigin::Own, [("polling", "5")]).unwrap_err();
         assert_eq!(own.to_string(), "polling is not a valid setting for the consumer");
     }
 }

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::error::{ConfigError, Owner};
+use super::error::{ConfigError, ConfigOwner};
 use super::key::ConfigType;
 use super::of_listener::is_of_listener;
 use super::value::split_list;
-use super::values::Values;
+use super::values::ConfigValues;
 use super::{find, is_foreign, is_internal, nearest};
 
 /// A change to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Alteration {
+pub enum AlterConfigOp {
     /// Sets a value.
     Set(String),
     /// Removes the value, so that the default applies.
@@ -25,23 +25,23 @@ pub enum Alteration {
 /// Applies a change to `given`, the layer that changes (such as a topic's overrides). `current` is the whole current
 /// configuration. If a list has no value in the layer, the change starts from its value in `current`.
 ///
-/// The result is not checked yet: create a [`Values`] from it.
+/// The result is not checked yet: create a [`ConfigValues`] from it.
 pub fn apply(
-    owner: &Owner,
+    owner: &ConfigOwner,
     given: &mut BTreeMap<String, String>,
-    current: &Values,
+    current: &ConfigValues,
     name: &str,
-    change: Alteration,
+    change: AlterConfigOp,
 ) -> Result<(), ConfigError> {
     // The name of a listener counts in any case.
     let of_listener = is_of_listener(owner.scope, name).then(|| name.to_ascii_lowercase());
     let name = of_listener.as_deref().unwrap_or(name);
     // This includes unknown keys, as in Apache Kafka, because its tools delete all keys that they may have set.
-    if change == Alteration::Delete {
+    if change == AlterConfigOp::Delete {
         given.remove(name);
         return Ok(());
     }
-    if let Alteration::Set(value) = &change
+    if let AlterConfigOp::Set(value) = &change
         && (is_foreign(owner.scope, name) || is_internal(owner.scope, name) || of_listener.is_some())
     {
         given.insert(name.to_owned(), value.clone());
@@ -58,14 +58,14 @@ pub fn apply(
     };
     let not_a_list = def.config_type != ConfigType::List;
     match change {
-        Alteration::Set(value) => {
+        AlterConfigOp::Set(value) => {
             given.insert(name.to_owned(), value);
         }
-        Alteration::Delete => {}
-        Alteration::Append(_) | Alteration::Subtract(_) if not_a_list => {
+        AlterConfigOp::Delete => {}
+        AlterConfigOp::Append(_) | AlterConfigOp::Subtract(_) if not_a_list => {
             return Err(ConfigError::NotAList { owner: owner.clone(), key: def.name });
         }
-        Alteration::Append(value) => {
+        AlterConfigOp::Append(value) => {
             let mut words = words(given);
             for word in split_list(&value) {
                 if !words.contains(&word) {
@@ -74,7 +74,7 @@ pub fn apply(
             }
             given.insert(name.to_owned(), words.join(","));
         }
-        Alteration::Subtract(value) => {
+        AlterConfigOp::Subtract(value) => {
             let taken = split_list(&value);
             let mut words = words(given);
             words.retain(|word| !taken.contains(word));

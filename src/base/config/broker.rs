@@ -4,20 +4,20 @@
 //! Defaults are Kafka's, except that `node.id` and `process.roles` have one. Kafka requires them, but here a broker
 //! starts without any configuration.
 
-use Range::{Any, AtLeast, Between, Fraction, OneOf, OneOfIgnoringCase, SpecialOrAtLeast, SpecialOrBetween};
-use Support::{Honoured, NoEffect};
+use SupportLevel::{Honoured, NoEffect};
+use ValidRange::{Any, AtLeast, Between, Fraction, OneOf, OneOfIgnoringCase, SpecialOrAtLeast, SpecialOrBetween};
 
-use super::key::{Range, Support, keys};
+use super::key::{SupportLevel, ValidRange, keys};
 use super::value::{
     Bool, Bytes, DAY, Double, GIB, HOUR, Int, IntMs, KIB, List, Long, LongBytes, MIB, MINUTE, Ms, Password, SECOND,
     Short, Text,
 };
 
-pub(super) const THREADS: Support = NoEffect("thread counts are based on the number of CPUs");
-const CHECKPOINTS: Support = NoEffect("log.flush.offset.checkpoint.interval.ms controls all checkpoints");
+pub(super) const THREADS: SupportLevel = NoEffect("thread counts are based on the number of CPUs");
+const CHECKPOINTS: SupportLevel = NoEffect("log.flush.offset.checkpoint.interval.ms controls all checkpoints");
 /// The only replica selector that Kafka includes.
 const RACK_AWARE: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
-const RECEIVE_BUFFERS: Support = NoEffect("the operating system chooses the buffer size");
+const RECEIVE_BUFFERS: SupportLevel = NoEffect("the operating system chooses the buffer size");
 
 keys! {
     /// The broker keys that are supported, or accepted without effect for a given reason.
@@ -233,7 +233,7 @@ keys! {
     /// Default `compression.gzip.level` for topics.
     COMPRESSION_GZIP_LEVEL: Int = "compression.gzip.level", (-1), SpecialOrBetween(-1, "codec default", 1, 9), Medium, Honoured, ClusterWide;
     /// Default `compression.lz4.level` for topics.
-    COMPRESSION_LZ4_LEVEL: Int = "compression.lz4.level", (9), Between(1, 17), Medium, Support::NotYet, ClusterWide;
+    COMPRESSION_LZ4_LEVEL: Int = "compression.lz4.level", (9), Between(1, 17), Medium, SupportLevel::NotYet, ClusterWide;
     /// Default `compression.zstd.level` for topics.
     COMPRESSION_ZSTD_LEVEL: Int = "compression.zstd.level", (3), Between(-131_072, 22), Medium, Honoured, ClusterWide;
     /// Default `delete.retention.ms` for topics.
@@ -284,7 +284,7 @@ keys! {
     /// below this value. The default is capped at 1/16 of the disk size. Strandline only.
     LOG_DIR_RESERVE_BYTES: LongBytes = "log.dir.reserve.bytes", (64 << 20), AtLeast(0), Medium, Honoured, ClusterWide;
     /// Default `preallocate` for topics.
-    LOG_PREALLOCATE: Bool = "log.preallocate", (false), Any, Medium, Support::NotYet, ClusterWide;
+    LOG_PREALLOCATE: Bool = "log.preallocate", (false), Any, Medium, SupportLevel::NotYet, ClusterWide;
     /// Default `retention.bytes` for topics.
     LOG_RETENTION_BYTES: LongBytes = "log.retention.bytes", (-1), SpecialOrAtLeast(-1, "no limit", 0), High, Honoured, ClusterWide;
     /// Default `retention.ms` for topics. Falls back to `log.retention.minutes`.

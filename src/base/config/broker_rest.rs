@@ -3,9 +3,9 @@
 //! They are listed so that any value other than Kafka's default is refused with an error and not silently ignored. A
 //! key that becomes supported moves to [`super::broker`].
 
-use Range::{AtLeast, NonEmpty};
+use ValidRange::{AtLeast, NonEmpty};
 
-use super::key::{Range, not_yet};
+use super::key::{ValidRange, not_yet};
 use super::value::{Bool, Bytes, Class, Double, Int, IntMs, List, LongBytes, Ms, Text};
 
 not_yet! {

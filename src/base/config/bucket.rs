@@ -1,7 +1,7 @@
 //! A data dir in an object store: which URLs name one, its other defaults, and its rules.
 
 use super::value::Value;
-use super::values::{Layer, Values};
+use super::values::{ConfigLayer, ConfigValues};
 use super::{broker, listener, rules, share};
 
 /// The schemes of the stores.
@@ -15,20 +15,20 @@ pub fn is_url(data_dir: &str) -> bool {
 }
 
 /// Returns the URL of a broker's data dir, without a slash at its end; `None` for a folder.
-pub fn url(values: &Values) -> Option<String> {
+pub fn url(values: &ConfigValues) -> Option<String> {
     let data_dir = rules::data_dirs(values).into_iter().next().filter(|data_dir| is_url(data_dir))?;
     Some(data_dir.trim_end_matches('/').to_owned())
 }
 
 /// Returns the defaults that differ for the data dir at `url`.
-pub(super) fn defaults(url: &str) -> Layer {
+pub(super) fn defaults(url: &str) -> ConfigLayer {
     let sizes = [
         broker::LOG_SEGMENT_BYTES.name(),
         broker::OFFSETS_TOPIC_SEGMENT_BYTES.name(),
         broker::TRANSACTION_STATE_LOG_SEGMENT_BYTES.name(),
         share::STATE_TOPIC_SEGMENT_BYTES.name(),
     ];
-    let mut layer: Layer = sizes.into_iter().map(|name| (name, Value::Long(SEGMENT_BYTES))).collect();
+    let mut layer: ConfigLayer = sizes.into_iter().map(|name| (name, Value::Long(SEGMENT_BYTES))).collect();
     layer.insert(broker::OBJECT_STORE_URL.name(), Value::Text(format!("{url}/store")));
     layer
 }
@@ -39,7 +39,7 @@ pub fn only_one_broker(url: &str) -> String {
 }
 
 /// Checks that a broker with its data dir in an object store has no other nodes.
-pub(super) fn rules(values: &Values) -> Option<String> {
+pub(super) fn rules(values: &ConfigValues) -> Option<String> {
     let url = url(values)?;
     let has_voters = listener::voters(values).ok()?.iter().any(|(id, ..)| *id != rules::node_id(values));
     let has_servers = !listener::bootstrap_servers(values).ok()?.is_empty();

@@ -2,15 +2,15 @@
 //!
 //! Names and defaults are Kafka's. There are no serializers, because keys and values are bytes.
 
-use Range::{Any, AtLeast, Between, NonEmpty, OneOf, OneOfIgnoringCase, OneOfOrPrefix, SpecialOrBetween};
-use Support::{Honoured, NoEffect};
+use SupportLevel::{Honoured, NoEffect};
+use ValidRange::{Any, AtLeast, Between, NonEmpty, OneOf, OneOfIgnoringCase, OneOfOrPrefix, SpecialOrBetween};
 
-use super::key::{Range, Support, keys, not_yet};
+use super::key::{SupportLevel, ValidRange, keys, not_yet};
 use super::value::{Bool, Bytes, Class, Int, IntMs, KIB, List, LongBytes, MIB, MINUTE, Ms, SECOND, Text};
 
-const SYSTEM_BUFFERS: Support = NoEffect("the operating system chooses the buffer size");
-const NO_METRICS: Support = NoEffect("the client does not collect these metrics");
-const BOOTSTRAPS: Support = NoEffect("the client tries the bootstrap servers whenever no other broker answers");
+const SYSTEM_BUFFERS: SupportLevel = NoEffect("the operating system chooses the buffer size");
+const NO_METRICS: SupportLevel = NoEffect("the client does not collect these metrics");
+const BOOTSTRAPS: SupportLevel = NoEffect("the client tries the bootstrap servers whenever no other broker answers");
 /// The reason for keys that name Java code which only observes.
 const OBSERVERS: &str = "Java classes are not loaded";
 /// The reason for keys about partitions with slow brokers.

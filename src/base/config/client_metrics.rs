@@ -1,12 +1,12 @@
 //! The keys of a subscription to the metrics of clients (KIP-714).
 
-use Range::{Any, Between};
-use Support::Honoured;
+use SupportLevel::Honoured;
+use ValidRange::{Any, Between};
 use regex::{Regex, RegexBuilder};
 
-use super::key::{Range, Support, keys};
+use super::key::{SupportLevel, ValidRange, keys};
 use super::value::{IntMs, List, MINUTE};
-use super::values::Values;
+use super::values::ConfigValues;
 
 /// The largest compiled pattern, in bytes.
 const LARGEST_PATTERN: usize = 1 << 20;
@@ -27,7 +27,7 @@ keys! {
 
 /// What a pattern is compared with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trait {
+pub enum MatchAttribute {
     /// `client_instance_id`
     InstanceId,
     /// `client_id`
@@ -42,20 +42,20 @@ pub enum Trait {
     Port,
 }
 
-const TRAITS: [(&str, Trait); 6] = [
-    ("client_instance_id", Trait::InstanceId),
-    ("client_id", Trait::ClientId),
-    ("client_software_name", Trait::SoftwareName),
-    ("client_software_version", Trait::SoftwareVersion),
-    ("client_source_address", Trait::Address),
-    ("client_source_port", Trait::Port),
+const TRAITS: [(&str, MatchAttribute); 6] = [
+    ("client_instance_id", MatchAttribute::InstanceId),
+    ("client_id", MatchAttribute::ClientId),
+    ("client_software_name", MatchAttribute::SoftwareName),
+    ("client_software_version", MatchAttribute::SoftwareVersion),
+    ("client_source_address", MatchAttribute::Address),
+    ("client_source_port", MatchAttribute::Port),
 ];
 
 /// Returns the patterns of `match`. Each must match a whole value.
 ///
 /// # Errors
 /// A sentence about a pattern that is wrong.
-pub fn patterns(values: &Values) -> Result<Vec<(Trait, Regex)>, String> {
+pub fn patterns(values: &ConfigValues) -> Result<Vec<(MatchAttribute, Regex)>, String> {
     let pattern = |text: &String| {
         let wrong = |must: String| format!("match has {text:?}: {must}");
         let names = TRAITS.map(|(name, _)| name).join(", ");

@@ -4,25 +4,26 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::all;
-use super::key::{KeyDef, Range, Scope, Support, Unit, Update};
-use super::value::Literal;
+use super::key::{ConfigScope, KeyDef, SupportLevel, Unit, UpdateMode, ValidRange};
+use super::value::DefaultValue;
 
 /// The scopes whose keys are documented, with the name of their owners.
-const SCOPES: [(Scope, &str); 6] = [
-    (Scope::Topic, "topics"),
-    (Scope::Group, "groups"),
-    (Scope::ClientMetrics, "subscriptions"),
-    (Scope::Broker, "brokers"),
-    (Scope::Producer, "producers"),
-    (Scope::Consumer, "consumers"),
+const SCOPES: [(ConfigScope, &str); 6] = [
+    (ConfigScope::Topic, "topics"),
+    (ConfigScope::Group, "groups"),
+    (ConfigScope::ClientMetrics, "subscriptions"),
+    (ConfigScope::Broker, "brokers"),
+    (ConfigScope::Producer, "producers"),
+    (ConfigScope::Consumer, "consumers"),
 ];
 
-/// Returns a scope's supported keys as a Markdown table. Keys common to all clients appear only under [`Scope::Client`].
-pub fn markdown(scope: Scope) -> String {
-    let mut keys: Vec<_> = all(scope).filter(|def| def.scope == scope && def.support == Support::Honoured).collect();
+/// Returns a scope's supported keys as a Markdown table. Keys common to all clients appear only under [`ConfigScope::Client`].
+pub fn markdown(scope: ConfigScope) -> String {
+    let mut keys: Vec<_> =
+        all(scope).filter(|def| def.scope == scope && def.support == SupportLevel::Honoured).collect();
     keys.sort_by_key(|def| def.name);
     // Only broker keys differ in their update mode.
-    let has_changes = scope == Scope::Broker;
+    let has_changes = scope == ConfigScope::Broker;
     let mut page = match has_changes {
         true => {
             "| Key | Type | Default | Valid values | Update | Description |\n|---|---|---|---|---|---|\n".to_owned()
@@ -31,7 +32,8 @@ pub fn markdown(scope: Scope) -> String {
     };
     for def in keys {
         let changes = if has_changes { format!("{} | ", changes(def)) } else { String::new() };
-        let range = if def.range == Range::Any { String::new() } else { def.range.text(def.unit, def.config_type) };
+        let range =
+            if def.range == ValidRange::Any { String::new() } else { def.range.text(def.unit, def.config_type) };
         let (name, kind, text) = (def.name, kind(def), def.text.trim());
         // Writing to a String cannot fail.
         let _ = writeln!(page, "| `{name}` | {kind} | {} | {range} | {changes}{text} |", default(def));
@@ -44,11 +46,11 @@ pub fn without_effect() -> String {
     let mut rows: BTreeMap<(&str, String), Vec<&str>> = BTreeMap::new();
     let mut texts: BTreeMap<&str, &str> = BTreeMap::new();
     for (scope, owner) in SCOPES {
-        for def in all(scope).filter(|def| def.support != Support::Honoured) {
+        for def in all(scope).filter(|def| def.support != SupportLevel::Honoured) {
             let here = match def.support {
-                Support::NoEffect(why) => format!("no effect: {why}"),
+                SupportLevel::NoEffect(why) => format!("no effect: {why}"),
                 _ if def.default_text().is_none() => "must not be set".to_owned(),
-                Support::Honoured | Support::NotYet => format!("must be {}", default(def)),
+                SupportLevel::Honoured | SupportLevel::NotYet => format!("must be {}", default(def)),
             };
             rows.entry((def.name, here)).or_default().push(owner);
             if !def.text.is_empty() {
@@ -75,7 +77,7 @@ fn kind(def: &KeyDef) -> String {
 
 fn default(def: &KeyDef) -> String {
     match (&def.default, def.default_text()) {
-        (Literal::Required, _) => "required".to_owned(),
+        (DefaultValue::Required, _) => "required".to_owned(),
         (_, None) => "unset".to_owned(),
         (_, Some(text)) if text.is_empty() => "empty".to_owned(),
         (_, Some(text)) => format!("`{text}`"),
@@ -85,10 +87,10 @@ fn default(def: &KeyDef) -> String {
 /// Returns the update mode of a broker key.
 fn changes(def: &KeyDef) -> &'static str {
     match def.update {
-        Update::ReadOnly => "restart",
-        Update::PerBroker => "per-broker",
-        Update::PerListener => "per-listener",
-        Update::OnlyWhileRunning => "dynamic-only",
-        Update::ClusterWide => "dynamic",
+        UpdateMode::ReadOnly => "restart",
+        UpdateMode::PerBroker => "per-broker",
+        UpdateMode::PerListener => "per-listener",
+        UpdateMode::OnlyWhileRunning => "dynamic-only",
+        UpdateMode::ClusterWide => "dynamic",
     }
 }

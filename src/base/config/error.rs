@@ -2,34 +2,34 @@
 
 use std::fmt;
 
-use super::key::Scope;
+use super::key::ConfigScope;
 
 /// The owner of a configuration: the scope, and the topic's name or the broker's id if there is one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Owner {
+pub struct ConfigOwner {
     /// The scope.
-    pub scope: Scope,
+    pub scope: ConfigScope,
     /// The name of the topic or group, the broker's id or the client's id; empty if there is none.
     pub name: String,
 }
 
-impl Owner {
+impl ConfigOwner {
     /// Creates an owner with this scope and name.
-    pub fn new(scope: Scope, name: impl Into<String>) -> Owner {
-        Owner { scope, name: name.into() }
+    pub fn new(scope: ConfigScope, name: impl Into<String>) -> ConfigOwner {
+        ConfigOwner { scope, name: name.into() }
     }
 
     /// Creates the owner for a topic.
-    pub fn topic(name: impl Into<String>) -> Owner {
-        Owner::new(Scope::Topic, name)
+    pub fn topic(name: impl Into<String>) -> ConfigOwner {
+        ConfigOwner::new(ConfigScope::Topic, name)
     }
 }
 
-impl fmt::Display for Owner {
+impl fmt::Display for ConfigOwner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.scope, self.name.as_str()) {
             (scope, "") => write!(f, "the {scope}"),
-            (Scope::Broker, id) => write!(f, "broker {id}"),
+            (ConfigScope::Broker, id) => write!(f, "broker {id}"),
             (scope, name) => write!(f, "{scope} {name:?}"),
         }
     }
@@ -42,7 +42,7 @@ pub enum ConfigError {
     #[error("{name} is not a valid setting for {owner}{}", nearest.map(|key| format!(": did you mean {key}?")).unwrap_or_default())]
     Unknown {
         /// The owner of the configuration.
-        owner: Owner,
+        owner: ConfigOwner,
         /// The given name.
         name: String,
         /// The most similar known key.
@@ -52,7 +52,7 @@ pub enum ConfigError {
     #[error("{key} for {owner} is {value}: {must}")]
     Invalid {
         /// The owner of the configuration.
-        owner: Owner,
+        owner: ConfigOwner,
         /// The key.
         key: String,
         /// The given value; `***` if it is sensitive.
@@ -63,11 +63,11 @@ pub enum ConfigError {
     /// The key is Kafka's, and is not supported yet.
     #[error(
         "{key} for {owner} is {value}: this {} does not support it yet; remove it or use the default ({default})",
-        if matches!(owner.scope, Scope::Broker | Scope::Topic | Scope::Group) { "broker" } else { "client" }
+        if matches!(owner.scope, ConfigScope::Broker | ConfigScope::Topic | ConfigScope::Group) { "broker" } else { "client" }
     )]
     NotHonoured {
         /// The owner of the configuration.
-        owner: Owner,
+        owner: ConfigOwner,
         /// The key.
         key: String,
         /// The given value; `***` if it is sensitive.
@@ -79,7 +79,7 @@ pub enum ConfigError {
     #[error("{name} is not supported by {owner}: {instead}")]
     Foreign {
         /// The owner of the configuration.
-        owner: Owner,
+        owner: ConfigOwner,
         /// The given name.
         name: String,
         /// What happens here, and what to do instead.
@@ -89,7 +89,7 @@ pub enum ConfigError {
     #[error("{key} for {owner} is required but not set")]
     Missing {
         /// The owner of the configuration.
-        owner: Owner,
+        owner: ConfigOwner,
         /// The key.
         key: &'static str,
     },
@@ -97,7 +97,7 @@ pub enum ConfigError {
     #[error("{key} for {owner} cannot change while the broker is running: set it in the properties file and restart")]
     ReadOnly {
         /// The owner of the configuration.
-        owner: Owner,
+        owner: ConfigOwner,
         /// The key.
         key: &'static str,
     },
@@ -105,7 +105,7 @@ pub enum ConfigError {
     #[error("{owner}: {sentence}")]
     Conflict {
         /// The owner of the configuration.
-        owner: Owner,
+        owner: ConfigOwner,
         /// Which values conflict, and what would be valid.
         sentence: String,
     },
@@ -113,7 +113,7 @@ pub enum ConfigError {
     #[error("{key} for {owner} is not a list: it can be set or deleted, not appended to or subtracted from")]
     NotAList {
         /// The owner of the configuration.
-        owner: Owner,
+        owner: ConfigOwner,
         /// The key.
         key: &'static str,
     },

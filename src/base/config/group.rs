@@ -1,12 +1,12 @@
 //! A group's keys. They apply to one consumer group instead of the broker's `group.consumer.*` keys.
 
-use Range::AtLeast;
-use Support::Honoured;
+use SupportLevel::Honoured;
+use ValidRange::AtLeast;
 
 use super::broker as b;
-use super::key::{Key, Range, Support, Synonym, keys};
+use super::key::{Key, SupportLevel, Synonym, ValidRange, keys};
 use super::value::{IntMs, SECOND};
-use super::values::Values;
+use super::values::ConfigValues;
 use super::{share, streams};
 
 const fn from(name: &'static str) -> Synonym {
@@ -48,7 +48,7 @@ pub const LIMITS: [(Key<IntMs>, Key<IntMs>, Key<IntMs>); 3] = [
 
 /// Returns the sentence for the first broken rule: values are within the broker's limits, and a session is longer than
 /// the time between heartbeats.
-pub(super) fn rules(values: &Values, broker: &Values) -> Option<String> {
+pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<String> {
     for (key, least, most) in LIMITS {
         let (value, low, high) = (values.get(key), broker.get(least), broker.get(most));
         if values.is_set(key) && !(low..=high).contains(&value) {

@@ -8,11 +8,11 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use super::value::{Kind, Literal};
+use super::value::{DefaultValue, ValueType};
 
 /// The owner of a key. The same name may exist in several scopes (`compression.type`: broker, topic, producer).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Scope {
+pub enum ConfigScope {
     /// A broker's keys (server.properties, and dynamic broker configs).
     Broker,
     /// A topic's keys.
@@ -31,17 +31,17 @@ pub enum Scope {
     Admin,
 }
 
-impl fmt::Display for Scope {
+impl fmt::Display for ConfigScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Scope::Broker => "broker",
-            Scope::Topic => "topic",
-            Scope::Group => "group",
-            Scope::ClientMetrics => "client metrics subscription",
-            Scope::Client => "client",
-            Scope::Producer => "producer",
-            Scope::Consumer => "consumer",
-            Scope::Admin => "admin client",
+            ConfigScope::Broker => "broker",
+            ConfigScope::Topic => "topic",
+            ConfigScope::Group => "group",
+            ConfigScope::ClientMetrics => "client metrics subscription",
+            ConfigScope::Client => "client",
+            ConfigScope::Producer => "producer",
+            ConfigScope::Consumer => "consumer",
+            ConfigScope::Admin => "admin client",
         })
     }
 }
@@ -104,7 +104,7 @@ pub enum Unit {
 
 /// The valid values of a key, in addition to its type.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Range {
+pub enum ValidRange {
     /// Any value of the type.
     Any,
     /// At least this number.
@@ -142,7 +142,7 @@ pub enum Importance {
 
 /// How this system supports a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Support {
+pub enum SupportLevel {
     /// Supported.
     Honoured,
     /// Accepted without effect. The reason is logged or returned when it is set.
@@ -153,7 +153,7 @@ pub enum Support {
 
 /// Whether a key may change while the broker runs. A topic's keys always may, and a client's never.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Update {
+pub enum UpdateMode {
     /// Only with a restart.
     ReadOnly,
     /// For a single broker.
@@ -182,21 +182,21 @@ pub struct KeyDef {
     /// Kafka's name.
     pub name: &'static str,
     /// The scope of the key.
-    pub scope: Scope,
+    pub scope: ConfigScope,
     /// Kafka's type.
     pub config_type: ConfigType,
     /// The unit of a number.
     pub unit: Unit,
-    /// The default; [`Literal::Required`] if there is none.
-    pub default: Literal,
+    /// The default; [`DefaultValue::Required`] if there is none.
+    pub default: DefaultValue,
     /// The valid values.
-    pub range: Range,
+    pub range: ValidRange,
     /// Its importance.
     pub importance: Importance,
     /// Whether it is supported.
-    pub support: Support,
+    pub support: SupportLevel,
     /// Whether it may change at run time.
-    pub update: Update,
+    pub update: UpdateMode,
     /// The broker keys that are used if it is not set, in order of precedence.
     pub synonyms: &'static [Synonym],
     /// Its purpose, in one or two sentences.
@@ -211,7 +211,7 @@ impl KeyDef {
 
     /// Returns whether it can only change with a restart.
     pub fn is_read_only(&self) -> bool {
-        self.scope == Scope::Broker && self.update == Update::ReadOnly
+        self.scope == ConfigScope::Broker && self.update == UpdateMode::ReadOnly
     }
 
     /// Returns the default as text; `None` if it is null or there is none.
@@ -222,20 +222,20 @@ impl KeyDef {
 
 /// A key with the Rust type of its value.
 #[derive(Debug)]
-pub struct Key<K: Kind> {
+pub struct Key<K: ValueType> {
     def: &'static KeyDef,
     kind: PhantomData<K>,
 }
 
-impl<K: Kind> Clone for Key<K> {
+impl<K: ValueType> Clone for Key<K> {
     fn clone(&self) -> Key<K> {
         *self
     }
 }
 
-impl<K: Kind> Copy for Key<K> {}
+impl<K: ValueType> Copy for Key<K> {}
 
-impl<K: Kind> Key<K> {
+impl<K: ValueType> Key<K> {
     /// Creates a key for its row. The macro `keys!` calls this.
     pub const fn new(def: &'static KeyDef) -> Key<K> {
         Key { def, kind: PhantomData }
@@ -270,9 +270,9 @@ macro_rules! keys {
             $(#[doc = $text])+
             pub const $constant: $crate::key::Key<$kind> = $crate::key::Key::new(&$crate::key::KeyDef {
                 name: $name,
-                scope: $crate::key::Scope::$scope,
-                config_type: <$kind as $crate::value::Kind>::TYPE,
-                unit: <$kind as $crate::value::Kind>::UNIT,
+                scope: $crate::key::ConfigScope::$scope,
+                config_type: <$kind as $crate::value::ValueType>::TYPE,
+                unit: <$kind as $crate::value::ValueType>::UNIT,
                 default: $crate::key::keys!(@default $kind, $($default)+),
                 range: $range,
                 importance: $crate::key::Importance::$importance,
@@ -285,11 +285,11 @@ macro_rules! keys {
         $(#[doc = $about])*
         pub static $table: &[&$crate::key::KeyDef] = &[$($constant.def()),+];
     };
-    (@default $kind:ty, null) => { $crate::value::Literal::Null };
-    (@default $kind:ty, required) => { $crate::value::Literal::Required };
+    (@default $kind:ty, null) => { $crate::value::DefaultValue::Null };
+    (@default $kind:ty, required) => { $crate::value::DefaultValue::Required };
     (@default $kind:ty, $value:expr) => { <$kind>::literal($value) };
-    (@update) => { $crate::key::Update::ReadOnly };
-    (@update $update:ident) => { $crate::key::Update::$update };
+    (@update) => { $crate::key::UpdateMode::ReadOnly };
+    (@update $update:ident) => { $crate::key::UpdateMode::$update };
 }
 pub(crate) use keys;
 
@@ -305,22 +305,22 @@ macro_rules! not_yet {
         pub static $table: &[&$crate::key::KeyDef] = &[$(
             &$crate::key::KeyDef {
                 name: $name,
-                scope: $crate::key::Scope::$scope,
-                config_type: <$kind as $crate::value::Kind>::TYPE,
-                unit: <$kind as $crate::value::Kind>::UNIT,
+                scope: $crate::key::ConfigScope::$scope,
+                config_type: <$kind as $crate::value::ValueType>::TYPE,
+                unit: <$kind as $crate::value::ValueType>::UNIT,
                 default: $crate::key::keys!(@default $kind, $($default)+),
                 range: $crate::key::not_yet!(@range $($range)?),
                 importance: $crate::key::Importance::Low,
                 support: $crate::key::not_yet!(@support $($why)?),
-                update: $crate::key::Update::ReadOnly,
+                update: $crate::key::UpdateMode::ReadOnly,
                 synonyms: &[],
                 text: concat!($($text),*),
             }
         ),+];
     };
-    (@range) => { $crate::key::Range::Any };
+    (@range) => { $crate::key::ValidRange::Any };
     (@range $range:expr) => { $range };
-    (@support) => { $crate::key::Support::NotYet };
-    (@support $why:expr) => { $crate::key::Support::NoEffect($why) };
+    (@support) => { $crate::key::SupportLevel::NotYet };
+    (@support $why:expr) => { $crate::key::SupportLevel::NoEffect($why) };
 }
 pub(crate) use not_yet;

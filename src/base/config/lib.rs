@@ -63,21 +63,21 @@ pub mod topic;
 mod value;
 mod values;
 
-pub use error::{ConfigError, Owner};
-pub use key::{ConfigType, Key, KeyDef, Scope};
+pub use error::{ConfigError, ConfigOwner};
+pub use key::{ConfigScope, ConfigType, Key, KeyDef};
 pub use of_listener::is_of_listener;
 pub use value::{IntMs, Password, ThrottledReplicas, split_list};
-pub use values::{Described, DescribedSynonym, Source, Values, check, shown};
+pub use values::{ConfigSource, ConfigValues, DescribedConfig, DescribedSynonym, check, shown};
 
 /// Returns the tables of a scope. Those of producers, consumers and admin clients begin with the keys of all clients.
-fn tables(scope: Scope) -> &'static [&'static [&'static KeyDef]] {
-    static TABLES: OnceLock<HashMap<Scope, Vec<&'static [&'static KeyDef]>>> = OnceLock::new();
+fn tables(scope: ConfigScope) -> &'static [&'static [&'static KeyDef]] {
+    static TABLES: OnceLock<HashMap<ConfigScope, Vec<&'static [&'static KeyDef]>>> = OnceLock::new();
     let tables = TABLES.get_or_init(|| {
         let every = [client::TABLE, client::REST, security::CLIENT_TABLE, security::CLIENT_REST];
         let with = |own: [&'static [&'static KeyDef]; 2]| every.into_iter().chain(own).collect();
         HashMap::from([
             (
-                Scope::Broker,
+                ConfigScope::Broker,
                 vec![
                     broker::TABLE,
                     broker_rest::TABLE,
@@ -88,32 +88,37 @@ fn tables(scope: Scope) -> &'static [&'static [&'static KeyDef]] {
                     security::BROKER_REST,
                 ],
             ),
-            (Scope::Topic, vec![topic::TABLE]),
-            (Scope::Group, vec![group::TABLE, share::GROUP, streams::GROUP]),
-            (Scope::ClientMetrics, vec![client_metrics::TABLE]),
-            (Scope::Client, every.to_vec()),
-            (Scope::Producer, with([client::producer::TABLE, client::producer::REST])),
-            (Scope::Consumer, with([client::consumer::TABLE, client::consumer::REST])),
-            (Scope::Admin, with([client::admin::TABLE, client::admin::REST])),
+            (ConfigScope::Topic, vec![topic::TABLE]),
+            (ConfigScope::Group, vec![group::TABLE, share::GROUP, streams::GROUP]),
+            (ConfigScope::ClientMetrics, vec![client_metrics::TABLE]),
+            (ConfigScope::Client, every.to_vec()),
+            (ConfigScope::Producer, with([client::producer::TABLE, client::producer::REST])),
+            (ConfigScope::Consumer, with([client::consumer::TABLE, client::consumer::REST])),
+            (ConfigScope::Admin, with([client::admin::TABLE, client::admin::REST])),
         ])
     });
     tables.get(&scope).map_or(&[], Vec::as_slice)
 }
 
 /// Returns all keys of a scope, in the order of the tables.
-pub fn all(scope: Scope) -> impl Iterator<Item = &'static KeyDef> {
+pub fn all(scope: ConfigScope) -> impl Iterator<Item = &'static KeyDef> {
     tables(scope).iter().flat_map(|table| table.iter().copied())
 }
 
 /// Returns the key with this name.
-pub fn find(scope: Scope, name: &str) -> Option<&'static KeyDef> {
-    static INDEX: OnceLock<HashMap<(Scope, &'static str), &'static KeyDef>> = OnceLock::new();
+pub fn find(scope: ConfigScope, name: &str) -> Option<&'static KeyDef> {
+    static INDEX: OnceLock<HashMap<(ConfigScope, &'static str), &'static KeyDef>> = OnceLock::new();
     let index = INDEX.get_or_init(|| {
-        let own = [Scope::Broker, Scope::Topic, Scope::Group, Scope::ClientMetrics];
-        let scopes = own.into_iter().chain([Scope::Client, Scope::Producer, Scope::Consumer, Scope::Admin]);
+        let own = [ConfigScope::Broker, ConfigScope::Topic, ConfigScope::Group, ConfigScope::ClientMetrics];
+        let scopes = own.into_iter().chain([
+            ConfigScope::Client,
+            ConfigScope::Producer,
+            ConfigScope::Consumer,
+            ConfigScope::Admin,
+        ]);
         let mut index: HashMap<_, _> =
             scopes.flat_map(|scope| all(scope).map(move |def| ((scope, def.name), def))).collect();
-        for scope in [Scope::Client, Scope::Producer, Scope::Consumer, Scope::Admin] {
+        for scope in [ConfigScope::Client, ConfigScope::Producer, ConfigScope::Consumer, ConfigScope::Admin] {
             for (other, key) in names::others() {
                 if let Some(def) = index.get(&(scope, key)).copied() {
                     index.insert((scope, other), def);
@@ -123,12 +128,12 @@ pub fn find(scope: Scope, name: &str) -> Option<&'static KeyDef> {
         index
     });
     // The index has 'static names. A look-up with a borrowed name works, because the map is covariant in its key.
-    let index: &HashMap<(Scope, &str), &'static KeyDef> = index;
+    let index: &HashMap<(ConfigScope, &str), &'static KeyDef> = index;
     index.get(&(scope, name)).copied()
 }
 
 /// Returns the most similar known key, if one is similar enough.
-pub fn nearest(scope: Scope, name: &str) -> Option<&'static str> {
+pub fn nearest(scope: ConfigScope, name: &str) -> Option<&'static str> {
     // Names are short. The limit keeps a hostile name from using much time.
     if name.len() > 200 {
         return None;
@@ -145,22 +150,22 @@ pub fn nearest(scope: Scope, name: &str) -> Option<&'static str> {
 }
 
 /// Returns the known key that was most likely meant: at most two characters differ.
-pub fn misspelt(scope: Scope, name: &str) -> Option<&'static str> {
+pub fn misspelt(scope: ConfigScope, name: &str) -> Option<&'static str> {
     let near = nearest(scope, name)?;
     (strsim::levenshtein(&name.to_ascii_lowercase().replace(['_', '-'], "."), near) <= 2).then_some(near)
 }
 
 /// Returns whether a broker key is neither Kafka's nor a misspelled key of Kafka's. It may belong to a plug-in, another
 /// vendor or an older Kafka.
-pub fn is_foreign(scope: Scope, name: &str) -> bool {
+pub fn is_foreign(scope: ConfigScope, name: &str) -> bool {
     let is_known =
         || find(scope, name).is_some() || is_internal(scope, name) || of_listener::is_of_listener(scope, name);
-    scope == Scope::Broker && !is_known() && misspelt(scope, name).is_none()
+    scope == ConfigScope::Broker && !is_known() && misspelt(scope, name).is_none()
 }
 
 /// Returns whether Apache Kafka reserves a broker key for its own tests. Such a key is accepted without effect.
-fn is_internal(scope: Scope, name: &str) -> bool {
-    scope == Scope::Broker && INTERNAL.contains(&name)
+fn is_internal(scope: ConfigScope, name: &str) -> bool {
+    scope == ConfigScope::Broker && INTERNAL.contains(&name)
 }
 
 /// The broker keys that Apache Kafka 4.3 marks as internal.

@@ -8,12 +8,12 @@ use std::fmt;
 
 use super::key::Key;
 use super::value::Text;
-use super::values::Values;
+use super::values::ConfigValues;
 use super::{broker, security};
 
 /// The clients that a listener is meant for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum ListenerRole {
     /// Clients, and brokers that replicate.
     Client,
     /// Brokers and controllers (`controller.listener.names`).
@@ -85,7 +85,7 @@ pub struct ListenerSpec {
     /// Its name, host and port.
     pub endpoint: Endpoint,
     /// The clients that it is meant for.
-    pub role: Role,
+    pub role: ListenerRole,
     /// How its connections are protected.
     pub protocol: SecurityProtocol,
 }
@@ -143,18 +143,18 @@ pub fn parse(text: &str) -> Result<Endpoint, String> {
 }
 
 /// Returns the listeners of this role in `listeners`, in their order.
-pub fn bound(values: &Values, role: Role) -> Result<Vec<ListenerSpec>, String> {
+pub fn bound(values: &ConfigValues, role: ListenerRole) -> Result<Vec<ListenerSpec>, String> {
     let protocols = protocols(values)?;
     let mut specs = Vec::new();
     for endpoint in parse_all(&values.get(broker::LISTENERS))? {
-        let own = if is_controllers(values, &endpoint) { Role::Controller } else { Role::Client };
+        let own = if is_controllers(values, &endpoint) { ListenerRole::Controller } else { ListenerRole::Client };
         if own != role {
             continue;
         }
         let protocol = match (protocols.get(&endpoint.name), role) {
             (Some(protocol), _) => *protocol,
-            (None, Role::Controller) => SecurityProtocol::Plaintext,
-            (None, Role::Client) => {
+            (None, ListenerRole::Controller) => SecurityProtocol::Plaintext,
+            (None, ListenerRole::Client) => {
                 let name = &endpoint.name;
                 return Err(format!(
                     "listener.security.protocol.map has no entry for listener {name}: add {name}:PLAINTEXT"
@@ -167,17 +167,17 @@ pub fn bound(values: &Values, role: Role) -> Result<Vec<ListenerSpec>, String> {
 }
 
 /// Returns the listener of the schema registry in `schema.registry.listener`, if there is one.
-pub fn schema_registry(values: &Values) -> Result<Option<ListenerSpec>, String> {
+pub fn schema_registry(values: &ConfigValues) -> Result<Option<ListenerSpec>, String> {
     of_service(values, broker::SCHEMA_REGISTRY_LISTENER)
 }
 
 /// Returns the listener of the catalog of tables in `iceberg.catalog.listener`, if there is one.
-pub fn iceberg_catalog(values: &Values) -> Result<Option<ListenerSpec>, String> {
+pub fn iceberg_catalog(values: &ConfigValues) -> Result<Option<ListenerSpec>, String> {
     of_service(values, broker::ICEBERG_CATALOG_LISTENER)
 }
 
 /// Returns the listener of a service over HTTP.
-fn of_service(values: &Values, key: Key<Option<Text>>) -> Result<Option<ListenerSpec>, String> {
+fn of_service(values: &ConfigValues, key: Key<Option<Text>>) -> Result<Option<ListenerSpec>, String> {
     let Some(text) = values.get(key) else { return Ok(None) };
     let name = key.name();
     let mut endpoint = parse(&text).map_err(|problem| format!("{name}: {problem}"))?;
@@ -190,11 +190,11 @@ fn of_service(values: &Values, key: Key<Option<Text>>) -> Result<Option<Listener
     let protocol = known.or_else(|| SecurityProtocol::named(&endpoint.name)).ok_or_else(|| {
         format!("{name} is {text}: {} is not defined in listener.security.protocol.map", endpoint.name)
     })?;
-    Ok(Some(ListenerSpec { endpoint, role: Role::Client, protocol }))
+    Ok(Some(ListenerSpec { endpoint, role: ListenerRole::Client, protocol }))
 }
 
 /// Returns the voters in `controller.quorum.voters`: id, host and port.
-pub fn voters(values: &Values) -> Result<Vec<(i32, String, u16)>, String> {
+pub fn voters(values: &ConfigValues) -> Result<Vec<(i32, String, u16)>, String> {
     values.get(broker::CONTROLLER_QUORUM_VOTERS).iter().map(|text| voter(text)).collect()
 }
 
@@ -210,7 +210,7 @@ fn voter(text: &str) -> Result<(i32, String, u16), String> {
 /// Returns the address at which other nodes reach the controller listener that is bound to `host` and `port`. It comes
 /// from `advertised.listeners` if that has one, and otherwise is the bound address. An empty host means this machine's
 /// host name.
-pub fn advertised_controller(values: &Values, host: &str, port: u16) -> Result<(String, u16), String> {
+pub fn advertised_controller(values: &ConfigValues, host: &str, port: u16) -> Result<(String, u16), String> {
     let advertised = parse_all(&values.get(broker::ADVERTISED_LISTENERS).unwrap_or_default())?;
     let advertised = advertised.into_iter().find(|endpoint| is_controllers(values, endpoint));
     let everywhere = |host: &str| host == "0.0.0.0" || host == "::";
@@ -222,7 +222,7 @@ pub fn advertised_controller(values: &Values, host: &str, port: u16) -> Result<(
 }
 
 /// Returns the servers in `controller.quorum.bootstrap.servers`: host and port.
-pub fn bootstrap_servers(values: &Values) -> Result<Vec<(String, u16)>, String> {
+pub fn bootstrap_servers(values: &ConfigValues) -> Result<Vec<(String, u16)>, String> {
     let servers = values.get(broker::CONTROLLER_QUORUM_BOOTSTRAP_SERVERS);
     let server = |text: &String| {
         let must = || {
@@ -234,9 +234,9 @@ pub fn bootstrap_servers(values: &Values) -> Result<Vec<(String, u16)>, String> 
 }
 
 /// Returns the address of a controller that is its own only bootstrap server, and so has no other nodes to find.
-pub fn names_itself_alone(values: &Values) -> Result<Option<(String, u16)>, String> {
+pub fn names_itself_alone(values: &ConfigValues) -> Result<Option<(String, u16)>, String> {
     let servers = bootstrap_servers(values)?;
-    let own = bound(values, Role::Controller)?;
+    let own = bound(values, ListenerRole::Controller)?;
     let ([(host, port)], [ListenerSpec { endpoint: own, .. }]) = (servers.as_slice(), own.as_slice()) else {
         return Ok(None);
     };
@@ -248,7 +248,7 @@ pub fn names_itself_alone(values: &Values) -> Result<Option<(String, u16)>, Stri
 }
 
 /// Returns whether `process.roles` contains this role.
-pub fn has_role(values: &Values, role: &str) -> bool {
+pub fn has_role(values: &ConfigValues, role: &str) -> bool {
     values.get(broker::PROCESS_ROLES).iter().any(|known| known == role)
 }
 
@@ -261,7 +261,7 @@ pub fn place(text: &str) -> Option<(String, u16)> {
 }
 
 /// Returns the advertised listeners: `advertised.listeners`, or the bound ones if that is not set.
-pub fn advertised(values: &Values) -> Result<Vec<Endpoint>, String> {
+pub fn advertised(values: &ConfigValues) -> Result<Vec<Endpoint>, String> {
     let texts = values.get(broker::ADVERTISED_LISTENERS).unwrap_or_else(|| values.get(broker::LISTENERS));
     let mut listeners = parse_all(&texts)?;
     listeners.retain(|endpoint| !is_controllers(values, endpoint));
@@ -272,18 +272,18 @@ fn parse_all(texts: &[String]) -> Result<Vec<Endpoint>, String> {
     texts.iter().map(|text| parse(text)).collect()
 }
 
-fn is_controllers(values: &Values, endpoint: &Endpoint) -> bool {
+fn is_controllers(values: &ConfigValues, endpoint: &Endpoint) -> bool {
     let controllers = values.get(broker::CONTROLLER_LISTENER_NAMES);
     controllers.iter().any(|name| name.eq_ignore_ascii_case(&endpoint.name))
 }
 
 /// Returns the security protocol of a listener by its name. A listener for controllers that is not in the map has none.
-pub fn protocol_of(values: &Values, name: &str) -> Result<SecurityProtocol, String> {
+pub fn protocol_of(values: &ConfigValues, name: &str) -> Result<SecurityProtocol, String> {
     Ok(protocols(values)?.get(&name.to_ascii_uppercase()).copied().unwrap_or(SecurityProtocol::Plaintext))
 }
 
 /// Returns the security protocol for each listener name.
-fn protocols(values: &Values) -> Result<HashMap<String, SecurityProtocol>, String> {
+fn protocols(values: &ConfigValues) -> Result<HashMap<String, SecurityProtocol>, String> {
     let text = values.get(broker::LISTENER_SECURITY_PROTOCOL_MAP);
     let pair = |pair: &String| {
         let known = |(name, protocol): (&str, &str)| {
@@ -302,13 +302,13 @@ fn protocols(values: &Values) -> Result<HashMap<String, SecurityProtocol>, Strin
 /// Returns the name of the listener for connections between brokers: `inter.broker.listener.name` if it is set, or the
 /// one with `security.inter.broker.protocol`. Otherwise it is the listener named PLAINTEXT, after their protocol, or the
 /// first one if there is none.
-pub fn inter_broker(values: &Values) -> Result<String, String> {
+pub fn inter_broker(values: &ConfigValues) -> Result<String, String> {
     if let Some(name) = values.get(broker::INTER_BROKER_LISTENER_NAME) {
         return Ok(name.to_ascii_uppercase());
     }
     if values.is_set(security::SECURITY_INTER_BROKER_PROTOCOL) {
         let wanted = values.get(security::SECURITY_INTER_BROKER_PROTOCOL);
-        let clients = bound(values, Role::Client)?;
+        let clients = bound(values, ListenerRole::Client)?;
         let found = clients.into_iter().find(|spec| spec.protocol.name() == wanted);
         return found.map(|spec| spec.endpoint.name).ok_or_else(|| {
             format!("security.inter.broker.protocol is {wanted}: listeners must include a listener with this protocol")
@@ -324,13 +324,13 @@ pub fn inter_broker(values: &Values) -> Result<String, String> {
 }
 
 /// Returns the problem with the listeners, if there is one.
-pub(super) fn check(values: &Values) -> Option<String> {
+pub(super) fn check(values: &ConfigValues) -> Option<String> {
     try_check(values).err()
 }
 
-fn try_check(values: &Values) -> Result<(), String> {
-    bound(values, Role::Controller)?;
-    let clients = bound(values, Role::Client)?;
+fn try_check(values: &ConfigValues) -> Result<(), String> {
+    bound(values, ListenerRole::Controller)?;
+    let clients = bound(values, ListenerRole::Client)?;
     let bound: Vec<&Endpoint> = clients.iter().map(|spec| &spec.endpoint).collect();
     if !has_role(values, "broker") {
         return match bound.first() {

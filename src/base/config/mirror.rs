@@ -12,7 +12,7 @@
 use strandline_common::ids::Offset;
 
 use super::topic::{MIRROR_FAILOVERS, MIRROR_SOURCE, MIRROR_STATE};
-use super::values::Values;
+use super::values::ConfigValues;
 
 /// The state of a read-only copy.
 pub const MIRRORING: &str = "mirroring";
@@ -79,14 +79,14 @@ pub fn failover_ends(source: &str, failovers: &str) -> Option<Vec<Offset>> {
 }
 
 /// Returns the cluster id of a topic's source, while the topic is read-only.
-pub fn mirrored_cluster(values: &Values) -> Option<String> {
+pub fn mirrored_cluster(values: &ConfigValues) -> Option<String> {
     let is_read_only = matches!(values.get(MIRROR_STATE).as_deref(), Some(MIRRORING | STOPPING));
     let source = values.get(MIRROR_SOURCE).filter(|_| is_read_only);
     source.map(|source| cluster_of(&source).to_owned())
 }
 
 /// Returns whether a topic is in a failover.
-pub fn is_stopping(values: &Values) -> bool {
+pub fn is_stopping(values: &ConfigValues) -> bool {
     values.get(MIRROR_STATE).as_deref() == Some(STOPPING)
 }
 
@@ -101,7 +101,7 @@ pub fn read_only(topic: &str, cluster_id: &str) -> String {
 ///
 /// # Errors
 /// A sentence for any other change.
-pub fn check_change(before: &Values, after: &Values) -> Result<(), String> {
+pub fn check_change(before: &ConfigValues, after: &ConfigValues) -> Result<(), String> {
     // A mirror and a failover may change this config at the same time. The later one must read it again.
     if let (Some(known), Some(wanted)) = (before.get(MIRROR_FAILOVERS), after.get(MIRROR_FAILOVERS))
         && !format!("{wanted},").starts_with(&format!("{known},"))
@@ -126,7 +126,7 @@ pub fn check_change(before: &Values, after: &Values) -> Result<(), String> {
 }
 
 /// Returns the violated rule of a mirror topic.
-pub(super) fn rules(values: &Values) -> Option<String> {
+pub(super) fn rules(values: &ConfigValues) -> Option<String> {
     let is_half = values.get(MIRROR_SOURCE).is_some() != values.get(MIRROR_STATE).is_some();
     is_half.then(|| "mirror.source and mirror.state must be set together: let strandline mirror manage both".to_owned())
 }

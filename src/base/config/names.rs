@@ -6,7 +6,7 @@ use std::fmt::Write;
 
 /// One setting and its names. An empty name means that the client has no such key.
 #[derive(Debug, Clone, Copy)]
-pub struct Names {
+pub struct SettingAliases {
     /// What it sets.
     pub what: &'static str,
     /// The key in this project: Java's name, or librdkafka's if Java has none.
@@ -22,7 +22,7 @@ pub struct Names {
 macro_rules! names {
     ($($what:literal: $key:literal, $java:literal, $librdkafka:literal, $python:literal;)+) => {
         /// All settings.
-        pub const NAMES: &[Names] = &[$(Names {
+        pub const NAMES: &[SettingAliases] = &[$(SettingAliases {
             what: $what, key: $key, java: $java, librdkafka: $librdkafka, python: $python,
         }),+];
     };
@@ -122,20 +122,20 @@ pub fn markdown() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Scope, find};
+    use crate::{ConfigScope, find};
 
     #[test]
     fn every_name_leads_to_the_same_key() {
         for names in NAMES {
-            let key = find(Scope::Client, names.key).unwrap_or_else(|| panic!("{} is no key", names.key));
+            let key = find(ConfigScope::Client, names.key).unwrap_or_else(|| panic!("{} is no key", names.key));
             assert_eq!(key.name, names.key);
             for other in [names.librdkafka, &names.python.replace('_', ".")] {
-                assert!(other.is_empty() || find(Scope::Producer, other) == Some(key), "{other}");
+                assert!(other.is_empty() || find(ConfigScope::Producer, other) == Some(key), "{other}");
             }
         }
         for (other, key) in others() {
             let has = |scope| find(scope, other).is_some_and(|def| def.name == key);
-            assert!(has(Scope::Producer) || has(Scope::Consumer), "{other}");
+            assert!(has(ConfigScope::Producer) || has(ConfigScope::Consumer), "{other}");
         }
     }
 }

@@ -4,25 +4,25 @@
 
 use std::collections::BTreeMap;
 
-use super::error::{ConfigError, Owner};
+use super::error::{ConfigError, ConfigOwner};
 use super::find;
-use super::key::{KeyDef, Scope, Update};
+use super::key::{ConfigScope, KeyDef, UpdateMode};
 use super::value::Value;
-use super::values::{Source, check};
+use super::values::{ConfigSource, check};
 
 /// The prefix of the keys of one listener.
 const PREFIX: &str = "listener.name.";
 
 /// The given values of the keys of listeners, each with its source. The name of the listener is in lower case.
-pub(super) type OfListeners = BTreeMap<(String, Source), Value>;
+pub(super) type ListenerOverrides = BTreeMap<(String, ConfigSource), Value>;
 
 /// Returns whether a name is that of a listener's own key. It may be unknown.
-pub fn is_of_listener(scope: Scope, name: &str) -> bool {
-    scope == Scope::Broker && name.starts_with(PREFIX)
+pub fn is_of_listener(scope: ConfigScope, name: &str) -> bool {
+    scope == ConfigScope::Broker && name.starts_with(PREFIX)
 }
 
 /// Returns the key in the name of a listener's own key, and the position of the dot before it.
-pub(super) fn find_prefixed(scope: Scope, name: &str) -> Option<(usize, &'static KeyDef)> {
+pub(super) fn find_prefixed(scope: ConfigScope, name: &str) -> Option<(usize, &'static KeyDef)> {
     let inner = |at: usize| find(scope, &name[at + 1..]).filter(|def| has_own(def.name)).map(|def| (at, def));
     // The name of the listener may have dots itself.
     name.match_indices('.').skip(2).find_map(|(at, _)| inner(at))
@@ -38,9 +38,9 @@ fn has_own(name: &str) -> bool {
 /// # Errors
 /// The key or its value is wrong, or cannot change while the broker runs.
 pub(super) fn add(
-    values: &mut OfListeners,
-    owner: &Owner,
-    source: Source,
+    values: &mut ListenerOverrides,
+    owner: &ConfigOwner,
+    source: ConfigSource,
     (name, text): (&str, &str),
 ) -> Result<(), ConfigError> {
     let Some((at, def)) = find_prefixed(owner.scope, name) else {
@@ -50,13 +50,13 @@ pub(super) fn add(
     let name = format!("{}.{}", name[..at].to_ascii_lowercase(), def.name);
     let refuse = |sentence| Err(ConfigError::Conflict { owner: owner.clone(), sentence });
     match source {
-        Source::StaticBroker => {}
-        _ if def.update != Update::PerListener => {
+        ConfigSource::StaticBroker => {}
+        _ if def.update != UpdateMode::PerListener => {
             return refuse(format!(
                 "{name} cannot change while the broker is running: set it in the properties file and restart"
             ));
         }
-        Source::DynamicBroker => {}
+        ConfigSource::DynamicBroker => {}
         _ => return refuse(format!("{name} cannot be set cluster-wide: set it for each broker")),
     }
     values.insert((name, source), value);

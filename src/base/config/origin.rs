@@ -16,9 +16,9 @@ const VERSION: u32 = 1;
 
 /// The stored record.
 #[derive(Debug, Serialize, Deserialize)]
-struct History {
+struct TopicLineage {
     version: u32,
-    lives: Vec<Origin>,
+    lives: Vec<TopicOrigin>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -27,7 +27,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 /// The life of a topic that a fork or a restored topic continues.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
+pub struct TopicOrigin {
     /// The origin's folder in the object store: `<cluster id>/<topic>-<topic id>`.
     pub folder: String,
     /// The first leader epoch of the new life.
@@ -43,18 +43,18 @@ pub struct Origin {
     pub is_complete: bool,
     /// The rows of the origin's table before `ends` that the new life lacks.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub undone: Undone,
+    pub undone: RolledBackRecords,
     /// For a topic with a table: the origin's own origin, because its table may not have inherited anything yet.
     #[serde(skip)]
-    pub earlier: Option<Box<Origin>>,
+    pub earlier: Option<Box<TopicOrigin>>,
 }
 
-/// The largest number of lives that an [`Origin`] names.
+/// The largest number of lives that an [`TopicOrigin`] names.
 const MAX_LIVES: usize = 8;
 
-/// The records before the ends of an [`Origin`] that its table may have, although they do not count in the new life.
+/// The records before the ends of an [`TopicOrigin`] that its table may have, although they do not count in the new life.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Undone {
+pub struct RolledBackRecords {
     /// By partition, the first offset of the transactions that the new life has aborted. The origin may have committed them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub aborted: BTreeMap<i32, i64>,
@@ -67,15 +67,15 @@ pub struct Undone {
     pub unknown: BTreeMap<i32, i64>,
 }
 
-impl Origin {
+impl TopicOrigin {
     /// Parses the record; `None` if it is damaged, or has an unknown version.
-    pub fn parse(text: &str) -> Option<Origin> {
-        let lives = match serde_json::from_str::<History>(text) {
-            Ok(History { version: VERSION, lives }) => lives,
+    pub fn parse(text: &str) -> Option<TopicOrigin> {
+        let lives = match serde_json::from_str::<TopicLineage>(text) {
+            Ok(TopicLineage { version: VERSION, lives }) => lives,
             Ok(_) => return None,
             Err(_) => text.split('<').map(parse_unversioned).collect::<Option<_>>()?,
         };
-        Origin::of_lives(lives).filter(|origin| origin.lives().all(Origin::is_valid))
+        TopicOrigin::of_lives(lives).filter(|origin| origin.lives().all(TopicOrigin::is_valid))
     }
 
     /// Returns whether no epoch and no offset is negative.
@@ -85,26 +85,26 @@ impl Origin {
     }
 
     /// Returns the first of these lives, with the next ones as its earlier ones.
-    pub fn of_lives(lives: Vec<Origin>) -> Option<Origin> {
+    pub fn of_lives(lives: Vec<TopicOrigin>) -> Option<TopicOrigin> {
         lives
             .into_iter()
             .take(MAX_LIVES)
             .rev()
-            .reduce(|earlier, life| Origin { earlier: Some(Box::new(earlier)), ..life })
+            .reduce(|earlier, life| TopicOrigin { earlier: Some(Box::new(earlier)), ..life })
     }
 
     /// Returns this life and the earlier ones, the newest first.
-    pub fn lives(&self) -> impl Iterator<Item = &Origin> {
+    pub fn lives(&self) -> impl Iterator<Item = &TopicOrigin> {
         std::iter::successors(Some(self), |life| life.earlier.as_deref())
     }
 
     /// Returns the earlier life as the origin of the new one: with only the records that all three have.
-    pub fn skipped(&self) -> Option<Origin> {
-        let mut origin = Origin::clone(self.earlier.as_ref()?);
+    pub fn skipped(&self) -> Option<TopicOrigin> {
+        let mut origin = TopicOrigin::clone(self.earlier.as_ref()?);
         for (partition, end) in (0..).zip(origin.ends.as_mut()?) {
             *end = self.end_of(partition)?.min(*end);
         }
-        let Undone { aborted, as_of, unknown } = &mut origin.undone;
+        let RolledBackRecords { aborted, as_of, unknown } = &mut origin.undone;
         for (offsets, own) in [(aborted, &self.undone.aborted), (unknown, &self.undone.unknown)] {
             for (partition, first) in own {
                 offsets.entry(*partition).and_modify(|known| *known = *first.min(known)).or_insert(*first);
@@ -121,15 +121,15 @@ impl Origin {
     }
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for TopicOrigin {
     /// Writes the record.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut lives: Vec<Origin> = self.lives().cloned().collect();
+        let mut lives: Vec<TopicOrigin> = self.lives().cloned().collect();
         // The value of a config is limited, and a topic may have thousands of unused partitions.
         for ends in lives.iter_mut().filter_map(|life| life.ends.as_mut()) {
             ends.truncate(ends.iter().rposition(|end| *end > 0).unwrap_or(0) + 1);
         }
-        f.write_str(&serde_json::to_string(&History { version: VERSION, lives }).map_err(|_| fmt::Error)?)
+        f.write_str(&serde_json::to_string(&TopicLineage { version: VERSION, lives }).map_err(|_| fmt::Error)?)
     }
 }
 
@@ -138,7 +138,7 @@ impl fmt::Display for Origin {
 /// ```text
 /// FOLDER@EPOCH[:END,END,...[:fork][:complete][:aborted=PARTITION/OFFSET,...][:as-of=TIME:unknown=PARTITION/OFFSET,...]]
 /// ```
-fn parse_unversioned(text: &str) -> Option<Origin> {
+fn parse_unversioned(text: &str) -> Option<TopicOrigin> {
     let (folder, rest) = text.rsplit_once('@')?;
     let mut parts = rest.split(':');
     let epoch = parts.next()?.parse().ok()?;
@@ -147,8 +147,8 @@ fn parse_unversioned(text: &str) -> Option<Origin> {
         Some(ends) => Some(ends.split(',').map(end).collect::<Option<_>>()?),
         None => None,
     };
-    let (folder, undone) = (folder.to_owned(), Undone::default());
-    let mut origin = Origin { folder, epoch, ends, is_fork: false, is_complete: false, undone, earlier: None };
+    let (folder, undone) = (folder.to_owned(), RolledBackRecords::default());
+    let mut origin = TopicOrigin { folder, epoch, ends, is_fork: false, is_complete: false, undone, earlier: None };
     for flag in parts {
         match flag.split_once('=') {
             None if flag == "fork" => origin.is_fork = true,
@@ -182,11 +182,12 @@ mod tests {
             r#""undone":{"aborted":{"0":4,"2":1},"as_of":99,"unknown":{"2":6}}},{"folder":"a/t-1","epoch":1}"#
         );
         let record = format!(r#"{{"version":1,"lives":[{lives}]}}"#);
-        let origin = Origin::parse("b/t-2@3:5,0,7:fork:complete:aborted=0/4,2/1:as-of=99:unknown=2/6<a/t-1@1").unwrap();
+        let origin =
+            TopicOrigin::parse("b/t-2@3:5,0,7:fork:complete:aborted=0/4,2/1:as-of=99:unknown=2/6<a/t-1@1").unwrap();
         assert_eq!(origin.to_string(), record);
-        assert_eq!(Origin::parse(&record), Some(origin));
+        assert_eq!(TopicOrigin::parse(&record), Some(origin));
         for (right, wrong) in [(r#""version":1"#, r#""version":2"#), ("[5,", "[-5,"), (lives, "")] {
-            assert_eq!(Origin::parse(&record.replace(right, wrong)), None, "{wrong}");
+            assert_eq!(TopicOrigin::parse(&record.replace(right, wrong)), None, "{wrong}");
         }
     }
 }

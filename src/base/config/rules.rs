@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use super::error::ConfigError;
-use super::key::Scope;
-use super::listener::{Role, SecurityProtocol};
+use super::key::ConfigScope;
+use super::listener::{ListenerRole, SecurityProtocol};
 use super::value::split_list;
-use super::values::{Layer, Values};
+use super::values::{ConfigLayer, ConfigValues};
 use super::{broker, bucket, client, client_metrics, group, listener, mirror, security, tiered, topic};
 
 /// Why a build without the feature `iceberg` has no tables.
@@ -16,15 +16,15 @@ pub const WITHOUT_ICEBERG: &str =
     "this program was built without Iceberg tables: reinstall it without --no-default-features";
 
 /// Checks the rules for the scope of the configuration.
-pub(super) fn check(values: &Values) -> Result<(), ConfigError> {
+pub(super) fn check(values: &ConfigValues) -> Result<(), ConfigError> {
     let broken = match values.owner().scope {
-        Scope::Topic => topic_rules(values),
-        Scope::Group => values.base().and_then(|broker| group::rules(values, broker)),
-        Scope::ClientMetrics => client_metrics::patterns(values).err(),
-        Scope::Broker => broker_rules(values),
-        Scope::Producer => producer_rules(values),
-        Scope::Consumer => consumer_rules(values),
-        Scope::Client | Scope::Admin => None,
+        ConfigScope::Topic => topic_rules(values),
+        ConfigScope::Group => values.base().and_then(|broker| group::rules(values, broker)),
+        ConfigScope::ClientMetrics => client_metrics::patterns(values).err(),
+        ConfigScope::Broker => broker_rules(values),
+        ConfigScope::Producer => producer_rules(values),
+        ConfigScope::Consumer => consumer_rules(values),
+        ConfigScope::Client | ConfigScope::Admin => None,
     };
     match broken {
         None => Ok(()),
@@ -32,7 +32,7 @@ pub(super) fn check(values: &Values) -> Result<(), ConfigError> {
     }
 }
 
-fn topic_rules(values: &Values) -> Option<String> {
+fn topic_rules(values: &ConfigValues) -> Option<String> {
     let mode = values.get(topic::ICEBERG_MODE);
     if mode != "disabled" && !cfg!(feature = "iceberg") {
         return Some(format!("iceberg.mode is {mode}, but {WITHOUT_ICEBERG}"));
@@ -52,7 +52,7 @@ fn topic_rules(values: &Values) -> Option<String> {
     mirror::rules(values).or_else(|| values.get(topic::REMOTE_STORAGE_ENABLE).then(|| tiered::rules(values))?)
 }
 
-fn broker_rules(values: &Values) -> Option<String> {
+fn broker_rules(values: &ConfigValues) -> Option<String> {
     let (id, old_id) = (values.get(broker::NODE_ID), values.get(broker::BROKER_ID));
     if old_id != -1 && values.is_set(broker::NODE_ID) && old_id != id {
         return Some(format!("node.id is {id} and broker.id is {old_id}: make them equal, or remove broker.id"));
@@ -103,7 +103,7 @@ fn broker_rules(values: &Values) -> Option<String> {
 ///
 /// # Errors
 /// A sentence for a text that is not a list of address:number pairs.
-pub fn connections_by_address(values: &Values) -> Result<HashMap<IpAddr, usize>, String> {
+pub fn connections_by_address(values: &ConfigValues) -> Result<HashMap<IpAddr, usize>, String> {
     let text = values.get(broker::MAX_CONNECTIONS_PER_IP_OVERRIDES);
     let pair = |pair: &String| {
         let (address, most) = pair.rsplit_once(':')?;
@@ -118,7 +118,7 @@ pub fn connections_by_address(values: &Values) -> Result<HashMap<IpAddr, usize>,
 }
 
 /// Checks that a node is a broker, a controller, or both, and that a node among the voters is a controller.
-fn quorum_rules(values: &Values) -> Option<String> {
+fn quorum_rules(values: &ConfigValues) -> Option<String> {
     let roles = values.get(broker::PROCESS_ROLES);
     let has = |role: &str| roles.iter().any(|known| known == role);
     let text = roles.join(",");
@@ -151,7 +151,7 @@ fn quorum_rules(values: &Values) -> Option<String> {
     let alone = has("broker") && voters.iter().all(|(voter, ..)| *voter == id) && servers.is_empty();
     if !alone
         && has("controller")
-        && listener::bound(values, Role::Controller).is_ok_and(|listeners| listeners.is_empty())
+        && listener::bound(values, ListenerRole::Controller).is_ok_and(|listeners| listeners.is_empty())
     {
         return Some(
             "a multi-node cluster requires a controller listener: add one to listeners and name it in \
@@ -163,7 +163,7 @@ fn quorum_rules(values: &Values) -> Option<String> {
 }
 
 /// Returns the data dirs: `log.dirs`, or `log.dir` if that is not set. A checked configuration has exactly one.
-pub fn data_dirs(values: &Values) -> Vec<String> {
+pub fn data_dirs(values: &ConfigValues) -> Vec<String> {
     values.get(broker::LOG_DIRS).unwrap_or_else(|| values.get(broker::LOG_DIR))
 }
 
@@ -208,7 +208,7 @@ fn scheme(text: &str) -> Option<&str> {
 ///
 /// # Errors
 /// A sentence with the value.
-pub fn check_cordoned(cordoned: &str, values: &Values) -> Result<(), String> {
+pub fn check_cordoned(cordoned: &str, values: &ConfigValues) -> Result<(), String> {
     let (named, dirs) = (split_list(cordoned), data_dirs(values));
     if named == ["*"] || named.iter().all(|dir| dirs.contains(dir)) {
         return Ok(());
@@ -217,7 +217,7 @@ pub fn check_cordoned(cordoned: &str, values: &Values) -> Result<(), String> {
 }
 
 /// Gives both names of the node's id the same value, as in Kafka. If both were given, they stay as they are.
-pub(super) fn name_node(layer: &mut Layer) {
+pub(super) fn name_node(layer: &mut ConfigLayer) {
     let (id, old_id) = (broker::NODE_ID.def(), broker::BROKER_ID.def());
     match (layer.get(id.name).cloned(), layer.get(old_id.name).cloned()) {
         (Some(_), Some(_)) => {}
@@ -227,26 +227,26 @@ pub(super) fn name_node(layer: &mut Layer) {
 }
 
 /// Returns the broker's id.
-pub fn node_id(values: &Values) -> i32 {
+pub fn node_id(values: &ConfigValues) -> i32 {
     values.get(broker::NODE_ID)
 }
 
 /// Returns whether a producer is idempotent: the configured value, or if it is not set, true unless another key rules
 /// it out (as in Kafka).
-pub fn idempotence(values: &Values) -> bool {
+pub fn idempotence(values: &ConfigValues) -> bool {
     values.get(client::producer::ENABLE_IDEMPOTENCE)
         && (values.is_set(client::producer::ENABLE_IDEMPOTENCE) || against_idempotence(values).is_none())
 }
 
 /// Returns how long after `send` a record expires, in milliseconds: the configured value, or if it is not set, at least
 /// the time of one attempt.
-pub fn delivery_timeout_ms(values: &Values) -> i64 {
+pub fn delivery_timeout_ms(values: &ConfigValues) -> i64 {
     let one_try = values.get(client::producer::LINGER_MS).saturating_add(values.get(client::REQUEST_TIMEOUT_MS));
     let timeout = values.get(client::producer::DELIVERY_TIMEOUT_MS);
     if values.is_set(client::producer::DELIVERY_TIMEOUT_MS) { timeout } else { timeout.max(one_try) }
 }
 
-fn against_idempotence(values: &Values) -> Option<String> {
+fn against_idempotence(values: &ConfigValues) -> Option<String> {
     let acks = values.get(client::producer::ACKS);
     if acks != "all" && acks != "-1" {
         return Some(format!("acks is {acks} (it must be all)"));
@@ -258,7 +258,7 @@ fn against_idempotence(values: &Values) -> Option<String> {
     (in_flight > 5).then(|| format!("max.in.flight.requests.per.connection is {in_flight} (it must be at most 5)"))
 }
 
-fn producer_rules(values: &Values) -> Option<String> {
+fn producer_rules(values: &ConfigValues) -> Option<String> {
     if values.is_set(client::producer::ENABLE_IDEMPOTENCE)
         && values.get(client::producer::ENABLE_IDEMPOTENCE)
         && let Some(against) = against_idempotence(values)
@@ -288,7 +288,7 @@ fn producer_rules(values: &Values) -> Option<String> {
 }
 
 /// Returns a notice if a client has settings for a login or for TLS that its protocol does not use.
-pub(super) fn unused_security(values: &Values) -> Option<String> {
+pub(super) fn unused_security(values: &ConfigValues) -> Option<String> {
     let protocol = SecurityProtocol::named(&values.get(client::SECURITY_PROTOCOL))?;
     let has_login = values.is_set(security::SASL_USERNAME) || values.is_set(security::SASL_JAAS_CONFIG);
     if has_login && !protocol.has_login() {
@@ -303,7 +303,7 @@ pub(super) fn unused_security(values: &Values) -> Option<String> {
     })
 }
 
-fn consumer_rules(values: &Values) -> Option<String> {
+fn consumer_rules(values: &ConfigValues) -> Option<String> {
     let (beat, session) =
         (values.get(client::consumer::HEARTBEAT_INTERVAL_MS), values.get(client::consumer::SESSION_TIMEOUT_MS));
     (beat >= session).then(|| {

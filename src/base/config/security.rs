@@ -3,29 +3,31 @@
 //! Most of them exist in both scopes. Clients also accept librdkafka's keys for what Java has only in `sasl.jaas.config`
 //! and in keystores ([`super::names`]). [`SecurityKeys`] reads them.
 
-use Range::{Any, AtLeast, Between, Fraction, OneOf, OneOfIgnoringCase};
-use Support::{Honoured, NoEffect};
+use SupportLevel::{Honoured, NoEffect};
+use ValidRange::{Any, AtLeast, Between, Fraction, OneOf, OneOfIgnoringCase};
 
-use super::key::{Key, KeyDef, Range, Scope, Support, Update, keys, not_yet};
-use super::value::{Bool, Class, DAY, Double, HOUR, Int, IntMs, Kind, List, Long, Ms, Password, SECOND, Short, Text};
-use super::values::Values;
+use super::key::{ConfigScope, Key, KeyDef, SupportLevel, UpdateMode, ValidRange, keys, not_yet};
+use super::value::{
+    Bool, Class, DAY, Double, HOUR, Int, IntMs, List, Long, Ms, Password, SECOND, Short, Text, ValueType,
+};
+use super::values::ConfigValues;
 
 /// The reason for keys that choose between implementations of TLS in Java.
-const JAVA_TLS: Support = NoEffect("this key is Java-specific");
+const JAVA_TLS: SupportLevel = NoEffect("this key is Java-specific");
 /// The reason for keys of tokens that only brokers check.
-const BROKERS_CHECK: Support = NoEffect("only brokers validate tokens");
+const BROKERS_CHECK: SupportLevel = NoEffect("only brokers validate tokens");
 
 /// For keys with the format of a file: its content says the same.
-const FOUND: Support = Honoured;
+const FOUND: SupportLevel = Honoured;
 /// The reason for keys about when a token is replaced.
-const RENEWED: Support = NoEffect("once 80% of a token's lifetime has passed, the next login refreshes it");
+const RENEWED: SupportLevel = NoEffect("once 80% of a token's lifetime has passed, the next login refreshes it");
 /// The reason for keys about retries at the token endpoint.
-const RETRIED: Support = NoEffect("a failed login is retried after reconnect.backoff.ms");
+const RETRIED: SupportLevel = NoEffect("a failed login is retried after reconnect.backoff.ms");
 
 /// The reason for keys about when Kerberos tickets are replaced.
-const TICKETS: Support = NoEffect("each login obtains a ticket from the keytab or ticket cache");
+const TICKETS: SupportLevel = NoEffect("each login obtains a ticket from the keytab or ticket cache");
 /// The reason for keys that restrict changed certificates.
-const CHANGES: Support = NoEffect("a replacement certificate is always accepted");
+const CHANGES: SupportLevel = NoEffect("a replacement certificate is always accepted");
 
 /// The login modules of Java that a client accepts for OAUTHBEARER, because it does what they do.
 const TOKEN_HANDLERS: &[&str] = &[
@@ -53,19 +55,19 @@ pub const UNSIGNED_TOKENS: &str =
 /// ```
 #[derive(Debug, Clone)]
 pub struct SecurityKeys<'a> {
-    values: &'a Values,
+    values: &'a ConfigValues,
     /// The prefixes, the most exact one first; `None` for a client.
     prefixes: Option<Vec<String>>,
 }
 
 impl<'a> SecurityKeys<'a> {
     /// Reads a client's keys.
-    pub fn of_client(values: &'a Values) -> SecurityKeys<'a> {
+    pub fn of_client(values: &'a ConfigValues) -> SecurityKeys<'a> {
         SecurityKeys { values, prefixes: None }
     }
 
     /// Reads the keys of a listener.
-    pub fn of_listener(values: &'a Values, name: &str) -> SecurityKeys<'a> {
+    pub fn of_listener(values: &'a ConfigValues, name: &str) -> SecurityKeys<'a> {
         SecurityKeys { values, prefixes: Some(vec![format!("listener.name.{}.", name.to_ascii_lowercase())]) }
     }
 
@@ -81,7 +83,7 @@ impl<'a> SecurityKeys<'a> {
     }
 
     /// Returns the value of a key.
-    pub fn get<K: Kind>(&self, key: Key<K>) -> K::Output {
+    pub fn get<K: ValueType>(&self, key: Key<K>) -> K::Output {
         let Some(_) = self.prefixes else { return self.values.get(key) };
         match self.own(key) {
             Some(value) => value,
@@ -91,22 +93,22 @@ impl<'a> SecurityKeys<'a> {
     }
 
     /// Returns the value of a key that is set for this listener or mechanism alone.
-    pub fn own<K: Kind>(&self, key: Key<K>) -> Option<K::Output> {
+    pub fn own<K: ValueType>(&self, key: Key<K>) -> Option<K::Output> {
         self.prefixes.iter().flatten().find_map(|prefix| self.values.get_prefixed(prefix, key))
     }
 
     /// Returns the full name of a key, for error messages.
-    pub fn name_of<K: Kind>(&self, key: Key<K>) -> String {
+    pub fn name_of<K: ValueType>(&self, key: Key<K>) -> String {
         format!("{}{}", self.prefixes.iter().flatten().next().map_or("", String::as_str), key.name())
     }
 
     /// Returns the value of a key that only clients have; for a listener, its default.
-    pub fn client_only<K: Kind>(&self, key: Key<K>) -> K::Output {
+    pub fn client_only<K: ValueType>(&self, key: Key<K>) -> K::Output {
         if self.prefixes.is_some() { default(key) } else { self.values.get(key) }
     }
 }
 
-fn default<K: Kind>(key: Key<K>) -> K::Output {
+fn default<K: ValueType>(key: Key<K>) -> K::Output {
     // Each default has the type of its key.
     K::read(&key.def().default_value()).unwrap_or_else(|| unreachable!("{} has a default of another type", key.name()))
 }
@@ -344,9 +346,9 @@ macro_rules! shared {
         /// The keys of TLS and SASL that brokers have in common with clients.
         pub static BROKER_SHARED: &[&KeyDef] = &[$(&{
             #[allow(unused_mut)]
-            let mut def = KeyDef { scope: Scope::Broker, ..*$key.def() };
+            let mut def = KeyDef { scope: ConfigScope::Broker, ..*$key.def() };
             $(def.support = $support;)?
-            $(def.update = Update::$update;)?
+            $(def.update = UpdateMode::$update;)?
             def
         }),+];
     };

@@ -1,13 +1,13 @@
 //! The keys of share groups: the broker's, and those that a group sets for itself.
 
-use Range::{Any, AtLeast, Between, OneOf, OneOfOrPrefix};
-use Support::{Honoured, NoEffect};
+use SupportLevel::{Honoured, NoEffect};
+use ValidRange::{Any, AtLeast, Between, OneOf, OneOfOrPrefix};
 
 use super::broker::THREADS;
 use super::group::TimeKeys;
-use super::key::{Key, Range, Support, Synonym, keys};
+use super::key::{Key, SupportLevel, Synonym, ValidRange, keys};
 use super::value::{Bool, Bytes, Int, IntMs, List, MIB, MINUTE, SECOND, Short, Text};
-use super::values::Values;
+use super::values::ConfigValues;
 
 const fn from(name: &'static str) -> Synonym {
     Synonym { name, factor: 1 }
@@ -143,7 +143,7 @@ const COUNTS: [(Key<Int>, Key<Int>, Key<Int>); 2] = [
 ];
 
 /// Returns the value of a group's key. A stored one outside the broker's limits is moved to the limit.
-pub fn time(values: &Values, key: Key<IntMs>) -> i64 {
+pub fn time(values: &ConfigValues, key: Key<IntMs>) -> i64 {
     let limits = TIMES.iter().find(|(known, ..)| known.name() == key.name());
     limits.zip(values.base()).map_or(values.get(key), |((_, least, most), broker)| {
         values.get(key).min(broker.get(*most)).max(broker.get(*least))
@@ -151,7 +151,7 @@ pub fn time(values: &Values, key: Key<IntMs>) -> i64 {
 }
 
 /// As [`time`], for numbers.
-pub fn count(values: &Values, key: Key<Int>) -> i32 {
+pub fn count(values: &ConfigValues, key: Key<Int>) -> i32 {
     let limits = COUNTS.iter().find(|(known, ..)| known.name() == key.name());
     limits.zip(values.base()).map_or(values.get(key), |((_, least, most), broker)| {
         values.get(key).min(broker.get(*most)).max(broker.get(*least))
@@ -159,7 +159,7 @@ pub fn count(values: &Values, key: Key<Int>) -> i32 {
 }
 
 /// Returns the sentence for the first broken rule of a group's configs.
-pub(super) fn rules(values: &Values, broker: &Values) -> Option<String> {
+pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<String> {
     let times = TIMES.iter().map(|(key, least, most)| {
         let limits = [(least.name(), broker.get(*least)), (most.name(), broker.get(*most))];
         (key.name(), values.is_set(*key), values.get(*key), limits)
@@ -199,14 +199,15 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::Owner;
-    use crate::key::Scope;
+    use crate::ConfigOwner;
+    use crate::key::ConfigScope;
 
     #[test]
     fn a_group_stays_within_the_limits_of_the_broker() {
-        let broker = Arc::new(Values::broker([("group.share.max.delivery.count.limit", "6")]).unwrap().0);
+        let broker = Arc::new(ConfigValues::broker([("group.share.max.delivery.count.limit", "6")]).unwrap().0);
         let error = |pairs: &[(&str, &str)]| {
-            let (values, _) = Values::stored(Owner::new(Scope::Group, "g"), broker.clone(), pairs.iter().copied());
+            let (values, _) =
+                ConfigValues::stored(ConfigOwner::new(ConfigScope::Group, "g"), broker.clone(), pairs.iter().copied());
             rules(&values, &broker)
         };
         assert_eq!(error(&[]), None);
@@ -217,8 +218,11 @@ mod tests {
         assert!(error(&[("share.auto.offset.reset", "by_duration:1h")]).unwrap().contains("such as PT24H"));
         assert!(error(&[("errors.deadletterqueue.topic.name", "__dead")]).unwrap().contains("are reserved for Kafka"));
 
-        let (values, _) =
-            Values::stored(Owner::new(Scope::Group, "g"), broker.clone(), [("share.delivery.count.limit", "9")]);
+        let (values, _) = ConfigValues::stored(
+            ConfigOwner::new(ConfigScope::Group, "g"),
+            broker.clone(),
+            [("share.delivery.count.limit", "9")],
+        );
         assert_eq!(count(&values, GROUP_DELIVERY_COUNT_LIMIT), 6, "the broker's limit was lowered later");
         assert_eq!(time(&values, GROUP_RECORD_LOCK_DURATION_MS), 30_000);
     }

@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use super::error::{ConfigError, Owner};
+use super::error::{ConfigError, ConfigOwner};
 use super::value::Value;
-use super::values::{Layer, Source, Values, check};
+use super::values::{ConfigLayer, ConfigSource, ConfigValues, check};
 use super::{find, rules};
 
 /// Keys whose default deletes records, with the value that keeps them. It applies if the stored value is invalid.
@@ -21,17 +21,17 @@ const KEEPS_RECORDS: &[(&str, &str)] = &[
     ("log.retention.ms", "-1"),
 ];
 
-impl Values {
+impl ConfigValues {
     /// Returns the stored configuration of a topic or group over the broker's, and the error for each ignored entry.
     ///
     /// Rules between keys are not checked, as in Kafka: a changed limit of the broker does not invalidate a topic's
     /// config.
     pub fn stored<K: AsRef<str>, V: AsRef<str>>(
-        owner: Owner,
-        broker: Arc<Values>,
+        owner: ConfigOwner,
+        broker: Arc<ConfigValues>,
         pairs: impl IntoIterator<Item = (K, V)>,
-    ) -> (Values, Vec<ConfigError>) {
-        let (mut layer, mut refused) = (Layer::new(), Vec::new());
+    ) -> (ConfigValues, Vec<ConfigError>) {
+        let (mut layer, mut refused) = (ConfigLayer::new(), Vec::new());
         for (key, text) in pairs {
             match check(&owner, key.as_ref(), text.as_ref()) {
                 Ok((def, value)) => drop(layer.insert(def.name, value)),
@@ -41,27 +41,27 @@ impl Values {
                 }
             }
         }
-        (Values::over(owner, broker, layer), refused)
+        (ConfigValues::over(owner, broker, layer), refused)
     }
 
     /// Returns all problems of the configs of a topic or group: invalid entries, and violated rules between keys.
     pub fn problems<K: AsRef<str>, V: AsRef<str>>(
-        owner: Owner,
-        broker: Arc<Values>,
+        owner: ConfigOwner,
+        broker: Arc<ConfigValues>,
         pairs: impl IntoIterator<Item = (K, V)>,
     ) -> Vec<ConfigError> {
-        let (values, mut problems) = Values::stored(owner, broker, pairs);
+        let (values, mut problems) = ConfigValues::stored(owner, broker, pairs);
         problems.extend(rules::check(&values).err());
         problems
     }
 
-    /// Does the same as [`Values::with_dynamic`] for stored entries. An entry that is invalid, by itself or together
+    /// Does the same as [`ConfigValues::with_dynamic`] for stored entries. An entry that is invalid, by itself or together
     /// with those before it, is ignored, and its error is returned.
     pub fn with_stored<K: AsRef<str>, V: AsRef<str>>(
         &self,
-        source: Source,
+        source: ConfigSource,
         pairs: impl IntoIterator<Item = (K, V)>,
-    ) -> (Values, Vec<ConfigError>) {
+    ) -> (ConfigValues, Vec<ConfigError>) {
         let pairs: Vec<(K, V)> = pairs.into_iter().collect();
         if let Ok(values) = self.with_dynamic(source, pairs.iter().map(|(key, text)| (key, text))) {
             return (values, Vec::new());
@@ -90,7 +90,7 @@ impl Values {
     }
 }
 
-fn keeping_records(owner: &Owner, key: &str) -> Option<(&'static str, Value)> {
+fn keeping_records(owner: &ConfigOwner, key: &str) -> Option<(&'static str, Value)> {
     let (_, keeps) = KEEPS_RECORDS.iter().find(|(known, _)| *known == key)?;
     let def = find(owner.scope, key)?;
     Some((def.name, def.parse(keeps).ok()?))
@@ -101,8 +101,8 @@ mod tests {
     use super::*;
     use crate::{broker, topic};
 
-    fn broker_with(pairs: &[(&str, &str)]) -> Values {
-        Values::broker(pairs.iter().copied()).unwrap().0
+    fn broker_with(pairs: &[(&str, &str)]) -> ConfigValues {
+        ConfigValues::broker(pairs.iter().copied()).unwrap().0
     }
 
     fn sentences(refused: Vec<ConfigError>) -> Vec<String> {
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn one_refused_entry_does_not_affect_a_topics_other_configs() {
         let pairs = [("cleanup.policy", "compact"), ("max.message.bytes", "many"), ("no.such.key", "1")];
-        let (values, refused) = Values::stored(Owner::topic("t"), Arc::new(broker_with(&[])), pairs);
+        let (values, refused) = ConfigValues::stored(ConfigOwner::topic("t"), Arc::new(broker_with(&[])), pairs);
         assert_eq!(values.get(topic::CLEANUP_POLICY), ["compact"]);
         assert_eq!(values.get(topic::MAX_MESSAGE_BYTES), 1_048_588);
         let refused = sentences(refused);
@@ -124,7 +124,7 @@ mod tests {
     fn a_changed_limit_of_the_broker_does_not_discard_a_topics_configs() {
         let broker = Arc::new(broker_with(&[("log.cleaner.max.compaction.lag.ms", "86400000")]));
         let pairs = [("cleanup.policy", "compact"), ("min.compaction.lag.ms", "172800000")];
-        let (values, refused) = Values::stored(Owner::topic("t"), broker, pairs);
+        let (values, refused) = ConfigValues::stored(ConfigOwner::topic("t"), broker, pairs);
         assert_eq!(values.get(topic::CLEANUP_POLICY), ["compact"]);
         assert_eq!(values.get(topic::MIN_COMPACTION_LAG_MS), 172_800_000);
         assert!(refused.is_empty());
@@ -133,14 +133,14 @@ mod tests {
     #[test]
     fn a_refused_policy_or_retention_deletes_nothing() {
         let pairs = [("cleanup.policy", "shred"), ("retention.ms", "-7"), ("retention.bytes", "1k")];
-        let (values, refused) = Values::stored(Owner::topic("t"), Arc::new(broker_with(&[])), pairs);
+        let (values, refused) = ConfigValues::stored(ConfigOwner::topic("t"), Arc::new(broker_with(&[])), pairs);
         assert!(values.get(topic::CLEANUP_POLICY).is_empty());
         assert_eq!((values.get(topic::RETENTION_MS), values.get(topic::RETENTION_BYTES)), (-1, -1));
         assert_eq!(refused.len(), 3);
 
         let pairs = [("log.retention.ms", "-7"), ("log.cleanup.policy", "shred")];
-        let (values, refused) = broker_with(&[]).with_stored(Source::DynamicDefaultBroker, pairs);
-        let (topic, _) = Values::stored(Owner::topic("t"), Arc::new(values), [("segment.ms", "5")]);
+        let (values, refused) = broker_with(&[]).with_stored(ConfigSource::DynamicDefaultBroker, pairs);
+        let (topic, _) = ConfigValues::stored(ConfigOwner::topic("t"), Arc::new(values), [("segment.ms", "5")]);
         assert!(topic.get(topic::CLEANUP_POLICY).is_empty());
         assert_eq!((topic.get(topic::RETENTION_MS), refused.len()), (-1, 2));
     }
@@ -149,7 +149,7 @@ mod tests {
     fn a_broker_keeps_the_stored_configs_that_fit_together() {
         let limit = ("log.cleaner.max.compaction.lag.ms", "1000");
         let pairs = [("num.partitions", "3"), limit, ("log.cleaner.min.compaction.lag.ms", "2000")];
-        let (values, refused) = broker_with(&[]).with_stored(Source::DynamicDefaultBroker, pairs);
+        let (values, refused) = broker_with(&[]).with_stored(ConfigSource::DynamicDefaultBroker, pairs);
         assert_eq!(values.get(broker::LOG_CLEANER_MAX_COMPACTION_LAG_MS), 1000);
         assert_eq!(values.get(broker::LOG_CLEANER_MIN_COMPACTION_LAG_MS), 0);
         let refused = sentences(refused);

@@ -1,19 +1,19 @@
 //! The keys of streams groups: the broker's, and those that a group sets for itself.
 
-use Range::{Any, AtLeast, OneOf};
-use Support::{Honoured, NoEffect};
+use SupportLevel::{Honoured, NoEffect};
+use ValidRange::{Any, AtLeast, OneOf};
 
 use super::group::TimeKeys;
-use super::key::{Range, Support, Synonym, keys};
+use super::key::{SupportLevel, Synonym, ValidRange, keys};
 use super::value::{Bool, Int, IntMs, List, Long, MINUTE, SECOND, Text};
-use super::values::Values;
+use super::values::ConfigValues;
 
 const fn from(name: &'static str) -> Synonym {
     Synonym { name, factor: 1 }
 }
 
 /// Apache Kafka 4.4 has these keys too, but does not hand out any warm-up tasks.
-const NO_WARMUPS: Support = NoEffect("tasks are reassigned without warm-up, as in Apache Kafka 4.4");
+const NO_WARMUPS: SupportLevel = NoEffect("tasks are reassigned without warm-up, as in Apache Kafka 4.4");
 
 keys! {
     /// The broker's keys.
@@ -112,7 +112,7 @@ pub const GROUP_TIMES: [TimeKeys; 3] = [
 ];
 
 /// Returns the sentence for the first broken rule of a group's configs.
-pub(super) fn rules(values: &Values, broker: &Values) -> Option<String> {
+pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<String> {
     for (_, least, most, key) in GROUP_TIMES {
         let (value, low, high) = (values.get(key), broker.get(least), broker.get(most));
         if values.is_set(key) && !(low..=high).contains(&value) {

@@ -3,28 +3,28 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use super::alter::{Alteration, apply};
-use super::key::Support;
+use super::alter::{AlterConfigOp, apply};
+use super::key::SupportLevel;
 use super::security::SecurityKeys;
 use super::*;
 
-const SCOPES: [Scope; 8] = [
-    Scope::Broker,
-    Scope::Topic,
-    Scope::Group,
-    Scope::ClientMetrics,
-    Scope::Client,
-    Scope::Producer,
-    Scope::Consumer,
-    Scope::Admin,
+const SCOPES: [ConfigScope; 8] = [
+    ConfigScope::Broker,
+    ConfigScope::Topic,
+    ConfigScope::Group,
+    ConfigScope::ClientMetrics,
+    ConfigScope::Client,
+    ConfigScope::Producer,
+    ConfigScope::Consumer,
+    ConfigScope::Admin,
 ];
 
-fn broker_with(pairs: &[(&str, &str)]) -> Values {
-    Values::broker(pairs.iter().copied()).unwrap().0
+fn broker_with(pairs: &[(&str, &str)]) -> ConfigValues {
+    ConfigValues::broker(pairs.iter().copied()).unwrap().0
 }
 
-fn topic_with(pairs: &[(&str, &str)]) -> Result<Values, ConfigError> {
-    Values::topic("flights", Arc::new(broker_with(&[])), pairs.iter().copied())
+fn topic_with(pairs: &[(&str, &str)]) -> Result<ConfigValues, ConfigError> {
+    ConfigValues::topic("flights", Arc::new(broker_with(&[])), pairs.iter().copied())
 }
 
 fn topic_error(name: &str, value: &str) -> String {
@@ -32,7 +32,7 @@ fn topic_error(name: &str, value: &str) -> String {
 }
 
 fn broker_error(pairs: &[(&str, &str)]) -> String {
-    Values::broker(pairs.iter().copied()).unwrap_err().to_string()
+    ConfigValues::broker(pairs.iter().copied()).unwrap_err().to_string()
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn every_default_is_a_value_that_its_key_may_have() {
             if let Some(text) = def.default_text() {
                 let value = def.parse(&text);
                 assert_eq!(value.as_ref(), Ok(&def.default_value()), "{} {}", scope, def.name);
-                values::check(&Owner::new(scope, ""), def.name, &text).unwrap();
+                values::check(&ConfigOwner::new(scope, ""), def.name, &text).unwrap();
             }
         }
     }
@@ -64,11 +64,11 @@ fn a_topic_has_kafkas_36_keys_and_each_synonym_is_a_broker_key() {
     let restored = crate::topic::REMOTE_LOG_RESTORE_FROM.name();
     let is_hidden = |def: &&KeyDef| def.name == restored || crate::mirror::is_own_key(def.name);
     let own = |def: &&KeyDef| def.name.starts_with("iceberg.") || is_hidden(def);
-    assert_eq!(all(Scope::Topic).filter(|def| !own(def)).count(), 36);
-    for def in all(Scope::Topic).filter(|def| !is_hidden(def)) {
+    assert_eq!(all(ConfigScope::Topic).filter(|def| !own(def)).count(), 36);
+    for def in all(ConfigScope::Topic).filter(|def| !is_hidden(def)) {
         for synonym in def.synonyms {
-            let known = find(Scope::Broker, synonym.name).unwrap();
-            assert_eq!(known.support == Support::NotYet, def.support == Support::NotYet, "{}", def.name);
+            let known = find(ConfigScope::Broker, synonym.name).unwrap();
+            assert_eq!(known.support == SupportLevel::NotYet, def.support == SupportLevel::NotYet, "{}", def.name);
         }
         let topic = topic_with(&[]).unwrap();
         assert_eq!(topic.describe(def.name).unwrap().value, def.default_text(), "{}", def.name);
@@ -78,7 +78,7 @@ fn a_topic_has_kafkas_36_keys_and_each_synonym_is_a_broker_key() {
 #[test]
 fn every_supported_key_has_a_text() {
     for def in SCOPES.into_iter().flat_map(all) {
-        assert!(def.support != Support::Honoured || def.text.trim().ends_with(['.', ',', ')']), "{}", def.name);
+        assert!(def.support != SupportLevel::Honoured || def.text.trim().ends_with(['.', ',', ')']), "{}", def.name);
     }
 }
 
@@ -153,14 +153,14 @@ fn a_key_of_one_listener_counts_before_the_same_key_of_all() {
 
 #[test]
 fn a_key_without_effect_is_accepted_with_a_notice() {
-    let (_, notices) = Values::broker([("num.io.threads", "16"), ("num.network.threads", "3")]).unwrap();
+    let (_, notices) = ConfigValues::broker([("num.io.threads", "16"), ("num.network.threads", "3")]).unwrap();
     assert_eq!(notices, ["num.io.threads for the broker has no effect: thread counts are based on the number of CPUs"]);
 }
 
 #[test]
 fn a_key_without_effect_is_named_when_it_is_set_on_a_running_broker() {
     let key = broker::REPLICA_ALTER_LOG_DIRS_IO_MAX_BYTES_PER_SECOND.name();
-    let set = broker_with(&[]).with_dynamic(Source::DynamicBroker, [(key, "5")]).unwrap();
+    let set = broker_with(&[]).with_dynamic(ConfigSource::DynamicBroker, [(key, "5")]).unwrap();
     let notices: Vec<String> = set.without_effect().collect();
     assert_eq!(notices, [format!("{key} for the broker has no effect: a broker has one data directory")]);
     assert_eq!(broker_with(&[]).without_effect().count(), 0);
@@ -169,12 +169,12 @@ fn a_key_without_effect_is_named_when_it_is_set_on_a_running_broker() {
 #[test]
 fn an_older_kafkas_keys_are_foreign_and_misspelt_ones_are_not() {
     for name in ["zookeeper.connect", "inter.broker.protocol.version", "confluent.license", "port", "com.example.x"] {
-        assert!(is_foreign(Scope::Broker, name), "{name}");
+        assert!(is_foreign(ConfigScope::Broker, name), "{name}");
     }
     for name in ["log.retention.hour", "num_partitions", "auto.create.topic.enable", "log.dirs", "listener.name.x.y"] {
-        assert!(!is_foreign(Scope::Broker, name), "{name}");
+        assert!(!is_foreign(ConfigScope::Broker, name), "{name}");
     }
-    let (_, notices) = Values::broker([("unstable.api.versions.enable", "true")]).unwrap();
+    let (_, notices) = ConfigValues::broker([("unstable.api.versions.enable", "true")]).unwrap();
     assert_eq!(notices.len(), 1);
 }
 
@@ -190,9 +190,9 @@ fn kafkas_sample_server_properties_are_accepted() {
         share.coordinator.state.topic.replication.factor=1\nshare.coordinator.state.topic.min.isr=1\n\
         transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\nlog.retention.hours=168\n\
         log.segment.bytes=1073741824\nlog.retention.check.interval.ms=300000\n";
-    let (values, _) = Values::broker(properties::parse(text).unwrap()).unwrap();
+    let (values, _) = ConfigValues::broker(properties::parse(text).unwrap()).unwrap();
     assert_eq!(rules::node_id(&values), 1);
-    assert_eq!(listener::bound(&values, listener::Role::Client).unwrap().len(), 1);
+    assert_eq!(listener::bound(&values, listener::ListenerRole::Client).unwrap().len(), 1);
     assert_eq!(listener::advertised(&values).unwrap()[0].to_string(), "PLAINTEXT://localhost:9092");
     assert_eq!(rules::data_dirs(&values), ["/tmp/kraft-combined-logs"]);
 }
@@ -249,8 +249,9 @@ fn keys_that_do_not_go_together_are_refused() {
 
 #[test]
 fn a_topic_takes_what_it_does_not_set_from_its_broker() {
-    let topic =
-        |pairs: &[(&str, &str)]| Values::topic("t", Arc::new(broker_with(pairs)), [("flush.messages", "5")]).unwrap();
+    let topic = |pairs: &[(&str, &str)]| {
+        ConfigValues::topic("t", Arc::new(broker_with(pairs)), [("flush.messages", "5")]).unwrap()
+    };
     assert_eq!(topic(&[]).get(topic::RETENTION_MS), 604_800_000);
     assert_eq!(topic(&[("log.retention.hours", "2")]).get(topic::RETENTION_MS), 7_200_000);
     assert_eq!(topic(&[("log.retention.hours", "2"), ("log.retention.minutes", "1")]).get(topic::RETENTION_MS), 60_000);
@@ -263,13 +264,13 @@ fn a_topic_takes_what_it_does_not_set_from_its_broker() {
 #[test]
 fn a_description_has_the_source_and_the_synonyms() {
     let broker = broker_with(&[("message.max.bytes", "100")])
-        .with_dynamic(Source::DynamicDefaultBroker, [("message.max.bytes", "200")])
+        .with_dynamic(ConfigSource::DynamicDefaultBroker, [("message.max.bytes", "200")])
         .unwrap()
-        .with_dynamic(Source::DynamicBroker, [("message.max.bytes", "300")])
+        .with_dynamic(ConfigSource::DynamicBroker, [("message.max.bytes", "300")])
         .unwrap();
     let described = broker.describe("message.max.bytes").unwrap();
-    assert_eq!((described.value.as_deref(), described.source), (Some("300"), Source::DynamicBroker));
-    let topic = Values::topic("t", Arc::new(broker), [("max.message.bytes", "400")]).unwrap();
+    assert_eq!((described.value.as_deref(), described.source), (Some("300"), ConfigSource::DynamicBroker));
+    let topic = ConfigValues::topic("t", Arc::new(broker), [("max.message.bytes", "400")]).unwrap();
     let described = topic.describe("max.message.bytes").unwrap();
     let chain: Vec<_> =
         described.synonyms.iter().map(|s| (&*s.name, s.value.as_deref().unwrap_or(""), s.source.code())).collect();
@@ -293,8 +294,8 @@ fn a_description_has_the_source_and_the_synonyms() {
 #[test]
 fn the_chain_behind_a_value_is_kafkas() {
     let broker = Arc::new(broker_with(&[("log.retention.hours", "100"), ("log.roll.ms", "3600000")]));
-    let topic = Values::topic("t", broker.clone(), [("segment.ms", "5000")]).unwrap();
-    let shown = |values: &Values, name: &str| {
+    let topic = ConfigValues::topic("t", broker.clone(), [("segment.ms", "5000")]).unwrap();
+    let shown = |values: &ConfigValues, name: &str| {
         let described = values.describe(name).unwrap();
         let chain: Vec<_> = described
             .synonyms
@@ -320,7 +321,7 @@ fn the_chain_behind_a_value_is_kafkas() {
 
 #[test]
 fn a_key_that_needs_a_restart_does_not_change_while_the_broker_runs() {
-    let error = broker_with(&[]).with_dynamic(Source::DynamicBroker, [("num.partitions", "3")]).unwrap_err();
+    let error = broker_with(&[]).with_dynamic(ConfigSource::DynamicBroker, [("num.partitions", "3")]).unwrap_err();
     assert_eq!(
         error.to_string(),
         "num.partitions for the broker cannot change while the broker is running: set it in the properties file and \
@@ -333,15 +334,15 @@ fn a_key_that_needs_a_restart_does_not_change_while_the_broker_runs() {
 #[test]
 fn a_key_that_only_counts_while_running_is_described_only_if_set() {
     let key = broker::LEADER_REPLICATION_THROTTLED_RATE;
-    let (alone, notices) = Values::broker([(key.name(), "5")]).unwrap();
+    let (alone, notices) = ConfigValues::broker([(key.name(), "5")]).unwrap();
     assert!(notices[0].starts_with("leader.replication.throttled.rate for the broker has no effect in its properties"));
     assert_eq!(alone.get(key), i64::MAX);
-    let shown = |values: &Values| {
+    let shown = |values: &ConfigValues| {
         values.describe(key.name()).map(|described| (described.value, described.source, described.synonyms.len()))
     };
     assert_eq!(shown(&broker_with(&[])), None);
-    assert_eq!(shown(&alone), Some((Some("5".to_owned()), Source::StaticBroker, 1)));
-    for source in [Source::DynamicDefaultBroker, Source::DynamicBroker] {
+    assert_eq!(shown(&alone), Some((Some("5".to_owned()), ConfigSource::StaticBroker, 1)));
+    for source in [ConfigSource::DynamicDefaultBroker, ConfigSource::DynamicBroker] {
         let set = alone.with_dynamic(source, [(key.name(), "7")]).unwrap();
         assert_eq!((set.get(key), shown(&set)), (7, Some((Some("7".to_owned()), source, 2))));
     }
@@ -349,17 +350,17 @@ fn a_key_that_only_counts_while_running_is_described_only_if_set() {
 
 #[test]
 fn a_list_is_appended_to_and_subtracted_from() {
-    let (owner, current) = (Owner::topic("t"), topic_with(&[]).unwrap());
+    let (owner, current) = (ConfigOwner::topic("t"), topic_with(&[]).unwrap());
     let mut given = BTreeMap::new();
     let mut change = |name: &str, change| apply(&owner, &mut given, &current, name, change).map(|()| given.clone());
     let policy = |given: &BTreeMap<String, String>| given["cleanup.policy"].clone();
-    assert_eq!(policy(&change("cleanup.policy", Alteration::Append("compact".into())).unwrap()), "delete,compact");
-    assert_eq!(policy(&change("cleanup.policy", Alteration::Subtract("delete".into())).unwrap()), "compact");
-    assert!(change("cleanup.policy", Alteration::Delete).unwrap().is_empty());
+    assert_eq!(policy(&change("cleanup.policy", AlterConfigOp::Append("compact".into())).unwrap()), "delete,compact");
+    assert_eq!(policy(&change("cleanup.policy", AlterConfigOp::Subtract("delete".into())).unwrap()), "compact");
+    assert!(change("cleanup.policy", AlterConfigOp::Delete).unwrap().is_empty());
     // Kafka's tools delete all keys that they may have set, whether they are known or not.
-    assert!(change("no.such.key", Alteration::Delete).unwrap().is_empty());
-    assert!(change("no.such.key", Alteration::Append("1".into())).is_err());
-    let error = change("retention.ms", Alteration::Append("1".into())).unwrap_err();
+    assert!(change("no.such.key", AlterConfigOp::Delete).unwrap().is_empty());
+    assert!(change("no.such.key", AlterConfigOp::Append("1".into())).is_err());
+    let error = change("retention.ms", AlterConfigOp::Append("1".into())).unwrap_err();
     assert!(error.to_string().contains("is not a list"));
 }
 
@@ -367,7 +368,7 @@ fn a_list_is_appended_to_and_subtracted_from() {
 fn a_producers_keys_agree_as_in_kafka() {
     let producer = |pairs: &[(&str, &str)]| {
         let pairs = pairs.iter().copied().chain([("bootstrap.servers", "a:1")]);
-        Values::client(Scope::Producer, pairs).map(|(values, _)| values).map_err(|error| error.to_string())
+        ConfigValues::client(ConfigScope::Producer, pairs).map(|(values, _)| values).map_err(|error| error.to_string())
     };
     assert!(rules::idempotence(&producer(&[]).unwrap()));
     assert!(!rules::idempotence(&producer(&[("acks", "1")]).unwrap()));
@@ -375,15 +376,15 @@ fn a_producers_keys_agree_as_in_kafka() {
     assert!(producer(&[("max.in.flight.requests.per.connection", "6")]).unwrap_err().contains("at most 5"));
     assert!(producer(&[("delivery.timeout.ms", "10")]).unwrap_err().contains("must be at least linger.ms"));
     assert_eq!(rules::delivery_timeout_ms(&producer(&[("request.timeout.ms", "300000")]).unwrap()), 300_005);
-    let missing = Values::client(Scope::Consumer, [("group.id", "g")]).unwrap_err();
+    let missing = ConfigValues::client(ConfigScope::Consumer, [("group.id", "g")]).unwrap_err();
     assert_eq!(missing.to_string(), "bootstrap.servers for the consumer is required but not set");
 }
 
 #[test]
 fn the_docs_have_a_row_for_each_key() {
-    let page = docs::markdown(Scope::Topic);
+    let page = docs::markdown(ConfigScope::Topic);
     let others = docs::without_effect();
-    for def in all(Scope::Topic) {
+    for def in all(ConfigScope::Topic) {
         let row = format!("| `{}` |", def.name);
         assert_ne!(page.contains(&row), others.contains(&row), "{row} is in one of both tables");
     }
@@ -403,12 +404,12 @@ fn passwords_are_not_formatted() {
         ("listener.name.outside.plain.sasl.jaas.config", jaas),
     ];
     let values = broker_with(&pairs);
-    let topic = Values::topic("t", Arc::new(values.clone()), [("retention.ms", "5")]).unwrap();
+    let topic = ConfigValues::topic("t", Arc::new(values.clone()), [("retention.ms", "5")]).unwrap();
     for text in [format!("{values:?}"), format!("{topic:#?}")] {
         assert!(text.contains("num.partitions=4711") && text.contains("ssl.keystore.password=***"), "{text}");
         assert!(!text.contains("hush"), "{text}");
     }
-    assert_eq!(shown(Scope::Broker, "vendor.secret", "hush"), "***");
+    assert_eq!(shown(ConfigScope::Broker, "vendor.secret", "hush"), "***");
 }
 
 #[test]

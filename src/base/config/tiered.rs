@@ -1,14 +1,14 @@
 //! The rules for topics with tiered storage, and their limits for the part on the brokers' disks.
 
-pub use super::origin::{Origin, Undone};
-use super::values::Values;
+pub use super::origin::{RolledBackRecords, TopicOrigin};
+use super::values::ConfigValues;
 use super::{broker, topic};
 
 /// The value of `local.retention.*` that means the value of `retention.*`.
 const AS_RETENTION: i64 = -2;
 
 /// Returns the limits of the local part in bytes and in milliseconds; -1 for no limit.
-pub fn local_retention(values: &Values) -> (i64, i64) {
+pub fn local_retention(values: &ConfigValues) -> (i64, i64) {
     let or = |local: i64, total: i64| if local == AS_RETENTION { total } else { local };
     (
         or(values.get(topic::LOCAL_RETENTION_BYTES), values.get(topic::RETENTION_BYTES)),
@@ -21,7 +21,7 @@ pub fn local_retention(values: &Values) -> (i64, i64) {
 ///
 /// # Errors
 /// A sentence for a value of `remote.log.restore.from` that `topics restore` does not set for this topic.
-pub fn check_new_origin(name: &str, origin: &Origin) -> Result<(), String> {
+pub fn check_new_origin(name: &str, origin: &TopicOrigin) -> Result<(), String> {
     // The folder ends with a hyphen and the 22 characters of a topic id.
     let named = origin.folder.rsplit('/').next().and_then(|last| last.get(..last.len().checked_sub(23)?));
     if origin.ends.is_none() || named == Some(name) && !origin.is_fork && !origin.is_complete {
@@ -38,7 +38,7 @@ pub fn check_new_origin(name: &str, origin: &Origin) -> Result<(), String> {
 ///
 /// # Errors
 /// A sentence for a topic that gets another origin, or is no longer tiered although its records in the store are to be kept.
-pub fn check_change(before: &Values, after: &Values) -> Result<(), String> {
+pub fn check_change(before: &ConfigValues, after: &ConfigValues) -> Result<(), String> {
     let origin = after.get(topic::REMOTE_LOG_RESTORE_FROM);
     if origin.is_some() && origin != before.get(topic::REMOTE_LOG_RESTORE_FROM) {
         return Err(
@@ -55,14 +55,14 @@ pub fn check_change(before: &Values, after: &Values) -> Result<(), String> {
 }
 
 /// Returns the violated rule of a tiered topic.
-pub(super) fn rules(values: &Values) -> Option<String> {
+pub(super) fn rules(values: &ConfigValues) -> Option<String> {
     if values.base().is_some_and(|broker| !broker.get(broker::REMOTE_LOG_STORAGE_SYSTEM_ENABLE)) {
         return Some(
             "remote.storage.enable is true: the brokers need remote.log.storage.system.enable=true and object.store.url"
                 .to_owned(),
         );
     }
-    if let Some(text) = values.get(topic::REMOTE_LOG_RESTORE_FROM).filter(|text| Origin::parse(text).is_none()) {
+    if let Some(text) = values.get(topic::REMOTE_LOG_RESTORE_FROM).filter(|text| TopicOrigin::parse(text).is_none()) {
         return Some(format!(
             "remote.log.restore.from is {text}: it must be the value that a fork or a restore has set"
         ));

@@ -1,10 +1,10 @@
 //! A topic's keys: the 36 that Kafka 4.4 documents, with Kafka's names, and those of Iceberg tables.
 
-use Range::{Any, AtLeast, Between, Fraction, OneOf, SpecialOrAtLeast, SpecialOrBetween, ThrottledReplicas};
-use Support::{Honoured, NotYet};
+use SupportLevel::{Honoured, NotYet};
+use ValidRange::{Any, AtLeast, Between, Fraction, OneOf, SpecialOrAtLeast, SpecialOrBetween, ThrottledReplicas};
 
 use super::broker as b;
-use super::key::{Range, Support, Synonym, keys};
+use super::key::{SupportLevel, Synonym, ValidRange, keys};
 use super::value::{Bool, Bytes, DAY, Double, GIB, HOUR, Int, KIB, List, LongBytes, MIB, MINUTE, Ms, Text};
 
 const fn from(name: &'static str) -> Synonym {

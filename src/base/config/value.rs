@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use super::key::{ConfigType, KeyDef, Range, Unit};
+use super::key::{ConfigType, KeyDef, Unit, ValidRange};
 
 /// 1,024 bytes.
 pub(crate) const KIB: i64 = 1 << 10;
@@ -24,7 +24,7 @@ pub(crate) const DAY: i64 = 24 * HOUR;
 
 /// A default in a table.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Literal {
+pub enum DefaultValue {
     /// Not set.
     Null,
     /// There is no default, so the key must be set.
@@ -39,25 +39,25 @@ pub enum Literal {
     Text(&'static str),
 }
 
-impl Literal {
+impl DefaultValue {
     /// Returns the default as text; `None` for null and for a key without a default.
     pub fn text(&self) -> Option<String> {
         match self {
-            Literal::Null | Literal::Required => None,
-            Literal::Bool(value) => Some(value.to_string()),
-            Literal::Long(value) => Some(value.to_string()),
-            Literal::Double(value) => Some(java_double(*value)),
-            Literal::Text(value) => Some((*value).to_owned()),
+            DefaultValue::Null | DefaultValue::Required => None,
+            DefaultValue::Bool(value) => Some(value.to_string()),
+            DefaultValue::Long(value) => Some(value.to_string()),
+            DefaultValue::Double(value) => Some(java_double(*value)),
+            DefaultValue::Text(value) => Some((*value).to_owned()),
         }
     }
 
     fn value(&self) -> Value {
         match self {
-            Literal::Null | Literal::Required => Value::Null,
-            Literal::Bool(value) => Value::Bool(*value),
-            Literal::Long(value) => Value::Long(*value),
-            Literal::Double(value) => Value::Double(*value),
-            Literal::Text(value) => Value::Text((*value).to_owned()),
+            DefaultValue::Null | DefaultValue::Required => Value::Null,
+            DefaultValue::Bool(value) => Value::Bool(*value),
+            DefaultValue::Long(value) => Value::Long(*value),
+            DefaultValue::Double(value) => Value::Double(*value),
+            DefaultValue::Text(value) => Value::Text((*value).to_owned()),
         }
     }
 }
@@ -91,7 +91,7 @@ pub enum Value {
 }
 
 /// The type of a key's value, in Kafka's table and in Rust.
-pub trait Kind {
+pub trait ValueType {
     /// Kafka's type.
     const TYPE: ConfigType;
     /// The unit of a number.
@@ -110,12 +110,12 @@ macro_rules! kinds {
 
         impl $kind {
             /// Creates a default of this kind.
-            pub const fn literal(value: $literal) -> Literal {
-                Literal::$variant(value)
+            pub const fn literal(value: $literal) -> DefaultValue {
+                DefaultValue::$variant(value)
             }
         }
 
-        impl Kind for $kind {
+        impl ValueType for $kind {
             const TYPE: ConfigType = ConfigType::$config_type;
             const UNIT: Unit = Unit::$unit;
             type Output = $rust;
@@ -176,7 +176,7 @@ kinds! {
     Password: Password Count, String, literal &'static str => Text, |text: &String| owned(text);
 }
 
-impl<K: Kind> Kind for Option<K> {
+impl<K: ValueType> ValueType for Option<K> {
     const TYPE: ConfigType = K::TYPE;
     const UNIT: Unit = K::UNIT;
     type Output = Option<K::Output>;
@@ -232,7 +232,7 @@ fn whole(text: &str, least: i64, most: i64, def: &KeyDef) -> Result<Value, Strin
                 Unit::Millis => " of milliseconds",
             };
             Err(match def.range {
-                Range::Any => format!("it must be a whole number{unit}, from {least} to {most}"),
+                ValidRange::Any => format!("it must be a whole number{unit}, from {least} to {most}"),
                 range => format!(
                     "it must be a whole number{unit}: {}, and at most {most}",
                     range.text(def.unit, def.config_type)
@@ -242,30 +242,32 @@ fn whole(text: &str, least: i64, most: i64, def: &KeyDef) -> Result<Value, Strin
     }
 }
 
-impl Range {
+impl ValidRange {
     /// Returns whether a value of this type is in the range.
     pub fn holds(&self, value: &Value, config_type: ConfigType) -> bool {
         match (self, value) {
-            (Range::Any, _) | (_, Value::Null) => true,
-            (Range::AtLeast(least), Value::Long(number)) => number >= least,
-            (Range::Between(least, most), Value::Long(number)) => (least..=most).contains(&number),
-            (Range::SpecialOrAtLeast(special, _, least), Value::Long(number)) => number == special || number >= least,
-            (Range::SpecialOrBetween(special, _, least, most), Value::Long(number)) => {
+            (ValidRange::Any, _) | (_, Value::Null) => true,
+            (ValidRange::AtLeast(least), Value::Long(number)) => number >= least,
+            (ValidRange::Between(least, most), Value::Long(number)) => (least..=most).contains(&number),
+            (ValidRange::SpecialOrAtLeast(special, _, least), Value::Long(number)) => {
+                number == special || number >= least
+            }
+            (ValidRange::SpecialOrBetween(special, _, least, most), Value::Long(number)) => {
                 number == special || (least..=most).contains(&number)
             }
-            (Range::Fraction(least, most), Value::Double(number)) => (least..=most).contains(&number),
-            (Range::OneOf(words), Value::Text(text)) if config_type == ConfigType::List => {
+            (ValidRange::Fraction(least, most), Value::Double(number)) => (least..=most).contains(&number),
+            (ValidRange::OneOf(words), Value::Text(text)) if config_type == ConfigType::List => {
                 split_list(text).iter().all(|word| words.contains(&word.as_str()))
             }
-            (Range::OneOf(words), Value::Text(text)) => words.contains(&text.as_str()),
-            (Range::OneOfIgnoringCase(words), Value::Text(text)) => {
+            (ValidRange::OneOf(words), Value::Text(text)) => words.contains(&text.as_str()),
+            (ValidRange::OneOfIgnoringCase(words), Value::Text(text)) => {
                 words.iter().any(|word| word.eq_ignore_ascii_case(text))
             }
-            (Range::OneOfOrPrefix(words, prefix), Value::Text(text)) => {
+            (ValidRange::OneOfOrPrefix(words, prefix), Value::Text(text)) => {
                 words.contains(&text.as_str()) || text.starts_with(prefix)
             }
-            (Range::NonEmpty, Value::Text(text)) => !text.is_empty(),
-            (Range::ThrottledReplicas, Value::Text(text)) => throttled_replicas(text),
+            (ValidRange::NonEmpty, Value::Text(text)) => !text.is_empty(),
+            (ValidRange::ThrottledReplicas, Value::Text(text)) => throttled_replicas(text),
             _ => false,
         }
     }
@@ -278,27 +280,27 @@ impl Range {
         };
         let unit = match unit {
             Unit::Count => "",
-            Unit::Bytes if matches!(self, Range::AtLeast(1) | Range::SpecialOrAtLeast(_, _, 1)) => " byte",
+            Unit::Bytes if matches!(self, ValidRange::AtLeast(1) | ValidRange::SpecialOrAtLeast(_, _, 1)) => " byte",
             Unit::Bytes => " bytes",
             Unit::Millis => " ms",
         };
         match self {
-            Range::Any => "anything".to_owned(),
-            Range::AtLeast(least) => format!("at least {least}{unit}"),
-            Range::Between(least, most) => format!("from {least} to {most}{unit}"),
-            Range::SpecialOrAtLeast(special, meaning, least) => {
+            ValidRange::Any => "anything".to_owned(),
+            ValidRange::AtLeast(least) => format!("at least {least}{unit}"),
+            ValidRange::Between(least, most) => format!("from {least} to {most}{unit}"),
+            ValidRange::SpecialOrAtLeast(special, meaning, least) => {
                 format!("{special} ({meaning}) or at least {least}{unit}")
             }
-            Range::SpecialOrBetween(special, meaning, least, most) => {
+            ValidRange::SpecialOrBetween(special, meaning, least, most) => {
                 format!("{special} ({meaning}) or from {least} to {most}{unit}")
             }
-            Range::Fraction(least, most) => format!("from {least} to {most}"),
-            Range::OneOf(list) if config_type == ConfigType::List => format!("one or more of {}", words(list)),
-            Range::OneOf(list) => format!("one of {}", words(list)),
-            Range::OneOfIgnoringCase(list) => format!("one of {} (case-insensitive)", words(list)),
-            Range::OneOfOrPrefix(list, prefix) => format!("one of {}, or {prefix}...", words(list)),
-            Range::NonEmpty => "not empty".to_owned(),
-            Range::ThrottledReplicas => "* or a list of partition:broker".to_owned(),
+            ValidRange::Fraction(least, most) => format!("from {least} to {most}"),
+            ValidRange::OneOf(list) if config_type == ConfigType::List => format!("one or more of {}", words(list)),
+            ValidRange::OneOf(list) => format!("one of {}", words(list)),
+            ValidRange::OneOfIgnoringCase(list) => format!("one of {} (case-insensitive)", words(list)),
+            ValidRange::OneOfOrPrefix(list, prefix) => format!("one of {}, or {prefix}...", words(list)),
+            ValidRange::NonEmpty => "not empty".to_owned(),
+            ValidRange::ThrottledReplicas => "* or a list of partition:broker".to_owned(),
         }
     }
 }

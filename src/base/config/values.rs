@@ -3,23 +3,23 @@
 //! A broker's layers are, in order of precedence: the dynamic configs of this broker, the dynamic configs of all
 //! brokers, and the static ones (its properties file). A topic or group has one layer over its broker's configuration. A
 //! key of it that is not set gets the value of its synonyms there (`retention.ms`: `log.retention.ms`,
-//! `log.retention.minutes`, `log.retention.hours`). A [`Values`] is immutable, and an update creates a new one.
+//! `log.retention.minutes`, `log.retention.hours`). A [`ConfigValues`] is immutable, and an update creates a new one.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use super::adopt::{Adopted, Origin, adopt};
-use super::error::{ConfigError, Owner};
-use super::key::{ConfigType, Key, KeyDef, Scope, Support, Update};
-use super::of_listener::{self, OfListeners, find_prefixed, is_of_listener};
-use super::value::{Kind, Value};
+use super::adopt::{NormalizedSettings, SettingOrigin, adopt};
+use super::error::{ConfigError, ConfigOwner};
+use super::key::{ConfigScope, ConfigType, Key, KeyDef, SupportLevel, UpdateMode};
+use super::of_listener::{self, ListenerOverrides, find_prefixed, is_of_listener};
+use super::value::{Value, ValueType};
 use super::{all, bucket, find, is_foreign, is_internal, nearest, rules};
 
 /// The source of a value, with its code in DescribeConfigs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Source {
+pub enum ConfigSource {
     /// Set on the topic (DYNAMIC_TOPIC_CONFIG).
     DynamicTopic = 1,
     /// Set dynamically on this broker (DYNAMIC_BROKER_CONFIG).
@@ -38,37 +38,37 @@ pub enum Source {
     Client = 0,
 }
 
-impl Source {
+impl ConfigSource {
     /// Returns the code in a DescribeConfigs response.
     pub fn code(self) -> i8 {
         self as i8
     }
 }
 
-pub(super) type Layer = BTreeMap<&'static str, Value>;
+pub(super) type ConfigLayer = BTreeMap<&'static str, Value>;
 
 /// A checked configuration of one broker, topic or client.
 #[derive(Clone)]
-pub struct Values {
-    owner: Owner,
+pub struct ConfigValues {
+    owner: ConfigOwner,
     /// The layers in order of precedence.
-    layers: Vec<(Source, Layer)>,
+    layers: Vec<(ConfigSource, ConfigLayer)>,
     /// Dynamic broker configs for plug-ins, with their sources. Their values are never shown.
-    foreign: BTreeMap<String, Source>,
+    foreign: BTreeMap<String, ConfigSource>,
     /// The keys of single listeners.
-    of_listeners: OfListeners,
+    of_listeners: ListenerOverrides,
     /// The broker's configuration, below that of a topic or group.
-    base: Option<Arc<Values>>,
+    base: Option<Arc<ConfigValues>>,
 }
 
-impl fmt::Debug for Values {
+impl fmt::Debug for ConfigValues {
     /// Formats the given values without passwords, because log messages may contain them.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let pair = |name: &str, value: &Value| match value.text() {
             Some(text) => format!("{name}={}", shown(self.owner.scope, name, &text)),
             None => format!("{name} is not set"),
         };
-        let layer = |(source, layer): &(Source, Layer)| {
+        let layer = |(source, layer): &(ConfigSource, ConfigLayer)| {
             (*source, layer.iter().map(|(name, value)| pair(name, value)).collect::<Vec<_>>())
         };
         let of_listeners = self.of_listeners.iter().map(|((name, _), value)| pair(name, value));
@@ -84,13 +84,13 @@ impl fmt::Debug for Values {
 
 /// A key for the response of DescribeConfigs.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Described {
+pub struct DescribedConfig {
     /// The key.
     pub def: &'static KeyDef,
     /// Its value; `None` if it is null or a password.
     pub value: Option<String>,
     /// The source of the value.
-    pub source: Source,
+    pub source: ConfigSource,
     /// Whether it cannot change while the broker runs.
     pub read_only: bool,
     /// All values that were set or could apply, in order of precedence.
@@ -105,96 +105,100 @@ pub struct DescribedSynonym {
     /// Its value there; `None` if it is null or a password.
     pub value: Option<String>,
     /// The source of that value.
-    pub source: Source,
+    pub source: ConfigSource,
 }
 
 /// The reason why an accepted value has no effect, as a sentence for the user.
-pub(crate) type Notice = String;
+pub(crate) type ConfigWarning = String;
 
-impl Values {
+impl ConfigValues {
     /// Creates a broker's static configuration. Also returns notices for the user.
-    pub fn broker<P, K, V>(pairs: P) -> Result<(Values, Vec<Notice>), ConfigError>
+    pub fn broker<P, K, V>(pairs: P) -> Result<(ConfigValues, Vec<ConfigWarning>), ConfigError>
     where
         P: IntoIterator<Item = (K, V)>,
         K: AsRef<str>,
         V: AsRef<str>,
     {
-        Values::alone(Scope::Broker, Source::StaticBroker, pairs)
+        ConfigValues::alone(ConfigScope::Broker, ConfigSource::StaticBroker, pairs)
     }
 
-    /// Creates the configuration of a client of this scope ([`Scope::Producer`], [`Scope::Consumer`],
-    /// [`Scope::Admin`]). The names may be those of any client: see [`super::adopt`].
-    pub fn client<P, K, V>(scope: Scope, pairs: P) -> Result<(Values, Vec<Notice>), ConfigError>
+    /// Creates the configuration of a client of this scope ([`ConfigScope::Producer`], [`ConfigScope::Consumer`],
+    /// [`ConfigScope::Admin`]). The names may be those of any client: see [`super::adopt`].
+    pub fn client<P, K, V>(scope: ConfigScope, pairs: P) -> Result<(ConfigValues, Vec<ConfigWarning>), ConfigError>
     where
         P: IntoIterator<Item = (K, V)>,
         K: AsRef<str>,
         V: AsRef<str>,
     {
-        let Adopted { pairs, mut notices, .. } = adopt(scope, Origin::Own, pairs)?;
-        let (values, others) = Values::alone(scope, Source::Client, pairs)?;
+        let NormalizedSettings { pairs, mut notices, .. } = adopt(scope, SettingOrigin::Own, pairs)?;
+        let (values, others) = ConfigValues::alone(scope, ConfigSource::Client, pairs)?;
         notices.extend(others);
         notices.extend(rules::unused_security(&values));
         Ok((values, notices))
     }
 
     /// Creates a topic's configuration over its broker's.
-    pub fn topic<P, K, V>(name: &str, broker: Arc<Values>, pairs: P) -> Result<Values, ConfigError>
+    pub fn topic<P, K, V>(name: &str, broker: Arc<ConfigValues>, pairs: P) -> Result<ConfigValues, ConfigError>
     where
         P: IntoIterator<Item = (K, V)>,
         K: AsRef<str>,
         V: AsRef<str>,
     {
-        let owner = Owner::topic(name);
+        let owner = ConfigOwner::topic(name);
         let (layer, _) = check_layer(&owner, pairs)?;
-        let values = Values::over(owner, broker, layer);
+        let values = ConfigValues::over(owner, broker, layer);
         rules::check(&values)?;
         Ok(values)
     }
 
     /// Creates the configuration of a topic, group or subscription from a layer over the broker's, without checking the rules between
     /// keys.
-    pub(super) fn over(owner: Owner, broker: Arc<Values>, layer: Layer) -> Values {
+    pub(super) fn over(owner: ConfigOwner, broker: Arc<ConfigValues>, layer: ConfigLayer) -> ConfigValues {
         let source = match owner.scope {
-            Scope::Group => Source::DynamicGroup,
-            Scope::ClientMetrics => Source::ClientMetrics,
-            _ => Source::DynamicTopic,
+            ConfigScope::Group => ConfigSource::DynamicGroup,
+            ConfigScope::ClientMetrics => ConfigSource::ClientMetrics,
+            _ => ConfigSource::DynamicTopic,
         };
         let (layers, base) = (vec![(source, layer)], Some(broker));
-        Values { owner, layers, foreign: BTreeMap::new(), of_listeners: OfListeners::new(), base }
+        ConfigValues { owner, layers, foreign: BTreeMap::new(), of_listeners: ListenerOverrides::new(), base }
     }
 
-    fn alone<P, K, V>(scope: Scope, source: Source, pairs: P) -> Result<(Values, Vec<Notice>), ConfigError>
+    fn alone<P, K, V>(
+        scope: ConfigScope,
+        source: ConfigSource,
+        pairs: P,
+    ) -> Result<(ConfigValues, Vec<ConfigWarning>), ConfigError>
     where
         P: IntoIterator<Item = (K, V)>,
         K: AsRef<str>,
         V: AsRef<str>,
     {
-        let owner = Owner::new(scope, "");
+        let owner = ConfigOwner::new(scope, "");
         let (prefixed, pairs): (Vec<_>, Vec<_>) =
             pairs.into_iter().partition(|(name, _)| is_of_listener(scope, name.as_ref()));
-        let mut of_listeners = OfListeners::new();
+        let mut of_listeners = ListenerOverrides::new();
         for (name, text) in prefixed {
             of_listener::add(&mut of_listeners, &owner, source, (name.as_ref(), text.as_ref()))?;
         }
         let (mut layer, notices) = check_layer(&owner, pairs)?;
-        if scope == Scope::Broker {
+        if scope == ConfigScope::Broker {
             rules::name_node(&mut layer);
         }
         let layers = vec![(source, layer)];
-        let mut values = Values { owner, layers, foreign: BTreeMap::new(), of_listeners, base: None };
-        if scope == Scope::Broker
+        let mut values = ConfigValues { owner, layers, foreign: BTreeMap::new(), of_listeners, base: None };
+        if scope == ConfigScope::Broker
             && let Some(url) = bucket::url(&values)
         {
-            values.layers.push((Source::Default, bucket::defaults(&url)));
+            values.layers.push((ConfigSource::Default, bucket::defaults(&url)));
         }
         rules::check(&values)?;
         Ok((values, notices))
     }
 
-    /// Returns a copy with new dynamic configs, either of this broker ([`Source::DynamicBroker`]) or of all brokers
-    /// ([`Source::DynamicDefaultBroker`]). Fails for a key that needs a restart. Keys that Kafka does not define are
+    /// Returns a copy with new dynamic configs, either of this broker ([`ConfigSource::DynamicBroker`]) or of all brokers
+    /// ([`ConfigSource::DynamicDefaultBroker`]). Fails for a key that needs a restart. Keys that Kafka does not define are
     /// stored for plug-ins, as in Kafka.
-    pub fn with_dynamic<P, K, V>(&self, source: Source, pairs: P) -> Result<Values, ConfigError>
+    pub fn with_dynamic<P, K, V>(&self, source: ConfigSource, pairs: P) -> Result<ConfigValues, ConfigError>
     where
         P: IntoIterator<Item = (K, V)>,
         K: AsRef<str>,
@@ -213,10 +217,10 @@ impl Values {
         for name in layer.keys() {
             let def = find(self.owner.scope, name);
             let fits = |def: &KeyDef| match source {
-                Source::DynamicBroker => def.update != Update::ReadOnly,
-                _ => matches!(def.update, Update::ClusterWide | Update::OnlyWhileRunning),
+                ConfigSource::DynamicBroker => def.update != UpdateMode::ReadOnly,
+                _ => matches!(def.update, UpdateMode::ClusterWide | UpdateMode::OnlyWhileRunning),
             };
-            if def.is_some_and(|def| def.update == Update::PerListener) {
+            if def.is_some_and(|def| def.update == UpdateMode::PerListener) {
                 let sentence = format!(
                     "{name} cannot change for all listeners while the broker is running: set \
                      listener.name.<listener>.{name}"
@@ -227,7 +231,7 @@ impl Values {
                 return Err(ConfigError::ReadOnly { owner: self.owner.clone(), key: def.name });
             }
         }
-        let mut values = Values { of_listeners, ..self.clone() };
+        let mut values = ConfigValues { of_listeners, ..self.clone() };
         values.layers.retain(|(known, _)| *known != source);
         values.layers.push((source, layer));
         values.layers.sort_by_key(|(source, _)| *source);
@@ -241,15 +245,16 @@ impl Values {
     }
 
     /// Returns the value of a key of this scope.
-    pub fn get<K: Kind>(&self, key: Key<K>) -> K::Output {
+    pub fn get<K: ValueType>(&self, key: Key<K>) -> K::Output {
         let def = key.def();
         debug_assert!(
-            def.scope == self.owner.scope || def.scope == Scope::Client,
+            def.scope == self.owner.scope || def.scope == ConfigScope::Client,
             "{} is not of {}",
             def.name,
             self.owner
         );
-        let counts = |source: &Source| def.update != Update::OnlyWhileRunning || *source != Source::StaticBroker;
+        let counts =
+            |source: &ConfigSource| def.update != UpdateMode::OnlyWhileRunning || *source != ConfigSource::StaticBroker;
         let read = match self.set(def.name).filter(|(_, source)| counts(source)) {
             Some((value, _)) => K::read(value),
             None => K::read(&self.inherited(def).unwrap_or_else(|| def.default_value())),
@@ -259,51 +264,51 @@ impl Values {
     }
 
     /// Returns the value of the key that has this name in this scope. The type and the default must be the same.
-    pub(super) fn get_named<K: Kind>(&self, key: Key<K>) -> K::Output {
+    pub(super) fn get_named<K: ValueType>(&self, key: Key<K>) -> K::Output {
         let set = self.set(key.name()).map(|(value, _)| value.clone());
         let value = set.unwrap_or_else(|| key.def().default_value());
         K::read(&value).unwrap_or_else(|| unreachable!("{} holds a value of another type", key.name()))
     }
 
     /// Returns the value of a key that is set for a listener; `prefix` ends with a dot.
-    pub(super) fn get_prefixed<K: Kind>(&self, prefix: &str, key: Key<K>) -> Option<K::Output> {
-        let mut name = (format!("{prefix}{}", key.name()), Source::DynamicBroker);
+    pub(super) fn get_prefixed<K: ValueType>(&self, prefix: &str, key: Key<K>) -> Option<K::Output> {
+        let mut name = (format!("{prefix}{}", key.name()), ConfigSource::DynamicBroker);
         let value = self.of_listeners.get(&name).or_else(|| {
-            name.1 = Source::StaticBroker;
+            name.1 = ConfigSource::StaticBroker;
             self.of_listeners.get(&name)
         });
         K::read(value?)
     }
 
     /// Returns whether a key was set explicitly.
-    pub fn is_set<K: Kind>(&self, key: Key<K>) -> bool {
+    pub fn is_set<K: ValueType>(&self, key: Key<K>) -> bool {
         self.set(key.name()).is_some()
     }
 
     /// Returns the broker's configuration, if this is that of a topic or group.
-    pub(super) fn base(&self) -> Option<&Values> {
+    pub(super) fn base(&self) -> Option<&ConfigValues> {
         self.base.as_deref()
     }
 
     /// Returns the owner of the configuration.
-    pub fn owner(&self) -> &Owner {
+    pub fn owner(&self) -> &ConfigOwner {
         &self.owner
     }
 
     /// Returns the given values of a layer as normalized text.
-    pub fn given(&self, source: Source) -> impl Iterator<Item = (&'static str, String)> {
+    pub fn given(&self, source: ConfigSource) -> impl Iterator<Item = (&'static str, String)> {
         let layer = self.layers.iter().find(|(known, _)| *known == source);
         layer.into_iter().flat_map(|(_, layer)| layer).filter_map(|(name, value)| Some((*name, value.text()?)))
     }
 
     /// Returns one key with its source and synonyms; `None` also for a dynamic-only key that is not set.
-    pub fn describe(&self, name: &str) -> Option<Described> {
+    pub fn describe(&self, name: &str) -> Option<DescribedConfig> {
         let def = find(self.owner.scope, name)?;
         let synonyms = self.chain(def);
-        if def.update == Update::OnlyWhileRunning && synonyms.is_empty() {
+        if def.update == UpdateMode::OnlyWhileRunning && synonyms.is_empty() {
             return None;
         }
-        let source = synonyms.first().map_or(Source::Default, |synonym| synonym.source);
+        let source = synonyms.first().map_or(ConfigSource::Default, |synonym| synonym.source);
         let value = match self.set(def.name) {
             Some((value, _)) => value.text(),
             None => self.inherited(def).unwrap_or_else(|| def.default_value()).text(),
@@ -312,31 +317,31 @@ impl Values {
         // Tools that copy the configs of a topic leave out those that are read-only.
         let is_own = def.name == super::topic::REMOTE_LOG_RESTORE_FROM.name() || super::mirror::is_own_key(def.name);
         let read_only = def.is_read_only() || is_own;
-        Some(Described { def, value, source, read_only, synonyms })
+        Some(DescribedConfig { def, value, source, read_only, synonyms })
     }
 
     /// Returns all keys that DescribeConfigs lists, sorted by name. The values of passwords are left out.
-    pub fn describe_all(&self) -> Vec<Described> {
+    pub fn describe_all(&self) -> Vec<DescribedConfig> {
         let mut names: Vec<_> = all(self.owner.scope).map(|def| def.name).collect();
         names.sort_unstable();
         names.into_iter().filter_map(|name| self.describe(name)).collect()
     }
 
     /// Returns the reason for each dynamic config that has no effect.
-    pub fn without_effect(&self) -> impl Iterator<Item = Notice> + '_ {
-        let dynamic = self.layers.iter().filter(|(source, _)| *source != Source::StaticBroker);
+    pub fn without_effect(&self) -> impl Iterator<Item = ConfigWarning> + '_ {
+        let dynamic = self.layers.iter().filter(|(source, _)| *source != ConfigSource::StaticBroker);
         dynamic.flat_map(|(_, layer)| layer).filter_map(|(name, value)| {
             let def = find(self.owner.scope, name)?;
             match def.support {
-                Support::NoEffect(why) if *value != def.default_value() => Some(no_effect(&self.owner, def, why)),
+                SupportLevel::NoEffect(why) if *value != def.default_value() => Some(no_effect(&self.owner, def, why)),
                 _ => None,
             }
         })
     }
 
     /// Returns the keys that are set for single listeners, each with its whole name.
-    pub fn of_listeners(&self) -> Vec<(String, Described)> {
-        let mut described: Vec<(String, Described)> = Vec::new();
+    pub fn of_listeners(&self) -> Vec<(String, DescribedConfig)> {
+        let mut described: Vec<(String, DescribedConfig)> = Vec::new();
         for ((name, source), value) in &self.of_listeners {
             let Some((_, def)) = find_prefixed(self.owner.scope, name) else { continue };
             let value = value.text().filter(|_| !def.is_sensitive());
@@ -345,8 +350,10 @@ impl Values {
                 Some((_, known)) => known.synonyms.insert(1, synonym),
                 None => {
                     let synonyms = std::iter::once(synonym).chain(self.chain(def)).collect();
-                    described
-                        .push((name.clone(), Described { def, value, source: *source, read_only: true, synonyms }));
+                    described.push((
+                        name.clone(),
+                        DescribedConfig { def, value, source: *source, read_only: true, synonyms },
+                    ));
                 }
             }
         }
@@ -354,12 +361,12 @@ impl Values {
     }
 
     /// Returns the dynamic broker configs that Kafka does not define, with their sources.
-    pub fn foreign(&self) -> impl Iterator<Item = (&str, Source)> {
+    pub fn foreign(&self) -> impl Iterator<Item = (&str, ConfigSource)> {
         self.foreign.iter().map(|(name, source)| (name.as_str(), *source))
     }
 
     /// Returns the given value of a name with the highest precedence.
-    fn set(&self, name: &str) -> Option<(&Value, Source)> {
+    fn set(&self, name: &str) -> Option<(&Value, ConfigSource)> {
         self.layers.iter().find_map(|(source, layer)| layer.get(name).map(|value| (value, *source)))
     }
 
@@ -373,7 +380,7 @@ impl Values {
             .find_map(|synonym| broker.set(synonym.name).map(|(value, _)| (value.clone(), synonym.factor)));
         let (value, factor) = given.or_else(|| {
             def.synonyms.iter().find_map(|synonym| {
-                let value = find(Scope::Broker, synonym.name)?.default_value();
+                let value = find(ConfigScope::Broker, synonym.name)?.default_value();
                 (value != Value::Null).then_some((value, synonym.factor))
             })
         })?;
@@ -402,20 +409,20 @@ impl Values {
             }
         }
         for name in &names {
-            let default = find(broker.owner.scope, name).filter(|def| def.update != Update::OnlyWhileRunning);
+            let default = find(broker.owner.scope, name).filter(|def| def.update != UpdateMode::OnlyWhileRunning);
             if let Some(value) = default.map(KeyDef::default_value).filter(|value| *value != Value::Null) {
                 chain.push(DescribedSynonym {
                     name: Cow::Borrowed(name),
                     value: show(&value),
-                    source: Source::Default,
+                    source: ConfigSource::Default,
                 });
             }
         }
         let weaker = chain.iter().take_while(|synonym| Some(&*synonym.name) != first).count();
         chain.drain(..weaker);
-        if self.owner.scope == Scope::Group && names.is_empty() {
+        if self.owner.scope == ConfigScope::Group && names.is_empty() {
             let value = show(&def.default_value());
-            chain.push(DescribedSynonym { name: Cow::Borrowed(def.name), value, source: Source::Default });
+            chain.push(DescribedSynonym { name: Cow::Borrowed(def.name), value, source: ConfigSource::Default });
         }
         if self.base.is_some()
             && let Some((value, source)) = self.set(def.name)
@@ -433,11 +440,12 @@ fn synonym_names(def: &KeyDef) -> Vec<&'static str> {
 /// Returns a broker key with the other synonyms of the same topic key (`log.retention.ms`, `.minutes`, `.hours`), in
 /// order of precedence.
 fn broker_synonyms(def: &KeyDef) -> Vec<&'static str> {
-    let shared = all(Scope::Topic).map(synonym_names).find(|names| names.len() > 1 && names.contains(&def.name));
+    let shared = all(ConfigScope::Topic).map(synonym_names).find(|names| names.len() > 1 && names.contains(&def.name));
     match shared {
         // This key also has its own meaning.
         Some(names)
-            if def.scope == Scope::Broker && def.name != super::broker::LOG_FLUSH_SCHEDULER_INTERVAL_MS.name() =>
+            if def.scope == ConfigScope::Broker
+                && def.name != super::broker::LOG_FLUSH_SCHEDULER_INTERVAL_MS.name() =>
         {
             names
         }
@@ -452,18 +460,18 @@ impl Value {
             Value::Null => None,
             Value::Bool(value) => Some(value.to_string()),
             Value::Long(value) => Some(value.to_string()),
-            Value::Double(value) => super::value::Literal::Double(*value).text(),
+            Value::Double(value) => super::value::DefaultValue::Double(*value).text(),
             Value::Text(value) => Some(value.clone()),
         }
     }
 }
 
-fn no_effect(owner: &Owner, def: &KeyDef, why: &str) -> Notice {
+fn no_effect(owner: &ConfigOwner, def: &KeyDef, why: &str) -> ConfigWarning {
     format!("{} for {owner} has no effect: {why}", def.name)
 }
 
 /// Returns a given value as messages may show it: `***` for a password, and for a key that is not known.
-pub fn shown<'a>(scope: Scope, name: &str, value: &'a str) -> &'a str {
+pub fn shown<'a>(scope: ConfigScope, name: &str, value: &'a str) -> &'a str {
     let of_listener = || find_prefixed(scope, name).map(|(_, def)| def);
     match find(scope, name).or_else(of_listener) {
         Some(def) if !def.is_sensitive() => value,
@@ -472,13 +480,13 @@ pub fn shown<'a>(scope: Scope, name: &str, value: &'a str) -> &'a str {
 }
 
 /// Checks the given values, key by key.
-fn check_layer<P, K, V>(owner: &Owner, pairs: P) -> Result<(Layer, Vec<Notice>), ConfigError>
+fn check_layer<P, K, V>(owner: &ConfigOwner, pairs: P) -> Result<(ConfigLayer, Vec<ConfigWarning>), ConfigError>
 where
     P: IntoIterator<Item = (K, V)>,
     K: AsRef<str>,
     V: AsRef<str>,
 {
-    let mut layer = Layer::new();
+    let mut layer = ConfigLayer::new();
     let mut notices = Vec::new();
     for (name, text) in pairs {
         if is_internal(owner.scope, name.as_ref()) {
@@ -486,28 +494,28 @@ where
             continue;
         }
         let (def, value) = check(owner, name.as_ref(), text.as_ref())?;
-        if let Support::NoEffect(why) = def.support
+        if let SupportLevel::NoEffect(why) = def.support
             && value != def.default_value()
         {
             notices.push(no_effect(owner, def, why));
         }
-        if def.update == Update::OnlyWhileRunning {
+        if def.update == UpdateMode::OnlyWhileRunning {
             let why =
                 "it applies only when set on a running broker, for example by strandline topics reassign --throttle";
             notices.push(format!("{} for {owner} has no effect in its properties: {why}", def.name));
         }
         layer.insert(def.name, value);
     }
-    let missing =
-        all(owner.scope).find(|def| def.default == super::value::Literal::Required && !layer.contains_key(def.name));
-    if let Some(def) = missing.filter(|_| owner.scope != Scope::Topic) {
+    let missing = all(owner.scope)
+        .find(|def| def.default == super::value::DefaultValue::Required && !layer.contains_key(def.name));
+    if let Some(def) = missing.filter(|_| owner.scope != ConfigScope::Topic) {
         return Err(ConfigError::Missing { owner: owner.clone(), key: def.name });
     }
     Ok((layer, notices))
 }
 
 /// Checks one value: the key must be known and supported, and the value valid.
-pub fn check(owner: &Owner, name: &str, text: &str) -> Result<(&'static KeyDef, Value), ConfigError> {
+pub fn check(owner: &ConfigOwner, name: &str, text: &str) -> Result<(&'static KeyDef, Value), ConfigError> {
     let Some(def) = find(owner.scope, name) else {
         if is_of_listener(owner.scope, name) {
             return Err(ConfigError::NotHonoured {
@@ -534,7 +542,7 @@ pub fn check(owner: &Owner, name: &str, text: &str) -> Result<(&'static KeyDef, 
         value: shown(),
         must,
     })?;
-    if def.support == Support::NotYet && !is_default(def, &value) {
+    if def.support == SupportLevel::NotYet && !is_default(def, &value) {
         return Err(ConfigError::NotHonoured {
             owner: owner.clone(),
             key: def.name.to_owned(),

@@ -9,12 +9,12 @@ use super::Count;
 
 /// The connections of all listeners.
 #[derive(Debug, Default)]
-pub struct Connections {
-    listeners: Mutex<BTreeMap<String, Arc<Listener>>>,
+pub struct ConnectionMetrics {
+    listeners: Mutex<BTreeMap<String, Arc<ListenerCounters>>>,
 }
 
 #[derive(Debug, Default)]
-struct Listener {
+struct ListenerCounters {
     opened: Count,
     closed: Count,
 }
@@ -22,10 +22,10 @@ struct Listener {
 /// Counts as an open connection until it is dropped.
 #[derive(Debug)]
 pub struct OpenConnection {
-    listener: Arc<Listener>,
+    listener: Arc<ListenerCounters>,
 }
 
-impl Connections {
+impl ConnectionMetrics {
     /// Counts a new connection to the listener with this name.
     pub fn open(&self, listener: &str) -> OpenConnection {
         let mut listeners = self.listeners.lock();
@@ -41,7 +41,7 @@ impl Connections {
     /// open.
     pub fn all(&self) -> Vec<(String, u64, u64)> {
         let listeners = self.listeners.lock();
-        let read = |(name, listener): (&String, &Arc<Listener>)| {
+        let read = |(name, listener): (&String, &Arc<ListenerCounters>)| {
             // In this order, because a connection is opened before it is closed.
             let closed = listener.closed.get();
             let opened = listener.opened.get();
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn a_connection_is_open_until_it_is_dropped() {
-        let connections = Connections::default();
+        let connections = ConnectionMetrics::default();
         let first = connections.open("PLAINTEXT");
         let _second = connections.open("PLAINTEXT");
         let _other = connections.open("SSL");

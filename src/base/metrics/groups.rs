@@ -8,10 +8,10 @@ use super::samples::Samples;
 use super::table::Metric;
 
 /// A partition with its committed offset, and the number of records after that if it is known.
-pub type Progress<'a> = (&'a TopicPartition, Offset, Option<Offset>);
+pub type PartitionLag<'a> = (&'a TopicPartition, Offset, Option<Offset>);
 
 /// Adds the offsets and the lag of a group, for each partition and as sums for each topic.
-pub fn add_progress<'a>(group_id: &str, progress: impl Iterator<Item = Progress<'a>>, samples: &mut Samples) {
+pub fn add_progress<'a>(group_id: &str, progress: impl Iterator<Item = PartitionLag<'a>>, samples: &mut Samples) {
     let mut sums: BTreeMap<&str, (Offset, Option<Offset>)> = BTreeMap::new();
     for (name, committed, lag) in progress {
         let labels: [&str; 3] = [group_id, &name.topic, &name.partition.to_string()];

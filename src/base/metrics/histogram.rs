@@ -23,12 +23,12 @@ const WINDOW: Duration = Duration::from_secs(60);
 pub struct Histogram {
     buckets: [Count; BUCKETS],
     micros: Count,
-    earlier: Mutex<Earlier>,
+    earlier: Mutex<PreviousBuckets>,
 }
 
 /// The buckets at two earlier reads; empty if they were zero.
 #[derive(Debug, Default)]
-struct Earlier {
+struct PreviousBuckets {
     older: Vec<u64>,
     newer: Vec<u64>,
     newer_at: Duration,

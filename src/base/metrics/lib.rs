@@ -25,9 +25,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use connections::Connections;
-use requests::Requests;
-use traffic::Topics;
+use connections::ConnectionMetrics;
+use requests::RequestMetrics;
+use traffic::TopicMetrics;
 
 /// An append or a request that keeps its thread for longer than this has stalled.
 pub const STALL: Duration = Duration::from_millis(50);
@@ -54,11 +54,11 @@ impl Metrics {
 #[derive(Debug, Default)]
 pub struct Counters {
     /// The requests, by API.
-    pub requests: Requests,
+    pub requests: RequestMetrics,
     /// The records and bytes, by topic.
-    pub topics: Topics,
+    pub topics: TopicMetrics,
     /// The connections, by listener.
-    pub connections: Connections,
+    pub connections: ConnectionMetrics,
     /// How often a replica left the ISR of a partition that this broker leads.
     pub isr_shrinks: Count,
     /// How often a replica joined the ISR of such a partition.

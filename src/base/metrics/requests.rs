@@ -19,18 +19,18 @@ const VERSIONS: usize = 32;
 
 /// The requests of all kinds.
 #[derive(Debug)]
-pub struct Requests {
-    kinds: [OnceLock<Box<Kind>>; KINDS],
+pub struct RequestMetrics {
+    kinds: [OnceLock<Box<ApiMetrics>>; KINDS],
 }
 
-impl Default for Requests {
-    fn default() -> Requests {
-        Requests { kinds: array::from_fn(|_| OnceLock::new()) }
+impl Default for RequestMetrics {
+    fn default() -> RequestMetrics {
+        RequestMetrics { kinds: array::from_fn(|_| OnceLock::new()) }
     }
 }
 
 #[derive(Debug)]
-struct Kind {
+struct ApiMetrics {
     versions: [Count; VERSIONS],
     /// By Kafka's error code. Only failed requests lock it.
     errors: Mutex<BTreeMap<i16, u64>>,
@@ -43,7 +43,7 @@ struct Kind {
 
 /// The durations of one request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Durations {
+pub struct RequestDurations {
     /// How long it waited for earlier requests.
     pub queued: Duration,
     /// How long it was worked on.
@@ -61,19 +61,19 @@ pub struct RequestCounts {
     pub versions: Vec<(usize, u64)>,
     /// The number of errors by Kafka's error code.
     pub errors: BTreeMap<i16, u64>,
-    /// The distribution of each of the [`Durations`], in their order.
+    /// The distribution of each of the [`RequestDurations`], in their order.
     pub parts: [Distribution; 4],
     /// The distribution of the sum of the first three.
     pub total: Distribution,
 }
 
-impl Requests {
+impl RequestMetrics {
     /// Counts a request.
-    pub fn record(&self, kind: usize, version: i16, durations: Durations) {
+    pub fn record(&self, kind: usize, version: i16, durations: RequestDurations) {
         let Some(kind) = self.kind(kind) else { return };
         let version = usize::try_from(version).unwrap_or(0).min(VERSIONS - 1);
         kind.versions[version].add(1);
-        let Durations { queued, local, remote, throttled } = durations;
+        let RequestDurations { queued, local, remote, throttled } = durations;
         kind.queued.record(queued);
         kind.local.record(local);
         kind.remote.record(remote);
@@ -88,9 +88,9 @@ impl Requests {
         }
     }
 
-    fn kind(&self, kind: usize) -> Option<&Kind> {
+    fn kind(&self, kind: usize) -> Option<&ApiMetrics> {
         let new = || {
-            Box::new(Kind {
+            Box::new(ApiMetrics {
                 versions: array::from_fn(|_| Count::default()),
                 errors: Mutex::default(),
                 queued: Histogram::default(),
@@ -134,11 +134,11 @@ mod tests {
 
     #[test]
     fn two_kinds_can_be_added() {
-        let requests = Requests::default();
+        let requests = RequestMetrics::default();
         let local = Duration::from_millis(2);
-        requests.record(1, 17, Durations { local, ..Durations::default() });
-        requests.record(2, 17, Durations { local, ..Durations::default() });
-        requests.record(2, 18, Durations { local, ..Durations::default() });
+        requests.record(1, 17, RequestDurations { local, ..RequestDurations::default() });
+        requests.record(2, 17, RequestDurations { local, ..RequestDurations::default() });
+        requests.record(2, 18, RequestDurations { local, ..RequestDurations::default() });
         requests.record_error(2, 3);
         assert!(requests.read(0, Duration::ZERO).is_none());
         let mut sum = requests.read(1, Duration::ZERO).unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::histogram::Distribution;
-use super::table::{Kind, Metric, Row};
+use super::table::{Metric, MetricDef, MetricType};
 
 /// The quantiles of a summary, with the text of their label.
 const QUANTILES: [(f64, &str); 6] =
@@ -101,7 +101,7 @@ pub struct SampleLine<'a> {
     /// The number.
     pub value: f64,
     /// The metric's type.
-    pub kind: Kind,
+    pub kind: MetricType,
 }
 
 /// The same as a [`SampleLine`], for another process or a table.
@@ -114,7 +114,7 @@ pub struct Sample {
     /// The number.
     pub value: f64,
     /// The metric's type.
-    pub kind: Kind,
+    pub kind: MetricType,
 }
 
 impl From<SampleLine<'_>> for Sample {
@@ -129,11 +129,11 @@ impl From<SampleLine<'_>> for Sample {
 #[derive(Debug)]
 pub struct Samples {
     /// In the order of the table.
-    metrics: Vec<Vec<Entry>>,
+    metrics: Vec<Vec<StoredSample>>,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct StoredSample {
     /// The values of all labels, one after the other.
     labels: Box<str>,
     /// Where each of them ends.
@@ -141,11 +141,11 @@ struct Entry {
     value: Value,
 }
 
-impl Entry {
+impl StoredSample {
     /// Returns one of its numbers with the labels, of which `extra` is the last.
     fn line<'a>(
         &'a self,
-        row: &Row,
+        row: &MetricDef,
         suffix: &'static str,
         extra: Option<(&'static str, &'a str)>,
         value: f64,
@@ -177,7 +177,7 @@ impl Samples {
             length += labels.get(index).map_or(0, |label| label.len());
             *end = u32::try_from(length).unwrap_or(u32::MAX);
         }
-        let entry = Entry { labels: labels.concat().into_boxed_str(), ends, value: value.into() };
+        let entry = StoredSample { labels: labels.concat().into_boxed_str(), ends, value: value.into() };
         self.metrics[metric as usize].push(entry);
     }
 
@@ -187,7 +187,7 @@ impl Samples {
         self.metrics[metric as usize].iter().flat_map(move |entry| {
             let (one, many) = match &entry.value {
                 Value::Number(number) => {
-                    let suffix = if row.kind == Kind::Counter { "_total" } else { "" };
+                    let suffix = if row.kind == MetricType::Counter { "_total" } else { "" };
                     (Some(entry.line(row, suffix, None, *number)), &[][..])
                 }
                 Value::Many { numbers } => (None, &numbers[..]),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// The type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kind {
+pub enum MetricType {
     /// A number that only increases until the broker restarts.
     Counter,
     /// A number that may decrease.
@@ -22,24 +22,24 @@ pub enum Kind {
     Histogram,
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for MetricType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Summary => "summary",
-            Kind::Histogram => "histogram",
+            MetricType::Counter => "counter",
+            MetricType::Gauge => "gauge",
+            MetricType::Summary => "summary",
+            MetricType::Histogram => "histogram",
         })
     }
 }
 
 /// A row of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Row {
+pub struct MetricDef {
     /// The name, without the suffix `_total` of counters.
     pub name: &'static str,
     /// The type.
-    pub kind: Kind,
+    pub kind: MetricType,
     /// The names of its labels.
     pub labels: &'static [&'static str],
     /// What it measures.
@@ -59,10 +59,10 @@ macro_rules! metrics {
             pub const ALL: &'static [Metric] = &[$(Metric::$metric),+];
 
             /// Returns its row of the table.
-            pub const fn row(self) -> &'static Row {
+            pub const fn row(self) -> &'static MetricDef {
                 match self {
                     $(Metric::$metric => {
-                        &Row { name: $name, kind: Kind::$kind, labels: &[$(stringify!($label)),*], text: $text }
+                        &MetricDef { name: $name, kind: MetricType::$kind, labels: &[$(stringify!($label)),*], text: $text }
                     })+
                 }
             }
@@ -302,8 +302,8 @@ metrics! {
 pub fn markdown() -> String {
     let mut page = String::from("| Metric | Type | Labels | Description |\n|---|---|---|---|\n");
     for metric in Metric::ALL {
-        let Row { name, kind, labels, text } = metric.row();
-        let suffix = if *kind == Kind::Counter { "_total" } else { "" };
+        let MetricDef { name, kind, labels, text } = metric.row();
+        let suffix = if *kind == MetricType::Counter { "_total" } else { "" };
         let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
         page.push_str(&format!("| `{name}{suffix}` | {kind} | {} | {text} |\n", labels.join(", ")));
     }
@@ -320,7 +320,7 @@ mod tests {
     fn names_are_unique_and_valid() {
         let mut names = BTreeSet::new();
         for metric in Metric::ALL {
-            let Row { name, labels, text, .. } = metric.row();
+            let MetricDef { name, labels, text, .. } = metric.row();
             let is_word = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
             assert!(names.insert(name), "{name} is in the table twice");
             assert!(is_word(name) && labels.iter().all(|label| is_word(label)), "{name} {labels:?}");

@@ -10,7 +10,7 @@
 use std::fmt::Write;
 
 use super::samples::{SampleLine, Samples};
-use super::table::{Kind, Metric, Row};
+use super::table::{Metric, MetricDef, MetricType};
 
 /// A text format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,9 +58,9 @@ pub fn encode(samples: &Samples, format: Format) -> String {
         if samples.peek().is_none() {
             continue;
         }
-        let Row { name, kind, text: help, .. } = metric.row();
+        let MetricDef { name, kind, text: help, .. } = metric.row();
         // In the older format, the suffix of counters is part of the name.
-        let suffix = if format == Format::Prometheus && *kind == Kind::Counter { "_total" } else { "" };
+        let suffix = if format == Format::Prometheus && *kind == MetricType::Counter { "_total" } else { "" };
         write_header(&mut text, name, suffix, *kind, help);
         samples.for_each(|line| write_line(&mut text, &line));
     }
@@ -74,7 +74,7 @@ pub fn encode(samples: &Samples, format: Format) -> String {
 pub fn write_metric<'a>(
     text: &mut String,
     name: &'static str,
-    kind: Kind,
+    kind: MetricType,
     help: &str,
     samples: impl IntoIterator<Item = (Vec<(&'static str, &'a str)>, f64)>,
 ) {
@@ -84,7 +84,7 @@ pub fn write_metric<'a>(
     }
 }
 
-fn write_header(text: &mut String, name: &str, suffix: &str, kind: Kind, help: &str) {
+fn write_header(text: &mut String, name: &str, suffix: &str, kind: MetricType, help: &str) {
     // Writing to a String cannot fail.
     let _ = write!(text, "# TYPE {name}{suffix} {kind}\n# HELP {name}{suffix} {help}\n");
 }

@@ -13,7 +13,7 @@ use super::Count;
 
 /// What is counted for each topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Flow {
+pub enum TrafficKind {
     /// Records that were appended by the leader.
     RecordsIn,
     /// Their bytes.
@@ -34,56 +34,56 @@ pub enum Flow {
     FailedFetches,
 }
 
-impl Flow {
+impl TrafficKind {
     /// All kinds, in the order of their numbers.
-    pub const ALL: [Flow; 9] = [
-        Flow::RecordsIn,
-        Flow::BytesIn,
-        Flow::BytesOut,
-        Flow::ReplicationIn,
-        Flow::ReplicationOut,
-        Flow::Produces,
-        Flow::FailedProduces,
-        Flow::Fetches,
-        Flow::FailedFetches,
+    pub const ALL: [TrafficKind; 9] = [
+        TrafficKind::RecordsIn,
+        TrafficKind::BytesIn,
+        TrafficKind::BytesOut,
+        TrafficKind::ReplicationIn,
+        TrafficKind::ReplicationOut,
+        TrafficKind::Produces,
+        TrafficKind::FailedProduces,
+        TrafficKind::Fetches,
+        TrafficKind::FailedFetches,
     ];
 }
 
 /// The counters of one topic.
 #[derive(Debug, Default)]
-pub struct Traffic {
-    counts: [Count; Flow::ALL.len()],
+pub struct TopicTraffic {
+    counts: [Count; TrafficKind::ALL.len()],
 }
 
-impl Traffic {
+impl TopicTraffic {
     /// Adds a number.
-    pub fn add(&self, flow: Flow, number: u64) {
+    pub fn add(&self, flow: TrafficKind, number: u64) {
         self.counts[flow as usize].add(number);
     }
 
     /// Returns the sum of all additions.
-    pub fn get(&self, flow: Flow) -> u64 {
+    pub fn get(&self, flow: TrafficKind) -> u64 {
         self.counts[flow as usize].get()
     }
 
-    fn add_all(&self, other: &Traffic) {
-        Flow::ALL.into_iter().for_each(|flow| self.add(flow, other.get(flow)));
+    fn add_all(&self, other: &TopicTraffic) {
+        TrafficKind::ALL.into_iter().for_each(|flow| self.add(flow, other.get(flow)));
     }
 }
 
 /// The counters of all topics.
 #[derive(Debug, Default)]
-pub struct Topics {
-    open: Mutex<BTreeMap<String, Arc<Traffic>>>,
+pub struct TopicMetrics {
+    open: Mutex<BTreeMap<String, Arc<TopicTraffic>>>,
     /// The sum of the topics that are no longer reported.
-    closed: Traffic,
+    closed: TopicTraffic,
     /// The number of topics at which the closed ones are removed next.
     sweep_at: AtomicUsize,
 }
 
-impl Topics {
+impl TopicMetrics {
     /// Returns the counters of a topic.
-    pub fn of(&self, topic: &str) -> Arc<Traffic> {
+    pub fn of(&self, topic: &str) -> Arc<TopicTraffic> {
         let mut open = self.open.lock();
         // Otherwise deleted topics would stay until the metrics are read. The cost for each new topic is constant.
         if open.len() >= self.sweep_at.load(Ordering::Relaxed) {
@@ -94,7 +94,7 @@ impl Topics {
     }
 
     /// Adds the topics without an open partition to `closed`.
-    fn remove_closed(&self, open: &mut BTreeMap<String, Arc<Traffic>>) {
+    fn remove_closed(&self, open: &mut BTreeMap<String, Arc<TopicTraffic>>) {
         open.retain(|_, traffic| {
             // New references are only made under this lock.
             let is_open = Arc::strong_count(traffic) > 1;
@@ -106,10 +106,10 @@ impl Topics {
     }
 
     /// Returns the topics with an open partition, and the sum of all topics.
-    pub fn all(&self) -> (Vec<(String, Arc<Traffic>)>, Traffic) {
+    pub fn all(&self) -> (Vec<(String, Arc<TopicTraffic>)>, TopicTraffic) {
         let mut open = self.open.lock();
         self.remove_closed(&mut open);
-        let sum = Traffic::default();
+        let sum = TopicTraffic::default();
         sum.add_all(&self.closed);
         open.values().for_each(|traffic| sum.add_all(traffic));
         (open.iter().map(|(topic, traffic)| (topic.clone(), traffic.clone())).collect(), sum)
@@ -122,30 +122,30 @@ mod tests {
 
     #[test]
     fn the_sum_still_includes_a_topic_without_open_partitions() {
-        let topics = Topics::default();
+        let topics = TopicMetrics::default();
         let (kept, deleted) = (topics.of("kept"), topics.of("deleted"));
         assert!(Arc::ptr_eq(&kept, &topics.of("kept")));
-        kept.add(Flow::BytesIn, 5);
-        deleted.add(Flow::BytesIn, 7);
+        kept.add(TrafficKind::BytesIn, 5);
+        deleted.add(TrafficKind::BytesIn, 7);
         assert_eq!(topics.all().0.len(), 2);
         drop(deleted);
         for _ in 0..2 {
             let (open, sum) = topics.all();
             assert_eq!(open.iter().map(|(topic, _)| topic.as_str()).collect::<Vec<_>>(), ["kept"]);
-            assert_eq!((sum.get(Flow::BytesIn), sum.get(Flow::BytesOut)), (12, 0));
+            assert_eq!((sum.get(TrafficKind::BytesIn), sum.get(TrafficKind::BytesOut)), (12, 0));
         }
     }
 
     #[test]
     fn deleted_topics_are_forgotten_although_no_metrics_are_read() {
-        let topics = Topics::default();
-        (0..1_000).for_each(|number| topics.of(&number.to_string()).add(Flow::BytesIn, 1));
+        let topics = TopicMetrics::default();
+        (0..1_000).for_each(|number| topics.of(&number.to_string()).add(TrafficKind::BytesIn, 1));
         assert!(topics.open.lock().len() < 3);
-        assert_eq!(topics.all().1.get(Flow::BytesIn), 1_000);
+        assert_eq!(topics.all().1.get(TrafficKind::BytesIn), 1_000);
     }
 
     #[test]
     fn each_kind_has_its_own_number() {
-        assert!(Flow::ALL.into_iter().enumerate().all(|(number, flow)| flow as usize == number));
+        assert!(TrafficKind::ALL.into_iter().enumerate().all(|(number, flow)| flow as usize == number));
     }
 }

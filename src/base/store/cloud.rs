@@ -13,7 +13,7 @@ use super::{Options, StoreError};
 
 /// The kinds of stores in the cloud.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cloud {
+pub(super) enum CloudProvider {
     S3,
     Google,
     Azure,
@@ -21,16 +21,16 @@ pub(super) enum Cloud {
 
 /// The client of a cloud, and the options that it was created with.
 #[derive(Debug)]
-pub(super) struct Client {
+pub(super) struct CloudClient {
     pub(super) objects: Arc<dyn ObjectStore>,
     pub(super) options: Options,
     pub(super) s3: Option<Arc<S3Client>>,
 }
 
-impl Cloud {
+impl CloudProvider {
     /// Returns the URL of a store in the form that pyiceberg and Iceberg's Java library know. On Azure it has the account.
     pub(super) fn url_in_tables(self, url: &str, options: &Options) -> Result<String, StoreError> {
-        let Some((scheme, rest)) = url.split_once("://").filter(|_| self == Cloud::Azure) else {
+        let Some((scheme, rest)) = url.split_once("://").filter(|_| self == CloudProvider::Azure) else {
             return Ok(url.to_owned());
         };
         let (container, folder) = rest.split_once('/').unwrap_or((rest, ""));
@@ -48,11 +48,11 @@ impl Cloud {
     }
 
     /// Returns the kind for the scheme of a URL.
-    pub(super) fn of(scheme: &str) -> Option<Cloud> {
+    pub(super) fn of(scheme: &str) -> Option<CloudProvider> {
         match scheme {
-            "s3" | "s3a" => Some(Cloud::S3),
-            "gs" => Some(Cloud::Google),
-            "az" | "azure" | "abfs" | "abfss" => Some(Cloud::Azure),
+            "s3" | "s3a" => Some(CloudProvider::S3),
+            "gs" => Some(CloudProvider::Google),
+            "az" | "azure" | "abfs" | "abfss" => Some(CloudProvider::Azure),
             _ => None,
         }
     }
@@ -60,20 +60,20 @@ impl Cloud {
     /// Returns whether the option with this name is part of the credentials.
     pub(super) fn is_credential(self, name: &str) -> bool {
         match self {
-            Cloud::S3 => S3.is_credential(name),
-            Cloud::Google => GOOGLE.is_credential(name),
-            Cloud::Azure => AZURE.is_credential(name),
+            CloudProvider::S3 => S3.is_credential(name),
+            CloudProvider::Google => GOOGLE.is_credential(name),
+            CloudProvider::Azure => AZURE.is_credential(name),
         }
     }
 
     /// Creates a client. Sends no request.
-    pub(super) fn client(self, url: &str, options: &Options) -> Result<Client, StoreError> {
+    pub(super) fn client(self, url: &str, options: &Options) -> Result<CloudClient, StoreError> {
         use_ring();
         let refused = |source| StoreError::Refused { url: url.to_owned(), source };
         let mut s3 = None;
         let objects: Arc<dyn ObjectStore> = match self {
-            Cloud::S3 => s3.insert(Arc::new(S3Client::new(url, options)?)).objects.clone(),
-            Cloud::Google => {
+            CloudProvider::S3 => s3.insert(Arc::new(S3Client::new(url, options)?)).objects.clone(),
+            CloudProvider::Google => {
                 let settings = GOOGLE.settings(url, options)?;
                 options.check_keys(has_google_credentials(&settings), url, "google_service_account")?;
                 let mut builder = GoogleCloudStorageBuilder::new()
@@ -86,7 +86,7 @@ impl Cloud {
                 }
                 Arc::new(builder.build().map_err(refused)?)
             }
-            Cloud::Azure => {
+            CloudProvider::Azure => {
                 let settings = AZURE.settings(url, options)?;
                 let names = "azure_storage_account_name and azure_storage_account_key (or azure_client_id, \
                              azure_tenant_id and azure_client_secret)";
@@ -102,7 +102,7 @@ impl Cloud {
                 Arc::new(builder.build().map_err(refused)?)
             }
         };
-        Ok(Client { objects, options: options.clone(), s3 })
+        Ok(CloudClient { objects, options: options.clone(), s3 })
     }
 }
 

@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 
 /// What happens to a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum InjectedFault {
     /// It works.
     Works,
     /// It fails without an effect.
@@ -31,13 +31,13 @@ pub enum Fate {
     Waits,
 }
 
-type Choose = dyn FnMut(&str, &Path) -> Fate + Send;
+type FaultSelector = dyn FnMut(&str, &Path) -> InjectedFault + Send;
 
 /// The store.
 #[derive(Clone)]
 pub struct FaultyStore {
     under: Arc<dyn ObjectStore>,
-    choose: Arc<Mutex<Box<Choose>>>,
+    choose: Arc<Mutex<Box<FaultSelector>>>,
     /// Closed when waiting requests may go on.
     gate: Arc<Semaphore>,
 }
@@ -63,7 +63,7 @@ impl FaultyStore {
     pub fn over(under: Arc<dyn ObjectStore>) -> FaultyStore {
         FaultyStore {
             under,
-            choose: Arc::new(Mutex::new(Box::new(|_, _| Fate::Works))),
+            choose: Arc::new(Mutex::new(Box::new(|_, _| InjectedFault::Works))),
             gate: Arc::new(Semaphore::new(0)),
         }
     }
@@ -74,11 +74,11 @@ impl FaultyStore {
     }
 
     /// Sets what happens to each request from now on: by its name (put, upload, get, list, delete) and its path.
-    pub fn set(&self, choose: impl FnMut(&str, &Path) -> Fate + Send + 'static) {
+    pub fn set(&self, choose: impl FnMut(&str, &Path) -> InjectedFault + Send + 'static) {
         *self.choose.lock() = Box::new(choose);
     }
 
-    fn fate(&self, what: &str, path: &Path) -> Fate {
+    fn fate(&self, what: &str, path: &Path) -> InjectedFault {
         (self.choose.lock())(what, path)
     }
 
@@ -86,13 +86,13 @@ impl FaultyStore {
         self.clone().suffer(self.fate(what, path), work).await
     }
 
-    async fn suffer<T>(self, fate: Fate, work: impl Future<Output = Result<T>>) -> Result<T> {
+    async fn suffer<T>(self, fate: InjectedFault, work: impl Future<Output = Result<T>>) -> Result<T> {
         match fate {
-            Fate::Works => work.await,
-            Fate::Refused => Err(lost()),
-            Fate::AnswerLost => work.await.and(Err(lost())),
-            Fate::Hangs => pending().await,
-            Fate::Waits => {
+            InjectedFault::Works => work.await,
+            InjectedFault::Refused => Err(lost()),
+            InjectedFault::AnswerLost => work.await.and(Err(lost())),
+            InjectedFault::Hangs => pending().await,
+            InjectedFault::Waits => {
                 let _closed = self.gate.acquire().await;
                 work.await
             }

@@ -9,11 +9,11 @@ use object_store::client::{
 };
 
 use crate::Options;
-use crate::aws::Refreshing;
+use crate::aws::RefreshingProvider;
 
 /// Why a request failed, for a store that was opened [without retries](Options::without_retries).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Failure {
+pub enum RequestFailure {
     /// The store is overloaded or temporarily broken, as with status 503.
     Unavailable,
     /// There was no complete response.
@@ -22,33 +22,33 @@ pub enum Failure {
     Rejected,
 }
 
-impl Failure {
+impl RequestFailure {
     /// Classifies an error.
-    pub fn of(error: &object_store::Error) -> Failure {
+    pub fn of(error: &object_store::Error) -> RequestFailure {
         let causes = || std::iter::successors(error.source(), |&cause| cause.source());
-        if causes().any(|cause| cause.is::<Unavailable>()) {
-            Failure::Unavailable
+        if causes().any(|cause| cause.is::<UnavailableError>()) {
+            RequestFailure::Unavailable
         } else if causes().any(|cause| cause.is::<HttpError>()) {
-            Failure::Unreachable
+            RequestFailure::Unreachable
         } else {
-            Failure::Rejected
+            RequestFailure::Rejected
         }
     }
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("status {0}")]
-struct Unavailable(String);
+struct UnavailableError(String);
 
 /// Creates the HTTP clients of a store.
 #[derive(Debug, Clone)]
 pub(crate) struct Connector {
     caller_retries: bool,
-    credentials: Option<Refreshing>,
+    credentials: Option<RefreshingProvider>,
 }
 
 impl Connector {
-    pub(crate) fn new(options: &Options, credentials: Option<Refreshing>) -> Connector {
+    pub(crate) fn new(options: &Options, credentials: Option<RefreshingProvider>) -> Connector {
         Connector { caller_retries: options.retries().max_retries == 0, credentials }
     }
 }
@@ -56,17 +56,17 @@ impl Connector {
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = ReqwestConnector::default().connect(options)?;
-        Ok(HttpClient::new(Service { client, connector: self.clone() }))
+        Ok(HttpClient::new(ObservedHttpService { client, connector: self.clone() }))
     }
 }
 
 #[derive(Debug)]
-struct Service {
+struct ObservedHttpService {
     client: HttpClient,
     connector: Connector,
 }
 
-impl HttpService for Service {
+impl HttpService for ObservedHttpService {
     fn call<'a, 'b>(&'a self, request: HttpRequest) -> BoxFuture<'b, Result<HttpResponse, HttpError>>
     where
         'a: 'b,
@@ -77,10 +77,10 @@ impl HttpService for Service {
             let status = response.status();
             match status.as_u16() {
                 // S3 reports an expired session token with status 400.
-                400 | 401 | 403 => self.connector.credentials.iter().for_each(Refreshing::rejected),
+                400 | 401 | 403 => self.connector.credentials.iter().for_each(RefreshingProvider::rejected),
                 408 | 429 | 500 | 502..=504 if self.connector.caller_retries => {
                     let body = response.into_body().bytes().await?;
-                    let cause = Unavailable(format!("{status}: {}", String::from_utf8_lossy(&body)));
+                    let cause = UnavailableError(format!("{status}: {}", String::from_utf8_lossy(&body)));
                     return Err(HttpError::new(HttpErrorKind::Unknown, cause));
                 }
                 _ => {}

@@ -30,8 +30,8 @@ use parking_lot::RwLock;
 use percent_encoding::percent_decode_str;
 use strandline_common::os;
 
-use cloud::{Client, Cloud};
-pub use http::Failure;
+use cloud::{CloudClient, CloudProvider};
+pub use http::RequestFailure;
 pub use options::{Options, parse};
 pub use read::read;
 
@@ -72,7 +72,7 @@ enum Backend {
     /// In another store without keys.
     Fixed(Arc<dyn ObjectStore>),
     /// In a cloud, whose client is replaced when the options change.
-    Cloud(Cloud, Arc<RwLock<Client>>),
+    Cloud(CloudProvider, Arc<RwLock<CloudClient>>),
 }
 
 /// The reason why a store cannot be opened.
@@ -143,7 +143,7 @@ impl Store {
         if scheme == "memory" {
             return Ok(Store::over(Arc::new(InMemory::new()), root, url));
         }
-        let cloud = Cloud::of(scheme).filter(|_| !bucket.is_empty()).ok_or_else(unknown)?;
+        let cloud = CloudProvider::of(scheme).filter(|_| !bucket.is_empty()).ok_or_else(unknown)?;
         let client = cloud.client(url, options)?;
         let url_in_tables = cloud.url_in_tables(url, options)?;
         let backend = Backend::Cloud(cloud, Arc::new(RwLock::new(client)));

@@ -61,31 +61,31 @@ impl<K: Copy + PartialEq> FromIterator<(K, String)> for Settings<K> {
 
 /// Options that belong together. If the given ones have all of one alternative, the environment adds none of the group, as in
 /// the clouds' own clients. Otherwise a session token would be sent with another account's key.
-struct Group<K: 'static> {
+struct OptionGroup<K: 'static> {
     alternatives: &'static [&'static [K]],
     extras: &'static [K],
 }
 
-impl<K: PartialEq> Group<K> {
+impl<K: PartialEq> OptionGroup<K> {
     fn contains(&self, key: &K) -> bool {
         self.extras.contains(key) || self.alternatives.iter().any(|keys| keys.contains(key))
     }
 }
 
 /// The options of one kind of store.
-pub(super) struct Keys<K: 'static> {
+pub(super) struct ProviderOptions<K: 'static> {
     kind: &'static str,
     examples: &'static str,
     /// The beginning of its variables in the environment.
     prefix: &'static str,
     /// The first group contains the credentials.
-    groups: &'static [Group<K>],
+    groups: &'static [OptionGroup<K>],
 }
 
-pub(super) const S3: Keys<AmazonS3ConfigKey> = {
+pub(super) const S3: ProviderOptions<AmazonS3ConfigKey> = {
     use AmazonS3ConfigKey as K;
     let groups = &[
-        Group {
+        OptionGroup {
             alternatives: &[
                 &[K::AccessKeyId, K::SecretAccessKey],
                 &[K::WebIdentityTokenFile],
@@ -94,32 +94,32 @@ pub(super) const S3: Keys<AmazonS3ConfigKey> = {
             ],
             extras: &[K::Token],
         },
-        Group { alternatives: &[&[K::Endpoint], &[K::S3Endpoint]], extras: &[] },
-        Group { alternatives: &[&[K::Region], &[K::DefaultRegion]], extras: &[] },
+        OptionGroup { alternatives: &[&[K::Endpoint], &[K::S3Endpoint]], extras: &[] },
+        OptionGroup { alternatives: &[&[K::Region], &[K::DefaultRegion]], extras: &[] },
     ];
-    Keys { kind: "S3", examples: "aws_region, aws_endpoint", prefix: "AWS_", groups }
+    ProviderOptions { kind: "S3", examples: "aws_region, aws_endpoint", prefix: "AWS_", groups }
 };
 
-pub(super) const GOOGLE: Keys<GoogleConfigKey> = {
+pub(super) const GOOGLE: ProviderOptions<GoogleConfigKey> = {
     use GoogleConfigKey as K;
-    let groups = &[Group {
+    let groups = &[OptionGroup {
         alternatives: &[&[K::ServiceAccount], &[K::ServiceAccountKey], &[K::ApplicationCredentials], &[K::BearerToken]],
         extras: &[],
     }];
-    Keys { kind: "GCS", examples: "google_service_account", prefix: "GOOGLE_", groups }
+    ProviderOptions { kind: "GCS", examples: "google_service_account", prefix: "GOOGLE_", groups }
 };
 
-pub(super) const AZURE: Keys<AzureConfigKey> = {
+pub(super) const AZURE: ProviderOptions<AzureConfigKey> = {
     use AzureConfigKey as K;
-    let groups = &[Group {
+    let groups = &[OptionGroup {
         alternatives: &[&[K::AccessKey], &[K::SasKey], &[K::Token], &[K::ClientSecret], &[K::FederatedTokenFile]],
         extras: &[],
     }];
     let examples = "azure_storage_account_name, azure_storage_account_key";
-    Keys { kind: "Azure store", examples, prefix: "AZURE_", groups }
+    ProviderOptions { kind: "Azure store", examples, prefix: "AZURE_", groups }
 };
 
-impl<K: FromStr + Copy + PartialEq> Keys<K> {
+impl<K: FromStr + Copy + PartialEq> ProviderOptions<K> {
     /// Returns the settings of a store. Explicit options override the environment.
     pub(super) fn settings(&self, url: &str, options: &Options) -> Result<Settings<K>, StoreError> {
         let mut environment = options.in_environment(self.prefix);
@@ -168,7 +168,7 @@ mod tests {
     }
 
     /// Returns how many options in the environment count beside the given ones.
-    fn kept<K: FromStr + Copy + PartialEq>(keys: &Keys<K>, environment: &str, given: &str) -> usize {
+    fn kept<K: FromStr + Copy + PartialEq>(keys: &ProviderOptions<K>, environment: &str, given: &str) -> usize {
         let parse = |names: &str| {
             let options = names.split_whitespace().map(|name| (name.to_owned(), "x".to_owned()));
             keys.parse("url", options.collect()).unwrap()

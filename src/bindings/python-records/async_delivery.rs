@@ -16,8 +16,8 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyDict, PyString};
 use strandline_client as client;
-use strandline_client::producer::record_queue::Taken;
-use strandline_client::producer::{Delivered, Delivery as Sent};
+use strandline_client::producer::record_queue::AcceptCallback;
+use strandline_client::producer::{DeliveredRecord, Delivery as Sent};
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::{Awaiting, Settle, running_loop};
 use strandline_python_runtime::convert::untracked;
@@ -104,7 +104,7 @@ impl AsyncDelivery {
     }
 
     /// Returns the function that sets the delivery of a record once the record leaves its topic's line.
-    pub(crate) fn taken(it: Py<AsyncDelivery>) -> Taken {
+    pub(crate) fn taken(it: Py<AsyncDelivery>) -> AcceptCallback {
         Box::new(move |delivery| {
             let Ok(sent) = it.get().sent.get() else { return };
             // Only the line sets it, once.
@@ -119,12 +119,12 @@ impl AsyncDelivery {
 
     /// Returns the result of the record, if it is known.
     #[inline]
-    fn known(&self) -> PyResult<Option<client::Result<Delivered>>> {
+    fn known(&self) -> PyResult<Option<client::Result<DeliveredRecord>>> {
         Ok(self.sent.get()?.get().and_then(Sent::result))
     }
 
     /// Returns the same as `known`, or `CancelledError` if the wait was cancelled.
-    fn ended(&self, py: Python<'_>) -> PyResult<Option<client::Result<Delivered>>> {
+    fn ended(&self, py: Python<'_>) -> PyResult<Option<client::Result<DeliveredRecord>>> {
         if self.cancelled() { Err(PyErr::from_value(self.cancelled_error(py)?)) } else { self.known() }
     }
 

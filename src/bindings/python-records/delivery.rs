@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::PyType;
-use strandline_client::producer::{Delivered, Delivery as Sent};
+use strandline_client::producer::{DeliveredRecord, Delivery as Sent};
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Home, arg, convert, errors};
@@ -69,9 +69,9 @@ impl RecordMetadata {
     }
 }
 
-impl From<Delivered> for RecordMetadata {
-    fn from(delivered: Delivered) -> RecordMetadata {
-        let Delivered { topic, partition, offset, timestamp } = delivered;
+impl From<DeliveredRecord> for RecordMetadata {
+    fn from(delivered: DeliveredRecord) -> RecordMetadata {
+        let DeliveredRecord { topic, partition, offset, timestamp } = delivered;
         RecordMetadata { topic, partition, offset, timestamp }
     }
 }
@@ -107,7 +107,7 @@ impl Delivery {
 /// Returns what pickle stores for a delivery that is done; both classes are restored as a `Delivery`.
 pub(crate) fn reduce(
     py: Python<'_>,
-    result: Option<strandline_client::Result<Delivered>>,
+    result: Option<strandline_client::Result<DeliveredRecord>>,
 ) -> PyResult<(Bound<'_, PyAny>, (Py<PyAny>,))> {
     let known = match result {
         None => {
@@ -123,7 +123,7 @@ pub(crate) fn reduce(
 }
 
 /// Converts a result to `RecordMetadata` or an exception.
-pub(crate) fn outcome(result: strandline_client::Result<Delivered>) -> PyResult<RecordMetadata> {
+pub(crate) fn outcome(result: strandline_client::Result<DeliveredRecord>) -> PyResult<RecordMetadata> {
     result.map(RecordMetadata::from).map_err(errors::client)
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 use strandline_client::producer::{NotSent, Producer as Sender, Record, RecordQueue};
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::running_loop;
 use strandline_python_runtime::call::{Call, faces};
@@ -112,7 +112,7 @@ impl Shared {
         config: Option<&Bound<'_, PyDict>>,
         keywords: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Shared> {
-        let values = source.values(py, Scope::Producer, config, keywords, &[])?;
+        let values = source.values(py, ConfigScope::Producer, config, keywords, &[])?;
         let sender = Sender::new(source.connector()?, &values).map_err(errors::client)?;
         let (closed, closing) = (AtomicBool::new(false), tokio::sync::Mutex::default());
         let (line, retention) = (RecordQueue::new(sender), Retention::default());
@@ -267,7 +267,7 @@ faces! {
             config: Option<Config<'_>>,
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<Producer> {
-            let source = Source::with_configs(py, Scope::Producer, bootstrap_servers, config.as_deref(), configs)?;
+            let source = Source::with_configs(py, ConfigScope::Producer, bootstrap_servers, config.as_deref(), configs)?;
             Producer::make(py, &source, None, None)
         }
 
@@ -435,7 +435,7 @@ faces! {
             config: Option<Config<'_>>,
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<AsyncProducer> {
-            let source = Source::with_configs(py, Scope::Producer, bootstrap_servers, config.as_deref(), configs)?;
+            let source = Source::with_configs(py, ConfigScope::Producer, bootstrap_servers, config.as_deref(), configs)?;
             AsyncProducer::make(py, &source, None, None)
         }
 

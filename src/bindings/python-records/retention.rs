@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_admin::Admin;
-use strandline_admin::configs::Resource;
+use strandline_admin::configs::ConfigResource;
 use strandline_common::ids::Timestamp;
 use strandline_python_source::Source;
 
@@ -72,7 +72,7 @@ impl Retention {
 
 /// Returns `retention.ms` of a topic; `i64::MAX` unless it deletes records by the timestamps of their producers.
 async fn limit(admin: &Admin, topic: &str) -> Option<i64> {
-    let described = admin.describe_configs(&[Resource::Topic(topic.to_owned())], false).await.ok()?;
+    let described = admin.describe_configs(&[ConfigResource::Topic(topic.to_owned())], false).await.ok()?;
     let configs = described.into_iter().next()?.1.ok()?;
     let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
     let applies = value("cleanup.policy")?.contains("delete") && value("message.timestamp.type")? == "CreateTime";

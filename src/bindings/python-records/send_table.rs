@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use pyo3::exceptions::{PyException, PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyString, PyTuple};
-use strandline_client::producer::Bulk;
+use strandline_client::producer::BulkSender;
 use strandline_client::producer::bulk::BulkReport;
 use strandline_codecs::Error;
 use strandline_codecs::declared::{Declared, EncodedValues, Fit};
@@ -25,9 +25,9 @@ use strandline_python_scan::table_spec::{Batches, TableSpec};
 use strandline_python_source as source;
 use strandline_registry::SchemaType;
 use strandline_registry::client::RegistryError;
-use strandline_scan::plan::{Made, Placed};
+use strandline_scan::plan::{FieldSource, Partitioning};
 use strandline_scan::source::SharedSource;
-use strandline_scan::{FetchSource, Pace, SendError, TableOptions, TablePlan, TableSender};
+use strandline_scan::{FetchSource, ReplayRate, SendError, TableOptions, TablePlan, TableSender};
 
 use crate::declared::{Encoding, Schemas};
 use crate::objects;
@@ -42,8 +42,8 @@ pub(crate) fn options(
     headers: Option<String>,
 ) -> PyResult<TableOptions> {
     let partition = match partition {
-        None => Placed::ByKey,
-        Some(name) if name.is_instance_of::<PyString>() => Placed::Column(name.extract()?),
+        None => Partitioning::ByKey,
+        Some(name) if name.is_instance_of::<PyString>() => Partitioning::Column(name.extract()?),
         Some(number) if convert::is_integer(number)? => {
             let wrong = |_: PyErr| {
                 PyValueError::new_err(format!(
@@ -51,7 +51,7 @@ pub(crate) fn options(
                                                                   2147483647"
                 ))
             };
-            Placed::At(number.extract().map_err(wrong)?)
+            Partitioning::At(number.extract().map_err(wrong)?)
         }
         Some(other) => {
             let kind = other.get_type().name()?;
@@ -59,8 +59,8 @@ pub(crate) fn options(
         }
     };
     Ok(TableOptions {
-        key: made(key, "key", Made::Null)?,
-        value: made(value, "value", Made::Rest)?,
+        key: made(key, "key", FieldSource::Null)?,
+        value: made(value, "value", FieldSource::Rest)?,
         partition,
         timestamp,
         headers,
@@ -68,16 +68,16 @@ pub(crate) fn options(
     })
 }
 
-fn made(given: Option<&Bound<'_, PyAny>>, what: &str, default: Made) -> PyResult<Made> {
+fn made(given: Option<&Bound<'_, PyAny>>, what: &str, default: FieldSource) -> PyResult<FieldSource> {
     let Some(given) = given else { return Ok(default) };
     if given.is_instance_of::<PyString>() {
-        return given.extract().map(Made::Column);
+        return given.extract().map(FieldSource::Column);
     }
     let kind = given.get_type().name()?;
     let wrong = |_: PyErr| {
         PyTypeError::new_err(format!("{what} is {kind}: it must be a column's name, a list of them, or None"))
     };
-    given.extract().map(Made::Object).map_err(wrong)
+    given.extract().map(FieldSource::Object).map_err(wrong)
 }
 
 /// How long a thread sends a table before it checks whether the call was cancelled.
@@ -129,7 +129,7 @@ pub(crate) struct Table {
     schemas: [Schema; 2],
     /// The records of the topic, which inference may read.
     records: Option<SharedSource>,
-    pace: Option<Pace>,
+    pace: Option<ReplayRate>,
 }
 
 /// The arguments of `send_table`, beside its data.
@@ -153,7 +153,7 @@ impl Table {
     ) -> PyResult<Table> {
         let (py, Arguments { topic, options, keep_key, mut key, value, pace }) = (data.py(), arguments);
         let is_framed = matches!(key.format, Some("json-schema" | "avro" | "protobuf")) || key.schema.is_some();
-        if is_framed && options.key == Made::Null {
+        if is_framed && options.key == FieldSource::Null {
             return Err(PyValueError::new_err("key_format and key_schema need a key: name its columns with key="));
         }
         if options.allow_nan && value.schema.is_some() {
@@ -173,11 +173,11 @@ impl Table {
         let read = match &schemas[1] {
             Schema::Declared(declared) => {
                 let fields = declared.fields().unwrap_or_default();
-                if spec.options.value == Made::Rest
+                if spec.options.value == FieldSource::Rest
                     && key_format != "binary"
                     && spec.options.key.names().iter().any(|it| fields.contains(it))
                 {
-                    spec.options.value = Made::RestAndKey;
+                    spec.options.value = FieldSource::RestAndKey;
                 }
                 // Unlike for plain JSON, each object in a column keeps its own type.
                 (if declared.is_json() { "json-schema" } else { "avro" }).clone_into(&mut spec.format);
@@ -185,7 +185,7 @@ impl Table {
                 read.map(Rows::Read)
             }
             Schema::OfTopic(kind)
-                if is_list && *kind != SchemaType::Json && !matches!(spec.options.value, Made::Column(_)) =>
+                if is_list && *kind != SchemaType::Json && !matches!(spec.options.value, FieldSource::Column(_)) =>
             {
                 let rows = if waits { Some(data.clone()) } else { objects::copied(data, 0) };
                 rows.map(|rows| Rows::Objects(rows.unbind(), spec.clone(), *kind))
@@ -293,7 +293,7 @@ impl Table {
         let topic = thread
             .wait(Box::pin(producer.partitions(&topic, producer.config().max_block)))?
             .map_err(SendError::from)?;
-        let bulk = Bulk::new(producer, &topic.name).map_err(SendError::from)?;
+        let bulk = BulkSender::new(producer, &topic.name).map_err(SendError::from)?;
         let mut sender = TableSender::new(plan, batches, bulk)?.at_pace(pace);
         thread.steps(&mut |within| sender.advance(within).map(|is_done| is_done.then_some(())).transpose())?;
         let (oldest, mut warnings) = (sender.oldest(), sender.warnings());
@@ -395,11 +395,11 @@ impl Thread<'_> {
 fn of_objects(rows: &Bound<'_, PyAny>, spec: &TableSpec, declared: &Arc<Declared>, fit: Fit) -> PyResult<Option<Read>> {
     let (py, given) = (rows.py(), &spec.options);
     let mut others = spec.clone();
-    others.options.value = Made::Null;
+    others.options.value = FieldSource::Null;
     others.options.keeps_timestamp = false;
     let (used, left_out) = (Vec::from_iter(others.options.used()), Vec::from_iter(given.used()));
     let kept = declared.fields().filter(|_| fit == Fit::Exact).unwrap_or_default();
-    let (is_alone, is_declared) = (matches!(given.value, Made::Column(_)), fit == Fit::Exact);
+    let (is_alone, is_declared) = (matches!(given.value, FieldSource::Column(_)), fit == Fit::Exact);
     let split = names::declared::split
         .call(py, (rows, &used, (given.value.names(), is_alone), (left_out, &kept), is_declared))?;
     let Some((values, rest)) = split.extract::<Option<(Bound<'_, PyList>, Bound<'_, PyAny>)>>()? else {
@@ -435,7 +435,7 @@ pub(crate) fn _first_misfit(
 ) -> PyResult<Option<(u64, String)>> {
     let declared = Encoding::value(format, None).compile(schema, "result")?;
     let (mut batches, options) =
-        (arrow_input::read(table)?, TableOptions { value: Made::Rest, ..TableOptions::default() });
+        (arrow_input::read(table)?, TableOptions { value: FieldSource::Rest, ..TableOptions::default() });
     let plan = TablePlan::declared(&batches.schema(), &options, [None, Some(declared)]).map_err(error)?;
     plan.first_misfit(&mut batches).map_err(error)
 }

@@ -10,7 +10,7 @@ use pyo3::types::{
     PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyMapping, PyMemoryView, PyString, PyTuple, PyType,
 };
 use pyo3::{PyClass, PyClassInitializer};
-use strandline_admin::configs::Resource;
+use strandline_admin::configs::ConfigResource;
 use strandline_common::datetime;
 use strandline_common::ids::{NodeId, Timestamp};
 use strandline_common::units;
@@ -36,12 +36,12 @@ pub fn config_resource(
     group: Option<String>,
     broker: Option<NodeId>,
     all_brokers: bool,
-) -> PyResult<Resource> {
+) -> PyResult<ConfigResource> {
     match (topic, group, broker, all_brokers) {
-        (Some(topic), None, None, false) => Ok(Resource::Topic(topic)),
-        (None, Some(group), None, false) => Ok(Resource::Group(group)),
-        (None, None, Some(broker), false) => Ok(Resource::Broker(Some(broker))),
-        (None, None, None, true) => Ok(Resource::Broker(None)),
+        (Some(topic), None, None, false) => Ok(ConfigResource::Topic(topic)),
+        (None, Some(group), None, false) => Ok(ConfigResource::Group(group)),
+        (None, None, Some(broker), false) => Ok(ConfigResource::Broker(Some(broker))),
+        (None, None, None, true) => Ok(ConfigResource::Broker(None)),
         _ => Err(PyTypeError::new_err("specify exactly one of topic=NAME, group_id=ID, broker=ID or all_brokers=True")),
     }
 }

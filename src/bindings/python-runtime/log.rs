@@ -5,15 +5,15 @@
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
-use strandline_network::notices::Notices;
 pub use strandline_network::notices::Severity as Level;
+use strandline_network::notices::WarningSubscriber;
 
 static WAITING: Mutex<Vec<(Level, String)>> = Mutex::new(Vec::new());
 
 /// Starts to log the clients' warnings.
 pub fn show() {
     static ONCE: std::sync::Once = std::sync::Once::new();
-    ONCE.call_once(|| Notices::show(soon));
+    ONCE.call_once(|| WarningSubscriber::show(soon));
 }
 
 /// Logs a sentence soon. Any thread may call this, with the GIL or without.

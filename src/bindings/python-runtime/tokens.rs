@@ -9,7 +9,7 @@ use pyo3::types::{PyBytes, PyDict, PyString, PyTuple};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::Timestamp;
 use strandline_common::transport::SharedTransport;
-use strandline_security::token::{Fetching, Token, TokenError, TokenSource};
+use strandline_security::token::{Token, TokenError, TokenFuture, TokenSource};
 
 use crate::convert;
 
@@ -58,7 +58,7 @@ impl Provider {
 }
 
 impl TokenSource for Provider {
-    fn fetch<'a>(&'a self, _: &'a SharedTransport, _: &'a SharedClock) -> Fetching<'a> {
+    fn fetch<'a>(&'a self, _: &'a SharedTransport, _: &'a SharedClock) -> TokenFuture<'a> {
         let provider = self.0.clone();
         Box::pin(async move {
             // The function may take long, and waits for the GIL.

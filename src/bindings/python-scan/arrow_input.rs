@@ -15,7 +15,7 @@ use pyo3::types::PyCapsule;
 use strandline_columns::encoder;
 use strandline_python_names as names;
 use strandline_python_runtime::signals::Raised;
-use strandline_scan::plan::{Made, Placed};
+use strandline_scan::plan::{FieldSource, Partitioning};
 
 use crate::capsules;
 use crate::table_spec::{Batches, TableSpec};
@@ -29,10 +29,10 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Batches> {
     let options = &spec.options;
     let mut whole: Vec<&String> = options.headers.iter().chain(&options.tombstones).collect();
     whole.extend([&options.key, &options.value].into_iter().filter_map(|made| match made {
-        Made::Column(name) => Some(name),
-        Made::Null | Made::Object(_) | Made::Rest | Made::RestAndKey => None,
+        FieldSource::Column(name) => Some(name),
+        FieldSource::Null | FieldSource::Object(_) | FieldSource::Rest | FieldSource::RestAndKey => None,
     }));
-    if let Placed::Column(name) = &options.partition {
+    if let Partitioning::Column(name) = &options.partition {
         whole.push(name);
     }
     let (keys, values) = (options.key.names(), options.value.names());

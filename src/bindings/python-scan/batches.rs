@@ -16,7 +16,7 @@ use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Apart, Home, errors, foreign};
 use strandline_python_source as source;
-use strandline_scan::{Notices, Progress, Scan, ScanError, ScanReader};
+use strandline_scan::{DecodeWarnings, Scan, ScanError, ScanProgress, ScanReader};
 
 use crate::arrow_input;
 use crate::capsules::{ARRAY, SCHEMA, STREAM};
@@ -42,7 +42,7 @@ pub(crate) fn warn_of_untyped<'a>(py: Python<'_>, columns: impl IntoIterator<Ite
 }
 
 /// Warns about all that a reader has noted.
-fn warn_of_all(py: Python<'_>, topic: &str, notices: &Notices) -> PyResult<()> {
+fn warn_of_all(py: Python<'_>, topic: &str, notices: &DecodeWarnings) -> PyResult<()> {
     warn(py, topic, &notices.left_out)?;
     warn_of_untyped(py, &notices.untyped)?;
     source::warn(py, &notices.all_warnings())
@@ -74,7 +74,10 @@ impl Iterator for Warning {
         }
         let next = self.reader.next();
         // Some consumers ask once more at the end.
-        if next.is_none() && !std::mem::replace(&mut self.ended, true) && *self.reader.notices() != Notices::default() {
+        if next.is_none()
+            && !std::mem::replace(&mut self.ended, true)
+            && *self.reader.notices() != DecodeWarnings::default()
+        {
             // While the interpreter exits, the warning cannot be shown.
             let warn = || Python::try_attach(|py| warn_of_all(py, &self.topic, self.reader.notices()));
             let warned = foreign::unless_exiting(warn).flatten();
@@ -94,7 +97,7 @@ impl RecordBatchReader for Warning {
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeBatches {
     inner: Home<Batches>,
-    progress: Arc<Progress>,
+    progress: Arc<ScanProgress>,
     topic: String,
     outgrown: AtomicBool,
     is_quiet: AtomicBool,

@@ -15,11 +15,11 @@ use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Home, arg, errors, log};
 use strandline_python_source::temporary::TemporaryDir;
-use strandline_scan::find::{Groups, OFFSETS_TOPIC};
+use strandline_scan::find::{GroupOffsetsByTopic, OFFSETS_TOPIC};
 use strandline_scan::source::SharedSource;
 use strandline_scan::store::StoreSource;
-use strandline_scan::store::data_dir::DirTopic;
-use strandline_scan::{LogSource, Scan, ScanOptions, Source as _};
+use strandline_scan::store::data_dir::OfflineTopic;
+use strandline_scan::{LogSource, Scan, ScanOptions, ScanSource as _};
 use strandline_snapshot::{is_archive, unpack};
 use strandline_tiered::topics::{StoredTopics, is_store};
 
@@ -161,11 +161,11 @@ fn counted(count: usize, what: &str) -> String {
 
 impl DataDir {
     /// Returns the committed offsets of the groups; `None` for an object store, which has none.
-    fn groups(&self, py: Python<'_>) -> PyResult<Option<Groups>> {
+    fn groups(&self, py: Python<'_>) -> PyResult<Option<GroupOffsetsByTopic>> {
         let Logs::Dir(dir, ..) = &**self.inner.get()? else { return Ok(None) };
         let log = runtime::outside(py, || LogSource::in_dir(dir, OFFSETS_TOPIC)).map_err(errors::storage)?;
-        let Some((source, _)) = log else { return Ok(Some(Groups::default())) };
-        let groups = runtime::join(py, &mut runtime::apart(move || Groups::of_log(Arc::new(source)))?)?;
+        let Some((source, _)) = log else { return Ok(Some(GroupOffsetsByTopic::default())) };
+        let groups = runtime::join(py, &mut runtime::apart(move || GroupOffsetsByTopic::of_log(Arc::new(source)))?)?;
         groups.map(Some).map_err(errors::scan)
     }
 }
@@ -279,7 +279,7 @@ impl DataDir {
 
 /// The logs of a topic.
 enum TopicLogs {
-    Dir(DirTopic, ReadOnlyDir, Location),
+    Dir(OfflineTopic, ReadOnlyDir, Location),
     Store(StoreSource, StoreLocation),
 }
 

@@ -8,8 +8,8 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Home, errors};
 use strandline_python_source::Source;
 use strandline_scan::ScanError;
-use strandline_scan::find::{Finder, Groups, LIMIT};
-use strandline_scan::scan::Position;
+use strandline_scan::find::{GroupOffsetsByTopic, LIMIT, TopicSearcher};
+use strandline_scan::scan::ScanBound;
 
 use crate::batches::NativeBatch;
 use crate::origin::Origin;
@@ -21,7 +21,7 @@ pub type Finished = (NativeBatch, Vec<String>, Vec<String>);
 /// A search of topics for a text, in steps.
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeSearch {
-    finder: Home<Arc<Mutex<Finder>>>,
+    finder: Home<Arc<Mutex<TopicSearcher>>>,
     start: Option<Py<PyAny>>,
     end: Option<Py<PyAny>>,
 }
@@ -31,7 +31,7 @@ impl NativeSearch {
     fn run<T: Send + 'static>(
         &self,
         py: Python<'_>,
-        work: impl FnOnce(&mut Finder) -> Result<T, ScanError> + Send + 'static,
+        work: impl FnOnce(&mut TopicSearcher) -> Result<T, ScanError> + Send + 'static,
     ) -> PyResult<T> {
         let finder = self.finder.get()?.clone();
         runtime::join(py, &mut runtime::apart(move || work(&mut finder.lock()))?)?.map_err(errors::scan)
@@ -42,13 +42,14 @@ impl NativeSearch {
         let parse = |given: &Option<Py<PyAny>>, what, default| {
             given.as_ref().map_or(Ok(default), |given| position::parse(origin, (topic, None), given.bind(py), what))
         };
-        let positions = [parse(&self.start, "start", Position::Earliest)?, parse(&self.end, "end", Position::Latest)?];
+        let positions =
+            [parse(&self.start, "start", ScanBound::Earliest)?, parse(&self.end, "end", ScanBound::Latest)?];
         let (source, catalog) = (scan::open(py, origin, topic)?, origin.catalog()?);
         self.run(py, move |finder| finder.add(source, &catalog, positions))
     }
 
     /// Returns the result. `groups` is called only if there are hits.
-    pub fn finish(&self, groups: impl FnOnce() -> PyResult<Option<Groups>>) -> PyResult<Finished> {
+    pub fn finish(&self, groups: impl FnOnce() -> PyResult<Option<GroupOffsetsByTopic>>) -> PyResult<Finished> {
         let found = self.finder.get()?.lock().finish();
         let groups = if found.hits.is_empty() { None } else { groups()? };
         let table = found.table(groups.as_ref()).map_err(|error| errors::scan(error.into()))?;
@@ -58,7 +59,9 @@ impl NativeSearch {
 
     /// Returns the result, with the groups of a cluster.
     pub fn finish_in(&self, py: Python<'_>, source: &Source) -> PyResult<Finished> {
-        self.finish(|| runtime::wait(py, Groups::of_cluster(source.admin()?))?.map(Some).map_err(errors::client))
+        self.finish(|| {
+            runtime::wait(py, GroupOffsetsByTopic::of_cluster(source.admin()?))?.map(Some).map_err(errors::client)
+        })
     }
 }
 
@@ -67,7 +70,7 @@ impl NativeSearch {
     #[new]
     #[pyo3(signature = (text, start, end, limit))]
     fn new(text: &str, start: Option<Py<PyAny>>, end: Option<Py<PyAny>>, limit: Option<usize>) -> PyResult<Self> {
-        let finder = Finder::new(text, limit.unwrap_or(LIMIT)).map_err(errors::scan)?;
+        let finder = TopicSearcher::new(text, limit.unwrap_or(LIMIT)).map_err(errors::scan)?;
         Ok(NativeSearch { finder: Home::new("search", Arc::new(Mutex::new(finder))), start, end })
     }
 

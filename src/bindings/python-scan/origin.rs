@@ -11,9 +11,9 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors;
 use strandline_python_source as source;
 use strandline_python_source::Source;
-use strandline_scan::formats::Catalog;
+use strandline_scan::formats::SchemaLookup;
 use strandline_scan::store::StoreSource;
-use strandline_scan::store::data_dir::DirTopic;
+use strandline_scan::store::data_dir::OfflineTopic;
 use strandline_scan::{Binary, Form, LogSource, ScanError, ValueSchemas};
 
 use crate::store_logs::StoreLocation;
@@ -23,7 +23,7 @@ pub enum Origin<'a> {
     /// On the brokers of a cluster.
     Cluster(&'a Arc<Source>),
     /// In the logs of this data dir, which another process finds at this location.
-    Logs(&'a DirTopic, &'a ReadOnlyDir, &'a Location),
+    Logs(&'a OfflineTopic, &'a ReadOnlyDir, &'a Location),
     /// In this object store.
     Store(&'a StoreSource, &'a StoreLocation),
 }
@@ -43,7 +43,7 @@ impl Origin<'_> {
     }
 
     /// Returns where the schemas are, if there are any.
-    pub(crate) fn catalog(&self) -> PyResult<Catalog> {
+    pub(crate) fn catalog(&self) -> PyResult<SchemaLookup> {
         Ok(match self {
             Origin::Cluster(source) => {
                 let (registry, runtime) = (source.registry().cloned(), runtime::handle()?.clone());
@@ -95,13 +95,18 @@ pub(crate) fn layout(binary: &str) -> PyResult<Binary> {
 }
 
 /// Opens a topic in the data directory at `place`; `None` if it has no such topic.
-pub(crate) fn dir_topic(py: Python<'_>, dir: &ReadOnlyDir, place: &Location, name: &str) -> PyResult<Option<DirTopic>> {
+pub(crate) fn dir_topic(
+    py: Python<'_>,
+    dir: &ReadOnlyDir,
+    place: &Location,
+    name: &str,
+) -> PyResult<Option<OfflineTopic>> {
     let options = match place {
         Location::Store(store) => store.options.clone().into_iter().collect(),
         Location::Cluster { .. } | Location::DataDir(_) => strandline_store::Options::default(),
     };
     let (dir, name, handle) = (dir.clone(), name.to_owned(), runtime::handle()?.clone());
-    let opening = move || DirTopic::open(&dir, &name, &options, &handle);
+    let opening = move || OfflineTopic::open(&dir, &name, &options, &handle);
     runtime::join(py, &mut runtime::apart(opening)?)?.map_err(errors::storage)
 }
 

@@ -23,8 +23,8 @@ use strandline_python_source::Source;
 use strandline_scan::schema::{Inferred, OnError};
 use strandline_scan::source::SharedSource;
 use strandline_scan::{
-    Column, Decoding, FetchSource, FieldPath, Form, PartitionRange, Scan, ScanError, ScanParts, Selection, Shape,
-    Times, ValueSchemas,
+    Column, Decoding, FetchSource, FieldPath, Form, OffsetSelection, PartitionRange, Scan, ScanError, ScanParts,
+    ScanSchema, TimeRange, ValueSchemas,
 };
 
 use crate::origin::Location;
@@ -54,7 +54,7 @@ pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: b
     }
     dict.set_item("topic", topic)?;
     dict.set_item("topic_id", topic_id.to_string())?;
-    let selected = |all: &Selection| {
+    let selected = |all: &OffsetSelection| {
         let of = |it: &PartitionRange| (it.partition, all.within(it.partition, &(it.start..it.end)).to_vec());
         ranges.iter().map(of).collect::<BTreeMap<_, _>>()
     };
@@ -106,7 +106,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, 
     let key_json: Option<Vec<u8>> = optional(dict, "key_json")?;
     let paths: Vec<(usize, Vec<String>)> =
         dict.get_item("paths")?.map(|it| it.extract()).transpose()?.unwrap_or_default();
-    let shape = Shape {
+    let shape = ScanSchema {
         paths: paths.into_iter().map(|(field, names)| FieldPath { field, names }).collect(),
         columns: columns(dict)?,
         key: decoding(dict, "key")?,
@@ -126,8 +126,8 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, 
     // Earlier versions stored no times.
     let (start, end) = dict.get_item("times")?.map(|times| times.extract()).transpose()?.unwrap_or_default();
     let mut parts = ScanParts {
-        times: Times { start, end },
-        selection: optional(dict, "selection")?.map(Selection::new),
+        times: TimeRange { start, end },
+        selection: optional(dict, "selection")?.map(OffsetSelection::new),
         topic: item(dict, "topic")?,
         topic_id,
         ranges: ranges.into_iter().map(|(partition, start, end)| PartitionRange { partition, start, end }).collect(),

@@ -14,7 +14,7 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::kinds;
 use strandline_python_runtime::{convert, errors};
 use strandline_python_source as source;
-use strandline_scan::scan::Position;
+use strandline_scan::scan::ScanBound;
 use strandline_scan::source::SharedSource;
 use strandline_scan::{Scan, ScanError, ScanOptions};
 
@@ -38,10 +38,10 @@ pub fn parse(
     (topic, partitions): (&str, Option<&[i32]>),
     given: &Bound<'_, PyAny>,
     what: &str,
-) -> PyResult<Position> {
+) -> PyResult<ScanBound> {
     let (py, given) = (given.py(), &convert::plain(given)?);
     if convert::is_integer(given)? {
-        return offset(given, what).map(Position::Offset);
+        return offset(given, what).map(ScanBound::Offset);
     }
     let now = match origin {
         Origin::Cluster(source) => source.now(),
@@ -52,7 +52,7 @@ pub fn parse(
             return Ok(position);
         }
     } else if let Some(offsets) = by_partition(given, topic, what)? {
-        return Ok(Position::Offsets(offsets));
+        return Ok(ScanBound::Offsets(offsets));
     }
     if given.is_instance(&py.import("datetime")?.getattr("timedelta")?)? {
         let seconds = kinds::seconds(what, given)?;
@@ -62,7 +62,7 @@ pub fn parse(
                  from now, or a datetime for a future time"
             )));
         }
-        return Ok(Position::Time(now.saturating_sub((seconds * 1000.0).round() as i64)));
+        return Ok(ScanBound::Time(now.saturating_sub((seconds * 1000.0).round() as i64)));
     }
     if let Some(group) = group(given)? {
         let Origin::Cluster(source) = origin else {
@@ -74,10 +74,10 @@ pub fn parse(
         let committed = runtime::wait(py, admin.group_offsets(&group, None))?.map_err(errors::client)?;
         let is_read = |partition| partitions.is_none_or(|partitions| partitions.contains(&partition));
         let own = committed.into_iter().filter(|(name, _)| name.topic == topic && is_read(name.partition));
-        return Ok(Position::Offsets(own.map(|(name, committed)| (name.partition, committed.offset)).collect()));
+        return Ok(ScanBound::Offsets(own.map(|(name, committed)| (name.partition, committed.offset)).collect()));
     }
     match convert::timestamp(given) {
-        Ok(timestamp) => Ok(Position::Time(timestamp)),
+        Ok(timestamp) => Ok(ScanBound::Time(timestamp)),
         Err(_) => Err(PyValueError::new_err(format!(
             "{what} is {}: it must be an offset, a dict of partition: offset, a datetime or ISO 8601, a timedelta or a \
              relative time ('90s', '15m', '12h', '7d'), 'earliest', 'latest', or committed(group_id)",
@@ -92,7 +92,7 @@ pub fn time(origin: &Origin<'_>, topic: &str, given: &Bound<'_, PyAny>, what: &s
         return convert::timestamp(given);
     }
     match parse(origin, (topic, None), given, what) {
-        Ok(Position::Time(timestamp)) => Ok(timestamp),
+        Ok(ScanBound::Time(timestamp)) => Ok(timestamp),
         _ => Err(PyValueError::new_err(format!(
             "{what} is {}: it must be a datetime or ISO 8601, or a timedelta or a relative time ('15m', '7d')",
             given.repr()?
@@ -101,15 +101,15 @@ pub fn time(origin: &Origin<'_>, topic: &str, given: &Bound<'_, PyAny>, what: &s
 }
 
 /// Parses a word or a duration; `None` for text that may be a time.
-fn of_text(text: &str, now: i64, what: &str) -> PyResult<Option<Position>> {
+fn of_text(text: &str, now: i64, what: &str) -> PyResult<Option<ScanBound>> {
     match (text, text.parse::<i64>()) {
-        ("earliest", _) => Ok(Some(Position::Earliest)),
-        ("latest", _) => Ok(Some(Position::Latest)),
+        ("earliest", _) => Ok(Some(ScanBound::Earliest)),
+        ("latest", _) => Ok(Some(ScanBound::Latest)),
         (_, Ok(number)) if number < LEAST_MILLIS => Err(PyValueError::new_err(format!(
             "{what} is the text '{text}', which could be an offset or a time: use {what}={number} for the offset, or \
              a time such as '2013-01-31'"
         ))),
-        _ => Ok(Position::ago(text, now)),
+        _ => Ok(ScanBound::ago(text, now)),
     }
 }
 
@@ -157,11 +157,11 @@ fn by_partition(given: &Bound<'_, PyAny>, topic: &str, what: &str) -> PyResult<O
 }
 
 /// Refuses an offset that is far after the end of each partition, and that looks like a time since 1970.
-pub(crate) fn check_offset(scan: &Scan, position: &Position, what: &str) -> PyResult<()> {
+pub(crate) fn check_offset(scan: &Scan, position: &ScanBound, what: &str) -> PyResult<()> {
     match position {
-        Position::Offset(offset) => check_not_time(scan, *offset, what),
-        Position::Offsets(offsets) => offsets.values().try_for_each(|offset| check_not_time(scan, *offset, what)),
-        Position::Earliest | Position::Latest | Position::Time(_) => Ok(()),
+        ScanBound::Offset(offset) => check_not_time(scan, *offset, what),
+        ScanBound::Offsets(offsets) => offsets.values().try_for_each(|offset| check_not_time(scan, *offset, what)),
+        ScanBound::Earliest | ScanBound::Latest | ScanBound::Time(_) => Ok(()),
     }
 }
 
@@ -183,17 +183,17 @@ fn check_not_time(scan: &Scan, offset: Offset, what: &str) -> PyResult<()> {
 }
 
 /// Refuses a start that was moved because it is outside the log. A start after another `end` only makes a scan empty.
-pub(crate) fn check_inside(scan: &Scan, start: &Position, end: &Position) -> Result<(), ScanError> {
+pub(crate) fn check_inside(scan: &Scan, start: &ScanBound, end: &ScanBound) -> Result<(), ScanError> {
     scan.ranges().iter().try_for_each(|range| {
         let partition = TopicPartition::new(scan.topic(), range.partition);
         let from = match start {
-            Position::Offset(offset) => *offset,
-            Position::Offsets(offsets) => offsets.get(&range.partition).copied().unwrap_or(range.start),
-            Position::Earliest | Position::Latest | Position::Time(_) => range.start,
+            ScanBound::Offset(offset) => *offset,
+            ScanBound::Offsets(offsets) => offsets.get(&range.partition).copied().unwrap_or(range.start),
+            ScanBound::Earliest | ScanBound::Latest | ScanBound::Time(_) => range.start,
         };
         if from < range.start {
             Err(ScanError::Gone { partition, from, log_start: range.start })
-        } else if from > range.end && *end == Position::Latest {
+        } else if from > range.end && *end == ScanBound::Latest {
             Err(ScanError::Cut { partition, end: from, log_end: range.end })
         } else {
             Ok(())
@@ -215,14 +215,14 @@ pub(crate) struct Resumed {
 pub(crate) fn resumed(source: &SharedSource, options: ScanOptions, read_to_end: bool) -> Result<Resumed, ScanError> {
     let mut scan = Scan::searching(source.clone(), options.clone(), read_to_end)?;
     let unchanged = |scan| Resumed { scan, ahead: Vec::new(), least: BTreeMap::new() };
-    let Position::Offsets(starts) = &options.start else { return Ok(unchanged(scan)) };
+    let ScanBound::Offsets(starts) = &options.start else { return Ok(unchanged(scan)) };
     let start = |partition: i32| starts.get(&partition).copied().unwrap_or(0);
     if scan.ranges().iter().all(|range| start(range.partition) <= range.end) {
         return Ok(unchanged(scan));
     }
-    if !matches!(options.end, Position::Time(_) | Position::Latest) {
+    if !matches!(options.end, ScanBound::Time(_) | ScanBound::Latest) {
         let ends = scan.ranges().iter().map(|range| (range.partition, range.end.max(start(range.partition))));
-        let options = ScanOptions { end: Position::Offsets(ends.collect()), ..options.clone() };
+        let options = ScanOptions { end: ScanBound::Offsets(ends.collect()), ..options.clone() };
         scan = Scan::new(source.clone(), options)?;
     }
     let is_read = |partition: i32| scan.ranges().iter().any(|range| range.partition == partition);
@@ -245,8 +245,8 @@ pub(crate) fn resumed(source: &SharedSource, options: ScanOptions, read_to_end: 
 }
 
 /// Warns if records at the offsets of a group, or at saved positions, were deleted before they were read.
-pub(crate) fn warn_of_deleted(py: Python<'_>, scan: &Scan, group: Option<&str>, start: &Position) -> PyResult<()> {
-    let Position::Offsets(offsets) = start else { return Ok(()) };
+pub(crate) fn warn_of_deleted(py: Python<'_>, scan: &Scan, group: Option<&str>, start: &ScanBound) -> PyResult<()> {
+    let ScanBound::Offsets(offsets) = start else { return Ok(()) };
     let reader = group.map_or_else(|| "this scan".to_owned(), |group| format!("group {group}"));
     let deleted = scan.ranges().iter().filter_map(|range| {
         let wanted = offsets.get(&range.partition).filter(|wanted| **wanted < range.start)?;

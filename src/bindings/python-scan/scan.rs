@@ -21,12 +21,12 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Home, convert, errors};
 use strandline_python_source as source;
 use strandline_python_source::Source;
-use strandline_scan::formats::{Catalog, Format, for_reading};
-use strandline_scan::scan::{BATCH_ROWS, INFERRED_FROM, Position};
+use strandline_scan::formats::{Format, SchemaLookup, for_reading};
+use strandline_scan::scan::{BATCH_ROWS, INFERRED_FROM, ScanBound};
 use strandline_scan::schema::{Inferred, MOVED_COLUMNS, OnError};
 use strandline_scan::source::SharedSource;
 use strandline_scan::{
-    Binary, Column, Decoding, FetchSource, FieldPath, Form, LastRecords, Scan, ScanError, ScanOptions, Shape,
+    Binary, Column, Decoding, FetchSource, FieldPath, Form, LastRecords, Scan, ScanError, ScanOptions, ScanSchema,
 };
 
 use crate::batches::{NativeBatches, Warning};
@@ -106,7 +106,7 @@ pub(crate) fn fix<'py>(
 ) -> PyResult<Fixed> {
     let auto = given.binary == "auto";
     let (key, value) = (for_reading(given.key.unwrap_or("binary")), for_reading(given.value.unwrap_or("binary")));
-    let mut shape = Shape {
+    let mut shape = ScanSchema {
         key: match key {
             "auto" | "json" | "schema" => Decoding::Binary,
             key => decoding("key_format", key, "json, schema, auto")?,
@@ -118,10 +118,10 @@ pub(crate) fn fix<'py>(
         date_fields: parse_dates::from_python(given.parse_dates)?,
         binary: layout(given.binary)?,
         on_error: OnError::parse(given.errors).map_err(errors::scan)?,
-        ..Shape::default()
+        ..ScanSchema::default()
     };
     shape.columns.extend(given.tombstones.map(|name| (name, Column::Tombstone)));
-    let open_start = if given.follows { Position::Latest } else { Position::Earliest };
+    let open_start = if given.follows { ScanBound::Latest } else { ScanBound::Earliest };
     let read = (topic, given.partitions.as_deref());
     // `latest` and `sql` fix their records first, and pass that scan as the start.
     let base = given.start.and_then(|start| start.cast::<NativeScan>().ok());
@@ -129,7 +129,7 @@ pub(crate) fn fix<'py>(
     let is_derived = base.is_some();
     let start = given.start.filter(|_| base.is_none());
     let start = start.map_or(Ok(open_start), |start| position::parse(origin, read, start, "start"))?;
-    let end = given.end.map_or(Ok(Position::Latest), |end| position::parse(origin, read, end, "end"))?;
+    let end = given.end.map_or(Ok(ScanBound::Latest), |end| position::parse(origin, read, end, "end"))?;
     let options = ScanOptions {
         start: start.clone(),
         end: end.clone(),
@@ -229,14 +229,14 @@ pub(crate) fn fix<'py>(
         }
         let has_value = json.as_ref().is_some_and(|json| json.column_with_name("value").is_some());
         let columns = if has_value || (follows && lacks_fields) { columns } else { as_given };
-        let shape = Shape { json: json.map(Arc::new), schemas, inferred, ..shape };
+        let shape = ScanSchema { json: json.map(Arc::new), schemas, inferred, ..shape };
         let mut shape = shape.choose(columns.as_deref())?;
         shape.columns.retain(|(_, column)| headers || *column != Column::Headers);
         Ok((scan.with_shape(shape)?, lacks_fields, columns, ahead, least))
     })?;
     let (scan, lacks_fields, columns, ahead, least) = runtime::join(py, &mut fixing)?.map_err(errors::scan)?;
     position::check_offset(&scan, &end, "end")?;
-    if end == Position::Latest {
+    if end == ScanBound::Latest {
         position::check_offset(&scan, &start, "start")?;
     }
     if given.strict {
@@ -343,7 +343,7 @@ pub struct NativeScan {
     /// See [`Resumed::least`].
     least: BTreeMap<i32, Offset>,
     /// Whether the user named no format for the keys, and for the values; and the schemas with which they are displayed.
-    unnamed: Option<([bool; 2], Catalog)>,
+    unnamed: Option<([bool; 2], SchemaLookup)>,
 }
 
 /// The cluster and the group at whose committed offsets a scan starts.
@@ -362,7 +362,7 @@ impl NativeScan {
     }
 
     /// Returns the same rows with other columns.
-    fn reshaped(&self, shape: Shape) -> PyResult<NativeScan> {
+    fn reshaped(&self, shape: ScanSchema) -> PyResult<NativeScan> {
         let scan = self.scan.get()?.with_shape(shape).map_err(errors::scan)?;
         Ok(NativeScan { group: self.group.clone(), ..self.with(scan) })
     }
@@ -373,7 +373,7 @@ impl NativeScan {
         if views || !self.auto {
             return Ok(scan.clone());
         }
-        scan.with_shape(Shape { binary: Binary::Large, ..scan.shape().clone() }).map_err(errors::scan)
+        scan.with_shape(ScanSchema { binary: Binary::Large, ..scan.shape().clone() }).map_err(errors::scan)
     }
 }
 
@@ -485,7 +485,7 @@ impl NativeScan {
 
     /// Return the same scan with the fields of its `schema` as if they were inferred, so that records can outgrow them.
     fn continued(&self) -> PyResult<NativeScan> {
-        self.reshaped(Shape { inferred: Inferred::Fields, ..self.scan.get()?.shape().clone() })
+        self.reshaped(ScanSchema { inferred: Inferred::Fields, ..self.scan.get()?.shape().clone() })
     }
 
     /// The formats of its keys and its values.
@@ -520,8 +520,8 @@ impl NativeScan {
     /// one of these formats.
     fn format_of_fields(&self, py: Python<'_>, reads_all: bool) -> PyResult<Option<&'static str>> {
         let scan = self.scan.get()?.clone();
-        let catalog: Catalog =
-            self.unnamed.as_ref().map_or_else(|| Arc::new(|_| Ok(None)) as Catalog, |it| it.1.clone());
+        let catalog: SchemaLookup =
+            self.unnamed.as_ref().map_or_else(|| Arc::new(|_| Ok(None)) as SchemaLookup, |it| it.1.clone());
         let rows = (!reads_all).then_some(INFERRED_FROM);
         let found = runtime::join(py, &mut runtime::apart(move || scan.format_of_fields(&catalog, rows))?)?;
         Ok(found.map_err(errors::scan)?.map(|format| format.name()))
@@ -542,7 +542,7 @@ impl NativeScan {
     fn keeping(&self, offsets: BTreeMap<i32, Bound<'_, pyo3::types::PyBytes>>) -> PyResult<NativeScan> {
         let numbers = |bytes: &[u8]| bytes.as_chunks().0.iter().copied().map(Offset::from_le_bytes).collect();
         let offsets = offsets.iter().map(|(partition, bytes)| (*partition, numbers(bytes.as_bytes())));
-        let selection = strandline_scan::Selection::new(offsets.collect());
+        let selection = strandline_scan::OffsetSelection::new(offsets.collect());
         Ok(self.with(self.scan.get()?.with_selection(selection, None)))
     }
 
@@ -560,7 +560,7 @@ impl NativeScan {
 
     /// Return the same rows with only their partition, offset and timestamp.
     fn records(&self) -> PyResult<NativeScan> {
-        self.reshaped(Shape::of(&[Column::Partition, Column::Offset, Column::Timestamp]))
+        self.reshaped(ScanSchema::of(&[Column::Partition, Column::Offset, Column::Timestamp]))
     }
 
     /// The largest number of rows, if there is a limit.

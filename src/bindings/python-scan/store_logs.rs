@@ -14,7 +14,7 @@ use strandline_python_source::Source;
 use strandline_scan::source::SharedSource;
 use strandline_scan::store::StoreSource;
 use strandline_scan::store::joined::JoinedSource;
-use strandline_scan::{FetchSource, ScanError, Source as _};
+use strandline_scan::{FetchSource, ScanError, ScanSource as _};
 use strandline_tiered::topics::{StoredTopics, TopicsError};
 
 /// How an object store is found, also by another process.

@@ -6,8 +6,8 @@ use arrow_schema::{DataType, Field};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use strandline_columns::encoder::is_uuid;
-use strandline_scan::plan::{Made, Placed, with_key};
-use strandline_scan::{Pace, TableOptions};
+use strandline_scan::plan::{FieldSource, Partitioning, with_key};
+use strandline_scan::{ReplayRate, TableOptions};
 
 /// The batches of a table or stream.
 pub type Batches = Box<dyn RecordBatchReader + Send>;
@@ -24,7 +24,7 @@ pub struct TableSpec {
     pub format: String,
     has_text_key: bool,
     /// The speed of a replay.
-    pub pace: Option<Pace>,
+    pub pace: Option<ReplayRate>,
 }
 
 impl TableSpec {
@@ -38,20 +38,20 @@ impl TableSpec {
                 "key_format is {key_format:?}: it must be 'binary' or 'text', or 'json', 'json-schema', 'avro' or 'protobuf' with a schema"
             ));
         }
-        if options.key == Made::Null && (keep_key || key_format == "text") {
+        if options.key == FieldSource::Null && (keep_key || key_format == "text") {
             return refused("key_format and keep_key need a key: name its column with key=".to_owned());
         }
-        if options.keeps_timestamp && options.value != Made::Rest {
+        if options.keeps_timestamp && options.value != FieldSource::Rest {
             return refused("keep works only without value: name the columns in value instead".to_owned());
         }
-        if keep_key && options.value != Made::Rest {
+        if keep_key && options.value != FieldSource::Rest {
             return refused("keep_key works only without value: name the key's column in value instead".to_owned());
         }
         if options.allow_nan && format != "json" {
             return refused(format!("allow_nan works only with value_format='json': value_format is {format:?}"));
         }
-        if keep_key || (options.keeps_timestamp && options.key != Made::Null) {
-            options.value = Made::RestAndKey;
+        if keep_key || (options.keeps_timestamp && options.key != FieldSource::Null) {
+            options.value = FieldSource::RestAndKey;
         }
         Ok(TableSpec { options, format: format.to_owned(), has_text_key: key_format == "text", pace: None })
     }
@@ -65,13 +65,15 @@ impl TableSpec {
         let wrong = || {
             PyValueError::new_err(format!("pace is {speed}: it must be above 0, such as 3600 for one hour per second"))
         };
-        Ok(TableSpec { pace: Some(Pace::new(speed).ok_or_else(wrong)?), ..self })
+        Ok(TableSpec { pace: Some(ReplayRate::new(speed).ok_or_else(wrong)?), ..self })
     }
 
     /// Returns the batches to send and the use of their columns: a key as text is a column of its own.
     pub fn apply(&self, batches: Batches) -> PyResult<(Batches, TableOptions)> {
         let (schema, mut options) = (batches.schema(), self.options.clone());
-        let (true, Made::Column(name)) = (self.has_text_key, &self.options.key) else { return Ok((batches, options)) };
+        let (true, FieldSource::Column(name)) = (self.has_text_key, &self.options.key) else {
+            return Ok((batches, options));
+        };
         // The plan reports a missing column.
         let Some((index, field)) = schema.column_with_name(name) else { return Ok((batches, options)) };
         let kind = field.data_type();
@@ -82,13 +84,13 @@ impl TableSpec {
             return Err(PyValueError::new_err(sentence));
         }
         // The original column stays if it has another use.
-        let stays = options.value != Made::Rest
+        let stays = options.value != FieldSource::Rest
             || options.timestamp.as_ref() == Some(name)
-            || options.partition == Placed::Column(name.clone());
-        if options.value == Made::RestAndKey {
-            options.value = Made::Rest;
+            || options.partition == Partitioning::Column(name.clone());
+        if options.value == FieldSource::RestAndKey {
+            options.value = FieldSource::Rest;
         }
-        options.key = Made::Column(TEXT_KEY.to_owned());
+        options.key = FieldSource::Column(TEXT_KEY.to_owned());
         let key = Field::new(TEXT_KEY, DataType::LargeUtf8, true);
         Ok((Box::new(with_key(batches, (index, stays), key)), options))
     }

@@ -21,8 +21,8 @@ use strandline_cluster::log_source;
 use strandline_common::clock::{SharedClock, SystemClock};
 use strandline_common::ids::Timestamp;
 use strandline_common::transport::Tcp;
-use strandline_config::adopt::Adopted;
-use strandline_config::{Scope, Values, find};
+use strandline_config::adopt::NormalizedSettings;
+use strandline_config::{ConfigScope, ConfigValues, find};
 use strandline_console::Served;
 use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
@@ -33,9 +33,9 @@ use strandline_python_runtime::{Close, Closing, Registry, closing, convert, erro
 use strandline_registry::client::RegistryClient;
 use strandline_registry::client::settings::Settings;
 use strandline_scan::LogSource;
-use strandline_security::Security;
+use strandline_security::ClientSecurity;
 use strandline_security::token::TokenSource;
-use strandline_tiered::Files;
+use strandline_tiered::RemoteFiles;
 
 use crate::brokers::Brokers;
 
@@ -62,7 +62,7 @@ pub struct Source {
     /// The client of the schema registry, if one is configured.
     registry: Option<Arc<RegistryClient>>,
     /// The object store with remote records of the topics, if it is known.
-    store: Option<Files>,
+    store: Option<RemoteFiles>,
 }
 
 /// The [`Source`] of a `Cluster` or a `Client`, for functions that take either.
@@ -99,12 +99,12 @@ impl Source {
         closing::watch_exit(py)?;
         let values = |scope| {
             let pairs = std::iter::once((SERVERS, bootstrap.as_str())).chain(of_scope(scope, &config));
-            Values::client(scope, pairs).map_err(|error| errors::config(&error))
+            ConfigValues::client(scope, pairs).map_err(|error| errors::config(&error))
         };
         // A wrong value is refused here, where the user wrote it. What has no effect on a client is reported with it.
-        values(Scope::Producer)?;
-        values(Scope::Consumer)?;
-        let (values, notices) = values(Scope::Admin)?;
+        values(ConfigScope::Producer)?;
+        values(ConfigScope::Consumer)?;
+        let (values, notices) = values(ConfigScope::Admin)?;
         warn(py, &notices)?;
         let clock = brokers.as_ref().map_or_else(SystemClock::shared, |brokers| brokers.time().of_clients());
         let admin = Admin::new(connector(&clock, &tokens)?, &values).map_err(errors::client)?;
@@ -117,10 +117,10 @@ impl Source {
     }
 
     /// Creates the state for a cluster from the arguments of Python callers. The settings are those of one kind of client, or
-    /// with [`Scope::Client`] those of all. The servers may be among them.
+    /// with [`ConfigScope::Client`] those of all. The servers may be among them.
     pub fn with_configs(
         py: Python<'_>,
-        scope: Scope,
+        scope: ConfigScope,
         bootstrap_servers: Option<&Bound<'_, PyAny>>,
         config: Option<&Bound<'_, PyDict>>,
         keywords: Option<&Bound<'_, PyDict>>,
@@ -131,7 +131,7 @@ impl Source {
     /// Does the same with keys for the schema registry and the object store, which override those in the settings.
     pub fn with_services(
         py: Python<'_>,
-        scope: Scope,
+        scope: ConfigScope,
         bootstrap_servers: Option<&Bound<'_, PyAny>>,
         services: Vec<(String, String)>,
         config: Option<&Bound<'_, PyDict>>,
@@ -144,7 +144,8 @@ impl Source {
             return Source::with_services(py, scope, None, services, Some(&all), keywords);
         }
         let tokens = Provider::among(config, keywords)?;
-        let Adopted { pairs, registry: mut of_registry, notices } = settings::adopted(scope, config, keywords)?;
+        let NormalizedSettings { pairs, registry: mut of_registry, notices } =
+            settings::adopted(scope, config, keywords)?;
         warn(py, &notices)?;
         let (servers, config): (Vec<_>, Vec<_>) = pairs.into_iter().partition(|(name, _)| *name == SERVERS);
         let bootstrap = match bootstrap_servers {
@@ -183,7 +184,7 @@ impl Source {
 
     /// Returns the object store with remote records of the topics, if it is known. If the brokers run in this process, it has
     /// their current keys.
-    pub fn store(&self) -> PyResult<Option<&Files>> {
+    pub fn store(&self) -> PyResult<Option<&RemoteFiles>> {
         if let (Some(files), Some(brokers)) = (&self.store, &self.brokers) {
             store_keys::use_keys_of(&brokers.local, files)?;
         }
@@ -244,21 +245,21 @@ impl Source {
     pub fn values(
         &self,
         py: Python<'_>,
-        scope: Scope,
+        scope: ConfigScope,
         config: Option<&Bound<'_, PyDict>>,
         keywords: Option<&Bound<'_, PyDict>>,
         own: &[(&str, &str)],
-    ) -> PyResult<Values> {
+    ) -> PyResult<ConfigValues> {
         let given = settings::adopted(scope, config, keywords)?;
         let servers = self.bootstrap();
         let mut all = vec![(SERVERS, servers.as_str())];
         all.extend(of_scope(scope, &self.config));
         all.extend(own);
         all.extend(given.pairs.iter().map(|(key, value)| (*key, value.as_str())));
-        if scope == Scope::Consumer && COMMITS_SOON.load(Ordering::Relaxed) {
+        if scope == ConfigScope::Consumer && COMMITS_SOON.load(Ordering::Relaxed) {
             all.push(("auto.commit.interval.ms", "50"));
         }
-        let (values, notices) = Values::client(scope, all).map_err(|error| errors::config(&error))?;
+        let (values, notices) = ConfigValues::client(scope, all).map_err(|error| errors::config(&error))?;
         warn(py, &given.notices)?;
         if self.registry.is_none() && !given.registry.is_empty() {
             let sentence =
@@ -332,7 +333,7 @@ fn connector(clock: &SharedClock, tokens: &Option<Arc<Provider>>) -> PyResult<Co
         clock: clock.clone(),
         runtime: runtime::handle()?.clone(),
         tokens,
-        security: Security::default(),
+        security: ClientSecurity::default(),
     })
 }
 
@@ -340,7 +341,7 @@ fn connector(clock: &SharedClock, tokens: &Option<Arc<Provider>>) -> PyResult<Co
 const SERVERS: &str = "bootstrap.servers";
 
 /// Returns the settings that a client of this scope has, among those for all clients.
-fn of_scope(scope: Scope, config: &[(String, String)]) -> impl Iterator<Item = (&str, &str)> {
+fn of_scope(scope: ConfigScope, config: &[(String, String)]) -> impl Iterator<Item = (&str, &str)> {
     let own = config.iter().filter(move |(name, _)| find(scope, name).is_some());
     own.map(|(name, value)| (name.as_str(), value.as_str()))
 }

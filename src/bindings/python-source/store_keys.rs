@@ -6,7 +6,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use strandline_cluster::LocalCluster;
 use strandline_store::{Options, Store, StoreError};
-use strandline_tiered::Files;
+use strandline_tiered::RemoteFiles;
 
 /// The names of a client's settings for the object store of its cluster. Kafka's clients have none.
 const URL: &str = "object.store.url";
@@ -29,15 +29,15 @@ pub fn options(text: &str) -> PyResult<Vec<(String, String)>> {
 }
 
 /// Opens the store that a client's settings name, if there is one.
-pub(crate) fn of_client(config: &[(String, String)]) -> PyResult<Option<Files>> {
+pub(crate) fn of_client(config: &[(String, String)]) -> PyResult<Option<RemoteFiles>> {
     let Some((_, url)) = config.iter().find(|(name, _)| name == URL) else { return Ok(None) };
     let option = |(name, value): &(String, String)| Some((name.strip_prefix(OPTION)?.to_owned(), value.clone()));
     let store = Store::open(url, &config.iter().filter_map(option).collect()).map_err(invalid)?;
-    Ok(Some(Files::new(store)))
+    Ok(Some(RemoteFiles::new(store)))
 }
 
 /// Gives the client's access to a store the current options of the cluster's brokers.
-pub(crate) fn use_keys_of(cluster: &LocalCluster, files: &Files) -> PyResult<()> {
+pub(crate) fn use_keys_of(cluster: &LocalCluster, files: &RemoteFiles) -> PyResult<()> {
     let Some((_, options)) = cluster.store_of_remote_segments() else { return Ok(()) };
     strandline_store::parse(&options).and_then(|options| files.store().set_options(&options)).map_err(invalid)
 }

@@ -25,16 +25,16 @@ use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 use strandline_config::broker as key;
 use strandline_config::topic as topic_key;
-use strandline_controller::Applied;
-use strandline_controller::sessions::Sessions;
+use strandline_controller::MetadataUpdate;
+use strandline_controller::sessions::BrokerSessions;
 use strandline_metadata::plan::{LogEnd, LogEnds};
-use strandline_metadata::{Image, MetadataRecord, ResourceType, plan};
+use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType, plan};
 use tokio::sync::Notify;
 
 use super::Connection;
 use super::metadata::ClusterMetadata;
 use super::node::Node;
-use super::peers::other_brokers::OtherBrokers;
+use super::peers::other_brokers::InterBrokerChannel;
 use super::peers::probe;
 
 /// How many leaders change at once at most, as in Apache Kafka, because clients must learn of each change.
@@ -61,8 +61,8 @@ const AWAKE: Duration = Duration::from_millis(100);
 pub(super) struct ActiveController {
     pub(super) node: Arc<Node>,
     pub(super) metadata: Arc<ClusterMetadata>,
-    others: Arc<OtherBrokers>,
-    sessions: Mutex<Sessions>,
+    others: Arc<InterBrokerChannel>,
+    sessions: Mutex<BrokerSessions>,
     /// Notified when the first deadline may have become earlier.
     deadline: Notify,
     /// Where the logs of partitions without a leader end. Lock this after the image, never before it.
@@ -93,7 +93,7 @@ pub(super) fn start(controller: &Arc<ActiveController>) {
 }
 
 impl ActiveController {
-    pub(super) fn new(metadata: Arc<ClusterMetadata>, others: Arc<OtherBrokers>) -> ActiveController {
+    pub(super) fn new(metadata: Arc<ClusterMetadata>, others: Arc<InterBrokerChannel>) -> ActiveController {
         ActiveController {
             node: metadata.node.clone(),
             metadata,
@@ -130,7 +130,7 @@ impl ActiveController {
     /// Elects some unclean leaders. Returns whether there may be more.
     async fn elect_unclean(&self) -> bool {
         let values = self.node.values();
-        let decide = move |image: &Image| {
+        let decide = move |image: &MetadataImage| {
             let allows = |topic: &str| {
                 let own = image.configs(ResourceType::Topic, topic);
                 let own = own.and_then(|configs| configs.get(topic_key::UNCLEAN_LEADER_ELECTION_ENABLE.name()));
@@ -161,14 +161,14 @@ impl ActiveController {
         let (now, known) = (self.node.socket_clock.monotonic(), self.log_ends.clone());
         self.metadata.read(|image| known.lock().report(image, broker, ends.as_deref().unwrap_or_default(), now));
         let patience = Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
-        let elect = move |image: &Image| match ends {
+        let elect = move |image: &MetadataImage| match ends {
             Some(_) => known.lock().elect(image, broker.0, patience, now),
             None => plan::elect_last_leader(image, broker.0),
         };
         if self.metadata.read(|image| elect(image).is_empty()) {
             return;
         }
-        let decide = move |image: &Image| {
+        let decide = move |image: &MetadataImage| {
             let records = elect(image);
             Ok((records.len(), records))
         };
@@ -188,7 +188,7 @@ impl ActiveController {
             if self.metadata.read(|image| plan::report_room(image, id, is_full).is_empty()) {
                 return;
             }
-            let decide = move |image: &Image| Ok(((), plan::report_room(image, id, is_full)));
+            let decide = move |image: &MetadataImage| Ok(((), plan::report_room(image, id, is_full)));
             if let Err(refusal) = self.metadata.change(decide, false).await {
                 // The next heartbeat tries again.
                 return tracing::debug!(broker = id, %refusal, "could not record the state of a broker's disk");
@@ -212,7 +212,7 @@ impl ActiveController {
 
     /// Moves leadership back to some preferred leaders. Returns whether there may be more.
     async fn prefer_leaders(&self) -> bool {
-        let decide = |image: &Image| {
+        let decide = |image: &MetadataImage| {
             let records = plan::prefer_leaders(image, MAX_ELECTED_AT_ONCE);
             Ok((records.len(), records))
         };
@@ -355,7 +355,7 @@ impl ActiveController {
     /// Fences a broker whose session is over. It retries until it succeeds, because nothing else would fence the broker
     /// later.
     async fn fence(&self, id: NodeId) {
-        let fence = move |image: &Image| Ok(((), plan::fence_broker(image, id)));
+        let fence = move |image: &MetadataImage| Ok(((), plan::fence_broker(image, id)));
         let mut is_logged = false;
         while let Err(refusal) = self.metadata.change(fence, false).await {
             if !std::mem::replace(&mut is_logged, true) {
@@ -376,7 +376,7 @@ impl ActiveController {
 
 /// Returns whether these records may leave a partition without a leader, or allow an election that was not possible
 /// before.
-fn may_want_leaders(applied: &Applied) -> bool {
+fn may_want_leaders(applied: &MetadataUpdate) -> bool {
     let concerns = |record: &MetadataRecord| match record {
         MetadataRecord::PartitionChange(change) => change.leader == plan::NO_LEADER,
         MetadataRecord::BrokerRegistrationChange(change) => change.fenced == -1,
@@ -385,7 +385,7 @@ fn may_want_leaders(applied: &Applied) -> bool {
         _ => false,
     };
     match applied {
-        Applied::Snapshot => true,
-        Applied::Records { records, .. } => records.iter().any(concerns),
+        MetadataUpdate::Snapshot => true,
+        MetadataUpdate::Records { records, .. } => records.iter().any(concerns),
     }
 }

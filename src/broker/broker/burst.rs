@@ -12,7 +12,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use strandline_protocol::messages::produce::PartitionProduceResponse;
-use strandline_replica::{Partition, Replication};
+use strandline_replica::{Partition, PendingAck};
 
 use super::Connection;
 use super::refused_batches::RequestedPartition;
@@ -21,51 +21,55 @@ use super::refused_batches::RequestedPartition;
 const MAX_BATCHES: usize = 64;
 
 /// A batch's response, and the replication to await before sending it.
-pub(super) type Appended = (PartitionProduceResponse, Option<(Arc<Partition>, Replication)>);
+pub(super) type AppendOutcome = (PartitionProduceResponse, Option<(Arc<Partition>, PendingAck)>);
 
 /// The batches of a request, with its version and its `acks`.
-pub(super) struct Offer {
+pub(super) struct CoalescibleBatches {
     pub(super) version_and_acks: (i16, i16),
     pub(super) batches: Vec<(RequestedPartition, Bytes)>,
 }
 
 /// Consecutive produce requests with the same version and `acks`.
 #[derive(Debug, Default)]
-pub(super) struct Burst {
+pub(super) struct ProduceCoalescer {
     version_and_acks: Option<(i16, i16)>,
-    partitions: HashMap<RequestedPartition, Queue>,
+    partitions: HashMap<RequestedPartition, PartitionBatchQueue>,
 }
 
 #[derive(Debug, Default)]
-struct Queue {
+struct PartitionBatchQueue {
     batches: Vec<Bytes>,
-    results: VecDeque<Appended>,
+    results: VecDeque<AppendOutcome>,
 }
 
 /// How the request that holds the append lock handles its batch.
-pub(super) enum Step {
+pub(super) enum AppendAction {
     /// An earlier request included the batch in its write, with this result.
-    AlreadyAppended(Appended),
+    AlreadyAppended(AppendOutcome),
     /// The request may append these batches in one write. The first is its own.
     AppendCoalesced(Vec<Bytes>),
     /// The batch needs its own write.
     AppendAlone,
 }
 
-impl Burst {
+impl ProduceCoalescer {
     /// Returns the step for a partition's next batch. Results are matched by position, so this must be called exactly
     /// once per batch, in request order.
-    pub(super) fn next_step(&mut self, partition: &RequestedPartition) -> Step {
-        let Some(queue) = self.partitions.get_mut(partition) else { return Step::AppendAlone };
+    pub(super) fn next_step(&mut self, partition: &RequestedPartition) -> AppendAction {
+        let Some(queue) = self.partitions.get_mut(partition) else { return AppendAction::AppendAlone };
         match (queue.results.pop_front(), std::mem::take(&mut queue.batches)) {
-            (Some(result), _) => Step::AlreadyAppended(result),
-            (None, batches) if batches.len() > 1 => Step::AppendCoalesced(batches),
-            (None, _) => Step::AppendAlone,
+            (Some(result), _) => AppendAction::AlreadyAppended(result),
+            (None, batches) if batches.len() > 1 => AppendAction::AppendCoalesced(batches),
+            (None, _) => AppendAction::AppendAlone,
         }
     }
 
-    /// Stores the results of [`Step::AppendCoalesced`] for later requests, and returns the caller's own.
-    pub(super) fn store_results(&mut self, partition: &RequestedPartition, results: Vec<Appended>) -> Option<Appended> {
+    /// Stores the results of [`AppendAction::AppendCoalesced`] for later requests, and returns the caller's own.
+    pub(super) fn store_results(
+        &mut self,
+        partition: &RequestedPartition,
+        results: Vec<AppendOutcome>,
+    ) -> Option<AppendOutcome> {
         let queue = self.partitions.get_mut(partition)?;
         debug_assert!(queue.results.is_empty(), "unclaimed results must not be overwritten");
 
@@ -74,7 +78,7 @@ impl Burst {
     }
 
     /// Registers a request's batches. Returns `false` if its version or `acks` differs from the burst's.
-    fn try_add(&mut self, Offer { version_and_acks, batches }: Offer) -> bool {
+    fn try_add(&mut self, CoalescibleBatches { version_and_acks, batches }: CoalescibleBatches) -> bool {
         if *self.version_and_acks.get_or_insert(version_and_acks) != version_and_acks {
             return false;
         }
@@ -92,9 +96,9 @@ impl Burst {
 /// Keeps a burst open. Produce requests yield at their first poll so that later ones can join, and must not be polled
 /// again until this guard is dropped.
 #[derive(Debug)]
-pub struct Gathering<'a>(&'a Connection);
+pub struct CoalescingGuard<'a>(&'a Connection);
 
-impl Drop for Gathering<'_> {
+impl Drop for CoalescingGuard<'_> {
     fn drop(&mut self) {
         *self.0.burst.lock() = None;
     }
@@ -102,9 +106,9 @@ impl Drop for Gathering<'_> {
 
 impl Connection {
     /// Opens a burst, which closes when the returned guard is dropped.
-    pub fn begin_burst(&self) -> Gathering<'_> {
+    pub fn begin_burst(&self) -> CoalescingGuard<'_> {
         *self.burst.lock() = Some(Arc::default());
-        Gathering(self)
+        CoalescingGuard(self)
     }
 
     /// Waits until the produce requests that have begun have appended their batches.
@@ -116,8 +120,8 @@ impl Connection {
     /// open or the request cannot be coalesced with it.
     pub(super) async fn join_burst(
         &self,
-        collect_batches: impl FnOnce() -> Option<Offer>,
-    ) -> Option<Arc<Mutex<Burst>>> {
+        collect_batches: impl FnOnce() -> Option<CoalescibleBatches>,
+    ) -> Option<Arc<Mutex<ProduceCoalescer>>> {
         let burst = self.burst.lock().clone()?;
         let is_added = collect_batches().is_some_and(|request| burst.lock().try_add(request));
         if !is_added {

@@ -10,12 +10,12 @@ use parking_lot::{Mutex, RwLock};
 use strandline_common::principal::Principal;
 use strandline_metrics::connections::OpenConnection;
 use strandline_protocol::{Frame, Str};
-use strandline_security::listener::Logins;
-use strandline_security::session::Session;
+use strandline_security::listener::SaslSettings;
+use strandline_security::session::SaslSession;
 
 use super::Listener;
-use super::burst::Burst;
-use super::refused_batches::RefusedBatches;
+use super::burst::ProduceCoalescer;
+use super::refused_batches::RejectedBatches;
 
 /// What happens in response to a request.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub struct Connection {
     /// the connection came from no listener.
     pub listener_name: Str,
     /// The login, if the listener requires one.
-    pub login: Option<Session>,
+    pub login: Option<SaslSession>,
     /// When it was opened, on the socket clock.
     pub(super) since: Duration,
     /// The client's principal; `None` for the anonymous one.
@@ -69,10 +69,10 @@ pub struct Connection {
     /// Counts it as open.
     pub(super) _counted: Option<OpenConnection>,
     /// The burst that is being gathered.
-    pub(super) burst: Mutex<Option<Arc<Mutex<Burst>>>>,
+    pub(super) burst: Mutex<Option<Arc<Mutex<ProduceCoalescer>>>>,
     /// Held by the request that may write now. Requests start in their order and this lock is fair, so the writes of
     /// one connection are appended in the order in which they were sent, even if the first of them must open a log.
-    pub(super) append_lock: tokio::sync::Mutex<RefusedBatches>,
+    pub(super) append_lock: tokio::sync::Mutex<RejectedBatches>,
     /// Held by the fetch that may read now, until it has its response. So a later fetch never shows an older state.
     pub(super) reading: tokio::sync::Mutex<()>,
     /// Whether an injected fault has held or delayed one of its requests. Later requests then wait for `held`.
@@ -105,9 +105,9 @@ impl Connection {
 
 /// How a client has identified itself, and must do so.
 #[derive(Debug, Default)]
-pub struct Identity {
+pub struct ClientIdentity {
     /// The user of its certificate.
     pub user: Option<String>,
     /// The logins of the listener, if it requires one.
-    pub logins: Option<Arc<Logins>>,
+    pub logins: Option<Arc<SaslSettings>>,
 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
 use strandline_log::StorageError;
 use strandline_log::fs::FileSystem;
-use strandline_replica::{Partition, PartitionCut, ReplicaCut, ReplicaManager};
+use strandline_replica::{Partition, PartitionSnapshot, ReplicaManager, ReplicaSnapshot};
 
 use super::Broker;
 use super::coordinators::topics::InternalTopic;
@@ -53,21 +53,21 @@ impl CopiedPartition {
 
 /// The partitions of a broker at the moment of a cut.
 #[derive(Debug, Default)]
-pub struct BrokerCut(ReplicaCut);
+pub struct BrokerSnapshot(ReplicaSnapshot);
 
-impl BrokerCut {
+impl BrokerSnapshot {
     /// Returns the state of the logs of several brokers at the same moment. Blocks until all are locked.
-    pub fn of_all(brokers: &[Arc<ReplicaManager>]) -> Vec<BrokerCut> {
+    pub fn of_all(brokers: &[Arc<ReplicaManager>]) -> Vec<BrokerSnapshot> {
         let Some((first, others)) = brokers.split_first() else { return Vec::new() };
-        let (cut, mut cuts) = BrokerCut::of(first, || BrokerCut::of_all(others));
+        let (cut, mut cuts) = BrokerSnapshot::of(first, || BrokerSnapshot::of_all(others));
         cuts.insert(0, cut);
         cuts
     }
 
     /// Returns the state of a broker's logs. They are locked while `locked` runs.
-    pub fn of<R>(broker: &ReplicaManager, locked: impl FnOnce() -> R) -> (BrokerCut, R) {
+    pub fn of<R>(broker: &ReplicaManager, locked: impl FnOnce() -> R) -> (BrokerSnapshot, R) {
         let (partitions, result) = broker.cut(locked);
-        (BrokerCut(partitions), result)
+        (BrokerSnapshot(partitions), result)
     }
 
     /// Writes the partitions of these topics into the folder `dir`, and the internal ones; without a list all topics.
@@ -82,8 +82,8 @@ impl BrokerCut {
         topics: Option<&[String]>,
         earlier: Option<&Path>,
     ) -> Result<Vec<CopiedPartition>, StorageError> {
-        let is_wanted = |cut: &&PartitionCut| is_copied(&cut.id.topic, topics);
-        let write = |cut: &PartitionCut| {
+        let is_wanted = |cut: &&PartitionSnapshot| is_copied(&cut.id.topic, topics);
+        let write = |cut: &PartitionSnapshot| {
             let name = cut.id.to_string();
             let earlier = earlier.map(|earlier| earlier.join(&name));
             cut.log.write(fs, &dir.join(&name), cut.topic_id, earlier.as_deref())?;

@@ -1,6 +1,6 @@
 //! What a broker does when its disk fails.
 //!
-//! A disk that is full has not failed. The broker refuses records ([`Room`]), frees what it can, and reports it to the
+//! A disk that is full has not failed. The broker refuses records ([`DiskSpace`]), frees what it can, and reports it to the
 //! controller, which moves its partitions to replicas that have room ([`watch_room`]).
 //!
 //! Apache Kafka halts a broker when the last of its log dirs fails. This broker has a single log dir. So:
@@ -22,16 +22,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strandline_config::{Values, broker as key};
+use strandline_config::{ConfigValues, broker as key};
 use strandline_log::fs::watched::WatchedFs;
 use strandline_log::fs::{OpenMode, SharedFs};
-use strandline_log::room::{Reserve, Room};
+use strandline_log::room::{DiskReserve, DiskSpace};
 use tokio::sync::watch;
 
 use super::Broker;
-use super::lifecycle::Lifecycle;
+use super::lifecycle::BrokerLifecycle;
 use super::metadata::ClusterMetadata;
-use super::partitions::Partitions;
+use super::partitions::LocalPartitions;
 
 /// The file that the probe writes. Its content means nothing.
 const PROBE: &str = ".disk-probe";
@@ -44,13 +44,17 @@ const BETWEEN_MEASUREMENTS: Duration = Duration::from_secs(1);
 const LAST_RECORDS: Duration = Duration::from_millis(300);
 
 /// Returns the reserve in a broker's configs.
-pub(super) fn reserve(values: &Values) -> Reserve {
+pub(super) fn reserve(values: &ConfigValues) -> DiskReserve {
     let bytes = u64::try_from(values.get(key::LOG_DIR_RESERVE_BYTES)).unwrap_or(0);
-    Reserve { bytes, is_default: !values.is_set(key::LOG_DIR_RESERVE_BYTES) }
+    DiskReserve { bytes, is_default: !values.is_set(key::LOG_DIR_RESERVE_BYTES) }
 }
 
 /// Measures the free space until the broker stops. While the disk is full, it frees what is deleted or due for retention.
-pub(super) async fn watch_room(partitions: Arc<Partitions>, lifecycle: Arc<Lifecycle>, failures: DiskFailures) {
+pub(super) async fn watch_room(
+    partitions: Arc<LocalPartitions>,
+    lifecycle: Arc<BrokerLifecycle>,
+    failures: DiskFailures,
+) {
     let (node, room) = (&partitions.node, &partitions.room);
     let pause = |time| node.shutdown.unless_begun(node.socket_clock.sleep(time));
     while pause(BETWEEN_MEASUREMENTS).await.is_some() {
@@ -122,7 +126,7 @@ pub(super) struct DiskFailures(Arc<watch::Sender<Option<String>>>);
 
 impl DiskFailures {
     /// Wraps a file system, so that its failures are recorded here, and the reserve of `room` is kept.
-    pub(super) fn watch(&self, under: SharedFs, room: Arc<Room>) -> SharedFs {
+    pub(super) fn watch(&self, under: SharedFs, room: Arc<DiskSpace>) -> SharedFs {
         let failures = self.clone();
         WatchedFs::with_room(under, room, move |path, error| {
             failures.0.send_replace(Some(format!("{}: {error}", path.display())));
@@ -141,7 +145,7 @@ impl Broker {
                 // This includes a failure from before the broker joined its cluster.
                 let failure = failures.borrow_and_update().clone();
                 if let Some(failure) = failure {
-                    let others = |image: &strandline_metadata::Image| {
+                    let others = |image: &strandline_metadata::MetadataImage| {
                         image.brokers().any(|broker| broker.id != id && broker.is_active())
                     };
                     if controller.read(others) {

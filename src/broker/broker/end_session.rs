@@ -9,7 +9,7 @@ use strandline_coordinator::groups::streams::heartbeat::StreamsHeartbeat;
 use strandline_protocol::ErrorCode;
 
 use crate::Broker;
-use crate::coordinators::Groups;
+use crate::coordinators::GroupCoordinator;
 
 /// The epoch of the heartbeat with which a member leaves.
 const LEAVES: i32 = -1;
@@ -26,7 +26,7 @@ impl Broker {
     }
 }
 
-async fn remove(groups: &Groups, id: &str, member_id: &str) -> Result<(), ErrorCode> {
+async fn remove(groups: &GroupCoordinator, id: &str, member_id: &str) -> Result<(), ErrorCode> {
     let kind = |shard: &GroupShard| (shard.share_group(id).is_some(), shard.streams_group(id).is_some());
     let (group_id, member_id) = (id.to_owned(), member_id.to_owned());
     match groups.look(id, kind).await? {

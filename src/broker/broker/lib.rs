@@ -74,41 +74,42 @@ use strandline_common::principal::Principal;
 use strandline_controller::Controller;
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 use strandline_replica::Partition;
-use strandline_security::listener::Logins;
-use strandline_security::session::Session;
+use strandline_security::listener::SaslSettings;
+use strandline_security::session::SaslSession;
 use strandline_security::{SetupError, nodes};
 
-use access::Access;
+use access::AccessControl;
 use active_controller::ActiveController;
 use coordinators::Coordinators;
 use disk::DiskFailures;
 use fetching::fetch_session::FetchSessions;
 use fetching::follower_sessions::FollowerSessions;
-use health::Health;
-use lifecycle::Lifecycle;
+use health::HealthMonitor;
+use lifecycle::BrokerLifecycle;
 use metadata::ClusterMetadata;
-use metrics::Lags;
-use partitions::Partitions;
-use peers::other_brokers::OtherBrokers;
-use peers::to_controller::{LocalController, ToController};
+use metrics::GroupLags;
+use partitions::LocalPartitions;
+use peers::other_brokers::InterBrokerChannel;
+use peers::to_controller::{ControllerChannel, LocalController};
 use schemas::SchemaRegistry;
 use shares::SharePartitions;
 use telemetry::Telemetry;
 
-pub use burst::Gathering;
-pub use connection::{Connection, Identity, Reply, ReplyFuture};
+pub use burst::CoalescingGuard;
+pub use connection::{ClientIdentity, Connection, Reply, ReplyFuture};
 pub use coordinators::settling::{
-    AsOf, GroupPositions, SettleError, Settled, Unsettled, expiring_groups, settle, write_positions,
+    FinalizationReport, FinalizeCopyError, GroupPositions, PointInTime, UnfinalizedCopy, expiring_groups, settle,
+    write_positions,
 };
-pub use cut::{BrokerCut, CopiedPartition, is_copied};
+pub use cut::{BrokerSnapshot, CopiedPartition, is_copied};
 pub use handlers::{can_be_refused, can_be_refused_for_a_topic};
 pub use node::Node;
-pub use releases::{AdvertisedRelease, Release};
-pub use request_faults::{FaultEffect, Interruption, RequestFault, RequestFaults, Selection};
+pub use releases::{AdvertisedRelease, KafkaRelease};
+pub use request_faults::{FaultEffect, RequestFault, RequestFaults, RequestSelector, TransportFault};
 pub use request_log::{LoggedRequest, RequestLog, RequestPart};
 pub use start::{BrokerOptions, OpenError, has_started_before};
 pub use store_checkpoint::StoreCheckpoint;
-pub use strandline_config::listener::Role as Listener;
+pub use strandline_config::listener::ListenerRole as Listener;
 pub use tables::{BrokerHandle, TableProvider, TableService};
 pub use tiered::is_tiered;
 
@@ -122,21 +123,21 @@ pub fn served_apis() -> impl Iterator<Item = ApiKey> {
 pub struct Broker {
     node: Arc<Node>,
     metadata: Arc<ClusterMetadata>,
-    partitions: Arc<Partitions>,
+    partitions: Arc<LocalPartitions>,
     coordinators: Coordinators,
     shares: Arc<SharePartitions>,
-    access: Arc<Access>,
-    to_controller: Arc<ToController>,
-    other_brokers: Arc<OtherBrokers>,
+    access: Arc<AccessControl>,
+    to_controller: Arc<ControllerChannel>,
+    other_brokers: Arc<InterBrokerChannel>,
     schemas: Arc<SchemaRegistry>,
     tables: Option<Arc<dyn TableService>>,
-    lifecycle: Arc<Lifecycle>,
-    health: Arc<Health>,
+    lifecycle: Arc<BrokerLifecycle>,
+    health: Arc<HealthMonitor>,
     active_controller: Arc<ActiveController>,
     fetch_sessions: FetchSessions,
     follower_sessions: FollowerSessions,
     /// How far groups were behind when the metrics were last read.
-    lags: tokio::sync::Mutex<Arc<Lags>>,
+    lags: tokio::sync::Mutex<Arc<GroupLags>>,
     disk_failures: DiskFailures,
     request_faults: RequestFaults,
     request_log: RequestLog,
@@ -156,12 +157,12 @@ impl Broker {
     /// Registers a new connection of a client that has a certificate, or must log in.
     pub fn connect_as(
         &self,
-        identity: Identity,
+        identity: ClientIdentity,
         peer: SocketAddr,
         listener: Listener,
         listener_name: Str,
     ) -> Arc<Connection> {
-        let login = identity.logins.map(Session::new);
+        let login = identity.logins.map(SaslSession::new);
         let connection = self.open_connection(peer, listener, listener_name, login, false);
         // With a login, the login says who the client is.
         if let Some(user) = identity.user.filter(|_| connection.login.is_none()) {
@@ -175,7 +176,7 @@ impl Broker {
         peer: SocketAddr,
         listener: Listener,
         listener_name: Str,
-        login: Option<Session>,
+        login: Option<SaslSession>,
         is_own: bool,
     ) -> Arc<Connection> {
         let id = self.connections.fetch_add(1, Ordering::Relaxed);
@@ -262,7 +263,7 @@ impl Broker {
     }
 
     /// Returns the principal of an HTTP request by its `Authorization`; `None` if the login is refused.
-    pub async fn log_in_over_http(&self, logins: &Arc<Logins>, header: &str) -> Option<Principal> {
+    pub async fn log_in_over_http(&self, logins: &Arc<SaslSettings>, header: &str) -> Option<Principal> {
         self.access.log_in_over_http(logins, header).await
     }
 
@@ -301,7 +302,7 @@ impl Broker {
     }
 
     /// Returns the rules for clients.
-    pub fn access(&self) -> &Access {
+    pub fn access(&self) -> &AccessControl {
         &self.access
     }
 

@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::ids::Uuid;
 use strandline_config::broker as key;
-use strandline_metadata::Refusal;
+use strandline_metadata::ApiError;
 use strandline_metadata::plan::{self, Registration};
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_protocol::ErrorCode;
@@ -35,8 +35,8 @@ use super::disk::DiskProbe;
 use super::health;
 use super::metadata::ClusterMetadata;
 use super::node::Node;
-use super::partitions::Partitions;
-use super::peers::to_controller::ToController;
+use super::partitions::LocalPartitions;
+use super::peers::to_controller::ControllerChannel;
 
 /// How long the broker waits before it registers again, if its previous start may still count as alive.
 const REGISTRATION_REST: Duration = Duration::from_millis(100);
@@ -54,10 +54,10 @@ const HANGING: Duration = Duration::from_secs(10);
 
 /// The registration of this start of the broker.
 #[derive(Debug)]
-pub(super) struct Lifecycle {
+pub(super) struct BrokerLifecycle {
     node: Arc<Node>,
     metadata: Arc<ClusterMetadata>,
-    to_controller: Arc<ToController>,
+    to_controller: Arc<ControllerChannel>,
     replicas: Arc<ReplicaManager>,
     incarnation_id: Uuid,
     /// Notified when the next heartbeat must be sent at once.
@@ -80,7 +80,7 @@ impl Broker {
     /// # Errors
     /// The controller's refusal, or REQUEST_TIMED_OUT if no controller answers within
     /// `initial.broker.registration.timeout.ms`.
-    pub fn join(&self, endpoints: Vec<BrokerEndpoint>) -> BoxFuture<'_, Result<(), Refusal>> {
+    pub fn join(&self, endpoints: Vec<BrokerEndpoint>) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
             self.lifecycle.join(endpoints).await?;
             // The image is now at least as new as this start's registration.
@@ -96,9 +96,9 @@ impl Broker {
     }
 }
 
-impl Lifecycle {
-    pub(super) fn new(partitions: &Partitions, to_controller: Arc<ToController>) -> Lifecycle {
-        Lifecycle {
+impl BrokerLifecycle {
+    pub(super) fn new(partitions: &LocalPartitions, to_controller: Arc<ControllerChannel>) -> BrokerLifecycle {
+        BrokerLifecycle {
             node: partitions.node.clone(),
             metadata: partitions.metadata.clone(),
             to_controller,
@@ -114,7 +114,7 @@ impl Lifecycle {
     }
 
     /// Registers the broker and waits until it is unfenced.
-    async fn join(&self, endpoints: Vec<BrokerEndpoint>) -> Result<(), Refusal> {
+    async fn join(&self, endpoints: Vec<BrokerEndpoint>) -> Result<(), ApiError> {
         // A broker joins only once, so the first endpoints stay.
         let _ = self.node.endpoints.set(endpoints);
         let millis = self.node.values().get(key::INITIAL_BROKER_REGISTRATION_TIMEOUT_MS);
@@ -128,12 +128,12 @@ impl Lifecycle {
             () = self.node.socket_clock.sleep(within) => {
                 let sentence = format!("no controller registered broker {} within {within:?}: check whether a majority \
                                         of the voters is running", self.node.id);
-                Err(Refusal::new(ErrorCode::REQUEST_TIMED_OUT, sentence))
+                Err(ApiError::new(ErrorCode::REQUEST_TIMED_OUT, sentence))
             }
         }
     }
 
-    async fn register(&self) -> Result<(), Refusal> {
+    async fn register(&self) -> Result<(), ApiError> {
         let endpoints = self.node.endpoints.get().cloned().unwrap_or_default();
         let registration = Registration::at(self.node.id, endpoints, self.node.directory_id);
         let request = BrokerRegistrationRequest {
@@ -200,15 +200,15 @@ impl Lifecycle {
                              CLUSTER_ACTION on the cluster, so add it to super.users",
                             self.node.id
                         );
-                        return Err(Refusal::new(response.error_code, sentence));
+                        return Err(ApiError::new(response.error_code, sentence));
                     }
                     code => {
                         let sentence = format!("the controller rejected broker {}: {code}", self.node.id);
-                        return Err(Refusal::new(code, sentence));
+                        return Err(ApiError::new(code, sentence));
                     }
                 },
                 Err(code @ ErrorCode::NOT_CONTROLLER) => {
-                    return Err(Refusal::new(code, "the broker is stopping"));
+                    return Err(ApiError::new(code, "the broker is stopping"));
                 }
                 Err(_) => {}
             }
@@ -217,7 +217,7 @@ impl Lifecycle {
     }
 
     /// Sends heartbeats until the broker is unfenced and has applied that change itself.
-    async fn until_unfenced(&self) -> Result<(), Refusal> {
+    async fn until_unfenced(&self) -> Result<(), ApiError> {
         let id = self.node.id;
         loop {
             let known = self.metadata.read(|image| image.broker(id).map(|broker| (broker.epoch, broker.fenced)));
@@ -230,7 +230,7 @@ impl Lifecycle {
     }
 
     /// Sends one heartbeat to the active controller. Registers again if the response requires it.
-    async fn heartbeat(&self) -> Result<BrokerHeartbeatResponse, Refusal> {
+    async fn heartbeat(&self) -> Result<BrokerHeartbeatResponse, ApiError> {
         let want_shut_down = self.leaves.load(Ordering::Acquire);
         let (id, epoch) = (self.node.id, self.node.epoch());
         let knows_itself = self.metadata.read(|image| image.broker(id).is_some_and(|broker| broker.epoch == epoch));
@@ -258,9 +258,9 @@ impl Lifecycle {
                     self.register().await?;
                     Ok(response)
                 }
-                code => Err(Refusal::new(code, format!("a heartbeat was rejected: {code}"))),
+                code => Err(ApiError::new(code, format!("a heartbeat was rejected: {code}"))),
             },
-            Err(code) => Err(Refusal::new(code, "no controller responded to a heartbeat")),
+            Err(code) => Err(ApiError::new(code, "no controller responded to a heartbeat")),
         }
     }
 

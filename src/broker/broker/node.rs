@@ -10,7 +10,7 @@ use strandline_bucket::Bucket;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_common::shutdown::Shutdown;
-use strandline_config::{Values, broker as key};
+use strandline_config::{ConfigValues, broker as key};
 use strandline_log::fs::names::NameRules;
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_metrics::Metrics;
@@ -41,9 +41,9 @@ pub struct Node {
     /// The listener for connections between brokers.
     pub(super) inter_broker: String,
     /// The properties with which it was started.
-    pub(super) properties: Arc<Values>,
+    pub(super) properties: Arc<ConfigValues>,
     /// The same properties with the dynamic configs applied on top.
-    pub(super) values: watch::Sender<Arc<Values>>,
+    pub(super) values: watch::Sender<Arc<ConfigValues>>,
     /// The clock of records and of periodic jobs.
     pub clock: SharedClock,
     /// The clock of connections and of requests between nodes.
@@ -58,12 +58,12 @@ pub struct Node {
 
 impl Node {
     /// Returns the broker's current configs.
-    pub fn values(&self) -> Arc<Values> {
+    pub fn values(&self) -> Arc<ConfigValues> {
         self.values.borrow().clone()
     }
 
     /// Returns a receiver of the broker's configs, which is notified when they change.
-    pub fn watch_values(&self) -> watch::Receiver<Arc<Values>> {
+    pub fn watch_values(&self) -> watch::Receiver<Arc<ConfigValues>> {
         self.values.subscribe()
     }
 

@@ -11,27 +11,27 @@ use std::sync::atomic::Ordering;
 
 use strandline_common::ids::{TopicPartition, Uuid};
 use strandline_config::topic;
-use strandline_controller::Applied;
+use strandline_controller::MetadataUpdate;
 use strandline_metadata::image::TopicImage;
-use strandline_metadata::{Image, MetadataRecord, ResourceType, plan};
+use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType, plan};
 use strandline_replica::PartitionSpec;
 use strandline_store::Store;
 use tokio::sync::{mpsc, oneshot};
 
 use super::coordinators::Coordinators;
 use super::coordinators::topics::InternalTopic;
-use super::lifecycle::Lifecycle;
+use super::lifecycle::BrokerLifecycle;
 use super::metadata::ClusterMetadata;
 use super::metadata::configs::{ThrottledLists, log_config, throttle_rates, warn_of_refused};
 use super::node::Node;
-use super::partitions::Partitions;
-use super::peers::other_brokers::OtherBrokers;
+use super::partitions::LocalPartitions;
+use super::peers::other_brokers::InterBrokerChannel;
 use super::telemetry::Telemetry;
 use super::{disk, remote_store};
 
 /// What a sequence of records affects.
 #[derive(Debug, Default)]
-struct Touched {
+struct MetadataDelta {
     topics: BTreeSet<Uuid>,
     /// By topic and index.
     partitions: BTreeSet<(Uuid, i32)>,
@@ -43,9 +43,9 @@ struct Touched {
     access: bool,
 }
 
-impl Touched {
-    fn of(records: &[MetadataRecord]) -> Touched {
-        let mut touched = Touched::default();
+impl MetadataDelta {
+    fn of(records: &[MetadataRecord]) -> MetadataDelta {
+        let mut touched = MetadataDelta::default();
         for record in records {
             match record {
                 MetadataRecord::Topic(topic) => drop(touched.topics.insert(topic.topic_id)),
@@ -85,21 +85,21 @@ impl Touched {
 }
 
 /// The topics that were carried out so far. A record that deletes a topic does not contain its name.
-type Known = BTreeMap<Uuid, (String, usize)>;
+type PublishedTopics = BTreeMap<Uuid, (String, usize)>;
 
 /// Carries out the changes on this broker.
-pub(super) struct Publisher {
+pub(super) struct MetadataPublisher {
     pub(super) node: Arc<Node>,
     pub(super) metadata: Arc<ClusterMetadata>,
-    pub(super) partitions: Arc<Partitions>,
+    pub(super) partitions: Arc<LocalPartitions>,
     pub(super) coordinators: Coordinators,
-    pub(super) lifecycle: Arc<Lifecycle>,
+    pub(super) lifecycle: Arc<BrokerLifecycle>,
     pub(super) telemetry: Arc<Telemetry>,
-    pub(super) other_brokers: Arc<OtherBrokers>,
+    pub(super) other_brokers: Arc<InterBrokerChannel>,
     pub(super) object_store: Option<Store>,
 }
 
-impl Publisher {
+impl MetadataPublisher {
     /// Starts the task that carries out changes.
     pub(super) fn start(self) {
         let (sender, waiting) = mpsc::unbounded_channel();
@@ -110,10 +110,10 @@ impl Publisher {
 
     async fn run(
         self,
-        mut applied: mpsc::UnboundedReceiver<Applied>,
+        mut applied: mpsc::UnboundedReceiver<MetadataUpdate>,
         mut waiting: mpsc::UnboundedReceiver<oneshot::Sender<()>>,
     ) {
-        let mut known = Known::new();
+        let mut known = PublishedTopics::new();
         let mut has_looked = false;
         self.publish_all(&mut known).await;
         loop {
@@ -163,12 +163,12 @@ impl Publisher {
         self.publish_partitions(partitions).await;
     }
 
-    async fn publish(&self, news: Applied, known: &mut Known) {
+    async fn publish(&self, news: MetadataUpdate, known: &mut PublishedTopics) {
         let (offset, touched) = match news {
-            Applied::Snapshot => return self.publish_all(known).await,
-            Applied::Records { offset, records } => {
+            MetadataUpdate::Snapshot => return self.publish_all(known).await,
+            MetadataUpdate::Records { offset, records } => {
                 self.metadata.count_elections(&records);
-                (offset, Touched::of(&records))
+                (offset, MetadataDelta::of(&records))
             }
         };
         let may_be_from_a_client = touched.may_be_from_a_client();
@@ -203,7 +203,7 @@ impl Publisher {
     }
 
     /// Carries out the whole image: at the start, and after a snapshot replaced the image.
-    async fn publish_all(&self, known: &mut Known) {
+    async fn publish_all(&self, known: &mut PublishedTopics) {
         self.note_full_disks();
         self.partitions.until_opened().await;
         let opened: Vec<Uuid> = self.partitions.replicas.all_open().iter().map(|open| open.topic_id()).collect();
@@ -225,7 +225,7 @@ impl Publisher {
     /// Applies the configs of the topics that have stopped mirroring. A replica must have them before it becomes the leader,
     /// or a mirror could append after the end that a failover has read from the last leader.
     async fn configure_mirror_topics(&self) {
-        let has_left = |image: &Image, name: &str| {
+        let has_left = |image: &MetadataImage, name: &str| {
             let state = image.topic_config(name, topic::MIRROR_STATE.name());
             state.is_some_and(|state| state != strandline_config::mirror::MIRRORING)
         };
@@ -291,8 +291,8 @@ impl Publisher {
 
     /// Cleans up after deleted topics. Requests read the image ahead of this task, so they may have opened partitions
     /// that it never knew.
-    async fn topics_removed(&self, removed: BTreeSet<Uuid>, known: &mut Known) {
-        let mut gone: Known = removed.iter().filter_map(|id| known.remove_entry(id)).collect();
+    async fn topics_removed(&self, removed: BTreeSet<Uuid>, known: &mut PublishedTopics) {
+        let mut gone: PublishedTopics = removed.iter().filter_map(|id| known.remove_entry(id)).collect();
         for open in self.partitions.replicas.all_open().iter().filter(|open| removed.contains(&open.topic_id())) {
             let (_, count) = gone.entry(open.topic_id()).or_insert_with(|| (open.id().topic.clone(), 0));
             *count = (*count).max(usize::try_from(open.id().partition + 1).unwrap_or(0));
@@ -303,7 +303,7 @@ impl Publisher {
     }
 
     /// Removes the committed offsets, partitions and files of deleted topics. Each checkpoint file is rewritten only once.
-    async fn remove_topics(&self, topics: Known) {
+    async fn remove_topics(&self, topics: PublishedTopics) {
         let names: Vec<&str> = topics.values().map(|(name, _)| name.as_str()).collect();
         self.coordinators.topics_deleted(&names);
         let mut specs = Vec::new();
@@ -378,7 +378,7 @@ impl Publisher {
 }
 
 /// Records the current state of a topic.
-fn know(image: &Image, id: Uuid, known: &mut Known) {
+fn know(image: &MetadataImage, id: Uuid, known: &mut PublishedTopics) {
     if let Some(topic) = image.topic_by_id(id) {
         known.insert(id, (topic.name.clone(), topic.partitions.len()));
     }
@@ -390,7 +390,7 @@ mod tests {
 
     #[test]
     fn all_brokers_report_what_a_client_may_have_changed() {
-        let may_be = |record| Touched::of(&[record]).may_be_from_a_client();
+        let may_be = |record| MetadataDelta::of(&[record]).may_be_from_a_client();
         for changed in [
             MetadataRecord::Topic(Default::default()),
             MetadataRecord::RemoveTopic(Default::default()),

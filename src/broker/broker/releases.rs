@@ -12,12 +12,12 @@ use strandline_protocol::messages::api_versions::ApiVersionsResponse;
 
 /// A release of Apache Kafka: its major and minor number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Release(u8, u8);
+pub struct KafkaRelease(u8, u8);
 
 /// Each release, with the highest version of the APIs that it has added or changed.
 #[rustfmt::skip]
-const RELEASES: &[(Release, &[(ApiKey, i16)])] = &[
-    (Release(2, 1), &[
+const RELEASES: &[(KafkaRelease, &[(ApiKey, i16)])] = &[
+    (KafkaRelease(2, 1), &[
         (Produce, 7), (Fetch, 10), (ListOffsets, 4), (Metadata, 7), (OffsetCommit, 6), (OffsetFetch, 5),
         (FindCoordinator, 2), (JoinGroup, 3), (Heartbeat, 2), (LeaveGroup, 2), (SyncGroup, 2), (DescribeGroups, 2),
         (ListGroups, 2), (SaslHandshake, 1), (ApiVersions, 2), (CreateTopics, 3), (DeleteTopics, 3),
@@ -27,106 +27,106 @@ const RELEASES: &[(Release, &[(ApiKey, i16)])] = &[
         (DescribeLogDirs, 1), (SaslAuthenticate, 0), (CreatePartitions, 1), (CreateDelegationToken, 1),
         (RenewDelegationToken, 1), (ExpireDelegationToken, 1), (DescribeDelegationToken, 1), (DeleteGroups, 1),
     ]),
-    (Release(2, 2), &[
+    (KafkaRelease(2, 2), &[
         (ListOffsets, 5), (JoinGroup, 4), (SaslAuthenticate, 1), (ElectLeaders, 0),
     ]),
-    (Release(2, 3), &[
+    (KafkaRelease(2, 3), &[
         (Fetch, 11), (Metadata, 8), (OffsetCommit, 7), (JoinGroup, 5), (Heartbeat, 3), (SyncGroup, 3),
         (DescribeGroups, 3), (OffsetForLeaderEpoch, 3), (IncrementalAlterConfigs, 0),
     ]),
-    (Release(2, 4), &[
+    (KafkaRelease(2, 4), &[
         (Produce, 8), (Metadata, 9), (OffsetCommit, 8), (OffsetFetch, 6), (FindCoordinator, 3), (JoinGroup, 6),
         (Heartbeat, 4), (LeaveGroup, 4), (SyncGroup, 4), (DescribeGroups, 5), (ListGroups, 3), (ApiVersions, 3),
         (CreateTopics, 5), (DeleteTopics, 4), (InitProducerId, 2), (CreateDelegationToken, 2), (DeleteGroups, 2),
         (ElectLeaders, 2), (IncrementalAlterConfigs, 1), (AlterPartitionReassignments, 0),
         (ListPartitionReassignments, 0), (OffsetDelete, 0),
     ]),
-    (Release(2, 5), &[
+    (KafkaRelease(2, 5), &[
         (OffsetFetch, 7), (JoinGroup, 7), (SyncGroup, 5), (InitProducerId, 3), (TxnOffsetCommit, 3),
         (DescribeAcls, 2), (CreateAcls, 2), (DeleteAcls, 2), (SaslAuthenticate, 2), (CreatePartitions, 2),
         (RenewDelegationToken, 2), (ExpireDelegationToken, 2), (DescribeDelegationToken, 2),
     ]),
-    (Release(2, 6), &[
+    (KafkaRelease(2, 6), &[
         (ListGroups, 4), (DeleteRecords, 2), (DescribeConfigs, 3), (DescribeLogDirs, 2), (DescribeClientQuotas, 0),
         (AlterClientQuotas, 0),
     ]),
-    (Release(2, 7), &[
+    (KafkaRelease(2, 7), &[
         (Fetch, 12), (CreateTopics, 6), (DeleteTopics, 5), (InitProducerId, 4), (AddPartitionsToTxn, 2),
         (AddOffsetsToTxn, 2), (EndTxn, 2), (CreatePartitions, 3), (DescribeUserScramCredentials, 0),
         (AlterUserScramCredentials, 0), (UpdateFeatures, 0),
     ]),
-    (Release(2, 8), &[
+    (KafkaRelease(2, 8), &[
         (Produce, 9), (ListOffsets, 6), (Metadata, 11), (CreateTopics, 7), (DeleteTopics, 6),
         (OffsetForLeaderEpoch, 4), (AddPartitionsToTxn, 3), (AddOffsetsToTxn, 3), (EndTxn, 3), (WriteTxnMarkers, 1),
         (DescribeConfigs, 4), (AlterConfigs, 2), (AlterReplicaLogDirs, 2), (DescribeClientQuotas, 1),
         (AlterClientQuotas, 1), (DescribeCluster, 0), (DescribeProducers, 0),
     ]),
-    (Release(3, 0), &[
+    (KafkaRelease(3, 0), &[
         (ListOffsets, 7), (OffsetFetch, 8), (FindCoordinator, 4), (DescribeTransactions, 0), (ListTransactions, 0),
     ]),
-    (Release(3, 1), &[
+    (KafkaRelease(3, 1), &[
         (Fetch, 13), (Metadata, 12),
     ]),
-    (Release(3, 2), &[
+    (KafkaRelease(3, 2), &[
         (JoinGroup, 9), (LeaveGroup, 5), (DescribeLogDirs, 3),
     ]),
-    (Release(3, 3), &[
+    (KafkaRelease(3, 3), &[
         (DescribeAcls, 3), (CreateAcls, 3), (DeleteAcls, 3), (DescribeLogDirs, 4), (CreateDelegationToken, 3),
         (DescribeDelegationToken, 3), (UpdateFeatures, 1),
     ]),
-    (Release(3, 4), &[
+    (KafkaRelease(3, 4), &[
 
     ]),
-    (Release(3, 5), &[
+    (KafkaRelease(3, 5), &[
         (Fetch, 15), (ListOffsets, 8),
     ]),
-    (Release(3, 6), &[
+    (KafkaRelease(3, 6), &[
         (AddPartitionsToTxn, 4),
     ]),
-    (Release(3, 7), &[
+    (KafkaRelease(3, 7), &[
         (Produce, 10), (Fetch, 16), (OffsetCommit, 9), (OffsetFetch, 9), (DescribeCluster, 1),
         (ConsumerGroupHeartbeat, 0),
     ]),
-    (Release(3, 8), &[
+    (KafkaRelease(3, 8), &[
         (Produce, 11), (FindCoordinator, 5), (ListGroups, 5), (InitProducerId, 5), (AddPartitionsToTxn, 5),
         (AddOffsetsToTxn, 4), (EndTxn, 4), (TxnOffsetCommit, 4), (ListTransactions, 1), (ConsumerGroupDescribe, 0),
     ]),
-    (Release(3, 9), &[
+    (KafkaRelease(3, 9), &[
         (Fetch, 17), (ListOffsets, 9), (FindCoordinator, 6), (ApiVersions, 4),
     ]),
-    (Release(4, 0), &[
+    (KafkaRelease(4, 0), &[
         (Produce, 12), (ListOffsets, 10), (Metadata, 13), (DescribeGroups, 6), (EndTxn, 5), (TxnOffsetCommit, 5),
         (DescribeQuorum, 2), (UpdateFeatures, 2), (DescribeCluster, 2), (UnregisterBroker, 0),
         (ConsumerGroupHeartbeat, 1), (ConsumerGroupDescribe, 1), (ListConfigResources, 0),
         (DescribeTopicPartitions, 0), (AddRaftVoter, 0), (RemoveRaftVoter, 0),
     ]),
-    (Release(4, 1), &[
+    (KafkaRelease(4, 1), &[
         (Produce, 13), (Fetch, 18), (AlterPartitionReassignments, 1), (ListTransactions, 2), (ListConfigResources, 1),
         (ShareGroupHeartbeat, 1), (ShareGroupDescribe, 1), (ShareFetch, 1), (ShareAcknowledge, 1),
         (InitializeShareGroupState, 0), (ReadShareGroupState, 0), (WriteShareGroupState, 0),
         (DeleteShareGroupState, 0), (ReadShareGroupStateSummary, 0), (DescribeShareGroupOffsets, 0),
         (AlterShareGroupOffsets, 0), (DeleteShareGroupOffsets, 0),
     ]),
-    (Release(4, 2), &[
+    (KafkaRelease(4, 2), &[
         (ListOffsets, 11), (OffsetCommit, 10), (OffsetFetch, 10), (WriteTxnMarkers, 2), (ShareFetch, 2),
         (ShareAcknowledge, 2), (AddRaftVoter, 1), (WriteShareGroupState, 1), (ReadShareGroupStateSummary, 1),
         (StreamsGroupHeartbeat, 0), (StreamsGroupDescribe, 0), (DescribeShareGroupOffsets, 1),
     ]),
-    (Release(4, 3), &[
+    (KafkaRelease(4, 3), &[
         (DescribeLogDirs, 5),
     ]),
 ];
 
-impl Release {
+impl KafkaRelease {
     /// Returns all known releases, the oldest first.
-    pub fn all() -> impl Iterator<Item = Release> {
+    pub fn all() -> impl Iterator<Item = KafkaRelease> {
         RELEASES.iter().map(|(release, _)| *release)
     }
 
     /// Returns the release with a name such as "2.8" or "2.8.1".
-    pub fn named(name: &str) -> Option<Release> {
+    pub fn named(name: &str) -> Option<KafkaRelease> {
         let is_patch = |rest: &str| rest.strip_prefix('.').is_some_and(|patch| patch.parse::<u8>().is_ok());
-        Release::all().find(|release| {
+        KafkaRelease::all().find(|release| {
             name.strip_prefix(&release.to_string()).is_some_and(|rest| rest.is_empty() || is_patch(rest))
         })
     }
@@ -145,14 +145,14 @@ impl Release {
             api.min_version <= api.max_version
         });
         // Clients choose the protocol of transactions by a feature, and the newer one needs the versions of 4.0.
-        if self < Release(4, 0) {
+        if self < KafkaRelease(4, 0) {
             response.supported_features.clear();
             response.finalized_features.clear();
         }
     }
 }
 
-impl fmt::Display for Release {
+impl fmt::Display for KafkaRelease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.0, self.1)
     }
@@ -164,26 +164,29 @@ pub struct AdvertisedRelease(AtomicU16);
 
 impl AdvertisedRelease {
     /// Sets the release; `None` for the broker's own versions.
-    pub fn set(&self, release: Option<Release>) {
-        self.0.store(release.map_or(0, |Release(major, minor)| u16::from_be_bytes([major, minor])), Ordering::Relaxed);
+    pub fn set(&self, release: Option<KafkaRelease>) {
+        self.0.store(
+            release.map_or(0, |KafkaRelease(major, minor)| u16::from_be_bytes([major, minor])),
+            Ordering::Relaxed,
+        );
     }
 
     #[inline]
-    pub(crate) fn get(&self) -> Option<Release> {
+    pub(crate) fn get(&self) -> Option<KafkaRelease> {
         let [major, minor] = self.0.load(Ordering::Relaxed).to_be_bytes();
-        (major > 0).then_some(Release(major, minor))
+        (major > 0).then_some(KafkaRelease(major, minor))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ApiKey, Release};
+    use super::{ApiKey, KafkaRelease};
 
     #[test]
     fn a_release_has_the_versions_of_its_last_change() {
-        let release = Release::named("3.2.3").unwrap();
+        let release = KafkaRelease::named("3.2.3").unwrap();
         let highest = [ApiKey::Produce, ApiKey::Fetch, ApiKey::ConsumerGroupHeartbeat].map(|api| release.highest(api));
         assert_eq!(highest, [Some(9), Some(13), None]);
-        assert_eq!(["2.0", "2.10", "3", "3.2.x"].map(Release::named), [None; 4]);
+        assert_eq!(["2.0", "2.10", "3", "3.2.x"].map(KafkaRelease::named), [None; 4]);
     }
 }

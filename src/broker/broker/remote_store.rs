@@ -3,7 +3,7 @@
 //! Keys expire, so `object.store.options` is a dynamic config. Its stored value applies after a restart too, when the
 //! broker's properties still have the expired keys.
 
-use strandline_config::{Values, broker as key};
+use strandline_config::{ConfigValues, broker as key};
 use strandline_store::{self as store, Options, Store, StoreError};
 
 use crate::Node;
@@ -12,7 +12,7 @@ use crate::Node;
 ///
 /// # Errors
 /// A sentence with the config key.
-pub(super) fn open(properties: &Values, values: &Values) -> Result<Option<Store>, String> {
+pub(super) fn open(properties: &ConfigValues, values: &ConfigValues) -> Result<Option<Store>, String> {
     open_with(values).or_else(|error| {
         // Only a running broker can take a request that corrects a dynamic config.
         let store = open_with(properties)?;
@@ -25,19 +25,19 @@ pub(super) fn open(properties: &Values, values: &Values) -> Result<Option<Store>
 ///
 /// # Errors
 /// A sentence with the config key.
-pub(super) fn check(values: &Values) -> Result<(), String> {
+pub(super) fn check(values: &ConfigValues) -> Result<(), String> {
     open_with(values).map(drop)
 }
 
 /// Applies changed options to the store.
-pub(super) fn configure(store: &Store, values: &Values) {
+pub(super) fn configure(store: &Store, values: &ConfigValues) {
     if let Err(error) = options(values).and_then(|options| store.set_options(&options)) {
         tracing::error!(error = sentence(&error), "keeping the previous object store options");
     }
 }
 
 /// Lets a data directory in an object store fall back to the credentials in the dynamic configs.
-pub(super) fn offer_credentials(node: &Node, values: &Values) {
+pub(super) fn offer_credentials(node: &Node, values: &ConfigValues) {
     let is_dynamic = values.get(key::OBJECT_STORE_OPTIONS) != node.properties.get(key::OBJECT_STORE_OPTIONS);
     let Some(bucket) = node.bucket.as_ref().filter(|_| is_dynamic) else { return };
     if let Err(error) = options(values).and_then(|options| bucket.offer_credentials(options)) {
@@ -45,12 +45,12 @@ pub(super) fn offer_credentials(node: &Node, values: &Values) {
     }
 }
 
-fn open_with(values: &Values) -> Result<Option<Store>, String> {
+fn open_with(values: &ConfigValues) -> Result<Option<Store>, String> {
     let Some(url) = values.get(key::OBJECT_STORE_URL) else { return Ok(None) };
     options(values).and_then(|options| Store::open(&url, &options)).map(Some).map_err(|error| sentence(&error))
 }
 
-fn options(values: &Values) -> Result<Options, StoreError> {
+fn options(values: &ConfigValues) -> Result<Options, StoreError> {
     store::parse(&values.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default())
 }
 

@@ -21,12 +21,12 @@ pub enum FaultEffect {
     /// Refuses it with this error code.
     Refuse(i16),
     /// Interrupts it, if it is selected.
-    Interrupt(Interruption, Selection),
+    Interrupt(TransportFault, RequestSelector),
 }
 
 /// A fault that leaves the content of the request and its response unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Interruption {
+pub enum TransportFault {
     /// The request is executed when the fault ends, or never if its connection closes first.
     HoldRequest,
     /// The request is executed after this time, or when the fault ends.
@@ -37,21 +37,21 @@ pub enum Interruption {
     LoseResponse,
 }
 
-impl Interruption {
+impl TransportFault {
     /// Returns its name in the list of requests.
     pub fn name(self) -> &'static str {
         match self {
-            Interruption::HoldRequest => "held",
-            Interruption::DelayRequest(_) => "delayed",
-            Interruption::HoldResponse => "response held",
-            Interruption::LoseResponse => "response lost",
+            TransportFault::HoldRequest => "held",
+            TransportFault::DelayRequest(_) => "delayed",
+            TransportFault::HoldResponse => "response held",
+            TransportFault::LoseResponse => "response lost",
         }
     }
 }
 
 /// Selects among the requests of a fault's API, client and topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Selection {
+pub struct RequestSelector {
     /// Only requests that name this partition.
     pub partition: Option<i32>,
     /// Only requests that name this offset or a later one.
@@ -60,7 +60,7 @@ pub struct Selection {
     pub skip: u64,
 }
 
-impl Selection {
+impl RequestSelector {
     fn matches(&self, topic: Option<&str>, parts: &[RequestPart]) -> bool {
         let is_selected = |part: &RequestPart| {
             topic.is_none_or(|topic| part.topic.as_deref() == Some(topic))
@@ -155,7 +155,12 @@ impl RequestFaults {
 
     /// Returns the fault that interrupts a request with these parts, and counts the request. Call
     /// [`RequestFaults::applied`] when the fault has taken effect.
-    pub(super) fn interrupt(&self, api: ApiKey, client_id: &str, parts: &[RequestPart]) -> Option<(u64, Interruption)> {
+    pub(super) fn interrupt(
+        &self,
+        api: ApiKey,
+        client_id: &str,
+        parts: &[RequestPart],
+    ) -> Option<(u64, TransportFault)> {
         if !self.is_any() {
             return None;
         }
@@ -262,28 +267,28 @@ mod tests {
         RequestFault { id, api: ApiKey::Produce as i16, effect, left, topic: None, client_id: None }
     }
 
-    fn interruption(id: u64, interruption: Interruption, selection: Selection) -> RequestFault {
+    fn interruption(id: u64, interruption: TransportFault, selection: RequestSelector) -> RequestFault {
         RequestFault { effect: FaultEffect::Interrupt(interruption, selection), ..fault(id, ErrorCode::NONE, Some(1)) }
     }
 
     #[test]
     fn an_interruption_takes_the_selected_request_and_refuses_none() {
         let faults = RequestFaults::default();
-        let selection = Selection { partition: Some(1), min_offset: Some(5), skip: 1 };
-        faults.add(RequestFault { topic: Some("t".into()), ..interruption(1, Interruption::HoldRequest, selection) });
+        let selection = RequestSelector { partition: Some(1), min_offset: Some(5), skip: 1 };
+        faults.add(RequestFault { topic: Some("t".into()), ..interruption(1, TransportFault::HoldRequest, selection) });
         assert_eq!((faults.take(ApiKey::Produce, ""), faults.topics(ApiKey::Produce, "")), (None, Vec::new()));
         let taken = |topic: &str, partition, offset| {
             let (topic, partition, offset) = (Some(topic.to_owned()), Some(partition), Some(offset));
             faults.interrupt(ApiKey::Produce, "", &[RequestPart { topic, partition, offset, ..Default::default() }])
         };
         assert_eq!([taken("u", 1, 5), taken("t", 0, 5), taken("t", 1, 4), taken("t", 1, 5)], [None; 4]);
-        assert_eq!([taken("t", 1, 6), taken("t", 1, 7)], [Some((1, Interruption::HoldRequest)), None]);
+        assert_eq!([taken("t", 1, 6), taken("t", 1, 7)], [Some((1, TransportFault::HoldRequest)), None]);
     }
 
     #[tokio::test]
     async fn a_lost_response_counts_when_its_request_is_executed() {
         let faults = RequestFaults::default();
-        faults.add(interruption(1, Interruption::LoseResponse, Selection::default()));
+        faults.add(interruption(1, TransportFault::LoseResponse, RequestSelector::default()));
         assert!(faults.interrupt(ApiKey::Produce, "", &[]).is_some());
         assert!(faults.until_used(1).now_or_never().is_none());
         faults.applied(1);

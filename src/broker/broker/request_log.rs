@@ -64,11 +64,11 @@ pub struct LoggedRequest {
 }
 
 /// Returns the name of the topic with an id.
-type Names<'a> = &'a dyn Fn(Uuid) -> Option<String>;
+type TopicNameLookup<'a> = &'a dyn Fn(Uuid) -> Option<String>;
 
 impl LoggedRequest {
     /// Returns what a request or a response names.
-    pub(crate) fn of(message: &mut dyn AnyMessage, version: i16, names: Names<'_>) -> LoggedRequest {
+    pub(crate) fn of(message: &mut dyn AnyMessage, version: i16, names: TopicNameLookup<'_>) -> LoggedRequest {
         let mut found = LoggedRequest { version, ..Default::default() };
         found.read(message, "", RequestPart::default(), names);
         let message: &dyn Any = message;
@@ -87,7 +87,7 @@ impl LoggedRequest {
     }
 
     /// Adds the parts in a struct, which is an item of the list `list` and belongs to `outer`.
-    fn read(&mut self, fields: &mut dyn Fields, list: &str, outer: RequestPart, names: Names<'_>) {
+    fn read(&mut self, fields: &mut dyn Fields, list: &str, outer: RequestPart, names: TopicNameLookup<'_>) {
         let is_topic = list.contains("topic") || list == "responses";
         let (mut part, mut lists, mut last) = (outer.clone(), Vec::new(), None);
         fields.each_field(self.version, &mut |field| {
@@ -171,17 +171,17 @@ fn count(records: &Records) -> i64 {
 #[derive(Debug, Default)]
 pub struct RequestLog {
     is_on: AtomicBool,
-    recording: Mutex<Recording>,
+    recording: Mutex<RecordedRequests>,
 }
 
 #[derive(Debug, Default)]
-struct Recording {
+struct RecordedRequests {
     /// How many recordings have begun.
     count: u64,
     requests: VecDeque<LoggedRequest>,
 }
 
-impl Recording {
+impl RecordedRequests {
     /// Returns the position of a request, or of the oldest one if it was dropped.
     fn position(&self, number: u64) -> usize {
         self.requests.partition_point(|request| request.number < number)
@@ -189,14 +189,14 @@ impl Recording {
 }
 
 /// Identifies a request in the log: its recording and its number.
-pub(crate) type Entry = (u64, u64);
+pub(crate) type LoggedRequestId = (u64, u64);
 
 impl RequestLog {
     /// Begins an empty list, or stops adding to the list.
     pub fn record(&self, is_on: bool) {
         let mut recording = self.recording.lock();
         if is_on {
-            *recording = Recording { count: recording.count + 1, requests: VecDeque::new() };
+            *recording = RecordedRequests { count: recording.count + 1, requests: VecDeque::new() };
         }
         self.is_on.store(is_on, Ordering::Relaxed);
     }
@@ -213,7 +213,7 @@ impl RequestLog {
     }
 
     /// Appends a request, if requests are recorded.
-    pub(crate) fn add(&self, request: LoggedRequest) -> Option<Entry> {
+    pub(crate) fn add(&self, request: LoggedRequest) -> Option<LoggedRequestId> {
         let mut recording = self.is_on().then(|| self.recording.lock())?;
         let number = recording.requests.back().map_or(0, |last| last.number + 1);
         if recording.requests.len() == KEPT {
@@ -224,7 +224,7 @@ impl RequestLog {
     }
 
     /// Marks a request as done, with the content of its response.
-    pub(crate) fn finish(&self, (count, number): Entry, response: Option<LoggedRequest>) {
+    pub(crate) fn finish(&self, (count, number): LoggedRequestId, response: Option<LoggedRequest>) {
         let mut recording = self.recording.lock();
         let (is_current, at) = (recording.count == count, recording.position(number));
         if let Some(request) = recording.requests.get_mut(at).filter(|found| is_current && found.number == number) {

@@ -11,15 +11,15 @@ use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::SharedTransport;
-use strandline_config::{ConfigError, Values, broker as key, bucket, listener, rules};
+use strandline_config::{ConfigError, ConfigValues, broker as key, bucket, listener, rules};
 use strandline_connection::Connector;
 use strandline_controller::{
-    self as controller, Controller, ControllerError, ControllerOptions, QuorumTiming, SnapshotLimits, Voter,
+    self as controller, Controller, ControllerError, ControllerOptions, QuorumNode, QuorumTiming, SnapshotLimits,
 };
 use strandline_log::fs::FileSystem;
 use strandline_log::meta_properties::MetaProperties;
-use strandline_log::room::Room;
-use strandline_log::{Handles, LogDir, StorageError};
+use strandline_log::room::DiskSpace;
+use strandline_log::{FileCache, LogDir, StorageError};
 use strandline_metadata::plan;
 use strandline_metrics::Metrics;
 use strandline_protocol::Str;
@@ -28,20 +28,20 @@ use strandline_security::{SetupError, nodes};
 use strandline_store::Store;
 use tokio::sync::watch;
 
-use super::access::Access;
+use super::access::AccessControl;
 use super::access::authorizer::Authorizer;
 use super::active_controller::ActiveController;
 use super::coordinators::Coordinators;
 use super::disk::DiskFailures;
 use super::fetching::fetch_session::FetchSessions;
 use super::fetching::follower_sessions::FollowerSessions;
-use super::health::Health;
-use super::lifecycle::Lifecycle;
+use super::health::HealthMonitor;
+use super::lifecycle::BrokerLifecycle;
 use super::metadata::ClusterMetadata;
-use super::partitions::{Partitions, background, replication};
-use super::peers::other_brokers::OtherBrokers;
-use super::peers::to_controller::{ControllerConnection, ToController};
-use super::publisher::Publisher;
+use super::partitions::{LocalPartitions, background, replication};
+use super::peers::other_brokers::InterBrokerChannel;
+use super::peers::to_controller::{ControllerChannel, ControllerConnection};
+use super::publisher::MetadataPublisher;
 use super::releases::AdvertisedRelease;
 use super::request_faults::RequestFaults;
 use super::request_log::RequestLog;
@@ -67,7 +67,7 @@ const DRAINING: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone)]
 pub struct BrokerOptions {
     /// Its properties.
-    pub properties: Arc<Values>,
+    pub properties: Arc<ConfigValues>,
     /// The clock.
     pub clock: SharedClock,
     /// The clock on which a fetch waits for records. It follows the client's time, even if a test controls the other
@@ -86,7 +86,7 @@ pub struct BrokerOptions {
     /// The first voters of its cluster, if `controller.quorum.voters` or the caller gives them. Otherwise they are the
     /// voters with which the log dir was formatted, or those found through the bootstrap servers. If there are none of
     /// these, the node is the only voter.
-    pub voters: Vec<Voter>,
+    pub voters: Vec<QuorumNode>,
     /// Whether metadata changes are synced to disk before they take effect. Not needed for data that is deleted with
     /// the broker.
     pub durable: bool,
@@ -150,7 +150,7 @@ impl Broker {
             let disk_failures = DiskFailures::default();
             let root = PathBuf::from(rules::data_dirs(&properties).first().cloned().unwrap_or_default());
             let has_file = durable && bucket.is_none();
-            let room = Arc::new(Room::new(file_system.clone(), root, disk::reserve(&properties), has_file));
+            let room = Arc::new(DiskSpace::new(file_system.clone(), root, disk::reserve(&properties), has_file));
             let (unwatched, file_system) = (file_system.clone(), disk_failures.watch(file_system, room.clone()));
             let servers = listener::bootstrap_servers(&properties).map_err(OpenError::Unsupported)?;
             let cordoned = properties.get(key::CORDONED_LOG_DIRS).join(",");
@@ -167,7 +167,7 @@ impl Broker {
             let alone = options.voters.iter().all(|voter| voter.id == node_id) && servers.is_empty();
             let opening = {
                 let (dirs, cluster_id) = (rules::data_dirs(&properties), options.cluster_id);
-                let opening = Opening {
+                let opening = OpenParams {
                     node_id,
                     cluster_id,
                     alone,
@@ -184,10 +184,10 @@ impl Broker {
             let configured = options.voters.iter().find(|voter| voter.id == node_id);
             let configured = configured.map(|voter| (voter.host.clone(), voter.port));
             let (host, port) = configured.or(options.controller_listener).unwrap_or_default();
-            let node = Voter { id: node_id, directory_id: meta.directory_id, host, port };
+            let node = QuorumNode { id: node_id, directory_id: meta.directory_id, host, port };
             let others = options.voters.iter().filter(|voter| voter.id != node_id).cloned();
             // Their ids are not known yet, so each gets a different placeholder.
-            let unknown = (2..).zip(&servers).map(|(id, (host, port))| Voter {
+            let unknown = (2..).zip(&servers).map(|(id, (host, port))| QuorumNode {
                 id: -id,
                 host: host.clone(),
                 port: *port,
@@ -277,7 +277,7 @@ impl Broker {
             let remote_segments = for_segments.zip(store_checkpoint.clone()).map(|store| {
                 Arc::new(RemoteSegments::new(node.clone(), metadata.clone(), store, (fs, replicas.root().to_owned())))
             });
-            let partitions = Arc::new(Partitions {
+            let partitions = Arc::new(LocalPartitions {
                 node: node.clone(),
                 metadata: metadata.clone(),
                 replicas,
@@ -286,9 +286,9 @@ impl Broker {
                 store_checkpoint,
             });
             let connector_to_brokers = Connector { security: to_brokers, ..connector.clone() };
-            let other_brokers = Arc::new(OtherBrokers::new(node.clone(), metadata.clone(), connector_to_brokers));
+            let other_brokers = Arc::new(InterBrokerChannel::new(node.clone(), metadata.clone(), connector_to_brokers));
             let slots = usize::try_from(node.values().get(key::MAX_INCREMENTAL_FETCH_SESSION_CACHE_SLOTS)).unwrap_or(0);
-            let access = Arc::new(Access::new(metadata.clone(), authorizer));
+            let access = Arc::new(AccessControl::new(metadata.clone(), authorizer));
             let handle =
                 BrokerHandle { partitions: partitions.clone(), others: other_brokers.clone(), access: access.clone() };
             let tables = options.tables.map(|tables| (tables.create)(handle, object_store.clone()));
@@ -296,7 +296,7 @@ impl Broker {
             let broker = Arc::new_cyclic(|broker| {
                 let connection = ControllerConnection::new(connector, others);
                 let to_controller =
-                    Arc::new(ToController::new(broker.clone(), node.clone(), metadata.clone(), connection));
+                    Arc::new(ControllerChannel::new(broker.clone(), node.clone(), metadata.clone(), connection));
                 let telemetry = Arc::new(Telemetry::new(metadata.clone()));
                 let coordinators = Coordinators::new(&partitions, &to_controller, &other_brokers);
                 Broker {
@@ -308,8 +308,8 @@ impl Broker {
                     follower_sessions: FollowerSessions::new(slots),
                     access,
                     active_controller: Arc::new(ActiveController::new(metadata.clone(), other_brokers.clone())),
-                    health: Arc::new(Health::new(partitions.clone())),
-                    lifecycle: Arc::new(Lifecycle::new(&partitions, to_controller.clone())),
+                    health: Arc::new(HealthMonitor::new(partitions.clone())),
+                    lifecycle: Arc::new(BrokerLifecycle::new(&partitions, to_controller.clone())),
                     node,
                     metadata,
                     partitions,
@@ -326,7 +326,7 @@ impl Broker {
                 }
             });
             replication::start(&broker.partitions, &broker.to_controller, &broker.other_brokers);
-            let publisher = Publisher {
+            let publisher = MetadataPublisher {
                 node: broker.node.clone(),
                 metadata: broker.metadata.clone(),
                 partitions: broker.partitions.clone(),
@@ -463,7 +463,7 @@ impl Broker {
 }
 
 /// The parameters for opening a data dir.
-struct Opening {
+struct OpenParams {
     node_id: NodeId,
     cluster_id: Option<String>,
     /// Whether the cluster has no other nodes.
@@ -476,16 +476,16 @@ struct Opening {
     now: Timestamp,
 }
 
-impl Opening {
+impl OpenParams {
     /// Opens and locks the data dir given by the properties. Returns it with its meta.properties.
     fn open_dir(
         self,
         dirs: &[String],
         file_system: Arc<dyn FileSystem>,
     ) -> Result<(LogDir, MetaProperties), OpenError> {
-        let Opening { node_id, cluster_id, alone, may_vote, itself, cache_budget, now } = self;
+        let OpenParams { node_id, cluster_id, alone, may_vote, itself, cache_budget, now } = self;
         let dir = only_data_dir(dirs).map_err(OpenError::Unsupported)?;
-        let handles = Handles::of_process(file_system, MAX_OPEN_FILES).with_cache_budget(cache_budget);
+        let handles = FileCache::of_process(file_system, MAX_OPEN_FILES).with_cache_budget(cache_budget);
         let root = PathBuf::from(dir);
         let is_new = MetaProperties::read(handles.fs().as_ref(), &root)?.is_none();
         if is_new && !alone && itself.is_none() && cluster_id.is_none() {
@@ -502,7 +502,7 @@ impl Opening {
             let directory_id = Uuid::random();
             let cluster_id = cluster_id.clone().unwrap_or_else(|| Uuid::random().to_string());
             let fs = dir.handles().fs().as_ref();
-            controller::format_dir(fs, &root, &[Voter { id: node_id, directory_id, host, port }], &[], now)?;
+            controller::format_dir(fs, &root, &[QuorumNode { id: node_id, directory_id, host, port }], &[], now)?;
             MetaProperties { cluster_id, node_id, directory_id }.write(fs, &root)?;
         }
         let mut meta = dir.claim(cluster_id.as_deref(), node_id)?;
@@ -530,7 +530,7 @@ pub(super) fn only_data_dir(dirs: &[String]) -> Result<&str, String> {
 
 /// Returns whether a node was started with these properties' data dir before. Then stored configs may name other
 /// certificates and keys than the properties, whose files may be gone.
-pub fn has_started_before(properties: &Values, file_system: &dyn FileSystem) -> bool {
+pub fn has_started_before(properties: &ConfigValues, file_system: &dyn FileSystem) -> bool {
     rules::data_dirs(properties).iter().any(|dir| MetaProperties::is_in(file_system, Path::new(dir)))
 }
 

@@ -23,7 +23,7 @@ use strandline_common::ids::Uuid;
 use strandline_log::fs::{Durability, SharedFs, read_file, replace_file};
 use strandline_store::Store;
 use strandline_tiered::names::STORE_CHECKPOINT;
-use strandline_tiered::{Files, StoreError};
+use strandline_tiered::{RemoteFiles, StoreError};
 
 use crate::metadata::ClusterMetadata;
 
@@ -34,9 +34,9 @@ const MAX_LEN: usize = 256 << 20;
 pub struct StoreCheckpoint {
     fs: SharedFs,
     path: PathBuf,
-    files: Files,
+    files: RemoteFiles,
     metadata: Arc<ClusterMetadata>,
-    seen: Mutex<Seen>,
+    seen: Mutex<ObservedDirectories>,
     /// The count of changes that the file has. It is locked while the file is written.
     saved: Mutex<u64>,
     /// Whether the store had the latest change, and has lacked nothing since.
@@ -44,25 +44,25 @@ pub struct StoreCheckpoint {
 }
 
 #[derive(Debug, Default)]
-struct Seen {
-    folders: HashMap<String, Newest>,
+struct ObservedDirectories {
+    folders: HashMap<String, NewestFile>,
     changes: u64,
 }
 
 /// The newest file of a folder.
 #[derive(Debug, Clone, Copy)]
-struct Newest {
+struct NewestFile {
     topic_id: Uuid,
     number: u64,
     /// The count of changes when it was seen.
     change: u64,
 }
 
-impl Seen {
+impl ObservedDirectories {
     fn note(&mut self, topic_id: Uuid, folder: &str, number: u64) {
         if self.folders.get(folder).is_none_or(|known| known.number < number) {
             self.changes += 1;
-            self.folders.insert(folder.to_owned(), Newest { topic_id, number, change: self.changes });
+            self.folders.insert(folder.to_owned(), NewestFile { topic_id, number, change: self.changes });
         }
     }
 }
@@ -82,7 +82,7 @@ fn number_of(object: &str) -> Option<u64> {
 impl StoreCheckpoint {
     /// Reads the file in the log dir `root`.
     pub(crate) fn read(fs: SharedFs, root: &Path, store: Store, metadata: Arc<ClusterMetadata>) -> StoreCheckpoint {
-        let (path, mut seen) = (root.join(STORE_CHECKPOINT), Seen::default());
+        let (path, mut seen) = (root.join(STORE_CHECKPOINT), ObservedDirectories::default());
         let text = read_file(fs.as_ref(), &path, MAX_LEN).unwrap_or_else(|error| {
             tracing::warn!(path = %path.display(), %error, "could not read what this broker has seen in the object store");
             None
@@ -96,7 +96,7 @@ impl StoreCheckpoint {
         StoreCheckpoint {
             fs,
             path,
-            files: Files::new(store),
+            files: RemoteFiles::new(store),
             metadata,
             seen,
             saved,
@@ -181,7 +181,7 @@ impl StoreCheckpoint {
             (seen.changes, seen.folders.clone().into_iter().collect::<Vec<_>>())
         });
         folders.sort_unstable_by_key(|(_, known)| known.change);
-        let line = |(folder, known): &(String, Newest)| format!("{} {} {folder}\n", known.topic_id, known.number);
+        let line = |(folder, known): &(String, NewestFile)| format!("{} {} {folder}\n", known.topic_id, known.number);
         let text: String = folders.iter().map(line).collect();
         match replace_file(self.fs.as_ref(), &self.path, text.as_bytes(), Durability::Synced) {
             Ok(()) => *saved = changes,

@@ -11,19 +11,19 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{Offset, Uuid};
 use strandline_common::principal::Principal;
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_connection::Connector;
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_metrics::samples::Samples;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::acl::Operation;
 use strandline_replica::Partition;
 use strandline_store::Store;
 
-use crate::access::Access;
+use crate::access::AccessControl;
 use crate::access::authorizer::Resource;
-use crate::partitions::Partitions;
-use crate::peers::other_brokers::OtherBrokers;
+use crate::partitions::LocalPartitions;
+use crate::peers::other_brokers::InterBrokerChannel;
 use crate::{Node, StoreCheckpoint};
 
 /// The service that writes tables, as a broker uses it.
@@ -45,7 +45,7 @@ pub trait TableService: Any + Debug + Send + Sync {
 #[derive(Debug, Clone, Copy)]
 pub struct TableProvider {
     /// Checks the configs of catalogs, at the start and before they change.
-    pub check: fn(&Values) -> Result<(), String>,
+    pub check: fn(&ConfigValues) -> Result<(), String>,
     /// Creates the service, before the log cleaner and retention run for the first time.
     pub create: fn(BrokerHandle, Option<Store>) -> Result<SharedService, String>,
 }
@@ -55,9 +55,9 @@ type SharedService = Arc<dyn TableService>;
 /// What a [`TableService`] may use of its broker.
 #[derive(Debug)]
 pub struct BrokerHandle {
-    pub(crate) partitions: Arc<Partitions>,
-    pub(crate) others: Arc<OtherBrokers>,
-    pub(crate) access: Arc<Access>,
+    pub(crate) partitions: Arc<LocalPartitions>,
+    pub(crate) others: Arc<InterBrokerChannel>,
+    pub(crate) access: Arc<AccessControl>,
 }
 
 impl BrokerHandle {
@@ -72,7 +72,7 @@ impl BrokerHandle {
     }
 
     /// Reads the cluster's metadata.
-    pub fn read<T>(&self, read: impl FnOnce(&Image) -> T) -> T {
+    pub fn read<T>(&self, read: impl FnOnce(&MetadataImage) -> T) -> T {
         self.partitions.metadata.read(read)
     }
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use strandline_bucket::{Bucket, BucketOptions};
 use strandline_common::shutdown::Shutdown;
-use strandline_config::{Values, broker as key, listener, rules};
-use strandline_controller::{Voter, replay_metadata};
-use strandline_log::{Handles, LogDir};
+use strandline_config::{ConfigValues, broker as key, listener, rules};
+use strandline_controller::{QuorumNode, replay_metadata};
+use strandline_log::{FileCache, LogDir};
 use strandline_metadata::plan;
 use strandline_security::nodes;
 
@@ -50,16 +50,16 @@ fn check_properties(options: &BrokerOptions) -> Result<(), String> {
 fn check_stored_state(options: &BrokerOptions, preview: &Arc<Bucket>) -> Result<(), OpenError> {
     let properties = &options.properties;
     let node_id = rules::node_id(properties);
-    let dir = LogDir::open(Handles::new(preview.clone(), MAX_OPEN_FILES), preview.root(), "preview")?;
+    let dir = LogDir::open(FileCache::new(preview.clone(), MAX_OPEN_FILES), preview.root(), "preview")?;
     let meta = dir.claim(options.cluster_id.as_deref(), node_id)?;
-    let node = Voter { id: node_id, directory_id: meta.directory_id, ..Voter::default() };
+    let node = QuorumNode { id: node_id, directory_id: meta.directory_id, ..QuorumNode::default() };
     let image = replay_metadata(&dir, &node, options.clock.now())?;
     let (values, _) = plan::broker_values(&image, properties, node_id);
     remote_store::open(properties, &values).map_err(OpenError::Unsupported)?;
     if !properties.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE) {
         tiered::check_topics(&image, preview.as_ref(), preview.root()).map_err(OpenError::Unsupported)?;
     }
-    let check_certificates = |values: &Values| nodes::check(&nodes::between(values)?.1);
+    let check_certificates = |values: &ConfigValues| nodes::check(&nodes::between(values)?.1);
     let checked = check_certificates(properties).or_else(|_| check_certificates(&values));
     checked.map_err(|error| OpenError::Unsupported(error.0))
 }

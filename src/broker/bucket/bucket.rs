@@ -18,26 +18,26 @@ use strandline_common::clock::{SharedClock, SystemClock};
 use strandline_common::ids::Uuid;
 use strandline_common::os::host_name;
 use strandline_common::shutdown::Shutdown;
-use strandline_config::{Values, bucket};
-use strandline_log::fs::{BeforeRound, RealFs, Remote};
+use strandline_config::{ConfigValues, bucket};
+use strandline_log::fs::{PreUploadHook, RealFs, RemoteFs};
 use strandline_log::{ReadOnlyDir, StorageError};
 use strandline_store::{Options, StoreError};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Notify, watch};
 
-use crate::cache::Cache;
-use crate::clients::Clients;
-use crate::error::{BucketError, Cause};
-use crate::files::Files;
-use crate::format::{self, Claimant};
+use crate::cache::CacheDirectory;
+use crate::clients::StoreClients;
+use crate::error::{BucketError, BucketErrorKind};
+use crate::files::FileTree;
+use crate::format::{self, EpochOwner};
 use crate::names::ChunkName;
 use crate::options::BucketOptions;
-use crate::pace::Pace;
-use crate::plan::{LIMITS, Noted};
-use crate::protocol::{self, Claim, Reading};
-use crate::requests::{Patience, Requests};
-use crate::table::Table;
-use crate::writer::Writer;
+use crate::pace::RoundScheduler;
+use crate::plan::{ChangeSet, LIMITS};
+use crate::protocol::{self, EpochClaim, ReadAttempt};
+use crate::requests::{RetryPolicy, StoreRequester};
+use crate::table::FileTable;
+use crate::writer::JournalWriter;
 
 /// Above this many bytes that are not stored, producers are refused.
 const MAX_UNSTORED: u64 = 128 << 20;
@@ -51,49 +51,49 @@ const PREVIEW_WAIT: Duration = Duration::from_secs(1);
 /// A data dir in an object store. It is the [file system](crate::fs) of its broker.
 #[derive(Debug)]
 pub struct Bucket {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<BucketState>,
     runtime: Mutex<Option<Runtime>>,
 }
 
 /// A data dir that is only read, and a sentence if its state may not last.
-type Found = (Arc<Bucket>, Option<String>);
+type ReadOnlyBucket = (Arc<Bucket>, Option<String>);
 
 /// What the file system, the open files and the tasks share.
-pub(crate) struct Shared {
+pub(crate) struct BucketState {
     pub(crate) url: String,
     pub(crate) clock: SharedClock,
     pub(crate) runtime: Handle,
     tasks: Shutdown,
     cancel: Shutdown,
-    clients: Arc<Clients>,
+    clients: Arc<StoreClients>,
     /// Whether the data directory was claimed, so that `table` is its newest state.
     pub(crate) is_writer: AtomicBool,
     /// The chunks that the journal referred to when a chunk was last found missing.
     pub(crate) live_chunks: tokio::sync::Mutex<Option<BTreeSet<ChunkName>>>,
     /// The requests of rounds and of the checks of the claim,
-    pub(crate) lasting: Requests,
+    pub(crate) lasting: StoreRequester,
     /// and all others.
-    pub(crate) brief: Requests,
-    pub(crate) cache: Arc<Cache>,
+    pub(crate) brief: StoreRequester,
+    pub(crate) cache: Arc<CacheDirectory>,
     pub(crate) cache_bytes: u64,
-    pub(crate) table: Arc<Mutex<Table>>,
+    pub(crate) table: Arc<Mutex<FileTable>>,
     /// Lock this after the copy of a file, never before it.
-    pub(crate) files: Mutex<Files>,
+    pub(crate) files: Mutex<FileTree>,
     /// Notified when the next round may be due earlier.
     pub(crate) wake: Arc<Notify>,
     /// Locked while a round runs, because the bytes that it has noted must not change.
     pub(crate) round: Arc<tokio::sync::Mutex<()>>,
-    pub(crate) before_round: OnceLock<BeforeRound>,
-    pub(crate) progress: watch::Sender<Progress>,
+    pub(crate) before_round: OnceLock<PreUploadHook>,
+    pub(crate) progress: watch::Sender<RoundProgress>,
 }
 
 /// How far the rounds are.
 #[derive(Debug, Default)]
-pub(crate) struct Progress {
+pub(crate) struct RoundProgress {
     /// The number of the last confirmed round.
     pub(crate) confirmed: u64,
     /// Set when there will be no more rounds; without an error if the last one has closed the data dir.
-    ended: Option<Result<(), Cause>>,
+    ended: Option<Result<(), BucketErrorKind>>,
 }
 
 impl Bucket {
@@ -102,7 +102,7 @@ impl Bucket {
     /// # Errors
     /// [`BucketError`]. Nothing has changed but the claim.
     pub fn open(options: BucketOptions) -> Result<Arc<Bucket>, BucketError> {
-        let pace = Pace::new(options.interval);
+        let pace = RoundScheduler::new(options.interval);
         let bucket = Bucket::new(options)?;
         bucket.shared.run_step(bucket.shared.clone().start(pace))?;
         Ok(bucket)
@@ -113,12 +113,12 @@ impl Bucket {
     ///
     /// # Errors
     /// [`BucketError`].
-    pub fn read(options: BucketOptions) -> Result<Option<Found>, BucketError> {
+    pub fn read(options: BucketOptions) -> Result<Option<ReadOnlyBucket>, BucketError> {
         let bucket = Bucket::new(options)?;
         let (table, note) = match bucket.shared.run_step(bucket.shared.clone().read_state(READER_WAITS.0))? {
-            Reading::Absent => return Ok(None),
-            Reading::Certain(table) => (table, None),
-            Reading::Uncertain(table, Claimant { host, time }) => {
+            ReadAttempt::Absent => return Ok(None),
+            ReadAttempt::Certain(table) => (table, None),
+            ReadAttempt::Uncertain(table, EpochOwner { host, time }) => {
                 let note = format!(
                     "a broker on host {host} started a takeover at {time} and has not finished: it may drop the \
                      newest records, if they were not acknowledged"
@@ -141,17 +141,17 @@ impl Bucket {
         let reading = bucket.shared.run_step(async move {
             match protocol::may_have_writer(&shared.brief).await? {
                 true => shared.read_state(PREVIEW_WAIT).await,
-                false => Ok(Reading::Absent),
+                false => Ok(ReadAttempt::Absent),
             }
         })?;
-        let (Reading::Certain(table) | Reading::Uncertain(table, _)) = reading else { return Ok(None) };
+        let (ReadAttempt::Certain(table) | ReadAttempt::Uncertain(table, _)) = reading else { return Ok(None) };
         bucket.shared.adopt(table);
         Ok(Some(bucket))
     }
 
     /// Makes reads fail within seconds from here on, because clients wait for them.
     pub fn finish_startup(&self) {
-        self.shared.brief.set_patience(Patience::Brief);
+        self.shared.brief.set_patience(RetryPolicy::Brief);
     }
 
     /// Adds credentials to try when the store rejects the current ones.
@@ -166,24 +166,24 @@ impl Bucket {
         let BucketOptions { url, store, local, clock, cache_dir, cache_bytes, timeout, cancel, .. } = options;
         let fail = |cause| BucketError { url: url.clone(), cause };
         let runtime = Builder::new_multi_thread().worker_threads(2).thread_name("bucket").enable_all().build();
-        let runtime = runtime.map_err(|error| fail(Cause::Failed(error.to_string())))?;
-        let cache = match Cache::create(local, &cache_dir) {
+        let runtime = runtime.map_err(|error| fail(BucketErrorKind::Failed(error.to_string())))?;
+        let cache = match CacheDirectory::create(local, &cache_dir) {
             Ok(cache) => Arc::new(cache),
             Err(error) => {
                 runtime.shutdown_background();
-                return Err(fail(Cause::Cache(format!("{}: {error}", cache_dir.display()))));
+                return Err(fail(BucketErrorKind::Cache(format!("{}: {error}", cache_dir.display()))));
             }
         };
         let wake = Arc::new(Notify::new());
-        let clients = Arc::new(Clients::new(store));
-        let shared = Shared {
-            lasting: Requests::new(clients.clone(), clock.clone(), Patience::Until(timeout)),
-            brief: Requests::new(clients.clone(), clock.clone(), Patience::Startup(timeout)),
+        let clients = Arc::new(StoreClients::new(store));
+        let shared = BucketState {
+            lasting: StoreRequester::new(clients.clone(), clock.clone(), RetryPolicy::Until(timeout)),
+            brief: StoreRequester::new(clients.clone(), clock.clone(), RetryPolicy::Startup(timeout)),
             is_writer: AtomicBool::new(false),
             live_chunks: tokio::sync::Mutex::default(),
             clients,
             cancel,
-            files: Mutex::new(Files::of(&Table::default(), wake.clone())),
+            files: Mutex::new(FileTree::of(&FileTable::default(), wake.clone())),
             runtime: runtime.handle().clone(),
             tasks: Shutdown::new(),
             table: Arc::default(),
@@ -217,7 +217,7 @@ impl Bucket {
     /// Returns why the data dir has failed, if it has.
     pub fn failure(&self) -> Option<BucketError> {
         match &self.shared.progress.borrow().ended {
-            Some(Err(cause)) if *cause != Cause::Closed => Some(self.shared.error(cause.clone())),
+            Some(Err(cause)) if *cause != BucketErrorKind::Closed => Some(self.shared.error(cause.clone())),
             _ => None,
         }
     }
@@ -225,7 +225,7 @@ impl Bucket {
     /// Waits until the data dir has failed, and returns why; `None` if it is closed or killed first.
     pub fn failed(&self) -> impl Future<Output = Option<BucketError>> + Send + use<> {
         let ended = self.ended();
-        async move { ended.await.err().filter(|error| error.cause != Cause::Closed) }
+        async move { ended.await.err().filter(|error| error.cause != BucketErrorKind::Closed) }
     }
 
     /// Waits until there are no more rounds. Returns the error, unless the data dir was closed.
@@ -233,7 +233,7 @@ impl Bucket {
         let (shared, mut progress) = (self.shared.clone(), self.shared.progress.subscribe());
         async move {
             let ended = progress.wait_for(|progress| progress.ended.is_some()).await.map(|it| it.ended.clone());
-            ended.ok().flatten().unwrap_or(Err(Cause::Closed)).map_err(|cause| shared.error(cause))
+            ended.ok().flatten().unwrap_or(Err(BucketErrorKind::Closed)).map_err(|cause| shared.error(cause))
         }
     }
 
@@ -254,7 +254,7 @@ impl Bucket {
     /// The last round was not confirmed.
     pub fn close_blocking(&self) -> Result<(), BucketError> {
         self.shared.files.lock().close();
-        let ended = self.shared.wait(self.ended()).unwrap_or_else(|_| Err(self.shared.error(Cause::Closed)));
+        let ended = self.shared.wait(self.ended()).unwrap_or_else(|_| Err(self.shared.error(BucketErrorKind::Closed)));
         self.kill();
         ended
     }
@@ -266,7 +266,7 @@ impl Bucket {
             // Its threads and its folder belong to the parent process.
             return std::mem::forget(runtime);
         }
-        self.shared.end(Err(Cause::Closed));
+        self.shared.end(Err(BucketErrorKind::Closed));
         let tasks = self.shared.tasks.clone();
         // The tasks end first, because one that has waited in place would go on without the timers of its runtime.
         std::thread::spawn(move || runtime.block_on(tasks.abort()));
@@ -280,7 +280,7 @@ impl Drop for Bucket {
     }
 }
 
-impl Remote for Bucket {
+impl RemoteFs for Bucket {
     fn request_round(&self) {
         self.shared.files.lock().need_round(self.shared.clock.monotonic());
     }
@@ -291,7 +291,7 @@ impl Remote for Bucket {
         Box::pin(async move { shared.until(|progress| progress.confirmed >= round).await })
     }
 
-    fn before_each_round(&self, before: BeforeRound) {
+    fn before_each_round(&self, before: PreUploadHook) {
         // Only the first call counts.
         let _ = self.shared.before_round.set(before);
     }
@@ -301,13 +301,13 @@ impl Remote for Bucket {
     }
 }
 
-impl Shared {
-    pub(crate) fn error(&self, cause: Cause) -> BucketError {
+impl BucketState {
+    pub(crate) fn error(&self, cause: BucketErrorKind) -> BucketError {
         BucketError { url: self.url.clone(), cause }
     }
 
     /// Records that there will be no more rounds. Only the first call counts.
-    pub(crate) fn end(&self, ended: Result<(), Cause>) {
+    pub(crate) fn end(&self, ended: Result<(), BucketErrorKind>) {
         self.progress.send_modify(|progress| {
             progress.ended.get_or_insert(ended);
         });
@@ -317,12 +317,12 @@ impl Shared {
     pub(crate) fn check_open(&self) -> Result<(), BucketError> {
         match &self.progress.borrow().ended {
             None => Ok(()),
-            Some(ended) => Err(self.error(ended.clone().err().unwrap_or(Cause::Closed))),
+            Some(ended) => Err(self.error(ended.clone().err().unwrap_or(BucketErrorKind::Closed))),
         }
     }
 
     /// Waits until a condition holds after a round.
-    async fn until(&self, holds: impl Fn(&Progress) -> bool) -> io::Result<()> {
+    async fn until(&self, holds: impl Fn(&RoundProgress) -> bool) -> io::Result<()> {
         let mut progress = self.progress.subscribe();
         let waiting = progress.wait_for(|progress| holds(progress) || progress.ended.is_some());
         if waiting.await.is_ok_and(|progress| holds(&progress)) { Ok(()) } else { Ok(self.check_open()?) }
@@ -355,37 +355,37 @@ impl Shared {
         let entered = self.runtime.enter();
         self.tasks.spawn(async move { drop(sender.send(work.await)) });
         drop(entered);
-        in_place(|| receiver.recv()).map_err(|_| self.error(Cause::Closed).into())
+        in_place(|| receiver.recv()).map_err(|_| self.error(BucketErrorKind::Closed).into())
     }
 
     fn run_step<T: Send + 'static>(
         &self,
-        step: impl Future<Output = Result<T, Cause>> + Send + 'static,
+        step: impl Future<Output = Result<T, BucketErrorKind>> + Send + 'static,
     ) -> Result<T, BucketError> {
         let store = self.clients.current();
         let step = async move {
-            store.log_in().await.map_err(|error| Cause::Failed(error.to_string()))?;
+            store.log_in().await.map_err(|error| BucketErrorKind::Failed(error.to_string()))?;
             step.await
         };
         let cancel = self.cancel.clone();
         let outcome = self.wait(async move { cancel.unless_begun(step).await });
-        outcome.ok().flatten().unwrap_or(Err(Cause::Closed)).map_err(|cause| self.error(cause))
+        outcome.ok().flatten().unwrap_or(Err(BucketErrorKind::Closed)).map_err(|cause| self.error(cause))
     }
 
     /// Makes a loaded table the state of the data dir.
-    fn adopt(&self, table: Table) {
-        *self.files.lock() = Files::of(&table, self.wake.clone());
+    fn adopt(&self, table: FileTable) {
+        *self.files.lock() = FileTree::of(&table, self.wake.clone());
         *self.table.lock() = table;
     }
 
     /// Claims an epoch, loads the state, stores it as the first checkpoint, and starts the rounds.
-    async fn start(self: Arc<Self>, pace: Pace) -> Result<(), Cause> {
+    async fn start(self: Arc<Self>, pace: RoundScheduler) -> Result<(), BucketErrorKind> {
         let bytes = format::encode_claim(&Uuid::random().to_string(), &host_name(), self.clock.now());
-        let claim = Claim::take(&self.brief, bytes).await?;
+        let claim = EpochClaim::take(&self.brief, bytes).await?;
         self.is_writer.store(true, Ordering::Relaxed);
         if let Some(loaded) = claim.load(&self.brief).await? {
             if !loaded.is_closed
-                && let Some(Claimant { host, time }) = protocol::read_claim(&self.brief, loaded.epoch).await?
+                && let Some(EpochOwner { host, time }) = protocol::read_claim(&self.brief, loaded.epoch).await?
             {
                 let url = &self.url;
                 tracing::warn!(
@@ -394,22 +394,23 @@ impl Shared {
             }
             self.adopt(loaded.table);
         }
-        let mut writer = Writer::new(claim.clone(), self.table.clone(), LIMITS);
-        writer.round(&self.brief, Noted::default(), &|_, _| Ok(Bytes::new())).await?;
+        let mut writer = JournalWriter::new(claim.clone(), self.table.clone(), LIMITS);
+        writer.round(&self.brief, ChangeSet::default(), &|_, _| Ok(Bytes::new())).await?;
         let chunks = self.table.lock().chunks();
         self.tasks.spawn(self.clone().run(claim, writer, chunks, pace));
         Ok(())
     }
 
     /// Reads the state. Repeats that while a checkpoint is being replaced, or a start has not written its first one.
-    pub(crate) async fn read_state(self: Arc<Self>, wait: Duration) -> Result<Reading, Cause> {
+    pub(crate) async fn read_state(self: Arc<Self>, wait: Duration) -> Result<ReadAttempt, BucketErrorKind> {
         let mut deadline = None;
         loop {
             let reading = protocol::read(&self.brief).await;
             // The wait starts after the first attempt, which may be slow.
             let deadline = *deadline.get_or_insert(self.clock.monotonic() + wait);
             match reading {
-                Ok(Reading::Uncertain(..)) | Err(Cause::Damaged(_)) if self.clock.monotonic() < deadline => {}
+                Ok(ReadAttempt::Uncertain(..)) | Err(BucketErrorKind::Damaged(_))
+                    if self.clock.monotonic() < deadline => {}
                 reading => return reading,
             }
             self.clock.sleep(READER_WAITS.1).await;
@@ -417,7 +418,7 @@ impl Shared {
     }
 }
 
-impl std::fmt::Debug for Shared {
+impl std::fmt::Debug for BucketState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Shared").field("url", &self.url).finish_non_exhaustive()
     }
@@ -437,7 +438,7 @@ pub fn read_dir(url: &str, keys: Options) -> Result<Option<ReadOnlyDir>, Storage
     if strandline_store::folder_of(url).is_some_and(|folder| !folder.exists()) {
         return Err(invalid("its directory does not exist".to_owned()));
     }
-    let (defaults, _) = Values::broker([("log.dirs", ".")]).map_err(|error| invalid(error.to_string()))?;
+    let (defaults, _) = ConfigValues::broker([("log.dirs", ".")]).map_err(|error| invalid(error.to_string()))?;
     let options = BucketOptions::with_keys(url, keys, &defaults, RealFs::shared(), SystemClock::shared());
     // The caller reads the URL as a store of remote segments next, and reports this error as such.
     let Ok(mut options) = options else { return Ok(None) };

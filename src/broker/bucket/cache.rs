@@ -28,7 +28,7 @@ const PREFIX: &str = "strandline-bucket-";
 
 /// The folder with the copies.
 #[derive(Debug)]
-pub(crate) struct Cache {
+pub(crate) struct CacheDirectory {
     pub(crate) fs: SharedFs,
     pub(crate) dir: PathBuf,
     lock: Mutex<Option<Box<dyn FileLock>>>,
@@ -42,9 +42,9 @@ pub(crate) struct Cache {
     process: u32,
 }
 
-impl Cache {
+impl CacheDirectory {
     /// Creates a folder in `parent`, and begins to remove those of processes that were killed.
-    pub(crate) fn create(fs: SharedFs, parent: &Path) -> io::Result<Cache> {
+    pub(crate) fn create(fs: SharedFs, parent: &Path) -> io::Result<CacheDirectory> {
         let dir = parent.join(format!("{PREFIX}{:032x}", u128::from_be_bytes(Uuid::random().0)));
         fs.create_dir_all(&dir)?;
         fs.set_access(&dir, None)?;
@@ -54,7 +54,7 @@ impl Cache {
         let mut abandoned = abandoned_folders(fs.as_ref(), parent)?;
         abandoned.retain(|other| *other != dir);
         let tidying = remove_in_background(fs.clone(), abandoned).into();
-        Ok(Cache {
+        Ok(CacheDirectory {
             fs,
             dir,
             lock: Mutex::new(Some(lock)),
@@ -113,7 +113,7 @@ fn remove_in_background(fs: SharedFs, folders: Vec<PathBuf>) -> Option<JoinHandl
     std::thread::Builder::new().name("bucket-tidying".to_owned()).spawn(remove).ok()
 }
 
-/// A file. Its numbers change only under the lock of [`Files`](crate::files::Files).
+/// A file. Its numbers change only under the lock of [`FileTree`](crate::files::FileTree).
 #[derive(Debug)]
 pub(crate) struct Inode {
     pub(crate) id: AtomicU64,
@@ -193,7 +193,7 @@ impl Inode {
 
 #[cfg(test)]
 mod tests {
-    use strandline_log::fs::faulty::{Breakage, DiskFault, Faults};
+    use strandline_log::fs::faulty::{DiskFault, DiskFaults, FaultKind};
     use strandline_log::fs::memory::MemoryFs;
     use strandline_log::fs::watched::WatchedFs;
 
@@ -203,15 +203,15 @@ mod tests {
 
     /// Returns the folder of a cache whose process was killed.
     fn abandoned(fs: &SharedFs) -> PathBuf {
-        Cache::create(fs.clone(), Path::new(PARENT)).unwrap().dir
+        CacheDirectory::create(fs.clone(), Path::new(PARENT)).unwrap().dir
     }
 
     #[test]
     fn the_folder_of_a_killed_process_is_removed_and_that_of_a_running_one_stays() {
         let fs: SharedFs = Arc::new(MemoryFs::new());
-        let running = Cache::create(fs.clone(), Path::new(PARENT)).unwrap();
+        let running = CacheDirectory::create(fs.clone(), Path::new(PARENT)).unwrap();
         abandoned(&fs);
-        Cache::create(fs.clone(), Path::new(PARENT)).unwrap().remove();
+        CacheDirectory::create(fs.clone(), Path::new(PARENT)).unwrap().remove();
         let entries = fs.list(Path::new(PARENT)).unwrap();
         let left: Vec<_> = entries.iter().map(|entry| Path::new(PARENT).join(&entry.name)).collect();
         assert_eq!(left, [running.dir]);
@@ -219,12 +219,12 @@ mod tests {
 
     #[test]
     fn a_start_leaves_that_removal_to_another_thread() {
-        let (faults, (sender, removals)) = (Faults::default(), std::sync::mpsc::channel());
+        let (faults, (sender, removals)) = (DiskFaults::default(), std::sync::mpsc::channel());
         let note_thread = move |_: &Path, _: &io::Error| sender.send(std::thread::current().id()).unwrap();
         let fs = WatchedFs::of(faults.of(Arc::new(MemoryFs::new())), note_thread);
         let names = abandoned(&fs).file_name().map(|name| name.to_string_lossy().into_owned());
-        faults.set(vec![DiskFault { breakage: Breakage::Writes, names, times: None }]);
-        Cache::create(fs, Path::new(PARENT)).unwrap().remove();
+        faults.set(vec![DiskFault { breakage: FaultKind::Writes, names, times: None }]);
+        CacheDirectory::create(fs, Path::new(PARENT)).unwrap().remove();
         assert_ne!(removals.try_recv().unwrap(), std::thread::current().id());
     }
 }

@@ -13,15 +13,15 @@ const MAX_CLIENTS: usize = 4;
 
 /// The clients; see the module.
 #[derive(Debug)]
-pub(crate) struct Clients {
+pub(crate) struct StoreClients {
     /// Never empty. The first is in use.
     queue: Mutex<VecDeque<Arc<Store>>>,
     last_offer: Mutex<Option<Options>>,
 }
 
-impl Clients {
-    pub(crate) fn new(store: Store) -> Clients {
-        Clients { queue: Mutex::new([Arc::new(store)].into()), last_offer: Mutex::default() }
+impl StoreClients {
+    pub(crate) fn new(store: Store) -> StoreClients {
+        StoreClients { queue: Mutex::new([Arc::new(store)].into()), last_offer: Mutex::default() }
     }
 
     pub(crate) fn current(&self) -> Arc<Store> {

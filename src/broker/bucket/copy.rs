@@ -12,9 +12,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use strandline_log::fs::{File, Kept, Map, OpenMode};
+use strandline_log::fs::{File, MapUsage, MappedFile, OpenMode};
 
-use crate::cache::Cache;
+use crate::cache::CacheDirectory;
 
 const COPY_BUFFER_BYTES: u64 = 1 << 20;
 
@@ -27,12 +27,12 @@ pub(crate) struct LocalCopy {
     len: u64,
     /// They are closed while the file has no users.
     file: Option<Arc<dyn File>>,
-    map: Option<Arc<dyn Map>>,
-    cache: Arc<Cache>,
+    map: Option<Arc<dyn MappedFile>>,
+    cache: Arc<CacheDirectory>,
 }
 
 impl LocalCopy {
-    pub(crate) fn create(cache: &Arc<Cache>, start: u64) -> io::Result<LocalCopy> {
+    pub(crate) fn create(cache: &Arc<CacheDirectory>, start: u64) -> io::Result<LocalCopy> {
         let path = cache.dir.join(cache.copies.fetch_add(1, Relaxed).to_string());
         let file = cache.fs.open(&path, OpenMode::Fresh)?;
         Ok(LocalCopy { path, start, len: 0, file: Some(file), map: None, cache: cache.clone() })
@@ -57,7 +57,7 @@ impl LocalCopy {
     }
 
     /// Returns a map that reaches at least to position `end` of the original file.
-    pub(crate) fn map(&mut self, end: u64) -> io::Result<&Arc<dyn Map>> {
+    pub(crate) fn map(&mut self, end: u64) -> io::Result<&Arc<dyn MappedFile>> {
         let len = end.saturating_sub(self.start);
         let map = match self.map.take().filter(|map| map.len() >= len) {
             Some(map) => map,
@@ -66,7 +66,7 @@ impl LocalCopy {
         Ok(self.map.insert(map))
     }
 
-    pub(crate) fn weak_ref(&self) -> Option<Kept> {
+    pub(crate) fn weak_ref(&self) -> Option<MapUsage> {
         self.map.as_ref()?.weak_ref()
     }
 

@@ -9,12 +9,12 @@ pub struct BucketError {
     /// The URL of the data dir.
     pub url: String,
     /// What is wrong with it.
-    pub cause: Cause,
+    pub cause: BucketErrorKind,
 }
 
 /// What is wrong with a data dir.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Cause {
+pub enum BucketErrorKind {
     /// The next epoch is claimed.
     #[error(
         "was taken over by host {host} at {time}: only one broker can write it. To read while a broker is running, use open_log or \

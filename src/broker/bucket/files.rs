@@ -16,13 +16,13 @@ use strandline_log::dir::LOCK;
 use tokio::sync::Notify;
 
 use crate::cache::Inode;
-use crate::pace::Pending;
-use crate::plan::{Noted, NotedFile};
-use crate::table::{Entry, FileId, Table};
+use crate::pace::PendingChanges;
+use crate::plan::{ChangeSet, ChangedFile};
+use crate::table::{FileId, FileTable, FileTableEntry};
 
 /// What a name stands for.
 #[derive(Debug, Clone)]
-pub(crate) enum Node {
+pub(crate) enum FileTreeNode {
     Folder,
     File(Arc<Inode>),
 }
@@ -39,12 +39,12 @@ pub(crate) fn is_stored(name: &str) -> bool {
 
 /// The files and folders of a data dir. The name of the data dir itself is empty.
 #[derive(Debug)]
-pub(crate) struct Files {
-    pub(crate) names: BTreeMap<String, Node>,
+pub(crate) struct FileTree {
+    pub(crate) names: BTreeMap<String, FileTreeNode>,
     changed_names: BTreeSet<String>,
     grown: BTreeMap<FileId, Arc<Inode>>,
     last_id: FileId,
-    pub(crate) pending: Pending,
+    pub(crate) pending: PendingChanges,
     /// How many rounds have begun.
     pub(crate) rounds: u64,
     /// The bytes of the round that runs.
@@ -55,19 +55,19 @@ pub(crate) struct Files {
     wake: Arc<Notify>,
 }
 
-impl Files {
+impl FileTree {
     /// Returns the files of a table. None is on the local disk.
-    pub(crate) fn of(table: &Table, wake: Arc<Notify>) -> Files {
-        let node = |entry: &Entry| match entry {
-            Entry::Folder => Some(Node::Folder),
-            Entry::File(id) => table.files.get(id).map(|file| Node::File(Inode::stored(*id, file))),
+    pub(crate) fn of(table: &FileTable, wake: Arc<Notify>) -> FileTree {
+        let node = |entry: &FileTableEntry| match entry {
+            FileTableEntry::Folder => Some(FileTreeNode::Folder),
+            FileTableEntry::File(id) => table.files.get(id).map(|file| FileTreeNode::File(Inode::stored(*id, file))),
         };
-        Files {
+        FileTree {
             names: table.names.iter().filter_map(|(name, entry)| Some((name.clone(), node(entry)?))).collect(),
             changed_names: BTreeSet::new(),
             grown: BTreeMap::new(),
             last_id: table.files.keys().max().copied().unwrap_or(0),
-            pending: Pending::default(),
+            pending: PendingChanges::default(),
             rounds: 0,
             bytes_in_round: 0,
             is_closing: false,
@@ -75,12 +75,12 @@ impl Files {
         }
     }
 
-    pub(crate) fn get(&self, name: &str) -> Option<&Node> {
-        if name.is_empty() { Some(&Node::Folder) } else { self.names.get(name) }
+    pub(crate) fn get(&self, name: &str) -> Option<&FileTreeNode> {
+        if name.is_empty() { Some(&FileTreeNode::Folder) } else { self.names.get(name) }
     }
 
     /// Returns everything in a folder and below it, with the rest of each name.
-    pub(crate) fn below<'a>(&'a self, folder: &str) -> impl Iterator<Item = (&'a str, &'a Node)> + use<'a> {
+    pub(crate) fn below<'a>(&'a self, folder: &str) -> impl Iterator<Item = (&'a str, &'a FileTreeNode)> + use<'a> {
         let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
         let from = self.names.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
         from.map_while(move |(name, node)| Some((name.strip_prefix(&prefix)?, node)))
@@ -94,8 +94,8 @@ impl Files {
     /// Checks that the folder of a new name exists.
     pub(crate) fn check_parent(&self, name: &str) -> io::Result<()> {
         match self.get(name.rsplit_once('/').map_or("", |(parent, _)| parent)) {
-            Some(Node::Folder) => Ok(()),
-            Some(Node::File(_)) => Err(io::ErrorKind::NotADirectory.into()),
+            Some(FileTreeNode::Folder) => Ok(()),
+            Some(FileTreeNode::File(_)) => Err(io::ErrorKind::NotADirectory.into()),
             None => Err(io::ErrorKind::NotFound.into()),
         }
     }
@@ -106,28 +106,28 @@ impl Files {
     }
 
     /// Gives a name to a node that has none. Returns the node that had this name.
-    pub(crate) fn insert(&mut self, name: &str, node: Node, now: Duration) -> Option<Node> {
+    pub(crate) fn insert(&mut self, name: &str, node: FileTreeNode, now: Duration) -> Option<FileTreeNode> {
         let replaced = self.remove(name, now);
         match &node {
-            Node::Folder => self.name_changed(name, 0, now),
-            Node::File(inode) if is_stored(name) => {
+            FileTreeNode::Folder => self.name_changed(name, 0, now),
+            FileTreeNode::File(inode) if is_stored(name) => {
                 inode.has_stored_name.store(true, Relaxed);
                 // A file is counted when it first gets such a name, and then as it grows.
                 let bytes = if inode.is_counted.swap(true, Relaxed) { 0 } else { inode.len() };
                 self.name_changed(name, bytes, now);
             }
-            Node::File(_) => {}
+            FileTreeNode::File(_) => {}
         }
         self.names.insert(name.to_owned(), node);
         replaced
     }
 
     /// Takes the name from a node, and returns the node.
-    pub(crate) fn remove(&mut self, name: &str, now: Duration) -> Option<Node> {
+    pub(crate) fn remove(&mut self, name: &str, now: Duration) -> Option<FileTreeNode> {
         let node = self.names.remove(name)?;
         let was_stored = match &node {
-            Node::Folder => true,
-            Node::File(inode) => inode.has_stored_name.swap(false, Relaxed),
+            FileTreeNode::Folder => true,
+            FileTreeNode::File(inode) => inode.has_stored_name.swap(false, Relaxed),
         };
         if was_stored {
             self.name_changed(name, 0, now);
@@ -136,7 +136,7 @@ impl Files {
     }
 
     /// Takes the names from a node and all below it. Returns the nodes, with what followed `name` in their names.
-    pub(crate) fn remove_tree(&mut self, name: &str, now: Duration) -> Vec<(String, Node)> {
+    pub(crate) fn remove_tree(&mut self, name: &str, now: Duration) -> Vec<(String, FileTreeNode)> {
         let mut ends = vec![String::new()];
         ends.extend(self.below(name).map(|(rest, _)| format!("/{rest}")));
         let remove = |end: String| self.remove(&format!("{name}{end}"), now).map(|node| (end, node));
@@ -158,7 +158,7 @@ impl Files {
         self.grown.remove(&inode.id());
         inode.id.store(self.next_id(), Relaxed);
         inode.stored_len.store(0, Relaxed);
-        let is_it = |node: &Node| matches!(node, Node::File(other) if Arc::ptr_eq(other, inode));
+        let is_it = |node: &FileTreeNode| matches!(node, FileTreeNode::File(other) if Arc::ptr_eq(other, inode));
         if let Some(name) = self.names.iter().find(|(_, node)| is_it(node)).map(|(name, _)| name.clone()) {
             self.name_changed(&name, inode.len(), now);
         }
@@ -190,24 +190,24 @@ impl Files {
     }
 
     /// Begins a round. Returns what has changed, and the files in it.
-    pub(crate) fn note(&mut self) -> (Noted, BTreeMap<FileId, Arc<Inode>>) {
+    pub(crate) fn note(&mut self) -> (ChangeSet, BTreeMap<FileId, Arc<Inode>>) {
         let mut inodes = std::mem::take(&mut self.grown);
         inodes.retain(|_, inode| inode.has_stored_name.load(Relaxed));
         let mut names = Vec::with_capacity(self.changed_names.len());
         for name in std::mem::take(&mut self.changed_names) {
             let entry = match self.names.get(&name) {
-                Some(Node::Folder) => Some(Entry::Folder),
-                Some(Node::File(inode)) if is_stored(&name) => {
+                Some(FileTreeNode::Folder) => Some(FileTableEntry::Folder),
+                Some(FileTreeNode::File(inode)) if is_stored(&name) => {
                     inodes.insert(inode.id(), inode.clone());
-                    Some(Entry::File(inode.id()))
+                    Some(FileTableEntry::File(inode.id()))
                 }
-                Some(Node::File(_)) | None => None,
+                Some(FileTreeNode::File(_)) | None => None,
             };
             names.push((name, entry));
         }
-        let noted = |inode: &Arc<Inode>| NotedFile { id: inode.id(), len: inode.len(), modified: inode.modified() };
+        let noted = |inode: &Arc<Inode>| ChangedFile { id: inode.id(), len: inode.len(), modified: inode.modified() };
         self.bytes_in_round = std::mem::take(&mut self.pending).bytes;
         self.rounds += 1;
-        (Noted { names, files: inodes.values().map(noted).collect(), is_last: self.is_closing }, inodes)
+        (ChangeSet { names, files: inodes.values().map(noted).collect(), is_last: self.is_closing }, inodes)
     }
 }

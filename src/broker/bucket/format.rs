@@ -21,16 +21,16 @@ use serde_json::{Value, json};
 use strandline_common::datetime;
 use strandline_common::ids::Timestamp;
 
-use crate::error::Cause;
-use crate::names::{ChunkName, JournalName, Object};
-use crate::table::{Change, Chunk, Entry};
+use crate::error::BucketErrorKind;
+use crate::names::{ChunkName, JournalName, ObjectName};
+use crate::table::{Chunk, FileTableChange, FileTableEntry};
 
 const MAGIC: &[u8] = b"SLBJ";
 const VERSION: u16 = 1;
 
 /// Who has claimed an epoch, as text for messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Claimant {
+pub(crate) struct EpochOwner {
     pub(crate) host: String,
     pub(crate) time: String,
 }
@@ -41,22 +41,22 @@ pub(crate) fn encode_claim(id: &str, host: &str, time: Timestamp) -> Bytes {
 }
 
 /// Reads a claim. Any bytes claim their epoch.
-pub(crate) fn decode_claim(bytes: &[u8]) -> Claimant {
+pub(crate) fn decode_claim(bytes: &[u8]) -> EpochOwner {
     let claim: Value = serde_json::from_slice(bytes).unwrap_or_default();
     let host = claim["host"].as_str().unwrap_or("(unknown)").to_owned();
     let time = claim["time"].as_i64().map_or_else(|| "an unknown time".to_owned(), datetime::show);
-    Claimant { host, time }
+    EpochOwner { host, time }
 }
 
 /// The content of a journal object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Content {
+pub(crate) struct JournalPayload {
     pub(crate) is_closed: bool,
-    pub(crate) changes: Vec<Change>,
+    pub(crate) changes: Vec<FileTableChange>,
 }
 
 /// Returns the bytes of a journal object.
-pub(crate) fn encode(name: JournalName, is_closed: bool, changes: &[Change]) -> Bytes {
+pub(crate) fn encode(name: JournalName, is_closed: bool, changes: &[FileTableChange]) -> Bytes {
     let mut out = MAGIC.to_vec();
     out.put_u16(VERSION);
     out.put_u64(name.epoch);
@@ -70,28 +70,28 @@ pub(crate) fn encode(name: JournalName, is_closed: bool, changes: &[Change]) -> 
     out.into()
 }
 
-fn put_change(out: &mut Vec<u8>, change: &Change) {
+fn put_change(out: &mut Vec<u8>, change: &FileTableChange) {
     match change {
-        Change::Name(name, None) => {
+        FileTableChange::Name(name, None) => {
             out.put_u8(1);
             put_sized(out, name.as_bytes());
         }
-        Change::Name(name, Some(Entry::Folder)) => {
+        FileTableChange::Name(name, Some(FileTableEntry::Folder)) => {
             out.put_u8(2);
             put_sized(out, name.as_bytes());
         }
-        Change::Name(name, Some(Entry::File(id))) => {
+        FileTableChange::Name(name, Some(FileTableEntry::File(id))) => {
             out.put_u8(3);
             put_sized(out, name.as_bytes());
             out.put_u64(*id);
         }
-        Change::Bytes(id, modified, bytes) => {
+        FileTableChange::Bytes(id, modified, bytes) => {
             out.put_u8(4);
             out.put_u64(*id);
             out.put_i64(*modified);
             put_sized(out, bytes);
         }
-        Change::Chunk(id, modified, chunk) => {
+        FileTableChange::Chunk(id, modified, chunk) => {
             out.put_u8(5);
             out.put_u64(*id);
             out.put_i64(*modified);
@@ -110,69 +110,70 @@ fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Reads a journal object.
-pub(crate) fn decode(name: JournalName, mut bytes: Bytes) -> Result<Content, Cause> {
-    let object = Object::Journal(name);
+pub(crate) fn decode(name: JournalName, mut bytes: Bytes) -> Result<JournalPayload, BucketErrorKind> {
+    let object = ObjectName::Journal(name);
     let Some((body, crc)) = bytes.split_last_chunk().filter(|(body, _)| body.starts_with(MAGIC)) else {
-        return Err(Cause::Damaged(format!("{object} is not a journal object")));
+        return Err(BucketErrorKind::Damaged(format!("{object} is not a journal object")));
     };
     if crc32c::crc32c(body) != u32::from_be_bytes(*crc) {
-        return Err(Cause::Damaged(format!("{object} failed its CRC check")));
+        return Err(BucketErrorKind::Damaged(format!("{object} failed its CRC check")));
     }
     bytes.truncate(body.len());
     bytes.advance(MAGIC.len());
     match bytes.try_get_u16() {
-        Ok(version) if version > VERSION => Err(Cause::TooNew { object: object.to_string(), version }),
-        _ => get_content(name, bytes).map_err(|Invalid| Cause::Damaged(format!("{object} has invalid content"))),
+        Ok(version) if version > VERSION => Err(BucketErrorKind::TooNew { object: object.to_string(), version }),
+        _ => get_content(name, bytes)
+            .map_err(|FormatError| BucketErrorKind::Damaged(format!("{object} has invalid content"))),
     }
 }
 
 /// The bytes do not follow the format.
-struct Invalid;
+struct FormatError;
 
-impl From<TryGetError> for Invalid {
-    fn from(_: TryGetError) -> Invalid {
-        Invalid
+impl From<TryGetError> for FormatError {
+    fn from(_: TryGetError) -> FormatError {
+        FormatError
     }
 }
 
-fn get_content(name: JournalName, mut bytes: Bytes) -> Result<Content, Invalid> {
+fn get_content(name: JournalName, mut bytes: Bytes) -> Result<JournalPayload, FormatError> {
     if bytes.try_get_u64()? != name.epoch || bytes.try_get_u64()? != name.number {
-        return Err(Invalid);
+        return Err(FormatError);
     }
     let is_closed = bytes.try_get_u8()? == 1;
     let mut changes = Vec::new();
     while bytes.has_remaining() {
         changes.push(get_change(&mut bytes)?);
     }
-    Ok(Content { is_closed, changes })
+    Ok(JournalPayload { is_closed, changes })
 }
 
-fn get_change(bytes: &mut Bytes) -> Result<Change, Invalid> {
+fn get_change(bytes: &mut Bytes) -> Result<FileTableChange, FormatError> {
     Ok(match bytes.try_get_u8()? {
-        1 => Change::Name(get_name(bytes)?, None),
-        2 => Change::Name(get_name(bytes)?, Some(Entry::Folder)),
-        3 => Change::Name(get_name(bytes)?, Some(Entry::File(bytes.try_get_u64()?))),
-        4 => Change::Bytes(bytes.try_get_u64()?, bytes.try_get_i64()?, get_sized(bytes)?),
-        5 => Change::Chunk(bytes.try_get_u64()?, bytes.try_get_i64()?, get_chunk(bytes)?),
-        _ => return Err(Invalid),
+        1 => FileTableChange::Name(get_name(bytes)?, None),
+        2 => FileTableChange::Name(get_name(bytes)?, Some(FileTableEntry::Folder)),
+        3 => FileTableChange::Name(get_name(bytes)?, Some(FileTableEntry::File(bytes.try_get_u64()?))),
+        4 => FileTableChange::Bytes(bytes.try_get_u64()?, bytes.try_get_i64()?, get_sized(bytes)?),
+        5 => FileTableChange::Chunk(bytes.try_get_u64()?, bytes.try_get_i64()?, get_chunk(bytes)?),
+        _ => return Err(FormatError),
     })
 }
 
-fn get_chunk(bytes: &mut Bytes) -> Result<Chunk, Invalid> {
+fn get_chunk(bytes: &mut Bytes) -> Result<Chunk, FormatError> {
     let name = ChunkName { epoch: bytes.try_get_u64()?, number: bytes.try_get_u64()? };
     Ok(Chunk { name, len: bytes.try_get_u32()?, crc: bytes.try_get_u32()? })
 }
 
-fn get_sized(bytes: &mut Bytes) -> Result<Bytes, Invalid> {
+fn get_sized(bytes: &mut Bytes) -> Result<Bytes, FormatError> {
     let len = bytes.try_get_u32()? as usize;
-    if len > bytes.len() { Err(Invalid) } else { Ok(bytes.split_to(len)) }
+    if len > bytes.len() { Err(FormatError) } else { Ok(bytes.split_to(len)) }
 }
 
-fn get_name(bytes: &mut Bytes) -> Result<String, Invalid> {
-    let name = String::from_utf8(get_sized(bytes)?.into()).map_err(|_| Invalid)?;
+fn get_name(bytes: &mut Bytes) -> Result<String, FormatError> {
+    let name = String::from_utf8(get_sized(bytes)?.into()).map_err(|_| FormatError)?;
     // A copy of the data dir must not write outside its folder.
     let is_inside = name.split(['/', '\\']).all(|part| !["", ".", ".."].contains(&part));
-    if is_inside { Ok(name) } else { Err(Invalid) }
+    if is_inside { Ok(name) } else { Err(FormatError) }
 }
 
 #[cfg(test)]
@@ -183,18 +184,21 @@ mod tests {
 
     const NAME: JournalName = JournalName { epoch: 3, number: 7, is_checkpoint: false };
 
-    fn change() -> impl Strategy<Value = Change> {
-        let entry =
-            prop_oneof![Just(None), Just(Some(Entry::Folder)), any::<u64>().prop_map(|id| Some(Entry::File(id)))];
+    fn change() -> impl Strategy<Value = FileTableChange> {
+        let entry = prop_oneof![
+            Just(None),
+            Just(Some(FileTableEntry::Folder)),
+            any::<u64>().prop_map(|id| Some(FileTableEntry::File(id)))
+        ];
         let chunk = any::<(u64, u64, u32, u32)>().prop_map(|(epoch, number, len, crc)| Chunk {
             name: ChunkName { epoch, number },
             len,
             crc,
         });
         prop_oneof![
-            ("[a-zé]{1,9}(/[0-9a-z]{1,9})?", entry).prop_map(|(name, entry)| Change::Name(name, entry)),
-            any::<(u64, i64, Vec<u8>)>().prop_map(|(id, time, bytes)| Change::Bytes(id, time, bytes.into())),
-            (any::<(u64, i64)>(), chunk).prop_map(|((id, time), chunk)| Change::Chunk(id, time, chunk)),
+            ("[a-zé]{1,9}(/[0-9a-z]{1,9})?", entry).prop_map(|(name, entry)| FileTableChange::Name(name, entry)),
+            any::<(u64, i64, Vec<u8>)>().prop_map(|(id, time, bytes)| FileTableChange::Bytes(id, time, bytes.into())),
+            (any::<(u64, i64)>(), chunk).prop_map(|((id, time), chunk)| FileTableChange::Chunk(id, time, chunk)),
         ]
     }
 
@@ -204,14 +208,14 @@ mod tests {
             changes in prop::collection::vec(change(), 0..8), is_closed: bool, at: usize, flip in 1..=255_u8,
         ) {
             let bytes = encode(NAME, is_closed, &changes);
-            prop_assert_eq!(decode(NAME, bytes.clone()), Ok(Content { is_closed, changes }));
+            prop_assert_eq!(decode(NAME, bytes.clone()), Ok(JournalPayload { is_closed, changes }));
             let at = at % bytes.len();
             prop_assert!(decode(NAME, bytes.slice(..at)).is_err());
             let other_name = JournalName { number: 8, ..NAME };
             prop_assert!(decode(other_name, bytes.clone()).is_err());
             let mut damaged = bytes.to_vec();
             damaged[at] ^= flip;
-            prop_assert!(matches!(decode(NAME, damaged.into()), Err(Cause::Damaged(_))));
+            prop_assert!(matches!(decode(NAME, damaged.into()), Err(BucketErrorKind::Damaged(_))));
         }
 
         #[test]
@@ -226,12 +230,12 @@ mod tests {
     fn a_later_version_is_refused_as_such() {
         let mut bytes = b"SLBJ\0\x02anything".to_vec();
         bytes.put_u32(crc32c::crc32c(&bytes));
-        assert!(matches!(decode(NAME, bytes.into()), Err(Cause::TooNew { version: 2, .. })));
+        assert!(matches!(decode(NAME, bytes.into()), Err(BucketErrorKind::TooNew { version: 2, .. })));
     }
 
     #[test]
     fn a_name_outside_the_data_dir_is_refused() {
-        let bytes = encode(NAME, false, &[Change::Name("a/../../b".to_owned(), Some(Entry::Folder))]);
-        assert!(matches!(decode(NAME, bytes), Err(Cause::Damaged(_))));
+        let bytes = encode(NAME, false, &[FileTableChange::Name("a/../../b".to_owned(), Some(FileTableEntry::Folder))]);
+        assert!(matches!(decode(NAME, bytes), Err(BucketErrorKind::Damaged(_))));
     }
 }

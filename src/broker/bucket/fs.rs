@@ -10,11 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use strandline_log::fs::{Entry, File, FileLock, FileSystem, Kept, Map, OpenMode, Remote, Stat, Volume};
+use strandline_log::fs::{
+    DirEntry, File, FileLock, FileStat, FileSystem, MapUsage, MappedFile, OpenMode, RemoteFs, VolumeSpace,
+};
 
-use crate::bucket::{Bucket, Shared};
+use crate::bucket::{Bucket, BucketState};
 use crate::cache::Inode;
-use crate::files::{Node, is_stored};
+use crate::files::{FileTreeNode, is_stored};
 
 /// The largest file that is compared with the one that it replaces.
 const MAX_COMPARED: u64 = 4 << 20;
@@ -34,18 +36,18 @@ impl Bucket {
         let shared = &self.shared;
         let mut files = shared.files.lock();
         let inode = match (files.get(&name), mode) {
-            (Some(Node::Folder), _) => return Err(io::ErrorKind::IsADirectory.into()),
-            (Some(Node::File(inode)), OpenMode::Read | OpenMode::Create) => inode.clone(),
+            (Some(FileTreeNode::Folder), _) => return Err(io::ErrorKind::IsADirectory.into()),
+            (Some(FileTreeNode::File(inode)), OpenMode::Read | OpenMode::Create) => inode.clone(),
             (None, OpenMode::Read) => return Err(io::ErrorKind::NotFound.into()),
             (_, OpenMode::Create | OpenMode::Fresh) => {
                 files.check_parent(&name)?;
                 let inode = Inode::empty(files.next_id(), shared.clock.now());
-                files.insert(&name, Node::File(inode.clone()), shared.clock.monotonic());
+                files.insert(&name, FileTreeNode::File(inode.clone()), shared.clock.monotonic());
                 inode
             }
         };
         drop(files);
-        Ok(Arc::new(BucketFile { user: User::of(shared, inode, name), mode }))
+        Ok(Arc::new(BucketFile { user: FileReference::of(shared, inode, name), mode }))
     }
 
     fn rename_inside(&self, from: &str, to: &str) -> io::Result<()> {
@@ -56,10 +58,10 @@ impl Bucket {
         files.check_parent(to)?;
         match (files.get(from), files.get(to)) {
             (None, _) => return Err(io::ErrorKind::NotFound.into()),
-            (Some(Node::File(_)), Some(Node::Folder)) => return Err(io::ErrorKind::IsADirectory.into()),
-            (Some(Node::Folder), Some(_)) => return Err(io::ErrorKind::AlreadyExists.into()),
+            (Some(FileTreeNode::File(_)), Some(FileTreeNode::Folder)) => return Err(io::ErrorKind::IsADirectory.into()),
+            (Some(FileTreeNode::Folder), Some(_)) => return Err(io::ErrorKind::AlreadyExists.into()),
             // Its bytes may be only in the store, from which they would be deleted.
-            (Some(Node::File(_)), _) if is_stored(from) && !is_stored(to) => {
+            (Some(FileTreeNode::File(_)), _) if is_stored(from) && !is_stored(to) => {
                 return Err(io::ErrorKind::Unsupported.into());
             }
             _ => {}
@@ -79,7 +81,7 @@ impl Bucket {
     /// Returns whether two small files on the local disk are equal. So a checkpoint file of an idle broker is no change.
     fn has_same_bytes(&self, one: &str, other: &str) -> bool {
         let cached = |name: &str| match self.shared.files.lock().get(name) {
-            Some(Node::File(inode)) if inode.is_cached.load(Relaxed) && inode.len() <= MAX_COMPARED => {
+            Some(FileTreeNode::File(inode)) if inode.is_cached.load(Relaxed) && inode.len() <= MAX_COMPARED => {
                 Some(inode.clone())
             }
             _ => None,
@@ -102,25 +104,27 @@ impl FileSystem for Bucket {
         }
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         let Some(name) = self.name(dir) else { return self.local().list(dir) };
         let files = self.shared.files.lock();
         match files.get(&name) {
-            Some(Node::Folder) => {}
-            Some(Node::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
+            Some(FileTreeNode::Folder) => {}
+            Some(FileTreeNode::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
             None => return Err(io::ErrorKind::NotFound.into()),
         }
         let children = files.below(&name).filter(|(rest, _)| !rest.contains('/'));
-        Ok(children.map(|(rest, node)| Entry { name: rest.to_owned(), is_dir: matches!(node, Node::Folder) }).collect())
+        Ok(children
+            .map(|(rest, node)| DirEntry { name: rest.to_owned(), is_dir: matches!(node, FileTreeNode::Folder) })
+            .collect())
     }
 
-    fn stat(&self, path: &Path) -> io::Result<Option<Stat>> {
+    fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
         let Some(name) = self.name(path) else { return self.local().stat(path) };
-        let stat = |node: &Node| match node {
-            Node::Folder => Stat { len: 0, modified: 0, is_linked: false, id: (u64::MAX, 0) },
-            Node::File(inode) => {
+        let stat = |node: &FileTreeNode| match node {
+            FileTreeNode::Folder => FileStat { len: 0, modified: 0, is_linked: false, id: (u64::MAX, 0) },
+            FileTreeNode::File(inode) => {
                 let id = (u64::MAX, Arc::as_ptr(inode).addr() as u64);
-                Stat { len: inode.len(), modified: inode.modified(), is_linked: false, id }
+                FileStat { len: inode.len(), modified: inode.modified(), is_linked: false, id }
             }
         };
         Ok(self.shared.files.lock().get(&name).map(stat))
@@ -131,9 +135,9 @@ impl FileSystem for Bucket {
         let mut files = self.shared.files.lock();
         for end in name.match_indices('/').map(|(end, _)| end).chain([name.len()]) {
             match files.get(&name[..end]) {
-                Some(Node::Folder) => {}
-                Some(Node::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
-                None => drop(files.insert(&name[..end], Node::Folder, self.shared.clock.monotonic())),
+                Some(FileTreeNode::Folder) => {}
+                Some(FileTreeNode::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
+                None => drop(files.insert(&name[..end], FileTreeNode::Folder, self.shared.clock.monotonic())),
             }
         }
         Ok(())
@@ -164,7 +168,7 @@ impl FileSystem for Bucket {
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let Some(name) = self.name(path) else { return self.local().remove_file(path) };
         let mut files = self.shared.files.lock();
-        if let Some(Node::Folder) = files.get(&name) {
+        if let Some(FileTreeNode::Folder) = files.get(&name) {
             return Err(io::ErrorKind::IsADirectory.into());
         }
         let removed = files.remove(&name, self.shared.clock.monotonic());
@@ -182,7 +186,7 @@ impl FileSystem for Bucket {
         self.name(dir).map_or_else(|| self.local().sync_dir(dir), |_| Ok(()))
     }
 
-    fn volume(&self, dir: &Path) -> io::Result<Volume> {
+    fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
         if self.name(dir).is_none() {
             return self.local().volume(dir);
         }
@@ -197,7 +201,7 @@ impl FileSystem for Bucket {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         let Some(name) = self.name(path) else { return self.local().lock(path) };
         self.open_inside(name, OpenMode::Create)?;
-        Ok(Box::new(Claimed))
+        Ok(Box::new(BucketLock))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
@@ -212,16 +216,16 @@ impl FileSystem for Bucket {
         self.name(path).map_or_else(|| self.local().set_access(path, like), |_| Ok(()))
     }
 
-    fn remote(&self) -> Option<&dyn Remote> {
+    fn remote(&self) -> Option<&dyn RemoteFs> {
         Some(self)
     }
 }
 
 /// A lock in the data dir. It does nothing, because the claim excludes other brokers.
 #[derive(Debug)]
-struct Claimed;
+struct BucketLock;
 
-impl FileLock for Claimed {
+impl FileLock for BucketLock {
     fn set_holder(&self, _text: &str) -> io::Result<()> {
         Ok(())
     }
@@ -231,7 +235,7 @@ impl FileLock for Claimed {
     }
 }
 
-impl Shared {
+impl BucketState {
     /// Returns bytes that a file has.
     pub(crate) fn read(self: &Arc<Self>, inode: &Inode, name: &str, range: Range<u64>) -> io::Result<Bytes> {
         let mut bytes = vec![0; (range.end - range.start) as usize];
@@ -252,21 +256,21 @@ impl Shared {
 
 /// A handle or a map of a file. It does not keep the copy on the disk, but loads it again.
 #[derive(Debug)]
-struct User {
-    shared: Arc<Shared>,
+struct FileReference {
+    shared: Arc<BucketState>,
     inode: Arc<Inode>,
     /// The name by which the file was opened.
     name: String,
 }
 
-impl User {
-    fn of(shared: &Arc<Shared>, inode: Arc<Inode>, name: String) -> User {
+impl FileReference {
+    fn of(shared: &Arc<BucketState>, inode: Arc<Inode>, name: String) -> FileReference {
         inode.users.fetch_add(1, Relaxed);
-        User { shared: shared.clone(), inode, name }
+        FileReference { shared: shared.clone(), inode, name }
     }
 }
 
-impl Drop for User {
+impl Drop for FileReference {
     fn drop(&mut self) {
         self.inode.users.fetch_sub(1, Relaxed);
         self.inode.close_if_unused();
@@ -275,7 +279,7 @@ impl Drop for User {
 
 #[derive(Debug)]
 struct BucketFile {
-    user: User,
+    user: FileReference,
     mode: OpenMode,
 }
 
@@ -288,7 +292,7 @@ impl BucketFile {
         len: impl FnOnce(u64) -> u64,
         write: impl FnOnce(&dyn File, u64) -> io::Result<()>,
     ) -> io::Result<()> {
-        let User { shared, inode, name } = &self.user;
+        let FileReference { shared, inode, name } = &self.user;
         if self.mode == OpenMode::Read {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
@@ -328,7 +332,7 @@ impl File for BucketFile {
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let User { shared, inode, name } = &self.user;
+        let FileReference { shared, inode, name } = &self.user;
         let len = inode.len().saturating_sub(position).min(buffer.len() as u64) as usize;
         if len == 0 {
             return Ok(0);
@@ -349,22 +353,22 @@ impl File for BucketFile {
         Ok(())
     }
 
-    fn map(&self, len: u64) -> io::Result<Arc<dyn Map>> {
-        let User { shared, inode, name } = &self.user;
-        Ok(Arc::new(BucketMap { user: User::of(shared, inode.clone(), name.clone()), len }))
+    fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
+        let FileReference { shared, inode, name } = &self.user;
+        Ok(Arc::new(BucketMap { user: FileReference::of(shared, inode.clone(), name.clone()), len }))
     }
 }
 
 #[derive(Debug)]
 struct BucketMap {
-    user: User,
+    user: FileReference,
     len: u64,
 }
 
 impl BucketMap {
     /// Returns the map of a local copy that includes `position`, and the corresponding position in that map.
-    fn local(&self, position: u64) -> io::Result<(Arc<dyn Map>, u64)> {
-        let User { shared, inode, name } = &self.user;
+    fn local(&self, position: u64) -> io::Result<(Arc<dyn MappedFile>, u64)> {
+        let FileReference { shared, inode, name } = &self.user;
         // An empty slice at the very end still needs a map that is not empty.
         let from = position.min(self.len.saturating_sub(1));
         shared.with_copy(inode, name, from, |copy| Ok((copy.map(self.len)?.clone(), position - copy.start)))
@@ -372,12 +376,12 @@ impl BucketMap {
 }
 
 #[allow(unsafe_code)]
-impl Map for BucketMap {
+impl MappedFile for BucketMap {
     fn len(&self) -> u64 {
         self.len
     }
 
-    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         let (map, position) = self.local(start)?;
         let bytes = unsafe { map.slice(position, len) }?;
@@ -385,13 +389,13 @@ impl Map for BucketMap {
         Ok(if is_disk_small { Bytes::copy_from_slice(&bytes) } else { bytes })
     }
 
-    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         let (map, position) = self.local(start)?;
         unsafe { map.sparse_slice(position, len) }
     }
 
-    fn weak_ref(&self) -> Option<Kept> {
+    fn weak_ref(&self) -> Option<MapUsage> {
         self.user.inode.copy.lock().as_ref()?.weak_ref()
     }
 }

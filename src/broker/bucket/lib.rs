@@ -44,5 +44,5 @@ mod tests;
 mod writer;
 
 pub use bucket::{Bucket, read_dir};
-pub use error::{BucketError, Cause};
+pub use error::{BucketError, BucketErrorKind};
 pub use options::BucketOptions;

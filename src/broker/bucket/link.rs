@@ -29,22 +29,22 @@ pub(crate) fn time_for(bytes: u64) -> Duration {
 
 /// The uploads or the downloads of a data directory.
 #[derive(Debug)]
-pub(crate) struct Link {
+pub(crate) struct TransferLimiter {
     permits: Semaphore,
-    state: Mutex<State>,
+    state: Mutex<LimiterState>,
 }
 
 #[derive(Debug)]
-struct State {
+struct LimiterState {
     window: u64,
     bytes_in_flight: u64,
     last_completion: Duration,
 }
 
-impl Link {
-    pub(crate) fn new() -> Link {
-        let state = State { window: INITIAL_WINDOW, bytes_in_flight: 0, last_completion: Duration::ZERO };
-        Link { permits: Semaphore::new(PERMITS as usize), state: Mutex::new(state) }
+impl TransferLimiter {
+    pub(crate) fn new() -> TransferLimiter {
+        let state = LimiterState { window: INITIAL_WINDOW, bytes_in_flight: 0, last_completion: Duration::ZERO };
+        TransferLimiter { permits: Semaphore::new(PERMITS as usize), state: Mutex::new(state) }
     }
 
     /// Waits until the window has room for `len` bytes.
@@ -62,7 +62,7 @@ impl Link {
 
 /// One transfer in flight.
 pub(crate) struct Transfer<'a> {
-    link: &'a Link,
+    link: &'a TransferLimiter,
     len: u64,
     _permit: Option<SemaphorePermit<'a>>,
 }
@@ -107,13 +107,13 @@ mod tests {
 
     const START: Duration = Duration::ZERO;
 
-    fn admit(link: &Link, len: u64) -> Transfer<'_> {
+    fn admit(link: &TransferLimiter, len: u64) -> Transfer<'_> {
         link.admit(len).now_or_never().unwrap()
     }
 
     #[test]
     fn a_slow_link_carries_one_chunk_at_a_time_and_a_fast_one_eight() {
-        let link = Link::new();
+        let link = TransferLimiter::new();
         let concurrent_chunks = || PERMITS / link.weight(LIMITS.chunk);
         let transfer = |len, millis| admit(&link, len).finish(START, Duration::from_millis(millis), true);
         assert_eq!(concurrent_chunks(), 2);
@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn transfers_that_share_the_slowest_link_do_not_time_out() {
         for is_fair in [true, false] {
-            let link = Link::new();
+            let link = TransferLimiter::new();
             let transfers: Vec<_> = (0..64).map(|_| admit(&link, SLOWEST_RATE)).collect();
             for (transfer, position) in transfers.into_iter().zip(1..) {
                 let completion = Duration::from_secs(if is_fair { 64 } else { position });
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_hung_transfer_times_out_soon_after_the_others_complete() {
-        let link = Link::new();
+        let link = TransferLimiter::new();
         let hung = admit(&link, 100);
         admit(&link, LIMITS.chunk).finish(START, Duration::from_secs(1), true);
         assert_eq!(hung.deadline(START), Duration::from_secs(5));

@@ -8,17 +8,17 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use strandline_common::blocking::in_place;
 use strandline_log::fs::File;
 
-use crate::bucket::{READER_WAITS, Shared};
+use crate::bucket::{BucketState, READER_WAITS};
 use crate::cache::Inode;
 use crate::copy::LocalCopy;
-use crate::error::Cause;
-use crate::protocol::{self, Reading};
+use crate::error::BucketErrorKind;
+use crate::protocol::{self, ReadAttempt};
 use crate::table::Chunk;
 
 /// How many chunks of one file are requested concurrently.
 const CONCURRENT_CHUNKS: usize = 32;
 
-impl Shared {
+impl BucketState {
     /// Runs `work` on a copy of the file `name` that starts at or before position `from`.
     pub(crate) fn with_copy<T>(
         self: &Arc<Self>,
@@ -78,7 +78,7 @@ impl Shared {
             return LocalCopy::create(&self.cache, 0);
         }
         let Some(stored) = self.table.lock().files.get(&inode.id()).cloned() else {
-            return Err(self.error(Cause::Superseded(name.to_owned())).into());
+            return Err(self.error(BucketErrorKind::Superseded(name.to_owned())).into());
         };
         let missing_end = shorter.as_ref().map_or(stored.chunked, |copy| copy.start);
         let mut missing = Vec::new();
@@ -126,9 +126,9 @@ impl Shared {
     ) -> io::Result<()> {
         let cause = match protocol::read_chunk(&self.brief, chunk, name).await {
             Ok(bytes) => return in_place(|| file.write_at(position, &mut [IoSlice::new(&bytes)])),
-            Err(damage @ Cause::Damaged(_)) => match self.is_live(chunk).await {
+            Err(damage @ BucketErrorKind::Damaged(_)) => match self.is_live(chunk).await {
                 Ok(true) => damage,
-                Ok(false) => Cause::Superseded(name.to_owned()),
+                Ok(false) => BucketErrorKind::Superseded(name.to_owned()),
                 Err(cause) => cause,
             },
             Err(cause) => cause,
@@ -137,7 +137,7 @@ impl Shared {
     }
 
     /// Returns whether the newest state refers to a chunk. Otherwise the broker was entitled to delete it.
-    async fn is_live(self: &Arc<Self>, chunk: Chunk) -> Result<bool, Cause> {
+    async fn is_live(self: &Arc<Self>, chunk: Chunk) -> Result<bool, BucketErrorKind> {
         if self.is_writer.load(Relaxed) {
             return Ok(self.table.lock().chunks().contains(&chunk.name));
         }
@@ -146,17 +146,17 @@ impl Shared {
             return Ok(false);
         }
         match self.clone().read_state(READER_WAITS.0).await? {
-            Reading::Certain(table) | Reading::Uncertain(table, _) => {
+            ReadAttempt::Certain(table) | ReadAttempt::Uncertain(table, _) => {
                 Ok(live.insert(table.chunks()).contains(&chunk.name))
             }
-            Reading::Absent => Err(Cause::Failed("it was deleted during the read".to_owned())),
+            ReadAttempt::Absent => Err(BucketErrorKind::Failed("it was deleted during the read".to_owned())),
         }
     }
 
     /// Converts an error of the local disk. A missing copy must not look like a missing file.
     fn cache_error(&self, error: io::Error) -> io::Error {
         match error.kind() {
-            io::ErrorKind::NotFound => self.error(Cause::Cache(error.to_string())).into(),
+            io::ErrorKind::NotFound => self.error(BucketErrorKind::Cache(error.to_string())).into(),
             _ => error,
         }
     }

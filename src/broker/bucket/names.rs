@@ -31,7 +31,7 @@ pub(crate) struct ChunkName {
 
 /// The name of any object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Object {
+pub(crate) enum ObjectName {
     Claim(Epoch),
     Journal(JournalName),
     Chunk(ChunkName),
@@ -41,18 +41,18 @@ pub(crate) enum Object {
 pub(crate) const JOURNAL: &str = "journal";
 pub(crate) const CHUNKS: &str = "chunks";
 
-impl Object {
+impl ObjectName {
     /// Returns the object with this name; `None` for a name of another form.
-    pub(crate) fn parse(text: &str) -> Option<Object> {
+    pub(crate) fn parse(text: &str) -> Option<ObjectName> {
         let (folder, name) = text.split_once('/')?;
         let (name, suffix) = name.split_once('.').unwrap_or((name, ""));
         let (epoch, number) = name.split_once('-').unwrap_or((name, "0"));
         let epoch = epoch.parse().ok()?;
         let number = number.parse().ok()?;
         let object = match folder {
-            JOURNAL => Object::Journal(JournalName { epoch, number, is_checkpoint: suffix == "checkpoint" }),
-            CHUNKS => Object::Chunk(ChunkName { epoch, number }),
-            _ => Object::Claim(epoch),
+            JOURNAL => ObjectName::Journal(JournalName { epoch, number, is_checkpoint: suffix == "checkpoint" }),
+            CHUNKS => ObjectName::Chunk(ChunkName { epoch, number }),
+            _ => ObjectName::Claim(epoch),
         };
         (object.to_string() == text).then_some(object)
     }
@@ -60,26 +60,26 @@ impl Object {
     /// Returns the epoch of the broker that wrote it.
     pub(crate) fn epoch(self) -> Epoch {
         match self {
-            Object::Claim(epoch) => epoch,
-            Object::Journal(name) => name.epoch,
-            Object::Chunk(name) => name.epoch,
+            ObjectName::Claim(epoch) => epoch,
+            ObjectName::Journal(name) => name.epoch,
+            ObjectName::Chunk(name) => name.epoch,
         }
     }
 
     pub(crate) fn is_checkpoint(self) -> bool {
-        matches!(self, Object::Journal(name) if name.is_checkpoint)
+        matches!(self, ObjectName::Journal(name) if name.is_checkpoint)
     }
 }
 
-impl fmt::Display for Object {
+impl fmt::Display for ObjectName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Object::Claim(epoch) => write!(f, "writers/{epoch:010}"),
-            Object::Journal(JournalName { epoch, number, is_checkpoint }) => {
+            ObjectName::Claim(epoch) => write!(f, "writers/{epoch:010}"),
+            ObjectName::Journal(JournalName { epoch, number, is_checkpoint }) => {
                 let suffix = if *is_checkpoint { "checkpoint" } else { "changes" };
                 write!(f, "{JOURNAL}/{epoch:010}-{number:010}.{suffix}")
             }
-            Object::Chunk(ChunkName { epoch, number }) => write!(f, "{CHUNKS}/{epoch:010}-{number:010}"),
+            ObjectName::Chunk(ChunkName { epoch, number }) => write!(f, "{CHUNKS}/{epoch:010}-{number:010}"),
         }
     }
 }
@@ -91,10 +91,10 @@ mod tests {
     #[test]
     fn only_names_of_the_exact_form_are_objects() {
         for name in ["writers/0000000003", "journal/0000000003-0000000000.checkpoint", "chunks/0000000003-0000000017"] {
-            assert_eq!(Object::parse(name).unwrap().to_string(), name);
+            assert_eq!(ObjectName::parse(name).unwrap().to_string(), name);
         }
         for name in ["chunks/3-17", "chunks/0000000003-0000000017.bak", "store/0000000003", "journal/notes.txt", ""] {
-            assert_eq!(Object::parse(name), None, "{name}");
+            assert_eq!(ObjectName::parse(name), None, "{name}");
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
-use strandline_config::{Values, broker as key};
+use strandline_config::{ConfigValues, broker as key};
 use strandline_log::fs::SharedFs;
 use strandline_store::{Options, Store, StoreError};
 
@@ -39,7 +39,7 @@ impl BucketOptions {
     /// The URL or an option of the store is invalid, or there are no keys.
     pub fn of(
         url: &str,
-        properties: &Values,
+        properties: &ConfigValues,
         local: SharedFs,
         clock: SharedClock,
     ) -> Result<BucketOptions, StoreError> {
@@ -50,7 +50,7 @@ impl BucketOptions {
     pub(crate) fn with_keys(
         url: &str,
         keys: Options,
-        properties: &Values,
+        properties: &ConfigValues,
         local: SharedFs,
         clock: SharedClock,
     ) -> Result<BucketOptions, StoreError> {

@@ -8,11 +8,11 @@ use std::ops::Range;
 
 use strandline_common::ids::Timestamp;
 
-use crate::table::{Entry, FileId, Table};
+use crate::table::{FileId, FileTable, FileTableEntry};
 
 /// The sizes in bytes, and the number of objects, by which rounds are planned.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Limits {
+pub(crate) struct RoundLimits {
     /// The largest chunk.
     pub(crate) chunk: u64,
     /// A file that has grown by this much in one round gets chunks at once.
@@ -27,7 +27,7 @@ pub(crate) struct Limits {
     pub(crate) journal_bytes: u64,
 }
 
-pub(crate) const LIMITS: Limits = Limits {
+pub(crate) const LIMITS: RoundLimits = RoundLimits {
     chunk: 8 << 20,
     growth: 1 << 20,
     tail: 128 << 10,
@@ -38,18 +38,18 @@ pub(crate) const LIMITS: Limits = Limits {
 
 /// What has changed in the data dir between the last round and one moment.
 #[derive(Debug, Default)]
-pub(crate) struct Noted {
+pub(crate) struct ChangeSet {
     /// The names that were set or removed.
-    pub(crate) names: Vec<(String, Option<Entry>)>,
+    pub(crate) names: Vec<(String, Option<FileTableEntry>)>,
     /// The files that have grown or got a name.
-    pub(crate) files: Vec<NotedFile>,
+    pub(crate) files: Vec<ChangedFile>,
     /// Whether the data dir is closed after this round.
     pub(crate) is_last: bool,
 }
 
 /// A file at that moment.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct NotedFile {
+pub(crate) struct ChangedFile {
     pub(crate) id: FileId,
     pub(crate) len: u64,
     pub(crate) modified: Timestamp,
@@ -57,21 +57,26 @@ pub(crate) struct NotedFile {
 
 /// Bytes of a file that a round stores.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Piece {
+pub(crate) struct FileExtent {
     pub(crate) file: FileId,
     pub(crate) modified: Timestamp,
     pub(crate) bytes: Range<u64>,
     pub(crate) is_chunk: bool,
 }
 
-impl Piece {
+impl FileExtent {
     pub(crate) fn len(&self) -> u64 {
         self.bytes.end - self.bytes.start
     }
 }
 
 /// Returns the pieces of a round. Those of a file are in the order of its bytes.
-pub(crate) fn pieces(table: &Table, noted: &Noted, is_checkpoint: bool, limits: &Limits) -> Vec<Piece> {
+pub(crate) fn pieces(
+    table: &FileTable,
+    noted: &ChangeSet,
+    is_checkpoint: bool,
+    limits: &RoundLimits,
+) -> Vec<FileExtent> {
     let mut pieces = Vec::new();
     let mut grown = BTreeSet::new();
     for file in &noted.files {
@@ -84,7 +89,7 @@ pub(crate) fn pieces(table: &Table, noted: &Noted, is_checkpoint: bool, limits: 
         if file.len - len >= limits.growth || is_checkpoint && file.len - chunked >= limits.tail {
             pieces.extend(chunks(*file, chunked, limits));
         } else {
-            pieces.push(Piece { file: file.id, modified: file.modified, bytes: len..file.len, is_chunk: false });
+            pieces.push(FileExtent { file: file.id, modified: file.modified, bytes: len..file.len, is_chunk: false });
         }
     }
     if is_checkpoint {
@@ -93,7 +98,7 @@ pub(crate) fn pieces(table: &Table, noted: &Noted, is_checkpoint: bool, limits: 
             let least = if file.has_grown { limits.tail } else { limits.resting_tail };
             if file.len - file.chunked >= least && !grown.contains(id) && !removed.contains(id) {
                 pieces.extend(chunks(
-                    NotedFile { id: *id, len: file.len, modified: file.modified },
+                    ChangedFile { id: *id, len: file.len, modified: file.modified },
                     file.chunked,
                     limits,
                 ));
@@ -104,26 +109,26 @@ pub(crate) fn pieces(table: &Table, noted: &Noted, is_checkpoint: bool, limits: 
 }
 
 /// Returns the chunks of a file from the position `from` to its end.
-fn chunks(file: NotedFile, from: u64, limits: &Limits) -> impl Iterator<Item = Piece> {
+fn chunks(file: ChangedFile, from: u64, limits: &RoundLimits) -> impl Iterator<Item = FileExtent> {
     let size = limits.chunk;
     (from..file.len).step_by(size as usize).map(move |start| {
         let bytes = start..file.len.min(start + size);
-        Piece { file: file.id, modified: file.modified, bytes, is_chunk: true }
+        FileExtent { file: file.id, modified: file.modified, bytes, is_chunk: true }
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::table::Change;
+    use crate::table::FileTableChange;
 
     const MIB: u64 = 1 << 20;
 
     /// Returns the pieces for a file with a tail of `stored` bytes, which has grown to `len`.
     fn planned(stored: u64, has_grown: bool, len: u64, is_checkpoint: bool) -> Vec<(Range<u64>, bool)> {
-        let mut table = Table::default();
-        table.apply(&[Change::Bytes(1, 0, vec![0; stored as usize].into())], !has_grown);
-        let noted = Noted { files: vec![NotedFile { id: 1, len, modified: 0 }], ..Noted::default() };
+        let mut table = FileTable::default();
+        table.apply(&[FileTableChange::Bytes(1, 0, vec![0; stored as usize].into())], !has_grown);
+        let noted = ChangeSet { files: vec![ChangedFile { id: 1, len, modified: 0 }], ..ChangeSet::default() };
         pieces(&table, &noted, is_checkpoint, &LIMITS).into_iter().map(|piece| (piece.bytes, piece.is_chunk)).collect()
     }
 

@@ -1,5 +1,5 @@
 //! Claims, loads and deletions. Each is a state machine in the form of an async function, whose only effects are the requests
-//! of [`Objects`]. `writer` has the rounds.
+//! of [`ObjectOperations`]. `writer` has the rounds.
 //!
 //! Rules
 //!   - A start claims an epoch before it reads the state. "Create if absent" is the only condition that the store must offer.
@@ -20,10 +20,10 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::error::Cause;
-use crate::format::{self, Claimant};
-use crate::names::{CHUNKS, ChunkName, Epoch, JOURNAL, JournalName, Object};
-use crate::table::{Chunk, Table};
+use crate::error::BucketErrorKind;
+use crate::format::{self, EpochOwner};
+use crate::names::{CHUNKS, ChunkName, Epoch, JOURNAL, JournalName, ObjectName};
+use crate::table::{Chunk, FileTable};
 
 /// How many objects of the journal are read at once.
 const READ_AT_ONCE: usize = 32;
@@ -31,86 +31,89 @@ const READ_AT_ONCE: usize = 32;
 const MAX_CONFLICTS: usize = 20;
 
 /// The result of a request.
-pub(crate) type Reply<'a, T> = BoxFuture<'a, Result<T, Cause>>;
+pub(crate) type StoreReply<'a, T> = BoxFuture<'a, Result<T, BucketErrorKind>>;
 
 /// The requests to a store. A request that has failed or was dropped may still have its effect, at any later time.
-pub(crate) trait Objects: Send + Sync {
+pub(crate) trait ObjectOperations: Send + Sync {
     /// Returns the bytes of an object of about `len` bytes; `None` if it is absent.
-    fn get(&self, object: Object, len: u64) -> Reply<'_, Option<Bytes>>;
+    fn get(&self, object: ObjectName, len: u64) -> StoreReply<'_, Option<Bytes>>;
 
     /// Writes an object.
-    fn put(&self, object: Object, bytes: Bytes) -> Reply<'_, ()>;
+    fn put(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, ()>;
 
     /// Writes an object if it is absent. `false` leaves open whether this request has written it, and whether it exists.
-    fn create(&self, object: Object, bytes: Bytes) -> Reply<'_, bool>;
+    fn create(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, bool>;
 
     /// Returns the objects in a folder with their lengths, without names of another form.
-    fn list(&self, folder: &'static str) -> Reply<'_, Vec<(Object, u64)>>;
+    fn list(&self, folder: &'static str) -> StoreReply<'_, Vec<(ObjectName, u64)>>;
 
     /// Returns whether there is no object with any name.
-    fn is_empty(&self) -> Reply<'_, bool>;
+    fn is_empty(&self) -> StoreReply<'_, bool>;
 
     /// Deletes objects, in any order. Absent ones are no error.
-    fn delete(&self, objects: Vec<Object>) -> Reply<'_, ()>;
+    fn delete(&self, objects: Vec<ObjectName>) -> StoreReply<'_, ()>;
 }
 
 /// The claim of a running broker.
 #[derive(Debug, Clone)]
-pub(crate) struct Claim {
+pub(crate) struct EpochClaim {
     pub(crate) epoch: Epoch,
     bytes: Bytes,
 }
 
-impl Claim {
+impl EpochClaim {
     /// Creates the first absent claim after the journal's newest epoch, with these bytes.
-    pub(crate) async fn take(objects: &dyn Objects, bytes: Bytes) -> Result<Claim, Cause> {
+    pub(crate) async fn take(objects: &dyn ObjectOperations, bytes: Bytes) -> Result<EpochClaim, BucketErrorKind> {
         let journal = objects.list(JOURNAL).await?;
         let newest = journal.iter().map(|(object, _)| object.epoch()).max();
         // The first claim is read last, because another start may have created it meanwhile.
         if newest.is_none() && !objects.is_empty().await? && read_claim(objects, 1).await?.is_none() {
-            return Err(Cause::Foreign);
+            return Err(BucketErrorKind::Foreign);
         }
         let mut epoch = newest.unwrap_or(0).saturating_add(1);
         let mut conflicts = 0;
-        while !objects.create(Object::Claim(epoch), bytes.clone()).await? {
-            match objects.get(Object::Claim(epoch), 0).await? {
+        while !objects.create(ObjectName::Claim(epoch), bytes.clone()).await? {
+            match objects.get(ObjectName::Claim(epoch), 0).await? {
                 Some(found) if found == bytes => break,
                 Some(_) => epoch += 1,
                 None if conflicts < MAX_CONFLICTS => conflicts += 1,
                 None => {
-                    return Err(Cause::Failed(format!("the store rejected the creation of {}", Object::Claim(epoch))));
+                    return Err(BucketErrorKind::Failed(format!(
+                        "the store rejected the creation of {}",
+                        ObjectName::Claim(epoch)
+                    )));
                 }
             }
         }
-        if objects.create(Object::Claim(epoch), bytes.clone()).await? {
-            return Err(Cause::Unconditional);
+        if objects.create(ObjectName::Claim(epoch), bytes.clone()).await? {
+            return Err(BucketErrorKind::Unconditional);
         }
-        Ok(Claim { epoch, bytes })
+        Ok(EpochClaim { epoch, bytes })
     }
 
     /// Checks that the next epoch is not claimed.
-    pub(crate) async fn check_next(&self, objects: &dyn Objects) -> Result<(), Cause> {
+    pub(crate) async fn check_next(&self, objects: &dyn ObjectOperations) -> Result<(), BucketErrorKind> {
         match read_claim(objects, self.epoch + 1).await? {
-            Some(Claimant { host, time }) => Err(Cause::TakenOver { host, time }),
+            Some(EpochOwner { host, time }) => Err(BucketErrorKind::TakenOver { host, time }),
             None => Ok(()),
         }
     }
 
     /// Checks that this claim still exists, and is the last one.
-    pub(crate) async fn check(&self, objects: &dyn Objects) -> Result<(), Cause> {
-        if objects.get(Object::Claim(self.epoch), 0).await?.as_ref() != Some(&self.bytes) {
-            return Err(Cause::Replaced);
+    pub(crate) async fn check(&self, objects: &dyn ObjectOperations) -> Result<(), BucketErrorKind> {
+        if objects.get(ObjectName::Claim(self.epoch), 0).await?.as_ref() != Some(&self.bytes) {
+            return Err(BucketErrorKind::Replaced);
         }
         self.check_next(objects).await
     }
 
     /// Returns the state that the earlier epochs have left; `None` for a new data dir.
-    pub(crate) async fn load(&self, objects: &dyn Objects) -> Result<Option<Loaded>, Cause> {
+    pub(crate) async fn load(&self, objects: &dyn ObjectOperations) -> Result<Option<LoadedJournal>, BucketErrorKind> {
         let loaded = match load(objects).await {
             Ok(None) => refuse_chunks(objects).await.map(|()| None),
             loaded => loaded,
         };
-        if let Err(Cause::Damaged(_)) = loaded {
+        if let Err(BucketErrorKind::Damaged(_)) = loaded {
             // A successor may have deleted the objects.
             self.check_next(objects).await?;
         }
@@ -120,51 +123,54 @@ impl Claim {
     /// Returns the objects of earlier epochs, except the `chunks` of this epoch's first checkpoint, which must be confirmed.
     pub(crate) async fn leftovers(
         &self,
-        objects: &dyn Objects,
+        objects: &dyn ObjectOperations,
         chunks: &BTreeSet<ChunkName>,
-    ) -> Result<Vec<Object>, Cause> {
+    ) -> Result<Vec<ObjectName>, BucketErrorKind> {
         let mut found = objects.list(JOURNAL).await?;
         found.extend(objects.list(CHUNKS).await?);
-        let is_needed = |object: &Object| matches!(object, Object::Chunk(name) if chunks.contains(name));
+        let is_needed = |object: &ObjectName| matches!(object, ObjectName::Chunk(name) if chunks.contains(name));
         let earlier = found.into_iter().map(|(object, _)| object).filter(|object| object.epoch() < self.epoch);
         Ok(earlier.filter(|object| !is_needed(object)).collect())
     }
 }
 
 /// Returns who has claimed an epoch.
-pub(crate) async fn read_claim(objects: &dyn Objects, epoch: Epoch) -> Result<Option<Claimant>, Cause> {
-    let bytes = objects.get(Object::Claim(epoch), 0).await?;
+pub(crate) async fn read_claim(
+    objects: &dyn ObjectOperations,
+    epoch: Epoch,
+) -> Result<Option<EpochOwner>, BucketErrorKind> {
+    let bytes = objects.get(ObjectName::Claim(epoch), 0).await?;
     Ok(bytes.map(|bytes| format::decode_claim(&bytes)))
 }
 
 /// Checks that a store without a journal has no chunks either.
-async fn refuse_chunks(objects: &dyn Objects) -> Result<(), Cause> {
+async fn refuse_chunks(objects: &dyn ObjectOperations) -> Result<(), BucketErrorKind> {
     match objects.list(CHUNKS).await?.first() {
-        Some((chunk, _)) => Err(Cause::Damaged(format!("it has {chunk}, but no checkpoint in {JOURNAL}/"))),
+        Some((chunk, _)) => Err(BucketErrorKind::Damaged(format!("it has {chunk}, but no checkpoint in {JOURNAL}/"))),
         None => Ok(()),
     }
 }
 
 /// The state in the newest object of the journal.
 #[derive(Debug, Default)]
-pub(crate) struct Loaded {
-    pub(crate) table: Table,
+pub(crate) struct LoadedJournal {
+    pub(crate) table: FileTable,
     pub(crate) epoch: Epoch,
     /// Whether its broker has closed the data dir.
     pub(crate) is_closed: bool,
 }
 
 /// Reads the newest checkpoint and the changes after it. Returns `None` if the journal is empty.
-async fn load(objects: &dyn Objects) -> Result<Option<Loaded>, Cause> {
+async fn load(objects: &dyn ObjectOperations) -> Result<Option<LoadedJournal>, BucketErrorKind> {
     let chain = newest_chain(objects.list(JOURNAL).await?)?;
     let Some(epoch) = chain.first().map(|(name, _)| name.epoch) else { return Ok(None) };
     let read = |(name, len): (JournalName, u64)| async move {
-        let bytes = objects.get(Object::Journal(name), len).await?;
-        let content = format::decode(name, bytes.ok_or_else(|| missing(Object::Journal(name)))?)?;
-        Ok::<_, Cause>((name, content))
+        let bytes = objects.get(ObjectName::Journal(name), len).await?;
+        let content = format::decode(name, bytes.ok_or_else(|| missing(ObjectName::Journal(name)))?)?;
+        Ok::<_, BucketErrorKind>((name, content))
     };
     let mut contents = stream::iter(chain).map(read).buffered(READ_AT_ONCE);
-    let mut loaded = Loaded { epoch, ..Loaded::default() };
+    let mut loaded = LoadedJournal { epoch, ..LoadedJournal::default() };
     while let Some((name, content)) = contents.try_next().await? {
         loaded.table.apply(&content.changes, name.is_checkpoint);
         loaded.is_closed = content.is_closed;
@@ -173,10 +179,10 @@ async fn load(objects: &dyn Objects) -> Result<Option<Loaded>, Cause> {
 }
 
 /// Returns the newest object of the journal, after those that it continues, from its checkpoint on.
-fn newest_chain(mut listed: Vec<(Object, u64)>) -> Result<Vec<(JournalName, u64)>, Cause> {
+fn newest_chain(mut listed: Vec<(ObjectName, u64)>) -> Result<Vec<(JournalName, u64)>, BucketErrorKind> {
     listed.sort_unstable();
     let mut chain: Vec<(JournalName, u64)> = Vec::new();
-    while let Some((Object::Journal(name), len)) = listed.pop() {
+    while let Some((ObjectName::Journal(name), len)) = listed.pop() {
         if chain.last().is_some_and(|(next, _)| next.epoch != name.epoch || next.number - name.number != 1) {
             break;
         }
@@ -188,62 +194,67 @@ fn newest_chain(mut listed: Vec<(Object, u64)>) -> Result<Vec<(JournalName, u64)
     chain.reverse();
     match chain.first() {
         Some((first, _)) if !first.is_checkpoint => {
-            Err(Cause::Damaged(format!("the object before {} is missing", Object::Journal(*first))))
+            Err(BucketErrorKind::Damaged(format!("the object before {} is missing", ObjectName::Journal(*first))))
         }
         _ => Ok(chain),
     }
 }
 
-fn missing(object: Object) -> Cause {
-    Cause::Damaged(format!("{object} is missing"))
+fn missing(object: ObjectName) -> BucketErrorKind {
+    BucketErrorKind::Damaged(format!("{object} is missing"))
 }
 
 /// What one attempt of a reader finds.
 #[derive(Debug)]
-pub(crate) enum Reading {
+pub(crate) enum ReadAttempt {
     /// There is no data dir.
     Absent,
     /// The table has all that was confirmed before the attempt, and every successor continues it.
-    Certain(Table),
+    Certain(FileTable),
     /// The next epoch is claimed and has no checkpoint yet, so it may drop the last round of this table.
-    Uncertain(Table, Claimant),
+    Uncertain(FileTable, EpochOwner),
 }
 
-/// Reads the state, and writes nothing. [`Cause::Damaged`] may mean that a checkpoint was replaced meanwhile.
-pub(crate) async fn read(objects: &dyn Objects) -> Result<Reading, Cause> {
+/// Reads the state, and writes nothing. [`BucketErrorKind::Damaged`] may mean that a checkpoint was replaced meanwhile.
+pub(crate) async fn read(objects: &dyn ObjectOperations) -> Result<ReadAttempt, BucketErrorKind> {
     let loaded = load(objects).await?;
     let next = read_claim(objects, loaded.as_ref().map_or(1, |loaded| loaded.epoch + 1)).await?;
     match (loaded, next) {
-        (None, None) => Ok(Reading::Absent),
-        (None, Some(_)) => Err(Cause::Damaged(format!(
+        (None, None) => Ok(ReadAttempt::Absent),
+        (None, Some(_)) => Err(BucketErrorKind::Damaged(format!(
             "it has no checkpoint in {JOURNAL}/ (unless its first broker never finished starting)"
         ))),
-        (Some(loaded), None) => Ok(Reading::Certain(loaded.table)),
-        (Some(loaded), Some(claimant)) => Ok(Reading::Uncertain(loaded.table, claimant)),
+        (Some(loaded), None) => Ok(ReadAttempt::Certain(loaded.table)),
+        (Some(loaded), Some(claimant)) => Ok(ReadAttempt::Uncertain(loaded.table, claimant)),
     }
 }
 
 /// Returns whether a broker may be running, because the newest journal object does not record a clean shutdown.
-pub(crate) async fn may_have_writer(objects: &dyn Objects) -> Result<bool, Cause> {
+pub(crate) async fn may_have_writer(objects: &dyn ObjectOperations) -> Result<bool, BucketErrorKind> {
     let newest = objects.list(JOURNAL).await?.into_iter().max();
-    let Some((object @ Object::Journal(name), len)) = newest else { return Ok(false) };
+    let Some((object @ ObjectName::Journal(name), len)) = newest else { return Ok(false) };
     let Some(bytes) = objects.get(object, len).await? else { return Ok(true) };
     Ok(!format::decode(name, bytes)?.is_closed)
 }
 
 /// Returns the bytes of a chunk of the file with this name.
-pub(crate) async fn read_chunk(objects: &dyn Objects, chunk: Chunk, file: &str) -> Result<Bytes, Cause> {
-    let object = Object::Chunk(chunk.name);
+pub(crate) async fn read_chunk(
+    objects: &dyn ObjectOperations,
+    chunk: Chunk,
+    file: &str,
+) -> Result<Bytes, BucketErrorKind> {
+    let object = ObjectName::Chunk(chunk.name);
     match objects.get(object, chunk.len.into()).await? {
         Some(bytes) if bytes.len() == chunk.len as usize && crc32c::crc32c(&bytes) == chunk.crc => Ok(bytes),
-        Some(_) => Err(Cause::Damaged(format!("{object} of {file} failed its CRC check"))),
-        None => Err(Cause::Damaged(format!("{object} of {file} is missing"))),
+        Some(_) => Err(BucketErrorKind::Damaged(format!("{object} of {file} failed its CRC check"))),
+        None => Err(BucketErrorKind::Damaged(format!("{object} of {file} is missing"))),
     }
 }
 
 /// Deletes what a confirmed round has made unnecessary. That of earlier rounds must have been deleted before.
-pub(crate) async fn delete(objects: &dyn Objects, garbage: &[Object]) -> Result<(), Cause> {
-    let (checkpoints, others): (Vec<Object>, Vec<Object>) = garbage.iter().partition(|object| object.is_checkpoint());
+pub(crate) async fn delete(objects: &dyn ObjectOperations, garbage: &[ObjectName]) -> Result<(), BucketErrorKind> {
+    let (checkpoints, others): (Vec<ObjectName>, Vec<ObjectName>) =
+        garbage.iter().partition(|object| object.is_checkpoint());
     for part in [checkpoints, others] {
         if !part.is_empty() {
             objects.delete(part).await?;

@@ -10,14 +10,14 @@ use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt, PutMode, PutPayload};
 use parking_lot::Mutex;
 use strandline_common::clock::SharedClock;
-use strandline_store::{Failure, Store};
+use strandline_store::{RequestFailure, Store};
 
-use crate::clients::Clients;
-use crate::error::Cause;
-use crate::link::{Link, SLOWEST_RATE, Transfer, time_for};
-use crate::names::Object;
+use crate::clients::StoreClients;
+use crate::error::BucketErrorKind;
+use crate::link::{SLOWEST_RATE, Transfer, TransferLimiter, time_for};
+use crate::names::ObjectName;
 use crate::plan::LIMITS;
-use crate::protocol::{Objects, Reply};
+use crate::protocol::{ObjectOperations, StoreReply};
 
 /// How often the deadline of a slow transfer is recomputed.
 const RECHECK: Duration = Duration::from_secs(1);
@@ -25,12 +25,12 @@ const RECHECK: Duration = Duration::from_secs(1);
 const PAGES: u64 = 16 * SLOWEST_RATE;
 /// The first and the longest pause between two attempts.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
-/// The number of attempts, and the time, after which a request with [`Patience::Brief`] fails.
+/// The number of attempts, and the time, after which a request with [`RetryPolicy::Brief`] fails.
 const BRIEF: (u32, Duration) = (8, Duration::from_secs(7));
 
 /// How long a request is repeated.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Patience {
+pub(crate) enum RetryPolicy {
     /// For a few seconds, because a read waits for it.
     Brief,
     /// For this time if the store has responded and the failure is transient. Otherwise briefly, so that a wrong
@@ -42,62 +42,63 @@ pub(crate) enum Patience {
 
 /// The failed attempts of one request.
 #[derive(Debug, Clone, Copy)]
-struct Attempts {
+struct RetryState {
     count: u32,
     elapsed: Duration,
     /// Why the last attempt failed.
-    failure: Failure,
+    failure: RequestFailure,
     /// Whether the store has responded to any request.
     has_responded: bool,
 }
 
-impl Patience {
+impl RetryPolicy {
     /// Returns the error of a request that must not be repeated again.
-    fn exhausted(self, attempts: Attempts, error: &str) -> Option<Cause> {
-        let Attempts { count, elapsed, failure, has_responded } = attempts;
+    fn exhausted(self, attempts: RetryState, error: &str) -> Option<BucketErrorKind> {
+        let RetryState { count, elapsed, failure, has_responded } = attempts;
         match self {
             // The process may have been paused during the first attempt.
             _ if count < 2 => None,
-            Patience::Startup(limit) if has_responded && failure != Failure::Rejected && elapsed < limit => None,
-            Patience::Brief | Patience::Startup(_) => {
-                (count >= BRIEF.0 || elapsed >= BRIEF.1).then(|| Cause::Failed(error.to_owned()))
+            RetryPolicy::Startup(limit) if has_responded && failure != RequestFailure::Rejected && elapsed < limit => {
+                None
             }
-            Patience::Until(limit) => {
-                (elapsed >= limit).then(|| Cause::Unwritable { seconds: limit.as_secs(), error: error.to_owned() })
+            RetryPolicy::Brief | RetryPolicy::Startup(_) => {
+                (count >= BRIEF.0 || elapsed >= BRIEF.1).then(|| BucketErrorKind::Failed(error.to_owned()))
             }
+            RetryPolicy::Until(limit) => (elapsed >= limit)
+                .then(|| BucketErrorKind::Unwritable { seconds: limit.as_secs(), error: error.to_owned() }),
         }
     }
 }
 
 /// The requests to the store of one data dir.
 #[derive(Debug)]
-pub(crate) struct Requests {
-    clients: Arc<Clients>,
+pub(crate) struct StoreRequester {
+    clients: Arc<StoreClients>,
     root: Path,
     clock: SharedClock,
-    patience: Mutex<Patience>,
+    patience: Mutex<RetryPolicy>,
     has_responded: AtomicBool,
-    uploads: Link,
-    downloads: Link,
+    uploads: TransferLimiter,
+    downloads: TransferLimiter,
     /// The last error of a request that has failed repeatedly. It counts as long as that request holds it.
     trouble: Mutex<std::sync::Weak<String>>,
 }
 
-impl Requests {
-    pub(crate) fn new(clients: Arc<Clients>, clock: SharedClock, patience: Patience) -> Requests {
-        Requests {
+impl StoreRequester {
+    pub(crate) fn new(clients: Arc<StoreClients>, clock: SharedClock, patience: RetryPolicy) -> StoreRequester {
+        StoreRequester {
             root: clients.current().root.clone(),
             clients,
             clock,
             patience: Mutex::new(patience),
             has_responded: AtomicBool::new(false),
-            uploads: Link::new(),
-            downloads: Link::new(),
+            uploads: TransferLimiter::new(),
+            downloads: TransferLimiter::new(),
             trouble: Mutex::default(),
         }
     }
 
-    pub(crate) fn set_patience(&self, patience: Patience) {
+    pub(crate) fn set_patience(&self, patience: RetryPolicy) {
         *self.patience.lock() = patience;
     }
 
@@ -117,7 +118,12 @@ impl Requests {
     }
 
     /// Repeats a request until it succeeds or the patience is exhausted. It transfers `len` bytes, over `link` if it has one.
-    async fn repeat<T, F>(&self, link: Option<&Link>, len: u64, request: impl Fn() -> F) -> Result<T, Cause>
+    async fn repeat<T, F>(
+        &self,
+        link: Option<&TransferLimiter>,
+        len: u64,
+        request: impl Fn() -> F,
+    ) -> Result<T, BucketErrorKind>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -134,29 +140,29 @@ impl Requests {
             let began = self.clock.monotonic();
             let result = tokio::select! {
                 biased;
-                result = request() => result.map_err(|error| (Failure::of(&error), describe(&error))),
+                result = request() => result.map_err(|error| (RequestFailure::of(&error), describe(&error))),
                 waited = self.time_out(transfer.as_ref(), len, began) => {
-                    Err((Failure::Unreachable, format!("the store did not respond within {} s", waited.as_secs())))
+                    Err((RequestFailure::Unreachable, format!("the store did not respond within {} s", waited.as_secs())))
                 }
             };
             let now = self.clock.monotonic();
             if let Some(transfer) = transfer {
                 transfer.finish(began, now, result.is_ok());
             }
-            if !matches!(result, Err((Failure::Unreachable, _))) {
+            if !matches!(result, Err((RequestFailure::Unreachable, _))) {
                 self.has_responded.store(true, Ordering::Relaxed);
             }
             let (failure, error) = match result {
                 Ok(done) => return Ok(done),
                 Err((failure, error)) => (failure, Arc::new(error)),
             };
-            if failure == Failure::Rejected {
+            if failure == RequestFailure::Rejected {
                 self.clients.rejected(&store);
             }
             count += 1;
             let elapsed = now - *first_began.get_or_insert(began);
             let attempts =
-                Attempts { count, elapsed, failure, has_responded: self.has_responded.load(Ordering::Relaxed) };
+                RetryState { count, elapsed, failure, has_responded: self.has_responded.load(Ordering::Relaxed) };
             let patience = *self.patience.lock();
             if let Some(cause) = patience.exhausted(attempts, &error) {
                 return Err(cause);
@@ -164,7 +170,9 @@ impl Requests {
             tracing::debug!(url = store.url, %error, failures = count, "retrying a request to the object store");
             if count >= 2 {
                 // A running broker reports this through its health checks.
-                if matches!(patience, Patience::Startup(_)) && failure != Failure::Rejected && self.trouble().is_none()
+                if matches!(patience, RetryPolicy::Startup(_))
+                    && failure != RequestFailure::Rejected
+                    && self.trouble().is_none()
                 {
                     tracing::warn!(url = store.url, %error, "the object store is unavailable: retrying");
                 }
@@ -210,8 +218,8 @@ fn describe(error: &Error) -> String {
     }
 }
 
-impl Objects for Requests {
-    fn get(&self, object: Object, len: u64) -> Reply<'_, Option<Bytes>> {
+impl ObjectOperations for StoreRequester {
+    fn get(&self, object: ObjectName, len: u64) -> StoreReply<'_, Option<Bytes>> {
         let get = move || async move {
             match self.store().objects().get(&self.path(&object.to_string())).await {
                 Ok(found) => found.bytes().await.map(Some),
@@ -222,14 +230,14 @@ impl Objects for Requests {
         Box::pin(self.repeat(Some(&self.downloads).filter(|_| len > 0), len, get))
     }
 
-    fn put(&self, object: Object, bytes: Bytes) -> Reply<'_, ()> {
+    fn put(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, ()> {
         Box::pin(async move {
             let path = self.path(&object.to_string());
             self.repeat(Some(&self.uploads), bytes.len() as u64, || self.write(&path, &bytes)).await
         })
     }
 
-    fn create(&self, object: Object, bytes: Bytes) -> Reply<'_, bool> {
+    fn create(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, bool> {
         Box::pin(async move {
             let path = self.path(&object.to_string());
             let create = || async {
@@ -243,18 +251,18 @@ impl Objects for Requests {
         })
     }
 
-    fn list(&self, folder: &'static str) -> Reply<'_, Vec<(Object, u64)>> {
+    fn list(&self, folder: &'static str) -> StoreReply<'_, Vec<(ObjectName, u64)>> {
         Box::pin(async move {
             let path = self.path(folder);
             let list = || self.store().objects().list(Some(&path)).try_collect::<Vec<_>>();
             // The journal has one page, and its list is the first request of a start.
             let len = if folder == crate::names::JOURNAL { 0 } else { PAGES };
             let listed = self.repeat(None, len, list).await?;
-            Ok(listed.iter().filter_map(|it| Some((Object::parse(&self.name(&it.location))?, it.size))).collect())
+            Ok(listed.iter().filter_map(|it| Some((ObjectName::parse(&self.name(&it.location))?, it.size))).collect())
         })
     }
 
-    fn is_empty(&self) -> Reply<'_, bool> {
+    fn is_empty(&self) -> StoreReply<'_, bool> {
         let list = || async {
             let mut listed = self.store().objects().list(Some(&self.root));
             while let Some(object) = listed.try_next().await? {
@@ -268,7 +276,7 @@ impl Objects for Requests {
         Box::pin(self.repeat(None, 0, list))
     }
 
-    fn delete(&self, objects: Vec<Object>) -> Reply<'_, ()> {
+    fn delete(&self, objects: Vec<ObjectName>) -> StoreReply<'_, ()> {
         Box::pin(async move {
             for page in objects.chunks(256) {
                 let delete = || async {
@@ -297,13 +305,13 @@ mod tests {
     fn startup_outlasts_only_transient_failures_of_a_store_that_has_responded() {
         let timeout = Duration::from_secs(100);
         let is_retried = |failure, has_responded, seconds| {
-            let attempts = Attempts { count: 50, elapsed: Duration::from_secs(seconds), failure, has_responded };
-            Patience::Startup(timeout).exhausted(attempts, "error").is_none()
+            let attempts = RetryState { count: 50, elapsed: Duration::from_secs(seconds), failure, has_responded };
+            RetryPolicy::Startup(timeout).exhausted(attempts, "error").is_none()
         };
-        assert!(is_retried(Failure::Unavailable, true, 99));
-        assert!(is_retried(Failure::Unreachable, true, 99));
-        assert!(!is_retried(Failure::Unavailable, true, 100));
-        assert!(!is_retried(Failure::Unreachable, false, 10));
-        assert!(!is_retried(Failure::Rejected, true, 10));
+        assert!(is_retried(RequestFailure::Unavailable, true, 99));
+        assert!(is_retried(RequestFailure::Unreachable, true, 99));
+        assert!(!is_retried(RequestFailure::Unavailable, true, 100));
+        assert!(!is_retried(RequestFailure::Unreachable, false, 10));
+        assert!(!is_retried(RequestFailure::Rejected, true, 10));
     }
 }

@@ -10,13 +10,13 @@ use std::time::Duration;
 use strandline_common::blocking::in_place;
 use tokio::sync::mpsc;
 
-use crate::bucket::Shared;
-use crate::error::Cause;
-use crate::names::{ChunkName, Object};
-use crate::pace::Pace;
-use crate::protocol::{self, Claim};
+use crate::bucket::BucketState;
+use crate::error::BucketErrorKind;
+use crate::names::{ChunkName, ObjectName};
+use crate::pace::RoundScheduler;
+use crate::protocol::{self, EpochClaim};
 use crate::table::FileId;
-use crate::writer::Writer;
+use crate::writer::JournalWriter;
 
 /// The pause between two checks of the claims, by which an idle broker notices its successor.
 const BETWEEN_CHECKS: Duration = Duration::from_secs(10);
@@ -25,16 +25,22 @@ const BETWEEN_DELETIONS: Duration = Duration::from_secs(30);
 /// How long a closed data dir goes on deleting. The next start deletes the rest.
 const LAST_DELETIONS: Duration = Duration::from_secs(2);
 
-impl Shared {
+impl BucketState {
     /// Stores the changes until the data dir is closed or fails. The first checkpoint is confirmed, and has these `chunks`.
-    pub(crate) async fn run(self: Arc<Self>, claim: Claim, writer: Writer, chunks: BTreeSet<ChunkName>, pace: Pace) {
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        claim: EpochClaim,
+        writer: JournalWriter,
+        chunks: BTreeSet<ChunkName>,
+        pace: RoundScheduler,
+    ) {
         let (garbage, deletions) = mpsc::unbounded_channel();
         let mut deleting = pin!(self.delete_garbage(&claim, chunks, deletions));
         let ended = tokio::select! {
             ended = self.run_rounds(writer, pace, garbage) => ended,
             Err(cause) = self.check_claims(&claim) => Err(cause),
             // This goes on as long as the rounds do.
-            () = &mut deleting => Err(Cause::Closed),
+            () = &mut deleting => Err(BucketErrorKind::Closed),
         };
         if ended.is_ok() {
             tokio::select! {
@@ -47,10 +53,10 @@ impl Shared {
 
     async fn run_rounds(
         self: &Arc<Self>,
-        mut writer: Writer,
-        mut pace: Pace,
-        garbage: mpsc::UnboundedSender<Vec<Object>>,
-    ) -> Result<(), Cause> {
+        mut writer: JournalWriter,
+        mut pace: RoundScheduler,
+        garbage: mpsc::UnboundedSender<Vec<ObjectName>>,
+    ) -> Result<(), BucketErrorKind> {
         loop {
             self.until_due(&pace).await;
             let running = self.round.lock().await;
@@ -63,9 +69,10 @@ impl Shared {
             if has_changes || is_last {
                 pace.begin(self.clock.monotonic());
                 let read = |id: FileId, range| {
-                    let inode = inodes.get(&id).ok_or_else(|| Cause::Cache(format!("file {id} was not noted")))?;
+                    let inode =
+                        inodes.get(&id).ok_or_else(|| BucketErrorKind::Cache(format!("file {id} was not noted")))?;
                     let bytes = in_place(|| self.read(inode, "a new file", range));
-                    bytes.map_err(|error| Cause::Cache(error.to_string()))
+                    bytes.map_err(|error| BucketErrorKind::Cache(error.to_string()))
                 };
                 // The receiver is dropped only with this task.
                 let _ = garbage.send(writer.round(&self.lasting, noted, &read).await?);
@@ -93,7 +100,7 @@ impl Shared {
         }
     }
 
-    async fn until_due(&self, pace: &Pace) {
+    async fn until_due(&self, pace: &RoundScheduler) {
         loop {
             let due = {
                 let files = self.files.lock();
@@ -110,7 +117,7 @@ impl Shared {
         }
     }
 
-    async fn check_claims(&self, claim: &Claim) -> Result<Infallible, Cause> {
+    async fn check_claims(&self, claim: &EpochClaim) -> Result<Infallible, BucketErrorKind> {
         loop {
             self.clock.sleep(BETWEEN_CHECKS).await;
             claim.check(&self.lasting).await?;
@@ -120,9 +127,9 @@ impl Shared {
     /// Deletes the leftovers of earlier epochs, and then the garbage of each round in order, until the rounds end.
     async fn delete_garbage(
         &self,
-        claim: &Claim,
+        claim: &EpochClaim,
         chunks: BTreeSet<ChunkName>,
-        mut rounds: mpsc::UnboundedReceiver<Vec<Object>>,
+        mut rounds: mpsc::UnboundedReceiver<Vec<ObjectName>>,
     ) {
         let mut next = Some(self.keep_trying(|| claim.leftovers(&self.brief, &chunks)).await);
         while let Some(garbage) = next {
@@ -131,7 +138,7 @@ impl Shared {
         }
     }
 
-    async fn keep_trying<T, F: Future<Output = Result<T, Cause>>>(&self, step: impl Fn() -> F) -> T {
+    async fn keep_trying<T, F: Future<Output = Result<T, BucketErrorKind>>>(&self, step: impl Fn() -> F) -> T {
         loop {
             match step().await {
                 Ok(done) => return done,

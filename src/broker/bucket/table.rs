@@ -15,7 +15,7 @@ pub(crate) type FileId = u64;
 
 /// What a name stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Entry {
+pub(crate) enum FileTableEntry {
     Folder,
     File(FileId),
 }
@@ -43,9 +43,9 @@ pub(crate) struct StoredFile {
 
 /// A change of the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum FileTableChange {
     /// Sets or removes a name, which is relative to the data dir and has `/` between its parts.
-    Name(String, Option<Entry>),
+    Name(String, Option<FileTableEntry>),
     /// Appends to the tail of a file, and creates the file if it is new.
     Bytes(FileId, Timestamp, Bytes),
     /// Replaces the tail of a file by a chunk, and creates the file if it is new.
@@ -54,17 +54,17 @@ pub(crate) enum Change {
 
 /// The state of a data dir at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Table {
-    pub(crate) names: BTreeMap<String, Entry>,
+pub(crate) struct FileTable {
+    pub(crate) names: BTreeMap<String, FileTableEntry>,
     pub(crate) files: BTreeMap<FileId, StoredFile>,
 }
 
-impl Table {
+impl FileTable {
     /// Applies the changes of one round. Returns the chunks of the files that have lost their name.
-    pub(crate) fn apply(&mut self, changes: &[Change], is_checkpoint: bool) -> Vec<ChunkName> {
+    pub(crate) fn apply(&mut self, changes: &[FileTableChange], is_checkpoint: bool) -> Vec<ChunkName> {
         let names = changes.iter().filter_map(|change| match change {
-            Change::Name(name, entry) => Some((name, *entry)),
-            Change::Bytes(..) | Change::Chunk(..) => None,
+            FileTableChange::Name(name, entry) => Some((name, *entry)),
+            FileTableChange::Bytes(..) | FileTableChange::Chunk(..) => None,
         });
         let removed = self.removed_by(names);
         for change in changes {
@@ -77,20 +77,20 @@ impl Table {
         removed.flat_map(|file| file.chunks).map(|chunk| chunk.name).collect()
     }
 
-    fn apply_one(&mut self, change: &Change) {
+    fn apply_one(&mut self, change: &FileTableChange) {
         match change {
-            Change::Name(name, Some(entry)) => {
+            FileTableChange::Name(name, Some(entry)) => {
                 self.names.insert(name.clone(), *entry);
             }
-            Change::Name(name, None) => {
+            FileTableChange::Name(name, None) => {
                 self.names.remove(name);
             }
-            Change::Bytes(id, modified, bytes) => {
+            FileTableChange::Bytes(id, modified, bytes) => {
                 let file = self.grow(*id, *modified);
                 file.len += bytes.len() as u64;
                 file.tail.push(bytes.clone());
             }
-            Change::Chunk(id, modified, chunk) => {
+            FileTableChange::Chunk(id, modified, chunk) => {
                 let file = self.grow(*id, *modified);
                 file.chunks.push(*chunk);
                 file.chunked += u64::from(chunk.len);
@@ -108,14 +108,17 @@ impl Table {
     }
 
     /// Returns the files that have no name after these names are set or removed.
-    pub(crate) fn removed_by<'a>(&self, names: impl Iterator<Item = (&'a String, Option<Entry>)>) -> BTreeSet<FileId> {
+    pub(crate) fn removed_by<'a>(
+        &self,
+        names: impl Iterator<Item = (&'a String, Option<FileTableEntry>)>,
+    ) -> BTreeSet<FileId> {
         let mut displaced = BTreeSet::new();
         let mut named = BTreeSet::new();
         for (name, entry) in names {
-            if let Some(Entry::File(id)) = self.names.get(name) {
+            if let Some(FileTableEntry::File(id)) = self.names.get(name) {
                 displaced.insert(*id);
             }
-            if let Some(Entry::File(id)) = entry {
+            if let Some(FileTableEntry::File(id)) = entry {
                 named.insert(id);
             }
         }
@@ -123,13 +126,13 @@ impl Table {
     }
 
     /// Returns the changes that make this table of an empty one.
-    pub(crate) fn as_changes(&self) -> Vec<Change> {
+    pub(crate) fn as_changes(&self) -> Vec<FileTableChange> {
         let mut changes = Vec::new();
         for (id, file) in &self.files {
-            changes.extend(file.chunks.iter().map(|chunk| Change::Chunk(*id, file.modified, *chunk)));
-            changes.push(Change::Bytes(*id, file.modified, file.tail.concat().into()));
+            changes.extend(file.chunks.iter().map(|chunk| FileTableChange::Chunk(*id, file.modified, *chunk)));
+            changes.push(FileTableChange::Bytes(*id, file.modified, file.tail.concat().into()));
         }
-        changes.extend(self.names.iter().map(|(name, entry)| Change::Name(name.clone(), Some(*entry))));
+        changes.extend(self.names.iter().map(|(name, entry)| FileTableChange::Name(name.clone(), Some(*entry))));
         changes
     }
 

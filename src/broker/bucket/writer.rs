@@ -1,4 +1,4 @@
-//! The rounds of one epoch: a state machine whose only effects are the requests of [`Objects`].
+//! The rounds of one epoch: a state machine whose only effects are the requests of [`ObjectOperations`].
 //!
 //! A round uploads its chunks, then writes its journal object, and then reads the claim of the next epoch. One round runs at a
 //! time. After an error the writer must not be used again, because the names of that round may exist.
@@ -10,60 +10,60 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
-use crate::error::Cause;
+use crate::error::BucketErrorKind;
 use crate::format;
-use crate::names::{ChunkName, JournalName, Object};
-use crate::plan::{self, Limits, Noted, Piece};
-use crate::protocol::{Claim, Objects};
-use crate::table::{Change, Chunk, FileId, Table};
+use crate::names::{ChunkName, JournalName, ObjectName};
+use crate::plan::{self, ChangeSet, FileExtent, RoundLimits};
+use crate::protocol::{EpochClaim, ObjectOperations};
+use crate::table::{Chunk, FileId, FileTable, FileTableChange};
 
 /// How many bytes of chunks are in memory at most, and how many chunks.
 const UPLOADED_AT_ONCE: (u64, u64) = (64 << 20, 64);
 
 /// Returns bytes of a file that has grown.
-pub(crate) type ReadFile<'a> = &'a (dyn Fn(FileId, Range<u64>) -> Result<Bytes, Cause> + Sync);
+pub(crate) type ReadFile<'a> = &'a (dyn Fn(FileId, Range<u64>) -> Result<Bytes, BucketErrorKind> + Sync);
 
 /// Writes the journal of one epoch.
 #[derive(Debug)]
-pub(crate) struct Writer {
-    claim: Claim,
+pub(crate) struct JournalWriter {
+    claim: EpochClaim,
     /// The state of the last confirmed round. Absent files are loaded by it.
-    table: Arc<Mutex<Table>>,
-    limits: Limits,
+    table: Arc<Mutex<FileTable>>,
+    limits: RoundLimits,
     /// The last checkpoint and the changes after it, with the bytes of files in those changes.
     journal: Vec<JournalName>,
     journal_bytes: u64,
     chunk_count: u64,
 }
 
-impl Writer {
+impl JournalWriter {
     /// Creates the writer of an epoch, with the table that was loaded after its claim.
-    pub(crate) fn new(claim: Claim, table: Arc<Mutex<Table>>, limits: Limits) -> Writer {
-        Writer { claim, table, limits, journal: Vec::new(), journal_bytes: 0, chunk_count: 0 }
+    pub(crate) fn new(claim: EpochClaim, table: Arc<Mutex<FileTable>>, limits: RoundLimits) -> JournalWriter {
+        JournalWriter { claim, table, limits, journal: Vec::new(), journal_bytes: 0, chunk_count: 0 }
     }
 
     /// Stores what has changed. Returns when the round is confirmed, with the objects that it has made unnecessary.
     pub(crate) async fn round(
         &mut self,
-        objects: &dyn Objects,
-        noted: Noted,
+        objects: &dyn ObjectOperations,
+        noted: ChangeSet,
         read: ReadFile<'_>,
-    ) -> Result<Vec<Object>, Cause> {
+    ) -> Result<Vec<ObjectName>, BucketErrorKind> {
         let (is_checkpoint, pieces) = self.plan(&noted);
         let in_journal = bytes_in_journal(&pieces);
         let mut changes = self.upload(objects, pieces, read).await?;
-        changes.extend(noted.names.into_iter().map(|(name, entry)| Change::Name(name, entry)));
+        changes.extend(noted.names.into_iter().map(|(name, entry)| FileTableChange::Name(name, entry)));
 
         let number = self.journal.last().map_or(0, |last| last.number + 1);
         let name = JournalName { epoch: self.claim.epoch, number, is_checkpoint };
-        objects.put(Object::Journal(name), self.encode(name, noted.is_last, &changes)).await?;
+        objects.put(ObjectName::Journal(name), self.encode(name, noted.is_last, &changes)).await?;
         self.claim.check_next(objects).await?;
 
         let chunks = self.table.lock().apply(&changes, is_checkpoint);
-        let mut garbage: Vec<Object> = chunks.into_iter().map(Object::Chunk).collect();
+        let mut garbage: Vec<ObjectName> = chunks.into_iter().map(ObjectName::Chunk).collect();
         self.journal_bytes += in_journal;
         if is_checkpoint {
-            garbage.extend(self.journal.drain(..).map(Object::Journal));
+            garbage.extend(self.journal.drain(..).map(ObjectName::Journal));
             self.journal_bytes = 0;
         }
         self.journal.push(name);
@@ -71,7 +71,7 @@ impl Writer {
     }
 
     /// Returns whether the next round is a checkpoint, and its pieces.
-    fn plan(&self, noted: &Noted) -> (bool, Vec<Piece>) {
+    fn plan(&self, noted: &ChangeSet) -> (bool, Vec<FileExtent>) {
         let table = self.table.lock();
         let pieces = plan::pieces(&table, noted, false, &self.limits);
         let is_checkpoint = self.journal.is_empty()
@@ -83,11 +83,11 @@ impl Writer {
     /// Uploads the pieces that are chunks, and returns the changes for all pieces.
     async fn upload(
         &mut self,
-        objects: &dyn Objects,
-        pieces: Vec<Piece>,
+        objects: &dyn ObjectOperations,
+        pieces: Vec<FileExtent>,
         read: ReadFile<'_>,
-    ) -> Result<Vec<Change>, Cause> {
-        let largest = pieces.iter().map(Piece::len).max().unwrap_or(0);
+    ) -> Result<Vec<FileTableChange>, BucketErrorKind> {
+        let largest = pieces.iter().map(FileExtent::len).max().unwrap_or(0);
         let at_once = (UPLOADED_AT_ONCE.0 / largest.max(1)).clamp(1, UPLOADED_AT_ONCE.1);
         let mut named = Vec::with_capacity(pieces.len());
         for piece in pieces {
@@ -96,18 +96,18 @@ impl Writer {
             named.push((piece, chunk));
         }
         let writer = &*self;
-        let store = |(piece, chunk): (Piece, Option<ChunkName>)| async move {
+        let store = |(piece, chunk): (FileExtent, Option<ChunkName>)| async move {
             let bytes = writer.bytes_of(&piece, read)?;
-            let Some(name) = chunk else { return Ok(Change::Bytes(piece.file, piece.modified, bytes)) };
+            let Some(name) = chunk else { return Ok(FileTableChange::Bytes(piece.file, piece.modified, bytes)) };
             let chunk = Chunk { name, len: bytes.len() as u32, crc: crc32c::crc32c(&bytes) };
-            objects.put(Object::Chunk(name), bytes).await?;
-            Ok(Change::Chunk(piece.file, piece.modified, chunk))
+            objects.put(ObjectName::Chunk(name), bytes).await?;
+            Ok(FileTableChange::Chunk(piece.file, piece.modified, chunk))
         };
         stream::iter(named).map(store).buffered(at_once as usize).try_collect().await
     }
 
     /// Returns the bytes of a piece. Those that the table has are taken from there, because their file may be absent.
-    fn bytes_of(&self, piece: &Piece, read: ReadFile<'_>) -> Result<Bytes, Cause> {
+    fn bytes_of(&self, piece: &FileExtent, read: ReadFile<'_>) -> Result<Bytes, BucketErrorKind> {
         if let Some(file) = self.table.lock().files.get(&piece.file).filter(|file| piece.bytes.end <= file.len) {
             let start = (piece.bytes.start - file.chunked) as usize;
             return Ok(Bytes::from(file.tail.concat()).slice(start..start + piece.len() as usize));
@@ -115,7 +115,7 @@ impl Writer {
         read(piece.file, piece.bytes.clone())
     }
 
-    fn encode(&self, name: JournalName, is_last: bool, changes: &[Change]) -> Bytes {
+    fn encode(&self, name: JournalName, is_last: bool, changes: &[FileTableChange]) -> Bytes {
         if !name.is_checkpoint {
             return format::encode(name, is_last, changes);
         }
@@ -125,6 +125,6 @@ impl Writer {
     }
 }
 
-fn bytes_in_journal(pieces: &[Piece]) -> u64 {
-    pieces.iter().filter(|piece| !piece.is_chunk).map(Piece::len).sum()
+fn bytes_in_journal(pieces: &[FileExtent]) -> u64 {
+    pieces.iter().filter(|piece| !piece.is_chunk).map(FileExtent::len).sum()
 }

@@ -13,7 +13,7 @@ use strandline_record::{Batch, BatchBuilder, BatchOptions, ControlType};
 
 use super::control;
 use super::error::ControllerError;
-use super::types::{Content, Entry, LogId, Membership, log_id};
+use super::types::{EntryPayload, LogEntry, LogId, Membership, log_id};
 
 /// The size limit of a metadata batch, compressed and decompressed.
 pub(super) const MAX_BATCH: usize = 64 << 20;
@@ -39,27 +39,27 @@ pub(super) fn records_batch(records: &[MetadataRecord], now: Timestamp) -> Resul
 /// Returns the entry as it is written to the log at `offset`, with a stamped batch. An entry from a leader is not
 /// changed.
 pub(super) fn stamped(
-    mut entry: Entry,
+    mut entry: LogEntry,
     offset: Offset,
     leader: (NodeId, &[NodeId]),
     now: Timestamp,
-) -> Result<Entry, ControllerError> {
+) -> Result<LogEntry, ControllerError> {
     let made = match &entry.content {
         _ if !entry.batch.is_empty() => return Ok(entry),
-        Content::Blank => control::leader_change(leader.0, leader.1.iter().copied(), now)?,
+        EntryPayload::Blank => control::leader_change(leader.0, leader.1.iter().copied(), now)?,
         // The very first entry must be the same on every voter, because each voter writes it itself.
-        Content::Membership(membership) => {
+        EntryPayload::Membership(membership) => {
             control::membership_batch(membership, if entry.log_id.index == 0 { 0 } else { now })?
         }
-        Content::Proposal(proposal) if proposal.term == entry.log_id.leader_id.term => proposal.batch.clone(),
-        Content::Proposal(_) | Content::Records(_) => no_op(now)?,
+        EntryPayload::Proposal(proposal) if proposal.term == entry.log_id.leader_id.term => proposal.batch.clone(),
+        EntryPayload::Proposal(_) | EntryPayload::Records(_) => no_op(now)?,
     };
     entry.batch = stamp(&made, offset, entry.epoch())?;
     entry.content = match entry.content {
-        Content::Proposal(proposal) if proposal.term == entry.log_id.leader_id.term => {
-            Content::Records(Some(proposal.records))
+        EntryPayload::Proposal(proposal) if proposal.term == entry.log_id.leader_id.term => {
+            EntryPayload::Records(Some(proposal.records))
         }
-        Content::Proposal(_) => Content::Records(None),
+        EntryPayload::Proposal(_) => EntryPayload::Records(None),
         content => content,
     };
     Ok(entry)
@@ -82,26 +82,26 @@ pub(super) fn parse(bytes: &[u8], offset: Offset) -> Result<Batch<'_>, Controlle
 }
 
 /// Returns the entry of a log batch. Its records are not decoded yet.
-pub(super) fn entry(bytes: Bytes, index: u64) -> Result<Entry, ControllerError> {
+pub(super) fn entry(bytes: Bytes, index: u64) -> Result<LogEntry, ControllerError> {
     let batch = parse(&bytes, -1)?;
     let at = batch.base_offset();
     let id: LogId = log_id(batch.partition_leader_epoch(), index);
     let content = match batch.is_control() {
-        false => Content::Records(None),
+        false => EntryPayload::Records(None),
         true => control_content(&batch, at)?,
     };
-    Ok(Entry { log_id: id, content, batch: bytes })
+    Ok(LogEntry { log_id: id, content, batch: bytes })
 }
 
-fn control_content(batch: &Batch<'_>, offset: Offset) -> Result<Content, ControllerError> {
-    let mut content = Content::Records(Some(Arc::from([])));
+fn control_content(batch: &Batch<'_>, offset: Offset) -> Result<EntryPayload, ControllerError> {
+    let mut content = EntryPayload::Records(Some(Arc::from([])));
     for record in batch.records(batch.body_bytes()) {
         let record = record.map_err(|source| ControllerError::Batch { offset, source })?;
         match record.key.and_then(ControlType::from_key) {
-            Some(ControlType::LeaderChange) => content = Content::Blank,
+            Some(ControlType::LeaderChange) => content = EntryPayload::Blank,
             Some(ControlType::KRaftVoters) => {
                 if let Some(membership) = control::read_membership(record.value.unwrap_or_default(), offset)? {
-                    content = Content::Membership(membership);
+                    content = EntryPayload::Membership(membership);
                 }
             }
             // Other control records belong to Kafka's quorum, and have no effect here.
@@ -118,7 +118,7 @@ pub(super) fn membership_of(bytes: &[u8]) -> Result<Option<Membership>, Controll
         return Ok(None);
     }
     match control_content(&batch, batch.base_offset())? {
-        Content::Membership(membership) => Ok(Some(membership)),
+        EntryPayload::Membership(membership) => Ok(Some(membership)),
         _ => Ok(None),
     }
 }

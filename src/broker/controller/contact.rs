@@ -12,11 +12,11 @@ use std::time::Duration;
 use strandline_common::ids::NodeId;
 
 use super::types::LogId;
-use super::{Controller, Core};
+use super::{Controller, ControllerCore};
 
 /// What this node knows of the quorum, and since when.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Contact {
+pub struct QuorumContact {
     /// The time since its last contact.
     pub age: Duration,
     /// The time since it last had all committed metadata.
@@ -29,7 +29,7 @@ pub struct Contact {
 
 /// What leaders have sent to this node: a state machine without I/O. Positions are numbers of entries.
 #[derive(Debug)]
-pub(super) struct Heard {
+pub(super) struct LeaderContactState {
     at: Duration,
     committed: u64,
     complete_at: Duration,
@@ -37,9 +37,9 @@ pub(super) struct Heard {
     awaited: Option<(u64, Duration)>,
 }
 
-impl Heard {
-    pub(super) fn new(now: Duration) -> Heard {
-        Heard { at: now, committed: 0, complete_at: now, awaited: None }
+impl LeaderContactState {
+    pub(super) fn new(now: Duration) -> LeaderContactState {
+        LeaderContactState { at: now, committed: 0, complete_at: now, awaited: None }
     }
 
     /// Records a request of a leader, with its committed position if it has one.
@@ -64,7 +64,7 @@ fn position(last: Option<LogId>) -> u64 {
     last.map_or(0, |last| last.index + 1)
 }
 
-impl Core {
+impl ControllerCore {
     /// Records that a request from a leader was accepted, which has committed the entries up to `committed`.
     pub(super) fn note_leader(&self, id: NodeId, committed: Option<LogId>) {
         let (now, applied) = (self.clock.monotonic(), position(*self.state.applied.borrow()));
@@ -88,14 +88,14 @@ impl Core {
 
 impl Controller {
     /// Returns what this node knows of the quorum, and since when.
-    pub fn contact(&self) -> Contact {
+    pub fn contact(&self) -> QuorumContact {
         let core = &self.core;
         let (now, applied) = (core.clock.monotonic(), position(*core.state.applied.borrow()));
         let followed_at = core.followed_at(now).unwrap_or_default();
         let ids: Vec<NodeId> = core.raft().server_metrics().borrow().membership_config.voter_ids().collect();
         let mut heard = core.heard.lock();
         heard.settle(applied);
-        Contact {
+        QuorumContact {
             age: now.saturating_sub(heard.at.max(followed_at)),
             metadata_age: now.saturating_sub(heard.complete_at.max(followed_at)),
             lag: heard.committed.saturating_sub(applied),
@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn the_metadata_is_as_old_as_the_last_request_whose_entries_are_applied() {
         let at = Duration::from_secs;
-        let mut heard = Heard::new(at(0));
+        let mut heard = LeaderContactState::new(at(0));
         heard.note(Some(5), 0, at(1));
         heard.note(Some(9), 4, at(2));
         assert_eq!((heard.at, heard.complete_at), (at(2), at(0)));

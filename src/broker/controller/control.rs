@@ -19,7 +19,7 @@ use strandline_protocol::{Message, Str, message};
 use strandline_record::{BatchBuilder, BatchOptions, ControlType};
 
 use super::error::ControllerError;
-use super::types::{LogId, Membership, StoredMembership, Voter, epoch, log_id, membership};
+use super::types::{LogId, Membership, QuorumNode, StoredMembership, epoch, log_id, membership};
 
 /// Kafka's name for the controller listener, used in the voters record.
 const LISTENER: &str = "CONTROLLER";
@@ -121,7 +121,11 @@ pub(super) fn membership_batch(membership: &Membership, now: Timestamp) -> Resul
 }
 
 /// Adds the records of the first voters to a control batch, as Kafka's `kafka-storage.sh format` does.
-pub(super) fn put_founders(batch: &mut BatchBuilder, voters: &[Voter], now: Timestamp) -> Result<(), ControllerError> {
+pub(super) fn put_founders(
+    batch: &mut BatchBuilder,
+    voters: &[QuorumNode],
+    now: Timestamp,
+) -> Result<(), ControllerError> {
     let version = KRaftVersionRecord { k_raft_version: 1, ..Default::default() };
     put(batch, ControlType::KRaftVersion, &encode(&version)?, now);
     let voters = voters.iter().map(voter_record).collect();
@@ -130,7 +134,7 @@ pub(super) fn put_founders(batch: &mut BatchBuilder, voters: &[Voter], now: Time
 }
 
 /// Returns the first voters if a KRaftVoters record contains only them.
-pub(super) fn read_founders(value: &[u8], offset: Offset) -> Result<Vec<Voter>, ControllerError> {
+pub(super) fn read_founders(value: &[u8], offset: Offset) -> Result<Vec<QuorumNode>, ControllerError> {
     let message: VotersRecord = decode(value, offset)?;
     Ok(match message.quorum {
         Some(_) => Vec::new(),
@@ -147,7 +151,7 @@ pub(super) fn put_membership(
     let version = KRaftVersionRecord { k_raft_version: 1, ..Default::default() };
     put(batch, ControlType::KRaftVersion, &encode(&version)?, now);
     let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
-    let record = |(id, voter): (&NodeId, &Voter)| VoterRecord { voter_id: *id, ..voter_record(voter) };
+    let record = |(id, voter): (&NodeId, &QuorumNode)| VoterRecord { voter_id: *id, ..voter_record(voter) };
     let configs = membership.get_joint_config().iter();
     let message = VotersRecord {
         voters: membership.nodes().filter(|(id, _)| voters.contains(id)).map(record).collect(),
@@ -165,7 +169,7 @@ pub(super) fn put_membership(
 pub(super) fn read_membership(value: &[u8], offset: Offset) -> Result<Option<Membership>, ControllerError> {
     let message: VotersRecord = decode(value, offset)?;
     let Some(quorum) = message.quorum else { return Ok(None) };
-    let nodes: BTreeMap<NodeId, Voter> = message.voters.into_iter().chain(quorum.observers).map(voter).collect();
+    let nodes: BTreeMap<NodeId, QuorumNode> = message.voters.into_iter().chain(quorum.observers).map(voter).collect();
     let configs: Vec<BTreeSet<NodeId>> =
         quorum.configs.into_iter().map(|config| config.voters.into_iter().collect()).collect();
     if configs.iter().flatten().any(|id| !nodes.contains_key(id)) {
@@ -175,7 +179,7 @@ pub(super) fn read_membership(value: &[u8], offset: Offset) -> Result<Option<Mem
     Ok(Some(membership(&configs, nodes)))
 }
 
-fn voter_record(voter: &Voter) -> VoterRecord {
+fn voter_record(voter: &QuorumNode) -> VoterRecord {
     let host = Str::from(voter.host.as_str());
     VoterRecord {
         voter_id: voter.id,
@@ -185,10 +189,10 @@ fn voter_record(voter: &Voter) -> VoterRecord {
     }
 }
 
-fn voter(record: VoterRecord) -> (NodeId, Voter) {
+fn voter(record: VoterRecord) -> (NodeId, QuorumNode) {
     let endpoint = record.endpoints.into_iter().next().unwrap_or_default();
     let (id, directory_id) = (record.voter_id, record.voter_directory_id);
-    (id, Voter { id, directory_id, host: endpoint.host.to_string(), port: endpoint.port })
+    (id, QuorumNode { id, directory_id, host: endpoint.host.to_string(), port: endpoint.port })
 }
 
 /// Returns the value of a snapshot's header record.

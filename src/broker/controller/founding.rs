@@ -23,12 +23,12 @@ use strandline_log::dir::make_root;
 use strandline_log::fs::{Durability, FileSystem, replace_file};
 use strandline_log::{StorageError, checkpoint};
 use strandline_metadata::topic_name::METADATA_TOPIC;
-use strandline_metadata::{Image, MetadataRecord};
+use strandline_metadata::{MetadataImage, MetadataRecord};
 
 use super::error::ControllerError;
 use super::snapshot::SnapshotId;
-use super::types::{StoredMembership, Voter, log_id, membership};
-use super::{Core, quorum_stopped_error, snapshot};
+use super::types::{QuorumNode, StoredMembership, log_id, membership};
+use super::{ControllerCore, quorum_stopped_error, snapshot};
 
 /// The pause before a node that did not answer is asked again.
 const REST: Duration = Duration::from_millis(20);
@@ -44,7 +44,7 @@ const FIRST: SnapshotId = SnapshotId { offset: 1, epoch: 1 };
 pub fn format_dir(
     fs: &dyn FileSystem,
     root: &Path,
-    voters: &[Voter],
+    voters: &[QuorumNode],
     records: &[MetadataRecord],
     now: Timestamp,
 ) -> Result<(), ControllerError> {
@@ -63,13 +63,13 @@ pub fn format_dir(
 pub fn write_metadata(
     fs: &dyn FileSystem,
     root: &Path,
-    image: &Image,
-    voters: &[Voter],
+    image: &MetadataImage,
+    voters: &[QuorumNode],
     durability: Durability,
     now: Timestamp,
 ) -> Result<(), ControllerError> {
     let dir = root.join(TopicPartition::new(METADATA_TOPIC, 0).to_string());
-    let nodes: BTreeMap<NodeId, Voter> = voters.iter().map(|voter| (voter.id, voter.clone())).collect();
+    let nodes: BTreeMap<NodeId, QuorumNode> = voters.iter().map(|voter| (voter.id, voter.clone())).collect();
     let last = log_id(FIRST.epoch, 0);
     let membership = StoredMembership::new(Some(last), membership(&[nodes.keys().copied().collect()], nodes));
     let bytes = snapshot::encode(FIRST, &image.records(), last, &membership, now)?;
@@ -81,7 +81,7 @@ pub fn write_metadata(
 ///
 /// # Errors
 /// File system errors, and damage.
-pub fn read_metadata(fs: &dyn FileSystem, root: &Path) -> Result<Option<Image>, ControllerError> {
+pub fn read_metadata(fs: &dyn FileSystem, root: &Path) -> Result<Option<MetadataImage>, ControllerError> {
     let dir = root.join(TopicPartition::new(METADATA_TOPIC, 0).to_string());
     snapshot::read(fs, &dir, FIRST)?.map(|bytes| Ok(snapshot::decode(&bytes)?.image)).transpose()
 }
@@ -115,7 +115,7 @@ pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, Stora
     Ok(has_partitions || files.is_empty() && entries.iter().any(|entry| entry.name == checkpoint::RECOVERY_POINT))
 }
 
-impl Core {
+impl ControllerCore {
     /// Creates a new cluster, or leaves that to another voter.
     pub(super) async fn bootstrap_quorum(self: &Arc<Self>) -> Result<(), ControllerError> {
         if self.identity.named.is_empty() {
@@ -128,7 +128,7 @@ impl Core {
     }
 
     async fn found_with_others(&self) {
-        if let Some(Voter { host, port, .. }) = self.find_cluster().await {
+        if let Some(QuorumNode { host, port, .. }) = self.find_cluster().await {
             // Of several first voters, all but one find the cluster in this way.
             if self.voters.len() == 1 {
                 tracing::warn!("the cluster exists at {host}:{port}: this node joins it instead of creating a new one");
@@ -147,7 +147,7 @@ impl Core {
     }
 
     async fn initialize(&self) -> Result<(), ControllerError> {
-        let voters: BTreeMap<NodeId, Voter> = self.voters.iter().map(|voter| (voter.id, voter.clone())).collect();
+        let voters: BTreeMap<NodeId, QuorumNode> = self.voters.iter().map(|voter| (voter.id, voter.clone())).collect();
         match self.raft().initialize(voters).await {
             Ok(()) => Ok(()),
             // Another voter was faster.
@@ -157,7 +157,7 @@ impl Core {
     }
 
     /// Returns a node in the settings that has entries; `None` if none has, and a majority of the voters has answered.
-    async fn find_cluster(&self) -> Option<Voter> {
+    async fn find_cluster(&self) -> Option<QuorumNode> {
         loop {
             let answers = self.ask_all(self.identity.named.clone()).await;
             if let Some((node, _)) = answers.iter().find(|(_, answer)| answer.has_entries) {

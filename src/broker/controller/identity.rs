@@ -24,8 +24,8 @@ use strandline_protocol::messages::quorum_vote::QuorumWay;
 use tokio::sync::{Notify, watch};
 
 use super::joining::{PATIENCE, server};
-use super::types::Voter;
-use super::{Controller, Core};
+use super::types::QuorumNode;
+use super::{Controller, ControllerCore};
 
 /// The pause between two rounds of questions.
 const ROUND: Duration = Duration::from_secs(1);
@@ -34,9 +34,9 @@ const MAX_STRANGERS: usize = 16;
 
 /// What this node knows about other quorums.
 #[derive(Debug, Default)]
-pub(super) struct Identity {
+pub(super) struct QuorumIdentity {
     /// The other nodes that its settings name.
-    pub(super) named: Vec<Voter>,
+    pub(super) named: Vec<QuorumNode>,
     /// The addresses of nodes that have contacted it since the last round, and may lead another quorum.
     strangers: Mutex<BTreeSet<(String, u16)>>,
     has_strangers: Notify,
@@ -46,12 +46,16 @@ pub(super) struct Identity {
     superseded: watch::Sender<Option<String>>,
 }
 
-impl Identity {
+impl QuorumIdentity {
     /// Creates the state of `node`. A node that restarts is in doubt until it has asked the others.
-    pub(super) fn new(node: &Voter, named: impl Iterator<Item = Voter>, restarts: bool) -> Identity {
-        let is_other = |other: &Voter| other.id != node.id && (&other.host, other.port) != (&node.host, node.port);
-        let named: Vec<Voter> = named.filter(is_other).collect();
-        Identity { is_in_doubt: AtomicBool::new(restarts && !named.is_empty()), named, ..Identity::default() }
+    pub(super) fn new(node: &QuorumNode, named: impl Iterator<Item = QuorumNode>, restarts: bool) -> QuorumIdentity {
+        let is_other = |other: &QuorumNode| other.id != node.id && (&other.host, other.port) != (&node.host, node.port);
+        let named: Vec<QuorumNode> = named.filter(is_other).collect();
+        QuorumIdentity {
+            is_in_doubt: AtomicBool::new(restarts && !named.is_empty()),
+            named,
+            ..QuorumIdentity::default()
+        }
     }
 
     /// Returns whether this node must not announce that it leads.
@@ -74,25 +78,25 @@ impl Identity {
 
 /// The active controller of another quorum.
 #[derive(Debug)]
-struct Rival {
-    node: Voter,
+struct ForeignController {
+    node: QuorumNode,
     term: i32,
-    size: Size,
+    size: QuorumSize,
 }
 
 /// The number of a quorum's voters, and the end of its log.
-type Size = (i32, Offset);
+type QuorumSize = (i32, Offset);
 
-impl Core {
+impl ControllerCore {
     /// Returns the size of this quorum.
-    pub(super) fn size(&self) -> Size {
+    pub(super) fn size(&self) -> QuorumSize {
         let voters = self.raft().server_metrics().borrow().membership_config.voter_ids().count();
         (i32::try_from(voters).unwrap_or(i32::MAX), self.state.end())
     }
 
     /// Asks nodes what they know of the quorum, and returns the answers that arrive in time.
-    pub(super) async fn ask_all(&self, nodes: Vec<Voter>) -> Vec<(Voter, QuorumHelloResponse)> {
-        let ask = |node: Voter| async move {
+    pub(super) async fn ask_all(&self, nodes: Vec<QuorumNode>) -> Vec<(QuorumNode, QuorumHelloResponse)> {
+        let ask = |node: QuorumNode| async move {
             let answer = tokio::select! {
                 answer = self.peers.hello(&node, false, false) => answer.ok(),
                 () = self.clock.sleep(PATIENCE) => None,
@@ -109,7 +113,7 @@ impl Core {
     }
 
     /// Returns whether this node is a voter, and `other` is an unknown node of a quorum with fewer voters.
-    pub(super) async fn is_of_smaller_quorum(&self, other: &Voter) -> bool {
+    pub(super) async fn is_of_smaller_quorum(&self, other: &QuorumNode) -> bool {
         let voters = self.other_voters();
         if self.voter(self.node.id).is_none() || voters.is_empty() {
             return false;
@@ -121,26 +125,32 @@ impl Core {
     }
 
     /// Asks the nodes that do not follow this one for their leader, and then that leader. Returns the largest rival.
-    async fn find_rival(&self) -> Option<Rival> {
-        let followers: Vec<Voter> = self.other_voters().into_iter().filter(|voter| self.answers(voter.id)).collect();
-        let follows = |node: &Voter| {
+    async fn find_rival(&self) -> Option<ForeignController> {
+        let followers: Vec<QuorumNode> =
+            self.other_voters().into_iter().filter(|voter| self.answers(voter.id)).collect();
+        let follows = |node: &QuorumNode| {
             let mut located = followers.iter().map(|voter| self.peers.located(voter));
             located.any(|voter| (&voter.host, voter.port) == (&node.host, node.port))
         };
         let strangers = std::mem::take(&mut *self.identity.strangers.lock()).into_iter().map(server);
         let nodes = self.identity.named.iter().cloned().chain(strangers).filter(|node| !follows(node)).collect();
-        let leader_of = |(_, answer): &(Voter, QuorumHelloResponse)| {
+        let leader_of = |(_, answer): &(QuorumNode, QuorumHelloResponse)| {
             (answer.error_code.is_none() && answer.leader_id >= 0)
                 .then(|| (answer.leader_id, answer.leader_host.to_string(), answer.leader_port))
         };
         let leaders: BTreeSet<_> = self.ask_all(nodes).await.iter().filter_map(leader_of).collect();
-        let leaders = leaders.into_iter().map(|(id, host, port)| Voter { id, host, port, ..Voter::default() });
+        let leaders =
+            leaders.into_iter().map(|(id, host, port)| QuorumNode { id, host, port, ..QuorumNode::default() });
         let leaders = leaders.filter(|leader| (&leader.host, leader.port) != (&self.node.host, self.node.port));
-        let rival = |(node, answer): (Voter, QuorumHelloResponse)| {
+        let rival = |(node, answer): (QuorumNode, QuorumHelloResponse)| {
             let is_rival = answer.error_code.is_none()
                 && answer.leader_id == node.id
                 && !self.is_voter(node.id, answer.directory_id);
-            is_rival.then_some(Rival { node, term: answer.term, size: (answer.voters, answer.log_end_offset) })
+            is_rival.then_some(ForeignController {
+                node,
+                term: answer.term,
+                size: (answer.voters, answer.log_end_offset),
+            })
         };
         self.ask_all(leaders.collect()).await.into_iter().filter_map(rival).max_by_key(|rival| rival.size)
     }
@@ -152,7 +162,7 @@ impl Core {
     }
 
     /// Stops leading for good, because a larger quorum has the same cluster id.
-    fn give_way(&self, Rival { node, size, .. }: &Rival) {
+    fn give_way(&self, ForeignController { node, size, .. }: &ForeignController) {
         let reason = format!(
             "this node leads a second cluster under the same id: {node} leads the real one, with {} of the nodes as \
              voters. Records that were acknowledged here are only in this cluster's data dirs, so keep them. Format a \
@@ -165,7 +175,7 @@ impl Core {
 }
 
 /// Looks for another quorum of the same cluster while this node leads, until it finds a larger one.
-pub(super) async fn watch(core: Arc<Core>) {
+pub(super) async fn watch(core: Arc<ControllerCore>) {
     if !core.is_only_voter().await {
         core.set_in_doubt(false);
     }

@@ -19,12 +19,12 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::ids::{NodeId, Uuid};
-use strandline_metadata::Refusal;
+use strandline_metadata::ApiError;
 use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::types::Voter;
-use super::{Controller, Core};
+use super::types::QuorumNode;
+use super::{Controller, ControllerCore};
 
 /// How long to wait for a response before another node is asked.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
@@ -35,37 +35,37 @@ const REST: (Duration, Duration) = (Duration::from_millis(20), Duration::from_mi
 
 /// The state of a node that joins the quorum.
 #[derive(Debug, Default)]
-pub(super) struct Joining {
+pub(super) struct JoinState {
     /// Nodes to ask for the leader, besides those in the log.
-    pub(super) servers: Vec<Voter>,
+    pub(super) servers: Vec<QuorumNode>,
     /// Whether to request a vote whenever this node has none.
     wants_vote: bool,
     /// Whether to request only a first vote, because the configuration lists this node as a voter and its log is new.
     wants_first_vote: bool,
     /// The leader according to another node's response.
-    reported_leader: Mutex<Option<Voter>>,
+    reported_leader: Mutex<Option<QuorumNode>>,
     turn: AtomicUsize,
 }
 
-impl Joining {
-    pub(super) fn new(servers: Vec<Voter>, wants_vote: bool, wants_first_vote: bool) -> Joining {
-        Joining { servers, wants_vote, wants_first_vote, ..Joining::default() }
+impl JoinState {
+    pub(super) fn new(servers: Vec<QuorumNode>, wants_vote: bool, wants_first_vote: bool) -> JoinState {
+        JoinState { servers, wants_vote, wants_first_vote, ..JoinState::default() }
     }
 
     /// Returns the leader according to another node's response.
-    pub(super) fn reported_leader(&self) -> Option<Voter> {
+    pub(super) fn reported_leader(&self) -> Option<QuorumNode> {
         self.reported_leader.lock().clone()
     }
 }
 
 /// Returns a bootstrap server as a voter. Its id is not known yet.
-pub(super) fn server((host, port): (String, u16)) -> Voter {
-    Voter { id: -1, host, port, ..Voter::default() }
+pub(super) fn server((host, port): (String, u16)) -> QuorumNode {
+    QuorumNode { id: -1, host, port, ..QuorumNode::default() }
 }
 
 /// Why the quorum did not accept this node.
 #[derive(Debug)]
-struct Unwelcome {
+struct JoinRejection {
     problem: String,
     /// Whether an operator must fix the problem.
     is_lasting: bool,
@@ -73,7 +73,7 @@ struct Unwelcome {
 
 /// The node to ask next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Next {
+enum JoinTarget {
     /// The leader that this node knows.
     Leader,
     /// The leader according to the last response. It may be outdated or unreachable too.
@@ -82,54 +82,55 @@ enum Next {
 }
 
 /// This node's role in the quorum.
-enum Standing {
+enum QuorumRole {
     /// It is the leader, or the only voter.
     Leads,
     Votes,
     Observes,
 }
 
-impl Core {
-    fn standing(&self) -> Standing {
+impl ControllerCore {
+    fn standing(&self) -> QuorumRole {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
         let us = self.node.id;
         let membership = &metrics.membership_config;
         if metrics.current_leader == Some(us) || membership.voter_ids().eq([us]) {
-            return Standing::Leads;
+            return QuorumRole::Leads;
         }
-        let is_us = |voter: &Voter| voter.directory_id == self.node.directory_id;
+        let is_us = |voter: &QuorumNode| voter.directory_id == self.node.directory_id;
         match membership.membership().get_node(&us).filter(|voter| is_us(voter)) {
-            Some(_) if membership.voter_ids().any(|id| id == us) => Standing::Votes,
-            _ => Standing::Observes,
+            Some(_) if membership.voter_ids().any(|id| id == us) => QuorumRole::Votes,
+            _ => QuorumRole::Observes,
         }
     }
 
     /// Returns the node to ask next: the leader if it is known, otherwise or if that one refuses, all others in turn.
-    fn next_node(&self, next: Next) -> Option<Voter> {
+    fn next_node(&self, next: JoinTarget) -> Option<QuorumNode> {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
         let us = self.node.id;
-        let known: Vec<Voter> = metrics.membership_config.nodes().map(|(_, voter)| self.peers.located(voter)).collect();
+        let known: Vec<QuorumNode> =
+            metrics.membership_config.nodes().map(|(_, voter)| self.peers.located(voter)).collect();
         let leader = || known.iter().find(|voter| Some(voter.id) == metrics.current_leader).cloned();
         let first = match next {
-            Next::Leader => leader().or_else(|| self.joining.reported_leader()),
-            Next::Reported => self.joining.reported_leader(),
-            Next::InTurn => None,
+            JoinTarget::Leader => leader().or_else(|| self.joining.reported_leader()),
+            JoinTarget::Reported => self.joining.reported_leader(),
+            JoinTarget::InTurn => None,
         };
         if let Some(first) = first.filter(|first| first.id != us) {
             return Some(first);
         }
         let voters = known.into_iter().filter(|node| metrics.membership_config.voter_ids().any(|id| id == node.id));
         let all = self.voters.iter().cloned().chain(self.joining.servers.iter().cloned()).chain(voters);
-        let all: Vec<Voter> = all.filter(|voter| voter.id != us && !voter.host.is_empty()).collect();
+        let all: Vec<QuorumNode> = all.filter(|voter| voter.id != us && !voter.host.is_empty()).collect();
         let turn = self.joining.turn.fetch_add(1, Ordering::Relaxed);
         all.get(turn % all.len().max(1)).cloned()
     }
 
     /// Sends hello to a node. Returns whether it is the leader and accepted this node.
-    async fn send_hello(&self, to: &Voter, wants_vote: bool) -> Result<bool, Unwelcome> {
-        let unheard = |problem: String| Unwelcome { problem, is_lasting: false };
+    async fn send_hello(&self, to: &QuorumNode, wants_vote: bool) -> Result<bool, JoinRejection> {
+        let unheard = |problem: String| JoinRejection { problem, is_lasting: false };
         if self.is_of_smaller_quorum(to).await {
             return Err(unheard("it belongs to another quorum".to_owned()));
         }
@@ -138,11 +139,11 @@ impl Core {
             () = self.clock.sleep(PATIENCE) => return Err(unheard("no answer".to_owned())),
         };
         let leads = answer.leader_id >= 0 && answer.leader_id != self.node.id;
-        let leader = leads.then(|| Voter {
+        let leader = leads.then(|| QuorumNode {
             id: answer.leader_id,
             host: answer.leader_host.to_string(),
             port: answer.leader_port,
-            ..Voter::default()
+            ..QuorumNode::default()
         });
         let knows = leader.is_some();
         *self.joining.reported_leader.lock() = leader;
@@ -153,55 +154,55 @@ impl Core {
             code => {
                 let problem = answer.error_message.map_or(code.to_string(), |sentence| sentence.to_string());
                 let is_lasting = !matches!(code, ErrorCode::NOT_CONTROLLER | ErrorCode::REQUEST_TIMED_OUT);
-                Err(Unwelcome { problem, is_lasting })
+                Err(JoinRejection { problem, is_lasting })
             }
         }
     }
 }
 
 /// Registers this node with the current leader, until the controller stops.
-pub(super) async fn join(core: Arc<Core>) {
+pub(super) async fn join(core: Arc<ControllerCore>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
-    let (mut is_in, mut next, mut rest, mut logged) = (false, Next::Leader, REST.0, String::new());
+    let (mut is_in, mut next, mut rest, mut logged) = (false, JoinTarget::Leader, REST.0, String::new());
     let mut wants_vote = core.joining.wants_vote || core.joining.wants_first_vote;
     loop {
         metrics.mark_unchanged();
         let standing = core.standing();
         // A node that was removed must not request again the vote that it was configured to have at first.
-        wants_vote &= core.joining.wants_vote || matches!(standing, Standing::Observes);
+        wants_vote &= core.joining.wants_vote || matches!(standing, QuorumRole::Observes);
         let silent = core.clock.monotonic().saturating_sub(*core.last_contact.lock()) >= SILENCE;
         let pause = match standing {
-            Standing::Leads => {
+            QuorumRole::Leads => {
                 let updated = core.complete_voter_change().await.and(core.update_address().await);
                 updated.is_err().then_some(REST.1)
             }
-            Standing::Votes if is_in => None,
-            Standing::Observes if is_in && !silent && !wants_vote => Some(SILENCE),
+            QuorumRole::Votes if is_in => None,
+            QuorumRole::Observes if is_in && !silent && !wants_vote => Some(SILENCE),
             _ => Some(match core.next_node(next) {
                 None => SILENCE,
-                Some(to) => match core.send_hello(&to, wants_vote && matches!(standing, Standing::Observes)).await {
+                Some(to) => match core.send_hello(&to, wants_vote && matches!(standing, QuorumRole::Observes)).await {
                     Ok(true) => {
-                        (is_in, next, rest) = (true, Next::Leader, REST.0);
+                        (is_in, next, rest) = (true, JoinTarget::Leader, REST.0);
                         SILENCE
                     }
-                    Ok(false) if next != Next::Reported => {
-                        next = Next::Reported;
+                    Ok(false) if next != JoinTarget::Reported => {
+                        next = JoinTarget::Reported;
                         Duration::ZERO
                     }
                     // The nodes disagree about the leader, because an election is not over.
                     Ok(false) => {
-                        (next, rest) = (Next::InTurn, (rest * 2).min(REST.1));
+                        (next, rest) = (JoinTarget::InTurn, (rest * 2).min(REST.1));
                         rest
                     }
-                    Err(Unwelcome { problem, is_lasting }) => {
+                    Err(JoinRejection { problem, is_lasting }) => {
                         tracing::debug!(node = core.node.id, to = %to, problem, "not a member of the quorum yet");
                         // Log each problem once, because it may persist for long.
                         if is_lasting && problem != logged {
                             tracing::error!(node = core.node.id, to = %to, problem, "the quorum does not accept this node");
                             logged = problem;
                         }
-                        (next, rest) = (Next::InTurn, (rest * 2).min(REST.1));
+                        (next, rest) = (JoinTarget::InTurn, (rest * 2).min(REST.1));
                         rest
                     }
                 },
@@ -244,7 +245,7 @@ impl Controller {
                         "node {} belongs to cluster {}: this is cluster {ours}",
                         way.sender_id, request.cluster_id
                     );
-                    Err(Refusal::new(ErrorCode::INCONSISTENT_CLUSTER_ID, sentence))
+                    Err(ApiError::new(ErrorCode::INCONSISTENT_CLUSTER_ID, sentence))
                 }
                 _ if request.joins => {
                     // The voters of a restored cluster have no addresses in its log yet.
@@ -252,7 +253,8 @@ impl Controller {
                         core.peers.learn(way.sender_id, &way.sender_host, way.sender_port);
                     }
                     let (id, directory_id) = (way.sender_id, way.sender_directory_id);
-                    let sender = Voter { id, directory_id, host: way.sender_host.to_string(), port: way.sender_port };
+                    let sender =
+                        QuorumNode { id, directory_id, host: way.sender_host.to_string(), port: way.sender_port };
                     core.take_in(sender, request.wants_vote).await
                 }
                 _ => {
@@ -270,9 +272,9 @@ impl Controller {
     }
 }
 
-impl Core {
+impl ControllerCore {
     /// Adds a node as an observer, and as a voter if it requests a vote.
-    async fn take_in(self: &Arc<Self>, sender: Voter, wants_vote: bool) -> Result<(), Refusal> {
+    async fn take_in(self: &Arc<Self>, sender: QuorumNode, wants_vote: bool) -> Result<(), ApiError> {
         self.active_term().ok_or_else(|| self.not_controller())?;
         let id = sender.id;
         // The request may come from this node itself, if it is one of its own bootstrap servers.
@@ -282,7 +284,7 @@ impl Core {
         if id < 0 || id == self.node.id {
             let sentence =
                 format!("a joining node has the id {id}: it must be at least 0, and not that of {}", self.node);
-            return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+            return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
         }
         // A drain has cordoned the node, and has taken its vote away on purpose.
         let wants_vote = wants_vote && (self.voter(id).is_some() || !self.state.image.read().is_drained(id));
@@ -311,7 +313,7 @@ impl Core {
     }
 
     /// Updates this node's own address and log dir id in the log, if they have changed.
-    async fn update_address(&self) -> Result<(), Refusal> {
+    async fn update_address(&self) -> Result<(), ApiError> {
         let known = self.voter(self.node.id);
         if self.has_others() && self.active_term().is_some() && known.is_some_and(|known| known != self.node) {
             return self.add_observer(self.node.clone()).await;
@@ -320,11 +322,11 @@ impl Core {
     }
 }
 
-fn lost_its_log_dir(id: NodeId, old: Uuid, new: Uuid) -> Refusal {
+fn lost_its_log_dir(id: NodeId, old: Uuid, new: Uuid) -> ApiError {
     let sentence = format!(
         "voter {id} has lost its votes, because its directory id changed from {old} to {new}: unless it is a voter \
          again within a minute, remove it with `strandline cluster remove-voter --controller-id {id} \
          --controller-directory-id {old}`, after which it joins as an observer"
     );
-    Refusal::new(ErrorCode::INVALID_VOTER_KEY, sentence)
+    ApiError::new(ErrorCode::INVALID_VOTER_KEY, sentence)
 }

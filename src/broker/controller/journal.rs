@@ -8,7 +8,7 @@
 //!   committed-offset                           how far the log was committed at the last stop: offset, term, index
 //! ```
 //! An entry's index is not its offset. The very first entry has index 0. A snapshot contains the index of its last
-//! entry, and the batches after it are numbered from there. [`Journal`] keeps the term and offset of each of these in
+//! entry, and the batches after it are numbered from there. [`MetadataLog`] keeps the term and offset of each of these in
 //! memory. It reads the entries from the log, except for the newest, which are cached because they are needed at once.
 //!
 //! A log dir that was formatted with first voters begins with a snapshot that contains only them (`founding`). This
@@ -30,16 +30,16 @@ use std::path::PathBuf;
 use bytes::{Bytes, BytesMut};
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_log::fs::{Durability, SharedFs, read_file, remove_if_exists, replace_file};
-use strandline_log::{FlushJob, Synced};
+use strandline_log::{FlushJob, FlushResult};
 use strandline_log::{Log, LogConfig, LogDir};
 use strandline_metadata::topic_name::METADATA_TOPIC;
-use strandline_metadata::{Image, MetadataRecord};
+use strandline_metadata::{MetadataImage, MetadataRecord};
 use strandline_record::batches as batches_in;
 
 use super::batches::{self, parse};
 use super::error::ControllerError;
 use super::snapshot::{self, SnapshotId};
-use super::types::{Content, Entry, LogId, StoredMembership, Vote, Voter, log_id, membership};
+use super::types::{EntryPayload, LogEntry, LogId, QuorumNode, StoredMembership, Vote, log_id, membership};
 use super::{SnapshotLimits, from_kafka, vote};
 
 /// How many bytes of the log are read at a time.
@@ -51,7 +51,7 @@ const COMMITTED: &str = "committed-offset";
 
 /// The metadata log.
 #[derive(Debug)]
-pub(super) struct Journal {
+pub(super) struct MetadataLog {
     log: Log,
     fs: SharedFs,
     node: NodeId,
@@ -60,13 +60,13 @@ pub(super) struct Journal {
     voters: Vec<NodeId>,
     /// The index of the first entry in `slots`.
     first: u64,
-    slots: VecDeque<Slot>,
+    slots: VecDeque<EntryPosition>,
     /// The newest entries.
-    recent: VecDeque<Entry>,
+    recent: VecDeque<LogEntry>,
     recent_bytes: usize,
     /// The last entry that was removed.
     purged: Option<LogId>,
-    snapshot: Option<Saved>,
+    snapshot: Option<LatestSnapshot>,
     /// The time of the snapshot, or of opening the log if there is none.
     snapshot_time: Timestamp,
     /// The size of the entries since then, in bytes.
@@ -79,14 +79,14 @@ pub(super) struct Journal {
 
 /// The position of an entry.
 #[derive(Debug, Clone, Copy)]
-struct Slot {
+struct EntryPosition {
     offset: Offset,
     term: LeaderEpoch,
 }
 
 /// The newest snapshot.
 #[derive(Debug, Clone)]
-pub(super) struct Saved {
+pub(super) struct LatestSnapshot {
     pub(super) id: SnapshotId,
     pub(super) last: LogId,
     pub(super) membership: StoredMembership,
@@ -96,27 +96,27 @@ pub(super) struct Saved {
 
 /// The state after opening the log: the image of the snapshot, and its position in the log.
 #[derive(Debug, Default)]
-pub(super) struct Restored {
-    pub(super) image: Image,
+pub(super) struct RestoredState {
+    pub(super) image: MetadataImage,
     pub(super) last: Option<LogId>,
     pub(super) membership: StoredMembership,
     pub(super) end: Offset,
     /// The first voters, if the log dir was formatted with them and has no entries yet.
-    pub(super) founders: Vec<Voter>,
+    pub(super) founders: Vec<QuorumNode>,
     /// This node as the snapshot has it.
-    pub(super) own: Option<Voter>,
+    pub(super) own: Option<QuorumNode>,
     /// What that cluster begins with besides the usual records.
     pub(super) given: Vec<MetadataRecord>,
 }
 
-impl Journal {
+impl MetadataLog {
     /// Opens the log.
     pub(super) fn open(
         dir: &LogDir,
-        node: &Voter,
+        node: &QuorumNode,
         now: Timestamp,
         limits: SnapshotLimits,
-    ) -> Result<(Journal, Restored), ControllerError> {
+    ) -> Result<(MetadataLog, RestoredState), ControllerError> {
         let id = TopicPartition::new(METADATA_TOPIC, 0);
         let config = LogConfig {
             delete: false,
@@ -143,7 +143,7 @@ impl Journal {
         }
         let text = read_file(fs.as_ref(), &log.dir().join(COMMITTED), 128).ok().flatten().unwrap_or_default();
         let (committed, last_committed) = parse_committed(&String::from_utf8_lossy(&text));
-        let mut journal = Journal {
+        let mut journal = MetadataLog {
             committed,
             last_committed,
             since_snapshot: log.size(),
@@ -198,9 +198,9 @@ impl Journal {
         &mut self,
         dir: &LogDir,
         newest: Option<(SnapshotId, Bytes)>,
-        node: &Voter,
+        node: &QuorumNode,
         now: Timestamp,
-    ) -> Result<Restored, ControllerError> {
+    ) -> Result<RestoredState, ControllerError> {
         let content =
             newest.map(|(id, bytes)| Ok::<_, ControllerError>((id, snapshot::decode(&bytes)?))).transpose()?;
         let own = content.as_ref().and_then(|(_, content)| {
@@ -208,32 +208,32 @@ impl Journal {
             members.chain(&content.founders).find(|voter| voter.id == node.id).cloned()
         });
         let restored = match content {
-            Some((id, snapshot::Content { image, position: Some((last, membership)), .. })) => {
+            Some((id, snapshot::SnapshotContent { image, position: Some((last, membership)), .. })) => {
                 self.voters = membership.voter_ids().collect();
                 (self.first, self.purged) = (last.index + 1, Some(last));
-                self.snapshot = Some(Saved { id, last, membership: membership.clone(), unwritten: None });
+                self.snapshot = Some(LatestSnapshot { id, last, membership: membership.clone(), unwritten: None });
                 self.scan(id.offset)?;
-                Ok(Restored { image, last: Some(last), membership, end: id.offset, ..Restored::default() })
+                Ok(RestoredState { image, last: Some(last), membership, end: id.offset, ..RestoredState::default() })
             }
-            None if self.log.log_end_offset() == 0 => Ok(Restored::default()),
+            None if self.log.log_end_offset() == 0 => Ok(RestoredState::default()),
             Some((snapshot::FOUNDING, content)) if self.log.log_end_offset() == 0 => {
                 let given = content.image.records();
-                Ok(Restored { founders: content.founders, given, ..Restored::default() })
+                Ok(RestoredState { founders: content.founders, given, ..RestoredState::default() })
             }
             // The snapshot from formatting the log dir may still exist.
             None | Some((snapshot::FOUNDING, _)) if self.begins_with_voters()? => {
                 self.scan(0)?;
-                Ok(Restored::default())
+                Ok(RestoredState::default())
             }
             content => {
                 let (id, image) = match content {
                     Some((id, content)) => (id, content.image),
-                    None => (SnapshotId { offset: self.log.log_start_offset(), epoch: 0 }, Image::default()),
+                    None => (SnapshotId { offset: self.log.log_start_offset(), epoch: 0 }, MetadataImage::default()),
                 };
                 self.adopt(dir, id, image, node, now)
             }
         };
-        restored.map(|restored| Restored { own, ..restored })
+        restored.map(|restored| RestoredState { own, ..restored })
     }
 
     /// Returns whether the log begins with a membership entry that Strandline wrote.
@@ -251,10 +251,10 @@ impl Journal {
         &mut self,
         dir: &LogDir,
         id: SnapshotId,
-        mut image: Image,
-        node: &Voter,
+        mut image: MetadataImage,
+        node: &QuorumNode,
         now: Timestamp,
-    ) -> Result<Restored, ControllerError> {
+    ) -> Result<RestoredState, ControllerError> {
         let mut end = id.offset.max(self.log.log_start_offset());
         let reader = self.log.reader();
         // Only Kafka writes control batches into a log without entry indexes, and records that have no effect here.
@@ -292,14 +292,14 @@ impl Journal {
         let bytes = snapshot::encode(id, &image.records(), last, &membership, now)?;
         self.log.flush(now)?;
         snapshot::write(self.fs.as_ref(), self.log.dir(), id, &bytes)?;
-        self.snapshot = Some(Saved { id, last, membership: membership.clone(), unwritten: None });
+        self.snapshot = Some(LatestSnapshot { id, last, membership: membership.clone(), unwritten: None });
         if is_kafkas {
             from_kafka::complete(self.fs.as_ref(), self.log.dir(), end)?;
         }
         self.since_snapshot = 0;
         self.clean_up(true, now)?;
         tracing::info!(name = id.name(), "took over the metadata log of a single controller");
-        Ok(Restored { image, last: Some(last), membership, end, ..Restored::default() })
+        Ok(RestoredState { image, last: Some(last), membership, end, ..RestoredState::default() })
     }
 
     /// Records the term and offset of each batch from `offset` on.
@@ -318,15 +318,15 @@ impl Journal {
                 }
                 let (term, next) = (batch.partition_leader_epoch(), batch.next_offset());
                 let entry = batches::entry(bytes, self.next_index())?;
-                self.note(Slot { offset, term }, entry);
+                self.note(EntryPosition { offset, term }, entry);
                 (offset, at) = (next, at + size);
             }
         }
         Ok(())
     }
 
-    fn note(&mut self, slot: Slot, entry: Entry) {
-        if let Content::Membership(membership) = &entry.content {
+    fn note(&mut self, slot: EntryPosition, entry: LogEntry) {
+        if let EntryPayload::Membership(membership) = &entry.content {
             self.voters = membership.voter_ids().collect();
         }
         self.slots.push_back(slot);
@@ -382,7 +382,7 @@ impl Journal {
     }
 
     /// Returns the entries in `range` that the log still has: about `bytes` of them, but at least one.
-    pub(super) fn entries(&self, range: Range<u64>, bytes: usize) -> Result<Vec<Entry>, ControllerError> {
+    pub(super) fn entries(&self, range: Range<u64>, bytes: usize) -> Result<Vec<LogEntry>, ControllerError> {
         let range = range.start.max(self.first)..range.end.min(self.next_index());
         let mut found = Vec::new();
         let (mut index, mut room) = (range.start, bytes);
@@ -415,7 +415,7 @@ impl Journal {
     }
 
     /// Appends entries. The first one must follow the last entry of the log.
-    pub(super) fn append(&mut self, entries: Vec<Entry>, now: Timestamp) -> Result<(), ControllerError> {
+    pub(super) fn append(&mut self, entries: Vec<LogEntry>, now: Timestamp) -> Result<(), ControllerError> {
         let mut offset = self.log.log_end_offset();
         let mut ready = Vec::with_capacity(entries.len());
         for (expected, entry) in (self.next_index()..).zip(entries) {
@@ -431,7 +431,7 @@ impl Journal {
                 let problem = format!("the batch of entry {} is at offset {base_offset}, epoch {term}", entry.log_id);
                 return Err(ControllerError::Mismatch { offset, problem });
             }
-            ready.push((Slot { offset, term }, entry));
+            ready.push((EntryPosition { offset, term }, entry));
             offset = next;
         }
         let bytes = match ready.as_slice() {
@@ -448,7 +448,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Returns the job that syncs all entries. Run it without locking the journal, then call [`Journal::flushed`].
+    /// Returns the job that syncs all entries. Run it without locking the journal, then call [`MetadataLog::flushed`].
     pub(super) fn flush_job(&self) -> Option<FlushJob> {
         self.log.flush_job()
     }
@@ -456,7 +456,7 @@ impl Journal {
     /// Handles the result of [`FlushJob::run`].
     pub(super) fn flushed(
         &mut self,
-        result: Result<Synced, strandline_log::StorageError>,
+        result: Result<FlushResult, strandline_log::StorageError>,
         now: Timestamp,
     ) -> Result<(), ControllerError> {
         Ok(self.log.flushed(result, now)?)
@@ -529,7 +529,7 @@ impl Journal {
     /// Makes the journal match the disk again after the disk failed. Entries may have been removed for a snapshot that
     /// could not be written; they still exist on disk. Entries that a written snapshot replaces may still have to be
     /// removed.
-    pub(super) fn mend(&mut self, now: Timestamp) -> Result<(), ControllerError> {
+    pub(super) fn repair(&mut self, now: Timestamp) -> Result<(), ControllerError> {
         if !self.awaits_snapshot() {
             return self.clean_up(false, now);
         }
@@ -574,7 +574,7 @@ impl Journal {
                 Some(bytes.clone())
             }
         };
-        self.snapshot = Some(Saved { id, last, membership, unwritten });
+        self.snapshot = Some(LatestSnapshot { id, last, membership, unwritten });
         if let Err(error) = self.clean_up(true, now) {
             tracing::warn!(%error, "could not delete metadata log segments before a snapshot");
         }
@@ -591,9 +591,9 @@ impl Journal {
     ) -> Result<(), ControllerError> {
         snapshot::write(self.fs.as_ref(), self.log.dir(), id, bytes)?;
         self.voters = membership.voter_ids().collect();
-        self.snapshot = Some(Saved { id, last, membership, unwritten: None });
+        self.snapshot = Some(LatestSnapshot { id, last, membership, unwritten: None });
         self.snapshot_begins(now);
-        // The snapshot is installed, even if the old entries cannot be removed. `mend` tries that again.
+        // The snapshot is installed, even if the old entries cannot be removed. `repair` tries that again.
         if let Err(error) = self.purge(last, now).and_then(|()| self.clean_up(true, now)) {
             tracing::warn!(%error, "could not delete metadata log segments before a snapshot of the leader");
         }
@@ -602,7 +602,7 @@ impl Journal {
 
     /// Removes files that are no longer needed, not even after a restart.
     fn clean_up(&mut self, roll: bool, now: Timestamp) -> Result<(), ControllerError> {
-        let Some(Saved { id, unwritten: None, .. }) = self.snapshot else { return Ok(()) };
+        let Some(LatestSnapshot { id, unwritten: None, .. }) = self.snapshot else { return Ok(()) };
         if self.log.log_end_offset() < id.offset {
             if self.slots.is_empty() {
                 self.log.truncate_fully_and_start_at(id.offset, now)?;
@@ -621,7 +621,7 @@ impl Journal {
     }
 
     /// Returns the newest snapshot and its bytes.
-    pub(super) fn snapshot_bytes(&self) -> Result<Option<(Saved, Bytes)>, ControllerError> {
+    pub(super) fn snapshot_bytes(&self) -> Result<Option<(LatestSnapshot, Bytes)>, ControllerError> {
         let Some(saved) = &self.snapshot else { return Ok(None) };
         let bytes = match &saved.unwritten {
             Some(bytes) => Some(bytes.clone()),
@@ -656,9 +656,9 @@ impl Journal {
     }
 
     /// Returns the records of an entry.
-    pub(super) fn records_of(entry: &Entry) -> Result<std::sync::Arc<[MetadataRecord]>, ControllerError> {
+    pub(super) fn records_of(entry: &LogEntry) -> Result<std::sync::Arc<[MetadataRecord]>, ControllerError> {
         match &entry.content {
-            Content::Records(Some(records)) => Ok(records.clone()),
+            EntryPayload::Records(Some(records)) => Ok(records.clone()),
             _ => Ok(batches::records(&entry.batch)?.into()),
         }
     }

@@ -19,10 +19,10 @@ use std::time::Duration;
 
 use openraft::ServerState;
 use strandline_common::ids::{LeaderEpoch, NodeId};
-use strandline_metadata::{Image, Refusal};
+use strandline_metadata::{ApiError, MetadataImage};
 
-use super::types::{Vote, Voter, epoch};
-use super::{Core, election};
+use super::types::{QuorumNode, Vote, epoch};
+use super::{ControllerCore, election};
 
 /// How often to try to restart openraft after a disk failure, if no client requests a change.
 const RESTART_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ const RESTART_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Leadership {
     /// The leader; `None` if there is none or it is unknown.
-    pub leader: Option<Voter>,
+    pub leader: Option<QuorumNode>,
     /// The newest known term.
     pub epoch: LeaderEpoch,
     /// Whether this node is the leader and may decide.
@@ -41,7 +41,7 @@ pub struct Leadership {
 /// How long one disk operation may take before the leader resigns.
 pub(super) const DISK_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Core {
+impl ControllerCore {
     /// Returns whether this node has accepted the leader of this vote or is about to, and its disk works.
     pub(super) fn accepts_leader(&self, vote: &Vote) -> bool {
         vote.committed && self.raft().server_metrics().borrow().vote <= *vote && self.store.failure.lock().is_none()
@@ -104,7 +104,7 @@ impl Core {
     }
 
     /// Returns the voters besides this node.
-    pub(super) fn other_voters(&self) -> Vec<Voter> {
+    pub(super) fn other_voters(&self) -> Vec<QuorumNode> {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
@@ -113,13 +113,13 @@ impl Core {
     }
 
     /// Sends a keepalive to each silent follower, or to every follower if `to_all` is set.
-    fn send_keepalives(self: &Arc<Core>, to_all: bool) {
+    fn send_keepalives(self: &Arc<ControllerCore>, to_all: bool) {
         let vote = self.raft().server_metrics().borrow().vote;
         if !vote.committed || vote.leader_id.voted_for != Some(self.node.id) {
             return;
         }
 
-        let is_silent = |voter: &Voter| !self.peers.has_answered_within(voter.id, self.timing.heartbeat * 2);
+        let is_silent = |voter: &QuorumNode| !self.peers.has_answered_within(voter.id, self.timing.heartbeat * 2);
         for voter in self.other_voters().into_iter().filter(|voter| to_all || is_silent(voter)) {
             let core = self.clone();
             self.spawn_request(async move { core.peers.send_keepalive(&voter, vote).await });
@@ -127,7 +127,7 @@ impl Core {
     }
 
     /// Asks each voter for its state, and records that it has responded. Unlike a heartbeat, a probe does not delay elections.
-    fn probe_voters(self: &Arc<Core>) {
+    fn probe_voters(self: &Arc<ControllerCore>) {
         for voter in self.other_voters() {
             let core = self.clone();
             self.spawn_request(async move {
@@ -161,13 +161,13 @@ impl Core {
     }
 
     /// Writes the initial records of a new cluster, if this node may decide.
-    pub(super) async fn bootstrap(&self) -> Result<(), Refusal> {
+    pub(super) async fn bootstrap(&self) -> Result<(), ApiError> {
         let Some(records) = self.bootstrap.lock().clone().filter(|_| self.active_term().is_some()) else {
             return Ok(());
         };
 
-        let decide = move |image: &Image| {
-            let is_new = *image == Image::default();
+        let decide = move |image: &MetadataImage| {
+            let is_new = *image == MetadataImage::default();
             Ok(((), if is_new { records } else { Vec::new() }))
         };
         self.commit_change(decide).await?;
@@ -209,7 +209,7 @@ fn log_change(node: NodeId, previous: &Leadership, seen: &Leadership) {
 }
 
 /// Watches the quorum until the controller stops: publishes the leader, and triggers snapshots that are due.
-pub(super) async fn watch_quorum(core: Arc<Core>) {
+pub(super) async fn watch_quorum(core: Arc<ControllerCore>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut applied = core.state.applied.subscribe();
     let mut metrics = core.raft().server_metrics();
@@ -244,7 +244,7 @@ pub(super) async fn watch_quorum(core: Arc<Core>) {
 }
 
 /// Sends heartbeats while this node is the leader, until the controller stops.
-pub(super) async fn send_heartbeats(core: Arc<Core>) {
+pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
     // The disk operation that openraft waits for, and for how many heartbeats it has waited.
@@ -294,7 +294,7 @@ pub(super) async fn send_heartbeats(core: Arc<Core>) {
 }
 
 /// Sends keepalives to silent followers only if openraft responds, so that a hung leader cannot suppress elections.
-async fn send_keepalives_if_responsive(core: Arc<Core>) {
+async fn send_keepalives_if_responsive(core: Arc<ControllerCore>) {
     let raft = core.raft();
     tokio::select! {
         alive = raft.with_raft_state(|_| ()) => if alive.is_ok() { core.send_keepalives(false) },
@@ -303,7 +303,7 @@ async fn send_keepalives_if_responsive(core: Arc<Core>) {
 }
 
 /// Called after openraft has stopped. Waits until it was restarted, or restarts it.
-async fn wait_for_restart(core: &Arc<Core>) {
+async fn wait_for_restart(core: &Arc<ControllerCore>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
     core.publish_leadership();
 

@@ -75,40 +75,40 @@ use strandline_common::ids::{NodeId, Offset, Uuid};
 use strandline_common::os::host_name;
 use strandline_common::shutdown::Shutdown;
 use strandline_log::LogDir;
-use strandline_metadata::{Image, MetadataRecord, Refusal};
+use strandline_metadata::{ApiError, MetadataImage, MetadataRecord};
 use strandline_protocol::ErrorCode;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use contact::Heard;
-use identity::Identity;
-use joining::Joining;
-use journal::Journal;
-use network::Peers;
+use contact::LeaderContactState;
+use identity::QuorumIdentity;
+use joining::JoinState;
+use journal::MetadataLog;
+use network::QuorumPeers;
 use state_machine::AppliedState;
-use storage::Store;
-use transport::Connections;
-use types::{Outcome, Proposal, Raft};
+use storage::SharedMetadataLog;
+use transport::QuorumConnections;
+use types::{ApplyOutcome, Proposal, Raft};
 
-pub use contact::Contact;
+pub use contact::QuorumContact;
 pub use error::ControllerError;
 pub use founding::{format_dir, has_lost_metadata, read_metadata, write_metadata};
 pub use leadership::Leadership;
 pub use membership::{QuorumView, ReplicaView};
 pub use options::{ControllerOptions, QuorumTiming, SnapshotLimits};
 pub use replay::replay_metadata;
-pub use state_machine::Applied;
-pub use types::Voter;
+pub use state_machine::MetadataUpdate;
+pub use types::QuorumNode;
 
 /// The cluster metadata, its log, and this node's part in the quorum.
 #[derive(Debug)]
 pub struct Controller {
-    core: Arc<Core>,
+    core: Arc<ControllerCore>,
 }
 
 /// The state that the controller's tasks share.
-struct Core {
-    node: Voter,
-    voters: Vec<Voter>,
+struct ControllerCore {
+    node: QuorumNode,
+    voters: Vec<QuorumNode>,
     /// Replaced when openraft is restarted after a disk failure (`revival`).
     raft: RwLock<Raft>,
     /// Notified after each restart.
@@ -116,13 +116,13 @@ struct Core {
     config: Arc<Config>,
     clock: SharedClock,
     state: Arc<AppliedState>,
-    store: Arc<Store>,
-    peers: Arc<Peers>,
+    store: Arc<SharedMetadataLog>,
+    peers: Arc<QuorumPeers>,
     timing: QuorumTiming,
     leadership: watch::Sender<Leadership>,
     cluster_id: Option<String>,
-    joining: Joining,
-    identity: Identity,
+    joining: JoinState,
+    identity: QuorumIdentity,
     /// Notified when this node has accepted a request from a leader or candidate.
     contact: Notify,
     /// The time of the last such request.
@@ -130,7 +130,7 @@ struct Core {
     /// The last other node that sent requests as the leader, and when.
     last_leader_contact: Mutex<Option<(NodeId, Duration)>>,
     /// How current this node's view of the quorum is.
-    heard: Mutex<Heard>,
+    heard: Mutex<LeaderContactState>,
     /// Why the last rejected request of each node was rejected.
     rejected: Mutex<HashMap<NodeId, &'static str>>,
     /// Locked while a change is decided, written and applied, so that changes run one after another.
@@ -143,9 +143,9 @@ struct Core {
 }
 
 /// What a decision returns to its caller.
-type AnyAnswer = Box<dyn std::any::Any + Send>;
+type ErasedReply = Box<dyn std::any::Any + Send>;
 /// Returns the answer and the records of a change to an image.
-type AnyDecision = Box<dyn FnOnce(&Image) -> Result<(AnyAnswer, Vec<MetadataRecord>), Refusal> + Send>;
+type ErasedDecision = Box<dyn FnOnce(&MetadataImage) -> Result<(ErasedReply, Vec<MetadataRecord>), ApiError> + Send>;
 
 impl Controller {
     /// Starts this node's part of the quorum with the files in `dir`. A new cluster begins with the `bootstrap`
@@ -180,15 +180,16 @@ impl Controller {
                 node.host = host_name();
             }
 
-            let (journal, mut restored) = in_place(|| Journal::open(dir, &node, clock.now(), limits))?;
+            let (journal, mut restored) = in_place(|| MetadataLog::open(dir, &node, clock.now(), limits))?;
             // The machine's own name is only a guess at how others reach it, so a name in the settings comes first.
-            let is_bootstrap_server =
-                |own: &Voter| own.host != "localhost" && bootstrap_servers.contains(&(own.host.clone(), node.port));
+            let is_bootstrap_server = |own: &QuorumNode| {
+                own.host != "localhost" && bootstrap_servers.contains(&(own.host.clone(), node.port))
+            };
             if let Some(own) = restored.own.take().filter(|own| is_wildcard_listener && is_bootstrap_server(own)) {
                 node.host = own.host;
             }
 
-            let servers: Vec<Voter> = bootstrap_servers.into_iter().map(joining::server).collect();
+            let servers: Vec<QuorumNode> = bootstrap_servers.into_iter().map(joining::server).collect();
             let voters = if restored.founders.is_empty() { voters } else { std::mem::take(&mut restored.founders) };
             let is_new = journal.is_pristine();
             let is_initial_voter = voters.iter().any(|voter| voter.id == node.id);
@@ -196,7 +197,7 @@ impl Controller {
             let bootstrap = || bootstrap().into_iter().chain(restored_records).collect();
 
             let tasks = Shutdown::new();
-            let store = Arc::new(Store {
+            let store = Arc::new(SharedMetadataLog {
                 fs: dir.handles().fs().clone(),
                 dir: journal.folder(),
                 journal: Mutex::new(journal),
@@ -213,23 +214,24 @@ impl Controller {
             let state = Arc::new(AppliedState::new(restored));
 
             let timer_clock = connector.clock.clone();
-            let network =
-                network.unwrap_or_else(|| Arc::new(Connections::new(connector, timing.request, 2 * timing.answer)));
-            let peers = Arc::new(Peers::new(node.clone(), cluster_id.clone(), network, timer_clock.clone(), &voters));
+            let network = network
+                .unwrap_or_else(|| Arc::new(QuorumConnections::new(connector, timing.request, 2 * timing.answer)));
+            let peers =
+                Arc::new(QuorumPeers::new(node.clone(), cluster_id.clone(), network, timer_clock.clone(), &voters));
 
             let is_sole_voter = is_initial_voter && voters.len() == 1;
             let config = timing.openraft(is_sole_voter)?;
             let raft = revival::start_raft(node.id, &config, &peers, &store, &state).await?;
 
-            let core = Arc::new(Core {
+            let core = Arc::new(ControllerCore {
                 leadership: watch::Sender::new(Leadership::default()),
                 cluster_id,
-                identity: Identity::new(&node, voters.iter().chain(&servers).cloned(), !is_new),
-                joining: Joining::new(servers, wants_vote, is_new && is_initial_voter),
+                identity: QuorumIdentity::new(&node, voters.iter().chain(&servers).cloned(), !is_new),
+                joining: JoinState::new(servers, wants_vote, is_new && is_initial_voter),
                 contact: Notify::new(),
                 last_contact: Mutex::default(),
                 last_leader_contact: Mutex::default(),
-                heard: Mutex::new(Heard::new(timer_clock.monotonic())),
+                heard: Mutex::new(LeaderContactState::new(timer_clock.monotonic())),
                 rejected: Mutex::default(),
                 bootstrap: Mutex::new(is_initial_voter.then(bootstrap)),
                 proposal_lock: Arc::default(),
@@ -264,9 +266,9 @@ impl Controller {
     }
 
     /// Reads the image, as far as this node has applied it. `reader` must be short, because changes wait for it.
-    pub fn read<R>(&self, reader: impl FnOnce(&Image) -> R) -> R {
+    pub fn read<R>(&self, reader: impl FnOnce(&MetadataImage) -> R) -> R {
         #[cfg(debug_assertions)]
-        let _reading = reading::Reading::begin();
+        let _reading = reading::ImageReadGuard::begin();
         reader(&self.core.state.image.read())
     }
 
@@ -285,15 +287,16 @@ impl Controller {
     /// in time, with the same uncertainty. KAFKA_STORAGE_ERROR if this node's log accepts no more writes.
     pub async fn propose<T: Send + 'static>(
         &self,
-        decide: impl FnOnce(&Image) -> Result<(T, Vec<MetadataRecord>), Refusal> + Send + 'static,
-    ) -> Result<T, Refusal> {
-        let decide = |image: &Image| decide(image).map(|(answer, records)| (Box::new(answer) as AnyAnswer, records));
+        decide: impl FnOnce(&MetadataImage) -> Result<(T, Vec<MetadataRecord>), ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let decide =
+            |image: &MetadataImage| decide(image).map(|(answer, records)| (Box::new(answer) as ErasedReply, records));
         let answer = self.propose_any(Box::new(decide)).await?;
         Ok(*answer.downcast().unwrap_or_else(|_| unreachable!("`decide` returned the answer")))
     }
 
     /// Does the work of [`Controller::propose`] for answers of any type, so that it is compiled once.
-    fn propose_any(&self, decide: AnyDecision) -> BoxFuture<'_, Result<AnyAnswer, Refusal>> {
+    fn propose_any(&self, decide: ErasedDecision) -> BoxFuture<'_, Result<ErasedReply, ApiError>> {
         Box::pin(async move {
             let (sender, receiver) = oneshot::channel();
             let core = self.core.clone();
@@ -306,12 +309,12 @@ impl Controller {
 
             tokio::select! {
                 result = receiver => {
-                    result.unwrap_or_else(|_| Err(Refusal::new(ErrorCode::NOT_CONTROLLER, "the controller is stopping")))
+                    result.unwrap_or_else(|_| Err(ApiError::new(ErrorCode::NOT_CONTROLLER, "the controller is stopping")))
                 }
                 // A single node waits for no peers, so it needs no timeout.
                 () = async { self.core.clock.sleep(self.core.timing.request).await }, if self.core.has_others() => {
                     let message = "the controllers did not confirm the change in time: it may still take effect";
-                    Err(Refusal::new(ErrorCode::REQUEST_TIMED_OUT, message))
+                    Err(ApiError::new(ErrorCode::REQUEST_TIMED_OUT, message))
                 }
             }
         })
@@ -339,9 +342,9 @@ impl Controller {
         self.core.state.deleted.lock().contains(&topic_id)
     }
 
-    /// Subscribes to all records that are applied from now on. The first message is [`Applied::Snapshot`]: read the
+    /// Subscribes to all records that are applied from now on. The first message is [`MetadataUpdate::Snapshot`]: read the
     /// whole image first.
-    pub fn subscribe(&self) -> mpsc::UnboundedReceiver<Applied> {
+    pub fn subscribe(&self) -> mpsc::UnboundedReceiver<MetadataUpdate> {
         self.core.state.subscribe()
     }
 
@@ -388,13 +391,13 @@ impl Drop for Controller {
     }
 }
 
-impl fmt::Debug for Core {
+impl fmt::Debug for ControllerCore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Core").field("node", &self.node).field("leadership", &*self.leadership.borrow()).finish()
     }
 }
 
-impl Core {
+impl ControllerCore {
     fn raft(&self) -> Raft {
         self.raft.read().clone()
     }
@@ -433,10 +436,10 @@ impl Core {
     /// Computes a change from the current image, replicates it, and waits until it is applied.
     async fn commit_change<T>(
         &self,
-        decide: impl FnOnce(&Image) -> Result<(T, Vec<MetadataRecord>), Refusal>,
-    ) -> Result<T, Refusal> {
+        decide: impl FnOnce(&MetadataImage) -> Result<(T, Vec<MetadataRecord>), ApiError>,
+    ) -> Result<T, ApiError> {
         let proposal_guard = self.proposal_lock.clone().lock_owned().await;
-        self.restart_raft().await.map_err(|error| Refusal::new(ErrorCode::KAFKA_STORAGE_ERROR, error.to_string()))?;
+        self.restart_raft().await.map_err(|error| ApiError::new(ErrorCode::KAFKA_STORAGE_ERROR, error.to_string()))?;
         let Some(term) = self.active_term() else { return Err(self.not_controller()) };
 
         let (answer, records) = decide(&self.state.image.read())?;
@@ -446,7 +449,7 @@ impl Core {
 
         let storage_error = |error: ControllerError| {
             tracing::error!(%error, "could not write a metadata change");
-            Refusal::new(ErrorCode::KAFKA_STORAGE_ERROR, error.to_string())
+            ApiError::new(ErrorCode::KAFKA_STORAGE_ERROR, error.to_string())
         };
         let batch = batches::records_batch(&records, self.store.clock.now()).map_err(storage_error)?;
         let proposal = Proposal { term, records: records.into(), batch };
@@ -464,7 +467,7 @@ impl Core {
         };
 
         match write_result {
-            Ok(Ok(ClientWriteResponse { data: Outcome::Applied, .. })) => Ok(answer),
+            Ok(Ok(ClientWriteResponse { data: ApplyOutcome::Applied, .. })) => Ok(answer),
             Ok(Ok(_)) => Err(self.not_controller()),
             Ok(Err(ClientWriteError::ForwardToLeader(_) | ClientWriteError::ChangeMembershipError(_))) => {
                 Err(self.not_controller())
@@ -473,7 +476,7 @@ impl Core {
         }
     }
 
-    fn not_controller(&self) -> Refusal {
+    fn not_controller(&self) -> ApiError {
         let leadership = self.leadership.borrow();
         let message = match &leadership.leader {
             Some(leader) if leader.id != self.node.id => {
@@ -481,23 +484,23 @@ impl Core {
             }
             _ => format!("controller {} is not the active one", self.node.id),
         };
-        Refusal::new(ErrorCode::NOT_CONTROLLER, message)
+        ApiError::new(ErrorCode::NOT_CONTROLLER, message)
     }
 
     /// Returns the error to report after openraft has stopped. A storage failure takes precedence as the root cause.
-    fn stopped_error(&self, error: &Fatal<NodeId>) -> Refusal {
+    fn stopped_error(&self, error: &Fatal<NodeId>) -> ApiError {
         match self.store.failure.lock().clone() {
-            Some(failure) => Refusal::new(ErrorCode::KAFKA_STORAGE_ERROR, failure),
+            Some(failure) => ApiError::new(ErrorCode::KAFKA_STORAGE_ERROR, failure),
             None if matches!(error, Fatal::Stopped) => {
-                Refusal::new(ErrorCode::NOT_CONTROLLER, "the controller is stopping")
+                ApiError::new(ErrorCode::NOT_CONTROLLER, "the controller is stopping")
             }
-            None => Refusal::new(ErrorCode::UNKNOWN_SERVER_ERROR, error.to_string()),
+            None => ApiError::new(ErrorCode::UNKNOWN_SERVER_ERROR, error.to_string()),
         }
     }
 }
 
 /// Returns why the quorum has ended. If the storage failed, this is its error.
-fn quorum_stopped_error(store: &Store, error: &dyn std::fmt::Display) -> ControllerError {
+fn quorum_stopped_error(store: &SharedMetadataLog, error: &dyn std::fmt::Display) -> ControllerError {
     let failure = store.failure.lock().clone();
     ControllerError::Ended(failure.unwrap_or_else(|| error.to_string()))
 }

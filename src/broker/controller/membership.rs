@@ -10,11 +10,11 @@ use futures_util::future::BoxFuture;
 use openraft::ChangeMembers;
 use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, Uuid};
-use strandline_metadata::Refusal;
+use strandline_metadata::ApiError;
 use strandline_protocol::ErrorCode;
 
-use super::types::{Types, Voter, epoch};
-use super::{Controller, Core};
+use super::types::{QuorumNode, RaftTypeConfig, epoch};
+use super::{Controller, ControllerCore};
 
 /// The state of the quorum, as its leader knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub struct QuorumView {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaView {
     /// The node and its address.
-    pub voter: Voter,
+    pub voter: QuorumNode,
     /// Its log end offset; -1 if unknown.
     pub log_end_offset: Offset,
     /// When it last responded; -1 if unknown.
@@ -44,9 +44,9 @@ pub struct ReplicaView {
     pub last_caught_up: Timestamp,
 }
 
-type Changed = RaftError<NodeId, ClientWriteError<NodeId, Voter>>;
+type MembershipChangeError = RaftError<NodeId, ClientWriteError<NodeId, QuorumNode>>;
 
-impl Core {
+impl ControllerCore {
     /// Returns whether the quorum has other nodes.
     pub(super) fn has_others(&self) -> bool {
         self.raft().server_metrics().borrow().membership_config.nodes().count() > 1
@@ -57,33 +57,33 @@ impl Core {
         self.raft().server_metrics().borrow().membership_config.voter_ids().eq([self.node.id])
     }
 
-    /// As [`Core::votes_alone`], also before openraft has published its first state.
+    /// As [`ControllerCore::votes_alone`], also before openraft has published its first state.
     pub(super) async fn is_only_voter(&self) -> bool {
         let us = self.node.id;
         let raft = self.raft();
         raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([us])).await == Ok(true)
     }
 
-    fn refused(&self, error: &Changed) -> Refusal {
+    fn refused(&self, error: &MembershipChangeError) -> ApiError {
         match error {
             RaftError::Fatal(error) => self.stopped_error(error),
             RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => self.not_controller(),
             RaftError::APIError(ClientWriteError::ChangeMembershipError(change)) => match change {
                 ChangeMembershipError::InProgress(_) => {
-                    Refusal::new(ErrorCode::REQUEST_TIMED_OUT, "another change of the voters is in progress")
+                    ApiError::new(ErrorCode::REQUEST_TIMED_OUT, "another change of the voters is in progress")
                 }
                 ChangeMembershipError::EmptyMembership(_) => {
-                    Refusal::new(ErrorCode::INVALID_REQUEST, "the last voter cannot be removed")
+                    ApiError::new(ErrorCode::INVALID_REQUEST, "the last voter cannot be removed")
                 }
                 ChangeMembershipError::LearnerNotFound(error) => {
-                    Refusal::new(ErrorCode::VOTER_NOT_FOUND, error.to_string())
+                    ApiError::new(ErrorCode::VOTER_NOT_FOUND, error.to_string())
                 }
             },
         }
     }
 
     /// Returns a voter as it is stored in the log.
-    pub(super) fn voter(&self, id: NodeId) -> Option<Voter> {
+    pub(super) fn voter(&self, id: NodeId) -> Option<QuorumNode> {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
         let votes = metrics.membership_config.voter_ids().any(|voter| voter == id);
@@ -96,7 +96,7 @@ impl Core {
     }
 
     /// Waits for earlier changes of the members. A leader that has lost its vote by one of them makes no further change.
-    async fn begin_change(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, Refusal> {
+    async fn begin_change(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, ApiError> {
         let (alone, us) = (self.membership_lock.lock().await, self.node.id);
         let raft = self.raft();
         let votes =
@@ -104,13 +104,13 @@ impl Core {
         if votes.await == Ok(true) && self.active_term().is_some() { Ok(alone) } else { Err(self.not_controller()) }
     }
 
-    pub(super) fn add_voter(&self, voter: Voter, timeout: Duration) -> BoxFuture<'_, Result<(), Refusal>> {
+    pub(super) fn add_voter(&self, voter: QuorumNode, timeout: Duration) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
             self.active_term().ok_or_else(|| self.not_controller())?;
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
             if membership.voter_ids().any(|id| id == voter.id) {
                 let sentence = format!("node {} is a voter already", voter.id);
-                return Err(Refusal::new(ErrorCode::DUPLICATE_VOTER, sentence));
+                return Err(ApiError::new(ErrorCode::DUPLICATE_VOTER, sentence));
             }
             let id = voter.id;
             self.add_observer(voter).await?;
@@ -130,14 +130,14 @@ impl Core {
             };
             if !there {
                 let sentence = format!("node {id} did not catch up with the metadata log in time");
-                return Err(Refusal::new(ErrorCode::REQUEST_TIMED_OUT, sentence));
+                return Err(ApiError::new(ErrorCode::REQUEST_TIMED_OUT, sentence));
             }
             let _alone = self.begin_change().await?;
             self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
         })
     }
 
-    pub(super) fn add_observer(&self, observer: Voter) -> BoxFuture<'_, Result<(), Refusal>> {
+    pub(super) fn add_observer(&self, observer: QuorumNode) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
             let _alone = self.begin_change().await?;
             self.peers.learn(observer.id, &observer.host, observer.port);
@@ -160,39 +160,39 @@ impl Core {
         })
     }
 
-    pub(super) fn remove_voter(&self, id: NodeId, directory_id: Uuid) -> BoxFuture<'_, Result<(), Refusal>> {
+    pub(super) fn remove_voter(&self, id: NodeId, directory_id: Uuid) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
             let _alone = self.begin_change().await?;
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
             let voter = membership.voter_ids().find(|voter| *voter == id);
             let voter = voter.and_then(|id| membership.membership().get_node(&id));
-            let is_it = |voter: &&Voter| {
+            let is_it = |voter: &&QuorumNode| {
                 voter.directory_id == directory_id || voter.directory_id.is_zero() || directory_id.is_zero()
             };
             if voter.filter(is_it).is_none() {
                 let sentence = format!("there is no voter {id} with the directory {directory_id}");
-                return Err(Refusal::new(ErrorCode::VOTER_NOT_FOUND, sentence));
+                return Err(ApiError::new(ErrorCode::VOTER_NOT_FOUND, sentence));
             }
             self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await
         })
     }
 
-    fn remove_observer(&self, id: NodeId) -> BoxFuture<'_, Result<(), Refusal>> {
+    fn remove_observer(&self, id: NodeId) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
             let _alone = self.begin_change().await?;
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
             if membership.voter_ids().any(|voter| voter == id) {
                 let sentence =
                     format!("controller {id} cannot be unregistered, because it is a voter: remove its vote first");
-                return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+                return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
             }
             if id == self.node.id {
                 let sentence =
                     format!("controller {id} cannot be unregistered, because it is the active one: stop it first");
-                return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+                return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
             }
             if membership.membership().get_node(&id).is_none() {
-                return Err(Refusal::new(
+                return Err(ApiError::new(
                     ErrorCode::CONTROLLER_ID_NOT_REGISTERED,
                     format!("no controller {id} is registered"),
                 ));
@@ -203,7 +203,7 @@ impl Core {
 
     /// Completes a change of the voters that an earlier leader began. Until then each decision needs a majority of both
     /// the old and the new voters.
-    pub(super) async fn complete_voter_change(&self) -> Result<(), Refusal> {
+    pub(super) async fn complete_voter_change(&self) -> Result<(), ApiError> {
         let is_joint =
             || self.raft().server_metrics().borrow().membership_config.membership().get_joint_config().len() > 1;
         if !is_joint() {
@@ -213,9 +213,9 @@ impl Core {
         if is_joint() { self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await } else { Ok(()) }
     }
 
-    async fn change(&self, change: ChangeMembers<NodeId, Voter>) -> Result<(), Refusal> {
+    async fn change(&self, change: ChangeMembers<NodeId, QuorumNode>) -> Result<(), ApiError> {
         let changed = self.raft().change_membership(change, true).await;
-        changed.map(|_: openraft::raft::ClientWriteResponse<Types>| ()).map_err(|error| self.refused(&error))
+        changed.map(|_: openraft::raft::ClientWriteResponse<RaftTypeConfig>| ()).map_err(|error| self.refused(&error))
     }
 }
 
@@ -229,7 +229,7 @@ impl Controller {
         let now = core.store.clock.now();
         let (journal, end) = (core.store.journal.lock(), core.state.end());
         let log_end = journal.end();
-        let view = |(id, voter): (&NodeId, &Voter)| {
+        let view = |(id, voter): (&NodeId, &QuorumNode)| {
             let matching = metrics.replication.as_ref().and_then(|all| all.get(id).copied()).flatten();
             let us = *id == core.node.id;
             let has = if us { Some(log_end) } else { matching.and_then(|id| journal.end_of(id.index)) };
@@ -255,7 +255,7 @@ impl Controller {
     /// # Errors
     /// NOT_CONTROLLER if this node is not the leader, DUPLICATE_VOTER if the node is already a voter, REQUEST_TIMED_OUT
     /// if it does not catch up within `timeout`. In the last case it remains an observer.
-    pub async fn add_voter(&self, voter: Voter, timeout: Duration) -> Result<(), Refusal> {
+    pub async fn add_voter(&self, voter: QuorumNode, timeout: Duration) -> Result<(), ApiError> {
         self.core.add_voter(voter, timeout).await
     }
 
@@ -263,7 +263,7 @@ impl Controller {
     ///
     /// # Errors
     /// NOT_CONTROLLER if this node is not the leader.
-    pub async fn add_observer(&self, observer: Voter) -> Result<(), Refusal> {
+    pub async fn add_observer(&self, observer: QuorumNode) -> Result<(), ApiError> {
         self.core.add_observer(observer).await
     }
 
@@ -272,7 +272,7 @@ impl Controller {
     /// # Errors
     /// NOT_CONTROLLER if this node is not the leader, INVALID_REQUEST for a voter and for this node,
     /// CONTROLLER_ID_NOT_REGISTERED if there is no such node.
-    pub async fn remove_observer(&self, id: NodeId) -> Result<(), Refusal> {
+    pub async fn remove_observer(&self, id: NodeId) -> Result<(), ApiError> {
         self.core.remove_observer(id).await
     }
 
@@ -281,7 +281,7 @@ impl Controller {
     /// # Errors
     /// NOT_CONTROLLER if this node is not the leader, VOTER_NOT_FOUND if there is no voter with this id and directory,
     /// INVALID_REQUEST if it is the last voter.
-    pub async fn remove_voter(&self, id: NodeId, directory_id: Uuid) -> Result<(), Refusal> {
+    pub async fn remove_voter(&self, id: NodeId, directory_id: Uuid) -> Result<(), ApiError> {
         self.core.remove_voter(id, directory_id).await
     }
 }

@@ -30,36 +30,44 @@ use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteRe
 use strandline_protocol::{ErrorCode, Str};
 
 use super::election::{self, Candidacy};
-use super::types::{Types, Vote, Voter};
+use super::types::{QuorumNode, RaftTypeConfig, Vote};
 use super::wire;
 
 /// The pause before an unreachable controller is tried again: the first one and the longest one.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(100));
 
 /// A pending response, or the reason why there is none.
-pub(crate) type Asking<'a, R> = Pin<Box<dyn Future<Output = Result<R, String>> + Send + 'a>>;
+pub(crate) type ResponseFuture<'a, R> = Pin<Box<dyn Future<Output = Result<R, String>> + Send + 'a>>;
 
 /// Sends requests to other controllers. A call is dropped if its response is no longer needed.
 pub trait QuorumNetwork: Send + Sync + fmt::Debug + 'static {
     /// Requests a vote.
-    fn vote<'a>(&'a self, to: &'a Voter, request: QuorumVoteRequest) -> Asking<'a, QuorumVoteResponse>;
+    fn vote<'a>(&'a self, to: &'a QuorumNode, request: QuorumVoteRequest) -> ResponseFuture<'a, QuorumVoteResponse>;
     /// Sends entries.
-    fn append<'a>(&'a self, to: &'a Voter, request: QuorumAppendRequest) -> Asking<'a, QuorumAppendResponse>;
+    fn append<'a>(
+        &'a self,
+        to: &'a QuorumNode,
+        request: QuorumAppendRequest,
+    ) -> ResponseFuture<'a, QuorumAppendResponse>;
     /// Sends a chunk of a snapshot.
-    fn snapshot<'a>(&'a self, to: &'a Voter, request: QuorumSnapshotRequest) -> Asking<'a, QuorumSnapshotResponse>;
+    fn snapshot<'a>(
+        &'a self,
+        to: &'a QuorumNode,
+        request: QuorumSnapshotRequest,
+    ) -> ResponseFuture<'a, QuorumSnapshotResponse>;
     /// Introduces this node, and asks for the leader.
-    fn hello<'a>(&'a self, to: &'a Voter, request: QuorumHelloRequest) -> Asking<'a, QuorumHelloResponse>;
+    fn hello<'a>(&'a self, to: &'a QuorumNode, request: QuorumHelloRequest) -> ResponseFuture<'a, QuorumHelloResponse>;
 }
 
 /// The other controllers.
 #[derive(Debug)]
-pub(super) struct Peers {
-    pub(super) us: Voter,
+pub(super) struct QuorumPeers {
+    pub(super) us: QuorumNode,
     cluster_id: Option<String>,
     network: Arc<dyn QuorumNetwork>,
     clock: SharedClock,
     addresses: RwLock<HashMap<NodeId, (String, u16)>>,
-    answered: RwLock<HashMap<NodeId, Answered>>,
+    answered: RwLock<HashMap<NodeId, FollowerContact>>,
     /// The controllers that could not be reached by the last request.
     lost: Mutex<HashSet<NodeId>>,
     /// The controllers that this node has asked since it last heard from a leader, each with the time of its oldest request
@@ -75,23 +83,23 @@ pub(super) struct Peers {
 
 /// When a follower last accepted entries from this node, and when it last had all of them; -1 for never.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Answered {
+pub(super) struct FollowerContact {
     pub(super) at: Timestamp,
     pub(super) caught_up: Timestamp,
     /// The time of the last response on the monotonic clock.
     since: Duration,
 }
 
-impl Peers {
+impl QuorumPeers {
     pub(super) fn new(
-        us: Voter,
+        us: QuorumNode,
         cluster_id: Option<String>,
         network: Arc<dyn QuorumNetwork>,
         clock: SharedClock,
-        known: &[Voter],
-    ) -> Peers {
+        known: &[QuorumNode],
+    ) -> QuorumPeers {
         let addresses = known.iter().map(|voter| (voter.id, (voter.host.clone(), voter.port))).collect();
-        Peers {
+        QuorumPeers {
             us,
             cluster_id,
             network,
@@ -135,7 +143,7 @@ impl Peers {
     /// Requests a vote or a pre-vote, once. Returns the response, and whether the voter has a leader.
     pub(super) async fn request_vote(
         &self,
-        to: &Voter,
+        to: &QuorumNode,
         request: &VoteRequest<NodeId>,
     ) -> Option<(VoteResponse<NodeId>, bool)> {
         let to = self.located(to);
@@ -155,8 +163,12 @@ impl Peers {
     }
 
     /// Returns when a controller last responded to this node as its leader.
-    pub(super) fn answered(&self, id: NodeId) -> Answered {
-        self.answered.read().get(&id).copied().unwrap_or(Answered { at: -1, caught_up: -1, since: Duration::ZERO })
+    pub(super) fn answered(&self, id: NodeId) -> FollowerContact {
+        self.answered.read().get(&id).copied().unwrap_or(FollowerContact {
+            at: -1,
+            caught_up: -1,
+            since: Duration::ZERO,
+        })
     }
 
     /// Returns whether a controller responded within this time.
@@ -193,7 +205,7 @@ impl Peers {
         self.note_response(id);
         let (at, since) = (self.clock.now(), self.clock.monotonic());
         let mut answered = self.answered.write();
-        let known = answered.entry(id).or_insert(Answered { at, caught_up: -1, since });
+        let known = answered.entry(id).or_insert(FollowerContact { at, caught_up: -1, since });
         (known.at, known.since) = (at, since);
         if with_all {
             known.caught_up = at;
@@ -201,15 +213,15 @@ impl Peers {
     }
 
     /// Returns the voter with its current address.
-    pub(super) fn located(&self, voter: &Voter) -> Voter {
+    pub(super) fn located(&self, voter: &QuorumNode) -> QuorumNode {
         match self.addresses.read().get(&voter.id) {
-            Some((host, port)) => Voter { host: host.clone(), port: *port, ..voter.clone() },
+            Some((host, port)) => QuorumNode { host: host.clone(), port: *port, ..voter.clone() },
             None => voter.clone(),
         }
     }
 
     /// Sends a request to a controller, and logs when it becomes unreachable and when it responds again.
-    async fn ask<R>(&self, to: &Voter, asking: Asking<'_, R>) -> Result<R, Unreachable> {
+    async fn ask<R>(&self, to: &QuorumNode, asking: ResponseFuture<'_, R>) -> Result<R, Unreachable> {
         self.note_request(to.id);
         match asking.await {
             Ok(answer) => {
@@ -228,7 +240,7 @@ impl Peers {
     }
 
     /// Shows a follower that its leader is alive, and records its response. Waits for no disk.
-    pub(super) async fn send_keepalive(&self, to: &Voter, vote: Vote) {
+    pub(super) async fn send_keepalive(&self, to: &QuorumNode, vote: Vote) {
         let to = self.located(to);
         let message = wire::encode_append(self.way(&to), &wire::sign_of_life(vote));
         let response = self.network.append(&to, message).await;
@@ -239,14 +251,19 @@ impl Peers {
     }
 
     /// Introduces this node, and says whether it wants to receive the log and to have a vote.
-    pub(super) async fn hello(&self, to: &Voter, joins: bool, wants_vote: bool) -> Result<QuorumHelloResponse, String> {
+    pub(super) async fn hello(
+        &self,
+        to: &QuorumNode,
+        joins: bool,
+        wants_vote: bool,
+    ) -> Result<QuorumHelloResponse, String> {
         let cluster_id = Str::from(self.cluster_id.as_deref().unwrap_or_default());
         let request = QuorumHelloRequest { way: self.way(to), cluster_id, joins, wants_vote };
         self.note_request(to.id);
         self.network.hello(to, request).await.inspect(|_| self.note_response(to.id))
     }
 
-    fn way(&self, target: &Voter) -> QuorumWay {
+    fn way(&self, target: &QuorumNode) -> QuorumWay {
         QuorumWay {
             sender_id: self.us.id,
             sender_directory_id: self.us.directory_id,
@@ -260,24 +277,24 @@ impl Peers {
 
 /// Creates openraft's connections to the other controllers.
 #[derive(Debug, Clone)]
-pub(super) struct Ways(pub(super) Arc<Peers>);
+pub(super) struct PeerConnectionFactory(pub(super) Arc<QuorumPeers>);
 
-impl RaftNetworkFactory<Types> for Ways {
-    type Network = Way;
+impl RaftNetworkFactory<RaftTypeConfig> for PeerConnectionFactory {
+    type Network = PeerConnection;
 
-    async fn new_client(&mut self, target: NodeId, node: &Voter) -> Way {
-        Way { peers: self.0.clone(), target: Voter { id: target, ..node.clone() } }
+    async fn new_client(&mut self, target: NodeId, node: &QuorumNode) -> PeerConnection {
+        PeerConnection { peers: self.0.clone(), target: QuorumNode { id: target, ..node.clone() } }
     }
 }
 
 /// The connection to one controller.
 #[derive(Debug)]
-pub(super) struct Way {
-    peers: Arc<Peers>,
-    target: Voter,
+pub(super) struct PeerConnection {
+    peers: Arc<QuorumPeers>,
+    target: QuorumNode,
 }
 
-type RpcResult<R, E = openraft::error::Infallible> = Result<R, RPCError<NodeId, Voter, RaftError<NodeId, E>>>;
+type RpcResult<R, E = openraft::error::Infallible> = Result<R, RPCError<NodeId, QuorumNode, RaftError<NodeId, E>>>;
 
 fn unreachable(problem: impl fmt::Display) -> Unreachable {
     Unreachable::new(&AnyError::error(problem.to_string()))
@@ -292,10 +309,10 @@ fn waits() -> impl Iterator<Item = Duration> {
     std::iter::successors(Some(BACKOFF.0), |wait| Some((*wait * 2).min(BACKOFF.1)))
 }
 
-impl RaftNetwork<Types> for Way {
+impl RaftNetwork<RaftTypeConfig> for PeerConnection {
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<Types>,
+        request: AppendEntriesRequest<RaftTypeConfig>,
         _: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<NodeId>> {
         self.peers.check_leads()?;
@@ -313,7 +330,7 @@ impl RaftNetwork<Types> for Way {
 
     async fn install_snapshot(
         &mut self,
-        request: InstallSnapshotRequest<Types>,
+        request: InstallSnapshotRequest<RaftTypeConfig>,
         _: RPCOption,
     ) -> RpcResult<InstallSnapshotResponse<NodeId>, InstallSnapshotError> {
         self.peers.check_leads()?;

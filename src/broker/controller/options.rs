@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 use strandline_common::clock::SharedClock;
-use strandline_config::{Values, broker as key};
+use strandline_config::{ConfigValues, broker as key};
 use strandline_connection::Connector;
 
 use super::error::ControllerError;
 use super::network::QuorumNetwork;
-use super::types::Voter;
+use super::types::QuorumNode;
 
 /// How many entries that a snapshot replaces are kept for nodes that are only a little behind.
 pub(super) const KEPT_FOR_OTHERS: u64 = 1_000;
@@ -49,7 +49,7 @@ impl QuorumTiming {
     /// may be silent, and `controller.quorum.election.timeout.ms` the time after that in which each voter starts an
     /// election. Kafka's defaults are made for followers that poll, so they are not used for properties that are not
     /// set.
-    pub fn of(values: &Values) -> QuorumTiming {
+    pub fn of(values: &ConfigValues) -> QuorumTiming {
         let mut timing = QuorumTiming::default();
         let millis = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(0)).max(SHORTEST);
         if values.is_set(key::CONTROLLER_QUORUM_ELECTION_TIMEOUT_MS) {
@@ -107,12 +107,12 @@ impl Default for QuorumTiming {
 pub struct ControllerOptions {
     /// This node, with the host and port of its controller listener. A quorum of one node uses neither. The host is empty
     /// for a listener on all addresses.
-    pub node: Voter,
+    pub node: QuorumNode,
     /// The id of its cluster; `None`: that of the cluster that it finds.
     pub cluster_id: Option<String>,
     /// The first voters of a new cluster. A formatted log dir takes precedence. A node that is not in the list is an
     /// observer.
-    pub voters: Vec<Voter>,
+    pub voters: Vec<QuorumNode>,
     /// `controller.quorum.bootstrap.servers`: nodes that can be asked for the leader.
     pub bootstrap_servers: Vec<(String, u16)>,
     /// Whether it joins the voters if it is not one of the first (`controller.quorum.auto.join.enable`).
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn timeouts_come_from_the_properties_or_have_short_defaults() {
-        let timing = |given: &[(&str, &str)]| QuorumTiming::of(&Values::broker(given.iter().copied()).unwrap().0);
+        let timing = |given: &[(&str, &str)]| QuorumTiming::of(&ConfigValues::broker(given.iter().copied()).unwrap().0);
         assert_eq!(timing(&[]), QuorumTiming::default());
         let (fetch, election) = ("controller.quorum.fetch.timeout.ms", "controller.quorum.election.timeout.ms");
         let slow = timing(&[(fetch, "2000"), (election, "1000")]);

@@ -8,20 +8,20 @@ thread_local! {
 }
 
 /// A read of this thread, until it is dropped.
-pub(super) struct Reading(());
+pub(super) struct ImageReadGuard(());
 
-impl Reading {
+impl ImageReadGuard {
     /// Begins a read. Panics inside another read.
-    pub(super) fn begin() -> Reading {
+    pub(super) fn begin() -> ImageReadGuard {
         assert!(
             !READS.replace(true),
             "the image was read during another read of this thread, which deadlocks if a write is waiting"
         );
-        Reading(())
+        ImageReadGuard(())
     }
 }
 
-impl Drop for Reading {
+impl Drop for ImageReadGuard {
     fn drop(&mut self) {
         READS.set(false);
     }
@@ -33,14 +33,14 @@ mod tests {
 
     #[test]
     fn consecutive_reads_are_allowed() {
-        drop(Reading::begin());
-        drop(Reading::begin());
+        drop(ImageReadGuard::begin());
+        drop(ImageReadGuard::begin());
     }
 
     #[test]
     #[should_panic(expected = "during another read")]
     fn a_nested_read_panics() {
-        let _outer = Reading::begin();
-        let _inner = Reading::begin();
+        let _outer = ImageReadGuard::begin();
+        let _inner = ImageReadGuard::begin();
     }
 }

@@ -15,18 +15,18 @@ use strandline_common::blocking::in_place;
 use strandline_common::ids::NodeId;
 
 use super::error::ControllerError;
-use super::network::{Peers, Ways};
+use super::network::{PeerConnectionFactory, QuorumPeers};
 use super::state_machine::{AppliedState, StateMachine};
-use super::storage::{LogStore, Store};
+use super::storage::{LogStore, SharedMetadataLog};
 use super::types::Raft;
-use super::{Core, quorum_stopped_error};
+use super::{ControllerCore, quorum_stopped_error};
 
 /// Starts openraft with the existing state.
 pub(super) async fn start_raft(
     node: NodeId,
     config: &Arc<Config>,
-    peers: &Arc<Peers>,
-    store: &Arc<Store>,
+    peers: &Arc<QuorumPeers>,
+    store: &Arc<SharedMetadataLog>,
     state: &Arc<AppliedState>,
 ) -> Result<Raft, ControllerError> {
     if store.durable {
@@ -34,11 +34,12 @@ pub(super) async fn start_raft(
         synced.inspect_err(|error| drop(store.failed(error)))?;
     }
     let machine = StateMachine { state: state.clone(), store: store.clone() };
-    let raft = Raft::new(node, config.clone(), Ways(peers.clone()), LogStore(store.clone()), machine).await;
+    let raft =
+        Raft::new(node, config.clone(), PeerConnectionFactory(peers.clone()), LogStore(store.clone()), machine).await;
     raft.map_err(|error| quorum_stopped_error(store, &error))
 }
 
-impl Core {
+impl ControllerCore {
     /// Restarts openraft after a storage failure. The caller must hold `proposal_lock`, so that only one task does this.
     pub(super) async fn restart_raft(&self) -> Result<(), ControllerError> {
         if self.store.failure.lock().is_none() || self.tasks.has_begun() {
@@ -47,7 +48,7 @@ impl Core {
         // If a task panicked, this was already logged.
         let _ = self.raft().shutdown().await;
         *self.store.failure.lock() = None;
-        in_place(|| self.store.journal.lock().mend(self.store.clock.now())).inspect_err(|error| {
+        in_place(|| self.store.journal.lock().repair(self.store.clock.now())).inspect_err(|error| {
             self.store.failed(error);
         })?;
         let raft = start_raft(self.node.id, &self.config, &self.peers, &self.store, &self.state).await?;

@@ -18,26 +18,27 @@ const LOOKS: u32 = 16;
 
 /// The sessions of all brokers that are not fenced.
 #[derive(Debug, Default)]
-pub struct Sessions {
-    alive: BTreeMap<NodeId, Session>,
+pub struct BrokerSessions {
+    alive: BTreeMap<NodeId, BrokerSession>,
     /// The brokers whose connection broke after their last heartbeat.
     broken: BTreeSet<NodeId>,
     timeout: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Session {
+struct BrokerSession {
     /// The time of the last heartbeat.
     last_heartbeat: Duration,
     /// When the session expires.
     ends: Duration,
 }
 
-impl Sessions {
+impl BrokerSessions {
     /// Starts as the active controller at `now`. These brokers are not fenced, and each gets a session of `timeout`.
     pub fn begin(&mut self, brokers: impl IntoIterator<Item = NodeId>, timeout: Duration, now: Duration) {
         self.timeout = timeout;
-        self.alive = brokers.into_iter().map(|id| (id, Session { last_heartbeat: now, ends: now + timeout })).collect();
+        self.alive =
+            brokers.into_iter().map(|id| (id, BrokerSession { last_heartbeat: now, ends: now + timeout })).collect();
         self.broken.clear();
     }
 
@@ -60,7 +61,7 @@ impl Sessions {
 
     /// Records a heartbeat.
     pub fn renew(&mut self, id: NodeId, now: Duration) {
-        self.alive.insert(id, Session { last_heartbeat: now, ends: now + self.timeout });
+        self.alive.insert(id, BrokerSession { last_heartbeat: now, ends: now + self.timeout });
         self.broken.remove(&id);
     }
 
@@ -117,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_session_expires_without_heartbeats() {
-        let mut sessions = Sessions::default();
+        let mut sessions = BrokerSessions::default();
         sessions.begin([1, 2], 9 * SECOND, 100 * SECOND);
         assert!(sessions.is_alive(1, 108 * SECOND) && !sessions.is_alive(3, 108 * SECOND));
         sessions.renew(2, 105 * SECOND);
@@ -131,7 +132,7 @@ mod tests {
 
     #[test]
     fn the_previous_controller_has_a_session_from_its_last_message() {
-        let mut sessions = Sessions::default();
+        let mut sessions = BrokerSessions::default();
         sessions.begin([1, 2], 10 * SECOND, 100 * SECOND);
         sessions.silent_for(1, SECOND);
         sessions.silent_for(3, SECOND);
@@ -143,7 +144,7 @@ mod tests {
 
     #[test]
     fn no_session_runs_while_the_controller_is_paused() {
-        let mut sessions = Sessions::default();
+        let mut sessions = BrokerSessions::default();
         sessions.begin([1, 2], 9 * SECOND, 100 * SECOND);
         sessions.renew(2, 104 * SECOND);
         sessions.stood_still(20 * SECOND, 125 * SECOND);
@@ -154,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_paused_controller_extends_sessions_without_renewing_them() {
-        let mut sessions = Sessions::default();
+        let mut sessions = BrokerSessions::default();
         sessions.begin([1], 9 * SECOND, 100 * SECOND);
         sessions.stood_still(5 * SECOND, 106 * SECOND);
         assert!(sessions.is_silent_since(1, 101 * SECOND) && sessions.is_alive(1, 113 * SECOND));
@@ -162,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_heartbeat_after_a_pause_is_not_dated_in_the_future() {
-        let mut sessions = Sessions::default();
+        let mut sessions = BrokerSessions::default();
         sessions.begin([1], 9 * SECOND, 100 * SECOND);
         sessions.renew(1, 120 * SECOND);
         sessions.stood_still(20 * SECOND, 121 * SECOND);
@@ -171,7 +172,7 @@ mod tests {
 
     #[test]
     fn sessions_are_checked_every_second_and_when_one_expires() {
-        let mut sessions = Sessions::default();
+        let mut sessions = BrokerSessions::default();
         assert_eq!(sessions.next_look(SECOND), None);
         sessions.begin([1], 16 * SECOND, 100 * SECOND);
         assert_eq!(sessions.next_look(100 * SECOND), Some(101 * SECOND));
@@ -181,7 +182,7 @@ mod tests {
 
     #[test]
     fn a_broker_is_silent_until_its_next_heartbeat_or_its_fencing() {
-        let mut sessions = Sessions::default();
+        let mut sessions = BrokerSessions::default();
         sessions.begin([1], 9 * SECOND, SECOND);
         assert!(sessions.is_silent_since(1, SECOND) && !sessions.is_silent_since(2, SECOND));
         sessions.renew(1, 2 * SECOND);
@@ -192,7 +193,7 @@ mod tests {
 
     #[test]
     fn a_broker_whose_port_is_closed_has_no_session() {
-        let mut sessions = Sessions::default();
+        let mut sessions = BrokerSessions::default();
         sessions.begin([1], 9 * SECOND, SECOND);
         sessions.end(1);
         assert!(!sessions.is_alive(1, SECOND));
@@ -202,7 +203,7 @@ mod tests {
 
     #[test]
     fn a_broker_with_a_broken_connection_is_alive_and_may_restart() {
-        let mut sessions = Sessions::default();
+        let mut sessions = BrokerSessions::default();
         sessions.begin([1], 9 * SECOND, SECOND);
         assert!(sessions.holds(1, SECOND));
         sessions.broke(1);

@@ -21,13 +21,13 @@ use std::path::Path;
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_log::fs::{FileSystem, OpenMode, read_file, remove_if_exists, with_suffix};
-use strandline_metadata::{Image, MetadataRecord};
+use strandline_metadata::{MetadataImage, MetadataRecord};
 use strandline_record::{BatchBuilder, BatchOptions, ControlType, batches};
 
 use super::batches::MAX_BATCH;
 use super::control;
 use super::error::ControllerError;
-use super::types::{LogId, Membership, StoredMembership, Voter};
+use super::types::{LogId, Membership, QuorumNode, StoredMembership};
 
 /// The size limit of a snapshot.
 pub(super) const MAX_LEN: usize = 1 << 30;
@@ -60,12 +60,12 @@ pub(super) const FOUNDING: SnapshotId = SnapshotId { offset: 0, epoch: 0 };
 
 /// The content of a snapshot.
 #[derive(Debug)]
-pub(super) struct Content {
-    pub(super) image: Image,
+pub(super) struct SnapshotContent {
+    pub(super) image: MetadataImage,
     /// The last entry and the voters; `None` if the snapshot has no entry index.
     pub(super) position: Option<(LogId, StoredMembership)>,
     /// The voters, if Apache Kafka wrote the snapshot or the log dir was formatted with it.
-    pub(super) founders: Vec<Voter>,
+    pub(super) founders: Vec<QuorumNode>,
 }
 
 /// Returns the bytes of a snapshot.
@@ -76,7 +76,7 @@ pub(super) fn encode(
     membership: &StoredMembership,
     now: Timestamp,
 ) -> Result<Vec<u8>, ControllerError> {
-    let mut out = Writer { id, next: 0, bytes: Vec::new() };
+    let mut out = BatchWriter { id, next: 0, bytes: Vec::new() };
     let mut batch = out.begin(true);
     control::put(&mut batch, ControlType::SnapshotHeader, &control::snapshot_header(last, membership, now)?, now);
     control::put_membership(&mut batch, membership.membership(), now)?;
@@ -102,11 +102,11 @@ pub(super) fn encode(
 /// Returns the bytes of the snapshot of an empty log, with the first voters, and the records that the cluster begins
 /// with besides the usual ones.
 pub(super) fn encode_founders(
-    voters: &[Voter],
+    voters: &[QuorumNode],
     records: &[MetadataRecord],
     now: Timestamp,
 ) -> Result<Vec<u8>, ControllerError> {
-    let mut out = Writer { id: FOUNDING, next: 0, bytes: Vec::new() };
+    let mut out = BatchWriter { id: FOUNDING, next: 0, bytes: Vec::new() };
     let mut batch = out.begin(true);
     control::put(&mut batch, ControlType::SnapshotHeader, &control::founding_header(now)?, now);
     control::put_founders(&mut batch, voters, now)?;
@@ -126,13 +126,13 @@ pub(super) fn encode_founders(
 }
 
 /// Writes consecutive batches.
-struct Writer {
+struct BatchWriter {
     id: SnapshotId,
     next: Offset,
     bytes: Vec<u8>,
 }
 
-impl Writer {
+impl BatchWriter {
     fn begin(&self, control: bool) -> BatchBuilder {
         let (base_offset, leader_epoch) = (self.next, self.id.epoch);
         BatchBuilder::new(BatchOptions { base_offset, leader_epoch, control, ..BatchOptions::default() })
@@ -148,8 +148,8 @@ impl Writer {
 }
 
 /// Parses a snapshot.
-pub(super) fn decode(bytes: &[u8]) -> Result<Content, ControllerError> {
-    let mut image = Image::default();
+pub(super) fn decode(bytes: &[u8]) -> Result<SnapshotContent, ControllerError> {
+    let mut image = MetadataImage::default();
     let (mut header, mut voters): (_, Option<Membership>) = (None, None);
     let mut founders = Vec::new();
     let mut at = 0;
@@ -180,11 +180,11 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Content, ControllerError> {
         (Some((last, of)), Some(voters)) => Some((last, StoredMembership::new(of, voters))),
         _ => None,
     };
-    Ok(Content { image, position, founders })
+    Ok(SnapshotContent { image, position, founders })
 }
 
 /// Applies one record to the image.
-pub(super) fn apply(image: &mut Image, value: &[u8], offset: Offset) -> Result<(), ControllerError> {
+pub(super) fn apply(image: &mut MetadataImage, value: &[u8], offset: Offset) -> Result<(), ControllerError> {
     let record = MetadataRecord::decode(Bytes::copy_from_slice(value))
         .map_err(|source| ControllerError::Record { offset, source })?;
     image.apply(&record).map_err(|source| ControllerError::Image { offset, source })

@@ -12,20 +12,21 @@ use openraft::storage::RaftStateMachine;
 use openraft::{OptionalSend, RaftSnapshotBuilder, Snapshot, StorageIOError};
 use parking_lot::{Mutex, RwLock};
 use strandline_common::ids::{Offset, Timestamp};
-use strandline_metadata::{Image, MetadataRecord};
+use strandline_metadata::{MetadataImage, MetadataRecord};
 use tokio::sync::{Notify, mpsc, watch};
 
 use super::error::ControllerError;
-use super::journal::{Journal, Restored, Saved};
+use super::journal::{LatestSnapshot, MetadataLog, RestoredState};
 use super::snapshot::{self, SnapshotId};
-use super::storage::Store;
+use super::storage::SharedMetadataLog;
 use super::types::{
-    Content, Entry, LogId, Outcome, SnapshotBytes, SnapshotMeta, StorageFault, StoredMembership, Types, epoch,
+    ApplyOutcome, EntryPayload, LogEntry, LogId, RaftTypeConfig, SnapshotBytes, SnapshotMeta, StorageFault,
+    StoredMembership, epoch,
 };
 
 /// A message to subscribers.
 #[derive(Debug, Clone)]
-pub enum Applied {
+pub enum MetadataUpdate {
     /// These records were applied to the image.
     Records {
         /// The offset of the first record.
@@ -43,9 +44,9 @@ const MAX_DELETED: usize = 100_000;
 /// The applied state.
 #[derive(Debug)]
 pub(super) struct AppliedState {
-    pub(super) image: RwLock<Image>,
-    progress: Mutex<Progress>,
-    subscribers: Mutex<Vec<mpsc::UnboundedSender<Applied>>>,
+    pub(super) image: RwLock<MetadataImage>,
+    progress: Mutex<ApplyProgress>,
+    subscribers: Mutex<Vec<mpsc::UnboundedSender<MetadataUpdate>>>,
     /// The last entry that was applied.
     pub(super) applied: watch::Sender<Option<LogId>>,
     /// Notified when a snapshot is due.
@@ -55,7 +56,7 @@ pub(super) struct AppliedState {
 }
 
 #[derive(Debug, Clone)]
-struct Progress {
+struct ApplyProgress {
     last: Option<LogId>,
     membership: StoredMembership,
     /// The offset after the last entry.
@@ -63,11 +64,11 @@ struct Progress {
 }
 
 impl AppliedState {
-    pub(super) fn new(restored: Restored) -> AppliedState {
-        let Restored { image, last, membership, end, .. } = restored;
+    pub(super) fn new(restored: RestoredState) -> AppliedState {
+        let RestoredState { image, last, membership, end, .. } = restored;
         AppliedState {
             image: RwLock::new(image),
-            progress: Mutex::new(Progress { last, membership, end }),
+            progress: Mutex::new(ApplyProgress { last, membership, end }),
             subscribers: Mutex::default(),
             applied: watch::Sender::new(last),
             snapshot_due: Notify::new(),
@@ -81,16 +82,16 @@ impl AppliedState {
     }
 
     /// Subscribes to everything that is applied from now on.
-    pub(super) fn subscribe(&self) -> mpsc::UnboundedReceiver<Applied> {
+    pub(super) fn subscribe(&self) -> mpsc::UnboundedReceiver<MetadataUpdate> {
         let (sender, receiver) = mpsc::unbounded_channel();
         // Nothing is applied while this lock is held.
         let _image = self.image.read();
-        let _ = sender.send(Applied::Snapshot);
+        let _ = sender.send(MetadataUpdate::Snapshot);
         self.subscribers.lock().push(sender);
         receiver
     }
 
-    fn publish(&self, applied: &Applied) {
+    fn publish(&self, applied: &MetadataUpdate) {
         self.subscribers.lock().retain(|subscriber| subscriber.send(applied.clone()).is_ok());
     }
 
@@ -99,17 +100,17 @@ impl AppliedState {
         self.subscribers.lock().clear();
     }
 
-    fn apply(&self, entry: &Entry) -> Result<Outcome, ControllerError> {
+    fn apply(&self, entry: &LogEntry) -> Result<ApplyOutcome, ControllerError> {
         let batch = super::batches::parse(&entry.batch, -1)?;
         let (offset, end) = (batch.base_offset(), batch.next_offset());
-        let mut outcome = Outcome::Nothing;
+        let mut outcome = ApplyOutcome::Nothing;
         match &entry.content {
-            Content::Blank => {}
-            Content::Membership(membership) => {
+            EntryPayload::Blank => {}
+            EntryPayload::Membership(membership) => {
                 self.progress.lock().membership = StoredMembership::new(Some(entry.log_id), membership.clone());
             }
-            Content::Proposal(_) | Content::Records(_) => {
-                let records = Journal::records_of(entry)?;
+            EntryPayload::Proposal(_) | EntryPayload::Records(_) => {
+                let records = MetadataLog::records_of(entry)?;
                 let mut image = self.image.write();
                 for (offset, record) in (offset..).zip(records.iter()) {
                     image.apply(record).map_err(|source| ControllerError::Image { offset, source })?;
@@ -121,10 +122,10 @@ impl AppliedState {
                     }
                 }
                 if !is_no_op(&records) {
-                    outcome = Outcome::Applied;
+                    outcome = ApplyOutcome::Applied;
                 }
                 if !records.is_empty() {
-                    self.publish(&Applied::Records { offset, records });
+                    self.publish(&MetadataUpdate::Records { offset, records });
                 }
             }
         }
@@ -143,20 +144,20 @@ fn is_no_op(records: &[MetadataRecord]) -> bool {
 #[derive(Debug)]
 pub(super) struct StateMachine {
     pub(super) state: Arc<AppliedState>,
-    pub(super) store: Arc<Store>,
+    pub(super) store: Arc<SharedMetadataLog>,
 }
 
-impl RaftStateMachine<Types> for StateMachine {
-    type SnapshotBuilder = Builder;
+impl RaftStateMachine<RaftTypeConfig> for StateMachine {
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageFault> {
         let progress = self.state.progress.lock();
         Ok((progress.last, progress.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Outcome>, StorageFault>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<ApplyOutcome>, StorageFault>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut outcomes = Vec::new();
@@ -178,11 +179,11 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok(outcomes)
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let now = self.store.clock.now();
         self.store.journal.lock().snapshot_begins(now);
         let (image, progress) = (self.state.image.read(), self.state.progress.lock().clone());
-        Builder { store: self.store.clone(), records: image.records(), progress, now }
+        SnapshotBuilder { store: self.store.clone(), records: image.records(), progress, now }
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotBytes>, StorageFault> {
@@ -198,7 +199,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let meta = meta.clone();
         let read = {
             let (meta, bytes) = (meta.clone(), bytes.clone());
-            move |store: &Store| {
+            move |store: &SharedMetadataLog| {
                 let (id, image, last, membership) = check(&meta, &bytes)?;
                 store.journal.lock().install(id, last, membership.clone(), &bytes, store.clock.now())?;
                 Ok((id, image, last, membership))
@@ -210,8 +211,8 @@ impl RaftStateMachine<Types> for StateMachine {
         {
             let mut shown = self.state.image.write();
             *shown = image;
-            *self.state.progress.lock() = Progress { last: Some(last), membership, end: id.offset };
-            self.state.publish(&Applied::Snapshot);
+            *self.state.progress.lock() = ApplyProgress { last: Some(last), membership, end: id.offset };
+            self.state.publish(&MetadataUpdate::Snapshot);
         }
         self.state.applied.send_replace(Some(last));
         self.store.installed.notify_waiters();
@@ -219,7 +220,7 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageFault> {
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<RaftTypeConfig>>, StorageFault> {
         let found = self.store.work(|store| store.journal.lock().snapshot_bytes()).await;
         let found = found.map_err(|error| StorageIOError::read_snapshot(None, self.store.failed(&error)))?;
         Ok(found.map(|(saved, bytes)| Snapshot {
@@ -229,7 +230,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 }
 
-fn meta_of(saved: &Saved) -> SnapshotMeta {
+fn meta_of(saved: &LatestSnapshot) -> SnapshotMeta {
     SnapshotMeta {
         last_log_id: Some(saved.last),
         last_membership: saved.membership.clone(),
@@ -238,7 +239,10 @@ fn meta_of(saved: &Saved) -> SnapshotMeta {
 }
 
 /// Parses a leader's snapshot, and checks that its content matches the metadata in the request.
-fn check(meta: &SnapshotMeta, bytes: &Bytes) -> Result<(SnapshotId, Image, LogId, StoredMembership), ControllerError> {
+fn check(
+    meta: &SnapshotMeta,
+    bytes: &Bytes,
+) -> Result<(SnapshotId, MetadataImage, LogId, StoredMembership), ControllerError> {
     let refuse = |problem: String| ControllerError::Mismatch { offset: -1, problem };
     let id = SnapshotId::of(&meta.snapshot_id)
         .ok_or_else(|| refuse(format!("'{}' is not the name of a snapshot", meta.snapshot_id)))?;
@@ -255,18 +259,18 @@ fn check(meta: &SnapshotMeta, bytes: &Bytes) -> Result<(SnapshotId, Image, LogId
 
 /// Creates one snapshot.
 #[derive(Debug)]
-pub(super) struct Builder {
-    store: Arc<Store>,
+pub(super) struct SnapshotBuilder {
+    store: Arc<SharedMetadataLog>,
     records: Vec<MetadataRecord>,
-    progress: Progress,
+    progress: ApplyProgress,
     now: Timestamp,
 }
 
-impl RaftSnapshotBuilder<Types> for Builder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageFault> {
-        let Progress { last, membership, end } = self.progress.clone();
+impl RaftSnapshotBuilder<RaftTypeConfig> for SnapshotBuilder {
+    async fn build_snapshot(&mut self) -> Result<Snapshot<RaftTypeConfig>, StorageFault> {
+        let ApplyProgress { last, membership, end } = self.progress.clone();
         let (records, now) = (std::mem::take(&mut self.records), self.now);
-        let build = move |store: &Store| {
+        let build = move |store: &SharedMetadataLog| {
             // openraft only requests a snapshot after an entry was applied.
             let last = last.unwrap_or_default();
             let id = SnapshotId { offset: end, epoch: epoch(last.leader_id.term) };

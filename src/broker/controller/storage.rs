@@ -1,4 +1,4 @@
-//! openraft's log storage on top of the [`Journal`]: appends, reads, truncates and purges entries, and saves the vote.
+//! openraft's log storage on top of the [`MetadataLog`]: appends, reads, truncates and purges entries, and saves the vote.
 //!
 //! Disk operations run on a blocking thread, and the journal is not locked during a sync. On a single-threaded runtime,
 //! as in simulations and tests, everything runs in place, so that the same seed gives the same run.
@@ -18,8 +18,8 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
 
 use super::error::ControllerError;
-use super::journal::Journal;
-use super::types::{Entry, LogId, StorageFault, Types, Vote, Voter};
+use super::journal::MetadataLog;
+use super::types::{LogEntry, LogId, QuorumNode, RaftTypeConfig, StorageFault, Vote};
 use super::vote;
 
 /// How many bytes of entries are sent at once.
@@ -27,8 +27,8 @@ const SENT_AT_ONCE: usize = 1 << 20;
 
 /// The journal, shared by openraft's log storage and state machine.
 #[derive(Debug)]
-pub(super) struct Store {
-    pub(super) journal: Mutex<Journal>,
+pub(super) struct SharedMetadataLog {
+    pub(super) journal: Mutex<MetadataLog>,
     pub(super) fs: SharedFs,
     /// The log's folder.
     pub(super) dir: PathBuf,
@@ -41,7 +41,7 @@ pub(super) struct Store {
     /// Why the storage failed, if it did.
     pub(super) failure: Mutex<Option<String>>,
     /// The first voters, with their directory ids.
-    pub(super) voters: Vec<Voter>,
+    pub(super) voters: Vec<QuorumNode>,
     /// The number of the disk operation that openraft waits for, or 0.
     pub(super) awaited: AtomicU64,
     /// How long each sync of such an operation takes.
@@ -50,27 +50,27 @@ pub(super) struct Store {
 }
 
 /// openraft waits for a disk operation until this is dropped.
-struct Awaited<'a>(&'a Store);
+struct DiskWaitGuard<'a>(&'a SharedMetadataLog);
 
-impl Awaited<'_> {
-    fn begin(store: &Store) -> Awaited<'_> {
+impl DiskWaitGuard<'_> {
+    fn begin(store: &SharedMetadataLog) -> DiskWaitGuard<'_> {
         static LAST: AtomicU64 = AtomicU64::new(0);
         store.awaited.store(LAST.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
-        Awaited(store)
+        DiskWaitGuard(store)
     }
 }
 
-impl Drop for Awaited<'_> {
+impl Drop for DiskWaitGuard<'_> {
     fn drop(&mut self) {
         self.0.awaited.store(0, Ordering::Relaxed);
     }
 }
 
-impl Store {
+impl SharedMetadataLog {
     /// Runs a disk operation on a thread that may block.
     pub(super) async fn work<T: Send + 'static>(
         self: &Arc<Self>,
-        job: impl FnOnce(&Store) -> Result<T, ControllerError> + Send + 'static,
+        job: impl FnOnce(&SharedMetadataLog) -> Result<T, ControllerError> + Send + 'static,
     ) -> Result<T, ControllerError> {
         let in_place = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
         if !self.durable || in_place {
@@ -85,9 +85,9 @@ impl Store {
     async fn work_awaited(
         self: &Arc<Self>,
         #[cfg_attr(not(test), expect(unused_variables))] syncs: u32,
-        job: impl FnOnce(&Store) -> Result<(), ControllerError> + Send + 'static,
+        job: impl FnOnce(&SharedMetadataLog) -> Result<(), ControllerError> + Send + 'static,
     ) -> Result<(), ControllerError> {
-        let _awaited = Awaited::begin(self);
+        let _awaited = DiskWaitGuard::begin(self);
         #[cfg(test)]
         {
             let delay = *self.delay.lock() * syncs;
@@ -101,7 +101,7 @@ impl Store {
     /// Runs a disk operation, and waits until all tasks have ended.
     pub(super) async fn work_at_last<T: Send + 'static>(
         self: &Arc<Self>,
-        job: impl FnOnce(&Store) -> Result<T, ControllerError> + Send + 'static,
+        job: impl FnOnce(&SharedMetadataLog) -> Result<T, ControllerError> + Send + 'static,
     ) -> Result<T, ControllerError> {
         let done = self.work(job).await;
         self.tasks.finish().await;
@@ -119,21 +119,21 @@ impl Store {
 
 /// openraft's handle for the log.
 #[derive(Debug, Clone)]
-pub(super) struct LogStore(pub(super) Arc<Store>);
+pub(super) struct LogStore(pub(super) Arc<SharedMetadataLog>);
 
 impl LogStore {
     fn unread(&self, error: ControllerError) -> StorageFault {
         StorageIOError::read_logs(self.0.failed(&error)).into()
     }
 
-    fn entries(&self, range: Range<u64>, bytes: usize) -> Result<Vec<Entry>, ControllerError> {
+    fn entries(&self, range: Range<u64>, bytes: usize) -> Result<Vec<LogEntry>, ControllerError> {
         self.0.journal.lock().entries(range, bytes)
     }
 
     /// Waits for the round that stores the log, if the data dir is in an object store.
     async fn until_stored(&self) -> Result<(), StorageFault> {
         let Some(remote) = self.0.fs.remote() else { return Ok(()) };
-        let _awaited = Awaited::begin(&self.0);
+        let _awaited = DiskWaitGuard::begin(&self.0);
         let error = match self.0.tasks.unless_begun(remote.stored()).await {
             Some(Ok(())) => return Ok(()),
             Some(Err(error)) => self.0.failed(&ControllerError::Ended(error.to_string())),
@@ -144,18 +144,18 @@ impl LogStore {
 
     async fn change(
         &self,
-        change: impl FnOnce(&Store) -> Result<(), ControllerError> + Send + 'static,
+        change: impl FnOnce(&SharedMetadataLog) -> Result<(), ControllerError> + Send + 'static,
     ) -> Result<(), StorageFault> {
         let done = self.0.work_awaited(1, change).await;
         done.map_err(|error| StorageIOError::write_logs(self.0.failed(&error)).into())
     }
 }
 
-impl RaftLogReader<Types> for LogStore {
+impl RaftLogReader<RaftTypeConfig> for LogStore {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + std::fmt::Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> Result<Vec<Entry>, StorageFault> {
+    ) -> Result<Vec<LogEntry>, StorageFault> {
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
             Bound::Excluded(start) => start + 1,
@@ -169,15 +169,15 @@ impl RaftLogReader<Types> for LogStore {
         self.entries(start..end, usize::MAX).map_err(|error| self.unread(error))
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageFault> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, StorageFault> {
         self.entries(start..end, SENT_AT_ONCE).map_err(|error| self.unread(error))
     }
 }
 
-impl RaftLogStorage<Types> for LogStore {
+impl RaftLogStorage<RaftTypeConfig> for LogStore {
     type LogReader = LogStore;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageFault> {
+    async fn get_log_state(&mut self) -> Result<LogState<RaftTypeConfig>, StorageFault> {
         let journal = self.0.journal.lock();
         Ok(LogState { last_purged_log_id: journal.purged(), last_log_id: journal.last() })
     }
@@ -188,7 +188,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageFault> {
         let vote = *vote;
-        let write = move |store: &Store| {
+        let write = move |store: &SharedMetadataLog| {
             let directory = vote::directory_of(&vote, store.voters.iter());
             let durability = if store.durable { Durability::Synced } else { Durability::Lazy };
             vote::write(store.fs.as_ref(), &store.dir, &vote, directory, durability)
@@ -202,12 +202,12 @@ impl RaftLogStorage<Types> for LogStore {
         vote.map_err(|error| StorageIOError::read_vote(self.0.failed(&error)).into())
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageFault>
+    async fn append<I>(&mut self, entries: I, callback: LogFlushed<RaftTypeConfig>) -> Result<(), StorageFault>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<Entry> = entries.into_iter().collect();
+        let entries: Vec<LogEntry> = entries.into_iter().collect();
         loop {
             let installed = self.0.installed.notified();
             if !self.0.journal.lock().awaits_snapshot() {
@@ -223,7 +223,7 @@ impl RaftLogStorage<Types> for LogStore {
                 () = self.0.tasks.begun() => {}
             }
         }
-        let append = move |store: &Store| {
+        let append = move |store: &SharedMetadataLog| {
             let now = store.clock.now();
             let job = {
                 let mut journal = store.journal.lock();

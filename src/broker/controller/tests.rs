@@ -22,7 +22,7 @@ use strandline_common::clock::{ManualClock, SystemClock};
 use strandline_common::ids::Uuid;
 use strandline_common::transport::Tcp;
 use strandline_connection::Connector;
-use strandline_log::Handles;
+use strandline_log::FileCache;
 use strandline_log::fs::FileSystem;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_metadata::plan;
@@ -32,9 +32,9 @@ use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHell
 use strandline_protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, QuorumSnapshotResponse};
 use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse};
 use strandline_protocol::{Message, Request, Str};
-use strandline_security::Security;
+use strandline_security::ClientSecurity;
 
-use super::network::{Asking, QuorumNetwork};
+use super::network::{QuorumNetwork, ResponseFuture};
 use super::options::KEPT_FOR_OTHERS;
 use super::*;
 
@@ -66,7 +66,7 @@ impl Net {
     async fn carry<R: Request, F: Future<Output = R::Response>>(
         &self,
         from: NodeId,
-        to: &Voter,
+        to: &QuorumNode,
         request: R,
         ask: impl FnOnce(Arc<Controller>, R) -> F,
     ) -> Result<R::Response, String> {
@@ -94,29 +94,37 @@ impl Net {
 }
 
 impl QuorumNetwork for Net {
-    fn vote<'a>(&'a self, to: &'a Voter, request: QuorumVoteRequest) -> Asking<'a, QuorumVoteResponse> {
+    fn vote<'a>(&'a self, to: &'a QuorumNode, request: QuorumVoteRequest) -> ResponseFuture<'a, QuorumVoteResponse> {
         let from = request.way.sender_id;
         Box::pin(self.carry(from, to, request, async |node, request| node.handle_vote(request).await))
     }
 
-    fn append<'a>(&'a self, to: &'a Voter, request: QuorumAppendRequest) -> Asking<'a, QuorumAppendResponse> {
+    fn append<'a>(
+        &'a self,
+        to: &'a QuorumNode,
+        request: QuorumAppendRequest,
+    ) -> ResponseFuture<'a, QuorumAppendResponse> {
         let from = request.way.sender_id;
         Box::pin(self.carry(from, to, request, async |node, request| node.handle_append(request).await))
     }
 
-    fn snapshot<'a>(&'a self, to: &'a Voter, request: QuorumSnapshotRequest) -> Asking<'a, QuorumSnapshotResponse> {
+    fn snapshot<'a>(
+        &'a self,
+        to: &'a QuorumNode,
+        request: QuorumSnapshotRequest,
+    ) -> ResponseFuture<'a, QuorumSnapshotResponse> {
         let from = request.way.sender_id;
         Box::pin(self.carry(from, to, request, async |node, request| node.handle_snapshot(request).await))
     }
 
-    fn hello<'a>(&'a self, to: &'a Voter, request: QuorumHelloRequest) -> Asking<'a, QuorumHelloResponse> {
+    fn hello<'a>(&'a self, to: &'a QuorumNode, request: QuorumHelloRequest) -> ResponseFuture<'a, QuorumHelloResponse> {
         let from = request.way.sender_id;
         Box::pin(self.carry(from, to, request, async |node, request| node.handle_hello(request).await))
     }
 }
 
-fn voter(id: NodeId) -> Voter {
-    Voter { id, directory_id: Uuid([id as u8; 16]), host: format!("host-{id}"), port: 9093 }
+fn voter(id: NodeId) -> QuorumNode {
+    QuorumNode { id, directory_id: Uuid([id as u8; 16]), host: format!("host-{id}"), port: 9093 }
 }
 
 /// Starts a controller in a quorum with these first voters.
@@ -131,7 +139,7 @@ async fn start(
 }
 
 /// Returns the options of a controller that knows no other node yet.
-fn options(net: &Arc<Net>, node: Voter) -> ControllerOptions {
+fn options(net: &Arc<Net>, node: QuorumNode) -> ControllerOptions {
     let runtime = tokio::runtime::Handle::current();
     ControllerOptions {
         node,
@@ -144,7 +152,7 @@ fn options(net: &Arc<Net>, node: Voter) -> ControllerOptions {
             clock: SystemClock::shared(),
             runtime,
             tokens: None,
-            security: Security::default(),
+            security: ClientSecurity::default(),
         },
         network: Some(net.clone()),
         clock: ManualClock::new(NOW),
@@ -160,7 +168,7 @@ async fn start_with(
     net: &Arc<Net>,
     options: ControllerOptions,
 ) -> Result<Arc<Controller>, ControllerError> {
-    let dir = LogDir::open(Handles::new(Arc::new(fs.clone()), 64), Path::new("/data"), "1").unwrap();
+    let dir = LogDir::open(FileCache::new(Arc::new(fs.clone()), 64), Path::new("/data"), "1").unwrap();
     let id = options.node.id;
     let controller = Controller::start(&dir, options, || plan::bootstrap(1).into_iter().take(1).collect()).await?;
     net.nodes.lock().insert(id, Arc::downgrade(&controller));
@@ -171,7 +179,7 @@ fn topic(name: &str) -> Vec<MetadataRecord> {
     vec![MetadataRecord::Topic(TopicRecord { name: Str::from(name), topic_id: Uuid::random() })]
 }
 
-async fn make(controller: &Controller, name: &str) -> Result<(), Refusal> {
+async fn make(controller: &Controller, name: &str) -> Result<(), ApiError> {
     let records = topic(name);
     controller.propose(move |_| Ok(((), records))).await
 }
@@ -180,8 +188,8 @@ fn has(controller: &Controller, name: &str) -> bool {
     controller.read(|image| image.topic(name).is_some())
 }
 
-fn image(controller: &Controller) -> Image {
-    controller.read(Image::clone)
+fn image(controller: &Controller) -> MetadataImage {
+    controller.read(MetadataImage::clone)
 }
 
 /// Waits until a topic is in this controller's image.

@@ -19,31 +19,31 @@ use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteRe
 use strandline_protocol::{Request, Str};
 use tokio::sync::Mutex;
 
-use super::network::{Asking, QuorumNetwork};
-use super::types::Voter;
+use super::network::{QuorumNetwork, ResponseFuture};
+use super::types::QuorumNode;
 
 /// The version of the messages.
 const VERSION: i16 = 0;
 
 /// The connections to the other controllers.
 #[derive(Debug)]
-pub(super) struct Connections {
+pub(super) struct QuorumConnections {
     connector: Connector,
     timeout: Duration,
     patience: Duration,
-    slots: parking_lot::Mutex<HashMap<(String, u16), Arc<Slot>>>,
+    slots: parking_lot::Mutex<HashMap<(String, u16), Arc<ConnectionSlot>>>,
 }
 
 #[derive(Debug, Default)]
-struct Slot(Mutex<Option<Arc<Connection>>>);
+struct ConnectionSlot(Mutex<Option<Arc<Connection>>>);
 
-impl Connections {
+impl QuorumConnections {
     /// A connection is closed if a response takes longer than `timeout`, and gets no new requests after `patience`.
-    pub(super) fn new(connector: Connector, timeout: Duration, patience: Duration) -> Connections {
-        Connections { connector, timeout, patience, slots: parking_lot::Mutex::default() }
+    pub(super) fn new(connector: Connector, timeout: Duration, patience: Duration) -> QuorumConnections {
+        QuorumConnections { connector, timeout, patience, slots: parking_lot::Mutex::default() }
     }
 
-    async fn connection(&self, to: &Voter) -> Result<Arc<Connection>, String> {
+    async fn connection(&self, to: &QuorumNode) -> Result<Arc<Connection>, String> {
         let address = (to.host.clone(), to.port);
         let slot = self.slots.lock().entry(address).or_default().clone();
         let mut slot = slot.0.lock().await;
@@ -63,7 +63,11 @@ impl Connections {
         Ok(opened)
     }
 
-    fn ask<'a, R: Request + Send + Sync + 'a>(&'a self, to: &'a Voter, request: R) -> Asking<'a, R::Response>
+    fn ask<'a, R: Request + Send + Sync + 'a>(
+        &'a self,
+        to: &'a QuorumNode,
+        request: R,
+    ) -> ResponseFuture<'a, R::Response>
     where
         R::Response: Send,
     {
@@ -74,20 +78,28 @@ impl Connections {
     }
 }
 
-impl QuorumNetwork for Connections {
-    fn vote<'a>(&'a self, to: &'a Voter, request: QuorumVoteRequest) -> Asking<'a, QuorumVoteResponse> {
+impl QuorumNetwork for QuorumConnections {
+    fn vote<'a>(&'a self, to: &'a QuorumNode, request: QuorumVoteRequest) -> ResponseFuture<'a, QuorumVoteResponse> {
         self.ask(to, request)
     }
 
-    fn append<'a>(&'a self, to: &'a Voter, request: QuorumAppendRequest) -> Asking<'a, QuorumAppendResponse> {
+    fn append<'a>(
+        &'a self,
+        to: &'a QuorumNode,
+        request: QuorumAppendRequest,
+    ) -> ResponseFuture<'a, QuorumAppendResponse> {
         self.ask(to, request)
     }
 
-    fn snapshot<'a>(&'a self, to: &'a Voter, request: QuorumSnapshotRequest) -> Asking<'a, QuorumSnapshotResponse> {
+    fn snapshot<'a>(
+        &'a self,
+        to: &'a QuorumNode,
+        request: QuorumSnapshotRequest,
+    ) -> ResponseFuture<'a, QuorumSnapshotResponse> {
         self.ask(to, request)
     }
 
-    fn hello<'a>(&'a self, to: &'a Voter, request: QuorumHelloRequest) -> Asking<'a, QuorumHelloResponse> {
+    fn hello<'a>(&'a self, to: &'a QuorumNode, request: QuorumHelloRequest) -> ResponseFuture<'a, QuorumHelloResponse> {
         self.ask(to, request)
     }
 }

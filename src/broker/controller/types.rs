@@ -1,6 +1,6 @@
 //! The quorum's types for openraft: voters, entries, proposed changes and their outcomes.
 //!
-//! An [`Entry`] is one batch of the metadata log. Its term is the batch's leader epoch. Its index is its number in the
+//! An [`LogEntry`] is one batch of the metadata log. Its term is the batch's leader epoch. Its index is its number in the
 //! log, counted from the very first entry. Offsets count records, so they differ from indexes (`journal` knows both).
 //!
 //! A proposed change ([`Proposal`]) contains the term in which it was decided. openraft gives its entry the term of the
@@ -17,7 +17,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use openraft::entry::{FromAppData, RaftEntry, RaftPayload};
 use openraft::log_id::RaftLogId;
-use openraft::{CommittedLeaderId, RaftTypeConfig, TokioRuntime};
+use openraft::{CommittedLeaderId, TokioRuntime};
 use strandline_common::ids::{LeaderEpoch, NodeId, Uuid};
 use strandline_metadata::MetadataRecord;
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
@@ -26,7 +26,7 @@ use super::snapshot::MAX_LEN;
 
 /// A controller or an observer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Voter {
+pub struct QuorumNode {
     /// `node.id`
     pub id: NodeId,
     /// The id of its metadata log dir; zero if unknown.
@@ -37,7 +37,7 @@ pub struct Voter {
     pub port: u16,
 }
 
-impl fmt::Display for Voter {
+impl fmt::Display for QuorumNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "controller {} at {}:{}", self.id, self.host, self.port)
     }
@@ -45,25 +45,25 @@ impl fmt::Display for Voter {
 
 pub(super) type LogId = openraft::LogId<NodeId>;
 pub(super) type Vote = openraft::Vote<NodeId>;
-pub(super) type Membership = openraft::Membership<NodeId, Voter>;
-pub(super) type StoredMembership = openraft::StoredMembership<NodeId, Voter>;
-pub(super) type SnapshotMeta = openraft::SnapshotMeta<NodeId, Voter>;
+pub(super) type Membership = openraft::Membership<NodeId, QuorumNode>;
+pub(super) type StoredMembership = openraft::StoredMembership<NodeId, QuorumNode>;
+pub(super) type SnapshotMeta = openraft::SnapshotMeta<NodeId, QuorumNode>;
 pub(super) type StorageFault = openraft::StorageError<NodeId>;
-pub(super) type Raft = openraft::Raft<Types>;
+pub(super) type Raft = openraft::Raft<RaftTypeConfig>;
 
 /// The types that openraft is configured with.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Types;
+pub(super) struct RaftTypeConfig;
 
-impl RaftTypeConfig for Types {
+impl openraft::RaftTypeConfig for RaftTypeConfig {
     type D = Proposal;
-    type R = Outcome;
+    type R = ApplyOutcome;
     type NodeId = NodeId;
-    type Node = Voter;
-    type Entry = Entry;
+    type Node = QuorumNode;
+    type Entry = LogEntry;
     type SnapshotData = SnapshotBytes;
     type AsyncRuntime = TokioRuntime;
-    type Responder = openraft::impls::OneshotResponder<Types>;
+    type Responder = openraft::impls::OneshotResponder<RaftTypeConfig>;
 }
 
 /// Returns the id of the entry with this term and index.
@@ -77,7 +77,7 @@ pub(super) fn epoch(term: u64) -> LeaderEpoch {
 }
 
 /// Returns the membership of these voters. `nodes` must contain all of them.
-pub(super) fn membership(voters: &[BTreeSet<NodeId>], nodes: BTreeMap<NodeId, Voter>) -> Membership {
+pub(super) fn membership(voters: &[BTreeSet<NodeId>], nodes: BTreeMap<NodeId, QuorumNode>) -> Membership {
     Membership::new(voters.to_vec(), nodes)
 }
 
@@ -94,7 +94,7 @@ pub(super) struct Proposal {
 
 /// The outcome of an applied entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum ApplyOutcome {
     /// Its records were applied to the image.
     Applied,
     /// It had no records, or came too late.
@@ -103,7 +103,7 @@ pub(super) enum Outcome {
 
 /// The content of an entry.
 #[derive(Debug, Clone)]
-pub(super) enum Content {
+pub(super) enum EntryPayload {
     /// A leader's first entry.
     Blank,
     /// The voters from this entry on.
@@ -116,16 +116,16 @@ pub(super) enum Content {
 
 /// One entry: a batch of the metadata log.
 #[derive(Debug, Clone)]
-pub(super) struct Entry {
+pub(super) struct LogEntry {
     pub(super) log_id: LogId,
-    pub(super) content: Content,
+    pub(super) content: EntryPayload,
     /// The batch in the log; empty if it was not written yet.
     pub(super) batch: Bytes,
 }
 
-impl Entry {
-    pub(super) fn new(log_id: LogId, content: Content) -> Entry {
-        Entry { log_id, content, batch: Bytes::new() }
+impl LogEntry {
+    pub(super) fn new(log_id: LogId, content: EntryPayload) -> LogEntry {
+        LogEntry { log_id, content, batch: Bytes::new() }
     }
 
     /// Returns the term of the leader that wrote it.
@@ -134,38 +134,38 @@ impl Entry {
     }
 }
 
-impl fmt::Display for Entry {
+impl fmt::Display for LogEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let content = match &self.content {
-            Content::Blank => "blank",
-            Content::Membership(_) => "membership",
-            Content::Proposal(_) => "proposal",
-            Content::Records(_) => "records",
+            EntryPayload::Blank => "blank",
+            EntryPayload::Membership(_) => "membership",
+            EntryPayload::Proposal(_) => "proposal",
+            EntryPayload::Records(_) => "records",
         };
         write!(f, "{}:{content}", self.log_id)
     }
 }
 
-impl FromAppData<Proposal> for Entry {
-    fn from_app_data(proposal: Proposal) -> Entry {
-        Entry::new(LogId::default(), Content::Proposal(proposal))
+impl FromAppData<Proposal> for LogEntry {
+    fn from_app_data(proposal: Proposal) -> LogEntry {
+        LogEntry::new(LogId::default(), EntryPayload::Proposal(proposal))
     }
 }
 
-impl RaftPayload<NodeId, Voter> for Entry {
+impl RaftPayload<NodeId, QuorumNode> for LogEntry {
     fn is_blank(&self) -> bool {
-        matches!(self.content, Content::Blank)
+        matches!(self.content, EntryPayload::Blank)
     }
 
     fn get_membership(&self) -> Option<&Membership> {
         match &self.content {
-            Content::Membership(membership) => Some(membership),
+            EntryPayload::Membership(membership) => Some(membership),
             _ => None,
         }
     }
 }
 
-impl RaftLogId<NodeId> for Entry {
+impl RaftLogId<NodeId> for LogEntry {
     fn get_log_id(&self) -> &LogId {
         &self.log_id
     }
@@ -175,13 +175,13 @@ impl RaftLogId<NodeId> for Entry {
     }
 }
 
-impl RaftEntry<NodeId, Voter> for Entry {
-    fn new_blank(log_id: LogId) -> Entry {
-        Entry::new(log_id, Content::Blank)
+impl RaftEntry<NodeId, QuorumNode> for LogEntry {
+    fn new_blank(log_id: LogId) -> LogEntry {
+        LogEntry::new(log_id, EntryPayload::Blank)
     }
 
-    fn new_membership(log_id: LogId, membership: Membership) -> Entry {
-        Entry::new(log_id, Content::Membership(membership))
+    fn new_membership(log_id: LogId, membership: Membership) -> LogEntry {
+        LogEntry::new(log_id, EntryPayload::Membership(membership))
     }
 }
 

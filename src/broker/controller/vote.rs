@@ -19,7 +19,7 @@ use strandline_common::ids::{NodeId, Uuid};
 use strandline_log::fs::{Durability, FileSystem, read_file, replace_file};
 
 use super::error::ControllerError;
-use super::types::{Vote, Voter, epoch};
+use super::types::{QuorumNode, Vote, epoch};
 
 /// The file's name.
 pub(super) const FILE: &str = "quorum-state";
@@ -73,7 +73,7 @@ pub(super) fn write(
 }
 
 /// Returns the directory id of the supported node, if it is among the voters.
-pub(super) fn directory_of<'a>(vote: &Vote, mut voters: impl Iterator<Item = &'a Voter>) -> Uuid {
+pub(super) fn directory_of<'a>(vote: &Vote, mut voters: impl Iterator<Item = &'a QuorumNode>) -> Uuid {
     let whom = vote.leader_id.voted_for;
     voters.find(|voter| Some(voter.id) == whom).map_or(Uuid::ZERO, |voter| voter.directory_id)
 }

@@ -14,7 +14,9 @@ use strandline_protocol::messages::quorum_vote::{
 use strandline_protocol::primitives::Records;
 
 use super::error::ControllerError;
-use super::types::{Content, Entry, LogId, SnapshotMeta, StoredMembership, Types, Vote, epoch, log_id};
+use super::types::{
+    EntryPayload, LogEntry, LogId, RaftTypeConfig, SnapshotMeta, StoredMembership, Vote, epoch, log_id,
+};
 use super::{batches, control, vote};
 
 /// A quorum never gets this far. The limit ensures that each election has a next term.
@@ -88,7 +90,7 @@ pub(super) fn read_vote_response(message: &QuorumVoteResponse) -> Result<VoteRes
     })
 }
 
-pub(super) fn encode_append(way: QuorumWay, request: &AppendEntriesRequest<Types>) -> QuorumAppendRequest {
+pub(super) fn encode_append(way: QuorumWay, request: &AppendEntriesRequest<RaftTypeConfig>) -> QuorumAppendRequest {
     let entries = match request.entries.as_slice() {
         [entry] => entry.batch.clone(),
         many => many.iter().flat_map(|entry| entry.batch.iter().copied()).collect::<Vec<u8>>().into(),
@@ -103,15 +105,17 @@ pub(super) fn encode_append(way: QuorumWay, request: &AppendEntriesRequest<Types
 }
 
 /// Returns the request by which a leader shows that it is alive. It does not depend on a log.
-pub(super) fn sign_of_life(vote: Vote) -> AppendEntriesRequest<Types> {
+pub(super) fn sign_of_life(vote: Vote) -> AppendEntriesRequest<RaftTypeConfig> {
     AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() }
 }
 
-pub(super) fn is_sign_of_life(request: &AppendEntriesRequest<Types>) -> bool {
+pub(super) fn is_sign_of_life(request: &AppendEntriesRequest<RaftTypeConfig>) -> bool {
     request.prev_log_id.is_none() && request.leader_commit.is_none() && request.entries.is_empty()
 }
 
-pub(super) fn read_append(message: &QuorumAppendRequest) -> Result<AppendEntriesRequest<Types>, ControllerError> {
+pub(super) fn read_append(
+    message: &QuorumAppendRequest,
+) -> Result<AppendEntriesRequest<RaftTypeConfig>, ControllerError> {
     let vote = read_vote(&message.vote)?;
     if !vote.committed {
         return Err(refuse(format!(
@@ -132,7 +136,7 @@ pub(super) fn read_append(message: &QuorumAppendRequest) -> Result<AppendEntries
 }
 
 /// Parses an entry from a leader, and decodes all of its records.
-fn read_entry(bytes: bytes::Bytes, index: u64) -> Result<Entry, ControllerError> {
+fn read_entry(bytes: bytes::Bytes, index: u64) -> Result<LogEntry, ControllerError> {
     let batch = batches::parse(&bytes, -1)?;
     batch.verify_crc().map_err(|source| ControllerError::Batch { offset: batch.base_offset(), source })?;
     let mut scratch = Vec::new();
@@ -144,7 +148,7 @@ fn read_entry(bytes: bytes::Bytes, index: u64) -> Result<Entry, ControllerError>
         return Err(refuse(format!("a batch has offset {offset} and epoch {epoch}: both must be at least 0")));
     }
     let mut entry = batches::entry(bytes, index)?;
-    if let Content::Records(records @ None) = &mut entry.content {
+    if let EntryPayload::Records(records @ None) = &mut entry.content {
         *records = Some(batches::records(&entry.batch)?.into());
     }
     Ok(entry)
@@ -178,7 +182,7 @@ pub(super) fn read_append_response(
 
 pub(super) fn encode_snapshot(
     way: QuorumWay,
-    request: InstallSnapshotRequest<Types>,
+    request: InstallSnapshotRequest<RaftTypeConfig>,
 ) -> Result<QuorumSnapshotRequest, ControllerError> {
     let last = request.meta.last_log_id.ok_or_else(|| refuse("a snapshot has no last entry"))?;
     let membership = &request.meta.last_membership;
@@ -195,7 +199,9 @@ pub(super) fn encode_snapshot(
     })
 }
 
-pub(super) fn read_snapshot(message: &QuorumSnapshotRequest) -> Result<InstallSnapshotRequest<Types>, ControllerError> {
+pub(super) fn read_snapshot(
+    message: &QuorumSnapshotRequest,
+) -> Result<InstallSnapshotRequest<RaftTypeConfig>, ControllerError> {
     let voters = batches::membership_of(&message.voters.0)?;
     let voters = voters.ok_or_else(|| refuse("a snapshot has no voters"))?;
     let offset = u64::try_from(message.position);

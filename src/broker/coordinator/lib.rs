@@ -23,10 +23,13 @@ mod step;
 mod timers;
 pub mod transactions;
 
-pub use machine::{Coordinator, Producer, ReplyToken, StepOf, Token, TransactionEnd, Transactional, WriteId};
+pub use machine::{
+    Coordinator, CoordinatorResultOf, ProducerIdAndEpoch, ReplyToken, TransactionEnd, TransactionalWrite,
+    TypedReplyToken, WriteId,
+};
 pub use shard::{GroupConfig, GroupShard, MovedPartition, ShareOffsetsChanged};
 pub use share::ShareShard;
-pub use step::{Reply, Step, TransactionEnded, Write};
+pub use step::{GroupResult, GroupWrite, Reply, TransactionEnded};
 pub use transactions::TransactionShard;
 
 /// Returns the partition of an internal topic that stores a group or a transactional id: Java's hash of the id, without

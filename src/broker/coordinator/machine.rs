@@ -5,8 +5,8 @@
 //!
 //! 1. Create it, [`Coordinator::replay`] each record of the partition in order and [`Coordinator::replay_marker`] each
 //!    end of a transaction, then call [`Coordinator::on_loaded`] and [`Coordinator::on_metadata`].
-//! 2. For each request, call the coordinator's own method with a new [`Token`] and the time, and handle the returned
-//!    [`Step`].
+//! 2. For each request, call the coordinator's own method with a new [`TypedReplyToken`] and the time, and handle the returned
+//!    [`CoordinatorResult`].
 //! 3. To handle a step: send its replies. Append each of its writes as one batch, and report its progress as below. Send
 //!    its calls to other brokers, and call [`Coordinator::on_answer`] with each answer. Each report and each answer
 //!    returns a further step to handle.
@@ -36,9 +36,9 @@ use std::marker::PhantomData;
 
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, ProducerEpoch, ProducerId, Timestamp};
-use strandline_config::Values;
-use strandline_log::Guard;
-use strandline_metadata::Image;
+use strandline_config::ConfigValues;
+use strandline_log::VerificationGuard;
+use strandline_metadata::MetadataImage;
 use strandline_protocol::{EncodeError, ErrorCode};
 
 use super::records::RecordError;
@@ -55,7 +55,7 @@ pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
     type Answer: fmt::Debug + Send;
 
     /// Returns a coordinator without state, with the settings of a broker.
-    fn configured(values: &Values) -> Self;
+    fn configured(values: &ConfigValues) -> Self;
 
     /// Returns a record's key and value; no value if the record deletes its key.
     fn encode(record: &Self::Record) -> Result<(Bytes, Option<Bytes>), EncodeError>;
@@ -66,44 +66,49 @@ pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
     }
 
     /// Handles the broker's current settings, before each [`Coordinator::on_metadata`].
-    fn on_configs(&mut self, _values: &Values) {}
+    fn on_configs(&mut self, _values: &ConfigValues) {}
 
     /// Applies a record that is in the log. `producer` is set if the record belongs to a transaction.
     ///
     /// # Errors
     /// The record cannot be read. It is skipped, and the replay may go on.
-    fn replay(&mut self, key: Bytes, value: Option<Bytes>, producer: Option<Producer>) -> Result<(), RecordError>;
+    fn replay(
+        &mut self,
+        key: Bytes,
+        value: Option<Bytes>,
+        producer: Option<ProducerIdAndEpoch>,
+    ) -> Result<(), RecordError>;
 
     /// Applies the end of a producer's transaction that is in the log.
-    fn replay_marker(&mut self, producer: Producer, committed: bool);
+    fn replay_marker(&mut self, producer: ProducerIdAndEpoch, committed: bool);
 
     /// Starts the deadlines of the replayed state. `epoch` is the leader epoch in which this broker leads the partition.
-    fn on_loaded(&mut self, epoch: LeaderEpoch, now: Timestamp) -> StepOf<Self>;
+    fn on_loaded(&mut self, epoch: LeaderEpoch, now: Timestamp) -> CoordinatorResultOf<Self>;
 
     /// Handles the cluster's metadata: after loading, and after each change of features or of groups' configs or deletion
     /// of topics. `deleted` contains the names of topics that were just deleted, because a new topic with the same name
     /// may exist already.
-    fn on_metadata(&mut self, image: &Image, deleted: &[&str], now: Timestamp) -> StepOf<Self>;
+    fn on_metadata(&mut self, image: &MetadataImage, deleted: &[&str], now: Timestamp) -> CoordinatorResultOf<Self>;
 
     /// Handles a write that is in the log, and that some in-sync replicas still lack.
-    fn on_appended(&mut self, _id: WriteId, _now: Timestamp) -> StepOf<Self> {
-        Step::default()
+    fn on_appended(&mut self, _id: WriteId, _now: Timestamp) -> CoordinatorResultOf<Self> {
+        CoordinatorResult::default()
     }
 
     /// Answers the request of a write that is in the log, and that was not replicated in time.
-    fn on_late(&mut self, id: WriteId, error: ErrorCode, now: Timestamp) -> StepOf<Self>;
+    fn on_late(&mut self, id: WriteId, error: ErrorCode, now: Timestamp) -> CoordinatorResultOf<Self>;
 
     /// Handles the result of a write: its records are either permanently in the log, or not there.
-    fn on_written(&mut self, id: WriteId, result: Result<(), ErrorCode>, now: Timestamp) -> StepOf<Self>;
+    fn on_written(&mut self, id: WriteId, result: Result<(), ErrorCode>, now: Timestamp) -> CoordinatorResultOf<Self>;
 
     /// Handles the answer to a call. Answers arrive in any order.
-    fn on_answer(&mut self, answer: Self::Answer, now: Timestamp) -> StepOf<Self>;
+    fn on_answer(&mut self, answer: Self::Answer, now: Timestamp) -> CoordinatorResultOf<Self>;
 
     /// Returns when [`Coordinator::on_time`] must be called next.
     fn next_deadline(&self) -> Option<Timestamp>;
 
     /// Performs the work whose deadline has passed.
-    fn on_time(&mut self, now: Timestamp) -> StepOf<Self>;
+    fn on_time(&mut self, now: Timestamp) -> CoordinatorResultOf<Self>;
 
     /// Makes the time-outs of all clients due, because none of them can reach this cluster: it is a copy of theirs.
     /// [`Coordinator::on_time`] then ends their sessions and transactions. Returns whether there was any.
@@ -113,12 +118,12 @@ pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
 
     /// Answers all waiting requests with NOT_COORDINATOR, because another broker leads the partition or this one stops.
     /// The coordinator has no state afterwards.
-    fn unload(&mut self, now: Timestamp) -> StepOf<Self>;
+    fn unload(&mut self, now: Timestamp) -> CoordinatorResultOf<Self>;
 }
 
 /// The producer of a record in a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Producer {
+pub struct ProducerIdAndEpoch {
     /// Its id.
     pub id: ProducerId,
     /// Its epoch.
@@ -131,39 +136,39 @@ pub struct Producer {
 pub struct ReplyToken(pub u64);
 
 /// A [`ReplyToken`] for a request whose reply has type `T`.
-pub struct Token<T> {
+pub struct TypedReplyToken<T> {
     id: ReplyToken,
     reply: PhantomData<fn() -> T>,
 }
 
-impl<T> Token<T> {
+impl<T> TypedReplyToken<T> {
     /// Returns the token without its type.
     pub fn id(self) -> ReplyToken {
         self.id
     }
 }
 
-impl<T> From<ReplyToken> for Token<T> {
-    fn from(id: ReplyToken) -> Token<T> {
-        Token { id, reply: PhantomData }
+impl<T> From<ReplyToken> for TypedReplyToken<T> {
+    fn from(id: ReplyToken) -> TypedReplyToken<T> {
+        TypedReplyToken { id, reply: PhantomData }
     }
 }
 
-impl<T> Clone for Token<T> {
-    fn clone(&self) -> Token<T> {
+impl<T> Clone for TypedReplyToken<T> {
+    fn clone(&self) -> TypedReplyToken<T> {
         *self
     }
 }
 
-impl<T> Copy for Token<T> {}
+impl<T> Copy for TypedReplyToken<T> {}
 
-impl<T> PartialEq for Token<T> {
-    fn eq(&self, other: &Token<T>) -> bool {
+impl<T> PartialEq for TypedReplyToken<T> {
+    fn eq(&self, other: &TypedReplyToken<T>) -> bool {
         self.id == other.id
     }
 }
 
-impl<T> fmt::Debug for Token<T> {
+impl<T> fmt::Debug for TypedReplyToken<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.id.fmt(f)
     }
@@ -175,20 +180,20 @@ pub struct WriteId(pub u64);
 
 /// Records to append together, as one batch, in this order.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Write<R> {
+pub struct RecordWrite<R> {
     /// The id to pass to `on_written`.
     pub id: WriteId,
     /// The records to append. Without any, and without the end of a transaction, the write only waits until the earlier
     /// writes are replicated.
     pub records: Vec<R>,
     /// The part of a producer's transaction that this write is; `None` for the coordinator's own records.
-    pub transactional: Option<Transactional>,
+    pub transactional: Option<TransactionalWrite>,
 }
 
-impl<R> Write<R> {
+impl<R> RecordWrite<R> {
     /// Creates a write of the coordinator's own records.
-    pub fn of(id: WriteId, records: Vec<R>) -> Write<R> {
-        Write { id, records, transactional: None }
+    pub fn of(id: WriteId, records: Vec<R>) -> RecordWrite<R> {
+        RecordWrite { id, records, transactional: None }
     }
 
     /// Returns whether there is nothing to append.
@@ -199,13 +204,13 @@ impl<R> Write<R> {
 
 /// A write that belongs to a producer's transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Transactional {
+pub enum TransactionalWrite {
     /// Records that take effect when the transaction is committed.
     Records {
         /// The producer.
-        producer: Producer,
-        /// The proof that the partition is in the transaction; see [`Guard`].
-        guard: Guard,
+        producer: ProducerIdAndEpoch,
+        /// The proof that the partition is in the transaction; see [`VerificationGuard`].
+        guard: VerificationGuard,
     },
     /// The end of the transaction.
     End(TransactionEnd),
@@ -215,7 +220,7 @@ pub enum Transactional {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TransactionEnd {
     /// The producer, with the epoch of the marker.
-    pub producer: Producer,
+    pub producer: ProducerIdAndEpoch,
     /// Whether the transaction is committed. Otherwise it is aborted.
     pub committed: bool,
     /// The epoch of the transaction's coordinator.
@@ -228,9 +233,9 @@ pub struct TransactionEnd {
 /// other. A reply that must wait for a write is not in the same step, but in the step that `on_written` returns.
 #[derive(Debug, PartialEq)]
 #[must_use]
-pub struct Step<R, A, C = Infallible> {
+pub struct CoordinatorResult<R, A, C = Infallible> {
     /// Writes to append, in this order.
-    pub writes: Vec<Write<R>>,
+    pub writes: Vec<RecordWrite<R>>,
     /// Replies to send, each to the request of its token.
     pub replies: Vec<(ReplyToken, A)>,
     /// Calls to send to other brokers.
@@ -238,22 +243,23 @@ pub struct Step<R, A, C = Infallible> {
 }
 
 /// The result of a request to a coordinator.
-pub type StepOf<C> = Step<<C as Coordinator>::Record, <C as Coordinator>::Reply, <C as Coordinator>::Call>;
+pub type CoordinatorResultOf<C> =
+    CoordinatorResult<<C as Coordinator>::Record, <C as Coordinator>::Reply, <C as Coordinator>::Call>;
 
-impl<R, A, C> Default for Step<R, A, C> {
-    fn default() -> Step<R, A, C> {
-        Step { writes: Vec::new(), replies: Vec::new(), calls: Vec::new() }
+impl<R, A, C> Default for CoordinatorResult<R, A, C> {
+    fn default() -> CoordinatorResult<R, A, C> {
+        CoordinatorResult { writes: Vec::new(), replies: Vec::new(), calls: Vec::new() }
     }
 }
 
-impl<R, A, C> Step<R, A, C> {
+impl<R, A, C> CoordinatorResult<R, A, C> {
     /// Adds a reply to a request.
-    pub fn reply<T: Into<A>>(&mut self, token: Token<T>, reply: T) {
+    pub fn reply<T: Into<A>>(&mut self, token: TypedReplyToken<T>, reply: T) {
         self.replies.push((token.id, reply.into()));
     }
 
     /// Adds the actions of another step.
-    pub fn extend(&mut self, other: Step<R, A, C>) {
+    pub fn extend(&mut self, other: CoordinatorResult<R, A, C>) {
         self.writes.extend(other.writes);
         self.replies.extend(other.replies);
         self.calls.extend(other.calls);
@@ -263,7 +269,7 @@ impl<R, A, C> Step<R, A, C> {
 /// Declares the replies, one type per request.
 macro_rules! replies {
     ($($(#[$text:meta])* $request:ident($reply:ty),)+) => {
-        /// A reply to any request. A [`Token`] ensures that each request gets the type of its own reply.
+        /// A reply to any request. A [`TypedReplyToken`] ensures that each request gets the type of its own reply.
         #[derive(Debug, Clone, PartialEq)]
         pub enum Reply {
             $($(#[$text])* $request($reply),)+

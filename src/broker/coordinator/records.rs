@@ -77,7 +77,7 @@ const GROUP_VALUE_VERSION: i16 = 3;
 
 /// One record.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Record {
+pub enum GroupRecord {
     /// An offset was committed or deleted.
     Offset {
         /// The group.
@@ -184,17 +184,17 @@ pub enum RecordError {
     Decode(#[from] DecodeError),
 }
 
-impl Record {
-    pub(super) fn offset(group_id: &str, topic: &str, partition: i32, value: Option<CommittedOffset>) -> Record {
-        Record::Offset { group_id: group_id.to_owned(), topic: topic.to_owned(), partition, value }
+impl GroupRecord {
+    pub(super) fn offset(group_id: &str, topic: &str, partition: i32, value: Option<CommittedOffset>) -> GroupRecord {
+        GroupRecord::Offset { group_id: group_id.to_owned(), topic: topic.to_owned(), partition, value }
     }
 
-    pub(super) fn group(group_id: &str, value: GroupSnapshot) -> Record {
-        Record::Group { group_id: group_id.to_owned(), value: Some(value) }
+    pub(super) fn group(group_id: &str, value: GroupSnapshot) -> GroupRecord {
+        GroupRecord::Group { group_id: group_id.to_owned(), value: Some(value) }
     }
 
-    pub(super) fn group_gone(group_id: &str) -> Record {
-        Record::Group { group_id: group_id.to_owned(), value: None }
+    pub(super) fn group_gone(group_id: &str) -> GroupRecord {
+        GroupRecord::Group { group_id: group_id.to_owned(), value: None }
     }
 
     /// Returns the record's key and value as bytes.
@@ -205,24 +205,24 @@ impl Record {
     /// Does the same with these codes for the states of members.
     pub(super) fn encode_with(&self, codes: consumer::StateCodes) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         match self {
-            Record::Offset { group_id, topic, partition, value } => {
+            GroupRecord::Offset { group_id, topic, partition, value } => {
                 let key = OffsetCommitKey { group: group_id.into(), topic: topic.into(), partition: *partition };
                 let key = versioned(OFFSET_KEY, &key.to_bytes(0)?);
                 Ok((key, value.as_ref().map(encode_offset).transpose()?))
             }
-            Record::Group { group_id, value } => {
+            GroupRecord::Group { group_id, value } => {
                 let key = versioned(GROUP_KEY, &GroupMetadataKey { group: group_id.into() }.to_bytes(0)?);
                 Ok((key, value.as_ref().map(encode_group).transpose()?))
             }
-            Record::Consumer { group_id, record } => {
+            GroupRecord::Consumer { group_id, record } => {
                 let (kind, key, value) = consumer::encode(group_id, record, codes)?;
                 Ok((versioned(kind, &key), value))
             }
-            Record::Share { group_id, record } => {
+            GroupRecord::Share { group_id, record } => {
                 let (kind, key, value) = share::encode(group_id, record)?;
                 Ok((versioned(kind, &key), value))
             }
-            Record::Streams { group_id, record } => {
+            GroupRecord::Streams { group_id, record } => {
                 let (kind, key, value) = streams::encode(group_id, record)?;
                 Ok((versioned(kind, &key), value))
             }
@@ -230,14 +230,14 @@ impl Record {
     }
 
     /// Decodes a record; `None` if its key type is not supported.
-    pub fn decode(mut key: Bytes, value: Option<Bytes>) -> Result<Option<Record>, RecordError> {
+    pub fn decode(mut key: Bytes, value: Option<Bytes>) -> Result<Option<GroupRecord>, RecordError> {
         let length = key.len();
         let kind = key.try_get_i16().map_err(|_| RecordError::ShortKey(length))?;
         match kind {
             OFFSET_KEY_LEGACY | OFFSET_KEY => {
                 let key = OffsetCommitKey::from_bytes(key, 0)?;
                 let value = value.map(decode_offset).transpose()?;
-                Ok(Some(Record::Offset {
+                Ok(Some(GroupRecord::Offset {
                     group_id: key.group.into(),
                     topic: key.topic.into(),
                     partition: key.partition,
@@ -246,19 +246,19 @@ impl Record {
             }
             GROUP_KEY => {
                 let key = GroupMetadataKey::from_bytes(key, 0)?;
-                Ok(Some(Record::Group { group_id: key.group.into(), value: value.map(decode_group).transpose()? }))
+                Ok(Some(GroupRecord::Group { group_id: key.group.into(), value: value.map(decode_group).transpose()? }))
             }
             kind if consumer::is_consumer_key(kind) => {
                 let decoded = consumer::decode(kind, key, value)?;
-                Ok(decoded.map(|(group_id, record)| Record::Consumer { group_id, record }))
+                Ok(decoded.map(|(group_id, record)| GroupRecord::Consumer { group_id, record }))
             }
             kind if share::is_share_key(kind) => {
                 let decoded = share::decode(kind, key, value)?;
-                Ok(decoded.map(|(group_id, record)| Record::Share { group_id, record }))
+                Ok(decoded.map(|(group_id, record)| GroupRecord::Share { group_id, record }))
             }
             kind => {
                 let decoded = streams::decode(kind, key, value)?;
-                Ok(decoded.map(|(group_id, record)| Record::Streams { group_id, record }))
+                Ok(decoded.map(|(group_id, record)| GroupRecord::Streams { group_id, record }))
             }
         }
     }

@@ -9,9 +9,9 @@ mod streams;
 use std::collections::BTreeMap;
 
 use strandline_common::ids::{ProducerId, Timestamp};
-use strandline_config::{Values, broker};
-use strandline_log::Guard;
-use strandline_metadata::Image;
+use strandline_config::{ConfigValues, broker};
+use strandline_log::VerificationGuard;
+use strandline_metadata::MetadataImage;
 use strandline_protocol::ErrorCode;
 
 use super::groups::admin::{self, DeletedGroup, DescribedGroup, GroupProgress, ListedGroup};
@@ -20,27 +20,27 @@ use super::groups::classic::heartbeat::{HeartbeatRequest, heartbeat};
 use super::groups::classic::join::{JoinReply, JoinRequest};
 use super::groups::classic::leave::{LeaveReply, LeaveRequest};
 use super::groups::classic::sync::{SyncReply, SyncRequest};
-use super::groups::classic::{Context, join, leave, sync};
+use super::groups::classic::{TransitionContext, join, leave, sync};
 use super::groups::consumer::heartbeat::ConsumerConfig;
 use super::groups::consumer::records::StateCodes;
 use super::groups::kind::{Group, GroupKind};
 use super::groups::offsets::{
-    self, CommitReply, CommitRequest, DeleteOffsetsReply, FetchTopics, FetchedTopic, Offsets,
+    self, CommitReply, CommitRequest, DeleteOffsetsReply, FetchTopics, FetchedTopic, OffsetStore,
 };
 use super::groups::pending::PendingOffsets;
 use super::groups::share::heartbeat::ShareConfig;
 use super::groups::streams::heartbeat::StreamsConfig;
-use super::machine::{Producer, Token, TransactionEnd, Transactional};
-use super::records::Record;
-use super::step::{After, Reply, Step, TransactionEnded, Writes};
+use super::machine::{ProducerIdAndEpoch, TransactionEnd, TransactionalWrite, TypedReplyToken};
+use super::records::GroupRecord;
+use super::step::{DeferredActions, GroupResult, PendingWrites, Reply, TransactionEnded};
 use super::timers::Timers;
-use shares::Shares;
+use shares::ShareGroupsState;
 
 pub use shares::{MovedPartition, ShareOffsetsChanged};
 
 pub(super) use consumers::ChangedGroup;
-pub(super) use shares::{ChangedShare, ShareReplies};
-pub(super) use streams::ChangedStreams;
+pub(super) use shares::{ChangedShareGroup, ShareReplies};
+pub(super) use streams::ChangedStreamsGroup;
 
 /// The maximum number of records in one write. The expiry of many offsets is split into several writes.
 const MAX_RECORDS_A_WRITE: usize = 1_000;
@@ -72,7 +72,7 @@ pub struct GroupConfig {
 
 impl GroupConfig {
     /// Reads a broker's configuration.
-    pub fn new(values: &Values) -> GroupConfig {
+    pub fn new(values: &ConfigValues) -> GroupConfig {
         let size = |number: i64| usize::try_from(number).unwrap_or(usize::MAX);
         GroupConfig {
             initial_rebalance_delay_ms: values.get(broker::GROUP_INITIAL_REBALANCE_DELAY_MS),
@@ -105,7 +105,7 @@ pub struct ReplayCount {
 pub struct GroupShard {
     config: GroupConfig,
     groups: BTreeMap<String, Group>,
-    offsets: Offsets,
+    offsets: OffsetStore,
     /// The configuration of consumer groups that have configs of their own.
     configured: BTreeMap<String, ConsumerConfig>,
     /// The same for share groups.
@@ -115,9 +115,9 @@ pub struct GroupShard {
     /// The codes of members' states that all brokers read.
     state_codes: StateCodes,
     /// What waits for the share coordinator.
-    shares: Shares,
+    shares: ShareGroupsState,
     timers: Timers,
-    writes: Writes,
+    writes: PendingWrites,
     replayed: ReplayCount,
     /// The offsets that were committed in open transactions.
     pending: PendingOffsets,
@@ -131,14 +131,14 @@ impl GroupShard {
         GroupShard {
             config,
             groups: BTreeMap::new(),
-            offsets: Offsets::default(),
+            offsets: OffsetStore::default(),
             configured: BTreeMap::new(),
             configured_shares: BTreeMap::new(),
             configured_streams: BTreeMap::new(),
             state_codes: StateCodes::Kafka,
-            shares: Shares::default(),
+            shares: ShareGroupsState::default(),
             timers: Timers::default(),
-            writes: Writes::default(),
+            writes: PendingWrites::default(),
             replayed: ReplayCount::default(),
             pending: PendingOffsets::default(),
             next_expiry: None,
@@ -150,13 +150,13 @@ impl GroupShard {
         self.replayed
     }
 
-    fn apply(&mut self, record: &Record) {
+    fn apply(&mut self, record: &GroupRecord) {
         self.apply_at(record, 0);
     }
 
-    fn apply_at(&mut self, record: &Record, now: Timestamp) {
+    fn apply_at(&mut self, record: &GroupRecord, now: Timestamp) {
         match record {
-            Record::Offset { group_id, topic, partition, value } => {
+            GroupRecord::Offset { group_id, topic, partition, value } => {
                 // Offsets without a group belong to a simple consumer, which is a group that never had members.
                 if value.is_some() && !self.groups.contains_key(group_id) {
                     self.groups.insert(group_id.clone(), Group::Classic(ClassicGroup::new(group_id, now)));
@@ -164,25 +164,25 @@ impl GroupShard {
                 self.offsets.apply(group_id, topic, *partition, value.as_ref());
                 self.pending.overrule(group_id, topic, *partition, value.is_some());
             }
-            Record::Group { group_id, value: Some(snapshot) } => {
+            GroupRecord::Group { group_id, value: Some(snapshot) } => {
                 let group = ClassicGroup::from_snapshot(group_id, snapshot);
                 self.groups.insert(group_id.clone(), Group::Classic(group));
             }
-            Record::Group { group_id, value: None } => {
+            GroupRecord::Group { group_id, value: None } => {
                 if self.group(group_id).is_some() {
                     self.groups.remove(group_id);
                     self.timers.cancel_group(group_id);
                 }
             }
-            Record::Consumer { group_id, record } => self.apply_consumer(group_id, record),
-            Record::Share { group_id, record } => self.apply_share(group_id, record),
-            Record::Streams { group_id, record } => self.apply_streams(group_id, record),
+            GroupRecord::Consumer { group_id, record } => self.apply_consumer(group_id, record),
+            GroupRecord::Share { group_id, record } => self.apply_share(group_id, record),
+            GroupRecord::Streams { group_id, record } => self.apply_streams(group_id, record),
         }
     }
 
     /// Applies a record of a producer's transaction. It takes effect when the transaction is committed.
-    fn apply_pending(&mut self, producer: ProducerId, record: &Record, now: Timestamp) {
-        let Record::Offset { group_id, topic, partition, value: Some(value) } = record else {
+    fn apply_pending(&mut self, producer: ProducerId, record: &GroupRecord, now: Timestamp) {
+        let GroupRecord::Offset { group_id, topic, partition, value: Some(value) } = record else {
             return self.apply_at(record, now);
         };
         if !self.groups.contains_key(group_id) {
@@ -203,28 +203,34 @@ impl GroupShard {
         &mut self,
         group_id: &str,
         now: Timestamp,
-        step: &mut Step,
-        transition: impl FnOnce(&mut ClassicGroup, &mut Context<'_>),
+        step: &mut GroupResult,
+        transition: impl FnOnce(&mut ClassicGroup, &mut TransitionContext<'_>),
     ) {
         if let Some(Group::Classic(group)) = self.groups.get_mut(group_id) {
             let (config, timers, writes) = (&self.config, &mut self.timers, &mut self.writes);
-            transition(group, &mut Context { config, timers, writes, step, now });
+            transition(group, &mut TransitionContext { config, timers, writes, step, now });
         }
     }
 
     // The members of classic groups.
 
     /// Handles JoinGroup. The reply may be in a later step.
-    pub fn join(&mut self, token: Token<JoinReply>, request: JoinRequest, image: &Image, now: Timestamp) -> Step {
+    pub fn join(
+        &mut self,
+        token: TypedReplyToken<JoinReply>,
+        request: JoinRequest,
+        image: &MetadataImage,
+        now: Timestamp,
+    ) -> GroupResult {
         match self.consumer_group(&request.group_id) {
             Some(group) if !group.members.is_empty() => self.join_consumers(token, &request, image, now),
             _ => self.join_classic(token, request, now),
         }
     }
 
-    fn join_classic(&mut self, token: Token<JoinReply>, request: JoinRequest, now: Timestamp) -> Step {
-        let mut step = Step::default();
-        let refused = |step: &mut Step, error| {
+    fn join_classic(&mut self, token: TypedReplyToken<JoinReply>, request: JoinRequest, now: Timestamp) -> GroupResult {
+        let mut step = GroupResult::default();
+        let refused = |step: &mut GroupResult, error| {
             step.reply(token, JoinReply::error(&request.member_id, error));
         };
         if request.group_id.is_empty() {
@@ -260,17 +266,23 @@ impl GroupShard {
         self.with_group(&group_id, now, &mut step, |group, cx| join::join(group, cx, token, request));
         if is_new && let Some(Group::Classic(group)) = self.groups.get(&group_id) {
             // The group must be in the log before any client gets a reply about it.
-            let record = Record::group(&group_id, group.empty_snapshot());
+            let record = GroupRecord::group(&group_id, group.empty_snapshot());
             let replies = std::mem::take(&mut step.replies);
             tombstones.push(record);
-            self.writes.begin(&mut step, tombstones, After::GroupCreated { group_id, replies });
+            self.writes.begin(&mut step, tombstones, DeferredActions::GroupCreated { group_id, replies });
         }
         step
     }
 
     /// Handles SyncGroup. The reply may be in a later step.
-    pub fn sync(&mut self, token: Token<SyncReply>, request: SyncRequest, image: &Image, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    pub fn sync(
+        &mut self,
+        token: TypedReplyToken<SyncReply>,
+        request: SyncRequest,
+        image: &MetadataImage,
+        now: Timestamp,
+    ) -> GroupResult {
+        let mut step = GroupResult::default();
         let group_id = request.group_id.clone();
         if let Some(error) = self.missing(&group_id) {
             step.reply(token, SyncReply::error(error));
@@ -284,8 +296,13 @@ impl GroupShard {
     }
 
     /// Handles Heartbeat. The reply is in this step.
-    pub fn heartbeat(&mut self, token: Token<ErrorCode>, request: &HeartbeatRequest, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    pub fn heartbeat(
+        &mut self,
+        token: TypedReplyToken<ErrorCode>,
+        request: &HeartbeatRequest,
+        now: Timestamp,
+    ) -> GroupResult {
+        let mut step = GroupResult::default();
         let missing = self.missing(&request.group_id);
         let mut error = missing.or_else(|| self.heartbeat_consumer(request, now)).unwrap_or(ErrorCode::NONE);
         self.with_group(&request.group_id, now, &mut step, |group, cx| error = heartbeat(group, cx, request));
@@ -294,11 +311,11 @@ impl GroupShard {
     }
 
     /// Handles LeaveGroup. The reply may be in a later step.
-    pub fn leave(&mut self, token: Token<LeaveReply>, request: LeaveRequest, now: Timestamp) -> Step {
+    pub fn leave(&mut self, token: TypedReplyToken<LeaveReply>, request: LeaveRequest, now: Timestamp) -> GroupResult {
         if self.consumer_group(&request.group_id).is_some() {
             return self.leave_consumers(token, request, now);
         }
-        let mut step = Step::default();
+        let mut step = GroupResult::default();
         let group_id = request.group_id.clone();
         match self.missing(&group_id) {
             Some(ErrorCode::UNKNOWN_MEMBER_ID) => {
@@ -322,8 +339,13 @@ impl GroupShard {
     // Offsets.
 
     /// Handles OffsetCommit. The reply follows when the offsets are in the log.
-    pub fn commit(&mut self, token: Token<CommitReply>, request: CommitRequest, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    pub fn commit(
+        &mut self,
+        token: TypedReplyToken<CommitReply>,
+        request: CommitRequest,
+        now: Timestamp,
+    ) -> GroupResult {
+        let mut step = GroupResult::default();
         if let Err(error) = self.check_commit(&request, false) {
             step.reply(token, CommitReply::error(&request.topics, error));
             return step;
@@ -343,12 +365,12 @@ impl GroupShard {
     /// partition belongs to it. The reply follows when the offsets are in the log.
     pub fn commit_in_transaction(
         &mut self,
-        token: Token<CommitReply>,
+        token: TypedReplyToken<CommitReply>,
         request: CommitRequest,
-        (producer, guard): (Producer, Guard),
+        (producer, guard): (ProducerIdAndEpoch, VerificationGuard),
         now: Timestamp,
-    ) -> Step {
-        let mut step = Step::default();
+    ) -> GroupResult {
+        let mut step = GroupResult::default();
         if let Err(error) = self.check_commit(&request, true) {
             step.reply(token, CommitReply::error(&request.topics, error));
             return step;
@@ -359,22 +381,22 @@ impl GroupShard {
             return step;
         }
         let reply = Some((token.id(), reply.into()));
-        let after = After::TransactionalOffsets { reply, producer: producer.id, records: records.clone() };
-        let transactional = Some(Transactional::Records { producer, guard });
+        let after = DeferredActions::TransactionalOffsets { reply, producer: producer.id, records: records.clone() };
+        let transactional = Some(TransactionalWrite::Records { producer, guard });
         self.writes.begin_transactional(&mut step, records, transactional, after);
         step
     }
 
     /// Handles WriteTxnMarkers: writes the marker of a transaction. Its offsets take effect or are dropped when the marker
     /// is in the log, and then the reply follows.
-    pub fn end_transaction(&mut self, token: Token<TransactionEnded>, end: TransactionEnd) -> Step {
-        let mut step = Step::default();
+    pub fn end_transaction(&mut self, token: TypedReplyToken<TransactionEnded>, end: TransactionEnd) -> GroupResult {
+        let mut step = GroupResult::default();
         let reply = Some((token.id(), TransactionEnded(ErrorCode::NONE).into()));
         self.writes.begin_transactional(
             &mut step,
             Vec::new(),
-            Some(Transactional::End(end)),
-            After::TransactionMarker { reply, end },
+            Some(TransactionalWrite::End(end)),
+            DeferredActions::TransactionMarker { reply, end },
         );
         step
     }
@@ -411,11 +433,11 @@ impl GroupShard {
     /// Handles OffsetDelete. The reply follows when the deletion is in the log.
     pub fn delete_offsets(
         &mut self,
-        token: Token<DeleteOffsetsReply>,
+        token: TypedReplyToken<DeleteOffsetsReply>,
         group_id: &str,
         topics: &[(String, Vec<i32>)],
-    ) -> Step {
-        let mut step = Step::default();
+    ) -> GroupResult {
+        let mut step = GroupResult::default();
         let (reply, records) = match self.groups.get(group_id) {
             Some(group) => self.offsets.delete(group.kind(), topics, &self.pending),
             None => {
@@ -428,7 +450,7 @@ impl GroupShard {
         step
     }
 
-    fn expire(&mut self, now: Timestamp, step: &mut Step) {
+    fn expire(&mut self, now: Timestamp, step: &mut GroupResult) {
         let mut records = Vec::new();
         for group in self.groups.values().map(Group::kind) {
             let (expired, nothing_left) =
@@ -441,18 +463,28 @@ impl GroupShard {
         self.apply_in_pieces(step, records);
     }
 
-    fn apply_when_written<T: Into<Reply>>(&mut self, step: &mut Step, token: Token<T>, reply: T, records: Vec<Record>) {
+    fn apply_when_written<T: Into<Reply>>(
+        &mut self,
+        step: &mut GroupResult,
+        token: TypedReplyToken<T>,
+        reply: T,
+        records: Vec<GroupRecord>,
+    ) {
         if records.is_empty() {
             step.reply(token, reply);
         } else {
             let reply = Some((token.id(), reply.into()));
-            self.writes.begin(step, records.clone(), After::ApplyRecords { reply, records });
+            self.writes.begin(step, records.clone(), DeferredActions::ApplyRecords { reply, records });
         }
     }
 
-    fn apply_in_pieces(&mut self, step: &mut Step, records: Vec<Record>) {
+    fn apply_in_pieces(&mut self, step: &mut GroupResult, records: Vec<GroupRecord>) {
         for piece in records.chunks(MAX_RECORDS_A_WRITE) {
-            self.writes.begin(step, piece.to_vec(), After::ApplyRecords { reply: None, records: piece.to_vec() });
+            self.writes.begin(
+                step,
+                piece.to_vec(),
+                DeferredActions::ApplyRecords { reply: None, records: piece.to_vec() },
+            );
         }
     }
 
@@ -494,8 +526,8 @@ impl GroupShard {
     }
 
     /// Handles DeleteGroups. The reply follows when the deletion is in the log.
-    pub fn delete_groups(&mut self, token: Token<Vec<DeletedGroup>>, group_ids: &[String]) -> Step {
-        let mut step = Step::default();
+    pub fn delete_groups(&mut self, token: TypedReplyToken<Vec<DeletedGroup>>, group_ids: &[String]) -> GroupResult {
+        let mut step = GroupResult::default();
         let (mut records, mut reply) = (Vec::new(), Vec::new());
         for group_id in group_ids {
             let group = self.groups.get(group_id).map(Group::kind).ok_or(ErrorCode::GROUP_ID_NOT_FOUND);
@@ -503,7 +535,7 @@ impl GroupShard {
             if let Ok(tombstones) = &deleted {
                 records.extend(self.offsets.delete_all(group_id));
                 let pending = self.pending.of_group(group_id);
-                records.extend(pending.map(|(topic, partition)| Record::offset(group_id, topic, partition, None)));
+                records.extend(pending.map(|(topic, partition)| GroupRecord::offset(group_id, topic, partition, None)));
                 records.extend(tombstones.iter().cloned());
             }
             reply.push(DeletedGroup { group_id: group_id.clone(), error: deleted.err().unwrap_or(ErrorCode::NONE) });

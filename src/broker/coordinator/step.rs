@@ -1,6 +1,6 @@
 //! The result of a group coordinator request: records to write and replies to send.
 //!
-//! The coordinator performs no I/O. Work that depends on a write is stored in [`Writes`] until the runtime reports the
+//! The coordinator performs no I/O. Work that depends on a write is stored in [`PendingWrites`] until the runtime reports the
 //! outcome, so that a client is never told of a change that a failover could lose.
 
 use std::collections::BTreeMap;
@@ -18,15 +18,15 @@ use super::groups::offsets::{CommitReply, DeleteOffsetsReply};
 use super::groups::share::ShareCall;
 use super::groups::share::heartbeat::ShareHeartbeatResult;
 use super::groups::streams::heartbeat::StreamsHeartbeatResult;
-use super::machine::{self, ReplyToken, Token, TransactionEnd, Transactional, WriteId, replies};
-use super::records::Record;
-use super::shard::{ChangedGroup, ChangedShare, ChangedStreams, ShareOffsetsChanged, ShareReplies};
+use super::machine::{self, ReplyToken, TransactionEnd, TransactionalWrite, TypedReplyToken, WriteId, replies};
+use super::records::GroupRecord;
+use super::shard::{ChangedGroup, ChangedShareGroup, ChangedStreamsGroup, ShareOffsetsChanged, ShareReplies};
 
 /// Group records to append together.
-pub type Write = machine::Write<Record>;
+pub type GroupWrite = machine::RecordWrite<GroupRecord>;
 
 /// The result of a group coordinator request.
-pub type Step = machine::Step<Record, Reply, ShareCall>;
+pub type GroupResult = machine::CoordinatorResult<GroupRecord, Reply, ShareCall>;
 
 replies! {
     /// The reply to JoinGroup.
@@ -61,7 +61,7 @@ pub struct TransactionEnded(pub ErrorCode);
 
 /// The actions that wait for a write.
 #[derive(Debug)]
-pub(super) enum After {
+pub(super) enum DeferredActions {
     /// A group was created, and these replies wait. If the write fails, the group is removed.
     GroupCreated { group_id: String, replies: Vec<(ReplyToken, Reply)> },
     /// A group became empty. Nothing waits for this write. If it fails, the last generation in the log will simply time
@@ -70,44 +70,46 @@ pub(super) enum After {
     /// The leader's assignment. If the write succeeds, the members receive it. If it fails, the group rebalances again.
     AssignmentReceived { group_id: String, generation_id: i32, assignments: BTreeMap<String, bytes::Bytes> },
     /// A static member replaced its predecessor. If the write fails, the predecessor is restored.
-    StaticMemberReplaced(Token<JoinReply>, Box<Replaced>),
+    StaticMemberReplaced(TypedReplyToken<JoinReply>, Box<StaticMemberReplacement>),
     /// The records are transactional offset commits. They become pending once they are in the log.
-    TransactionalOffsets { reply: Option<(ReplyToken, Reply)>, producer: ProducerId, records: Vec<Record> },
+    TransactionalOffsets { reply: Option<(ReplyToken, Reply)>, producer: ProducerId, records: Vec<GroupRecord> },
     /// The write is the marker that commits or aborts a producer's transaction.
     TransactionMarker { reply: Option<(ReplyToken, Reply)>, end: TransactionEnd },
     /// A consumer group has changed. The change takes effect once it is in the log.
     ConsumerGroupChanged { reply: Option<(ReplyToken, Reply)>, changed: Box<ChangedGroup> },
     /// A streams group has changed. The change takes effect once it is in the log.
-    StreamsGroupChanged { reply: Option<(ReplyToken, Reply)>, changed: Box<ChangedStreams> },
+    StreamsGroupChanged { reply: Option<(ReplyToken, Reply)>, changed: Box<ChangedStreamsGroup> },
     /// A share group has changed. The change takes effect once it is in the log, and is `None` then.
-    ShareGroupChanged { changed: Option<Box<ChangedShare>>, then: ShareReplies },
+    ShareGroupChanged { changed: Option<Box<ChangedShareGroup>>, then: ShareReplies },
     /// The records change offsets or delete groups. They take effect once they are in the log.
-    ApplyRecords { reply: Option<(ReplyToken, Reply)>, records: Vec<Record> },
+    ApplyRecords { reply: Option<(ReplyToken, Reply)>, records: Vec<GroupRecord> },
     /// The records have taken effect. Readers see their offsets after the write.
-    RecordsApplied { reply: Option<(ReplyToken, Reply)>, records: Vec<Record> },
+    RecordsApplied { reply: Option<(ReplyToken, Reply)>, records: Vec<GroupRecord> },
 }
 
-impl After {
+impl DeferredActions {
     /// Removes and returns the replies that wait for the write.
     pub(super) fn take_replies(&mut self) -> Vec<(ReplyToken, Reply)> {
         match self {
-            After::GroupCreated { replies, .. } => std::mem::take(replies),
-            After::StaticMemberReplaced(token, replaced) => vec![(token.id(), replaced.success.clone().into())],
-            After::GroupEmptied | After::AssignmentReceived { .. } => Vec::new(),
-            After::ShareGroupChanged { then, .. } => then.take(),
-            After::TransactionalOffsets { reply, .. }
-            | After::TransactionMarker { reply, .. }
-            | After::ConsumerGroupChanged { reply, .. }
-            | After::StreamsGroupChanged { reply, .. }
-            | After::ApplyRecords { reply, .. }
-            | After::RecordsApplied { reply, .. } => reply.take().into_iter().collect(),
+            DeferredActions::GroupCreated { replies, .. } => std::mem::take(replies),
+            DeferredActions::StaticMemberReplaced(token, replaced) => {
+                vec![(token.id(), replaced.success.clone().into())]
+            }
+            DeferredActions::GroupEmptied | DeferredActions::AssignmentReceived { .. } => Vec::new(),
+            DeferredActions::ShareGroupChanged { then, .. } => then.take(),
+            DeferredActions::TransactionalOffsets { reply, .. }
+            | DeferredActions::TransactionMarker { reply, .. }
+            | DeferredActions::ConsumerGroupChanged { reply, .. }
+            | DeferredActions::StreamsGroupChanged { reply, .. }
+            | DeferredActions::ApplyRecords { reply, .. }
+            | DeferredActions::RecordsApplied { reply, .. } => reply.take().into_iter().collect(),
         }
     }
 }
 
 /// A static member that replaced its predecessor without a rebalance.
 #[derive(Debug)]
-pub(super) struct Replaced {
+pub(super) struct StaticMemberReplacement {
     pub(super) group_id: String,
     pub(super) new_member_id: String,
     pub(super) predecessor: Member,
@@ -117,44 +119,44 @@ pub(super) struct Replaced {
 
 /// The in-flight writes and their deferred actions.
 #[derive(Debug, Default)]
-pub(super) struct Writes {
+pub(super) struct PendingWrites {
     next_id: u64,
-    pending: BTreeMap<WriteId, After>,
+    pending: BTreeMap<WriteId, DeferredActions>,
 }
 
-impl Writes {
+impl PendingWrites {
     /// Adds a write of `records` to `step`, and defers `actions` until it completes.
-    pub(super) fn begin(&mut self, step: &mut Step, records: Vec<Record>, actions: After) {
+    pub(super) fn begin(&mut self, step: &mut GroupResult, records: Vec<GroupRecord>, actions: DeferredActions) {
         self.begin_transactional(step, records, None, actions);
     }
 
-    /// As [`Writes::begin`], for records of a transaction or its end.
+    /// As [`PendingWrites::begin`], for records of a transaction or its end.
     pub(super) fn begin_transactional(
         &mut self,
-        step: &mut Step,
-        records: Vec<Record>,
-        transactional: Option<Transactional>,
-        actions: After,
+        step: &mut GroupResult,
+        records: Vec<GroupRecord>,
+        transactional: Option<TransactionalWrite>,
+        actions: DeferredActions,
     ) {
         let id = WriteId(self.next_id);
         self.next_id += 1;
         debug_assert!(!self.is_pending(id), "write ids are never reused");
 
         self.pending.insert(id, actions);
-        step.writes.push(Write { id, records, transactional });
+        step.writes.push(GroupWrite { id, records, transactional });
     }
 
     /// Removes and returns the actions that wait for a write.
-    pub(super) fn remove(&mut self, id: WriteId) -> Option<After> {
+    pub(super) fn remove(&mut self, id: WriteId) -> Option<DeferredActions> {
         self.pending.remove(&id)
     }
 
     /// Defers `actions` until the in-flight write `id` completes.
-    pub(super) fn insert(&mut self, id: WriteId, actions: After) {
+    pub(super) fn insert(&mut self, id: WriteId, actions: DeferredActions) {
         self.pending.insert(id, actions);
     }
 
-    pub(super) fn get_mut(&mut self, id: WriteId) -> Option<&mut After> {
+    pub(super) fn get_mut(&mut self, id: WriteId) -> Option<&mut DeferredActions> {
         self.pending.get_mut(&id)
     }
 
@@ -162,7 +164,7 @@ impl Writes {
         self.pending.contains_key(&id)
     }
 
-    pub(super) fn drain(&mut self) -> impl Iterator<Item = After> {
+    pub(super) fn drain(&mut self) -> impl Iterator<Item = DeferredActions> {
         std::mem::take(&mut self.pending).into_values()
     }
 }

@@ -13,10 +13,10 @@ use strandline_record::{Batch, BatchError, EndTxnMarker, TimestampType};
 use super::error::{AppendError, RecordError, StorageError, timestamp_text};
 use super::fs::Durability;
 use super::log::Log;
-use super::producer_state::{ProducerBatch, Verdict};
+use super::producer_state::{ProducerBatch, SequenceCheck};
 use super::segment::BatchInfo;
 use super::transaction_index::{self, AbortedTxn};
-use super::verification::{FirstBatch, Guard};
+use super::verification::{FirstTxnBatch, VerificationGuard};
 
 /// The maximum decompressed size of a batch.
 pub const DECOMPRESSED_LIMIT: usize = 256 << 20;
@@ -41,32 +41,32 @@ pub struct AppendInfo {
 
 /// The source of an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
+pub enum AppendOrigin {
     /// A producer: everything is checked.
     Client,
     /// The broker itself, which may write control batches.
     Coordinator,
 }
 
-/// The validation rules for an append. Converting from an [`Origin`] skips transaction verification.
+/// The validation rules for an append. Converting from an [`AppendOrigin`] skips transaction verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Admission {
+pub struct AppendOptions {
     /// The source.
-    pub origin: Origin,
+    pub origin: AppendOrigin,
     /// The proof that the partition belongs to the transaction of the batches.
-    pub guard: Guard,
+    pub guard: VerificationGuard,
     /// The `transaction.version` whose rules apply to the epochs of markers.
     pub transaction_version: i16,
 }
 
-impl From<Origin> for Admission {
-    fn from(origin: Origin) -> Admission {
-        Admission { origin, guard: Guard::Unchecked, transaction_version: 0 }
+impl From<AppendOrigin> for AppendOptions {
+    fn from(origin: AppendOrigin) -> AppendOptions {
+        AppendOptions { origin, guard: VerificationGuard::Unchecked, transaction_version: 0 }
     }
 }
 
 /// A batch that is ready to be written.
-struct Planned {
+struct PreparedBatch {
     /// Replaces the start of `frame` on disk, so that the frame need not be copied.
     prefix: [u8; 16],
     frame: Bytes,
@@ -89,7 +89,7 @@ impl Log {
         leader_epoch: LeaderEpoch,
         now: Timestamp,
     ) -> Result<AppendInfo, AppendError> {
-        self.append(batches, leader_epoch, Origin::Client, now)
+        self.append(batches, leader_epoch, AppendOrigin::Client, now)
     }
 
     /// Appends batches under the rules of `admission`. They get the next offsets and `leader_epoch`.
@@ -100,7 +100,7 @@ impl Log {
         &mut self,
         batches: Bytes,
         leader_epoch: LeaderEpoch,
-        admission: impl Into<Admission>,
+        admission: impl Into<AppendOptions>,
         now: Timestamp,
     ) -> Result<AppendInfo, AppendError> {
         self.append_frames(&mut split_frames(&batches), leader_epoch, admission.into(), now)
@@ -110,11 +110,11 @@ impl Log {
     ///
     /// # Errors
     /// Also [`AppendError::RecordListTooLarge`] if one of them might begin a new segment.
-    pub fn append_joined(
+    pub fn append_coalesced(
         &mut self,
         batches: &[Bytes],
         leader_epoch: LeaderEpoch,
-        admission: Admission,
+        admission: AppendOptions,
         now: Timestamp,
     ) -> Result<AppendInfo, AppendError> {
         self.prepare_for_write()?;
@@ -136,7 +136,7 @@ impl Log {
         &mut self,
         frames: &mut dyn Iterator<Item = Result<Bytes, AppendError>>,
         leader_epoch: LeaderEpoch,
-        admission: Admission,
+        admission: AppendOptions,
         now: Timestamp,
     ) -> Result<AppendInfo, AppendError> {
         self.prepare_for_write()?;
@@ -146,7 +146,7 @@ impl Log {
             TimestampType::CreateTime => -1,
         };
         let mut next_offset = self.log_end;
-        let mut planned: Vec<Planned> = Vec::new();
+        let mut planned: Vec<PreparedBatch> = Vec::new();
         let mut producers: Vec<ProducerBatch> = Vec::new();
         let mut scratch = Vec::new();
 
@@ -158,7 +158,8 @@ impl Log {
             let marker = end_txn_marker(&batch)?;
 
             if let Some(producer) = &producer
-                && let Verdict::Duplicate(original) = self.check_producer(producer, marker, &producers, admission)?
+                && let SequenceCheck::Duplicate(original) =
+                    self.check_producer(producer, marker, &producers, admission)?
             {
                 return Ok(AppendInfo {
                     first_offset: original.first_offset(),
@@ -171,7 +172,7 @@ impl Log {
             }
 
             producers.extend(producer);
-            planned.push(Planned {
+            planned.push(PreparedBatch {
                 prefix: batch.stamped_prefix(next_offset, leader_epoch),
                 base_offset: next_offset,
                 last_offset,
@@ -203,7 +204,7 @@ impl Log {
     /// If it fails, nothing was appended.
     pub fn append_as_follower(&mut self, batches: Bytes, now: Timestamp) -> Result<AppendInfo, AppendError> {
         self.prepare_for_write()?;
-        let mut planned: Vec<Planned> = Vec::new();
+        let mut planned: Vec<PreparedBatch> = Vec::new();
         let mut next_offset = self.log_end;
         for frame in split_frames(&batches) {
             let frame = frame?;
@@ -217,7 +218,7 @@ impl Log {
             }
 
             let leader_epoch = batch.partition_leader_epoch();
-            planned.push(Planned {
+            planned.push(PreparedBatch {
                 prefix: batch.stamped_prefix(base_offset, leader_epoch),
                 base_offset,
                 last_offset,
@@ -253,7 +254,7 @@ impl Log {
         self.prepare_for_write()?;
 
         // Each group becomes one write, so it must fit the size and 32-bit relative offsets of one segment.
-        let mut groups: Vec<Vec<Planned>> = Vec::new();
+        let mut groups: Vec<Vec<PreparedBatch>> = Vec::new();
         let mut group_size = 0;
         let mut next_offset = self.log_end;
         let mut record_count = 0;
@@ -268,7 +269,7 @@ impl Log {
             let frame_size = frame.len() as u64;
             next_offset = last_offset + 1;
             record_count += u64::from(batch.record_count().unsigned_abs());
-            let planned = Planned {
+            let planned = PreparedBatch {
                 prefix: batch.stamped_prefix(base_offset, leader_epoch),
                 base_offset,
                 last_offset,
@@ -280,7 +281,7 @@ impl Log {
             };
 
             group_size += frame_size;
-            let fits = |group: &&mut Vec<Planned>| {
+            let fits = |group: &&mut Vec<PreparedBatch>| {
                 group_size <= self.config.segment_bytes && last_offset - group[0].base_offset <= i64::from(i32::MAX)
             };
             match groups.last_mut().filter(fits) {
@@ -302,9 +303,13 @@ impl Log {
     ///
     /// # Errors
     /// [`AppendError::InvalidProducerEpoch`] if the producer has a newer epoch.
-    pub fn begin_verification(&mut self, batch: FirstBatch, now: Timestamp) -> Result<Guard, AppendError> {
+    pub fn begin_verification(
+        &mut self,
+        batch: FirstTxnBatch,
+        now: Timestamp,
+    ) -> Result<VerificationGuard, AppendError> {
         match self.producers.is_open(batch.producer_id, batch.epoch)? {
-            true => Ok(Guard::Open),
+            true => Ok(VerificationGuard::Open),
             false => Ok(self.verifications.note(batch, now)),
         }
     }
@@ -315,8 +320,8 @@ impl Log {
         batch: &ProducerBatch,
         marker: Option<EndTxnMarker>,
         earlier: &[ProducerBatch],
-        admission: Admission,
-    ) -> Result<Verdict, AppendError> {
+        admission: AppendOptions,
+    ) -> Result<SequenceCheck, AppendError> {
         let verified =
             || batch.transactional.then(|| self.verifications.verified(batch.producer_id, admission.guard)).flatten();
 
@@ -324,10 +329,10 @@ impl Log {
             (Some(marker), _) => {
                 self.producers.check_marker(batch, marker.coordinator_epoch, admission.transaction_version)?;
             }
-            (None, Origin::Client) => return Ok(self.producers.check(batch, earlier, verified())?),
-            (None, Origin::Coordinator) => self.producers.check_unnumbered(batch, verified())?,
+            (None, AppendOrigin::Client) => return Ok(self.producers.check(batch, earlier, verified())?),
+            (None, AppendOrigin::Coordinator) => self.producers.check_unnumbered(batch, verified())?,
         }
-        Ok(Verdict::Append)
+        Ok(SequenceCheck::Append)
     }
 
     /// Checks a batch against the topic's configuration and returns the frame to write. It is the received frame,
@@ -335,7 +340,7 @@ impl Log {
     fn validate_and_convert(
         &self,
         frame: Bytes,
-        origin: Origin,
+        origin: AppendOrigin,
         now: Timestamp,
         scratch: &mut Vec<u8>,
     ) -> Result<Bytes, AppendError> {
@@ -346,7 +351,7 @@ impl Log {
             return Err(too_large(batch.size_in_bytes()));
         }
         batch.verify_crc().map_err(corruption_error)?;
-        if origin == Origin::Client {
+        if origin == AppendOrigin::Client {
             check_client_batch(&batch)?;
         }
 
@@ -422,7 +427,7 @@ impl Log {
 
     /// Writes the checked batches, updates indexes, producers and epochs, then publishes the batches to readers. All or
     /// nothing.
-    fn write(&mut self, planned: Vec<Planned>, now: Timestamp) -> Result<usize, AppendError> {
+    fn write(&mut self, planned: Vec<PreparedBatch>, now: Timestamp) -> Result<usize, AppendError> {
         let Some(last) = planned.last() else { return Ok(0) };
         let size: usize = planned.iter().map(|batch| batch.frame.len()).sum();
         if size as u64 > self.config.segment_bytes {
@@ -489,7 +494,7 @@ impl Log {
     }
 
     /// Applies a written batch to the producer state, and indexes the transaction if the batch aborts one.
-    fn update_producer_state(&mut self, batch: &Planned, now: Timestamp) -> Result<(), StorageError> {
+    fn update_producer_state(&mut self, batch: &PreparedBatch, now: Timestamp) -> Result<(), StorageError> {
         if let Some(producer) = batch.producer.filter(|producer| producer.transactional) {
             self.verifications.appended(producer.producer_id, producer.epoch, batch.marker.is_some());
         }

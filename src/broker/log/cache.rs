@@ -36,20 +36,20 @@ const CHECKED_AGAIN: usize = 16;
 
 /// Where the readers of one log are.
 #[derive(Debug)]
-pub(crate) struct Readers {
+pub(crate) struct ReaderPositions {
     /// The lowest offset that was read in the current period.
     lowest: AtomicI64,
     /// The current period, and the lowest offset that was read in the one before it.
     before: Mutex<(u64, Offset)>,
 }
 
-impl Default for Readers {
-    fn default() -> Readers {
-        Readers { lowest: AtomicI64::new(Offset::MAX), before: Mutex::new((0, Offset::MAX)) }
+impl Default for ReaderPositions {
+    fn default() -> ReaderPositions {
+        ReaderPositions { lowest: AtomicI64::new(Offset::MAX), before: Mutex::new((0, Offset::MAX)) }
     }
 }
 
-impl Readers {
+impl ReaderPositions {
     /// Records a read that begins at `offset`.
     pub(crate) fn read_at(&self, offset: Offset) {
         self.lowest.fetch_min(offset, Ordering::Relaxed);
@@ -67,15 +67,15 @@ impl Readers {
 
 /// A written part of a segment.
 #[derive(Debug)]
-struct Part {
+struct WrittenRange {
     path: PathBuf,
     bytes: Range<u64>,
     /// An offset after its last record.
     end: Offset,
-    readers: Arc<Readers>,
+    readers: Arc<ReaderPositions>,
 }
 
-impl Part {
+impl WrittenRange {
     fn size(&self) -> u64 {
         self.bytes.end - self.bytes.start
     }
@@ -83,26 +83,26 @@ impl Part {
 
 /// Decides which written parts are dropped. A state machine without I/O.
 #[derive(Debug, Default)]
-pub(crate) struct Budget {
+pub(crate) struct PageCacheBudget {
     /// How many bytes stay cached; `None` for all.
     pub(crate) limit: Option<u64>,
     /// How many bytes were ever counted.
     written: u64,
     /// The parts within the budget, the oldest first, and their size.
-    fresh: VecDeque<Part>,
+    fresh: VecDeque<WrittenRange>,
     fresh_bytes: u64,
     /// Older parts that a reader has not passed yet.
-    waiting: VecDeque<Part>,
+    waiting: VecDeque<WrittenRange>,
 }
 
-impl Budget {
+impl PageCacheBudget {
     /// Counts a part, and returns those that are to be dropped.
-    fn add(&mut self, part: Part) -> Vec<Part> {
+    fn add(&mut self, part: WrittenRange) -> Vec<WrittenRange> {
         let Some(limit) = self.limit else { return Vec::new() };
         let size = part.size();
         (self.written, self.fresh_bytes) = (self.written + size, self.fresh_bytes + size);
         self.fresh.push_back(part);
-        let mut due: Vec<Part> = self.waiting.drain(..self.waiting.len().min(CHECKED_AGAIN)).collect();
+        let mut due: Vec<WrittenRange> = self.waiting.drain(..self.waiting.len().min(CHECKED_AGAIN)).collect();
         while self.fresh_bytes > limit
             && let Some(oldest) = self.fresh.pop_front()
         {
@@ -115,12 +115,12 @@ impl Budget {
     }
 
     /// Returns the oldest parts before the window of a follower's log, unless the log has a reader.
-    fn narrow(&mut self, log: &Arc<Readers>) -> Vec<Part> {
+    fn narrow(&mut self, log: &Arc<ReaderPositions>) -> Vec<WrittenRange> {
         if self.limit.is_none_or(|limit| log.slowest(self.period(limit)) < Offset::MAX) {
             return Vec::new();
         }
-        let is_of_log = |part: &Part| Arc::ptr_eq(&part.readers, log);
-        let mut kept: u64 = self.fresh.iter().filter(|part| is_of_log(part)).map(Part::size).sum();
+        let is_of_log = |part: &WrittenRange| Arc::ptr_eq(&part.readers, log);
+        let mut kept: u64 = self.fresh.iter().filter(|part| is_of_log(part)).map(WrittenRange::size).sum();
         let mut due = Vec::new();
         // Only a few at a time, because the queue of the thread that drops them is short.
         while kept > FOLLOWER_WINDOW
@@ -161,12 +161,13 @@ impl Log {
         if bytes.is_empty() {
             return;
         }
-        let part = Part { path: segment.path(), bytes, end: self.log_end, readers: Arc::clone(&self.shared.readers) };
+        let part =
+            WrittenRange { path: segment.path(), bytes, end: self.log_end, readers: Arc::clone(&self.shared.readers) };
         let due = self.handles.budget().lock().add(part);
         self.drop_pages(due);
     }
 
-    fn drop_pages(&self, due: Vec<Part>) {
+    fn drop_pages(&self, due: Vec<WrittenRange>) {
         due.into_iter().for_each(|part| self.handles.fs().drop_pages(part.path, part.bytes));
     }
 }
@@ -180,28 +181,29 @@ mod tests {
     /// A log whose step `n` has the one offset `n`.
     #[derive(Default)]
     struct Writer {
-        readers: Arc<Readers>,
+        readers: Arc<ReaderPositions>,
         end: Offset,
     }
 
     impl Writer {
         /// Writes a step, and returns the offsets that are dropped.
-        fn write(&mut self, budget: &mut Budget) -> Vec<Offset> {
+        fn write(&mut self, budget: &mut PageCacheBudget) -> Vec<Offset> {
             self.end += 1;
-            let part = Part { path: PathBuf::new(), bytes: 0..STEP, end: self.end, readers: self.readers.clone() };
+            let part =
+                WrittenRange { path: PathBuf::new(), bytes: 0..STEP, end: self.end, readers: self.readers.clone() };
             budget.add(part).iter().map(|part| part.end - 1).collect()
         }
 
         /// Does the same as a follower.
-        fn follow(&mut self, budget: &mut Budget) -> Vec<Offset> {
+        fn follow(&mut self, budget: &mut PageCacheBudget) -> Vec<Offset> {
             let mut dropped = self.write(budget);
             dropped.extend(budget.narrow(&self.readers).iter().map(|part| part.end - 1));
             dropped
         }
     }
 
-    fn limited() -> Budget {
-        Budget { limit: Some(LIMIT), ..Budget::default() }
+    fn limited() -> PageCacheBudget {
+        PageCacheBudget { limit: Some(LIMIT), ..PageCacheBudget::default() }
     }
 
     #[test]
@@ -280,7 +282,7 @@ mod tests {
 
     #[test]
     fn without_a_limit_nothing_is_dropped_or_remembered() {
-        let (mut budget, mut log) = (Budget::default(), Writer::default());
+        let (mut budget, mut log) = (PageCacheBudget::default(), Writer::default());
         assert!((0..1000).all(|_| log.follow(&mut budget).is_empty()));
         assert!(budget.fresh.is_empty());
     }

@@ -21,7 +21,7 @@ use std::path::Path;
 
 use strandline_common::ids::{Offset, TopicPartition};
 
-use super::error::{Damage, StorageError};
+use super::error::{Corruption, StorageError};
 use super::fs::{Durability, FileSystem, read_file, replace_file};
 
 /// Recovery points: everything before them is synced.
@@ -37,10 +37,10 @@ pub const CLEANER: &str = "cleaner-offset-checkpoint";
 pub(crate) const MAX_LEN: usize = 256 << 20;
 
 /// An offset for each partition.
-pub type Offsets = BTreeMap<TopicPartition, Offset>;
+pub type CheckpointOffsets = BTreeMap<TopicPartition, Offset>;
 
 /// Returns the text of a checkpoint.
-pub fn encode(offsets: &Offsets) -> String {
+pub fn encode(offsets: &CheckpointOffsets) -> String {
     let mut text = format!("0\n{}\n", offsets.len());
     for (partition, offset) in offsets {
         // Writing to a String cannot fail.
@@ -50,8 +50,8 @@ pub fn encode(offsets: &Offsets) -> String {
 }
 
 /// Parses a checkpoint's text.
-pub fn decode(text: &[u8]) -> Result<Offsets, Damage> {
-    let mut offsets = Offsets::new();
+pub fn decode(text: &[u8]) -> Result<CheckpointOffsets, Corruption> {
+    let mut offsets = CheckpointOffsets::new();
     for line in lines(text)? {
         let mut words = line.split_ascii_whitespace();
         let entry = (|| {
@@ -60,15 +60,15 @@ pub fn decode(text: &[u8]) -> Result<Offsets, Damage> {
         })();
         match entry {
             Some((partition, offset)) => offsets.insert(partition, offset),
-            None => return Err(Damage(format!("{line:?} is not \"topic partition offset\""))),
+            None => return Err(Corruption(format!("{line:?} is not \"topic partition offset\""))),
         };
     }
     Ok(offsets)
 }
 
 /// Returns the lines after the version and the count, which must match. Shared with the leader epoch checkpoint.
-pub(super) fn lines(text: &[u8]) -> Result<Vec<&str>, Damage> {
-    let text = std::str::from_utf8(text).map_err(|_| Damage("not a text file".to_owned()))?;
+pub(super) fn lines(text: &[u8]) -> Result<Vec<&str>, Corruption> {
+    let text = std::str::from_utf8(text).map_err(|_| Corruption("not a text file".to_owned()))?;
     // Kafka creates its checkpoints empty.
     if text.is_empty() {
         return Ok(Vec::new());
@@ -76,27 +76,27 @@ pub(super) fn lines(text: &[u8]) -> Result<Vec<&str>, Damage> {
     let mut lines = text.lines();
     match lines.next() {
         Some("0") => {}
-        version => return Err(Damage(format!("its version is {:?}: it must be \"0\"", version.unwrap_or("")))),
+        version => return Err(Corruption(format!("its version is {:?}: it must be \"0\"", version.unwrap_or("")))),
     }
     let count = lines.next().unwrap_or("");
     let lines: Vec<_> = lines.collect();
     match count.parse::<usize>() {
         Ok(count) if count == lines.len() => Ok(lines),
-        _ => Err(Damage(format!("it has {} entries, but its second line is {count:?}", lines.len()))),
+        _ => Err(Corruption(format!("it has {} entries, but its second line is {count:?}", lines.len()))),
     }
 }
 
 /// Reads the checkpoint `name` of the log dir `root`. A missing file counts as empty.
-pub fn read(fs: &dyn FileSystem, root: &Path, name: &str) -> Result<Offsets, StorageError> {
+pub fn read(fs: &dyn FileSystem, root: &Path, name: &str) -> Result<CheckpointOffsets, StorageError> {
     let path = root.join(name);
     match read_file(fs, &path, MAX_LEN).map_err(StorageError::io("reading", &path))? {
-        None => Ok(Offsets::new()),
+        None => Ok(CheckpointOffsets::new()),
         Some(text) => decode(&text).map_err(|damage| StorageError::Damaged { path, damage }),
     }
 }
 
 /// Replaces the checkpoint `name` of the log dir `root` and syncs it.
-pub fn write(fs: &dyn FileSystem, root: &Path, name: &str, offsets: &Offsets) -> Result<(), StorageError> {
+pub fn write(fs: &dyn FileSystem, root: &Path, name: &str, offsets: &CheckpointOffsets) -> Result<(), StorageError> {
     let path = root.join(name);
     replace_file(fs, &path, encode(offsets).as_bytes(), Durability::Synced).map_err(StorageError::io("writing", &path))
 }
@@ -111,11 +111,11 @@ mod tests {
     #[test]
     fn a_checkpoint_is_kafkas_text() {
         let dir = tempfile::tempdir().unwrap();
-        let offsets = Offsets::from([
+        let offsets = CheckpointOffsets::from([
             (TopicPartition::new("flights", 1), 99),
             (TopicPartition::new("__consumer_offsets", 0), 1 << 40),
         ]);
-        assert_eq!(read(&RealFs, dir.path(), LOG_START).unwrap(), Offsets::new());
+        assert_eq!(read(&RealFs, dir.path(), LOG_START).unwrap(), CheckpointOffsets::new());
         write(&RealFs, dir.path(), LOG_START, &offsets).unwrap();
         let text = std::fs::read_to_string(dir.path().join(LOG_START)).unwrap();
         assert_eq!(text, "0\n2\n__consumer_offsets 0 1099511627776\nflights 1 99\n");
@@ -129,7 +129,7 @@ mod tests {
         assert!(text("0\n2\na 0 1\n").contains("1 entries, but its second line is \"2\""));
         assert!(text("0\n1\na b 1\n").contains("\"a b 1\""));
         assert!(text("\n").contains("version"));
-        assert_eq!(decode(b"").unwrap(), Offsets::new());
+        assert_eq!(decode(b"").unwrap(), CheckpointOffsets::new());
     }
 
     proptest! {

@@ -1,7 +1,7 @@
 //! Compaction: only the last record of each key is kept.
 //!
 //! It runs in steps, so that reading and writing gigabytes does not block the log. [`Log::compaction`] decides whether
-//! compaction is due and takes references to the closed segments. [`Compaction::read`] and [`Rewrite::next`] read and
+//! compaction is due and takes references to the closed segments. [`Compaction::read`] and [`SegmentRewriter::next`] read and
 //! write without the log, one group of segments after another. [`Log::install`] puts each group in place, and
 //! [`Log::compacted`] records how far the log is compacted. [`Log::compact`] runs all steps.
 //!
@@ -34,7 +34,7 @@ use strandline_common::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
 
 use super::config::LogConfig;
 use super::error::StorageError;
-use super::fs::handles::Handles;
+use super::fs::handles::FileCache;
 use super::fs::{Durability, remove_if_exists, with_suffix};
 use super::log::Log;
 use super::producer_snapshot;
@@ -42,9 +42,9 @@ use super::producer_state::ProducerEntry;
 use super::retention::RemovedSegments;
 use super::segment::{self, LOG, Segment, TXN_INDEX};
 use super::transaction_index::{self, AbortedTxn};
-use markers::Effects;
+use markers::RewriteEffects;
 
-pub use rewrite::Rewrite;
+pub use rewrite::SegmentRewriter;
 
 /// Segments that are due for compaction.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ pub struct Compaction {
     dirty: (Offset, Offset),
     ratio: f64,
     config: LogConfig,
-    handles: Handles,
+    handles: FileCache,
     dir: PathBuf,
     aborted: Vec<AbortedTxn>,
     /// The batches that hold the state of the active producers.
@@ -77,13 +77,13 @@ enum LastBatch {
 /// Adjacent segments and the compacted segment that replaces them, to be put in place by [`Log::install`].
 #[derive(Debug)]
 #[must_use = "nothing is compacted until it is installed"]
-pub struct Cleaned {
+pub struct CleanedSegments {
     old: Vec<Arc<Segment>>,
     path: PathBuf,
     size: u64,
     /// The entries of its offset index and of its time index.
     indexes: (Vec<u8>, Vec<u8>),
-    effects: Effects,
+    effects: RewriteEffects,
 }
 
 /// The result of a compaction.
@@ -109,7 +109,7 @@ impl Compaction {
     }
 }
 
-impl Cleaned {
+impl CleanedSegments {
     /// Returns the size of the segments that it replaces, and its own size, in bytes.
     pub fn bytes(&self) -> (u64, u64) {
         (self.old.iter().map(|segment| segment.size()).sum(), self.size)
@@ -199,7 +199,7 @@ impl Log {
     ///
     /// # Errors
     /// If files were left half renamed, the log accepts no more writes. Reopening the log repairs this.
-    pub fn install(&mut self, cleaned: Cleaned) -> Result<Option<RemovedSegments>, StorageError> {
+    pub fn install(&mut self, cleaned: CleanedSegments) -> Result<Option<RemovedSegments>, StorageError> {
         let at = self.segments.iter().position(|segment| Arc::ptr_eq(segment, &cleaned.old[0]));
         let range = at.map(|at| at..at + cleaned.old.len());
         let current = range.clone().and_then(|range| self.segments.get(range));
@@ -224,7 +224,7 @@ impl Log {
         Ok(Some(RemovedSegments { segments: cleaned.old, extra, expired: 0, fs: self.handles.fs().clone() }))
     }
 
-    fn swap(&self, cleaned: &Cleaned) -> Result<Segment, StorageError> {
+    fn swap(&self, cleaned: &CleanedSegments) -> Result<Segment, StorageError> {
         let (fs, base) = (self.handles.fs(), cleaned.old[0].base_offset());
         let path = segment::path(&self.dir, base, LOG);
         let swap = with_suffix(&path, ".swap");
@@ -285,7 +285,7 @@ impl Log {
     /// Compacts the log if it is due, with all steps at once. The key map takes up to `room` bytes.
     ///
     /// # Errors
-    /// As [`Rewrite::next`] and [`Log::install`].
+    /// As [`SegmentRewriter::next`] and [`Log::install`].
     pub fn compact(
         &mut self,
         now: Timestamp,

@@ -53,7 +53,7 @@ pub struct LogConfig {
     /// `file.delete.delay.ms`: how long the files of a removed segment are kept as `.deleted`.
     pub file_delete_delay_ms: i64,
     /// `remote.storage.enable`: closed segments are copied to the object store. `None`: they are not.
-    pub tiered: Option<Tiering>,
+    pub tiered: Option<TieringConfig>,
     /// The cluster id in `mirror.source`, until `mirror.state` is `stopped`: only a mirror may append.
     pub mirror_of: Option<String>,
     /// Whether `mirror.state` is `stopping`: not even a mirror may append.
@@ -64,7 +64,7 @@ pub struct LogConfig {
 
 /// The configuration of a log whose remote segments are in the object store. `retention.*` then applies to both parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Tiering {
+pub struct TieringConfig {
     /// `local.retention.bytes`: copied segments are deleted from this disk while the local part is larger. `None`: no
     /// limit.
     pub local_bytes: Option<u64>,

@@ -23,7 +23,7 @@ use super::error::StorageError;
 use super::fs::names::create_folder;
 use super::fs::{FileSystem, OpenMode, copy_file, remove_if_exists, share_or_copy};
 use super::leader_epoch::{self, LeaderEpochs};
-use super::log::{Log, View};
+use super::log::{Log, LogView};
 use super::segment::{self, INDEX, LOG, SUFFIXES, Segment, TIME_INDEX, TXN_INDEX};
 use super::transaction_index::AbortedTxn;
 use super::{partition_metadata, producer_snapshot};
@@ -33,8 +33,8 @@ const ATTEMPTS: usize = 3;
 
 /// The state of a log at one moment.
 #[derive(Debug)]
-pub struct LogCut {
-    view: View,
+pub struct LogSnapshot {
+    view: LogView,
     epochs: LeaderEpochs,
     /// A producer snapshot; `None` if the log has no producers.
     producers: Option<Vec<u8>>,
@@ -45,9 +45,9 @@ pub struct LogCut {
 
 impl Log {
     /// Returns the state of the log at this moment.
-    pub fn take_cut(&self) -> LogCut {
+    pub fn take_cut(&self) -> LogSnapshot {
         let view = self.shared.view.read().clone();
-        LogCut {
+        LogSnapshot {
             aborted: self.shared.aborted.read().clone(),
             epochs: self.epochs.clone(),
             producers: (!self.producers.is_empty()).then(|| producer_snapshot::encode(&self.producers)),
@@ -57,7 +57,7 @@ impl Log {
     }
 }
 
-impl LogCut {
+impl LogSnapshot {
     /// The first offset that can be read.
     pub fn log_start_offset(&self) -> Offset {
         self.view.log_start

@@ -21,17 +21,17 @@ use std::sync::Arc;
 
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
 
-use super::checkpoint::{self, Offsets};
+use super::checkpoint::{self, CheckpointOffsets};
 use super::config::LogConfig;
 use super::error::{RecoveryReport, StorageError};
-use super::fs::handles::Handles;
+use super::fs::handles::FileCache;
 use super::fs::names::NameRules;
 use super::fs::{Durability, FileLock, FileSystem, read_file, read_lock_holder, remove_if_exists, replace_file};
 use super::log::{Log, LogOptions};
 use super::meta_properties::MetaProperties;
 use super::partition_metadata;
 use super::recovery::base_of;
-use super::segment::{self, LOG, Segment, Shape};
+use super::segment::{self, LOG, Segment, SegmentConfig};
 
 /// The clean-shutdown file's name.
 pub const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
@@ -42,15 +42,15 @@ pub const LOCK: &str = ".lock";
 #[derive(Debug)]
 pub struct LogDir {
     root: PathBuf,
-    handles: Handles,
+    handles: FileCache,
     lock: Box<dyn FileLock>,
     name_rules: NameRules,
     clean: bool,
     previous_broker_epoch: Option<i64>,
-    recovery_points: Offsets,
-    log_starts: Offsets,
-    cleaned: Offsets,
-    high_watermarks: Offsets,
+    recovery_points: CheckpointOffsets,
+    log_starts: CheckpointOffsets,
+    cleaned: CheckpointOffsets,
+    high_watermarks: CheckpointOffsets,
     notes: Vec<String>,
 }
 
@@ -59,7 +59,7 @@ pub struct LogDir {
 #[must_use = "the directory stays until it is deleted"]
 pub struct DeletedLog {
     dir: PathBuf,
-    handles: Handles,
+    handles: FileCache,
     segments: Vec<Arc<Segment>>,
 }
 
@@ -80,7 +80,7 @@ impl LogDir {
     ///
     /// # Errors
     /// [`StorageError::Locked`] if another broker has locked it, and file system errors.
-    pub fn open(handles: Handles, root: &Path, holder: &str) -> Result<LogDir, StorageError> {
+    pub fn open(handles: FileCache, root: &Path, holder: &str) -> Result<LogDir, StorageError> {
         let fs = handles.fs().clone();
         make_root(fs.as_ref(), root).map_err(StorageError::io("making", root))?;
         let path = root.join(LOCK);
@@ -106,10 +106,10 @@ impl LogDir {
             name_rules: NameRules::beside(fs.as_ref(), &path).map_err(StorageError::io("reading", root))?,
             clean: false,
             previous_broker_epoch: None,
-            recovery_points: Offsets::new(),
-            log_starts: Offsets::new(),
-            cleaned: Offsets::new(),
-            high_watermarks: Offsets::new(),
+            recovery_points: CheckpointOffsets::new(),
+            log_starts: CheckpointOffsets::new(),
+            cleaned: CheckpointOffsets::new(),
+            high_watermarks: CheckpointOffsets::new(),
             notes: Vec::new(),
         };
         dir.take_clean_shutdown()?;
@@ -136,11 +136,11 @@ impl LogDir {
         self.fs().sync_dir(&self.root).map_err(StorageError::io("syncing", &self.root))
     }
 
-    fn read_checkpoint(&mut self, name: &str) -> Result<Offsets, StorageError> {
+    fn read_checkpoint(&mut self, name: &str) -> Result<CheckpointOffsets, StorageError> {
         match checkpoint::read(self.handles.fs().as_ref(), &self.root, name) {
             Err(StorageError::Damaged { path, damage }) => {
                 self.notes.push(format!("{}: {damage}; treated as empty", path.display()));
-                Ok(Offsets::new())
+                Ok(CheckpointOffsets::new())
             }
             result => result,
         }
@@ -152,7 +152,7 @@ impl LogDir {
     }
 
     /// The pool of open files.
-    pub fn handles(&self) -> &Handles {
+    pub fn handles(&self) -> &FileCache {
         &self.handles
     }
 
@@ -161,7 +161,7 @@ impl LogDir {
         self.name_rules
     }
 
-    /// Returns whether its files are in an object store ([`Remote`](super::fs::Remote)).
+    /// Returns whether its files are in an object store ([`RemoteFs`](super::fs::RemoteFs)).
     pub fn is_remote(&self) -> bool {
         self.fs().remote().is_some()
     }
@@ -182,7 +182,7 @@ impl LogDir {
     }
 
     /// The high watermarks that the last broker saved.
-    pub fn high_watermarks(&self) -> &Offsets {
+    pub fn high_watermarks(&self) -> &CheckpointOffsets {
         &self.high_watermarks
     }
 
@@ -289,7 +289,7 @@ impl LogDir {
     /// # Errors
     /// File system errors.
     pub fn lost_end(&self, partition: &TopicPartition) -> Result<Option<String>, StorageError> {
-        let saved = |offsets: &Offsets| offsets.get(partition).copied().unwrap_or(0);
+        let saved = |offsets: &CheckpointOffsets| offsets.get(partition).copied().unwrap_or(0);
         // A follower's high watermark may lag. The recovery point of a closed log is its end.
         let expected = saved(&self.high_watermarks).max(saved(&self.recovery_points));
         if expected <= 0 {
@@ -301,7 +301,8 @@ impl LogDir {
         let Some(base) = bases.max() else { return Ok(Some("it has no segment".to_owned())) };
         let path = segment::path(&dir, base, LOG);
         let size = self.fs().stat(&path).map_err(StorageError::io("reading", &path))?.map_or(0, |stat| stat.len);
-        let last = Segment::open(&self.handles, &dir, base, size, Shape { map_len: size, index_interval: usize::MAX });
+        let last =
+            Segment::open(&self.handles, &dir, base, size, SegmentConfig { map_len: size, index_interval: usize::MAX });
         let end = if size == 0 { Ok(base) } else { last.reopen().and_then(|()| last.next_offset()) };
         last.close();
         match end {
@@ -361,7 +362,7 @@ impl LogDir {
     }
 
     fn options(&self, partition: TopicPartition, config: LogConfig, now: Timestamp) -> LogOptions {
-        let offset = |offsets: &Offsets| offsets.get(&partition).copied().unwrap_or(0);
+        let offset = |offsets: &CheckpointOffsets| offsets.get(&partition).copied().unwrap_or(0);
         LogOptions {
             dir: self.path_of(&partition),
             handles: self.handles.clone(),
@@ -443,7 +444,7 @@ impl LogDir {
     ///
     /// # Errors
     /// If it fails, the old checkpoint is kept.
-    pub fn write_checkpoint(&self, name: &str, offsets: &Offsets) -> Result<(), StorageError> {
+    pub fn write_checkpoint(&self, name: &str, offsets: &CheckpointOffsets) -> Result<(), StorageError> {
         checkpoint::write(self.fs(), &self.root, name, offsets)
     }
 
@@ -491,7 +492,7 @@ mod tests {
     use crate::fs::{RealFs, SharedFs};
 
     fn open(root: &Path) -> Result<LogDir, StorageError> {
-        LogDir::open(Handles::new(RealFs::shared(), 64), root, "4711")
+        LogDir::open(FileCache::new(RealFs::shared(), 64), root, "4711")
     }
 
     #[test]
@@ -507,14 +508,14 @@ mod tests {
     fn a_new_data_dir_survives_a_crash_with_its_name() {
         let fs = MemoryFs::new();
         fs.create_dir_all(Path::new("/var")).unwrap();
-        let dir = LogDir::open(Handles::new(Arc::new(fs.clone()), 64), Path::new("/var/lib/data"), "1").unwrap();
+        let dir = LogDir::open(FileCache::new(Arc::new(fs.clone()), 64), Path::new("/var/lib/data"), "1").unwrap();
         let meta = dir.claim(None, 1).unwrap();
         // Only the synced names of each folder are kept.
         let image: SharedFs = Arc::new(fs.crash(fs.operations(), &mut |_| 0));
         assert!(image.stat(Path::new("/var/lib")).unwrap().is_none(), "/var itself was never synced");
         fs.sync_dir(Path::new("/")).unwrap();
         let image: SharedFs = Arc::new(fs.crash(fs.operations(), &mut |_| 0));
-        let dir = LogDir::open(Handles::new(image, 64), Path::new("/var/lib/data"), "1").unwrap();
+        let dir = LogDir::open(FileCache::new(image, 64), Path::new("/var/lib/data"), "1").unwrap();
         assert_eq!(dir.claim(None, 1).unwrap(), meta);
     }
 

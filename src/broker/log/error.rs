@@ -11,7 +11,7 @@ use super::producer_state::SequenceError;
 /// is shown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", shortened(.0))]
-pub struct Damage(pub String);
+pub struct Corruption(pub String);
 
 /// How many characters of the text are shown.
 const SHOWN: usize = 300;
@@ -50,7 +50,7 @@ pub enum StorageError {
         /// Which file.
         path: PathBuf,
         /// What is wrong with it.
-        damage: Damage,
+        damage: Corruption,
     },
     /// An earlier write failed and could not be undone. The log can be read, and accepts writes again after it is
     /// reopened.

@@ -59,7 +59,7 @@ pub enum OpenMode {
 
 /// One name in a directory.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Entry {
+pub struct DirEntry {
     /// The name without its directory. Names that are not UTF-8 are omitted, because the log never uses them.
     pub name: String,
     /// Whether it is a directory.
@@ -68,7 +68,7 @@ pub struct Entry {
 
 /// The metadata of a file, read without opening it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stat {
+pub struct FileStat {
     /// Its length in bytes.
     pub len: u64,
     /// When it was last written.
@@ -81,7 +81,7 @@ pub struct Stat {
 
 /// The space of a volume, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Volume {
+pub struct VolumeSpace {
     /// The total space.
     pub total: u64,
     /// The space that can still be written.
@@ -93,9 +93,9 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// Opens a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
     /// Returns the names in a directory, in no particular order.
-    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>>;
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>>;
     /// Returns a file's metadata, or `None` if it does not exist.
-    fn stat(&self, path: &Path) -> io::Result<Option<Stat>>;
+    fn stat(&self, path: &Path) -> io::Result<Option<FileStat>>;
     /// Creates a directory and its parents. Succeeds if it already exists.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Renames a file or a directory atomically. An existing file with the new name is replaced.
@@ -122,7 +122,7 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// Syncs the names in a directory.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Returns the space of the volume that contains `dir`.
-    fn volume(&self, dir: &Path) -> io::Result<Volume>;
+    fn volume(&self, dir: &Path) -> io::Result<VolumeSpace>;
     /// Takes a lock that is held until the guard is dropped or the process ends. Fails with `WouldBlock` if another
     /// process holds it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>>;
@@ -139,26 +139,26 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
         Ok(())
     }
     /// Returns the upload interface if an object store backs this file system, or `None` for a local disk.
-    fn remote(&self) -> Option<&dyn Remote> {
+    fn remote(&self) -> Option<&dyn RemoteFs> {
         None
     }
 }
 
 /// A file system that uploads its changes in rounds, and for which a sync is a no-op. A crash restores all files to the
 /// start of the last confirmed round, so only the last segment of a log can be incomplete.
-pub trait Remote: Send + Sync {
+pub trait RemoteFs: Send + Sync {
     /// Schedules the next round early, because a request is waiting for it.
     fn request_round(&self);
     /// Waits until all changes before this call are stored. Fails if they never will be.
     fn stored(&self) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
     /// Sets the function that is called before each round.
-    fn before_each_round(&self, before: BeforeRound);
+    fn before_each_round(&self, before: PreUploadHook);
     /// Returns whether the upload backlog is so large that produce requests must be rejected.
     fn is_behind(&self) -> bool;
 }
 
 /// Runs before a round captures the files, and must not block. Its result is called when the round is confirmed.
-pub type BeforeRound = Box<dyn Fn() -> Box<dyn FnOnce() + Send> + Send + Sync>;
+pub type PreUploadHook = Box<dyn Fn() -> Box<dyn FnOnce() + Send> + Send + Sync>;
 
 /// A file system that several modules share.
 pub type SharedFs = Arc<dyn FileSystem>;
@@ -190,12 +190,12 @@ pub trait File: fmt::Debug + Send + Sync {
     /// Syncs the bytes and the length.
     fn sync(&self) -> io::Result<()>;
     /// Maps the first `len` bytes for reading. `len` may be more than the file's current length.
-    fn map(&self, len: u64) -> io::Result<Arc<dyn Map>>;
+    fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>>;
 }
 
 /// A mapped file. It stays valid after the file is closed or unlinked.
 #[allow(clippy::len_without_is_empty, unsafe_code)]
-pub trait Map: fmt::Debug + Send + Sync {
+pub trait MappedFile: fmt::Debug + Send + Sync {
     /// Returns how many bytes are mapped, whether or not the file has them yet.
     fn len(&self) -> u64;
     /// Returns the bytes `start..start + len`, zero-copy where possible. A range outside the map is an error.
@@ -205,23 +205,23 @@ pub trait Map: fmt::Debug + Send + Sync {
     /// bytes or their clones are in use. Reading past the end of a mapped file raises SIGBUS.
     // SAFETY: a map cannot detect changes to its file, so only the caller can rule them out.
     unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes>;
-    /// As [`Map::slice`], for a reader that touches only a few bytes of a long range.
+    /// As [`MappedFile::slice`], for a reader that touches only a few bytes of a long range.
     ///
     /// # Safety
-    /// As for [`Map::slice`].
-    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    /// As for [`MappedFile::slice`].
+    // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         unsafe { self.slice(start, len) }
     }
     /// Returns a weak reference that is valid as long as the map or a slice of it exists, or `None` if slices are
     /// copies.
-    fn weak_ref(&self) -> Option<Kept> {
+    fn weak_ref(&self) -> Option<MapUsage> {
         None
     }
 }
 
 /// A weak reference that shows whether a map is still in use.
-pub type Kept = Weak<dyn Any + Send + Sync>;
+pub type MapUsage = Weak<dyn Any + Send + Sync>;
 
 /// Reads a small file as a whole, `None` if it does not exist. A file of more than `limit` bytes is an error.
 pub fn read_file(fs: &dyn FileSystem, path: &Path, limit: usize) -> io::Result<Option<Vec<u8>>> {
@@ -318,7 +318,7 @@ fn is_same_segment(fs: &dyn FileSystem, left: &Path, right: &Path, len: u64) -> 
 ///
 /// Crash: the copy is renamed over the name when it is complete and synced.
 pub fn unshare(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
-    let Some(Stat { len, is_linked: true, .. }) = fs.stat(path)? else { return Ok(()) };
+    let Some(FileStat { len, is_linked: true, .. }) = fs.stat(path)? else { return Ok(()) };
 
     let temp_path = with_suffix(path, ".tmp");
     remove_if_exists(fs, &temp_path)?;
@@ -380,7 +380,7 @@ pub fn remove_if_exists(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::memory::{MemoryFs, Sharing};
+    use super::memory::{FileSharing, MemoryFs};
     use super::*;
 
     const ORIGINAL: &str = "/a.log";
@@ -390,7 +390,7 @@ mod tests {
         fs.open(Path::new(path), OpenMode::Create).unwrap().write_at(0, &mut [IoSlice::new(bytes)]).unwrap();
     }
 
-    fn copied(sharing: Sharing) -> (u64, Stat, MemoryFs) {
+    fn copied(sharing: FileSharing) -> (u64, FileStat, MemoryFs) {
         let fs = MemoryFs::new();
         fs.set_sharing(sharing);
         write(&fs, ORIGINAL, b"records");
@@ -404,7 +404,7 @@ mod tests {
     #[test]
     fn a_closed_file_is_shared_by_blocks_or_else_by_name_or_else_copied() {
         for (sharing, bytes, is_linked) in
-            [(Sharing::Blocks, 0, false), (Sharing::Names, 0, true), (Sharing::Nothing, 7, false)]
+            [(FileSharing::Blocks, 0, false), (FileSharing::Names, 0, true), (FileSharing::Nothing, 7, false)]
         {
             let (copied, stat, fs) = copied(sharing);
             assert_eq!((copied, stat.is_linked), (bytes, is_linked), "{sharing:?}");

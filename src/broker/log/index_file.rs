@@ -11,14 +11,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use strandline_common::blocking::DiskRwLock;
 
-use super::fs::handles::{Handle, Handles};
+use super::fs::handles::{CachedFile, FileCache};
 use super::fs::{Durability, remove_if_exists, replace_file};
 
 /// An index's file and its entries.
 #[derive(Debug)]
 pub(crate) struct IndexFile {
-    handles: Handles,
-    file: Arc<Handle>,
+    handles: FileCache,
+    file: Arc<CachedFile>,
     state: DiskRwLock<IndexState>,
     /// Whether the file has content that was never synced.
     unsynced: AtomicBool,
@@ -36,7 +36,7 @@ enum IndexState {
 
 impl IndexFile {
     /// Creates the index for the file of `handle`. The file is read on first use.
-    pub(crate) fn closed(handles: &Handles, file: Arc<Handle>) -> IndexFile {
+    pub(crate) fn closed(handles: &FileCache, file: Arc<CachedFile>) -> IndexFile {
         IndexFile {
             handles: handles.clone(),
             file,
@@ -46,13 +46,13 @@ impl IndexFile {
     }
 
     /// Creates an index without entries and ignores the file's content.
-    pub(crate) fn fresh(handles: &Handles, file: Arc<Handle>) -> IndexFile {
+    pub(crate) fn fresh(handles: &FileCache, file: Arc<CachedFile>) -> IndexFile {
         let state = DiskRwLock::new(IndexState::Open { entries: Vec::new(), written: None });
         IndexFile { handles: handles.clone(), file, state, unsynced: AtomicBool::new(false) }
     }
 
     /// The handle of the index file.
-    pub(crate) fn handle(&self) -> &Arc<Handle> {
+    pub(crate) fn handle(&self) -> &Arc<CachedFile> {
         &self.file
     }
 

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use strandline_common::ids::{LeaderEpoch, Offset};
 
 use super::checkpoint;
-use super::error::{Damage, StorageError};
+use super::error::{Corruption, StorageError};
 use super::fs::{Durability, FileSystem, OpenMode, read_file, replace_file};
 
 /// The file's name.
@@ -150,17 +150,17 @@ impl LeaderEpochs {
     }
 
     /// Parses the file's text.
-    pub fn decode(text: &[u8]) -> Result<LeaderEpochs, Damage> {
+    pub fn decode(text: &[u8]) -> Result<LeaderEpochs, Corruption> {
         let mut epochs = LeaderEpochs::new();
         for line in checkpoint::lines(text)? {
             let pair = line.split_once(' ').map(|(epoch, offset)| (epoch.parse(), offset.parse()));
             let Some((Ok(epoch), Ok(start_offset))) = pair else {
-                return Err(Damage(format!("{line:?} is not \"epoch offset\"")));
+                return Err(Corruption(format!("{line:?} is not \"epoch offset\"")));
             };
             let entry = EpochEntry { epoch, start_offset };
             let ascends = |last: &EpochEntry| last.epoch < entry.epoch && last.start_offset <= entry.start_offset;
             if epoch < 0 || start_offset < 0 || !epochs.entries.last().is_none_or(ascends) {
-                return Err(Damage(format!("{line:?} is lower than the line before it")));
+                return Err(Corruption(format!("{line:?} is lower than the line before it")));
             }
             epochs.entries.push(entry);
         }

@@ -58,24 +58,24 @@ pub mod transaction_index;
 mod truncate;
 mod verification;
 
-pub use append::{Admission, AppendInfo, DECOMPRESSED_LIMIT, Origin};
-pub use as_of::AsOfError;
-pub use compact::{Cleaned, Compaction, CompactionReport, Rewrite};
-pub use config::{LogConfig, Tiering};
-pub use cut::{LogCut, copy_log};
+pub use append::{AppendInfo, AppendOptions, AppendOrigin, DECOMPRESSED_LIMIT};
+pub use as_of::PointInTimeError;
+pub use compact::{CleanedSegments, Compaction, CompactionReport, SegmentRewriter};
+pub use config::{LogConfig, TieringConfig};
+pub use cut::{LogSnapshot, copy_log};
 pub use dir::{DeletedLog, LogDir};
 pub use error::{AppendError, ReadError, RecordError, RecoveryReport, StorageError};
-pub use fs::handles::Handles;
+pub use fs::handles::FileCache;
 pub use log::{Log, LogOptions, LogReader};
 pub use read::{LogRead, TimestampOffset, first_record};
-pub use read_only::{FoundLog, ReadOnlyDir};
+pub use read_only::{ReadOnlyDir, ReadOnlyLog};
 pub use recovery::damage_in;
 pub use retention::{RemovedSegments, RetentionLimits};
-pub use roll::{FlushJob, RollJob, Synced};
+pub use roll::{FlushJob, FlushResult, RollJob};
 pub use shared::shared_offsets;
 pub use tier::{ClosedSegment, CopyJob, LogStart, SegmentInfo};
 pub use transaction_index::AbortedTxn;
-pub use verification::{FirstBatch, Guard};
+pub use verification::{FirstTxnBatch, VerificationGuard};
 
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;

@@ -15,14 +15,14 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
 
-use super::cache::Readers;
+use super::cache::ReaderPositions;
 use super::config::LogConfig;
 use super::error::StorageError;
-use super::fs::handles::Handles;
+use super::fs::handles::FileCache;
 use super::leader_epoch::LeaderEpochs;
 use super::partition_metadata;
 use super::producer_state::ProducerStates;
-use super::segment::{Segment, Shape};
+use super::segment::{Segment, SegmentConfig};
 use super::transaction_index::AbortedTxn;
 use super::verification::Verifications;
 
@@ -31,11 +31,11 @@ use super::verification::Verifications;
 pub struct Log {
     pub(super) partition: TopicPartition,
     pub(super) dir: PathBuf,
-    pub(super) handles: Handles,
+    pub(super) handles: FileCache,
     pub(super) config: LogConfig,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedLogState>,
     pub(super) segments: Vec<Arc<Segment>>,
-    pub(super) active: Active,
+    pub(super) active: ActiveSegment,
     pub(super) producers: ProducerStates,
     /// The first batches of transactions that wait for an answer of the coordinator.
     pub(super) verifications: Verifications,
@@ -69,7 +69,7 @@ pub struct Log {
 
 /// The writer's state of the active segment.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Active {
+pub(super) struct ActiveSegment {
     /// Bytes appended since the last index entry.
     pub(super) since_index: usize,
     /// The largest timestamp of the first batch. `segment.ms` is counted from it.
@@ -82,16 +82,16 @@ pub(super) struct Active {
 
 /// The state that the writer publishes to readers.
 #[derive(Debug)]
-pub(super) struct Shared {
-    pub(super) view: RwLock<View>,
+pub(super) struct SharedLogState {
+    pub(super) view: RwLock<LogView>,
     /// Aborted transactions, by the offset of their marker.
     pub(super) aborted: RwLock<Vec<AbortedTxn>>,
-    pub(super) readers: Arc<Readers>,
+    pub(super) readers: Arc<ReaderPositions>,
 }
 
 /// A consistent view of the log.
 #[derive(Debug, Clone)]
-pub(super) struct View {
+pub(super) struct LogView {
     pub(super) segments: Arc<[Arc<Segment>]>,
     pub(super) active_size: u64,
     pub(super) log_start: Offset,
@@ -103,7 +103,7 @@ pub(super) struct View {
     pub(super) ended: Option<Arc<[(Offset, Offset)]>>,
 }
 
-impl View {
+impl LogView {
     /// Returns the last stable offset: every transaction that begins before it has its marker below `high_watermark`. If
     /// the marker were not replicated, the next leader might decide otherwise.
     pub(super) fn last_stable_below(&self, high_watermark: Offset) -> Offset {
@@ -117,7 +117,7 @@ impl View {
 /// Reads a log. Clones are cheap and can be used while the writer appends.
 #[derive(Debug, Clone)]
 pub struct LogReader {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedLogState>,
 }
 
 /// The options for opening a log.
@@ -130,7 +130,7 @@ pub struct LogOptions {
     /// The log's configuration.
     pub config: LogConfig,
     /// The pool of open files.
-    pub handles: Handles,
+    pub handles: FileCache,
     /// From `recovery-point-offset-checkpoint`: everything before this offset is synced. 0 if unknown.
     pub recovery_point: Offset,
     /// From `log-start-offset-checkpoint`: the log start offset, if it is inside the first segment. 0 if unknown.
@@ -282,7 +282,7 @@ impl Log {
     }
 
     /// The part of the configuration that a new segment needs.
-    pub(super) fn shape(&self) -> Shape {
+    pub(super) fn shape(&self) -> SegmentConfig {
         shape(&self.config)
     }
 
@@ -304,7 +304,7 @@ impl Log {
 
     /// Publishes a changed list of segments to readers.
     pub(super) fn publish_segments(&self) {
-        let view = View {
+        let view = LogView {
             segments: self.segments.as_slice().into(),
             active_size: self.active_segment().size(),
             log_start: self.log_start,
@@ -348,6 +348,6 @@ impl Log {
 }
 
 /// The part of a configuration that a segment needs.
-pub(super) fn shape(config: &LogConfig) -> Shape {
-    Shape { map_len: config.map_len(), index_interval: config.index_interval_bytes }
+pub(super) fn shape(config: &LogConfig) -> SegmentConfig {
+    SegmentConfig { map_len: config.map_len(), index_interval: config.index_interval_bytes }
 }

@@ -21,7 +21,7 @@ pub const ENTRY_LEN: usize = 8;
 
 /// An entry: the last offset of a batch, and the position where the batch begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Entry {
+pub struct OffsetIndexEntry {
     /// The last offset of the batch.
     pub offset: Offset,
     /// The position in the segment where the batch begins.
@@ -29,7 +29,7 @@ pub struct Entry {
 }
 
 /// Returns the bytes of an entry.
-pub fn encode(base: Offset, entry: Entry) -> [u8; ENTRY_LEN] {
+pub fn encode(base: Offset, entry: OffsetIndexEntry) -> [u8; ENTRY_LEN] {
     let mut bytes = [0; ENTRY_LEN];
     bytes[..4].copy_from_slice(&((entry.offset - base) as u32).to_be_bytes());
     bytes[4..].copy_from_slice(&entry.position.to_be_bytes());
@@ -53,24 +53,24 @@ impl<'a> OffsetIndex<'a> {
     }
 
     /// Iterates over all entries in order.
-    pub fn entries(&self) -> impl Iterator<Item = Entry> {
+    pub fn entries(&self) -> impl Iterator<Item = OffsetIndexEntry> {
         self.entries.iter().map(|bytes| self.decode(bytes))
     }
 
     /// Returns the last entry.
-    pub(crate) fn last(&self) -> Option<Entry> {
+    pub(crate) fn last(&self) -> Option<OffsetIndexEntry> {
         self.get(self.entries.len().wrapping_sub(1))
     }
 
     /// Returns the entry at `index`.
-    fn get(&self, index: usize) -> Option<Entry> {
+    fn get(&self, index: usize) -> Option<OffsetIndexEntry> {
         self.entries.get(index).map(|bytes| self.decode(bytes))
     }
 
-    fn decode(&self, bytes: &[u8; ENTRY_LEN]) -> Entry {
+    fn decode(&self, bytes: &[u8; ENTRY_LEN]) -> OffsetIndexEntry {
         let [o0, o1, o2, o3, p0, p1, p2, p3] = *bytes;
         let offset = self.base + i64::from(u32::from_be_bytes([o0, o1, o2, o3]));
-        Entry { offset, position: u32::from_be_bytes([p0, p1, p2, p3]) }
+        OffsetIndexEntry { offset, position: u32::from_be_bytes([p0, p1, p2, p3]) }
     }
 
     /// Returns the position from which to search for `offset`: the batch of the last entry at or before it, or the
@@ -105,7 +105,7 @@ mod tests {
     fn index(entries: &[(Offset, u32)]) -> Vec<u8> {
         entries
             .iter()
-            .flat_map(|(offset, position)| encode(100, Entry { offset: *offset, position: *position }))
+            .flat_map(|(offset, position)| encode(100, OffsetIndexEntry { offset: *offset, position: *position }))
             .collect()
     }
 

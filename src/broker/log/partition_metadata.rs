@@ -15,7 +15,7 @@ use std::path::Path;
 
 use strandline_common::ids::Uuid;
 
-use super::error::{Damage, StorageError};
+use super::error::{Corruption, StorageError};
 use super::fs::{Durability, FileSystem, OpenMode, read_file, replace_file};
 
 /// The file's name.
@@ -27,12 +27,12 @@ pub fn encode(topic_id: Uuid) -> String {
 }
 
 /// Parses the file's text.
-pub fn decode(text: &[u8]) -> Result<Uuid, Damage> {
+pub fn decode(text: &[u8]) -> Result<Uuid, Corruption> {
     let text = String::from_utf8_lossy(text);
     let value = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(": "));
     match (value("version"), value("topic_id").map(str::parse)) {
         (Some("0"), Some(Ok(topic_id))) => Ok(topic_id),
-        _ => Err(Damage(format!("{text:?} is not \"version: 0\" and a topic_id"))),
+        _ => Err(Corruption(format!("{text:?} is not \"version: 0\" and a topic_id"))),
     }
 }
 

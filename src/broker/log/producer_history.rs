@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use strandline_common::ids::Offset;
 
-use super::error::Damage;
+use super::error::Corruption;
 use super::producer_snapshot::{self, i64_at, u32_at};
 use super::producer_state::{ProducerBatch, ProducerStates};
 
@@ -60,13 +60,13 @@ pub(super) fn encode(states: &ProducerStates) -> Option<Vec<u8>> {
 ///
 /// # Errors
 /// Any inconsistency.
-pub fn decode(bytes: &[u8]) -> Result<ProducerStates, Damage> {
+pub fn decode(bytes: &[u8]) -> Result<ProducerStates, Corruption> {
     let mut states = ProducerStates::new();
     for entry in producer_snapshot::entries::<ENTRY_LEN>(bytes)? {
         let (last_sequence, last_offset, delta) =
             (u32_at(entry, 10) as i32, i64_at(entry, 14), u32_at(entry, 22) as i32);
         if !(0..=last_offset).contains(&i64::from(delta)) {
-            return Err(Damage(format!("producer history: a batch of {delta} + 1 records ends at {last_offset}")));
+            return Err(Corruption(format!("producer history: a batch of {delta} + 1 records ends at {last_offset}")));
         }
         let batch = ProducerBatch {
             producer_id: i64_at(entry, 0),

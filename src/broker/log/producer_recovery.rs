@@ -9,8 +9,8 @@ use strandline_common::ids::Offset;
 use strandline_record::EndTxnMarker;
 
 use super::append::producer_batch;
-use super::error::{Damage, StorageError};
-use super::fs::handles::Handles;
+use super::error::{Corruption, StorageError};
+use super::fs::handles::FileCache;
 use super::fs::{read_file, remove_if_exists};
 use super::producer_state::ProducerStates;
 use super::segment::{Segment, TXN_INDEX};
@@ -23,7 +23,7 @@ const READ_BACK: u64 = 16 << 20;
 /// Restores the producer state at `log_end`, and repairs the files that disagree with it. Damage is reported in
 /// `notes`. The last value is the offset of the snapshot, or -1 if there was none.
 pub(super) fn load_producers(
-    handles: &Handles,
+    handles: &FileCache,
     dir: &Path,
     segments: &[Arc<Segment>],
     log_end: Offset,
@@ -48,7 +48,7 @@ pub(super) fn load_producers(
 
 /// The producer state that was found in a folder.
 #[derive(Debug)]
-pub(super) struct Producers {
+pub(super) struct RecoveredProducers {
     /// The state of the producers.
     pub(super) states: ProducerStates,
     /// The aborted transactions, by the offset of their marker.
@@ -65,13 +65,13 @@ pub(super) struct Producers {
 /// `trust_absence`, a log without a snapshot had no producers, because the broker that closed it would have written
 /// one. Changes no file. Damage is reported in `notes`.
 pub(super) fn find_producers(
-    handles: &Handles,
+    handles: &FileCache,
     dir: &Path,
     segments: &[Arc<Segment>],
     log_end: Offset,
     trust_absence: bool,
     notes: &mut Vec<String>,
-) -> Result<Producers, StorageError> {
+) -> Result<RecoveredProducers, StorageError> {
     let fs = handles.fs().as_ref();
     let mut bad = Vec::new();
     let names = fs.list(dir).map_err(StorageError::io("listing", dir))?;
@@ -91,7 +91,7 @@ pub(super) fn find_producers(
         let bytes = read_file(fs, &path, producer_snapshot::MAX_LEN).map_err(StorageError::io("reading", &path))?;
         let decoded = producer_snapshot::decode(&bytes.unwrap_or_default()).and_then(|states| match states.end() {
             // An open transaction beyond the snapshot's offset would hold the last stable offset after the log's end.
-            end if end > offset => Err(Damage(format!("it has offset {}, which is after its own", end - 1))),
+            end if end > offset => Err(Corruption(format!("it has offset {}, which is after its own", end - 1))),
             _ => Ok(states),
         });
         match decoded {
@@ -130,12 +130,12 @@ pub(super) fn find_producers(
         replay(segment, from, log_end, &mut states, &mut aborted)
             .map_err(StorageError::io("reading", &segment.path()))?;
     }
-    Ok(Producers { states, aborted, indexed: known, snapshot_at, bad })
+    Ok(RecoveredProducers { states, aborted, indexed: known, snapshot_at, bad })
 }
 
 /// Adds the earlier batches of each producer to the state from the snapshot at `offset`.
 fn add_history(
-    handles: &Handles,
+    handles: &FileCache,
     dir: &Path,
     segments: &[Arc<Segment>],
     offset: Offset,

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use strandline_common::ids::{Offset, ProducerId};
 
-use super::error::Damage;
+use super::error::Corruption;
 use super::producer_history;
 use super::producer_state::{BatchMetadata, ProducerEntry, ProducerStates};
 
@@ -80,12 +80,12 @@ pub(super) fn seal(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-fn damage(what: String) -> Damage {
-    Damage(format!("producer snapshot: {what}"))
+fn damage(what: String) -> Corruption {
+    Corruption(format!("producer snapshot: {what}"))
 }
 
 /// Checks the header of a file, and returns its entries of `LEN` bytes.
-pub(super) fn entries<const LEN: usize>(bytes: &[u8]) -> Result<&[[u8; LEN]], Damage> {
+pub(super) fn entries<const LEN: usize>(bytes: &[u8]) -> Result<&[[u8; LEN]], Corruption> {
     let Some((header, entries)) = bytes.split_at_checked(HEADER_LEN) else {
         return Err(damage(format!("it has {} bytes: it must have at least {HEADER_LEN}", bytes.len())));
     };
@@ -111,7 +111,7 @@ pub(super) fn entries<const LEN: usize>(bytes: &[u8]) -> Result<&[[u8; LEN]], Da
 }
 
 /// Parses a snapshot. Any inconsistency is an error.
-pub fn decode(bytes: &[u8]) -> Result<ProducerStates, Damage> {
+pub fn decode(bytes: &[u8]) -> Result<ProducerStates, Corruption> {
     let mut states = ProducerStates::new();
     for entry in entries(bytes)? {
         let (producer_id, entry) = decode_entry(entry);

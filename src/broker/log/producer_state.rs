@@ -15,7 +15,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use strandline_common::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
 
-use super::verification::Verified;
+use super::verification::VerificationStatus;
 
 /// How many batches are kept for each producer.
 const BATCHES: usize = 5;
@@ -109,7 +109,11 @@ impl ProducerEntry {
     }
 
     /// Checks the epoch of a batch, and whether the batch may be part of a transaction here.
-    fn check_transaction(&self, batch: &ProducerBatch, verified: Option<Verified>) -> Result<(), SequenceError> {
+    fn check_transaction(
+        &self,
+        batch: &ProducerBatch,
+        verified: Option<VerificationStatus>,
+    ) -> Result<(), SequenceError> {
         let producer_id = batch.producer_id;
         self.check_epoch(producer_id, batch.epoch)?;
         let is_open = self.current_txn_first_offset.is_some();
@@ -152,7 +156,7 @@ impl ProducerEntry {
 
 /// The result of checking a producer's batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum SequenceCheck {
     /// It is the expected next batch.
     Append,
     /// It was already appended as this batch.
@@ -258,14 +262,14 @@ impl ProducerStates {
         &self,
         batch: &ProducerBatch,
         earlier: &[ProducerBatch],
-        verified: Option<Verified>,
-    ) -> Result<Verdict, SequenceError> {
+        verified: Option<VerificationStatus>,
+    ) -> Result<SequenceCheck, SequenceError> {
         let mut entry = self.producers.get(&batch.producer_id).map_or_else(ProducerEntry::default, Clone::clone);
         for earlier in earlier.iter().filter(|earlier| earlier.producer_id == batch.producer_id) {
             entry.update(earlier);
         }
         if let Some(known) = entry.find(batch) {
-            return Ok(Verdict::Duplicate(*known));
+            return Ok(SequenceCheck::Duplicate(*known));
         }
         entry.check_transaction(batch, verified)?;
         // An unknown producer may begin at any sequence, because retention may have removed its records. But a transaction
@@ -283,14 +287,18 @@ impl ProducerStates {
             let (producer_id, sequence) = (batch.producer_id, batch.first_sequence);
             return Err(SequenceError::OutOfOrderSequence { producer_id, sequence, expected });
         }
-        Ok(Verdict::Append)
+        Ok(SequenceCheck::Append)
     }
 
     /// Checks whether a coordinator may append a batch for a producer. Such a batch has no sequence.
     ///
     /// # Errors
     /// [`SequenceError`], but never for its sequence.
-    pub fn check_unnumbered(&self, batch: &ProducerBatch, verified: Option<Verified>) -> Result<(), SequenceError> {
+    pub fn check_unnumbered(
+        &self,
+        batch: &ProducerBatch,
+        verified: Option<VerificationStatus>,
+    ) -> Result<(), SequenceError> {
         match self.producers.get(&batch.producer_id) {
             Some(entry) => entry.check_transaction(batch, verified),
             None => ProducerEntry::default().check_transaction(batch, verified),

@@ -11,7 +11,7 @@ use strandline_record::{Batch, batches};
 
 use super::append::DECOMPRESSED_LIMIT;
 use super::error::{ReadError, StorageError};
-use super::log::{LogReader, View};
+use super::log::{LogReader, LogView};
 use super::segment::Segment;
 use super::transaction_index::AbortedTxn;
 
@@ -43,7 +43,7 @@ pub struct TimestampOffset {
 }
 
 impl LogReader {
-    fn view(&self) -> View {
+    fn view(&self) -> LogView {
         self.shared.view.read().clone()
     }
 

@@ -22,23 +22,23 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use strandline_common::ids::{Offset, TopicPartition};
 
-use super::checkpoint::{self, Offsets};
+use super::checkpoint::{self, CheckpointOffsets};
 use super::config::LogConfig;
 use super::dir::{CLEAN_SHUTDOWN, LOCK, parse_name};
 use super::error::{RecoveryReport, StorageError};
-use super::fs::handles::{DEFAULT_LIMIT, Handles};
+use super::fs::handles::{DEFAULT_LIMIT, FileCache};
 use super::fs::{FileSystem, ReadOnlyFs, SharedFs};
-use super::log::{LogReader, Shared, View};
+use super::log::{LogReader, LogView, SharedLogState};
 use super::meta_properties::MetaProperties;
 use super::producer_recovery::find_producers;
-use super::recovery::{Checked, Names, base_of, check, sort_out, swapped_range};
-use super::segment::{LOG, Segment, Shape};
+use super::recovery::{DirectoryListing, SegmentCheck, base_of, check, sort_out, swapped_range};
+use super::segment::{LOG, Segment, SegmentConfig};
 
 /// A data dir that is only read; see the module.
 #[derive(Debug, Clone)]
 pub struct ReadOnlyDir {
     root: PathBuf,
-    handles: Handles,
+    handles: FileCache,
     meta: Option<MetaProperties>,
     /// A sentence for the report of each log.
     note: Option<String>,
@@ -46,7 +46,7 @@ pub struct ReadOnlyDir {
 
 /// A log that was found in a data dir.
 #[derive(Debug)]
-pub struct FoundLog {
+pub struct ReadOnlyLog {
     /// The reader of the log.
     pub reader: LogReader,
     /// The checkpointed log start offset. In a tiered log it may precede the first local segment.
@@ -62,7 +62,7 @@ impl ReadOnlyDir {
     /// [`StorageError::InUse`] if a broker has locked it, [`StorageError::NoDataDir`] if it contains no broker's files,
     /// and file system errors.
     pub fn open(fs: SharedFs, root: &Path) -> Result<ReadOnlyDir, StorageError> {
-        let handles = Handles::of_process(ReadOnlyFs::over(fs), DEFAULT_LIMIT);
+        let handles = FileCache::of_process(ReadOnlyFs::over(fs), DEFAULT_LIMIT);
         let mut dir = ReadOnlyDir { root: root.to_owned(), handles, meta: None, note: None };
         let names = dir.fs().list(root).map_err(StorageError::io("listing", root))?;
         dir.check_free()?;
@@ -131,7 +131,7 @@ impl ReadOnlyDir {
     ///
     /// # Errors
     /// [`StorageError::InUse`] if a broker has locked the data dir in the meantime, and file system errors.
-    pub fn open_topic(&self, topic: &str) -> Result<BTreeMap<i32, FoundLog>, StorageError> {
+    pub fn open_topic(&self, topic: &str) -> Result<BTreeMap<i32, ReadOnlyLog>, StorageError> {
         self.check_free()?;
         let clean = self.is_clean()?;
         let mut damaged = Vec::from_iter(self.note.clone());
@@ -139,8 +139,8 @@ impl ReadOnlyDir {
         let log_starts = self.checkpoint(checkpoint::LOG_START, &mut damaged)?;
         let mut found = BTreeMap::new();
         for partition in self.partitions()?.into_iter().filter(|partition| *partition.topic == *topic) {
-            let at = |offsets: &Offsets| offsets.get(&partition).copied().unwrap_or(0);
-            let looking = Looking {
+            let at = |offsets: &CheckpointOffsets| offsets.get(&partition).copied().unwrap_or(0);
+            let looking = ReadOnlyLoader {
                 handles: &self.handles,
                 dir: self.root.join(partition.to_string()),
                 clean,
@@ -153,11 +153,11 @@ impl ReadOnlyDir {
         Ok(found)
     }
 
-    fn checkpoint(&self, name: &str, damaged: &mut Vec<String>) -> Result<Offsets, StorageError> {
+    fn checkpoint(&self, name: &str, damaged: &mut Vec<String>) -> Result<CheckpointOffsets, StorageError> {
         match checkpoint::read(self.fs(), &self.root, name) {
             Err(StorageError::Damaged { path, damage }) => {
                 damaged.push(format!("{}: {damage}; treated as empty", path.display()));
-                Ok(Offsets::new())
+                Ok(CheckpointOffsets::new())
             }
             result => result,
         }
@@ -165,8 +165,8 @@ impl ReadOnlyDir {
 }
 
 /// The state while one partition's folder is read.
-struct Looking<'a> {
-    handles: &'a Handles,
+struct ReadOnlyLoader<'a> {
+    handles: &'a FileCache,
     dir: PathBuf,
     clean: bool,
     recovery_point: Offset,
@@ -174,8 +174,8 @@ struct Looking<'a> {
     report: RecoveryReport,
 }
 
-impl Looking<'_> {
-    fn look(mut self) -> Result<FoundLog, StorageError> {
+impl ReadOnlyLoader<'_> {
+    fn look(mut self) -> Result<ReadOnlyLog, StorageError> {
         let mut segments = self.segments()?;
         let first = segments.first().map_or(0, |segment| segment.base_offset());
         let mut log_start = self.log_start.max(first);
@@ -191,7 +191,7 @@ impl Looking<'_> {
         log_start = log_start.min(log_end);
         let notes = &mut self.report.notes;
         let producers = find_producers(self.handles, &self.dir, &segments, log_end, self.clean, notes)?;
-        let view = View {
+        let view = LogView {
             active_size: segments.last().map_or(0, |segment| segment.size()),
             segments: segments.into(),
             log_start,
@@ -200,9 +200,12 @@ impl Looking<'_> {
             last_stable: producers.states.first_open_txn().unwrap_or(log_end).max(log_start),
             ended: None,
         };
-        let shared =
-            Shared { view: RwLock::new(view), aborted: RwLock::new(producers.aborted), readers: Arc::default() };
-        Ok(FoundLog {
+        let shared = SharedLogState {
+            view: RwLock::new(view),
+            aborted: RwLock::new(producers.aborted),
+            readers: Arc::default(),
+        };
+        Ok(ReadOnlyLog {
             reader: LogReader { shared: Arc::new(shared) },
             saved_start: self.log_start,
             report: self.report,
@@ -216,7 +219,7 @@ impl Looking<'_> {
     /// Returns the path of each segment by base offset, and whether its indexes must be rebuilt.
     fn files(&self) -> Result<BTreeMap<Offset, (PathBuf, bool)>, StorageError> {
         let entries = self.handles.fs().list(&self.dir).map_err(StorageError::io("listing", &self.dir))?;
-        let Names { kept, swaps, .. } = sort_out(entries);
+        let DirectoryListing { kept, swaps, .. } = sort_out(entries);
         let replaced = swapped_range(self.handles, &self.dir, &swaps)?;
         let named = |name: &String, suffix: &str| {
             let base = base_of(name).filter(|_| name.ends_with(suffix))?;
@@ -276,7 +279,7 @@ impl Looking<'_> {
     }
 
     /// Opens a segment up to its first bad batch, and builds its indexes in memory.
-    fn checked(&mut self, base: Offset, path: &Path, size: u64) -> Result<(Segment, Checked), StorageError> {
+    fn checked(&mut self, base: Offset, path: &Path, size: u64) -> Result<(Segment, SegmentCheck), StorageError> {
         let reading = || StorageError::io("reading", path);
         let segment = Segment::open_at(self.handles, path.to_owned(), base, size, shape(size));
         let bytes = segment.slice(0, size).map_err(reading())?;
@@ -289,7 +292,7 @@ impl Looking<'_> {
     }
 }
 
-fn shape(size: u64) -> Shape {
+fn shape(size: u64) -> SegmentConfig {
     // The map is not longer than the file.
-    Shape { map_len: size, index_interval: LogConfig::default().index_interval_bytes }
+    SegmentConfig { map_len: size, index_interval: LogConfig::default().index_interval_bytes }
 }

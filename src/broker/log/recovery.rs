@@ -20,16 +20,16 @@ use strandline_common::ids::Offset;
 use strandline_record::{Batch, batches};
 
 use super::error::{RecoveryReport, StorageError};
-use super::fs::handles::Handles;
+use super::fs::handles::FileCache;
 use super::fs::names::{check_folder, create_folder};
-use super::fs::{Entry, FileSystem, OpenMode, remove_if_exists, unshare};
+use super::fs::{DirEntry, FileSystem, OpenMode, remove_if_exists, unshare};
 use super::leader_epoch::LeaderEpochs;
-use super::log::{Active, Log, LogOptions, Shared, View, shape};
-use super::order::Order;
+use super::log::{ActiveSegment, Log, LogOptions, LogView, SharedLogState, shape};
+use super::order::OffsetOrderCheck;
 use super::producer_recovery::load_producers;
 use super::producer_snapshot;
 use super::producer_state::ProducerStates;
-use super::segment::{self, INDEX, LOG, SUFFIXES, Segment, Shape, TIME_INDEX, TXN_INDEX};
+use super::segment::{self, INDEX, LOG, SUFFIXES, Segment, SegmentConfig, TIME_INDEX, TXN_INDEX};
 use super::transaction_index::AbortedTxn;
 use super::verification::Verifications;
 
@@ -39,18 +39,18 @@ impl Log {
     /// # Errors
     /// File system errors. Damage is repaired.
     pub fn open(options: LogOptions) -> Result<(Log, RecoveryReport), StorageError> {
-        Opening { report: RecoveryReport::default(), options, snapshot_at: -1, is_new: false }.open()
+        LogLoader { report: RecoveryReport::default(), options, snapshot_at: -1, is_new: false }.open()
     }
 }
 
-struct Opening {
+struct LogLoader {
     options: LogOptions,
     report: RecoveryReport,
     snapshot_at: Offset,
     is_new: bool,
 }
 
-impl Opening {
+impl LogLoader {
     fn fs(&self) -> &dyn FileSystem {
         self.options.handles.fs().as_ref()
     }
@@ -125,7 +125,7 @@ impl Opening {
             }
         }
         let local_log_start = segments.first().map_or(0, |segment| segment.base_offset()).clamp(log_start, log_end);
-        let view = View {
+        let view = LogView {
             segments: segments.as_slice().into(),
             active_size: segments.last().map_or(0, |segment| segment.size()),
             log_start,
@@ -134,7 +134,7 @@ impl Opening {
             last_stable: producers.first_open_txn().unwrap_or(log_end).max(log_start),
             ended: Some(producers.ended_txns()).filter(|ended| !ended.is_empty()).map(Arc::from),
         };
-        let shared = Shared { view: RwLock::new(view), aborted: RwLock::new(aborted), readers: Arc::default() };
+        let shared = SharedLogState { view: RwLock::new(view), aborted: RwLock::new(aborted), readers: Arc::default() };
         Ok(Log {
             partition,
             dir,
@@ -143,7 +143,7 @@ impl Opening {
             shared: Arc::new(shared),
             segments,
             // The distance to the last index entry is unknown, so the next batch gets an entry.
-            active: Active { since_index: usize::MAX / 2, first_timestamp: None, created, reserved: false },
+            active: ActiveSegment { since_index: usize::MAX / 2, first_timestamp: None, created, reserved: false },
             producers,
             verifications: Verifications::default(),
             epochs,
@@ -181,7 +181,7 @@ impl Opening {
             }
             entries => entries.map_err(StorageError::io("listing", dir))?,
         };
-        let Names { kept, swaps, dead } = sort_out(entries);
+        let DirectoryListing { kept, swaps, dead } = sort_out(entries);
         for name in dead {
             let path = dir.join(&name);
             remove_if_exists(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
@@ -330,7 +330,7 @@ impl Opening {
         let segment = Segment::open_unindexed(&self.options.handles, &dir, base, size, shape);
         let path = segment.path();
         let bytes = segment.slice(0, size).map_err(StorageError::io("reading", &path))?;
-        let Checked { good, next, bad } =
+        let SegmentCheck { good, next, bad } =
             check(&bytes, base, |batch| epochs.found(batch.partition_leader_epoch(), batch.base_offset()));
         drop(bytes);
         self.report.segments_scanned += 1;
@@ -364,7 +364,7 @@ impl Opening {
 
 /// The names in a partition's folder by what happens to them; each list is in order.
 #[derive(Debug, Default)]
-pub(super) struct Names {
+pub(super) struct DirectoryListing {
     /// Files that are kept.
     pub(super) kept: Vec<String>,
     /// Complete segments that replace the ones they were made of.
@@ -373,14 +373,14 @@ pub(super) struct Names {
     pub(super) dead: Vec<String>,
 }
 
-/// Sorts the names in a partition's folder into the lists of [`Names`].
-pub(super) fn sort_out(entries: Vec<Entry>) -> Names {
+/// Sorts the names in a partition's folder into the lists of [`DirectoryListing`].
+pub(super) fn sort_out(entries: Vec<DirEntry>) -> DirectoryListing {
     let mut names: Vec<String> = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name).collect();
     names.sort_unstable();
     let dead = |name: &str| [".deleted", ".cleaned", ".tmp"].iter().any(|suffix| name.ends_with(suffix));
     // An interrupted split of a segment: the part that is already swapped is removed with the unfinished one.
     let cleaned = names.iter().filter(|name| name.ends_with(".cleaned")).filter_map(|name| base_of(name)).min();
-    let mut sorted = Names::default();
+    let mut sorted = DirectoryListing::default();
     for name in names {
         let swap = name.ends_with(".swap");
         let half = swap && cleaned.zip(base_of(&name)).is_some_and(|(least, base)| base >= least);
@@ -395,12 +395,12 @@ pub(super) fn sort_out(entries: Vec<Entry>) -> Names {
 }
 
 /// Returns the offset range of the swap files. Segments that begin in it are the ones that they replace.
-pub(super) fn swapped_range(handles: &Handles, dir: &Path, swaps: &[String]) -> Result<Range<Offset>, StorageError> {
+pub(super) fn swapped_range(handles: &FileCache, dir: &Path, swaps: &[String]) -> Result<Range<Offset>, StorageError> {
     let mut range: Option<Range<Offset>> = None;
     for name in swaps.iter().filter(|name| name.ends_with(".log.swap")) {
         let (Some(base), path) = (base_of(name), dir.join(name)) else { continue };
         let size = handles.fs().stat(&path).map_err(StorageError::io("reading", &path))?.map_or(0, |stat| stat.len);
-        let shape = Shape { map_len: size, index_interval: usize::MAX };
+        let shape = SegmentConfig { map_len: size, index_interval: usize::MAX };
         let segment = Segment::open_at(handles, path.clone(), base, size, shape);
         let next = segment.next_offset().map_err(StorageError::io("reading", &path))?;
         range = Some(range.map_or(base..next, |range| range.start.min(base)..range.end.max(next)));
@@ -410,7 +410,7 @@ pub(super) fn swapped_range(handles: &Handles, dir: &Path, swaps: &[String]) -> 
 
 /// The result of checking a segment's batches.
 #[derive(Debug)]
-pub(super) struct Checked {
+pub(super) struct SegmentCheck {
     /// The size of the valid batches in bytes.
     pub(super) good: u64,
     /// The offset after the last valid batch.
@@ -421,8 +421,8 @@ pub(super) struct Checked {
 
 /// Checks the batches in `bytes`, a segment that begins at `base`, and calls `visit` for each one before the first bad
 /// one.
-pub(super) fn check(bytes: &[u8], base: Offset, mut visit: impl FnMut(&Batch<'_>)) -> Checked {
-    let (mut order, mut good) = (Order::new(base), 0);
+pub(super) fn check(bytes: &[u8], base: Offset, mut visit: impl FnMut(&Batch<'_>)) -> SegmentCheck {
+    let (mut order, mut good) = (OffsetOrderCheck::new(base), 0);
     for batch in batches(bytes) {
         let whole = batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(|error| error.to_string());
         match whole.and_then(|batch| order.take(&batch).map(|()| batch)) {
@@ -430,10 +430,10 @@ pub(super) fn check(bytes: &[u8], base: Offset, mut visit: impl FnMut(&Batch<'_>
                 visit(&batch);
                 good += batch.size_in_bytes() as u64;
             }
-            Err(text) => return Checked { good, next: order.next(), bad: Some(text) },
+            Err(text) => return SegmentCheck { good, next: order.next(), bad: Some(text) },
         }
     }
-    Checked { good, next: order.next(), bad: None }
+    SegmentCheck { good, next: order.next(), bad: None }
 }
 
 /// Checks all batches in the file of a segment. Returns where the first damaged one is, and what is wrong with it.
@@ -450,7 +450,7 @@ pub fn damage_in(fs: &dyn FileSystem, path: &Path) -> io::Result<Option<String>>
     }
     // SAFETY: the file has `len` bytes, and the batches of a segment are never modified in place.
     let bytes = unsafe { file.map(len)?.slice(0, usize::try_from(len).map_err(|_| io::ErrorKind::InvalidData)?) }?;
-    let Checked { good, next, bad } = check(&bytes, base, |_| {});
+    let SegmentCheck { good, next, bad } = check(&bytes, base, |_| {});
     Ok(bad.map(|text| format!("damaged at byte {good}, offset {next}: {text}")))
 }
 

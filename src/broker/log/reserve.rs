@@ -78,7 +78,7 @@ mod tests {
 
     use super::*;
     use crate::fs::RealFs;
-    use crate::fs::faulty::Faults;
+    use crate::fs::faulty::DiskFaults;
     use crate::fs::watched::WatchedFs;
     use crate::tests::{NOW, all, batch, options};
     use crate::{LogConfig, LogOptions};
@@ -93,7 +93,7 @@ mod tests {
         for (ms_for_a_batch, is_fast) in [(1, true), (2_000, false)] {
             let dir = tempfile::tempdir().unwrap();
             let config = LogConfig { segment_bytes: LEAST_SEGMENT, ..LogConfig::default() };
-            let fs = WatchedFs::of(Faults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
+            let fs = WatchedFs::of(DiskFaults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
             let (mut log, _) = Log::open(options(&fs, dir.path().join("flights-0").to_str().unwrap(), config)).unwrap();
             let (value, active) = ("x".repeat(1_000_000), log.active_segment().path());
             for n in 0..6 {
@@ -114,7 +114,7 @@ mod tests {
         let path = dir.path().join("flights-0");
         let config = LogConfig { segment_bytes: LEAST_SEGMENT, ..LogConfig::default() };
         // The brokers of a Python cluster have this wrapper.
-        let fs = Faults::default().of(RealFs::shared());
+        let fs = DiskFaults::default().of(RealFs::shared());
         let (options, progress) = (options(&fs, path.to_str().unwrap(), config), fs.progress());
         let (mut log, _) = Log::open(options.clone()).unwrap();
         let value = "x".repeat((1 << 20) - 1000);

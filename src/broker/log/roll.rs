@@ -15,10 +15,10 @@ use std::sync::Arc;
 use strandline_common::ids::{Offset, Timestamp};
 
 use super::error::StorageError;
-use super::fs::handles::Handles;
-use super::fs::{Durability, FileSystem, Volume, replace_file};
+use super::fs::handles::FileCache;
+use super::fs::{Durability, FileSystem, VolumeSpace, replace_file};
 use super::leader_epoch::{self, LeaderEpochs};
-use super::log::{Active, Log};
+use super::log::{ActiveSegment, Log};
 use super::segment::Segment;
 use super::{producer_history, producer_snapshot};
 
@@ -30,18 +30,18 @@ const NEARLY_FULL: u64 = 5;
 #[derive(Debug)]
 pub struct FlushJob {
     segments: Vec<Arc<Segment>>,
-    handles: Handles,
+    handles: FileCache,
     dir: PathBuf,
     /// Whether unsynced segments were removed. After a crash they must not come back and count as synced.
     removed: bool,
     /// Whether no record of the log is synced yet. Synced records are not trusted without the topic id.
     is_first: bool,
-    synced: Synced,
+    synced: FlushResult,
 }
 
 /// The result of a [`FlushJob`]: how far the log was synced, as of the job's creation.
 #[derive(Debug, Clone)]
-pub struct Synced {
+pub struct FlushResult {
     up_to: Offset,
     /// How often the log had been truncated.
     cuts: u64,
@@ -60,7 +60,7 @@ impl FlushJob {
     ///
     /// # Errors
     /// [`StorageError::SyncFailed`] if batches may be lost. After other errors, the batches can be synced again.
-    pub fn run(mut self) -> Result<Synced, StorageError> {
+    pub fn run(mut self) -> Result<FlushResult, StorageError> {
         if self.is_first {
             super::partition_metadata::sync(self.handles.fs().as_ref(), &self.dir)?;
         }
@@ -79,7 +79,7 @@ impl FlushJob {
 
     /// Reports success without syncing. A test must detect this.
     #[cfg(any(test, feature = "test-util"))]
-    pub fn skip(self) -> Result<Synced, StorageError> {
+    pub fn skip(self) -> Result<FlushResult, StorageError> {
         Ok(self.synced)
     }
 }
@@ -98,7 +98,7 @@ impl RollJob {
     ///
     /// # Errors
     /// As [`FlushJob::run`].
-    pub fn run(self) -> Result<Option<Synced>, StorageError> {
+    pub fn run(self) -> Result<Option<FlushResult>, StorageError> {
         let synced = self.flush.map(FlushJob::run).transpose()?;
         let written = self.segment.flush_indexes(self.durability);
         written.map_err(StorageError::io("closing", &self.segment.path()))?;
@@ -131,7 +131,7 @@ impl Log {
     /// The error of the job. If it fails, the log continues with the old segment.
     pub fn roll_prepared(
         &mut self,
-        ran: Result<Option<Synced>, StorageError>,
+        ran: Result<Option<FlushResult>, StorageError>,
         now: Timestamp,
     ) -> Result<bool, StorageError> {
         if let Some(ran) = ran.transpose() {
@@ -180,7 +180,7 @@ impl Log {
     fn outgrows_retention(&self, segment: &Segment, size: u64) -> bool {
         let Some(limit) = self.config.retention_bytes.filter(|_| self.config.delete) else { return false };
         let begins_next_mib = segment.size() / MIB != (segment.size() + size) / MIB;
-        let is_nearly_full = |volume: Volume| volume.usable < volume.total / NEARLY_FULL;
+        let is_nearly_full = |volume: VolumeSpace| volume.usable < volume.total / NEARLY_FULL;
         segment.size() >= limit && begins_next_mib && self.handles.fs().volume(&self.dir).is_ok_and(is_nearly_full)
     }
 
@@ -255,7 +255,7 @@ impl Log {
             self.count_rest(&old);
         }
         self.segments.push(Arc::new(segment));
-        self.active = Active { since_index: 0, first_timestamp: None, created: now, reserved: false };
+        self.active = ActiveSegment { since_index: 0, first_timestamp: None, created: now, reserved: false };
         self.publish_segments();
         Ok(())
     }
@@ -298,7 +298,7 @@ impl Log {
                 dir: self.dir.clone(),
                 removed: self.recovery_point < self.segments[0].base_offset(),
                 is_first: self.recovery_point <= self.segments[0].base_offset(),
-                synced: Synced {
+                synced: FlushResult {
                     up_to,
                     cuts: self.cuts,
                     epochs: self.epochs.is_only_unsynced().then(|| self.epochs.clone()),
@@ -316,9 +316,9 @@ impl Log {
     /// # Errors
     /// The error of the job, a failure to write the epochs, or another sync that failed in the meantime. The recovery
     /// point stays.
-    pub fn flushed(&mut self, ran: Result<Synced, StorageError>, now: Timestamp) -> Result<(), StorageError> {
+    pub fn flushed(&mut self, ran: Result<FlushResult, StorageError>, now: Timestamp) -> Result<(), StorageError> {
         self.failed |= matches!(ran, Err(StorageError::SyncFailed { .. }));
-        let Synced { up_to, cuts, epochs } = ran?;
+        let FlushResult { up_to, cuts, epochs } = ran?;
         self.check_synced()?;
         if cuts != self.cuts {
             return Ok(());

@@ -25,11 +25,11 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_record::{Batch, batches};
 
 use super::error::StorageError;
-use super::fs::handles::{Handle, Handles};
-use super::fs::{Durability, Map, OpenMode, remove_if_exists};
+use super::fs::handles::{CachedFile, FileCache};
+use super::fs::{Durability, MappedFile, OpenMode, remove_if_exists};
 use super::index_file::IndexFile;
 use super::offset_index::{self, OffsetIndex};
-use super::order::Order;
+use super::order::OffsetOrderCheck;
 use super::time_index::{self, TimeIndex};
 
 /// The suffixes of a segment's files, after the base offset.
@@ -58,14 +58,14 @@ pub(crate) fn path(dir: &Path, base_offset: Offset, suffix: &str) -> PathBuf {
 #[derive(Debug)]
 pub(crate) struct Segment {
     base_offset: Offset,
-    log: Arc<Handle>,
-    handles: Handles,
+    log: Arc<CachedFile>,
+    handles: FileCache,
     offset_index: IndexFile,
     time_index: IndexFile,
     /// The published size of the file.
     size: AtomicU64,
     /// The largest timestamp and the last offset of its batch, if known.
-    max_timestamp: Mutex<Option<time_index::Entry>>,
+    max_timestamp: Mutex<Option<time_index::TimeIndexEntry>>,
     /// The maximum size of the file.
     map_len: u64,
     index_interval: usize,
@@ -81,7 +81,7 @@ pub(crate) struct Segment {
 
 /// The part of the log's configuration that a segment needs.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Shape {
+pub(crate) struct SegmentConfig {
     /// The maximum size of the file.
     pub(crate) map_len: u64,
     /// `index.interval.bytes`.
@@ -98,7 +98,14 @@ pub(crate) struct WriteFailure {
 }
 
 impl Segment {
-    fn new(handles: &Handles, dir: &Path, base_offset: Offset, size: u64, shape: Shape, fresh: bool) -> Segment {
+    fn new(
+        handles: &FileCache,
+        dir: &Path,
+        base_offset: Offset,
+        size: u64,
+        shape: SegmentConfig,
+        fresh: bool,
+    ) -> Segment {
         let index = |suffix| {
             let handle = handles.handle(path(dir, base_offset, suffix));
             // The index files of an empty segment may be those from before a truncation.
@@ -124,7 +131,7 @@ impl Segment {
     }
 
     /// Creates a segment without batches. The first append creates its file.
-    pub(crate) fn create(handles: &Handles, dir: &Path, base_offset: Offset, shape: Shape) -> Segment {
+    pub(crate) fn create(handles: &FileCache, dir: &Path, base_offset: Offset, shape: SegmentConfig) -> Segment {
         Segment::new(handles, dir, base_offset, 0, shape, true)
     }
 
@@ -134,19 +141,31 @@ impl Segment {
     }
 
     /// Opens the segment in a file of `size` bytes, all of them valid batches.
-    pub(crate) fn open(handles: &Handles, dir: &Path, base_offset: Offset, size: u64, shape: Shape) -> Segment {
+    pub(crate) fn open(
+        handles: &FileCache,
+        dir: &Path,
+        base_offset: Offset,
+        size: u64,
+        shape: SegmentConfig,
+    ) -> Segment {
         Segment::new(handles, dir, base_offset, size, shape, false)
     }
 
     /// Opens the segment in the file at `log`, whatever its name, without indexes.
-    pub(crate) fn open_at(handles: &Handles, log: PathBuf, base: Offset, size: u64, shape: Shape) -> Segment {
+    pub(crate) fn open_at(handles: &FileCache, log: PathBuf, base: Offset, size: u64, shape: SegmentConfig) -> Segment {
         let mut segment = Segment::new(handles, log.parent().unwrap_or(Path::new("")), base, size, shape, true);
         segment.log = handles.handle(log);
         segment
     }
 
     /// Opens the segment in a file of `size` bytes, and ignores its index files.
-    pub(crate) fn open_unindexed(handles: &Handles, dir: &Path, base: Offset, size: u64, shape: Shape) -> Segment {
+    pub(crate) fn open_unindexed(
+        handles: &FileCache,
+        dir: &Path,
+        base: Offset,
+        size: u64,
+        shape: SegmentConfig,
+    ) -> Segment {
         Segment::new(handles, dir, base, size, shape, true)
     }
 
@@ -183,7 +202,7 @@ impl Segment {
     }
 
     /// Returns a map that covers the first `end` bytes. Fails unless all of them are published.
-    fn map_published(&self, end: u64) -> io::Result<Arc<dyn Map>> {
+    fn map_published(&self, end: u64) -> io::Result<Arc<dyn MappedFile>> {
         if end > self.size() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -217,7 +236,7 @@ impl Segment {
     pub(crate) fn slice_in_order(&self, start: u64, end: u64) -> io::Result<Bytes> {
         let mut bytes = self.slice(start, end)?;
         if self.is_unverified {
-            let mut order = Order::new(self.base_offset);
+            let mut order = OffsetOrderCheck::new(self.base_offset);
             let mut valid_len = 0;
             for batch in batches(&bytes).map_while(Result::ok).take_while(|batch| order.take(batch).is_ok()) {
                 valid_len += batch.size_in_bytes();
@@ -254,11 +273,11 @@ impl Segment {
     pub(crate) fn index_batch(&self, batch: &BatchInfo, needs_entry: bool) {
         let mut max = self.max_timestamp.lock();
         if max.is_none_or(|max| batch.max_timestamp > max.timestamp) {
-            *max = Some(time_index::Entry { timestamp: batch.max_timestamp, offset: batch.last_offset });
+            *max = Some(time_index::TimeIndexEntry { timestamp: batch.max_timestamp, offset: batch.last_offset });
         }
 
         if needs_entry {
-            let entry = offset_index::Entry { offset: batch.last_offset, position: batch.position };
+            let entry = offset_index::OffsetIndexEntry { offset: batch.last_offset, position: batch.position };
             self.offset_index.push(&offset_index::encode(self.base_offset, entry));
             if let Some(max) = *max {
                 self.push_time_entry(max);
@@ -267,7 +286,7 @@ impl Segment {
     }
 
     /// Adds a time index entry, unless the last entry has the same or a later timestamp.
-    fn push_time_entry(&self, entry: time_index::Entry) {
+    fn push_time_entry(&self, entry: time_index::TimeIndexEntry) {
         let last_entry =
             self.time_index.with(|_| true, || Ok(Vec::new()), |bytes| TimeIndex::new(self.base_offset, bytes).last());
         if entry.timestamp >= 0 && !matches!(last_entry, Ok(Some(last)) if last.timestamp >= entry.timestamp) {
@@ -291,7 +310,7 @@ impl Segment {
     }
 
     /// Returns whether the batch of an index entry is at the entry's position.
-    fn entry_matches_log(&self, entry: offset_index::Entry) -> bool {
+    fn entry_matches_log(&self, entry: offset_index::OffsetIndexEntry) -> bool {
         let bytes = self.sparse_slice(entry.position.into(), self.size(), INITIAL_WINDOW_BYTES);
         bytes.is_ok_and(|bytes| Batch::parse(&bytes).is_ok_and(|batch| batch.last_offset() == entry.offset))
     }
@@ -309,10 +328,10 @@ impl Segment {
         let mut offset_index = Vec::new();
         let mut time_index = Vec::new();
         let mut bytes_since_entry = 0;
-        let mut max = time_index::Entry { timestamp: -1, offset: self.base_offset };
+        let mut max = time_index::TimeIndexEntry { timestamp: -1, offset: self.base_offset };
         let mut last_indexed_timestamp = -1;
 
-        let mut push_time_entry = |max: time_index::Entry| {
+        let mut push_time_entry = |max: time_index::TimeIndexEntry| {
             if max.timestamp > last_indexed_timestamp {
                 last_indexed_timestamp = max.timestamp;
                 time_index.extend_from_slice(&time_index::encode(self.base_offset, max));
@@ -321,11 +340,11 @@ impl Segment {
 
         self.walk(0, |info| {
             if info.max_timestamp > max.timestamp {
-                max = time_index::Entry { timestamp: info.max_timestamp, offset: info.last_offset };
+                max = time_index::TimeIndexEntry { timestamp: info.max_timestamp, offset: info.last_offset };
             }
             if bytes_since_entry > self.index_interval {
                 bytes_since_entry = 0;
-                let entry = offset_index::Entry { offset: info.last_offset, position: info.position };
+                let entry = offset_index::OffsetIndexEntry { offset: info.last_offset, position: info.position };
                 offset_index.extend_from_slice(&offset_index::encode(self.base_offset, entry));
                 push_time_entry(max);
             }
@@ -348,7 +367,7 @@ impl Segment {
         let mut batch_position = position;
         let size = self.size();
         let mut window = INITIAL_WINDOW_BYTES;
-        let mut order = Order::new(self.base_offset);
+        let mut order = OffsetOrderCheck::new(self.base_offset);
 
         loop {
             let window_start = batch_position;
@@ -425,7 +444,7 @@ impl Segment {
 
     /// Returns the largest timestamp, and the last offset of the first batch that has it, or `None` if the segment is
     /// empty.
-    pub(crate) fn max_timestamp(&self) -> io::Result<Option<time_index::Entry>> {
+    pub(crate) fn max_timestamp(&self) -> io::Result<Option<time_index::TimeIndexEntry>> {
         if let Some(max) = *self.max_timestamp.lock() {
             return Ok(Some(max));
         }

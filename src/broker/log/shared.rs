@@ -11,7 +11,7 @@ use std::path::Path;
 use strandline_common::ids::Offset;
 
 use super::error::StorageError;
-use super::fs::handles::Handles;
+use super::fs::handles::FileCache;
 use super::fs::{FileSystem, SharedFs};
 use super::segment::{self, LOG};
 use super::transaction_index::{self, AbortedTxn};
@@ -64,7 +64,7 @@ fn is_same_file(fs: &dyn FileSystem, one: &Path, other: &Path) -> Result<bool, S
 
 /// Returns the aborted transactions of a log.
 fn aborted(fs: &SharedFs, dir: &Path) -> Result<Vec<AbortedTxn>, StorageError> {
-    let handles = Handles::new(fs.clone(), MAX_OPEN_FILES);
+    let handles = FileCache::new(fs.clone(), MAX_OPEN_FILES);
     let mut all = Vec::new();
     for base in bases(fs.as_ref(), dir)? {
         all.extend(transaction_index::load(&handles, dir, base)?);

@@ -10,7 +10,7 @@ use super::transaction_index::AbortedTxn;
 
 /// The part of a response that a consumer of committed records uses.
 #[derive(Debug, Default)]
-pub struct Committed {
+pub struct CommittedRecords {
     /// The key and value of each record that is not aborted.
     pub records: Vec<(String, String)>,
     /// The offsets of the markers.
@@ -20,8 +20,8 @@ pub struct Committed {
 }
 
 /// Drops the records of aborted transactions in the same way as Kafka's consumers.
-pub fn committed(records: &[u8], mut aborted: Vec<AbortedTxn>) -> Committed {
-    let mut found = Committed::default();
+pub fn committed(records: &[u8], mut aborted: Vec<AbortedTxn>) -> CommittedRecords {
+    let mut found = CommittedRecords::default();
     let mut producers = BTreeSet::new();
     for batch in batches(records).map(Result::unwrap) {
         batch.verify_crc().unwrap();

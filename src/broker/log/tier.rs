@@ -18,9 +18,9 @@ use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_record::EndTxnMarker;
 
-use super::append::{Admission, Origin};
-use super::error::{Damage, StorageError};
-use super::fs::handles::Handles;
+use super::append::{AppendOptions, AppendOrigin};
+use super::error::{Corruption, StorageError};
+use super::fs::handles::FileCache;
 use super::fs::{Durability, replace_file};
 use super::leader_epoch::{EpochEntry, LeaderEpochs};
 use super::log::Log;
@@ -30,7 +30,7 @@ use super::producer_state::{ProducerEntry, ProducerStates};
 use super::retention::newest;
 use super::segment::Segment;
 use super::transaction_index::AbortedTxn;
-use super::verification::Guard;
+use super::verification::VerificationGuard;
 
 /// The size and the age of a segment on this disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub struct SegmentInfo {
 #[derive(Debug)]
 pub struct CopyJob {
     segments: Vec<Arc<Segment>>,
-    handles: Handles,
+    handles: FileCache,
     dir: PathBuf,
     from: Offset,
     end: Offset,
@@ -104,7 +104,7 @@ impl LogStart {
     ///
     /// # Errors
     /// The state of the producers is damaged.
-    pub fn forget_producers(&mut self) -> Result<(), Damage> {
+    pub fn forget_producers(&mut self) -> Result<(), Corruption> {
         let mut open = ProducerStates::new();
         for (id, entry) in producer_snapshot::decode(&self.producers)?.describe() {
             if let ProducerEntry { current_txn_first_offset: first @ Some(_), last_timestamp, .. } = *entry {
@@ -227,7 +227,11 @@ impl Log {
             markers.push(marker.build(now, id, entry.epoch).map_err(|error| failed(error.to_string()))?);
         }
         for marker in markers {
-            let admission = Admission { origin: Origin::Coordinator, guard: Guard::Open, transaction_version: 0 };
+            let admission = AppendOptions {
+                origin: AppendOrigin::Coordinator,
+                guard: VerificationGuard::Open,
+                transaction_version: 0,
+            };
             self.append(marker, epoch, admission, now).map_err(|error| failed(error.to_string()))?;
         }
         Ok(())

@@ -19,7 +19,7 @@ pub const ENTRY_LEN: usize = 12;
 
 /// An entry: the largest timestamp so far, and the last offset of the batch that has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Entry {
+pub struct TimeIndexEntry {
     /// The largest timestamp so far.
     pub timestamp: Timestamp,
     /// The last offset of the batch that has it.
@@ -27,7 +27,7 @@ pub struct Entry {
 }
 
 /// Returns the bytes of an entry.
-pub fn encode(base: Offset, entry: Entry) -> [u8; ENTRY_LEN] {
+pub fn encode(base: Offset, entry: TimeIndexEntry) -> [u8; ENTRY_LEN] {
     let mut bytes = [0; ENTRY_LEN];
     bytes[..8].copy_from_slice(&entry.timestamp.to_be_bytes());
     bytes[8..].copy_from_slice(&((entry.offset - base) as u32).to_be_bytes());
@@ -51,12 +51,12 @@ impl<'a> TimeIndex<'a> {
     }
 
     /// Iterates over all entries in order.
-    pub fn entries(&self) -> impl Iterator<Item = Entry> {
+    pub fn entries(&self) -> impl Iterator<Item = TimeIndexEntry> {
         self.entries.iter().map(|bytes| self.decode(bytes))
     }
 
     /// Returns the last entry.
-    pub(crate) fn last(&self) -> Option<Entry> {
+    pub(crate) fn last(&self) -> Option<TimeIndexEntry> {
         self.entries.last().map(|bytes| self.decode(bytes))
     }
 
@@ -77,10 +77,10 @@ impl<'a> TimeIndex<'a> {
         self.whole && ascending && is_valid && self.last().is_none_or(|last| last.offset < next_offset)
     }
 
-    fn decode(&self, bytes: &[u8; ENTRY_LEN]) -> Entry {
+    fn decode(&self, bytes: &[u8; ENTRY_LEN]) -> TimeIndexEntry {
         let [t0, t1, t2, t3, t4, t5, t6, t7, o0, o1, o2, o3] = *bytes;
         let offset = self.base + i64::from(u32::from_be_bytes([o0, o1, o2, o3]));
-        Entry { timestamp: i64::from_be_bytes([t0, t1, t2, t3, t4, t5, t6, t7]), offset }
+        TimeIndexEntry { timestamp: i64::from_be_bytes([t0, t1, t2, t3, t4, t5, t6, t7]), offset }
     }
 }
 
@@ -89,7 +89,8 @@ mod tests {
     use super::*;
 
     fn index(entries: &[(Timestamp, Offset)]) -> Vec<u8> {
-        let entry = |(timestamp, offset): &(Timestamp, Offset)| Entry { timestamp: *timestamp, offset: *offset };
+        let entry =
+            |(timestamp, offset): &(Timestamp, Offset)| TimeIndexEntry { timestamp: *timestamp, offset: *offset };
         entries.iter().flat_map(|pair| encode(100, entry(pair))).collect()
     }
 
@@ -98,7 +99,7 @@ mod tests {
         let bytes = index(&[(10, 104), (20, 110)]);
         let index = TimeIndex::new(100, &bytes);
         assert_eq!([5, 10, 11, 20, 21].map(|timestamp| index.floor(timestamp)), [100, 100, 104, 104, 110]);
-        assert_eq!(index.last(), Some(Entry { timestamp: 20, offset: 110 }));
+        assert_eq!(index.last(), Some(TimeIndexEntry { timestamp: 20, offset: 110 }));
         assert!(!TimeIndex::new(100, &bytes[1..]).is_sound(111));
         assert!(index.is_sound(111) && !index.is_sound(110));
     }

@@ -16,8 +16,8 @@ use std::path::Path;
 
 use strandline_common::ids::{Offset, ProducerId};
 
-use super::error::{Damage, StorageError};
-use super::fs::handles::Handles;
+use super::error::{Corruption, StorageError};
+use super::fs::handles::FileCache;
 use super::fs::{Durability, OpenMode, read_file, remove_if_exists, replace_file, unshare};
 use super::producer_state::CompletedTxn;
 use super::segment::{self, TXN_INDEX};
@@ -59,10 +59,10 @@ impl AbortedTxn {
 }
 
 /// Parses a file's entries.
-pub fn decode(bytes: &[u8]) -> Result<Vec<AbortedTxn>, Damage> {
+pub fn decode(bytes: &[u8]) -> Result<Vec<AbortedTxn>, Corruption> {
     let (entries, rest) = bytes.as_chunks::<ENTRY_LEN>();
     if !rest.is_empty() {
-        return Err(Damage(format!("it has {} bytes after the last entry", rest.len())));
+        return Err(Corruption(format!("it has {} bytes after the last entry", rest.len())));
     }
     let mut all: Vec<AbortedTxn> = Vec::with_capacity(entries.len());
     for entry in entries {
@@ -72,7 +72,7 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<AbortedTxn>, Damage> {
         let mut field = || fields.next().unwrap_or(-1);
         let (producer_id, first_offset, last_offset, last_stable_offset) = (field(), field(), field(), field());
         if version != VERSION || all.last().is_some_and(|last| last.last_offset >= last_offset) {
-            return Err(Damage(format!(
+            return Err(Corruption(format!(
                 "an entry has version {version} and last offset {last_offset}: the version must \
                                        be {VERSION}, and the offsets must ascend"
             )));
@@ -83,7 +83,7 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<AbortedTxn>, Damage> {
 }
 
 /// Appends an entry to the file of the segment at `base`.
-pub(crate) fn append(handles: &Handles, dir: &Path, base: Offset, aborted: &AbortedTxn) -> Result<(), StorageError> {
+pub(crate) fn append(handles: &FileCache, dir: &Path, base: Offset, aborted: &AbortedTxn) -> Result<(), StorageError> {
     let path = segment::path(dir, base, TXN_INDEX);
     let write = || {
         unshare(handles.fs().as_ref(), &path)?;
@@ -94,7 +94,12 @@ pub(crate) fn append(handles: &Handles, dir: &Path, base: Offset, aborted: &Abor
 }
 
 /// Replaces the file of the segment at `base` with one that has these entries. Removes it if there are none.
-pub(crate) fn replace(handles: &Handles, dir: &Path, base: Offset, entries: &[AbortedTxn]) -> Result<(), StorageError> {
+pub(crate) fn replace(
+    handles: &FileCache,
+    dir: &Path,
+    base: Offset,
+    entries: &[AbortedTxn],
+) -> Result<(), StorageError> {
     let (fs, path) = (handles.fs().as_ref(), segment::path(dir, base, TXN_INDEX));
     let bytes: Vec<u8> = entries.iter().flat_map(AbortedTxn::encode).collect();
     match bytes.is_empty() {
@@ -104,7 +109,7 @@ pub(crate) fn replace(handles: &Handles, dir: &Path, base: Offset, entries: &[Ab
 }
 
 /// Reads the entries of the segment at `base`. Returns none if the file does not exist.
-pub(crate) fn load(handles: &Handles, dir: &Path, base: Offset) -> Result<Vec<AbortedTxn>, StorageError> {
+pub(crate) fn load(handles: &FileCache, dir: &Path, base: Offset) -> Result<Vec<AbortedTxn>, StorageError> {
     let path = segment::path(dir, base, TXN_INDEX);
     match read_file(handles.fs().as_ref(), &path, MAX_LEN).map_err(StorageError::io("reading", &path))? {
         None => Ok(Vec::new()),

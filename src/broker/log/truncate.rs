@@ -14,7 +14,7 @@ use strandline_common::ids::{Offset, Timestamp};
 
 use super::error::StorageError;
 use super::fs::{Durability, OpenMode, remove_if_exists, with_suffix};
-use super::log::{Active, Log};
+use super::log::{ActiveSegment, Log};
 use super::producer_recovery::{find_producers, load_producers};
 use super::producer_state::ProducerStates;
 use super::segment::{self, LOG, Segment};
@@ -102,7 +102,8 @@ impl Log {
             return self.truncate_fully_and_start_at(self.local_log_start, now);
         }
         self.free_reserved_file();
-        self.active = Active { since_index: usize::MAX / 2, first_timestamp: None, created: now, reserved: false };
+        self.active =
+            ActiveSegment { since_index: usize::MAX / 2, first_timestamp: None, created: now, reserved: false };
         self.forget_from(end, now)
     }
 
@@ -152,7 +153,7 @@ impl Log {
         self.segments.push(Arc::new(Segment::create(&self.handles, &self.dir, offset, self.shape())));
         self.make_active_file().and_then(|()| self.sync_names()).inspect_err(|_| self.failed = true)?;
         self.free_reserved_file();
-        self.active = Active { since_index: 0, first_timestamp: None, created: now, reserved: false };
+        self.active = ActiveSegment { since_index: 0, first_timestamp: None, created: now, reserved: false };
         (self.log_start, self.local_log_start, self.log_end) = (log_start, offset, offset);
         if log_start == offset {
             self.epochs.clear();

@@ -16,7 +16,7 @@ use strandline_common::ids::{ProducerEpoch, ProducerId, Timestamp};
 
 /// What proves that a transaction contains the partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Guard {
+pub enum VerificationGuard {
     /// The transaction must be open in the partition already.
     #[default]
     Open,
@@ -28,21 +28,21 @@ pub enum Guard {
 
 /// The result of a verification that still holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Verified {
+pub struct VerificationStatus {
     /// Whether the epoch is raised with each transaction, so that its first sequence is 0.
     pub raises_epoch: bool,
     /// The lowest sequence that was sent. A later batch must not be appended before it.
     pub lowest_sequence: i32,
 }
 
-impl Verified {
+impl VerificationStatus {
     /// Any batch may begin the transaction.
-    pub const UNCHECKED: Verified = Verified { raises_epoch: false, lowest_sequence: i32::MAX };
+    pub const UNCHECKED: VerificationStatus = VerificationStatus { raises_epoch: false, lowest_sequence: i32::MAX };
 }
 
 /// The first batch of a transaction, as its leader notes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FirstBatch {
+pub struct FirstTxnBatch {
     /// The producer id.
     pub producer_id: ProducerId,
     /// The epoch of the batch.
@@ -57,41 +57,41 @@ pub struct FirstBatch {
 #[derive(Debug, Default)]
 pub(super) struct Verifications {
     next: u64,
-    noted: HashMap<ProducerId, Noted>,
+    noted: HashMap<ProducerId, VerificationEntry>,
 }
 
 #[derive(Debug)]
-struct Noted {
+struct VerificationEntry {
     guard: u64,
     epoch: ProducerEpoch,
-    verified: Verified,
+    verified: VerificationStatus,
     since: Timestamp,
 }
 
 impl Verifications {
     /// Notes a guard for a producer, or returns the one that it has.
-    pub(super) fn note(&mut self, batch: FirstBatch, now: Timestamp) -> Guard {
-        let FirstBatch { producer_id, epoch, sequence, raises_epoch } = batch;
+    pub(super) fn note(&mut self, batch: FirstTxnBatch, now: Timestamp) -> VerificationGuard {
+        let FirstTxnBatch { producer_id, epoch, sequence, raises_epoch } = batch;
         let next = &mut self.next;
         let noted = self.noted.entry(producer_id).or_insert_with(|| {
             *next += 1;
-            let verified = Verified { raises_epoch, lowest_sequence: sequence };
-            Noted { guard: *next, epoch, verified, since: now }
+            let verified = VerificationStatus { raises_epoch, lowest_sequence: sequence };
+            VerificationEntry { guard: *next, epoch, verified, since: now }
         });
         if epoch > noted.epoch {
             (noted.epoch, noted.verified.lowest_sequence) = (epoch, sequence);
         } else if epoch == noted.epoch {
             noted.verified.lowest_sequence = noted.verified.lowest_sequence.min(sequence);
         }
-        Guard::Noted(noted.guard)
+        VerificationGuard::Noted(noted.guard)
     }
 
     /// Returns the verification of a producer if it still has this guard.
-    pub(super) fn verified(&self, producer_id: ProducerId, guard: Guard) -> Option<Verified> {
+    pub(super) fn verified(&self, producer_id: ProducerId, guard: VerificationGuard) -> Option<VerificationStatus> {
         match guard {
-            Guard::Open => None,
-            Guard::Unchecked => Some(Verified::UNCHECKED),
-            Guard::Noted(guard) => {
+            VerificationGuard::Open => None,
+            VerificationGuard::Unchecked => Some(VerificationStatus::UNCHECKED),
+            VerificationGuard::Noted(guard) => {
                 self.noted.get(&producer_id).filter(|noted| noted.guard == guard).map(|noted| noted.verified)
             }
         }
@@ -103,7 +103,7 @@ impl Verifications {
         if self.noted.is_empty() {
             return;
         }
-        let is_next = |noted: &Noted| is_marker && noted.verified.raises_epoch && noted.epoch == epoch;
+        let is_next = |noted: &VerificationEntry| is_marker && noted.verified.raises_epoch && noted.epoch == epoch;
         if !self.noted.get(&producer_id).is_some_and(is_next) {
             self.noted.remove(&producer_id);
         }
@@ -119,8 +119,8 @@ impl Verifications {
 mod tests {
     use super::*;
 
-    fn first(epoch: ProducerEpoch, sequence: i32, raises_epoch: bool) -> FirstBatch {
-        FirstBatch { producer_id: 7, epoch, sequence, raises_epoch }
+    fn first(epoch: ProducerEpoch, sequence: i32, raises_epoch: bool) -> FirstTxnBatch {
+        FirstTxnBatch { producer_id: 7, epoch, sequence, raises_epoch }
     }
 
     #[test]

@@ -49,7 +49,7 @@ fn read(record: &AccessControlEntryRecord) -> Option<Acl> {
 
 /// What the entries say about a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Decision {
+pub enum AclDecision {
     /// An entry allows it, and none denies it.
     Allowed,
     /// An entry denies it, or there are entries for the resource and none allows it.
@@ -84,13 +84,13 @@ impl Acls {
         (principal, host): (&Principal, IpAddr),
         operation: Operation,
         (kind, name): (ResourceKind, &str),
-    ) -> Decision {
-        let mut decision = Decision::NoEntry;
+    ) -> AclDecision {
+        let mut decision = AclDecision::NoEntry;
         for acl in self.covering(kind, name) {
             match (acl.permission, acl.applies(principal, host, operation)) {
-                (Permission::Deny, true) => return Decision::Denied,
-                (Permission::Allow, true) => decision = Decision::Allowed,
-                (_, false) if decision == Decision::NoEntry => decision = Decision::Denied,
+                (Permission::Deny, true) => return AclDecision::Denied,
+                (Permission::Allow, true) => decision = AclDecision::Allowed,
+                (_, false) if decision == AclDecision::NoEntry => decision = AclDecision::Denied,
                 (_, false) => {}
             }
         }
@@ -98,7 +98,12 @@ impl Acls {
     }
 
     /// Decides whether there may be a resource of this type on which a client may carry out an operation.
-    pub fn decide_for_any(&self, client: (&Principal, IpAddr), operation: Operation, kind: ResourceKind) -> Decision {
+    pub fn decide_for_any(
+        &self,
+        client: (&Principal, IpAddr),
+        operation: Operation,
+        kind: ResourceKind,
+    ) -> AclDecision {
         let applies = |acl: &Acl| acl.kind == kind && acl.applies(client.0, client.1, operation);
         let denied: Vec<&Acl> =
             self.entries.values().filter(|acl| acl.permission == Permission::Deny && applies(acl)).collect();
@@ -107,12 +112,12 @@ impl Acls {
             PatternType::Prefixed => name.starts_with(&denied.name),
         };
         if denied.iter().any(|acl| acl.pattern == PatternType::Literal && acl.name == WILDCARD) {
-            return Decision::Denied;
+            return AclDecision::Denied;
         }
         let mut allowed = self.entries.values().filter(|acl| acl.permission == Permission::Allow && applies(acl));
         match allowed.any(|acl| !denied.iter().any(|denied| covers(denied, &acl.name))) {
-            true => Decision::Allowed,
-            false => Decision::NoEntry,
+            true => AclDecision::Allowed,
+            false => AclDecision::NoEntry,
         }
     }
 

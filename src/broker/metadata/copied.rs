@@ -6,18 +6,18 @@ use std::collections::HashSet;
 
 use strandline_common::ids::{LeaderEpoch, NodeId, ProducerId, Uuid};
 use strandline_config::broker::CORDONED_LOG_DIRS;
-use strandline_config::tiered::Origin;
+use strandline_config::tiered::TopicOrigin;
 use strandline_config::topic as key;
 use strandline_protocol::Str;
 
 use super::ResourceType;
-use super::image::{Image, ImageError};
+use super::image::{ImageError, MetadataImage};
 use super::records::{ConfigRecord, MetadataRecord, PartitionRecord, ProducerIdsRecord};
 
 /// Returns the brokers with a replica of a partition.
-type ReplicasOf<'a> = &'a dyn Fn(&str, i32) -> Vec<NodeId>;
+type ReplicaLookup<'a> = &'a dyn Fn(&str, i32) -> Vec<NodeId>;
 
-impl Image {
+impl MetadataImage {
     /// Returns the metadata of a copy with the topics for which `is_copied` returns `true`. By default their replicas stay
     /// where they are. `epoch` returns the latest leader epoch in a partition's log, if it has one.
     ///
@@ -26,10 +26,10 @@ impl Image {
     pub fn copy(
         &self,
         is_copied: impl Fn(&str) -> bool,
-        replicas: Option<ReplicasOf<'_>>,
+        replicas: Option<ReplicaLookup<'_>>,
         epoch: impl Fn(&str, i32) -> Option<LeaderEpoch>,
-    ) -> Result<Image, ImageError> {
-        let mut copy = Image::default();
+    ) -> Result<MetadataImage, ImageError> {
+        let mut copy = MetadataImage::default();
         let mut left_out: HashSet<Uuid> = HashSet::new();
         for mut record in self.records() {
             match &mut record {
@@ -87,8 +87,8 @@ impl Image {
     }
 
     /// Returns the life that a topic continues, if it was forked or restored.
-    pub fn origin_of(&self, topic: &str) -> Option<Origin> {
-        Origin::parse(self.topic_config(topic, key::REMOTE_LOG_RESTORE_FROM.name())?)
+    pub fn origin_of(&self, topic: &str) -> Option<TopicOrigin> {
+        TopicOrigin::parse(self.topic_config(topic, key::REMOTE_LOG_RESTORE_FROM.name())?)
     }
 
     /// Sets the first producer id that was not assigned yet.

@@ -1,7 +1,7 @@
 //! The state of the cluster according to its records: topics, partitions, configs, brokers, features, producer
 //! ids, access control lists.
 //!
-//! [`Image::apply`] takes one record and changes the image; nothing else does. So three brokers have the same image:
+//! [`MetadataImage::apply`] takes one record and changes the image; nothing else does. So three brokers have the same image:
 //! one that replays the records from the start, a follower that receives them one by one, and the controller that wrote
 //! them. A record that contradicts the image (for example a partition of an unknown topic) is an error: its log belongs
 //! to another cluster, or is damaged.
@@ -139,7 +139,7 @@ pub struct BrokerImage {
     pub log_dirs: Vec<Uuid>,
     /// The features that it supports, with the lowest and highest level of each.
     pub features: Vec<(String, i16, i16)>,
-    /// Whether its properties have `cordoned.log.dirs`. [`Image::is_cordoned`] also knows the dynamic config.
+    /// Whether its properties have `cordoned.log.dirs`. [`MetadataImage::is_cordoned`] also knows the dynamic config.
     pub starts_cordoned: bool,
     /// Whether its disk has no room for records.
     pub is_full: bool,
@@ -188,7 +188,7 @@ pub enum ImageError {
 
 /// The state of the whole cluster according to its records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Image {
+pub struct MetadataImage {
     topics: HashMap<String, TopicImage>,
     names: HashMap<Uuid, String>,
     pub(super) configs: HashMap<(ResourceType, String), Configs>,
@@ -207,7 +207,7 @@ pub struct Image {
     pub(super) scram: BTreeMap<(String, i8), Credential>,
     delegation_tokens: DelegationTokens,
     /// Records from Apache Kafka that this cluster does not use, in order. A snapshot keeps them.
-    pub(super) foreign: Vec<Foreign>,
+    pub(super) foreign: Vec<OpaqueRecord>,
 }
 
 /// Returns the hash function of a mechanism of SCRAM by Kafka's number.
@@ -228,7 +228,7 @@ pub(super) const RECOVERING: i8 = 1;
 
 /// A record without effect here, unchanged.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Foreign {
+pub(super) struct OpaqueRecord {
     pub(super) key: i16,
     pub(super) value: bytes::Bytes,
 }
@@ -237,7 +237,7 @@ pub(super) struct Foreign {
 /// change (7, 8), and NoOpRecord (20), which an idle controller writes twice a second.
 const NOT_KEPT: [i16; 3] = [7, 8, 20];
 
-impl Image {
+impl MetadataImage {
     /// Returns the topic with this name.
     pub fn topic(&self, name: &str) -> Option<&TopicImage> {
         self.topics.get(name)
@@ -390,7 +390,7 @@ impl Image {
                 if !self.acls.add(entry)
                     && let Ok(value) = record.encode()
                 {
-                    self.foreign.push(Foreign { key: 18, value });
+                    self.foreign.push(OpaqueRecord { key: 18, value });
                 }
             }
             MetadataRecord::RemoveAccessControlEntry(entry) => {
@@ -415,7 +415,7 @@ impl Image {
                 if !self.delegation_tokens.set(token)
                     && let Ok(value) = record.encode()
                 {
-                    self.foreign.push(Foreign { key: 10, value });
+                    self.foreign.push(OpaqueRecord { key: 10, value });
                 }
             }
             MetadataRecord::RemoveDelegationToken(token) => {
@@ -423,7 +423,7 @@ impl Image {
                 self.foreign.retain(|other| !is_token(other, &token.token_id));
             }
             MetadataRecord::Other { key, value } if !NOT_KEPT.contains(key) => {
-                self.foreign.push(Foreign { key: *key, value: value.clone() });
+                self.foreign.push(OpaqueRecord { key: *key, value: value.clone() });
             }
             MetadataRecord::Other { .. } => {}
         }
@@ -508,7 +508,7 @@ impl Image {
         // Configs of resources that this cluster does not serve: client metrics.
         let Some(kind) = ResourceType::from_code(record.resource_type) else {
             if let Ok(value) = MetadataRecord::Config(record.clone()).encode() {
-                self.foreign.push(Foreign { key: 4, value });
+                self.foreign.push(OpaqueRecord { key: 4, value });
             }
             return;
         };
@@ -571,13 +571,13 @@ impl Image {
 }
 
 /// Returns whether a record of a later version is the ACL with this id.
-fn is_entry(other: &Foreign, id: Uuid) -> bool {
+fn is_entry(other: &OpaqueRecord, id: Uuid) -> bool {
     let record = (other.key == 18).then(|| MetadataRecord::decode(other.value.clone()));
     matches!(record, Some(Ok(MetadataRecord::AccessControlEntry(entry))) if entry.id == id)
 }
 
 /// Returns whether a record of a later version is the delegation token with this id.
-fn is_token(other: &Foreign, id: &str) -> bool {
+fn is_token(other: &OpaqueRecord, id: &str) -> bool {
     let record = (other.key == 10).then(|| MetadataRecord::decode(other.value.clone()));
     matches!(record, Some(Ok(MetadataRecord::DelegationToken(token))) if &*token.token_id == id)
 }

@@ -19,6 +19,6 @@ pub mod topic_name;
 #[cfg(test)]
 mod tests;
 
-pub use image::{Image, ResourceType};
-pub use plan::Refusal;
+pub use image::{MetadataImage, ResourceType};
+pub use plan::ApiError;
 pub use records::MetadataRecord;

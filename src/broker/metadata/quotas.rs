@@ -14,7 +14,7 @@ use std::net::IpAddr;
 
 use strandline_protocol::{ErrorCode, Str};
 
-use super::plan::{Plan, Refusal};
+use super::plan::{ApiError, PlanResult};
 use super::records::{ClientQuotaEntity, ClientQuotaRecord, MetadataRecord};
 
 /// The type of users in an entity.
@@ -46,7 +46,7 @@ const CLIENT_KEYS: [(&str, bool); 4] = [
 const ADDRESS_KEYS: [(&str, bool); 1] = [(CONNECTION_CREATION_RATE, true)];
 
 /// An entity: for each type the name, or `None` for the default.
-pub type Entity = BTreeMap<String, Option<String>>;
+pub type QuotaEntity = BTreeMap<String, Option<String>>;
 
 /// A change of an entity's quotas: for each key the new value, or `None` to remove it.
 #[derive(Debug, Clone, PartialEq)]
@@ -61,12 +61,12 @@ pub struct QuotaChange {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Quotas {
     /// The values are stored as bits, because floats are not equal to themselves in all cases.
-    entities: BTreeMap<Entity, BTreeMap<String, u64>>,
+    entities: BTreeMap<QuotaEntity, BTreeMap<String, u64>>,
 }
 
 impl Quotas {
     /// Iterates over the entities and their values.
-    pub fn entities(&self) -> impl Iterator<Item = (&Entity, impl Iterator<Item = (&str, f64)>)> {
+    pub fn entities(&self) -> impl Iterator<Item = (&QuotaEntity, impl Iterator<Item = (&str, f64)>)> {
         self.entities
             .iter()
             .map(|(entity, values)| (entity, values.iter().map(|(key, value)| (key.as_str(), f64::from_bits(*value)))))
@@ -79,7 +79,7 @@ impl Quotas {
 
     /// Returns the value of `key` for a client, with the entity that sets it. Clients for which the entity has the same
     /// names share the limit.
-    pub fn find(&self, key: &str, user: &str, client_id: &str) -> Option<(&Entity, f64)> {
+    pub fn find(&self, key: &str, user: &str, client_id: &str) -> Option<(&QuotaEntity, f64)> {
         if self.entities.is_empty() {
             return None;
         }
@@ -90,7 +90,7 @@ impl Quotas {
         });
         candidates.filter(|names| *names != (None, None)).find_map(|(user, client_id)| {
             let user = user.map(|name| part(USER, name));
-            let entity = user.into_iter().chain(client_id.map(|name| part(CLIENT_ID, name))).collect::<Entity>();
+            let entity = user.into_iter().chain(client_id.map(|name| part(CLIENT_ID, name))).collect::<QuotaEntity>();
             let (entity, values) = self.entities.get_key_value(&entity)?;
             values.get(key).map(|value| (entity, f64::from_bits(*value)))
         })
@@ -102,7 +102,7 @@ impl Quotas {
             return None;
         }
         let find = |name: Option<String>| {
-            let values = self.entities.get(&Entity::from([(IP.to_owned(), name)]))?;
+            let values = self.entities.get(&QuotaEntity::from([(IP.to_owned(), name)]))?;
             values.get(CONNECTION_CREATION_RATE).map(|value| f64::from_bits(*value))
         };
         find(Some(address.to_canonical().to_string())).or_else(|| find(None))
@@ -113,7 +113,7 @@ impl Quotas {
         let part = |part: &ClientQuotaEntity| {
             (part.entity_type.to_string(), part.entity_name.as_ref().map(|name| name.to_string()))
         };
-        let entity: Entity = record.entity.iter().map(part).collect();
+        let entity: QuotaEntity = record.entity.iter().map(part).collect();
         if !record.remove {
             self.entities.entry(entity).or_default().insert(record.key.to_string(), record.value.to_bits());
             return;
@@ -132,7 +132,7 @@ impl Quotas {
     }
 }
 
-fn record(entity: &Entity, key: &str, value: Option<f64>) -> MetadataRecord {
+fn record(entity: &QuotaEntity, key: &str, value: Option<f64>) -> MetadataRecord {
     let part = |(kind, name): (&String, &Option<String>)| ClientQuotaEntity {
         entity_type: Str::from(kind.as_str()),
         entity_name: name.as_deref().map(Str::from),
@@ -149,9 +149,9 @@ fn record(entity: &Entity, key: &str, value: Option<f64>) -> MetadataRecord {
 ///
 /// # Errors
 /// INVALID_REQUEST for an unknown entity or key, or a value that is not positive.
-pub fn alter_quotas(change: &QuotaChange) -> Plan {
-    let refuse = |sentence: String| Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
-    let mut entity: Entity = change.entity.iter().cloned().collect();
+pub fn alter_quotas(change: &QuotaChange) -> PlanResult {
+    let refuse = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+    let mut entity: QuotaEntity = change.entity.iter().cloned().collect();
     if entity.is_empty() || entity.len() != change.entity.len() {
         return refuse("the entity of a quota must have a user, a client-id, one of each, or an ip".to_owned());
     }

@@ -4,7 +4,7 @@ use strandline_common::ids::NodeId;
 use strandline_protocol::Str;
 
 use super::acls;
-use super::image::{BrokerImage, Image, PartitionImage, RECOVERING, TopicImage};
+use super::image::{BrokerImage, MetadataImage, PartitionImage, RECOVERING, TopicImage};
 use super::plan::credential_record;
 use super::records::{
     BrokerEndpoint, BrokerFeature, ConfigRecord, FeatureLevelRecord, MetadataRecord, PartitionRecord,
@@ -14,7 +14,7 @@ use super::records::{
 /// The feature with the format of the other records. It must be the first record.
 const METADATA_VERSION: &str = "metadata.version";
 
-impl Image {
+impl MetadataImage {
     /// Returns the records that create this image from an empty one, in Kafka's order.
     pub fn records(&self) -> Vec<MetadataRecord> {
         let (first, others): (Vec<_>, Vec<_>) = self.features().iter().partition(|(name, _)| *name == METADATA_VERSION);

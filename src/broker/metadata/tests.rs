@@ -5,22 +5,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use strandline_common::ids::Uuid;
-use strandline_config::Values;
-use strandline_config::alter::Alteration;
+use strandline_config::ConfigValues;
+use strandline_config::alter::AlterConfigOp;
 use strandline_protocol::{ErrorCode, Str};
 
 use super::image::{Configs, ImageError};
 use super::plan::{self, CreateTopic};
 use super::records::{ConfigRecord, MetadataRecord, PartitionChangeRecord, RemoveTopicRecord, UnregisterBrokerRecord};
-use super::{Image, ResourceType};
+use super::{MetadataImage, ResourceType};
 
-fn broker() -> Arc<Values> {
-    Arc::new(Values::broker([("num.partitions", "3")]).unwrap().0)
+fn broker() -> Arc<ConfigValues> {
+    Arc::new(ConfigValues::broker([("num.partitions", "3")]).unwrap().0)
 }
 
 /// Creates a cluster with one broker, whose id is 1.
-fn cluster() -> Image {
-    let mut image = Image::default();
+fn cluster() -> MetadataImage {
+    let mut image = MetadataImage::default();
     let records = plan::bootstrap(1);
     apply(&mut image, records);
     let registration = plan::Registration::new(1, ("localhost", 9092), Uuid::random());
@@ -30,7 +30,7 @@ fn cluster() -> Image {
 }
 
 /// Applies records after encoding and decoding them, as if they came from disk.
-fn apply(image: &mut Image, records: Vec<MetadataRecord>) {
+fn apply(image: &mut MetadataImage, records: Vec<MetadataRecord>) {
     for record in records {
         let bytes = record.encode().unwrap();
         image.apply(&MetadataRecord::decode(bytes).unwrap()).unwrap();
@@ -41,12 +41,12 @@ fn new_topic(name: &str) -> CreateTopic {
     CreateTopic { name: name.to_owned(), partitions: -1, replication_factor: 1, ..Default::default() }
 }
 
-fn create(image: &mut Image, new_topic: &CreateTopic) {
+fn create(image: &mut MetadataImage, new_topic: &CreateTopic) {
     let records = plan::create_topic(image, new_topic, &broker()).unwrap();
     apply(image, records);
 }
 
-fn refusal(image: &Image, new_topic: &CreateTopic) -> (ErrorCode, String) {
+fn refusal(image: &MetadataImage, new_topic: &CreateTopic) -> (ErrorCode, String) {
     let refusal = plan::create_topic(image, new_topic, &broker()).unwrap_err();
     (refusal.code, refusal.message)
 }
@@ -134,11 +134,11 @@ fn configs_are_changed_by_key_or_replaced() {
     let mut image = cluster();
     create(&mut image, &new_topic("t"));
     let topic = (ResourceType::Topic, "t");
-    let set = |key: &str, value: &str| (key.to_owned(), Alteration::Set(value.to_owned()));
+    let set = |key: &str, value: &str| (key.to_owned(), AlterConfigOp::Set(value.to_owned()));
     let changes = vec![set("retention.ms", "1000"), set("cleanup.policy", "compact")];
     let records = plan::alter_configs(&image, &broker(), topic, changes).unwrap();
     apply(&mut image, records);
-    let append = vec![("cleanup.policy".to_owned(), Alteration::Append("delete".to_owned()))];
+    let append = vec![("cleanup.policy".to_owned(), AlterConfigOp::Append("delete".to_owned()))];
     let records = plan::alter_configs(&image, &broker(), topic, append).unwrap();
     apply(&mut image, records);
     let configs = image.configs(ResourceType::Topic, "t").unwrap();
@@ -171,7 +171,7 @@ fn a_stored_config_that_is_refused_does_not_hold_up_the_others() {
     assert_eq!((values.get(strandline_config::topic::CLEANUP_POLICY), refused.len()), (vec!["compact".to_owned()], 1));
 
     let topic = (ResourceType::Topic, "t");
-    let set = |key: &str, value: &str| vec![(key.to_owned(), Alteration::Set(value.to_owned()))];
+    let set = |key: &str, value: &str| vec![(key.to_owned(), AlterConfigOp::Set(value.to_owned()))];
     let records = plan::alter_configs(&image, &broker(), topic, set("retention.ms", "5")).unwrap();
     assert_eq!(records.len(), 1);
     let refusal = plan::alter_configs(&image, &broker(), topic, set("retention.ms", "-5")).unwrap_err();
@@ -181,14 +181,14 @@ fn a_stored_config_that_is_refused_does_not_hold_up_the_others() {
 #[test]
 fn configs_of_a_broker_override_those_of_all_brokers() {
     let mut image = cluster();
-    let set = |value: &str| vec![("message.max.bytes".to_owned(), Alteration::Set(value.to_owned()))];
+    let set = |value: &str| vec![("message.max.bytes".to_owned(), AlterConfigOp::Set(value.to_owned()))];
     for (name, value) in [("", "2000"), ("1", "3000")] {
         let records = plan::alter_configs(&image, &broker(), (ResourceType::Broker, name), set(value)).unwrap();
         apply(&mut image, records);
     }
     let (values, _) = plan::broker_values(&image, &broker(), 1);
     assert_eq!(values.get(strandline_config::broker::MESSAGE_MAX_BYTES), 3000);
-    let read_only = vec![("node.id".to_owned(), Alteration::Set("9".to_owned()))];
+    let read_only = vec![("node.id".to_owned(), AlterConfigOp::Set("9".to_owned()))];
     assert!(plan::alter_configs(&image, &broker(), (ResourceType::Broker, "1"), read_only).is_err());
 }
 
@@ -255,7 +255,7 @@ fn a_snapshot_restores_the_same_image() {
     assert_eq!(first.name, Str::from("metadata.version"));
     assert!(records.contains(&MetadataRecord::Other { key: 27, value: controller }));
     assert!(!records.iter().any(|record| matches!(record, MetadataRecord::Other { key: 20, .. })));
-    let mut again = Image::default();
+    let mut again = MetadataImage::default();
     apply(&mut again, records);
     assert_eq!(again, image);
 }

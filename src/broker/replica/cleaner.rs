@@ -24,32 +24,32 @@ use super::{Partition, PartitionSpec, ReplicaManager};
 
 /// The logs that the cleaner skips.
 #[derive(Debug, Default)]
-pub(super) struct Cleaner {
+pub(super) struct LogCleaner {
     /// Logs that cannot be compacted, by topic id and partition.
     set_aside: Mutex<HashSet<(Uuid, i32)>>,
     /// Logs that are not open and have nothing to compact until they are opened.
     at_rest: Mutex<HashSet<TopicPartition>>,
-    limit: OnceLock<Limit>,
+    limit: OnceLock<RemovalLimit>,
 }
 
 /// Returns the offset below which records of a partition may be compacted, or deleted by their age.
-type Removable = Box<dyn Fn(&Partition) -> Offset + Send + Sync>;
+type RemovableOffsetFn = Box<dyn Fn(&Partition) -> Offset + Send + Sync>;
 
-struct Limit(Removable);
+struct RemovalLimit(RemovableOffsetFn);
 
-impl fmt::Debug for Limit {
+impl fmt::Debug for RemovalLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Limit")
     }
 }
 
 /// Returns whether to stop a compaction early.
-type Stop<'a> = &'a dyn Fn() -> bool;
+type ShouldStop<'a> = &'a dyn Fn() -> bool;
 
 impl ReplicaManager {
     /// Compacts the logs that are due, the dirtiest first, until none is left or `stop` returns `true`. Keeps up to
     /// `room` bytes of keys in memory at a time. `spec` returns the description of a partition that is not open.
-    pub fn clean(&self, room: usize, stop: Stop<'_>, spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>) {
+    pub fn clean(&self, room: usize, stop: ShouldStop<'_>, spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>) {
         self.open_compacted(spec);
         let mut tried = HashSet::new();
         while let Some((partition, compaction)) = self.dirtiest(&tried).filter(|_| !stop()) {
@@ -78,13 +78,13 @@ impl ReplicaManager {
 
     /// Makes the cleaner and `retention.ms` leave the records from an offset on, which `limit` returns for each partition.
     /// Only the first call counts.
-    pub fn limit_removal(&self, limit: Removable) {
-        self.cleaner.limit.get_or_init(|| Limit(limit));
+    pub fn limit_removal(&self, limit: RemovableOffsetFn) {
+        self.cleaner.limit.get_or_init(|| RemovalLimit(limit));
     }
 
     /// Returns the offset below which records of a partition may be compacted, or deleted by their age.
     pub fn removable(&self, partition: &Partition) -> Offset {
-        self.cleaner.limit.get().map_or(Offset::MAX, |Limit(limit)| limit(partition))
+        self.cleaner.limit.get().map_or(Offset::MAX, |RemovalLimit(limit)| limit(partition))
     }
 
     /// Returns the number of logs that are skipped because they are damaged.
@@ -121,7 +121,7 @@ impl ReplicaManager {
         partition: &Partition,
         mut compaction: Compaction,
         room: usize,
-        stop: Stop<'_>,
+        stop: ShouldStop<'_>,
     ) -> Result<CompactionReport, StorageError> {
         let mut report = CompactionReport { bytes_before: 0, bytes_after: 0, cleaned_to: 0 };
         let stop = &|| stop() || partition.is_closed();

@@ -2,7 +2,7 @@
 //!
 //! All their logs are locked at the same time, and no partition can be opened. So appends wait until the locks are
 //! released, and cost nothing otherwise. While they are locked, the positions are only noted; the files are copied later
-//! ([`LogCut`]). A log may be in use for long, because an append waits for the disk. All others are released meanwhile.
+//! ([`LogSnapshot`]). A log may be in use for long, because an append waits for the disk. All others are released meanwhile.
 //!
 //! For a cut through several brokers, the locks of the first are held until the last has noted its own: then there is a
 //! moment at which all of them were locked. A record that was sent because of another one is never in the cut without
@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use parking_lot::MutexGuard;
 use strandline_common::ids::{LeaderEpoch, TopicPartition, Uuid};
-use strandline_log::LogCut;
+use strandline_log::LogSnapshot;
 
-use super::partition::{Inner, Role};
+use super::partition::{PartitionInner, ReplicaRole};
 use super::{Partition, ReplicaManager};
 
 /// How long to wait for a log that is in use, while others are locked.
@@ -27,7 +27,7 @@ const ATTEMPTS: usize = 200;
 
 /// A led partition at the moment of a cut.
 #[derive(Debug)]
-pub struct PartitionCut {
+pub struct PartitionSnapshot {
     /// Its topic and partition index.
     pub id: TopicPartition,
     /// The topic id.
@@ -35,14 +35,14 @@ pub struct PartitionCut {
     /// The leader epoch in which this broker led it.
     pub leader_epoch: LeaderEpoch,
     /// Its log.
-    pub log: LogCut,
+    pub log: LogSnapshot,
 }
 
 /// The partitions of a broker at the moment of a cut.
 #[derive(Debug, Default)]
-pub struct ReplicaCut {
+pub struct ReplicaSnapshot {
     /// Those that it led.
-    pub led: Vec<PartitionCut>,
+    pub led: Vec<PartitionSnapshot>,
     /// The others that have records.
     pub followed: Vec<TopicPartition>,
 }
@@ -50,7 +50,7 @@ pub struct ReplicaCut {
 impl ReplicaManager {
     /// Returns the state of all open partitions at a moment during which `locked` runs. Blocks until the logs of those
     /// that this broker leads can be locked. Appends wait until `locked` returns.
-    pub fn cut<R>(&self, locked: impl FnOnce() -> R) -> (ReplicaCut, R) {
+    pub fn cut<R>(&self, locked: impl FnOnce() -> R) -> (ReplicaSnapshot, R) {
         let mut attempts = 0;
         loop {
             // No partition is opened as long as this is locked.
@@ -59,7 +59,7 @@ impl ReplicaManager {
                 open.values().flat_map(|partitions| partitions.values()).partition(|partition| partition.is_leader());
             let busy = match lock_all(&led, attempts >= ATTEMPTS) {
                 Ok(inners) => {
-                    let cut = ReplicaCut::of(&led, &inners, &others);
+                    let cut = ReplicaSnapshot::of(&led, &inners, &others);
                     return (cut, locked());
                 }
                 Err(busy) => busy.clone(),
@@ -71,18 +71,22 @@ impl ReplicaManager {
     }
 }
 
-impl ReplicaCut {
-    fn of(led: &[&Arc<Partition>], inners: &[MutexGuard<'_, Inner>], others: &[&Arc<Partition>]) -> ReplicaCut {
-        let mut cut = ReplicaCut::default();
+impl ReplicaSnapshot {
+    fn of(
+        led: &[&Arc<Partition>],
+        inners: &[MutexGuard<'_, PartitionInner>],
+        others: &[&Arc<Partition>],
+    ) -> ReplicaSnapshot {
+        let mut cut = ReplicaSnapshot::default();
         for (partition, inner) in led.iter().zip(inners) {
             match inner.role {
-                Role::Leading(_) => cut.led.push(PartitionCut {
+                ReplicaRole::Leading(_) => cut.led.push(PartitionSnapshot {
                     id: partition.id().clone(),
                     topic_id: partition.topic_id(),
                     leader_epoch: partition.leader_epoch(),
                     log: inner.log.take_cut(),
                 }),
-                Role::Following => cut.followed.push(partition.id().clone()),
+                ReplicaRole::Following => cut.followed.push(partition.id().clone()),
             }
         }
         let has_records = |partition: &&&Arc<Partition>| partition.log_end_offset() > partition.log_start_offset();
@@ -95,7 +99,7 @@ impl ReplicaCut {
 fn lock_all<'a>(
     partitions: &[&'a Arc<Partition>],
     is_last: bool,
-) -> Result<Vec<MutexGuard<'a, Inner>>, &'a Arc<Partition>> {
+) -> Result<Vec<MutexGuard<'a, PartitionInner>>, &'a Arc<Partition>> {
     let mut waits = 0;
     let mut locked = Vec::with_capacity(partitions.len());
     for &partition in partitions {

@@ -1,13 +1,13 @@
 //! Replica fetching: tasks for each leader that this broker follows.
 //!
-//! [`Fetchers`] knows the leader of each followed partition, and notifies that leader's task of changes. A task sends a
+//! [`FetcherManager`] knows the leader of each followed partition, and notifies that leader's task of changes. A task sends a
 //! fetch request, waits for the response, applies it to each partition, and repeats. Its [`FetchPlan`] decides what to
 //! fetch. If a new partition is added while the leader waits for records, a second request is sent, and the leader
-//! answers the first one. To leave CPU time to other work, lagging partitions pause regularly (see [`Pauses`]) while the
+//! answers the first one. To leave CPU time to other work, lagging partitions pause regularly (see [`CatchUpPacer`]) while the
 //! others are fetched, but only if they still catch up. If a leader is unreachable or returns an error, the partitions
 //! pause for up to `replica.fetch.backoff.ms`, because the next metadata image may name another leader.
 //!
-//! The [`Leaders`] trait hides how a leader is reached: over a connection ([`link`](super::link)), or in tests by a
+//! The [`LeaderConnector`] trait hides how a leader is reached: over a connection ([`link`](super::link)), or in tests by a
 //! function call.
 
 mod in_flight;
@@ -30,18 +30,18 @@ use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, Partitio
 use strandline_protocol::messages::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
 use tokio::sync::Notify;
 
-use self::in_flight::{Flight, MAX_IN_FLIGHT, next_response};
-use self::leader_offsets::{EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, Leader};
+use self::in_flight::{InFlightFetch, MAX_IN_FLIGHT, next_response};
+use self::leader_offsets::{EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LeaderOffsetClient};
 use super::Partition;
 use super::error::FollowError;
-use super::following::{LeaderData, Position};
+use super::following::{FetchPosition, LeaderData};
 use super::lost::LostLeaders;
-use super::pauses::Pauses;
-use super::session::{FetchLimits, FetchPlan, Key};
+use super::pauses::CatchUpPacer;
+use super::session::{FetchLimits, FetchPlan, PartitionKey};
 use super::throttle::Throttles;
 
 /// A pending response.
-pub type Asking<'a, T> = Pin<Box<dyn Future<Output = Result<T, LinkError>> + Send + 'a>>;
+pub type ResponseFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, LinkError>> + Send + 'a>>;
 
 /// Why a request to a leader failed.
 #[derive(Debug, thiserror::Error)]
@@ -51,38 +51,38 @@ pub struct LinkError(pub String);
 /// The connection to one leader.
 pub trait LeaderLink: Send + Sync + fmt::Debug {
     /// Sends a fetch request.
-    fn fetch(&self, request: FetchRequest) -> Asking<'_, FetchResponse>;
+    fn fetch(&self, request: FetchRequest) -> ResponseFuture<'_, FetchResponse>;
     /// Requests the start and end offsets of logs.
-    fn list_offsets(&self, request: ListOffsetsRequest) -> Asking<'_, ListOffsetsResponse>;
+    fn list_offsets(&self, request: ListOffsetsRequest) -> ResponseFuture<'_, ListOffsetsResponse>;
 }
 
 /// Provides a connection to each leader.
-pub trait Leaders: Send + Sync + fmt::Debug {
+pub trait LeaderConnector: Send + Sync + fmt::Debug {
     /// Returns the link to `leader`. It may not be connected yet.
     fn link(&self, leader: NodeId) -> Arc<dyn LeaderLink>;
 }
 
 /// The pending start of a log.
-pub type Beginning = Pin<Box<dyn Future<Output = Result<LogStart, String>> + Send>>;
+pub type LogStartFuture = Pin<Box<dyn Future<Output = Result<LogStart, String>> + Send>>;
 
 /// Returns the start of a partition's log after an offset.
-pub type StartBehind = Arc<dyn Fn(&Arc<Partition>, Offset) -> Beginning + Send + Sync>;
+pub type RemoteLogStart = Arc<dyn Fn(&Arc<Partition>, Offset) -> LogStartFuture + Send + Sync>;
 
 /// Determines where a follower restarts its log when the records it needs are in tiered storage.
 #[derive(Clone)]
-pub struct OldRecords {
+pub struct RemoteLogSource {
     /// Returns the start after the segment in the object store that has the record before an offset.
-    pub start_behind: StartBehind,
+    pub start_behind: RemoteLogStart,
     /// `follower.fetch.last.tiered.offset.enable`: only what is not in the object store is fetched from the leader.
     pub skips_tiered_records: bool,
 }
 
 /// The settings of the fetchers.
 #[derive(Clone)]
-pub(super) struct FetcherRules {
+pub(super) struct FetcherConfig {
     pub(super) local: NodeId,
     pub(super) local_epoch: Arc<dyn Fn() -> i64 + Send + Sync>,
-    pub(super) leaders: Arc<dyn Leaders>,
+    pub(super) leaders: Arc<dyn LeaderConnector>,
     pub(super) clock: SharedClock,
     pub(super) waits: SharedClock,
     /// Uses `clock` for throttling, like the leader side.
@@ -91,10 +91,10 @@ pub(super) struct FetcherRules {
     /// `num.replica.fetchers`
     pub(super) fetchers: i32,
     pub(super) limits: FetchLimits,
-    pub(super) old_records: Option<OldRecords>,
+    pub(super) old_records: Option<RemoteLogSource>,
 }
 
-impl fmt::Debug for FetcherRules {
+impl fmt::Debug for FetcherConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FetcherRules").field("local", &self.local).field("limits", &self.limits).finish_non_exhaustive()
     }
@@ -102,7 +102,7 @@ impl fmt::Debug for FetcherRules {
 
 /// The followed partitions and their leaders.
 #[derive(Debug, Default)]
-pub(super) struct Fetchers {
+pub(super) struct FetcherManager {
     state: Mutex<FetcherState>,
     /// The leaders that recently could not be reached.
     pub(super) lost: Arc<LostLeaders>,
@@ -111,46 +111,46 @@ pub(super) struct Fetchers {
 #[derive(Debug, Default)]
 struct FetcherState {
     /// `None` until the fetchers are started.
-    rules: Option<Arc<FetcherRules>>,
-    tasks: HashMap<(NodeId, i32), Arc<Fetcher>>,
+    rules: Option<Arc<FetcherConfig>>,
+    tasks: HashMap<(NodeId, i32), Arc<FetcherHandle>>,
     /// The followed partitions with their leader and leader epoch.
     followed: HashMap<TopicPartition, (NodeId, LeaderEpoch, Arc<Partition>)>,
 }
 
 /// The handle through which other tasks notify and monitor a fetcher task.
 #[derive(Debug, Default)]
-struct Fetcher {
-    changes: Mutex<Vec<Change>>,
+struct FetcherHandle {
+    changes: Mutex<Vec<FetcherCommand>>,
     changed: Notify,
-    /// When the task began waiting for a response, measured on [`FetcherRules::waits`].
+    /// When the task began waiting for a response, measured on [`FetcherConfig::waits`].
     unanswered_since: Mutex<Option<Duration>>,
 }
 
 #[derive(Debug)]
-enum Change {
+enum FetcherCommand {
     Follow(Arc<Partition>),
-    Unfollow(Key),
+    Unfollow(PartitionKey),
     /// The set of throttled partitions or the limit has changed.
     ThrottlesChanged,
 }
 
-impl Fetcher {
-    fn send(&self, change: Change) {
+impl FetcherHandle {
+    fn send(&self, change: FetcherCommand) {
         self.changes.lock().push(change);
         self.changed.notify_one();
     }
 }
 
-impl Fetchers {
+impl FetcherManager {
     /// Starts to fetch all followed partitions, including those that are added later.
-    pub(super) fn start(&self, rules: FetcherRules) {
+    pub(super) fn start(&self, rules: FetcherConfig) {
         let mut state = self.state.lock();
         state.rules = Some(Arc::new(rules));
 
         let followed: Vec<_> =
             state.followed.values().map(|(leader, _, partition)| (*leader, partition.clone())).collect();
         for (leader, partition) in followed {
-            state.send(leader, partition.id(), Change::Follow(partition.clone()), &self.lost);
+            state.send(leader, partition.id(), FetcherCommand::Follow(partition.clone()), &self.lost);
         }
     }
 
@@ -165,12 +165,12 @@ impl Fetchers {
         }
 
         state.followed.insert(partition.id().clone(), (leader, epoch, partition.clone()));
-        state.send(leader, partition.id(), Change::Follow(partition.clone()), &self.lost);
+        state.send(leader, partition.id(), FetcherCommand::Follow(partition.clone()), &self.lost);
     }
 
     /// Notifies all tasks that throttled partitions or limits have changed.
     pub(super) fn throttles_changed(&self) {
-        self.state.lock().tasks.values().for_each(|fetcher| fetcher.send(Change::ThrottlesChanged));
+        self.state.lock().tasks.values().for_each(|fetcher| fetcher.send(FetcherCommand::ThrottlesChanged));
     }
 
     /// Returns how long each leader with an outstanding fetch has been unresponsive.
@@ -194,17 +194,17 @@ impl Fetchers {
 impl FetcherState {
     fn unfollow(&mut self, id: &TopicPartition, lost: &Arc<LostLeaders>) {
         if let Some((leader, _, partition)) = self.followed.remove(id) {
-            self.send(leader, id, Change::Unfollow((partition.topic_id(), id.partition)), lost);
+            self.send(leader, id, FetcherCommand::Unfollow((partition.topic_id(), id.partition)), lost);
         }
     }
 
     /// Sends a change to the task that fetches the partition from `leader`. Starts the task if there is none.
-    fn send(&mut self, leader: NodeId, id: &TopicPartition, change: Change, lost: &Arc<LostLeaders>) {
+    fn send(&mut self, leader: NodeId, id: &TopicPartition, change: FetcherCommand, lost: &Arc<LostLeaders>) {
         let Some(rules) = &self.rules else { return };
         let index = fetcher_index(id, rules.fetchers);
         let fetcher = self.tasks.entry((leader, index)).or_insert_with(|| {
-            let fetcher = Arc::new(Fetcher::default());
-            let task = Task {
+            let fetcher = Arc::new(FetcherHandle::default());
+            let task = FetcherTask {
                 leader,
                 link: rules.leaders.link(leader),
                 rules: rules.clone(),
@@ -212,7 +212,7 @@ impl FetcherState {
                 lost: lost.clone(),
                 plan: FetchPlan::new(rules.limits),
                 partitions: HashMap::new(),
-                pauses: Pauses::default(),
+                pauses: CatchUpPacer::default(),
                 restarting: HashSet::new(),
             };
             rules.shutdown.spawn(task.run());
@@ -233,20 +233,20 @@ fn fetcher_index(id: &TopicPartition, fetchers: i32) -> i32 {
 }
 
 /// A task that fetches partitions from one leader.
-struct Task {
+struct FetcherTask {
     leader: NodeId,
     link: Arc<dyn LeaderLink>,
-    rules: Arc<FetcherRules>,
-    fetcher: Arc<Fetcher>,
+    rules: Arc<FetcherConfig>,
+    fetcher: Arc<FetcherHandle>,
     lost: Arc<LostLeaders>,
     plan: FetchPlan,
-    partitions: HashMap<Key, Arc<Partition>>,
-    pauses: Pauses,
+    partitions: HashMap<PartitionKey, Arc<Partition>>,
+    pauses: CatchUpPacer,
     /// The partitions whose start is being read from the object store.
-    restarting: HashSet<Key>,
+    restarting: HashSet<PartitionKey>,
 }
 
-impl Task {
+impl FetcherTask {
     async fn run(mut self) {
         let shutdown = self.rules.shutdown.clone();
         tokio::select! {
@@ -258,7 +258,7 @@ impl Task {
     async fn fetch_loop(&mut self) {
         let link = self.link.clone();
         // The requests in flight, in order.
-        let mut in_flight: VecDeque<Flight<'_>> = VecDeque::new();
+        let mut in_flight: VecDeque<InFlightFetch<'_>> = VecDeque::new();
         loop {
             self.apply_changes().await;
             let now = self.rules.waits.monotonic();
@@ -276,7 +276,12 @@ impl Task {
                     Some((sequence, request)) => {
                         let catches_up = self.plan.catches_up();
                         self.fetcher.unanswered_since.lock().get_or_insert(now);
-                        in_flight.push_back(Flight { sequence, catches_up, future: link.fetch(request), result: None });
+                        in_flight.push_back(InFlightFetch {
+                            sequence,
+                            catches_up,
+                            future: link.fetch(request),
+                            result: None,
+                        });
                     }
                     None if in_flight.is_empty() => {
                         self.wait_for_work(now).await;
@@ -336,16 +341,16 @@ impl Task {
         let changes = std::mem::take(&mut *self.fetcher.changes.lock());
         for change in changes {
             match change {
-                Change::Unfollow(key) => {
+                FetcherCommand::Unfollow(key) => {
                     self.plan.leave(key);
                     self.partitions.remove(&key);
                     if self.partitions.is_empty() {
                         *self.fetcher.unanswered_since.lock() = None;
                     }
                 }
-                Change::Follow(partition) => self.follow(partition).await,
-                Change::ThrottlesChanged => {
-                    let throttled = |(key, partition): (&Key, &Arc<Partition>)| {
+                FetcherCommand::Follow(partition) => self.follow(partition).await,
+                FetcherCommand::ThrottlesChanged => {
+                    let throttled = |(key, partition): (&PartitionKey, &Arc<Partition>)| {
                         partition.is_throttled_as_follower().then_some(*key)
                     };
                     self.plan.set_throttled(self.partitions.iter().filter_map(throttled).collect());
@@ -379,7 +384,7 @@ impl Task {
     }
 
     /// Stops fetching a partition after an error that a retry cannot fix.
-    fn mark_failed(&mut self, key: Key, partition: &Partition, error: &FollowError) {
+    fn mark_failed(&mut self, key: PartitionKey, partition: &Partition, error: &FollowError) {
         let id = partition.id();
         tracing::error!(partition = %id, %error, "stopped following a partition until its leader epoch changes");
         self.plan.leave(key);
@@ -430,9 +435,9 @@ impl Task {
     /// Applies the response to one partition.
     async fn handle_partition_data(
         &mut self,
-        key: Key,
+        key: PartitionKey,
         partition: &Arc<Partition>,
-        requested: Position,
+        requested: FetchPosition,
         data: PartitionData,
     ) {
         let now = self.rules.clock.now();
@@ -492,12 +497,12 @@ impl Task {
     /// Appends fetched records, and accounts for them in the partition's lag and the replication quota.
     fn append_records(
         &mut self,
-        key: Key,
+        key: PartitionKey,
         partition: &Partition,
-        requested: Position,
+        requested: FetchPosition,
         data: PartitionData,
         now: Timestamp,
-    ) -> Result<Position, FollowError> {
+    ) -> Result<FetchPosition, FollowError> {
         let data = LeaderData {
             records: data.records.unwrap_or_default().0,
             high_watermark: data.high_watermark,
@@ -523,7 +528,7 @@ impl Task {
     }
 
     /// Restarts the log after the tiered records, in a separate task so that other partitions are not delayed.
-    fn spawn_remote_log_restart(&mut self, key: Key, partition: &Arc<Partition>, requested: Position) {
+    fn spawn_remote_log_restart(&mut self, key: PartitionKey, partition: &Arc<Partition>, requested: FetchPosition) {
         let Some(old_records) = self.rules.old_records.clone() else { return };
         if !self.restarting.insert(key) {
             return;
@@ -537,7 +542,7 @@ impl Task {
 
         let work = async move {
             let restart = async {
-                let leader = Leader { link: &*link, local: rules.local };
+                let leader = LeaderOffsetClient { link: &*link, local: rules.local };
                 let pending_upload_offset = if old_records.skips_tiered_records {
                     leader.list_offset(&partition, requested.leader_epoch, EARLIEST_PENDING_UPLOAD).await.ok()
                 } else {
@@ -562,7 +567,7 @@ impl Task {
             }
 
             // The position is read from the log again.
-            fetcher.send(Change::Follow(partition));
+            fetcher.send(FetcherCommand::Follow(partition));
         };
 
         let shutdown_signal = shutdown.clone();
@@ -574,14 +579,14 @@ impl Task {
         });
     }
 
-    fn back_off(&mut self, key: Key) {
+    fn back_off(&mut self, key: PartitionKey) {
         self.plan.rest(key, self.rules.waits.monotonic());
     }
 
     async fn run_blocking(
         &self,
-        work: impl FnOnce() -> Result<Position, FollowError> + Send + 'static,
-    ) -> Result<Position, FollowError> {
+        work: impl FnOnce() -> Result<FetchPosition, FollowError> + Send + 'static,
+    ) -> Result<FetchPosition, FollowError> {
         self.rules.shutdown.blocking(work).await.unwrap_or(Err(FollowError::Overtaken))
     }
 
@@ -591,7 +596,7 @@ impl Task {
         partition: &Partition,
         leader_epoch: LeaderEpoch,
     ) -> Result<std::ops::Range<Offset>, String> {
-        let leader = Leader { link: &*self.link, local: self.rules.local };
+        let leader = LeaderOffsetClient { link: &*self.link, local: self.rules.local };
         let end = leader.list_offset(partition, leader_epoch, LATEST).await?;
         let start = leader.list_offset(partition, leader_epoch, EARLIEST).await?;
         Ok(start..end)

@@ -5,7 +5,7 @@
 //! replicated to the current leader, and the follower truncates them. Records below the high watermark are truncated
 //! only after an unclean election.
 //!
-//! Each operation receives the [`Position`] that was requested, so that a stale response is rejected.
+//! Each operation receives the [`FetchPosition`] that was requested, so that a stale response is rejected.
 
 use std::sync::atomic::Ordering;
 
@@ -13,15 +13,15 @@ use bytes::Bytes;
 use parking_lot::MutexGuard;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_log::{AppendError, Log, LogStart};
-use strandline_metrics::traffic::Flow;
+use strandline_metrics::traffic::TrafficKind;
 use strandline_record::batches;
 
 use super::error::FollowError;
-use super::partition::{Inner, Partition, Role};
+use super::partition::{Partition, PartitionInner, ReplicaRole};
 
 /// A follower's fetch position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Position {
+pub struct FetchPosition {
     /// The current leader epoch.
     pub leader_epoch: LeaderEpoch,
     /// The next offset that the follower needs.
@@ -51,10 +51,10 @@ impl Partition {
     /// # Errors
     /// [`FollowError::Overtaken`] if this broker is not a follower; [`FollowError::Storage`] if its log cannot be
     /// written.
-    pub fn begin_following(&self, now: Timestamp) -> Result<Position, FollowError> {
+    pub fn begin_following(&self, now: Timestamp) -> Result<FetchPosition, FollowError> {
         let lock_if_following = || {
             let inner = self.inner.lock();
-            if matches!(inner.role, Role::Following) { Ok(inner) } else { Err(FollowError::Overtaken) }
+            if matches!(inner.role, ReplicaRole::Following) { Ok(inner) } else { Err(FollowError::Overtaken) }
         };
 
         // Without epochs, the offset where this log diverges from the leader's cannot be found. So everything above the
@@ -79,10 +79,10 @@ impl Partition {
     /// [`FollowError`]. Batches that were appended before the failure stay.
     pub fn append_fetched(
         &self,
-        requested: &Position,
+        requested: &FetchPosition,
         data: LeaderData,
         now: Timestamp,
-    ) -> Result<Position, FollowError> {
+    ) -> Result<FetchPosition, FollowError> {
         let stalls = &self.shared_state.stalls;
         let (mut inner, lock_wait) = stalls.lock(&self.inner);
         self.check_fetch_position(&inner, requested)?;
@@ -102,7 +102,7 @@ impl Partition {
         }
 
         if let Some(traffic) = self.traffic() {
-            traffic.add(Flow::ReplicationIn, data.records.len() as u64);
+            traffic.add(TrafficKind::ReplicationIn, data.records.len() as u64);
         }
 
         // DeleteRecords may set the log start offset inside a batch, which the leader sends as a whole.
@@ -149,10 +149,10 @@ impl Partition {
     /// [`FollowError`].
     pub fn truncate_diverging(
         &self,
-        requested: &Position,
+        requested: &FetchPosition,
         (epoch, leader_end): (LeaderEpoch, Offset),
         now: Timestamp,
-    ) -> Result<Position, FollowError> {
+    ) -> Result<FetchPosition, FollowError> {
         let inner = self.lock_as_follower(requested)?;
         let log_end = inner.log.log_end_offset();
         let (local_epoch, local_end) = inner.log.leader_epochs().end_offset_for(epoch, log_end);
@@ -174,10 +174,10 @@ impl Partition {
     /// [`FollowError`].
     pub fn handle_offset_out_of_range(
         &self,
-        requested: &Position,
+        requested: &FetchPosition,
         leader_log: std::ops::Range<Offset>,
         now: Timestamp,
-    ) -> Result<Position, FollowError> {
+    ) -> Result<FetchPosition, FollowError> {
         let log_end = self.lock_as_follower(requested)?.log.log_end_offset();
         if leader_log.end < log_end {
             return self.truncate(requested, leader_log.end, now);
@@ -201,10 +201,10 @@ impl Partition {
     /// [`FollowError`].
     pub fn restart_after_remote_log(
         &self,
-        requested: &Position,
+        requested: &FetchPosition,
         start: &LogStart,
         now: Timestamp,
-    ) -> Result<Position, FollowError> {
+    ) -> Result<FetchPosition, FollowError> {
         let mut inner = self.lock_as_follower(requested)?;
         let id = &self.id;
         let from = inner.log.log_end_offset();
@@ -216,7 +216,7 @@ impl Partition {
         Ok(self.position(&inner))
     }
 
-    fn truncate(&self, requested: &Position, to: Offset, now: Timestamp) -> Result<Position, FollowError> {
+    fn truncate(&self, requested: &FetchPosition, to: Offset, now: Timestamp) -> Result<FetchPosition, FollowError> {
         self.shared_state.cut(&self.id, to, || {
             let mut inner = self.lock_as_follower(requested)?;
             self.truncate_locked(&mut inner, to, now)?;
@@ -224,8 +224,8 @@ impl Partition {
         })
     }
 
-    fn truncate_locked(&self, inner: &mut Inner, to: Offset, now: Timestamp) -> Result<(), FollowError> {
-        debug_assert!(matches!(inner.role, Role::Following), "only a follower truncates its log");
+    fn truncate_locked(&self, inner: &mut PartitionInner, to: Offset, now: Timestamp) -> Result<(), FollowError> {
+        debug_assert!(matches!(inner.role, ReplicaRole::Following), "only a follower truncates its log");
 
         let id = &self.id;
         let from = inner.log.log_end_offset();
@@ -251,21 +251,22 @@ impl Partition {
         Ok(())
     }
 
-    fn lock_as_follower(&self, requested: &Position) -> Result<MutexGuard<'_, Inner>, FollowError> {
+    fn lock_as_follower(&self, requested: &FetchPosition) -> Result<MutexGuard<'_, PartitionInner>, FollowError> {
         let inner = self.inner.lock();
         self.check_fetch_position(&inner, requested)?;
         Ok(inner)
     }
 
     /// Rejects a response if the role, leader epoch or log end offset changed while its request was in flight.
-    fn check_fetch_position(&self, inner: &Inner, requested: &Position) -> Result<(), FollowError> {
-        let is_same_epoch = matches!(inner.role, Role::Following) && self.leader_epoch() == requested.leader_epoch;
+    fn check_fetch_position(&self, inner: &PartitionInner, requested: &FetchPosition) -> Result<(), FollowError> {
+        let is_same_epoch =
+            matches!(inner.role, ReplicaRole::Following) && self.leader_epoch() == requested.leader_epoch;
         let is_current = is_same_epoch && inner.log.log_end_offset() == requested.offset;
         if is_current { Ok(()) } else { Err(FollowError::Overtaken) }
     }
 
-    fn position(&self, inner: &Inner) -> Position {
-        Position {
+    fn position(&self, inner: &PartitionInner) -> FetchPosition {
+        FetchPosition {
             leader_epoch: self.leader_epoch(),
             offset: inner.log.log_end_offset(),
             last_fetched_epoch: inner.log.leader_epochs().latest().unwrap_or(-1),

@@ -2,47 +2,47 @@
 //!
 //! A leader refuses the records of producers before it writes them. Internal topics and transaction markers go on, and what
 //! is deleted frees its space without `file.delete.delay.ms`. The metadata decides who leads and who is in sync
-//! ([`Shortage`]).
+//! ([`FullReplicas`]).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
-use strandline_log::Origin;
-use strandline_log::fs::Remote;
-use strandline_log::room::Room;
-use strandline_metadata::plan::Shortage;
+use strandline_log::AppendOrigin;
+use strandline_log::fs::RemoteFs;
+use strandline_log::room::DiskSpace;
+use strandline_metadata::plan::FullReplicas;
 use strandline_metadata::topic_name::is_internal;
 
 use super::{Partition, ReplicaManager, WriteError};
 
 /// Returns the replicas of a partition that have no room, according to the metadata.
-pub(super) type ShortageOf = Box<dyn Fn(&TopicPartition) -> Option<Shortage> + Send + Sync>;
+pub(super) type FullReplicasLookup = Box<dyn Fn(&TopicPartition) -> Option<FullReplicas> + Send + Sync>;
 
 /// What the partitions of a broker know about disks.
 #[derive(Default)]
-pub(super) struct Disks {
-    known: OnceLock<(Arc<Room>, ShortageOf)>,
+pub(super) struct DiskStatus {
+    known: OnceLock<(Arc<DiskSpace>, FullReplicasLookup)>,
     /// Whether the metadata has any full broker. Otherwise an append need not read it.
     is_any_full: AtomicBool,
 }
 
-impl Disks {
-    fn shortage(&self, id: &TopicPartition) -> Option<Shortage> {
+impl DiskStatus {
+    fn shortage(&self, id: &TopicPartition) -> Option<FullReplicas> {
         self.known.get().filter(|_| self.is_any_full.load(Ordering::Relaxed)).and_then(|(_, shortage)| shortage(id))
     }
 
     /// Returns the room of this broker if its disk is full.
-    fn own_if_full(&self) -> Option<&Room> {
+    fn own_if_full(&self) -> Option<&DiskSpace> {
         self.known.get().map(|(room, _)| &**room).filter(|room| room.is_full())
     }
 }
 
 impl Partition {
     /// Checks that this disk has room for a producer's batch, and with `all` that enough in-sync replicas have.
-    pub(super) fn check_room(&self, origin: Origin, all: bool) -> Result<(), WriteError> {
+    pub(super) fn check_room(&self, origin: AppendOrigin, all: bool) -> Result<(), WriteError> {
         let disks = &self.shared_state.disks;
-        if origin != Origin::Client {
+        if origin != AppendOrigin::Client {
             return Ok(());
         }
         if let Some(room) = disks.own_if_full().filter(|_| !is_internal(&self.id.topic)) {
@@ -51,7 +51,7 @@ impl Partition {
             }
             return Err(WriteError::DiskFull(format!("broker {} ({})", self.local, room.root().display())));
         }
-        if self.is_in_bucket() && self.shared_state.remote().is_some_and(Remote::is_behind) {
+        if self.is_in_bucket() && self.shared_state.remote().is_some_and(RemoteFs::is_behind) {
             return Err(WriteError::StoreBehind);
         }
         let shortage = disks.shortage(&self.id).filter(|shortage| all && !shortage.has_enough);
@@ -71,7 +71,7 @@ impl Partition {
 
 impl ReplicaManager {
     /// Makes the partitions heed the room of this broker and of others. Only the first call counts.
-    pub fn heed_disks(&self, room: Arc<Room>, shortage: ShortageOf) {
+    pub fn heed_disks(&self, room: Arc<DiskSpace>, shortage: FullReplicasLookup) {
         self.shared_state.disks.known.get_or_init(|| (room, shortage));
     }
 

@@ -1,7 +1,7 @@
 //! The in-sync replicas and the high watermark of a partition: a state machine without I/O.
 //!
-//! A [`Leadership`] is the state that a leader keeps about its followers. Its inputs are appends, fetches, the time and
-//! the controller's responses. It returns [`Effects`]: whether the high watermark moved, and which ISR to request from
+//! A [`LeaderState`] is the state that a leader keeps about its followers. Its inputs are appends, fetches, the time and
+//! the controller's responses. It returns [`IsrEffects`]: whether the high watermark moved, and which ISR to request from
 //! the controller.
 //!
 //! ```text
@@ -33,11 +33,11 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Returns whether a broker may join the ISR: it is registered with this broker epoch, not fenced and not shutting
 /// down.
-pub(super) type Eligible<'a> = &'a dyn Fn(NodeId, i64) -> bool;
+pub(super) type IsrEligibilityFn<'a> = &'a dyn Fn(NodeId, i64) -> bool;
 
 /// The metadata image's state of a partition that this broker leads.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct LedPartition {
+pub(super) struct LeaderAndIsr {
     pub(super) leader_epoch: LeaderEpoch,
     pub(super) partition_epoch: i32,
     pub(super) replicas: Vec<NodeId>,
@@ -48,7 +48,7 @@ pub(super) struct LedPartition {
 /// The effects of an event.
 #[derive(Debug, Default, PartialEq, Eq)]
 #[must_use = "wake the requests that wait for the high watermark, and send the ISR request"]
-pub(super) struct Effects {
+pub(super) struct IsrEffects {
     /// Whether the high watermark moved.
     pub(super) high_watermark_advanced: bool,
     /// The ISR to request from the controller.
@@ -91,7 +91,7 @@ pub(super) struct FollowerFetch {
 
 /// The state of a follower. An offset is -1 if unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Follower {
+struct FollowerState {
     node: NodeId,
     log_end: Offset,
     log_start: Offset,
@@ -101,10 +101,10 @@ struct Follower {
     broker_epoch: Option<i64>,
 }
 
-impl Follower {
-    fn new(node: NodeId, in_sync: bool, now: Duration) -> Follower {
+impl FollowerState {
+    fn new(node: NodeId, in_sync: bool, now: Duration) -> FollowerState {
         let last_caught_up = in_sync.then_some(now);
-        Follower { node, log_end: -1, log_start: -1, last_fetch: None, last_caught_up, broker_epoch: None }
+        FollowerState { node, log_end: -1, log_start: -1, last_fetch: None, last_caught_up, broker_epoch: None }
     }
 
     fn is_caught_up(&self, log_end: Offset, now: Duration, max_lag: Duration) -> bool {
@@ -124,13 +124,13 @@ struct SentProposal {
 
 /// The state of a partition's replicas, as the leader knows it.
 #[derive(Debug, Clone)]
-pub(super) struct Leadership {
+pub(super) struct LeaderState {
     local: NodeId,
     leader_epoch: LeaderEpoch,
     partition_epoch: i32,
     /// The log end offset at the start of the leader epoch.
     epoch_start_offset: Offset,
-    followers: Vec<Follower>,
+    followers: Vec<FollowerState>,
     isr: Vec<NodeId>,
     pending_proposal: Option<SentProposal>,
     /// Whether a response is pending, even if a newer image has made the request obsolete.
@@ -145,17 +145,17 @@ pub(super) struct Leadership {
     now: Duration,
 }
 
-impl Leadership {
+impl LeaderState {
     /// Begins a leader epoch at `log_end`. `high_watermark` is the last known value.
     pub(super) fn new(
         local: NodeId,
-        metadata: &LedPartition,
+        metadata: &LeaderAndIsr,
         (high_watermark, log_end): (Offset, Offset),
         max_lag: Duration,
         now: Duration,
-        eligible: Eligible<'_>,
-    ) -> (Leadership, Effects) {
-        let mut leadership = Leadership {
+        eligible: IsrEligibilityFn<'_>,
+    ) -> (LeaderState, IsrEffects) {
+        let mut leadership = LeaderState {
             local,
             leader_epoch: metadata.leader_epoch,
             partition_epoch: metadata.partition_epoch,
@@ -178,9 +178,14 @@ impl Leadership {
     }
 
     /// Applies the state in a new image. Stale epochs are ignored.
-    pub(super) fn apply_metadata(&mut self, metadata: &LedPartition, now: Duration, eligible: Eligible<'_>) -> Effects {
+    pub(super) fn apply_metadata(
+        &mut self,
+        metadata: &LeaderAndIsr,
+        now: Duration,
+        eligible: IsrEligibilityFn<'_>,
+    ) -> IsrEffects {
         if metadata.leader_epoch < self.leader_epoch || metadata.partition_epoch < self.partition_epoch {
-            return Effects::default();
+            return IsrEffects::default();
         }
 
         self.now = self.now.max(now);
@@ -224,13 +229,18 @@ impl Leadership {
         self.followers.retain(|follower| replicas.contains(&follower.node));
         for node in replicas.iter().filter(|node| **node != self.local) {
             if !self.followers.iter().any(|follower| follower.node == *node) {
-                self.followers.push(Follower::new(*node, self.isr.contains(node), self.now));
+                self.followers.push(FollowerState::new(*node, self.isr.contains(node), self.now));
             }
         }
     }
 
     /// The log grew to `log_end`. In-sync replicas that were at its end were caught up until now.
-    pub(super) fn handle_append(&mut self, log_end: Offset, now: Duration, eligible: Eligible<'_>) -> Effects {
+    pub(super) fn handle_append(
+        &mut self,
+        log_end: Offset,
+        now: Duration,
+        eligible: IsrEligibilityFn<'_>,
+    ) -> IsrEffects {
         self.now = self.now.max(now);
         for follower in &mut self.followers {
             if follower.log_end == self.log_end && self.isr.contains(&follower.node) {
@@ -257,8 +267,8 @@ impl Leadership {
         &mut self,
         fetch: FollowerFetch,
         now: Duration,
-        eligible: Eligible<'_>,
-    ) -> Option<Effects> {
+        eligible: IsrEligibilityFn<'_>,
+    ) -> Option<IsrEffects> {
         self.now = self.now.max(now);
         let log_end = self.log_end;
         let follower = self.followers.iter_mut().find(|follower| follower.node == fetch.node)?;
@@ -285,15 +295,20 @@ impl Leadership {
 
         let proposal = self.maybe_expand_isr(fetch.node, eligible).or_else(|| self.retry_proposal());
         let high_watermark_advanced = log_end_changed && self.advance_high_watermark(eligible).high_watermark_advanced;
-        Some(Effects { high_watermark_advanced, proposal, low_watermark_changed })
+        Some(IsrEffects { high_watermark_advanced, proposal, low_watermark_changed })
     }
 
     /// Proposes removing the followers that have lagged for longer than `max_lag`.
-    pub(super) fn maybe_shrink_isr(&mut self, now: Duration, max_lag: Duration, eligible: Eligible<'_>) -> Effects {
+    pub(super) fn maybe_shrink_isr(
+        &mut self,
+        now: Duration,
+        max_lag: Duration,
+        eligible: IsrEligibilityFn<'_>,
+    ) -> IsrEffects {
         self.now = self.now.max(now);
         self.max_lag = max_lag;
 
-        let is_lagging = |follower: &&Follower| {
+        let is_lagging = |follower: &&FollowerState| {
             self.isr.contains(&follower.node) && !follower.is_caught_up(self.log_end, self.now, self.max_lag)
         };
         let lagging: Vec<NodeId> = if self.may_propose() {
@@ -308,7 +323,7 @@ impl Leadership {
             let remaining = self.isr.iter().copied().filter(|node| !lagging.contains(node)).collect();
             Some(self.propose(remaining, None))
         };
-        Effects { proposal, ..self.advance_high_watermark(eligible) }
+        IsrEffects { proposal, ..self.advance_high_watermark(eligible) }
     }
 
     /// Handles the controller's response to the last request.
@@ -316,8 +331,8 @@ impl Leadership {
         &mut self,
         response: Result<&IsrState, ErrorCode>,
         now: Duration,
-        eligible: Eligible<'_>,
-    ) -> Effects {
+        eligible: IsrEligibilityFn<'_>,
+    ) -> IsrEffects {
         self.now = self.now.max(now);
         self.awaiting_response = false;
 
@@ -355,7 +370,7 @@ impl Leadership {
     }
 
     /// Proposes adding `node` to the ISR if it has caught up.
-    fn maybe_expand_isr(&mut self, node: NodeId, eligible: Eligible<'_>) -> Option<IsrProposal> {
+    fn maybe_expand_isr(&mut self, node: NodeId, eligible: IsrEligibilityFn<'_>) -> Option<IsrProposal> {
         let follower = self.followers.iter().find(|follower| follower.node == node)?;
         // A new leader's high watermark may be stale, so any record before its epoch may already be committed.
         let has_committed_records =
@@ -400,9 +415,9 @@ impl Leadership {
     }
 
     /// Advances the high watermark as far as possible.
-    fn advance_high_watermark(&mut self, eligible: Eligible<'_>) -> Effects {
+    fn advance_high_watermark(&mut self, eligible: IsrEligibilityFn<'_>) -> IsrEffects {
         if self.is_under_min_isr() {
-            return Effects::default();
+            return IsrEffects::default();
         }
 
         debug_assert!(!self.is_follower(self.local), "the leader is not its own follower");
@@ -419,11 +434,11 @@ impl Leadership {
         if high_watermark_advanced {
             self.high_watermark = min_log_end;
         }
-        Effects { high_watermark_advanced, ..Effects::default() }
+        IsrEffects { high_watermark_advanced, ..IsrEffects::default() }
     }
 
     /// Returns whether a follower that is not in sync is about to join the ISR.
-    fn is_about_to_join(&self, follower: &Follower, eligible: Eligible<'_>) -> bool {
+    fn is_about_to_join(&self, follower: &FollowerState, eligible: IsrEligibilityFn<'_>) -> bool {
         follower.is_caught_up(self.log_end, self.now, self.max_lag) && may_join(follower, eligible)
     }
 
@@ -471,7 +486,7 @@ impl Leadership {
         self.epoch_start_offset
     }
 
-    pub(super) fn set_min_in_sync_replicas(&mut self, min: i32, eligible: Eligible<'_>) -> Effects {
+    pub(super) fn set_min_in_sync_replicas(&mut self, min: i32, eligible: IsrEligibilityFn<'_>) -> IsrEffects {
         self.min_in_sync_replicas = min;
         self.advance_high_watermark(eligible)
     }
@@ -487,7 +502,7 @@ impl Leadership {
         &self,
         offset: Offset,
     ) -> impl Iterator<Item = (NodeId, Offset, Option<Duration>)> {
-        let contains_offset = move |follower: &&Follower| {
+        let contains_offset = move |follower: &&FollowerState| {
             self.isr.contains(&follower.node) && (follower.log_start.max(0)..=follower.log_end).contains(&offset)
         };
         self.followers
@@ -504,7 +519,7 @@ impl Leadership {
 }
 
 /// Returns whether `follower` is eligible for the ISR. Its broker epoch is unknown until its first fetch.
-fn may_join(follower: &Follower, eligible: Eligible<'_>) -> bool {
+fn may_join(follower: &FollowerState, eligible: IsrEligibilityFn<'_>) -> bool {
     follower.broker_epoch.is_some_and(|epoch| eligible(follower.node, epoch))
 }
 

@@ -6,7 +6,7 @@ use strandline_log::{AppendError, AppendInfo};
 use strandline_record::Batch;
 
 use super::error::WriteError;
-use super::partition::{NON_TRANSACTIONAL, Partition, Replication};
+use super::partition::{NON_TRANSACTIONAL, Partition, PendingAck};
 
 impl Partition {
     /// Appends single batches of producers without transactions, and returns for each what
@@ -15,14 +15,14 @@ impl Partition {
     ///
     /// # Errors
     /// The disk has failed, for all of them.
-    pub fn append_joined(
+    pub fn append_coalesced(
         &self,
         batches: &[Bytes],
         now: Timestamp,
         all: bool,
-    ) -> Result<Vec<(AppendInfo, Option<Replication>)>, WriteError> {
+    ) -> Result<Vec<(AppendInfo, Option<PendingAck>)>, WriteError> {
         let appended = self.append_with(NON_TRANSACTIONAL, all, |log| {
-            log.append_joined(batches, self.leader_epoch(), NON_TRANSACTIONAL, now)
+            log.append_coalesced(batches, self.leader_epoch(), NON_TRANSACTIONAL, now)
         });
         let (whole, replication) = match appended {
             Ok((whole, replication)) if !whole.duplicate => (whole, replication),
@@ -35,7 +35,7 @@ impl Partition {
             let first_offset = next;
             next += i64::from(batch.last_offset_delta()) + 1;
             let appended = AppendInfo { first_offset, last_offset: next - 1, size: batch.size_in_bytes(), ..whole };
-            (appended, replication.map(|replication| Replication { offset: next, ..replication }))
+            (appended, replication.map(|replication| PendingAck { offset: next, ..replication }))
         };
         // The log has parsed each of them.
         Ok(batches.iter().filter_map(|frame| Batch::parse(frame).ok()).map(part).collect())

@@ -47,17 +47,19 @@ mod throttle;
 mod trash;
 mod waiters;
 
-pub use cut::{PartitionCut, ReplicaCut};
+pub use cut::{PartitionSnapshot, ReplicaSnapshot};
 pub use error::{FetchError, FollowError, LeaderHint, WriteError};
-pub use fetcher::{Asking, Beginning, LeaderLink, Leaders, LinkError, OldRecords, StartBehind};
-pub use following::{LeaderData, Position};
+pub use fetcher::{
+    LeaderConnector, LeaderLink, LinkError, LogStartFuture, RemoteLogSource, RemoteLogStart, ResponseFuture,
+};
+pub use following::{FetchPosition, LeaderData};
 pub use isr::IsrState;
-pub use link::AddressOf;
+pub use link::AddressLookup;
 pub use manager::{PartitionSpec, ReplicaManager};
-pub use partition::{Partition, Replication};
-pub use reading::{FetchFrom, Fetched, ReplicaFetch};
+pub use partition::{Partition, PendingAck};
+pub use reading::{FetchFrom, FetchResult, ReplicaFetch};
 pub use roles::FetcherOptions;
 pub use session::FetchLimits;
-pub use shared_state::{Eligibility, IsrRequest};
-pub use throttle::{ThrottleRates, Throttled};
-pub use waiters::{Marks, Waiter, Watch};
+pub use shared_state::{IsrEligibility, IsrRequest};
+pub use throttle::{ThrottleRates, ThrottledRoles};
+pub use waiters::{ChangedPartitions, PartitionWatch, Waiter};

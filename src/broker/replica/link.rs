@@ -11,7 +11,7 @@ use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, ReplicaS
 use strandline_protocol::messages::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
 use strandline_protocol::{ApiKey, Request, Str};
 
-use super::fetcher::{Asking, LeaderLink, Leaders, LinkError};
+use super::fetcher::{LeaderConnector, LeaderLink, LinkError, ResponseFuture};
 
 /// The first version of Fetch that names topics by their ids, as a follower does.
 const BY_ID: i16 = 13;
@@ -21,38 +21,38 @@ const WITH_BROKER_EPOCH: i16 = 15;
 const CONNECT: Duration = Duration::from_secs(2);
 
 /// Returns the address of a broker.
-pub type AddressOf = Arc<dyn Fn(NodeId) -> Option<(String, u16)> + Send + Sync>;
+pub type AddressLookup = Arc<dyn Fn(NodeId) -> Option<(String, u16)> + Send + Sync>;
 
 /// Connects to leaders by their addresses.
-pub(super) struct Connected {
+pub(super) struct NetworkLeaderConnector {
     pub(super) local: NodeId,
     pub(super) connector: Connector,
-    pub(super) address_of: AddressOf,
+    pub(super) address_of: AddressLookup,
     /// `replica.socket.timeout.ms`
     pub(super) timeout: Duration,
 }
 
-impl fmt::Debug for Connected {
+impl fmt::Debug for NetworkLeaderConnector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Connected").field("local", &self.local).finish_non_exhaustive()
     }
 }
 
-impl Leaders for Arc<Connected> {
+impl LeaderConnector for Arc<NetworkLeaderConnector> {
     fn link(&self, leader: NodeId) -> Arc<dyn LeaderLink> {
-        Arc::new(Link { all: self.clone(), leader, connection: tokio::sync::Mutex::default() })
+        Arc::new(LeaderConnection { all: self.clone(), leader, connection: tokio::sync::Mutex::default() })
     }
 }
 
 /// The link to one leader.
 #[derive(Debug)]
-struct Link {
-    all: Arc<Connected>,
+struct LeaderConnection {
+    all: Arc<NetworkLeaderConnector>,
     leader: NodeId,
     connection: tokio::sync::Mutex<Option<Arc<Connection>>>,
 }
 
-impl Link {
+impl LeaderConnection {
     async fn connection(&self) -> Result<Arc<Connection>, LinkError> {
         let mut known = self.connection.lock().await;
         let address = (self.all.address_of)(self.leader);
@@ -96,8 +96,8 @@ impl Link {
     }
 }
 
-impl LeaderLink for Link {
-    fn fetch(&self, mut request: FetchRequest) -> Asking<'_, FetchResponse> {
+impl LeaderLink for LeaderConnection {
+    fn fetch(&self, mut request: FetchRequest) -> ResponseFuture<'_, FetchResponse> {
         Box::pin(async move {
             let (connection, version) = self.connection_for(ApiKey::Fetch).await?;
             if version < BY_ID {
@@ -117,7 +117,7 @@ impl LeaderLink for Link {
         })
     }
 
-    fn list_offsets(&self, request: ListOffsetsRequest) -> Asking<'_, ListOffsetsResponse> {
+    fn list_offsets(&self, request: ListOffsetsRequest) -> ResponseFuture<'_, ListOffsetsResponse> {
         Box::pin(async move {
             let (connection, version) = self.connection_for(ApiKey::ListOffsets).await?;
             self.call(&connection, &request, version).await

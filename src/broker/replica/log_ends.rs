@@ -3,13 +3,17 @@
 use std::collections::BTreeSet;
 
 use strandline_common::ids::TopicPartition;
-use strandline_log::checkpoint::Offsets;
-use strandline_metadata::plan::{Leaderless, LogEnd};
+use strandline_log::checkpoint::CheckpointOffsets;
+use strandline_metadata::plan::{LeaderlessPartition, LogEnd};
 
 use super::manager::ReplicaManager;
 
 /// Returns whether a log dir may be new, or lacks the folder of one that had records.
-pub(super) fn are_logs_lost(folders: &BTreeSet<TopicPartition>, high_watermarks: &Offsets, was_clean: bool) -> bool {
+pub(super) fn are_logs_lost(
+    folders: &BTreeSet<TopicPartition>,
+    high_watermarks: &CheckpointOffsets,
+    was_clean: bool,
+) -> bool {
     let mut lost = high_watermarks.iter().filter(|(id, offset)| **offset > 0 && !folders.contains(id));
     let Some((partition, high_watermark)) = lost.next() else { return folders.is_empty() && !was_clean };
     tracing::error!(
@@ -63,7 +67,7 @@ impl ReplicaManager {
     }
 
     /// Returns where the log of a partition without a leader ends. Does not open it.
-    pub fn log_end(&self, Leaderless { id, topic_id, leader_epoch, .. }: &Leaderless) -> LogEnd {
+    pub fn log_end(&self, LeaderlessPartition { id, topic_id, leader_epoch, .. }: &LeaderlessPartition) -> LogEnd {
         let (topic_id, leader_epoch) = (*topic_id, *leader_epoch);
         let empty =
             LogEnd { topic_id, partition: id.partition, leader_epoch, last_epoch: -1, offset: 0, is_estimate: false };

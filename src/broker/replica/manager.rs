@@ -17,20 +17,20 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use parking_lot::{Mutex, RwLock};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use strandline_log::checkpoint::{self, Offsets};
+use strandline_log::checkpoint::{self, CheckpointOffsets};
 use strandline_log::{LogConfig, LogDir, StorageError};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 use strandline_metrics::Metrics;
 
 use super::Partition;
-use super::cleaner::Cleaner;
-use super::fetcher::Fetchers;
+use super::cleaner::LogCleaner;
+use super::fetcher::FetcherManager;
 use super::log_ends;
-use super::opening::Openings;
-use super::shared_state::{Cutting, SharedState};
+use super::opening::OpeningPartitions;
+use super::shared_state::{SharedState, TruncationHook};
 use super::strays::set_aside;
-use super::throttle::Throttled;
-use super::trash::Trash;
+use super::throttle::ThrottledRoles;
+use super::trash::DeletionQueue;
 
 /// A partition's state in the metadata image, with everything that is needed to open its log.
 #[derive(Debug, Clone)]
@@ -56,7 +56,7 @@ pub struct PartitionSpec {
     /// `min.insync.replicas`.
     pub min_in_sync_replicas: i32,
     /// Whether `*.replication.throttled.replicas` contain this broker.
-    pub throttled: Throttled,
+    pub throttled: ThrottledRoles,
 }
 
 /// Up to this many logs are synced one by one at shutdown. More are synced at once, with everything else on their
@@ -69,15 +69,15 @@ pub struct ReplicaManager {
     pub(super) dir: Arc<LogDir>,
     pub(super) clock: SharedClock,
     pub(super) open: RwLock<HashMap<String, HashMap<i32, Arc<Partition>>>>,
-    pub(super) openings: Openings,
+    pub(super) openings: OpeningPartitions,
     /// The partitions that have a folder and are not open yet.
     pub(super) closed: Mutex<BTreeSet<TopicPartition>>,
     /// The checkpointed offsets of the partitions that are not open. Lock this before a partition, never after it.
     pub(super) kept: Arc<Mutex<Checkpoints>>,
-    pub(super) trash: Trash,
-    pub(super) cleaner: Cleaner,
+    pub(super) trash: DeletionQueue,
+    pub(super) cleaner: LogCleaner,
     pub(super) shared_state: Arc<SharedState>,
-    pub(super) fetchers: Fetchers,
+    pub(super) fetchers: FetcherManager,
     /// From the newest registration; -1 before the first one.
     broker_epoch: AtomicI64,
     pub(super) has_lost_logs: bool,
@@ -94,16 +94,16 @@ pub struct ReplicaManager {
 /// The offsets that a broker saves for each partition.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Checkpoints {
-    recovery_points: Offsets,
-    log_starts: Offsets,
-    pub(super) high_watermarks: Offsets,
+    recovery_points: CheckpointOffsets,
+    log_starts: CheckpointOffsets,
+    pub(super) high_watermarks: CheckpointOffsets,
     /// Written by the cleaner after it has compacted a log.
-    pub(super) cleaned: Offsets,
+    pub(super) cleaned: CheckpointOffsets,
 }
 
 impl Checkpoints {
     /// Returns all offsets with their file names.
-    fn all(&mut self) -> [(&'static str, &mut Offsets); 4] {
+    fn all(&mut self) -> [(&'static str, &mut CheckpointOffsets); 4] {
         [
             (checkpoint::RECOVERY_POINT, &mut self.recovery_points),
             (checkpoint::HIGH_WATERMARK, &mut self.high_watermarks),
@@ -159,13 +159,13 @@ impl ReplicaManager {
             dir,
             clock,
             open: RwLock::default(),
-            openings: Openings::default(),
+            openings: OpeningPartitions::default(),
             closed: Mutex::new(closed),
             kept,
-            trash: Trash::default(),
-            cleaner: Cleaner::default(),
+            trash: DeletionQueue::default(),
+            cleaner: LogCleaner::default(),
             shared_state,
-            fetchers: Fetchers::default(),
+            fetchers: FetcherManager::default(),
             broker_epoch: AtomicI64::new(known_epoch),
             has_lost_logs,
             short_logs: Mutex::default(),
@@ -220,7 +220,7 @@ impl ReplicaManager {
             Some(partition) => (partition.log_start_offset(), partition.high_watermark()),
             None => {
                 let kept = self.kept.lock();
-                let saved = |offsets: &Offsets| offsets.get(id).copied().unwrap_or(0);
+                let saved = |offsets: &CheckpointOffsets| offsets.get(id).copied().unwrap_or(0);
                 (saved(&kept.log_starts), saved(&kept.high_watermarks))
             }
         }
@@ -329,7 +329,7 @@ impl ReplicaManager {
     fn enforce_retention_below(&self, now: Timestamp, limit: fn(&Partition) -> Offset) {
         let saved_starts = self.save_tiered_starts().unwrap_or_else(|error| {
             tracing::warn!(%error, "could not write a checkpoint");
-            Offsets::new()
+            CheckpointOffsets::new()
         });
         for partition in self.all_open() {
             let limits = strandline_log::RetentionLimits {
@@ -365,10 +365,10 @@ impl ReplicaManager {
     }
 
     /// Saves the log start offsets and returns them, if a tiered log has one.
-    fn save_tiered_starts(&self) -> Result<Offsets, StorageError> {
+    fn save_tiered_starts(&self) -> Result<CheckpointOffsets, StorageError> {
         let has_start = |log: &mut strandline_log::Log| log.config().tiered.is_some() && log.log_start_offset() > 0;
         if !self.all_open().iter().any(|partition| partition.with_log(has_start)) {
-            return Ok(Offsets::new());
+            return Ok(CheckpointOffsets::new());
         }
         self.save_log_starts()
     }
@@ -417,7 +417,7 @@ impl ReplicaManager {
         self.save_log_starts().map(drop)
     }
 
-    pub(super) fn save_log_starts(&self) -> Result<Offsets, StorageError> {
+    pub(super) fn save_log_starts(&self) -> Result<CheckpointOffsets, StorageError> {
         let mut all = self.kept.lock();
         for partition in self.all_open() {
             put_or_remove(&mut all.log_starts, partition.id(), partition.log_start_offset());
@@ -472,7 +472,7 @@ impl ReplicaManager {
 
 /// Lowers the saved recovery point of a log before the log is truncated, and prevents others from raising it until the
 /// truncation is done.
-fn lower_before_cutting(dir: &Arc<LogDir>, kept: Arc<Mutex<Checkpoints>>) -> Cutting {
+fn lower_before_cutting(dir: &Arc<LogDir>, kept: Arc<Mutex<Checkpoints>>) -> TruncationHook {
     // A reader that still uses a partition must not keep the log dir of a stopped broker locked.
     let dir = Arc::downgrade(dir);
     Box::new(move |id, to, cut| {
@@ -491,7 +491,7 @@ fn lower_before_cutting(dir: &Arc<LogDir>, kept: Arc<Mutex<Checkpoints>>) -> Cut
     })
 }
 
-fn put_or_remove(offsets: &mut Offsets, id: &TopicPartition, offset: Offset) {
+fn put_or_remove(offsets: &mut CheckpointOffsets, id: &TopicPartition, offset: Offset) {
     if offset > 0 {
         offsets.insert(id.clone(), offset);
     } else {
@@ -502,14 +502,14 @@ fn put_or_remove(offsets: &mut Offsets, id: &TopicPartition, offset: Offset) {
 #[cfg(test)]
 mod tests {
     use strandline_common::clock::ManualClock;
-    use strandline_log::Handles;
+    use strandline_log::FileCache;
     use strandline_log::fs::memory::{Fault, MemoryFs};
     use strandline_record::{BatchBuilder, BatchOptions};
 
     use super::*;
 
     fn start(fs: &Arc<MemoryFs>) -> ReplicaManager {
-        let dir = LogDir::open(Handles::new(fs.clone(), 8), Path::new("/data"), "test").unwrap();
+        let dir = LogDir::open(FileCache::new(fs.clone(), 8), Path::new("/data"), "test").unwrap();
         ReplicaManager::new(dir, ManualClock::new(0)).unwrap()
     }
 
@@ -525,7 +525,7 @@ mod tests {
             isr: vec![1],
             config: LogConfig::default(),
             min_in_sync_replicas: 1,
-            throttled: Throttled::default(),
+            throttled: ThrottledRoles::default(),
         }
     }
 

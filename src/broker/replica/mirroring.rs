@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_config::mirror::read_only;
-use strandline_log::{Admission, AppendInfo, Log, LogStart, Origin};
-use strandline_metrics::traffic::Flow;
+use strandline_log::{AppendInfo, AppendOptions, AppendOrigin, Log, LogStart};
+use strandline_metrics::traffic::TrafficKind;
 use strandline_record::batches;
 
 use super::error::WriteError;
-use super::partition::{Partition, Replication, Role};
+use super::partition::{Partition, PendingAck, ReplicaRole};
 
 impl Partition {
     /// Returns why this partition refuses producers, if it belongs to a mirror topic.
@@ -18,8 +18,8 @@ impl Partition {
 
     /// Refuses an ordinary append. The marker of a transaction is acknowledged and not written, so that the transaction of a
     /// producer that was refused can end.
-    pub(super) fn refuse_as_mirror(&self, log: &Log, admission: Admission) -> Result<AppendInfo, WriteError> {
-        if admission.origin == Origin::Client {
+    pub(super) fn refuse_as_mirror(&self, log: &Log, admission: AppendOptions) -> Result<AppendInfo, WriteError> {
+        if admission.origin == AppendOrigin::Client {
             return Err(WriteError::Mirror(read_only(
                 &self.id.topic,
                 log.config().mirror_of.as_deref().unwrap_or_default(),
@@ -48,11 +48,13 @@ impl Partition {
         records: &Bytes,
         (expected_end, log_start): (Offset, Offset),
         now: Timestamp,
-    ) -> Result<(Offset, Replication), WriteError> {
+    ) -> Result<(Offset, PendingAck), WriteError> {
         let stalls = &self.shared_state.stalls;
         let (mut guard, for_lock) = stalls.lock(&self.inner);
         let inner = &mut *guard;
-        let Role::Leading(leadership) = &mut inner.role else { return Err(WriteError::NotLeader(self.leader_hint())) };
+        let ReplicaRole::Leading(leadership) = &mut inner.role else {
+            return Err(WriteError::NotLeader(self.leader_hint()));
+        };
         let (log, epoch) = (&mut inner.log, self.leader_epoch());
         if log.config().mirror_of.is_none() {
             return Err(WriteError::Mirror(format!("topic {:?} is not mirroring", self.id.topic)));
@@ -69,7 +71,7 @@ impl Partition {
             return Err(WriteError::OtherEnd { end, source_epoch });
         }
         if !records.is_empty() {
-            self.check_room(Origin::Client, true)?;
+            self.check_room(AppendOrigin::Client, true)?;
         }
         if leadership.isr_size() < leadership.effective_min_isr() {
             return Err(WriteError::NotEnoughReplicas {
@@ -88,7 +90,7 @@ impl Partition {
         if log.log_start_offset() != start {
             self.shared_state.note_log_start();
         }
-        let replication = Replication { offset: log.log_end_offset(), leadership_period: inner.leadership_period };
+        let replication = PendingAck { offset: log.log_end_offset(), leadership_period: inner.leadership_period };
         let effects = leadership.handle_append(
             self.committable(replication.offset),
             self.shared_state.now(),
@@ -100,8 +102,8 @@ impl Partition {
         self.wake_followers();
         let count = appended?;
         if let Some(traffic) = self.traffic() {
-            traffic.add(Flow::RecordsIn, count);
-            traffic.add(Flow::BytesIn, records.len() as u64);
+            traffic.add(TrafficKind::RecordsIn, count);
+            traffic.add(TrafficKind::BytesIn, records.len() as u64);
         }
         Ok((replication.offset, replication))
     }

@@ -13,32 +13,32 @@ use parking_lot::{Condvar, Mutex};
 use strandline_common::ids::TopicPartition;
 use strandline_log::{Log, LogDir, LogStart, StorageError};
 
-use super::strays::{Unidentified, adopt, set_aside};
+use super::strays::{MissingTopicIdPolicy, adopt, set_aside};
 use super::{Partition, PartitionSpec, ReplicaManager};
 
 /// The partitions that are being opened.
 #[derive(Debug, Default)]
-pub(super) struct Openings {
+pub(super) struct OpeningPartitions {
     begun: Mutex<BTreeSet<TopicPartition>>,
     pub(super) ended: Condvar,
 }
 
 /// The right to open or remove a partition, which one thread has at a time.
-pub(super) struct Claim<'a> {
-    openings: &'a Openings,
+pub(super) struct OpenPermit<'a> {
+    openings: &'a OpeningPartitions,
     id: &'a TopicPartition,
 }
 
-impl Openings {
-    pub(super) fn claim<'a>(&'a self, id: &'a TopicPartition) -> Claim<'a> {
+impl OpeningPartitions {
+    pub(super) fn claim<'a>(&'a self, id: &'a TopicPartition) -> OpenPermit<'a> {
         let mut begun = self.begun.lock();
         self.ended.wait_while(&mut begun, |begun| begun.contains(id));
         begun.insert(id.clone());
-        Claim { openings: self, id }
+        OpenPermit { openings: self, id }
     }
 }
 
-impl Drop for Claim<'_> {
+impl Drop for OpenPermit<'_> {
     fn drop(&mut self) {
         self.openings.begun.lock().remove(self.id);
         self.openings.ended.notify_all();
@@ -114,7 +114,7 @@ impl ReplicaManager {
         let topic_id = if is_new { Some(spec.topic_id) } else { self.dir.topic_id(&spec.id)? };
         let unidentified = topic_id.is_none().then(|| self.decide_on(spec));
         self.unidentified.lock().remove(&spec.id);
-        if topic_id.is_some_and(|id| id != spec.topic_id) || unidentified == Some(Unidentified::SetAside) {
+        if topic_id.is_some_and(|id| id != spec.topic_id) || unidentified == Some(MissingTopicIdPolicy::SetAside) {
             // The topic was deleted and created again while this broker was offline, or may have been.
             set_aside(&self.dir, &spec.id)?;
             self.closed.lock().remove(&spec.id);
@@ -142,9 +142,9 @@ impl ReplicaManager {
         for note in &report.notes {
             tracing::warn!(partition = %spec.id, "{note}");
         }
-        if unidentified == Some(Unidentified::Adopt) {
+        if unidentified == Some(MissingTopicIdPolicy::Adopt) {
             adopt(&log, spec);
-        } else if unidentified == Some(Unidentified::Wait) {
+        } else if unidentified == Some(MissingTopicIdPolicy::Wait) {
             self.unidentified.lock().insert(spec.id.clone());
         }
         Ok(log)

@@ -23,35 +23,36 @@ use strandline_common::blocking::DiskMutex;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, ProducerId, Timestamp, TopicPartition, Uuid};
 use strandline_log::producer_state::ProducerEntry;
 use strandline_log::{
-    Admission, Guard, Log, LogConfig, LogReader, LogStart, Origin, ReadError, StorageError, TimestampOffset,
+    AppendOptions, AppendOrigin, Log, LogConfig, LogReader, LogStart, ReadError, StorageError, TimestampOffset,
+    VerificationGuard,
 };
-use strandline_metrics::traffic::Traffic;
+use strandline_metrics::traffic::TopicTraffic;
 use strandline_protocol::ErrorCode;
 
 use super::PartitionSpec;
 use super::error::LeaderHint;
-use super::isr::{Effects, IsrProposal, IsrState, Leadership, LedPartition};
+use super::isr::{IsrEffects, IsrProposal, IsrState, LeaderAndIsr, LeaderState};
 use super::shared_state::{IsrRequest, SharedState};
 use super::stored::ON_DISK;
-use super::throttle::Throttled;
-use super::waiters::{Waiter, Waiters, Watches};
+use super::throttle::ThrottledRoles;
+use super::waiters::{PartitionWatches, Waiter, Waiters};
 
 /// The append options for non-transactional producers.
-pub(super) const NON_TRANSACTIONAL: Admission =
-    Admission { origin: Origin::Client, guard: Guard::Open, transaction_version: 0 };
+pub(super) const NON_TRANSACTIONAL: AppendOptions =
+    AppendOptions { origin: AppendOrigin::Client, guard: VerificationGuard::Open, transaction_version: 0 };
 
 /// This broker's role for a partition.
 #[derive(Debug)]
-pub(super) enum Role {
+pub(super) enum ReplicaRole {
     /// This broker is the leader.
-    Leading(Box<Leadership>),
+    Leading(Box<LeaderState>),
     /// This broker is a follower, or the partition has no leader.
     Following,
 }
 
 /// What an append with acks=all waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Replication {
+pub struct PendingAck {
     /// The high watermark at which all in-sync replicas have the append.
     pub(super) offset: Offset,
     /// The period in which this broker was the leader. Between two periods, the log may have been truncated.
@@ -60,9 +61,9 @@ pub struct Replication {
 
 /// The log, and the state that decides who may write it.
 #[derive(Debug)]
-pub(super) struct Inner {
+pub(super) struct PartitionInner {
     pub(super) log: Log,
-    pub(super) role: Role,
+    pub(super) role: ReplicaRole,
     /// Incremented when this broker stops leading, which invalidates the appends that await replication.
     pub(super) leadership_period: u32,
     /// The assigned replicas and the ISR in the last metadata image.
@@ -76,7 +77,7 @@ pub struct Partition {
     pub(super) id: TopicPartition,
     topic_id: Uuid,
     pub(super) local: NodeId,
-    pub(super) inner: DiskMutex<Inner>,
+    pub(super) inner: DiskMutex<PartitionInner>,
     pub(super) reader: LogReader,
     /// Written under the lock, but atomic so that readers never wait for disk I/O.
     leader: AtomicI32,
@@ -92,12 +93,12 @@ pub struct Partition {
     throttled_as_follower: AtomicBool,
     /// The requests that wait for the log to grow, and the fetch sessions that watch it.
     pub(super) append_waiters: Waiters,
-    pub(super) watches: Watches,
+    pub(super) watches: PartitionWatches,
     /// The requests that wait for the high watermark.
     pub(super) commit_waiters: Waiters,
     pub(super) shared_state: Arc<SharedState>,
     /// The counters of the partition's topic, if the broker has metrics.
-    traffic: Option<Arc<Traffic>>,
+    traffic: Option<Arc<TopicTraffic>>,
 }
 
 impl Partition {
@@ -119,9 +120,9 @@ impl Partition {
             topic_id: spec.topic_id,
             local: spec.local,
             reader: log.reader(),
-            inner: DiskMutex::new(Inner {
+            inner: DiskMutex::new(PartitionInner {
                 log,
-                role: Role::Following,
+                role: ReplicaRole::Following,
                 leadership_period: 0,
                 replicas: Vec::new(),
                 isr: Vec::new(),
@@ -135,7 +136,7 @@ impl Partition {
             throttled_as_leader: AtomicBool::new(false),
             throttled_as_follower: AtomicBool::new(false),
             append_waiters: Waiters::default(),
-            watches: Watches::default(),
+            watches: PartitionWatches::default(),
             commit_waiters: Waiters::default(),
             traffic: shared_state.metrics.counters().map(|counters| counters.topics.of(&spec.id.topic)),
             shared_state,
@@ -165,7 +166,7 @@ impl Partition {
                 inner.log.assign_leader_epoch(spec.leader_epoch);
             }
 
-            let metadata = LedPartition {
+            let metadata = LeaderAndIsr {
                 leader_epoch: spec.leader_epoch,
                 partition_epoch: spec.partition_epoch,
                 replicas: spec.replicas.clone(),
@@ -174,26 +175,27 @@ impl Partition {
             };
             let eligible = &self.isr_eligibility();
             match &mut inner.role {
-                Role::Leading(leadership) => {
+                ReplicaRole::Leading(leadership) => {
                     let previous_isr_size = leadership.isr_size();
                     let effects = leadership.apply_metadata(&metadata, now, eligible);
                     self.shared_state.count_isr_change(previous_isr_size, leadership.isr_size());
                     effects
                 }
-                Role::Following => {
+                ReplicaRole::Following => {
                     let offsets = (self.high_watermark(), self.committable(inner.log.log_end_offset()));
                     let max_lag = self.shared_state.max_lag();
-                    let (leadership, effects) = Leadership::new(spec.local, &metadata, offsets, max_lag, now, eligible);
-                    inner.role = Role::Leading(Box::new(leadership));
+                    let (leadership, effects) =
+                        LeaderState::new(spec.local, &metadata, offsets, max_lag, now, eligible);
+                    inner.role = ReplicaRole::Leading(Box::new(leadership));
                     effects
                 }
             }
         } else {
-            if matches!(inner.role, Role::Leading(_)) {
-                inner.role = Role::Following;
+            if matches!(inner.role, ReplicaRole::Leading(_)) {
+                inner.role = ReplicaRole::Following;
                 inner.leadership_period += 1;
             }
-            Effects::default()
+            IsrEffects::default()
         };
 
         self.leader.store(spec.leader, Ordering::Release);
@@ -216,7 +218,7 @@ impl Partition {
     /// Ends the partition's role as leader or follower, because it is being deleted.
     pub(super) fn retire(&self) {
         let mut inner = self.inner.lock();
-        inner.role = Role::Following;
+        inner.role = ReplicaRole::Following;
         inner.leadership_period += 1;
         self.leader.store(-1, Ordering::Release);
         drop(inner);
@@ -226,8 +228,8 @@ impl Partition {
     }
 
     /// Publishes the leader's high watermark and partition epoch to readers that do not take the lock.
-    pub(super) fn publish_leader_state(&self, inner: &Inner) {
-        if let Role::Leading(leadership) = &inner.role {
+    pub(super) fn publish_leader_state(&self, inner: &PartitionInner) {
+        if let ReplicaRole::Leading(leadership) = &inner.role {
             self.high_watermark.store(leadership.high_watermark(), Ordering::Release);
             self.partition_epoch.store(leadership.partition_epoch(), Ordering::Release);
         }
@@ -235,7 +237,7 @@ impl Partition {
 
     /// Wakes the requests that waited for an event, and sends the requested ISR to the controller. Call it without the
     /// lock, because the woken requests need it.
-    pub(super) fn apply_effects(&self, effects: Effects) {
+    pub(super) fn apply_effects(&self, effects: IsrEffects) {
         if effects.low_watermark_changed {
             self.commit_waiters.wake_all();
         } else if effects.high_watermark_advanced {
@@ -260,9 +262,9 @@ impl Partition {
     }
 
     /// Runs `action` on the leader's state, if this broker is the leader.
-    fn with_leadership(&self, action: impl FnOnce(&mut Leadership) -> Effects) {
+    fn with_leadership(&self, action: impl FnOnce(&mut LeaderState) -> IsrEffects) {
         let mut inner = self.inner.lock();
-        let Role::Leading(leadership) = &mut inner.role else { return };
+        let ReplicaRole::Leading(leadership) = &mut inner.role else { return };
         let effects = action(leadership);
         let has_new_isr = leadership.partition_epoch() != self.partition_epoch();
         self.publish_leader_state(&inner);
@@ -303,7 +305,7 @@ impl Partition {
     }
 
     /// Returns the counters of the partition's topic; `None` if the broker has no metrics.
-    pub fn traffic(&self) -> Option<&Arc<Traffic>> {
+    pub fn traffic(&self) -> Option<&Arc<TopicTraffic>> {
         self.traffic.as_ref()
     }
 
@@ -351,8 +353,8 @@ impl Partition {
     /// Returns the in-sync replicas, or an empty list if this broker is not the leader.
     pub fn isr(&self) -> Vec<NodeId> {
         match &self.inner.lock().role {
-            Role::Leading(leadership) => leadership.isr().to_vec(),
-            Role::Following => Vec::new(),
+            ReplicaRole::Leading(leadership) => leadership.isr().to_vec(),
+            ReplicaRole::Following => Vec::new(),
         }
     }
 
@@ -360,8 +362,8 @@ impl Partition {
     pub(super) fn is_fully_replicated(&self) -> bool {
         let inner = self.inner.lock();
         let isr = match &inner.role {
-            Role::Leading(leadership) => leadership.isr(),
-            Role::Following => inner.isr.as_slice(),
+            ReplicaRole::Leading(leadership) => leadership.isr(),
+            ReplicaRole::Following => inner.isr.as_slice(),
         };
         inner.replicas.iter().all(|replica| isr.contains(replica))
     }
@@ -374,7 +376,7 @@ impl Partition {
     pub fn resume_after_remote_log(&self, start: &LogStart, now: Timestamp) -> Result<(), StorageError> {
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
-        let Role::Leading(leadership) = &mut inner.role else { return Ok(()) };
+        let ReplicaRole::Leading(leadership) = &mut inner.role else { return Ok(()) };
         if inner.log.log_end_offset() > 0 {
             return Ok(());
         }
@@ -443,8 +445,8 @@ impl Partition {
     /// the high watermark.
     pub fn is_catching_up(&self) -> bool {
         match &self.inner.lock().role {
-            Role::Leading(leadership) => leadership.epoch_start_offset() > leadership.high_watermark(),
-            Role::Following => false,
+            ReplicaRole::Leading(leadership) => leadership.epoch_start_offset() > leadership.high_watermark(),
+            ReplicaRole::Following => false,
         }
     }
 
@@ -462,7 +464,7 @@ impl Partition {
     /// followers do the same later ([`Partition::low_watermark`]).
     pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
         let mut inner = self.inner.lock();
-        if !matches!(inner.role, Role::Leading(_)) {
+        if !matches!(inner.role, ReplicaRole::Leading(_)) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         let high_watermark = self.high_watermark();
@@ -477,7 +479,9 @@ impl Partition {
 
         let log_start_advanced = inner.log.delete_records(offset);
         let log_start = inner.log.log_start_offset();
-        if log_start_advanced && matches!(&inner.role, Role::Leading(leadership) if !leadership.is_sole_replica()) {
+        if log_start_advanced
+            && matches!(&inner.role, ReplicaRole::Leading(leadership) if !leadership.is_sole_replica())
+        {
             self.shared_state.note_log_start();
         }
         drop(inner);
@@ -495,7 +499,7 @@ impl Partition {
     /// NOT_LEADER_OR_FOLLOWER if this broker is not the leader.
     pub fn low_watermark(&self) -> Result<Offset, ErrorCode> {
         let inner = self.inner.lock();
-        let Role::Leading(leadership) = &inner.role else { return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
+        let ReplicaRole::Leading(leadership) = &inner.role else { return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
         let is_live = |node| self.shared_state.is_eligible(node, -1);
         Ok(leadership.low_watermark(inner.log.log_start_offset(), is_live))
     }
@@ -512,7 +516,7 @@ impl Partition {
     }
 
     /// Applies a new configuration. Returns whether the partition is or was throttled.
-    pub fn reconfigure(&self, config: LogConfig, min_in_sync_replicas: i32, throttled: Throttled) -> bool {
+    pub fn reconfigure(&self, config: LogConfig, min_in_sync_replicas: i32, throttled: ThrottledRoles) -> bool {
         self.min_in_sync_replicas.store(min_in_sync_replicas, Ordering::Relaxed);
         self.with_log(|log| log.set_config(config));
         self.with_leadership(|leadership| {
@@ -520,16 +524,16 @@ impl Partition {
         });
 
         let previous =
-            Throttled { as_leader: self.is_throttled_as_leader(), as_follower: self.is_throttled_as_follower() };
+            ThrottledRoles { as_leader: self.is_throttled_as_leader(), as_follower: self.is_throttled_as_follower() };
         self.set_throttled(throttled);
         if previous.as_leader {
             // The throttle may have been lifted or its rate raised, so delayed fetches must check again.
             self.wake_followers();
         }
-        [previous, throttled].iter().any(|throttled| *throttled != Throttled::default())
+        [previous, throttled].iter().any(|throttled| *throttled != ThrottledRoles::default())
     }
 
-    fn set_throttled(&self, throttled: Throttled) {
+    fn set_throttled(&self, throttled: ThrottledRoles) {
         self.throttled_as_leader.store(throttled.as_leader, Ordering::Relaxed);
         self.throttled_as_follower.store(throttled.as_follower, Ordering::Relaxed);
     }

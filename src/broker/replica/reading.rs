@@ -15,8 +15,8 @@ use strandline_log::{AbortedTxn, Log, ReadError};
 
 use super::error::FetchError;
 use super::isr::FollowerFetch;
-use super::partition::{Partition, Role};
-use super::waiters::{Waiter, Watch};
+use super::partition::{Partition, ReplicaRole};
+use super::waiters::{PartitionWatch, Waiter};
 
 /// The parameters of a fetch for one partition.
 #[derive(Debug, Clone, Copy)]
@@ -48,7 +48,7 @@ pub struct ReplicaFetch {
 
 /// The result of a fetch.
 #[derive(Debug, Clone)]
-pub struct Fetched {
+pub struct FetchResult {
     /// Complete batches, mapped from the segment.
     pub records: Bytes,
     /// Whether the client can read more batches now. If so, waiting would not make this response larger.
@@ -75,7 +75,7 @@ impl Partition {
     ///
     /// # Errors
     /// [`FetchError`].
-    pub fn fetch(&self, from: FetchFrom) -> Result<Fetched, FetchError> {
+    pub fn fetch(&self, from: FetchFrom) -> Result<FetchResult, FetchError> {
         self.check_leader_epoch(from.current_leader_epoch)?;
         self.check_leader()?;
         self.fetch_here(from)
@@ -85,19 +85,19 @@ impl Partition {
     ///
     /// # Errors
     /// [`FetchError`].
-    pub fn fetch_nearby(&self, from: FetchFrom) -> Result<Fetched, FetchError> {
+    pub fn fetch_nearby(&self, from: FetchFrom) -> Result<FetchResult, FetchError> {
         self.check_leader_epoch(from.current_leader_epoch)?;
         self.fetch_here(from)
     }
 
-    fn fetch_here(&self, from: FetchFrom) -> Result<Fetched, FetchError> {
+    fn fetch_here(&self, from: FetchFrom) -> Result<FetchResult, FetchError> {
         if self.has_moved_on(&from)
             && let Some(end) = self.diverging_epoch(&self.inner.lock().log, &from)?
         {
-            return Ok(Fetched { diverging_epoch: Some(end), ..self.nothing() });
+            return Ok(FetchResult { diverging_epoch: Some(end), ..self.nothing() });
         }
         if self.is_remote(from.offset) {
-            return Ok(Fetched { is_remote: true, ..self.nothing() });
+            return Ok(FetchResult { is_remote: true, ..self.nothing() });
         }
         let upper = if from.read_committed { self.last_stable_offset() } else { self.high_watermark() };
         self.read(from, upper)
@@ -113,11 +113,13 @@ impl Partition {
         replica: ReplicaFetch,
         from: FetchFrom,
         now: Duration,
-    ) -> Result<Fetched, FetchError> {
+    ) -> Result<FetchResult, FetchError> {
         self.check_leader_epoch(from.current_leader_epoch)?;
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
-        let Role::Leading(leadership) = &mut inner.role else { return Err(FetchError::NotLeader(self.leader_hint())) };
+        let ReplicaRole::Leading(leadership) = &mut inner.role else {
+            return Err(FetchError::NotLeader(self.leader_hint()));
+        };
         let unknown = FetchError::NotReplica { node: replica.node, has_epoch: from.current_leader_epoch >= 0 };
         if !leadership.is_follower(replica.node) {
             return Err(unknown);
@@ -125,7 +127,7 @@ impl Partition {
         if self.has_moved_on(&from)
             && let Some(end) = self.diverging_epoch(&inner.log, &from)?
         {
-            return Ok(Fetched { diverging_epoch: Some(end), ..self.nothing() });
+            return Ok(FetchResult { diverging_epoch: Some(end), ..self.nothing() });
         }
         let (log_start_offset, log_end_offset) = (inner.log.log_start_offset(), inner.log.log_end_offset());
         if from.offset < log_start_offset || from.offset > log_end_offset {
@@ -146,29 +148,29 @@ impl Partition {
         self.publish_leader_state(inner);
         drop(guard);
         self.apply_effects(effects);
-        Ok(Fetched { is_in_sync, ..self.read(from, Offset::MAX)? })
+        Ok(FetchResult { is_in_sync, ..self.read(from, Offset::MAX)? })
     }
 
     /// As [`Partition::fetch_as_replica`], for a waiting fetch whose progress was already recorded.
     ///
     /// # Errors
     /// [`FetchError`].
-    pub fn fetch_again_as_replica(&self, node: NodeId, from: FetchFrom) -> Result<Fetched, FetchError> {
+    pub fn fetch_again_as_replica(&self, node: NodeId, from: FetchFrom) -> Result<FetchResult, FetchError> {
         self.check_leader_epoch(from.current_leader_epoch)?;
         self.check_leader()?;
         if self.has_moved_on(&from)
             && let Some(end) = self.diverging_epoch(&self.inner.lock().log, &from)?
         {
-            return Ok(Fetched { diverging_epoch: Some(end), ..self.nothing() });
+            return Ok(FetchResult { diverging_epoch: Some(end), ..self.nothing() });
         }
         if self.is_remote(from.offset) {
             return Err(FetchError::Tiered(from.offset));
         }
-        Ok(Fetched { is_in_sync: self.is_in_sync(node), ..self.read(from, Offset::MAX)? })
+        Ok(FetchResult { is_in_sync: self.is_in_sync(node), ..self.read(from, Offset::MAX)? })
     }
 
     fn is_in_sync(&self, node: NodeId) -> bool {
-        matches!(&self.inner.lock().role, Role::Leading(leadership) if leadership.is_in_sync(node))
+        matches!(&self.inner.lock().role, ReplicaRole::Leading(leadership) if leadership.is_in_sync(node))
     }
 
     /// Returns whether the record at `offset` is in the object store, and not on this disk.
@@ -192,7 +194,7 @@ impl Partition {
     /// follower has the offset.
     pub fn nearest(&self, offset: Offset, near: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let inner = self.inner.lock();
-        let Role::Leading(leadership) = &inner.role else { return None };
+        let ReplicaRole::Leading(leadership) = &inner.role else { return None };
         let near = leadership.in_sync_followers_with(offset).filter(|(node, ..)| near(*node));
         near.max_by_key(|(_, log_end, caught_up)| (*log_end, *caught_up)).map(|(node, ..)| node)
     }
@@ -208,7 +210,7 @@ impl Partition {
     }
 
     /// Marks `watch` whenever there may be something new for a follower.
-    pub fn watch_as_replica(&self, watch: &Arc<Watch>) {
+    pub fn watch_as_replica(&self, watch: &Arc<PartitionWatch>) {
         self.watches.add(watch);
     }
 
@@ -251,8 +253,8 @@ impl Partition {
         Ok((epoch < from.last_fetched_epoch || end < from.offset).then_some((epoch, end)))
     }
 
-    fn nothing(&self) -> Fetched {
-        Fetched {
+    fn nothing(&self) -> FetchResult {
+        FetchResult {
             records: Bytes::new(),
             has_more: false,
             high_watermark: self.high_watermark(),
@@ -265,13 +267,13 @@ impl Partition {
         }
     }
 
-    fn read(&self, from: FetchFrom, upper: Offset) -> Result<Fetched, FetchError> {
+    fn read(&self, from: FetchFrom, upper: Offset) -> Result<FetchResult, FetchError> {
         let nothing = self.nothing();
         let read = self.reader.read(from.offset, from.max_bytes, upper, from.min_one)?;
         let aborted = match from.read_committed {
             true => self.reader.aborted_in(from.offset, &read.records),
             false => Vec::new(),
         };
-        Ok(Fetched { records: read.records, has_more: read.has_more, aborted, ..nothing })
+        Ok(FetchResult { records: read.records, has_more: read.has_more, aborted, ..nothing })
     }
 }

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, TopicPartition};
-use strandline_common::quota::Windows;
+use strandline_common::quota::QuotaWindows;
 use strandline_common::shutdown::Shutdown;
 use strandline_connection::Connector;
 use strandline_log::StorageError;
 use strandline_protocol::ErrorCode;
 use tokio::sync::mpsc;
 
-use super::fetcher::{FetcherRules, OldRecords};
-use super::link::{AddressOf, Connected};
+use super::fetcher::{FetcherConfig, RemoteLogSource};
+use super::link::{AddressLookup, NetworkLeaderConnector};
 use super::session::FetchLimits;
-use super::shared_state::{Eligibility, IsrRequest};
+use super::shared_state::{IsrEligibility, IsrRequest};
 use super::throttle::ThrottleRates;
 use super::{IsrState, PartitionSpec, ReplicaManager};
 
@@ -30,7 +30,7 @@ pub struct FetcherOptions {
     /// How to connect to leaders. Its clock is used for waiting.
     pub connector: Connector,
     /// Returns the address of a broker.
-    pub address_of: AddressOf,
+    pub address_of: AddressLookup,
     /// Stops all fetching.
     pub shutdown: Shutdown,
     /// `num.replica.fetchers`
@@ -40,7 +40,7 @@ pub struct FetcherOptions {
     /// `replica.socket.timeout.ms`
     pub socket_timeout: Duration,
     /// How a log begins if the leader's first records are in the object store.
-    pub old_records: Option<OldRecords>,
+    pub old_records: Option<RemoteLogSource>,
 }
 
 impl fmt::Debug for FetcherOptions {
@@ -100,7 +100,7 @@ impl ReplicaManager {
 
     /// Sets which brokers may join the ISR, by id and broker epoch: those that are registered with this epoch, not
     /// fenced and not shutting down. By default all may, and the controller rejects the wrong ones.
-    pub fn set_eligibility(&self, eligible: Eligibility) {
+    pub fn set_eligibility(&self, eligible: IsrEligibility) {
         self.shared_state.set_eligible(eligible);
     }
 
@@ -110,7 +110,7 @@ impl ReplicaManager {
     }
 
     /// Sets the windows over which throttled replication is measured (`replication.quota.window.*`).
-    pub fn set_quota_windows(&self, windows: Windows) {
+    pub fn set_quota_windows(&self, windows: QuotaWindows) {
         self.shared_state.throttles.set_windows(windows);
     }
 
@@ -165,9 +165,10 @@ impl ReplicaManager {
             old_records,
         } = options;
         let waits = connector.clock.clone();
-        let leaders = Arc::new(Arc::new(Connected { local, connector, address_of, timeout: socket_timeout }));
+        let leaders =
+            Arc::new(Arc::new(NetworkLeaderConnector { local, connector, address_of, timeout: socket_timeout }));
         let clock = self.clock.clone();
-        self.start_fetchers_over(FetcherRules {
+        self.start_fetchers_over(FetcherConfig {
             local,
             local_epoch,
             leaders,
@@ -192,7 +193,7 @@ impl ReplicaManager {
     }
 
     /// As [`ReplicaManager::start_fetchers`], with links to the leaders that need not be connections.
-    pub(super) fn start_fetchers_over(&self, rules: FetcherRules) {
+    pub(super) fn start_fetchers_over(&self, rules: FetcherConfig) {
         self.fetchers.start(rules);
     }
 }

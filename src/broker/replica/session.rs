@@ -23,14 +23,14 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, Offset, Uuid};
-use strandline_config::{Values, broker as key};
+use strandline_config::{ConfigValues, broker as key};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState};
 
-use super::following::Position;
+use super::following::FetchPosition;
 
 /// The topic id and partition index, as in a fetch request.
-pub(super) type Key = (Uuid, i32);
+pub(super) type PartitionKey = (Uuid, i32);
 
 /// The limits of a fetch, and how long the leader may wait (`replica.fetch.*`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl Default for FetchLimits {
 
 impl FetchLimits {
     /// Reads the limits from a broker's configuration.
-    pub fn of(values: &Values) -> FetchLimits {
+    pub fn of(values: &ConfigValues) -> FetchLimits {
         let int = |number: i64| i32::try_from(number).unwrap_or(i32::MAX);
         FetchLimits {
             min_bytes: int(values.get(key::REPLICA_FETCH_MIN_BYTES)),
@@ -75,10 +75,10 @@ impl FetchLimits {
 
 /// A partition that is fetched.
 #[derive(Debug, Clone)]
-struct Followed {
-    position: Position,
+struct FollowedPartition {
+    position: FetchPosition,
     /// The last position that was sent to the leader.
-    sent: Option<Position>,
+    sent: Option<FetchPosition>,
     /// The number of the request with that position.
     sent_in: u64,
     /// Whether the partition is in the session.
@@ -93,7 +93,7 @@ struct Followed {
     lag: Option<Offset>,
 }
 
-impl Followed {
+impl FollowedPartition {
     /// Returns whether it may be fetched.
     fn is_ready(&self) -> bool {
         self.rests_until.is_none() && !self.is_held
@@ -115,19 +115,19 @@ pub(super) struct FetchPlan {
     settled: bool,
     /// The number of the last request.
     number: u64,
-    followed: HashMap<Key, Followed>,
+    followed: HashMap<PartitionKey, FollowedPartition>,
     /// The partitions whose position differs from the one in the session, in the order of their changes.
-    changed: Vec<Key>,
+    changed: Vec<PartitionKey>,
     /// The partitions to remove from the session.
-    left: HashSet<Key>,
+    left: HashSet<PartitionKey>,
     /// The paused partitions, by the end of their pause.
-    resting: BTreeMap<Duration, Vec<Key>>,
+    resting: BTreeMap<Duration, Vec<PartitionKey>>,
     /// The partitions that are held back while the quota is exceeded.
-    throttled: HashSet<Key>,
+    throttled: HashSet<PartitionKey>,
     /// How many partitions are held back now.
     held: usize,
     /// The partitions that were behind the high watermark after their last records.
-    lagging: HashSet<Key>,
+    lagging: HashSet<PartitionKey>,
 }
 
 impl FetchPlan {
@@ -148,10 +148,10 @@ impl FetchPlan {
     }
 
     /// Adds a partition that is fetched from `position` on.
-    pub(super) fn follow(&mut self, key: Key, position: Position, is_throttled: bool) {
+    pub(super) fn follow(&mut self, key: PartitionKey, position: FetchPosition, is_throttled: bool) {
         let in_session = self.leave(key) || self.left.contains(&key);
         self.left.remove(&key);
-        let followed = Followed {
+        let followed = FollowedPartition {
             position,
             sent: None,
             sent_in: 0,
@@ -169,7 +169,7 @@ impl FetchPlan {
     }
 
     /// Removes a partition. Returns whether it is still in the session.
-    pub(super) fn leave(&mut self, key: Key) -> bool {
+    pub(super) fn leave(&mut self, key: PartitionKey) -> bool {
         self.throttled.remove(&key);
         self.lagging.remove(&key);
         let Some(left) = self.followed.remove(&key) else { return false };
@@ -181,7 +181,7 @@ impl FetchPlan {
     }
 
     /// Sets the throttled partitions.
-    pub(super) fn set_throttled(&mut self, throttled: HashSet<Key>) {
+    pub(super) fn set_throttled(&mut self, throttled: HashSet<PartitionKey>) {
         for key in std::mem::replace(&mut self.throttled, throttled) {
             if !self.throttled.contains(&key) {
                 self.hold(key, false);
@@ -191,7 +191,7 @@ impl FetchPlan {
 
     /// Records that a response had `came` records for a partition, which is now `lag` records behind the high
     /// watermark. Returns whether it catches up well: fewer than half as many records were written in the meantime.
-    pub(super) fn lags(&mut self, key: Key, lag: Offset, came: Offset) -> bool {
+    pub(super) fn lags(&mut self, key: PartitionKey, lag: Offset, came: Offset) -> bool {
         let Some(followed) = self.followed.get_mut(&key).filter(|known| came > 0 || known.lag.is_none()) else {
             return false;
         };
@@ -217,7 +217,7 @@ impl FetchPlan {
 
     /// Pauses the lagging partitions until `until`.
     pub(super) fn rest_from_catching_up(&mut self, until: Duration) {
-        let lagging: Vec<Key> = self.lagging.iter().copied().collect();
+        let lagging: Vec<PartitionKey> = self.lagging.iter().copied().collect();
         for key in lagging {
             if let Some(followed) = self.followed.get_mut(&key).filter(|known| known.rests_until.is_none()) {
                 followed.rests_until = Some(until);
@@ -244,7 +244,7 @@ impl FetchPlan {
         }
     }
 
-    fn hold(&mut self, key: Key, is_held: bool) {
+    fn hold(&mut self, key: PartitionKey, is_held: bool) {
         let Some(followed) = self.followed.get_mut(&key).filter(|known| known.is_held != is_held) else { return };
         followed.is_held = is_held;
         if is_held {
@@ -264,10 +264,10 @@ impl FetchPlan {
     }
 
     /// Updates the position of a partition after progress.
-    pub(super) fn moved(&mut self, key: Key, position: Position) {
+    pub(super) fn moved(&mut self, key: PartitionKey, position: FetchPosition) {
         if let Some(followed) = self.followed.get_mut(&key) {
             // A new high watermark alone is not sent to the leader, because it came from the leader.
-            let same = Position { high_watermark: position.high_watermark, ..followed.position };
+            let same = FetchPosition { high_watermark: position.high_watermark, ..followed.position };
             followed.position = position;
             followed.pauses = 0;
             if same != position {
@@ -277,7 +277,7 @@ impl FetchPlan {
     }
 
     /// Pauses a partition that could not be fetched.
-    pub(super) fn rest(&mut self, key: Key, now: Duration) {
+    pub(super) fn rest(&mut self, key: PartitionKey, now: Duration) {
         if let Some(followed) = self.followed.get_mut(&key) {
             let until = now + (FIRST_REST * 2u32.saturating_pow(followed.pauses.min(16))).min(self.limits.backoff);
             followed.pauses += 1;
@@ -305,7 +305,7 @@ impl FetchPlan {
     /// Returns whether another request can be sent before the last one is answered, and has new content.
     pub(super) fn has_more(&mut self, now: Duration) -> bool {
         self.end_rests(now);
-        let ready = |key| self.followed.get(key).is_some_and(Followed::is_ready);
+        let ready = |key| self.followed.get(key).is_some_and(FollowedPartition::is_ready);
         self.session.0 != 0 && (!self.left.is_empty() || self.changed.iter().any(ready))
     }
 
@@ -321,7 +321,7 @@ impl FetchPlan {
         if !incremental {
             wanted = self.followed.keys().copied().collect();
         }
-        if !self.followed.values().any(Followed::is_ready) {
+        if !self.followed.values().any(FollowedPartition::is_ready) {
             return None;
         }
         // Groups the partitions by topic, without duplicates.
@@ -376,7 +376,7 @@ impl FetchPlan {
         if session_id == 0 || left.is_empty() {
             return Vec::new();
         }
-        let mut left: Vec<Key> = left.into_iter().collect();
+        let mut left: Vec<PartitionKey> = left.into_iter().collect();
         left.sort_unstable();
         let topics = left.chunk_by(|a, b| a.0 == b.0).map(|topic| ForgottenTopic {
             topic_id: topic[0].0,
@@ -434,7 +434,7 @@ impl FetchPlan {
 
     /// Returns the position that a partition's data in the response to request `number` belongs to. Returns `None` if
     /// the partition is no longer followed, or no longer at that position.
-    pub(super) fn requested_position(&self, key: Key, number: u64) -> Option<Position> {
+    pub(super) fn requested_position(&self, key: PartitionKey, number: u64) -> Option<FetchPosition> {
         let followed = self.followed.get(&key).filter(|followed| followed.sent_in <= number)?;
         let sent = followed.sent.filter(|_| followed.rests_until.is_none())?;
         (sent.offset == followed.position.offset && sent.leader_epoch == followed.position.leader_epoch).then_some(sent)

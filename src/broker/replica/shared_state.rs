@@ -11,22 +11,22 @@ use parking_lot::{Mutex, RwLock};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition, Uuid};
 use strandline_log::StorageError;
-use strandline_log::fs::{Remote, SharedFs};
+use strandline_log::fs::{RemoteFs, SharedFs};
 use strandline_metrics::Metrics;
 use tokio::sync::mpsc;
 
 use super::error::FollowError;
-use super::following::Position;
-use super::full_disk::Disks;
-use super::stalls::Stalls;
+use super::following::FetchPosition;
+use super::full_disk::DiskStatus;
+use super::stalls::StallMonitor;
 use super::throttle::Throttles;
 
 /// Returns whether a broker may join an ISR, by its id and the broker epoch that it sent (-1 for any).
-pub type Eligibility = Arc<dyn Fn(NodeId, i64) -> bool + Send + Sync>;
+pub type IsrEligibility = Arc<dyn Fn(NodeId, i64) -> bool + Send + Sync>;
 
 /// Lowers a log's saved recovery point to an offset, and keeps it there while the callback truncates the log. The
 /// callback returns the log's new end.
-pub(super) type Cutting =
+pub(super) type TruncationHook =
     Box<dyn Fn(&TopicPartition, Offset, &mut dyn FnMut() -> Option<Offset>) -> Result<(), StorageError> + Send + Sync>;
 
 /// An ISR that a leader requests from the controller.
@@ -49,16 +49,16 @@ pub struct IsrRequest {
 pub(super) struct SharedState {
     clock: SharedClock,
     max_lag_ms: AtomicU64,
-    eligible: RwLock<Eligibility>,
+    eligible: RwLock<IsrEligibility>,
     pub(super) throttles: Arc<Throttles>,
     isr_requests: mpsc::UnboundedSender<IsrRequest>,
     isr_receiver: Mutex<Option<mpsc::UnboundedReceiver<IsrRequest>>>,
-    cutting: OnceLock<Cutting>,
+    cutting: OnceLock<TruncationHook>,
     pub(super) metrics: Metrics,
-    pub(super) disks: Disks,
+    pub(super) disks: DiskStatus,
     /// The file system, if the log dir is in an object store.
     bucket: OnceLock<SharedFs>,
-    pub(super) stalls: Stalls,
+    pub(super) stalls: StallMonitor,
     /// Whether the log start offset of a replicated partition has moved since the offsets were saved.
     pub(super) has_new_log_start: AtomicBool,
 }
@@ -75,9 +75,9 @@ impl SharedState {
             isr_requests,
             isr_receiver: Mutex::new(Some(isr_receiver)),
             cutting: OnceLock::new(),
-            stalls: Stalls::new(socket_clock, metrics.clone()),
+            stalls: StallMonitor::new(socket_clock, metrics.clone()),
             metrics,
-            disks: Disks::default(),
+            disks: DiskStatus::default(),
             bucket: OnceLock::new(),
             has_new_log_start: AtomicBool::new(false),
         })
@@ -106,7 +106,7 @@ impl SharedState {
         eligible(node, broker_epoch)
     }
 
-    pub(super) fn set_eligible(&self, eligible: Eligibility) {
+    pub(super) fn set_eligible(&self, eligible: IsrEligibility) {
         *self.eligible.write() = eligible;
     }
 
@@ -130,11 +130,11 @@ impl SharedState {
     }
 
     /// Returns the rounds of the log dir, if it is in an object store.
-    pub(super) fn remote(&self) -> Option<&dyn Remote> {
+    pub(super) fn remote(&self) -> Option<&dyn RemoteFs> {
         self.bucket.get()?.remote()
     }
 
-    pub(super) fn set_cutting(&self, cutting: Cutting) {
+    pub(super) fn set_cutting(&self, cutting: TruncationHook) {
         let _ = self.cutting.set(cutting);
     }
 
@@ -147,8 +147,8 @@ impl SharedState {
         &self,
         id: &TopicPartition,
         to: Offset,
-        cut: impl FnOnce() -> Result<Position, FollowError>,
-    ) -> Result<Position, FollowError> {
+        cut: impl FnOnce() -> Result<FetchPosition, FollowError>,
+    ) -> Result<FetchPosition, FollowError> {
         let (mut cut, mut done) = (Some(cut), None);
         let mut once = || {
             done = cut.take().map(|cut| cut());

@@ -21,34 +21,34 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 const TICK: Duration = Duration::from_millis(5);
 
 /// Measures the appends of one broker.
-pub(super) struct Stalls {
+pub(super) struct StallMonitor {
     clock: SharedClock,
     metrics: Metrics,
-    appends: Arc<Appends>,
+    appends: Arc<AppendActivity>,
     /// Started by the first append on a runtime; `None` if that has only one thread.
     watchdog: OnceLock<Option<Thread>>,
 }
 
 #[derive(Default)]
-struct Appends {
+struct AppendActivity {
     in_progress: AtomicUsize,
     /// Whether the broker is gone.
     have_ended: AtomicBool,
 }
 
 /// Counts an append as in progress until it is dropped.
-struct InProgress<'a>(&'a Appends);
+struct AppendGuard<'a>(&'a AppendActivity);
 
-impl Drop for InProgress<'_> {
+impl Drop for AppendGuard<'_> {
     fn drop(&mut self) {
         self.0.in_progress.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
-impl Stalls {
+impl StallMonitor {
     /// Creates it. `clock` is the one for sockets, which a test does not advance.
-    pub(super) fn new(clock: SharedClock, metrics: Metrics) -> Stalls {
-        Stalls { clock, metrics, appends: Arc::default(), watchdog: OnceLock::new() }
+    pub(super) fn new(clock: SharedClock, metrics: Metrics) -> StallMonitor {
+        StallMonitor { clock, metrics, appends: Arc::default(), watchdog: OnceLock::new() }
     }
 
     /// Takes the lock of a partition, and returns for how long it has waited.
@@ -90,7 +90,7 @@ impl Stalls {
         result
     }
 
-    fn begin(&self) -> InProgress<'_> {
+    fn begin(&self) -> AppendGuard<'_> {
         self.appends.in_progress.fetch_add(1, Ordering::SeqCst);
         let start = || {
             Some(self.watchdog.get_or_init({
@@ -101,11 +101,11 @@ impl Stalls {
         if let Some(Some(watchdog)) = self.watchdog.get().or_else(start) {
             watchdog.unpark();
         }
-        InProgress(&self.appends)
+        AppendGuard(&self.appends)
     }
 }
 
-impl Drop for Stalls {
+impl Drop for StallMonitor {
     fn drop(&mut self) {
         self.appends.have_ended.store(true, Ordering::SeqCst);
         if let Some(Some(watchdog)) = self.watchdog.get() {
@@ -115,7 +115,7 @@ impl Drop for Stalls {
 }
 
 /// Starts the watchdog. Returns `None` if it has no other thread to wake, or cannot be started.
-fn watch(runtime: Handle, appends: Arc<Appends>) -> Option<Thread> {
+fn watch(runtime: Handle, appends: Arc<AppendActivity>) -> Option<Thread> {
     if runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
         return None;
     }
@@ -153,7 +153,7 @@ mod tests {
 
     use strandline_common::clock::{ManualClock, SystemClock};
     use strandline_log::fs::memory::MemoryFs;
-    use strandline_log::{Handles, LogConfig, LogOptions};
+    use strandline_log::{FileCache, LogConfig, LogOptions};
 
     use super::*;
     use crate::tests::{NOW, batch};
@@ -163,7 +163,7 @@ mod tests {
             partition: TopicPartition::new("flights", 0),
             dir: "/data/flights-0".into(),
             config: LogConfig::default(),
-            handles: Handles::new(Arc::new(MemoryFs::new()), 8),
+            handles: FileCache::new(Arc::new(MemoryFs::new()), 8),
             recovery_point: 0,
             log_start_offset: 0,
             cleaned_to: 0,
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn an_append_counts_if_it_takes_too_long_with_its_wait_for_the_lock() {
         let (clock, metrics, mut log) = (ManualClock::new(0), Metrics::counting(), log());
-        let stalls = Stalls::new(clock.clone(), metrics.clone());
+        let stalls = StallMonitor::new(clock.clone(), metrics.clone());
         for (for_lock, took, count) in [(0, 50, 0), (0, 51, 1), (30, 30, 2), (10, 10, 2)] {
             stalls.append(&mut log, Duration::from_millis(for_lock), |_| clock.advance(Duration::from_millis(took)));
             assert_eq!(metrics.counters().unwrap().append_stalls.get(), count);
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn a_sync_counts_if_it_takes_too_long() {
         let (clock, metrics) = (ManualClock::new(0), Metrics::counting());
-        let stalls = Stalls::new(clock.clone(), metrics.clone());
+        let stalls = StallMonitor::new(clock.clone(), metrics.clone());
         for (took, count) in [(50, 0), (51, 1), (10, 1)] {
             stalls.sync(&TopicPartition::new("flights", 0), || clock.advance(Duration::from_millis(took)));
             assert_eq!(metrics.counters().unwrap().sync_stalls.get(), count);
@@ -214,7 +214,7 @@ mod tests {
         let (mut log, (fired, has_fired)) = (log(), mpsc::channel());
         let appending = runtime.spawn(async move {
             let clock = SystemClock::shared();
-            let stalls = Stalls::new(clock.clone(), Metrics::default());
+            let stalls = StallMonitor::new(clock.clone(), Metrics::default());
             let timer = clock.sleep(Duration::from_millis(100));
             tokio::spawn(async move {
                 timer.await;
@@ -231,7 +231,7 @@ mod tests {
     fn the_watchdog_ends_with_its_broker() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
         let (_entered, clock) = (runtime.enter(), SystemClock::shared());
-        let stalls = Stalls::new(clock.clone(), Metrics::default());
+        let stalls = StallMonitor::new(clock.clone(), Metrics::default());
         drop(stalls.begin());
         let appends = Arc::downgrade(&stalls.appends);
         assert_eq!(appends.strong_count(), 2);

@@ -1,4 +1,4 @@
-//! Partitions whose log dir is in an object store ([`Remote`]). The high watermark waits for the store, as for a slow follower.
+//! Partitions whose log dir is in an object store ([`RemoteFs`]). The high watermark waits for the store, as for a slow follower.
 //!
 //! Before a round notes the files, the end of each log is noted. When the round is confirmed, the leader may commit up to there.
 
@@ -8,10 +8,10 @@ use std::sync::atomic::Ordering;
 
 use strandline_common::blocking::in_place;
 use strandline_common::ids::Offset;
-use strandline_log::fs::Remote;
+use strandline_log::fs::RemoteFs;
 
 use super::ReplicaManager;
-use super::partition::{Partition, Role};
+use super::partition::{Partition, ReplicaRole};
 
 /// The stored end of a log on a disk, which waits for nothing.
 pub(super) const ON_DISK: Offset = Offset::MAX;
@@ -37,7 +37,7 @@ impl Partition {
     fn confirm(&self, end: Offset) {
         let mut inner = self.inner.lock();
         let stored_end = self.stored_end.fetch_max(end, Ordering::Relaxed).max(end);
-        let Role::Leading(leadership) = &mut inner.role else { return };
+        let ReplicaRole::Leading(leadership) = &mut inner.role else { return };
         let effects = leadership.handle_append(stored_end, self.shared_state.now(), &self.isr_eligibility());
         self.publish_leader_state(&inner);
         drop(inner);
@@ -47,7 +47,7 @@ impl Partition {
 
 impl ReplicaManager {
     /// Returns the rounds of the log dir, if it is in an object store.
-    pub fn remote(&self) -> Option<&dyn Remote> {
+    pub fn remote(&self) -> Option<&dyn RemoteFs> {
         self.shared_state.remote()
     }
 

@@ -15,7 +15,7 @@ use super::{Partition, PartitionSpec, ReplicaManager};
 
 /// What happens to a folder without a topic id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Unidentified {
+pub(super) enum MissingTopicIdPolicy {
     /// It gets the topic's id, because the cluster relies on this replica's records.
     Adopt,
     /// It is set aside, and the replica copies the leader's log.
@@ -72,16 +72,16 @@ impl ReplicaManager {
     }
 
     /// Decides on a folder without a topic id.
-    pub(super) fn decide_on(&self, spec: &PartitionSpec) -> Unidentified {
+    pub(super) fn decide_on(&self, spec: &PartitionSpec) -> MissingTopicIdPolicy {
         let may_be_eligible = self.dir.was_clean() && !self.has_lost_logs;
         if spec.replicas == [spec.local] || spec.leader == spec.local {
-            Unidentified::Adopt
+            MissingTopicIdPolicy::Adopt
         } else if spec.leader < 0 || !spec.replicas.contains(&spec.local) {
-            Unidentified::Wait
+            MissingTopicIdPolicy::Wait
         } else if may_be_eligible || spec.isr.contains(&spec.local) {
-            Unidentified::Adopt
+            MissingTopicIdPolicy::Adopt
         } else {
-            Unidentified::SetAside
+            MissingTopicIdPolicy::SetAside
         }
     }
 
@@ -95,13 +95,13 @@ impl ReplicaManager {
             return Ok(partition);
         }
         match self.decide_on(spec) {
-            Unidentified::Wait => Ok(partition),
-            Unidentified::Adopt => {
+            MissingTopicIdPolicy::Wait => Ok(partition),
+            MissingTopicIdPolicy::Adopt => {
                 partition.with_log(|log| adopt(log, spec));
                 self.unidentified.lock().remove(id);
                 Ok(partition)
             }
-            Unidentified::SetAside => {
+            MissingTopicIdPolicy::SetAside => {
                 partition.retire();
                 partition.with_log(|log| self.dir.move_log(log, stray_path(&self.dir, id)))?;
                 if let Some(partitions) = self.open.write().get_mut(&id.topic) {

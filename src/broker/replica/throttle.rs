@@ -12,11 +12,11 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strandline_common::quota::{Quota, Windows};
+use strandline_common::quota::{Quota, QuotaWindows};
 
 /// The roles in which this broker throttles a partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Throttled {
+pub struct ThrottledRoles {
     /// As leader.
     pub as_leader: bool,
     /// As follower.
@@ -45,7 +45,7 @@ impl Throttles {
         self.follower.quota.lock().set_rate(rates.follower);
     }
 
-    pub(super) fn set_windows(&self, windows: Windows) {
+    pub(super) fn set_windows(&self, windows: QuotaWindows) {
         self.leader.quota.lock().set_windows(windows);
         self.follower.quota.lock().set_windows(windows);
     }

@@ -9,18 +9,18 @@ use strandline_log::StorageError;
 use strandline_log::dir::DeletedLog;
 
 /// Removed data whose files can be unlinked.
-pub(super) trait Removed: fmt::Debug + Send {
+pub(super) trait RemovedData: fmt::Debug + Send {
     /// Unlinks the files.
     fn unlink(&self) -> Result<(), StorageError>;
 }
 
-impl Removed for DeletedLog {
+impl RemovedData for DeletedLog {
     fn unlink(&self) -> Result<(), StorageError> {
         self.delete()
     }
 }
 
-impl Removed for RemovedSegments {
+impl RemovedData for RemovedSegments {
     fn unlink(&self) -> Result<(), StorageError> {
         self.delete()
     }
@@ -28,13 +28,13 @@ impl Removed for RemovedSegments {
 
 /// The files to unlink, with their due times.
 #[derive(Debug, Default)]
-pub(super) struct Trash {
-    waiting: Mutex<Vec<(Timestamp, Box<dyn Removed>)>>,
+pub(super) struct DeletionQueue {
+    waiting: Mutex<Vec<(Timestamp, Box<dyn RemovedData>)>>,
 }
 
-impl Trash {
+impl DeletionQueue {
     /// Unlinks `removed` at the time `due`.
-    pub(super) fn put(&self, removed: impl Removed + 'static, due: Timestamp) {
+    pub(super) fn put(&self, removed: impl RemovedData + 'static, due: Timestamp) {
         self.waiting.lock().push((due, Box::new(removed)));
     }
 

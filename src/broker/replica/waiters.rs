@@ -5,8 +5,8 @@
 //! removed. A request that still has too few records registers again. The lists hold weak references, and waiters that
 //! gave up are removed before a list would grow.
 //!
-//! A follower reads thousands of partitions, and few of them have new records. So its session registers a [`Watch`]
-//! with each partition once. A change puts the watch's number on the session's [`Marks`], and only those partitions are
+//! A follower reads thousands of partitions, and few of them have new records. So its session registers a [`PartitionWatch`]
+//! with each partition once. A change puts the watch's number on the session's [`ChangedPartitions`], and only those partitions are
 //! read.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -75,14 +75,14 @@ impl Waiters {
 
 /// The changed partitions of a session.
 #[derive(Debug, Default)]
-pub struct Marks {
+pub struct ChangedPartitions {
     marked: Mutex<Vec<usize>>,
     waiter: Waiter,
 }
 
-impl Marks {
+impl ChangedPartitions {
     /// Creates the marks of a session that watches nothing yet.
-    pub fn new() -> Arc<Marks> {
+    pub fn new() -> Arc<ChangedPartitions> {
         Arc::default()
     }
 
@@ -104,16 +104,16 @@ impl Marks {
 
 /// A partition of a session. It is watched as long as this value exists.
 #[derive(Debug)]
-pub struct Watch {
-    marks: Arc<Marks>,
+pub struct PartitionWatch {
+    marks: Arc<ChangedPartitions>,
     number: usize,
     is_marked: AtomicBool,
 }
 
-impl Watch {
+impl PartitionWatch {
     /// Creates the watch with this number in `marks`. It begins marked, because the partition was not read yet.
-    pub fn new(marks: &Arc<Marks>, number: usize) -> Arc<Watch> {
-        Arc::new(Watch { marks: marks.clone(), number, is_marked: AtomicBool::new(true) })
+    pub fn new(marks: &Arc<ChangedPartitions>, number: usize) -> Arc<PartitionWatch> {
+        Arc::new(PartitionWatch { marks: marks.clone(), number, is_marked: AtomicBool::new(true) })
     }
 
     /// Call it before reading the partition, so that later changes are marked again.
@@ -131,12 +131,12 @@ impl Watch {
 
 /// The watches of one partition.
 #[derive(Debug, Default)]
-pub(super) struct Watches {
-    list: Mutex<Vec<Weak<Watch>>>,
+pub(super) struct PartitionWatches {
+    list: Mutex<Vec<Weak<PartitionWatch>>>,
 }
 
-impl Watches {
-    pub(super) fn add(&self, watch: &Arc<Watch>) {
+impl PartitionWatches {
+    pub(super) fn add(&self, watch: &Arc<PartitionWatch>) {
         let mut list = self.list.lock();
         list.retain(|watch| watch.strong_count() > 0);
         list.push(Arc::downgrade(watch));
@@ -177,8 +177,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_watch_is_marked_once_until_it_is_checked() {
-        let (watches, marks) = (Watches::default(), Marks::new());
-        let (first, second) = (Watch::new(&marks, 1), Watch::new(&marks, 2));
+        let (watches, marks) = (PartitionWatches::default(), ChangedPartitions::new());
+        let (first, second) = (PartitionWatch::new(&marks, 1), PartitionWatch::new(&marks, 2));
         watches.add(&first);
         watches.add(&second);
         watches.mark();
@@ -189,7 +189,7 @@ mod tests {
         marks.woken().await;
         assert_eq!(marks.take(), [1]);
         drop((first, second));
-        watches.add(&Watch::new(&marks, 3));
+        watches.add(&PartitionWatch::new(&marks, 3));
         assert_eq!(watches.list.lock().len(), 1);
     }
 

@@ -11,30 +11,32 @@ use strandline_broker::{Reply, ReplyFuture};
 
 /// Knows whether one request was woken since its last poll.
 #[derive(Default)]
-pub(super) struct Alarm(Option<Arc<Flag>>);
+pub(super) struct WakeTracker(Option<Arc<WakeFlag>>);
 
-struct Flag {
+struct WakeFlag {
     is_woken: AtomicBool,
     task: Waker,
 }
 
-impl Wake for Flag {
-    fn wake(self: Arc<Flag>) {
+impl Wake for WakeFlag {
+    fn wake(self: Arc<WakeFlag>) {
         self.wake_by_ref();
     }
 
-    fn wake_by_ref(self: &Arc<Flag>) {
+    fn wake_by_ref(self: &Arc<WakeFlag>) {
         self.is_woken.store(true, Ordering::SeqCst);
         self.task.wake_by_ref();
     }
 }
 
-impl Alarm {
+impl WakeTracker {
     /// Polls `reply`, unless it is still waiting.
     pub(super) fn poll(&mut self, reply: &mut ReplyFuture, context: &Context<'_>) -> Poll<Reply> {
         let flag = match &mut self.0 {
             Some(flag) if flag.task.will_wake(context.waker()) => flag,
-            other => other.insert(Arc::new(Flag { is_woken: AtomicBool::new(true), task: context.waker().clone() })),
+            other => {
+                other.insert(Arc::new(WakeFlag { is_woken: AtomicBool::new(true), task: context.waker().clone() }))
+            }
         };
         if !(flag.is_woken.load(Ordering::SeqCst) && flag.is_woken.swap(false, Ordering::SeqCst)) {
             return Poll::Pending;
@@ -68,8 +70,8 @@ mod tests {
             counted.fetch_add(1, Ordering::Relaxed);
             pin!(&mut woken).poll(context).map(|_| Reply::Nothing)
         }));
-        let task = Arc::new(Flag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() });
-        let (mut alarm, waker) = (Alarm::default(), Waker::from(task.clone()));
+        let task = Arc::new(WakeFlag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() });
+        let (mut alarm, waker) = (WakeTracker::default(), Waker::from(task.clone()));
         let context = Context::from_waker(&waker);
         assert!((0..10).all(|_| alarm.poll(&mut reply, &context).is_pending()));
         assert_eq!(polls.load(Ordering::Relaxed), 1);
@@ -88,8 +90,8 @@ mod tests {
         while coop::has_budget_remaining() {
             coop::consume_budget().await;
         }
-        let waker = Waker::from(Arc::new(Flag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() }));
-        let (mut alarm, context) = (Alarm::default(), Context::from_waker(&waker));
+        let waker = Waker::from(Arc::new(WakeFlag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() }));
+        let (mut alarm, context) = (WakeTracker::default(), Context::from_waker(&waker));
         assert!(alarm.poll(&mut reply, &context).is_pending());
         assert!(coop::unconstrained(async { alarm.poll(&mut reply, &context) }).await.is_ready());
     }

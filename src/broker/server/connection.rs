@@ -1,13 +1,13 @@
 //! One connection: requests are read in sequence, handled concurrently if possible, and answered in order.
 //!
 //! Clients pipeline requests but expect Kafka's sequential semantics. A request therefore begins only after the earlier
-//! ones complete, unless the difference is unobservable ([`Overlap`]). In-flight requests are still polled while a
+//! ones complete, unless the difference is unobservable ([`RequestClass`]). In-flight requests are still polled while a
 //! client reads a response slowly, because one may hold a lock that other connections need.
 //!
 //! Produce requests that arrive together form a burst of up to [`MAX_BURST_BYTES`]: their batches share one log write,
 //! and their responses share one socket write. The connection never waits to fill a burst, so it adds no delay.
 //!
-//! The [`Pipeline`] provides backpressure: while it is full, the next request stays in the socket. A client that stops
+//! The [`RequestPipeline`] provides backpressure: while it is full, the next request stays in the socket. A client that stops
 //! reading is disconnected after `connections.max.idle.ms`, or at shutdown. An invalid frame closes the connection with
 //! a logged reason, because nothing after it can be trusted.
 
@@ -22,7 +22,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
-use strandline_broker::{Broker, Connection, Gathering, Identity, Listener, Reply, ReplyFuture};
+use strandline_broker::{Broker, ClientIdentity, CoalescingGuard, Connection, Listener, Reply, ReplyFuture};
 use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::BoxStream;
@@ -33,9 +33,9 @@ use tokio::io::AsyncWriteExt;
 use tracing::{debug, info, warn};
 
 use super::frame::{FrameError, FrameReader};
-use super::gate::Admission;
-use super::pipeline::{Overlap, Pipeline, Slot, Work};
-use super::round_pipeline::RoundPipeline;
+use super::gate::ConnectionPermit;
+use super::pipeline::{InFlightRequest, RequestClass, RequestPipeline, RunningRequest};
+use super::round_pipeline::BucketPipeline;
 
 /// The total request size at which a burst is closed.
 const MAX_BURST_BYTES: usize = 256 << 10;
@@ -48,7 +48,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state and settings that a listener passes to a new connection.
-pub(super) struct Session {
+pub(super) struct ConnectionContext {
     pub(super) broker: Arc<Broker>,
     pub(super) listener: Listener,
     pub(super) name: Str,
@@ -57,12 +57,12 @@ pub(super) struct Session {
     pub(super) shutdown: Shutdown,
     pub(super) max_idle: Option<Duration>,
     pub(super) reader: FrameReader,
-    pub(super) permit: Admission,
+    pub(super) permit: ConnectionPermit,
 }
 
 /// Why a connection ended, other than an orderly close.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
+enum CloseReason {
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error("{0}")]
@@ -78,30 +78,34 @@ enum Ended {
 }
 
 /// Serves one connection until it ends. Large, rarely used futures are boxed to keep idle connections small.
-pub(super) async fn serve(mut session: Session, stream: BoxStream, peer: SocketAddr) {
-    let mut identity = Identity { user: None, logins: session.security.logins.clone() };
+pub(super) async fn serve(mut session: ConnectionContext, stream: BoxStream, peer: SocketAddr) {
+    let mut identity = ClientIdentity { user: None, logins: session.security.logins.clone() };
     let mut stream = match &session.security.tls {
         None => stream,
-        Some(tls) => match Box::pin(accept_tls(tls, stream, peer, &session.name, Line::new(&session))).await {
-            Some((stream, user)) => {
-                identity.user = user;
-                stream
+        Some(tls) => {
+            match Box::pin(accept_tls(tls, stream, peer, &session.name, ResponseWriter::new(&session))).await {
+                Some((stream, user)) => {
+                    identity.user = user;
+                    stream
+                }
+                None => return,
             }
-            None => return,
-        },
+        }
     };
 
     let connection = session.broker.connect_as(identity, peer, session.listener, session.name.clone());
     let result = match session.broker.node().bucket.is_some() {
-        true => Box::pin(process_requests::<RoundPipeline>(&mut session, &connection, &mut stream)).await,
-        false => process_requests::<VecDeque<Slot>>(&mut session, &connection, &mut stream).await,
+        true => Box::pin(process_requests::<BucketPipeline>(&mut session, &connection, &mut stream)).await,
+        false => process_requests::<VecDeque<InFlightRequest>>(&mut session, &connection, &mut stream).await,
     };
     session.broker.disconnected(&connection);
 
     match result {
         Ok(()) => debug!(%peer, "connection closed"),
-        Err(Ended::Io(reason) | Ended::Frame(FrameError::Io(reason))) => debug!(%peer, %reason, "connection lost"),
-        Err(reason @ (Ended::Idle(_) | Ended::Evicted | Ended::DrainTimeout)) => {
+        Err(CloseReason::Io(reason) | CloseReason::Frame(FrameError::Io(reason))) => {
+            debug!(%peer, %reason, "connection lost")
+        }
+        Err(reason @ (CloseReason::Idle(_) | CloseReason::Evicted | CloseReason::DrainTimeout)) => {
             debug!(%peer, %reason, "connection closed")
         }
         Err(reason) => warn!(%peer, %reason, "connection closed"),
@@ -118,7 +122,7 @@ async fn accept_tls(
     stream: BoxStream,
     peer: SocketAddr,
     listener: &str,
-    writer: Line<'_>,
+    writer: ResponseWriter<'_>,
 ) -> Option<(BoxStream, Option<String>)> {
     let cause = tokio::select! {
         accepted = tls.accept(stream, writer.clock.monotonic()) => match accepted {
@@ -144,13 +148,13 @@ async fn accept_tls(
 }
 
 /// Reads, dispatches and answers requests until the connection closes or the broker shuts down.
-async fn process_requests<P: Pipeline>(
-    session: &mut Session,
+async fn process_requests<P: RequestPipeline>(
+    session: &mut ConnectionContext,
     connection: &Arc<Connection>,
     stream: &mut BoxStream,
-) -> Result<(), Ended> {
-    let Session { broker, listener, clock, shutdown, max_idle, reader, permit, .. } = session;
-    let writer = Line { clock, shutdown, max_idle: *max_idle, permit };
+) -> Result<(), CloseReason> {
+    let ConnectionContext { broker, listener, clock, shutdown, max_idle, reader, permit, .. } = session;
+    let writer = ResponseWriter { clock, shutdown, max_idle: *max_idle, permit };
 
     let mut pipeline = P::default();
     let mut last_request_at = clock.monotonic();
@@ -160,7 +164,7 @@ async fn process_requests<P: Pipeline>(
     // While the client is over its quota, no request is read.
     let mut throttle = None;
     // The burst that still accepts requests, and its size in bytes. The pipeline must not be polled while it is open.
-    let mut open_burst: Option<(Gathering<'_>, usize)> = None;
+    let mut open_burst: Option<(CoalescingGuard<'_>, usize)> = None;
 
     loop {
         if let Some(login) = &connection.login {
@@ -181,7 +185,7 @@ async fn process_requests<P: Pipeline>(
                 let Ok(Some(frame)) = frame else {
                     drop(burst);
                     Box::pin(finish_appends(connection, &mut pipeline, shutdown)).await;
-                    return frame.map(drop).map_err(Ended::Frame);
+                    return frame.map(drop).map_err(CloseReason::Frame);
                 };
 
                 last_request_at = clock.monotonic();
@@ -196,13 +200,13 @@ async fn process_requests<P: Pipeline>(
                     // The broker receives the frame when this future is polled for the first time.
                     let reply: ReplyFuture =
                         Box::pin(async move { broker.handle_late(&connection, frame, arrived_at).await });
-                    pipeline.push(Slot::Working(Work::new(reply, request_bytes, overlap, false)));
+                    pipeline.push(InFlightRequest::Working(RunningRequest::new(reply, request_bytes, overlap, false)));
                     continue;
                 }
 
-                let has_more = overlap == Overlap::Produce && reader.has_more();
+                let has_more = overlap == RequestClass::Produce && reader.has_more();
                 let burst = burst.or_else(|| has_more.then(|| (connection.begin_burst(), 0)));
-                let mut work = Work::new(broker.handle(connection, frame), request_bytes, overlap, pipeline.is_empty());
+                let mut work = RunningRequest::new(broker.handle(connection, frame), request_bytes, overlap, pipeline.is_empty());
                 // The request is polled once here, so that appends happen in the order of the requests.
                 let first_poll = match burst {
                     Some(_) => work.poll_without_waker(),
@@ -218,8 +222,8 @@ async fn process_requests<P: Pipeline>(
                         let throttle_time = writer.send_reply(stream, reply, &mut pipeline).await?;
                         throttle = throttle_time.map(|duration| clock.sleep(duration));
                     }
-                    Poll::Ready(reply) => pipeline.push(Slot::Done(reply)),
-                    Poll::Pending => pipeline.push(Slot::Working(work)),
+                    Poll::Ready(reply) => pipeline.push(InFlightRequest::Done(reply)),
+                    Poll::Pending => pipeline.push(InFlightRequest::Working(work)),
                 }
             }
             // No further request is readable, so close the burst instead of waiting for one.
@@ -229,13 +233,13 @@ async fn process_requests<P: Pipeline>(
                 let max_idle = max_idle.unwrap_or_default();
                 let idle = clock.monotonic().saturating_sub(last_request_at);
                 if idle >= max_idle && pipeline.is_empty() {
-                    return Err(Ended::Idle(idle));
+                    return Err(CloseReason::Idle(idle));
                 }
 
                 let remaining = max_idle.saturating_sub(idle).max(Duration::from_millis(100));
                 idle_timer = Some(clock.sleep(remaining));
             },
-            () = &mut must_close => return Err(Ended::Evicted),
+            () = &mut must_close => return Err(CloseReason::Evicted),
             () = &mut stopping => break,
         }
     }
@@ -256,7 +260,7 @@ async fn process_requests<P: Pipeline>(
 }
 
 /// Completes the appends in flight, because a producer with acks=0 may disconnect immediately after sending.
-async fn finish_appends(connection: &Connection, pipeline: &mut impl Pipeline, shutdown: &Shutdown) {
+async fn finish_appends(connection: &Connection, pipeline: &mut impl RequestPipeline, shutdown: &Shutdown) {
     if !pipeline.has_writes() {
         return;
     }
@@ -270,7 +274,7 @@ async fn finish_appends(connection: &Connection, pipeline: &mut impl Pipeline, s
 }
 
 /// Polls the requests in progress until the first one has its response.
-async fn next_reply(pipeline: &mut impl Pipeline) -> Reply {
+async fn next_reply(pipeline: &mut impl RequestPipeline) -> Reply {
     poll_fn(|context| {
         pipeline.advance(context);
         pipeline.pop_reply().map_or(Poll::Pending, Poll::Ready)
@@ -279,7 +283,7 @@ async fn next_reply(pipeline: &mut impl Pipeline) -> Reply {
 }
 
 /// Polls all requests in progress until the future is dropped.
-async fn drive_requests(pipeline: &mut impl Pipeline) -> Infallible {
+async fn drive_requests(pipeline: &mut impl RequestPipeline) -> Infallible {
     poll_fn(|context| {
         pipeline.advance(context);
         Poll::Pending
@@ -288,9 +292,9 @@ async fn drive_requests(pipeline: &mut impl Pipeline) -> Infallible {
 }
 
 /// Removes consecutive small, completed responses from the front of the pipeline and concatenates them.
-fn take_ready_responses(pipeline: &mut impl Pipeline) -> Bytes {
+fn take_ready_responses(pipeline: &mut impl RequestPipeline) -> Bytes {
     let mut coalesced = Vec::new();
-    while let Some(Slot::Done(Reply::Send(frame))) = pipeline.first_mut()
+    while let Some(InFlightRequest::Done(Reply::Send(frame))) = pipeline.first_mut()
         && frame.len() <= MAX_COALESCED_RESPONSE_BYTES
     {
         coalesced.put(frame);
@@ -300,17 +304,17 @@ fn take_ready_responses(pipeline: &mut impl Pipeline) -> Bytes {
 }
 
 /// Writes responses, subject to the idle timeout, eviction and shutdown.
-struct Line<'a> {
+struct ResponseWriter<'a> {
     clock: &'a SharedClock,
     shutdown: &'a Shutdown,
     max_idle: Option<Duration>,
-    permit: &'a Admission,
+    permit: &'a ConnectionPermit,
 }
 
-impl<'a> Line<'a> {
-    fn new(session: &'a Session) -> Line<'a> {
-        let Session { clock, shutdown, max_idle, permit, .. } = session;
-        Line { clock, shutdown, max_idle: *max_idle, permit }
+impl<'a> ResponseWriter<'a> {
+    fn new(session: &'a ConnectionContext) -> ResponseWriter<'a> {
+        let ConnectionContext { clock, shutdown, max_idle, permit, .. } = session;
+        ResponseWriter { clock, shutdown, max_idle: *max_idle, permit }
     }
 
     /// Writes a reply together with the small responses that are ready behind it. Returns the throttle time, if any.
@@ -318,8 +322,8 @@ impl<'a> Line<'a> {
         &self,
         stream: &mut BoxStream,
         reply: Reply,
-        pipeline: &mut impl Pipeline,
-    ) -> Result<Option<Duration>, Ended> {
+        pipeline: &mut impl RequestPipeline,
+    ) -> Result<Option<Duration>, CloseReason> {
         let (frame, throttle) = match reply {
             Reply::Send(frame) => (frame, None),
             Reply::Mute(Some(frame), time) => (frame, Some(time)),
@@ -327,10 +331,12 @@ impl<'a> Line<'a> {
             Reply::Nothing => return Ok(None),
             Reply::Last(frame, reason) => {
                 Box::pin(self.write_remaining(stream, frame, pipeline)).await?;
-                return Err(Ended::Rejected(reason));
+                return Err(CloseReason::Rejected(reason));
             }
-            Reply::Close(reason) => return Err(Ended::Rejected(reason)),
-            Reply::NotController => return Err(Ended::Rejected("this node is not the active controller".to_owned())),
+            Reply::Close(reason) => return Err(CloseReason::Rejected(reason)),
+            Reply::NotController => {
+                return Err(CloseReason::Rejected("this node is not the active controller".to_owned()));
+            }
         };
 
         let mut frame = frame.chain(take_ready_responses(pipeline));
@@ -356,8 +362,8 @@ impl<'a> Line<'a> {
         &self,
         stream: &mut BoxStream,
         mut frame: impl Buf,
-        pipeline: &mut impl Pipeline,
-    ) -> Result<(), Ended> {
+        pipeline: &mut impl RequestPipeline,
+    ) -> Result<(), CloseReason> {
         let mut drain_deadline = pin!(async {
             self.shutdown.begun().await;
             self.clock.sleep(DRAIN_TIMEOUT).await;
@@ -385,9 +391,9 @@ impl<'a> Line<'a> {
                     Some(0) => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
                     Some(_) => self.permit.touch(self.clock.monotonic()),
                 },
-                () = &mut drain_deadline => return Err(Ended::DrainTimeout),
-                () = &mut must_close => return Err(Ended::Evicted),
-                () = idle => return Err(Ended::Idle(self.max_idle.unwrap_or_default())),
+                () = &mut drain_deadline => return Err(CloseReason::DrainTimeout),
+                () = &mut must_close => return Err(CloseReason::Evicted),
+                () = idle => return Err(CloseReason::Idle(self.max_idle.unwrap_or_default())),
                 never = drive_requests(pipeline) => match never {},
             }
         }
@@ -402,14 +408,14 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::gate::Gate;
+    use crate::gate::ConnectionLimiter;
 
     #[tokio::test(start_paused = true)]
     async fn in_flight_requests_progress_while_a_response_is_unread() {
         let clock: SharedClock = ManualClock::new(0);
         let shutdown = Shutdown::new();
-        let permit = Gate::default().enter([127, 0, 0, 1].into(), 1, Duration::ZERO).unwrap();
-        let writer = Line { clock: &clock, shutdown: &shutdown, max_idle: None, permit: &permit };
+        let permit = ConnectionLimiter::default().enter([127, 0, 0, 1].into(), 1, Duration::ZERO).unwrap();
+        let writer = ResponseWriter { clock: &clock, shutdown: &shutdown, max_idle: None, permit: &permit };
         // The client does not read.
         let (server, _theirs) = tokio::io::duplex(16);
         let (begin, begun) = oneshot::channel::<()>();
@@ -419,8 +425,8 @@ mod tests {
             end.send(()).unwrap();
             Reply::Nothing
         });
-        let working = |reply, overlap| Slot::Working(Work::new(reply, 0, overlap, false));
-        let mut pipeline = VecDeque::from([working(work, Overlap::None)]);
+        let working = |reply, overlap| InFlightRequest::Working(RunningRequest::new(reply, 0, overlap, false));
+        let mut pipeline = VecDeque::from([working(work, RequestClass::None)]);
         let mut stream: BoxStream = Box::new(server);
         let reply = Reply::Send(Frame::sized(Bytes::from(vec![0; 100])));
 
@@ -430,19 +436,24 @@ mod tests {
             () = async { begin.send(()).unwrap(); ended.await.unwrap() } => {}
             () = SystemClock::shared().sleep(DRAIN_TIMEOUT) => panic!("it is not in progress"),
         }
-        assert!(matches!(pipeline[0], Slot::Done(Reply::Nothing)));
+        assert!(matches!(pipeline[0], InFlightRequest::Done(Reply::Nothing)));
     }
 
     #[tokio::test]
     async fn ready_responses_are_written_together_in_their_order_also_to_a_slow_client() {
         let clock: SharedClock = ManualClock::new(0);
         let shutdown = Shutdown::new();
-        let permit = Gate::default().enter([127, 0, 0, 1].into(), 1, Duration::ZERO).unwrap();
-        let writer = Line { clock: &clock, shutdown: &shutdown, max_idle: None, permit: &permit };
+        let permit = ConnectionLimiter::default().enter([127, 0, 0, 1].into(), 1, Duration::ZERO).unwrap();
+        let writer = ResponseWriter { clock: &clock, shutdown: &shutdown, max_idle: None, permit: &permit };
         let frame = |byte: u8, len| Frame::sized(Bytes::from(vec![byte; len]));
-        let done = |byte, len| Slot::Done(Reply::Send(frame(byte, len)));
-        let waiting = Slot::Working(Work::new(Box::pin(std::future::pending()), 0, Overlap::Produce, false));
-        let muting = Slot::Done(Reply::Mute(Some(frame(9, 1)), DRAIN_TIMEOUT));
+        let done = |byte, len| InFlightRequest::Done(Reply::Send(frame(byte, len)));
+        let waiting = InFlightRequest::Working(RunningRequest::new(
+            Box::pin(std::future::pending()),
+            0,
+            RequestClass::Produce,
+            false,
+        ));
+        let muting = InFlightRequest::Done(Reply::Mute(Some(frame(9, 1)), DRAIN_TIMEOUT));
         for (next, buffer) in [(waiting, 1000), (done(9, MAX_COALESCED_RESPONSE_BYTES), 3), (muting, 7)] {
             let (server, mut client) = tokio::io::duplex(buffer);
             let mut pipeline = VecDeque::from([done(2, 2), done(3, 1), next, done(4, 1)]);
@@ -459,14 +470,14 @@ mod tests {
     #[tokio::test]
     async fn a_request_waits_for_earlier_ones_unless_the_order_cannot_matter() {
         // Returns whether the second request begins while the first one is in progress.
-        let begins = async |first: Overlap, next: Overlap| {
+        let begins = async |first: RequestClass, next: RequestClass| {
             let (begun, has_begun) = oneshot::channel::<()>();
             let waits: ReplyFuture = Box::pin(std::future::pending());
             let next_work: ReplyFuture = Box::pin(async move {
                 let _ = begun.send(());
                 Reply::Nothing
             });
-            let working = |reply, overlap| Slot::Working(Work::new(reply, 0, overlap, false));
+            let working = |reply, overlap| InFlightRequest::Working(RunningRequest::new(reply, 0, overlap, false));
             let mut pipeline = VecDeque::from([working(waits, first), working(next_work, next)]);
             poll_fn(|context| {
                 pipeline.advance(context);
@@ -477,10 +488,16 @@ mod tests {
             drop(pipeline);
             has_begun.await.is_ok()
         };
-        assert!(begins(Overlap::Produce, Overlap::Produce).await);
-        assert!(begins(Overlap::ShareFetch, Overlap::ShareAcknowledge).await);
-        assert!(!begins(Overlap::Fetch, Overlap::None).await, "it may ask for an offset that the fetch then passes");
-        assert!(!begins(Overlap::Produce, Overlap::None).await, "it may ask for the offset of what is appended");
-        assert!(!begins(Overlap::None, Overlap::Fetch).await);
+        assert!(begins(RequestClass::Produce, RequestClass::Produce).await);
+        assert!(begins(RequestClass::ShareFetch, RequestClass::ShareAcknowledge).await);
+        assert!(
+            !begins(RequestClass::Fetch, RequestClass::None).await,
+            "it may ask for an offset that the fetch then passes"
+        );
+        assert!(
+            !begins(RequestClass::Produce, RequestClass::None).await,
+            "it may ask for the offset of what is appended"
+        );
+        assert!(!begins(RequestClass::None, RequestClass::Fetch).await);
     }
 }

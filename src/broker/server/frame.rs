@@ -63,46 +63,46 @@ pub enum FrameError {
 
 /// Allocates the memory for the frames of all connections. Clones share it.
 #[derive(Debug, Clone)]
-pub struct Intake {
+pub struct RequestMemoryPool {
     pool: BufferPool,
     limit: usize,
     /// The remaining budget for all frames together, and its initial size.
     budget: Option<(Arc<Semaphore>, usize)>,
 }
 
-impl Intake {
+impl RequestMemoryPool {
     /// Creates an intake that refuses frames of more than `limit` bytes, takes buffers from `pool`, and limits all
     /// frames together to `budget` bytes.
-    pub fn new(pool: BufferPool, limit: usize, budget: Option<usize>) -> Intake {
+    pub fn new(pool: BufferPool, limit: usize, budget: Option<usize>) -> RequestMemoryPool {
         let budget = budget.map(|bytes| bytes.min(Semaphore::MAX_PERMITS));
-        Intake { pool, limit, budget: budget.map(|bytes| (Arc::new(Semaphore::new(bytes)), bytes)) }
+        RequestMemoryPool { pool, limit, budget: budget.map(|bytes| (Arc::new(Semaphore::new(bytes)), bytes)) }
     }
 
     /// Returns the wait for the share of a frame of `length` bytes; `None` if there is no limit.
-    fn share(&self, length: usize) -> Option<Share> {
+    fn share(&self, length: usize) -> Option<PermitFuture> {
         let (budget, all) = self.budget.as_ref()?;
         // A frame that is larger than the whole budget gets the whole budget, because otherwise it would wait forever.
         let bytes = u32::try_from(length.min(*all)).unwrap_or(u32::MAX);
-        Some(Share(Box::pin(budget.clone().acquire_many_owned(bytes))))
+        Some(PermitFuture(Box::pin(budget.clone().acquire_many_owned(bytes))))
     }
 }
 
 /// A pending share of the budget.
-struct Share(Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>);
+struct PermitFuture(Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>);
 
-impl fmt::Debug for Share {
+impl fmt::Debug for PermitFuture {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Share")
     }
 }
 
 /// A frame with its share of the budget.
-struct Charged {
+struct BudgetedFrame {
     frame: Bytes,
     _share: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for Charged {
+impl AsRef<[u8]> for BudgetedFrame {
     fn as_ref(&self) -> &[u8] {
         &self.frame
     }
@@ -110,34 +110,34 @@ impl AsRef<[u8]> for Charged {
 
 /// A frame that is being read.
 #[derive(Debug)]
-struct Body {
-    memory: Memory,
+struct PartialFrame {
+    memory: FrameBuffer,
     /// Its size with the length field.
     whole: usize,
     share: Option<OwnedSemaphorePermit>,
 }
 
 #[derive(Debug)]
-enum Memory {
+enum FrameBuffer {
     /// It has capacity for the length of the next frame too.
     Small(Vec<u8>),
     /// With the number of bytes that are filled.
     Large(Buffer, usize),
 }
 
-impl Memory {
+impl FrameBuffer {
     fn filled(&self) -> usize {
         match self {
-            Memory::Small(bytes) => bytes.len(),
-            Memory::Large(_, filled) => *filled,
+            FrameBuffer::Small(bytes) => bytes.len(),
+            FrameBuffer::Large(_, filled) => *filled,
         }
     }
 
     /// Reads once, and returns the number of bytes.
     fn poll_read(&mut self, mut stream: impl AsyncRead + Unpin, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         match self {
-            Memory::Small(bytes) => pin!(stream.read_buf(bytes)).poll(context),
-            Memory::Large(buffer, filled) => {
+            FrameBuffer::Small(bytes) => pin!(stream.read_buf(bytes)).poll(context),
+            FrameBuffer::Large(buffer, filled) => {
                 let read = ready!(pin!(stream.read(&mut buffer.bytes_mut()[*filled..])).poll(context))?;
                 *filled += read;
                 Poll::Ready(Ok(read))
@@ -150,19 +150,19 @@ impl Memory {
 /// lost.
 #[derive(Debug)]
 pub struct FrameReader {
-    intake: Intake,
+    intake: RequestMemoryPool,
     /// Bytes that were read and do not belong to a frame yet.
     stash: BytesMut,
     /// The largest frame, if it is smaller than usual.
     most: Option<usize>,
     /// The share that the next frame waits for.
-    share: Option<Share>,
-    body: Option<Body>,
+    share: Option<PermitFuture>,
+    body: Option<PartialFrame>,
 }
 
 impl FrameReader {
     /// Creates a reader that allocates its frames from `intake`.
-    pub fn new(intake: Intake) -> FrameReader {
+    pub fn new(intake: RequestMemoryPool) -> FrameReader {
         FrameReader { intake, stash: BytesMut::new(), most: None, share: None, body: None }
     }
 
@@ -188,25 +188,25 @@ impl FrameReader {
         context: &mut Context<'_>,
     ) -> Poll<Result<Option<Bytes>, FrameError>> {
         loop {
-            if let Some(Body { memory, whole, .. }) = &mut self.body {
+            if let Some(PartialFrame { memory, whole, .. }) = &mut self.body {
                 while memory.filled() < *whole {
                     if ready!(memory.poll_read(stream.as_mut(), context))? == 0 {
                         return Poll::Ready(Err(FrameError::Truncated { missing: *whole - memory.filled() }));
                     }
                 }
             }
-            if let Some(Body { memory, whole, share }) = self.body.take() {
+            if let Some(PartialFrame { memory, whole, share }) = self.body.take() {
                 let frame = match memory {
-                    Memory::Small(mut bytes) => {
+                    FrameBuffer::Small(mut bytes) => {
                         // If there are such bytes, the frame had taken all of the stash.
                         self.stash.extend_from_slice(&bytes[whole..]);
                         bytes.truncate(whole);
                         Bytes::from(bytes)
                     }
-                    Memory::Large(buffer, _) => buffer.freeze(),
+                    FrameBuffer::Large(buffer, _) => buffer.freeze(),
                 };
                 let mut frame = match share {
-                    Some(share) => Bytes::from_owner(Charged { frame, _share: share }),
+                    Some(share) => Bytes::from_owner(BudgetedFrame { frame, _share: share }),
                     None => frame,
                 };
                 frame.advance(PREFIX);
@@ -250,18 +250,18 @@ impl FrameReader {
         let memory = if whole < LARGE {
             let mut bytes = Vec::with_capacity(whole + PREFIX);
             bytes.extend_from_slice(&self.stash[..filled]);
-            Memory::Small(bytes)
+            FrameBuffer::Small(bytes)
         } else {
             let mut buffer = self.intake.pool.take(whole)?;
             buffer.bytes_mut()[..filled].copy_from_slice(&self.stash[..filled]);
-            Memory::Large(buffer, filled)
+            FrameBuffer::Large(buffer, filled)
         };
         self.stash.advance(filled);
         if self.stash.is_empty() {
             // An idle connection holds no buffer.
             self.stash = BytesMut::new();
         }
-        self.body = Some(Body { memory, whole, share });
+        self.body = Some(PartialFrame { memory, whole, share });
         Poll::Ready(Ok(true))
     }
 }
@@ -274,7 +274,7 @@ mod tests {
     use super::*;
 
     fn reader() -> FrameReader {
-        FrameReader::new(Intake::new(BufferPool::new(1 << 20), 1 << 20, None))
+        FrameReader::new(RequestMemoryPool::new(BufferPool::new(1 << 20), 1 << 20, None))
     }
 
     fn framed(bodies: &[Vec<u8>]) -> Vec<u8> {
@@ -354,7 +354,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_frame_waits_for_its_share_and_gives_it_back_with_its_last_slice() {
-        let intake = Intake::new(BufferPool::new(1 << 20), 1 << 20, Some(100));
+        let intake = RequestMemoryPool::new(BufferPool::new(1 << 20), 1 << 20, Some(100));
         let mut readers = [(); 3].map(|()| FrameReader::new(intake.clone()));
         let bytes = [60, 60, 1000].map(|size| framed(&[vec![7; size]]));
         let first = readers[0].next(&mut &bytes[0][..]).await.unwrap().unwrap();

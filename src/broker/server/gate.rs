@@ -19,25 +19,25 @@ use tokio::sync::Notify;
 
 /// Counts the connections of a listener. Clones share the count.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Gate {
-    inner: Arc<Inner>,
+pub(super) struct ConnectionLimiter {
+    inner: Arc<LimiterInner>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
-    here: Mutex<Here>,
+struct LimiterInner {
+    here: Mutex<OpenConnections>,
     left: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Here {
+struct OpenConnections {
     next: u64,
-    members: HashMap<u64, Arc<Member>>,
+    members: HashMap<u64, Arc<TrackedConnection>>,
     by_address: HashMap<IpAddr, usize>,
 }
 
 #[derive(Debug)]
-struct Member {
+struct TrackedConnection {
     address: IpAddr,
     /// The last activity, in nanoseconds of the broker's clock.
     active_at: AtomicU64,
@@ -46,13 +46,13 @@ struct Member {
 
 /// A connection's slot, which is released when this is dropped.
 #[derive(Debug)]
-pub(super) struct Admission {
+pub(super) struct ConnectionPermit {
     id: u64,
-    member: Arc<Member>,
-    gate: Gate,
+    member: Arc<TrackedConnection>,
+    gate: ConnectionLimiter,
 }
 
-impl Gate {
+impl ConnectionLimiter {
     /// Returns the number of connections.
     pub(super) fn count(&self) -> usize {
         self.inner.here.lock().members.len()
@@ -60,18 +60,19 @@ impl Gate {
 
     /// Returns a slot for a connection from `address`, which may have at most `most`. Otherwise returns its number of
     /// connections.
-    pub(super) fn enter(&self, address: IpAddr, most: usize, now: Duration) -> Result<Admission, usize> {
+    pub(super) fn enter(&self, address: IpAddr, most: usize, now: Duration) -> Result<ConnectionPermit, usize> {
         let mut here = self.inner.here.lock();
         let count = here.by_address.get(&address).copied().unwrap_or(0);
         if count >= most {
             return Err(count);
         }
         here.by_address.insert(address, count + 1);
-        let member = Arc::new(Member { address, active_at: AtomicU64::new(nanos(now)), must_close: Notify::new() });
+        let member =
+            Arc::new(TrackedConnection { address, active_at: AtomicU64::new(nanos(now)), must_close: Notify::new() });
         let id = here.next;
         here.next += 1;
         here.members.insert(id, member.clone());
-        Ok(Admission { id, member, gate: self.clone() })
+        Ok(ConnectionPermit { id, member, gate: self.clone() })
     }
 
     /// Closes the connections that were idle longest until at most `most` are left.
@@ -81,7 +82,7 @@ impl Gate {
         if excess == 0 {
             return;
         }
-        let mut members: Vec<&Arc<Member>> = here.members.values().collect();
+        let mut members: Vec<&Arc<TrackedConnection>> = here.members.values().collect();
         members.sort_unstable_by_key(|member| member.active_at.load(Ordering::Relaxed));
         members[..excess].iter().for_each(|member| member.must_close.notify_one());
     }
@@ -92,7 +93,7 @@ impl Gate {
     }
 }
 
-impl Admission {
+impl ConnectionPermit {
     /// Records activity on the connection.
     pub(super) fn touch(&self, now: Duration) {
         self.member.active_at.store(nanos(now), Ordering::Relaxed);
@@ -104,7 +105,7 @@ impl Admission {
     }
 }
 
-impl Drop for Admission {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut here = self.gate.inner.here.lock();
         here.members.remove(&self.id);
@@ -135,7 +136,7 @@ mod tests {
 
     #[test]
     fn each_address_has_places_of_its_own_and_gets_them_back() {
-        let gate = Gate::default();
+        let gate = ConnectionLimiter::default();
         let first = gate.enter(HOME, 2, NOW).unwrap();
         let _second = gate.enter(HOME, 2, NOW).unwrap();
         assert_eq!(gate.enter(HOME, 2, NOW).unwrap_err(), 2);
@@ -150,13 +151,13 @@ mod tests {
 
     #[test]
     fn the_longest_silent_leave_first() {
-        let gate = Gate::default();
-        let places: Vec<Admission> = (0..4).map(|_| gate.enter(HOME, 9, NOW).unwrap()).collect();
+        let gate = ConnectionLimiter::default();
+        let places: Vec<ConnectionPermit> = (0..4).map(|_| gate.enter(HOME, 9, NOW).unwrap()).collect();
         for (place, seconds) in places.iter().zip([40, 10, 30, 20]) {
             place.touch(Duration::from_secs(seconds));
         }
         gate.shrink(4);
-        let closed = |places: &[Admission]| -> Vec<bool> {
+        let closed = |places: &[ConnectionPermit]| -> Vec<bool> {
             places.iter().map(|place| place.must_close().now_or_never().is_some()).collect()
         };
         assert_eq!(closed(&places), [false; 4]);

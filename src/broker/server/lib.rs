@@ -24,15 +24,15 @@ use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::{BoxStream, Listener, SharedTransport};
 use strandline_config::listener::ListenerSpec;
-use strandline_config::{Values, broker as key, rules};
+use strandline_config::{ConfigValues, broker as key, rules};
 use strandline_protocol::Str;
 use strandline_security::SetupError;
 use strandline_security::listener::ListenerSecurity;
 use tracing::{info, warn};
 
-use connection::Session;
-use frame::{FrameReader, Intake};
-use gate::{Admission, Gate};
+use connection::ConnectionContext;
+use frame::{FrameReader, RequestMemoryPool};
+use gate::{ConnectionLimiter, ConnectionPermit};
 
 /// How many bytes of request buffers are kept for reuse.
 const KEPT_BUFFERS: usize = 16 << 20;
@@ -41,7 +41,7 @@ const ACCEPT_REST: Duration = Duration::from_millis(100);
 
 /// The current limits on connections.
 #[derive(Debug)]
-struct Limits {
+struct ConnectionLimits {
     /// `max.connections`
     connections: usize,
     /// `max.connections.per.ip`
@@ -50,10 +50,10 @@ struct Limits {
     by_address: HashMap<IpAddr, usize>,
 }
 
-impl Limits {
-    fn of(values: &Values) -> Limits {
+impl ConnectionLimits {
+    fn of(values: &ConfigValues) -> ConnectionLimits {
         let count = |limit: i32| usize::try_from(limit).unwrap_or(0);
-        Limits {
+        ConnectionLimits {
             connections: count(values.get(key::MAX_CONNECTIONS)),
             per_address: count(values.get(key::MAX_CONNECTIONS_PER_IP)),
             // The text was checked when it was set.
@@ -108,7 +108,7 @@ impl Server {
     }
 
     /// Uses the certificates and keys of changed configs for new connections.
-    pub fn follow(&self, values: &Values) {
+    pub fn follow(&self, values: &ConfigValues) {
         match self.security.follow(values, &self.spec) {
             Ok(true) => {
                 info!(
@@ -141,7 +141,7 @@ impl Server {
         let mut configs = broker.node().watch_values();
         let mut values = configs.borrow().clone();
         self.follow(&values);
-        let intake = Intake::new(
+        let intake = RequestMemoryPool::new(
             BufferPool::new(KEPT_BUFFERS),
             usize::try_from(values.get(key::SOCKET_REQUEST_MAX_BYTES)).unwrap_or(0),
             usize::try_from(values.get(key::QUEUED_MAX_REQUEST_BYTES)).ok(),
@@ -153,7 +153,7 @@ impl Server {
             warn!(address = %self.address, %reason, "could not set the send buffer size to socket.send.buffer.bytes");
         }
         let max_idle = u64::try_from(values.get(key::CONNECTIONS_MAX_IDLE_MS)).ok().map(Duration::from_millis);
-        let gate = Gate::default();
+        let gate = ConnectionLimiter::default();
         let name = Str::from(self.spec.endpoint.name.as_str());
         loop {
             let current = configs.borrow_and_update().clone();
@@ -161,7 +161,7 @@ impl Server {
                 self.follow(&current);
                 values = current;
             }
-            let limits = Limits::of(&values);
+            let limits = ConnectionLimits::of(&values);
             gate.shrink(limits.connections);
             let full = gate.count() >= limits.connections;
             let accepted = tokio::select! {
@@ -198,7 +198,7 @@ impl Server {
                 shutdown.spawn(hold(stream, place, clock.clone(), shutdown.clone(), time));
                 continue;
             }
-            let session = Session {
+            let session = ConnectionContext {
                 broker: broker.clone(),
                 listener: self.spec.role,
                 security: self.security.clone(),
@@ -222,7 +222,7 @@ impl Server {
 }
 
 /// Keeps a connection open without service, and then closes it.
-async fn hold(stream: BoxStream, place: Admission, clock: SharedClock, shutdown: Shutdown, time: Duration) {
+async fn hold(stream: BoxStream, place: ConnectionPermit, clock: SharedClock, shutdown: Shutdown, time: Duration) {
     tokio::select! {
         () = clock.sleep(time) => {}
         () = place.must_close() => {}

@@ -16,56 +16,57 @@ use strandline_broker::{Listener, Reply};
 use strandline_protocol::ApiKey;
 use tokio::task::coop::unconstrained;
 
-use super::pipeline::{MAX_BUFFERED_BYTES, MAX_IN_FLIGHT_REQUESTS, Overlap, Pipeline, Slot};
+use super::pipeline::{InFlightRequest, MAX_BUFFERED_BYTES, MAX_IN_FLIGHT_REQUESTS, RequestClass, RequestPipeline};
 
 /// How many bytes the writes that wait for a round may hold.
 const MAX_WRITE_BYTES: usize = 32 << 20;
 /// The approximate memory of a waiting write, in addition to its frame.
 const WRITE_OVERHEAD: usize = 4 << 10;
 
-fn shares_round(overlap: Overlap) -> bool {
-    matches!(overlap, Overlap::Produce | Overlap::Group)
+fn shares_round(overlap: RequestClass) -> bool {
+    matches!(overlap, RequestClass::Produce | RequestClass::Group)
 }
 
 /// The pipeline; see the module.
 #[derive(Default)]
-pub(super) struct RoundPipeline {
-    entries: VecDeque<Entry>,
+pub(super) struct BucketPipeline {
+    entries: VecDeque<QueuedRequest>,
     /// The sequence number of the first entry.
     first: u64,
     /// How many entries at the end have not begun.
     deferred: usize,
     /// How many requests of each kind have begun and are not complete.
-    running: BTreeMap<Overlap, usize>,
-    held: Held,
+    running: BTreeMap<RequestClass, usize>,
+    held: HeldBytes,
     wakeups: Arc<Mutex<Wakeups>>,
 }
 
-struct Entry {
-    slot: Slot,
+struct QueuedRequest {
+    slot: InFlightRequest,
     waker: Waker,
-    held: Held,
+    held: HeldBytes,
 }
 
 /// The bytes that count towards each limit.
 #[derive(Default, Clone, Copy)]
-struct Held {
+struct HeldBytes {
     by_writes: usize,
     by_others: usize,
 }
 
-impl Held {
-    fn of(slot: &Slot, is_write: bool) -> Held {
+impl HeldBytes {
+    fn of(slot: &InFlightRequest, is_write: bool) -> HeldBytes {
         match is_write {
-            true => Held { by_writes: slot.buffered_bytes() + WRITE_OVERHEAD, by_others: 0 },
-            false => {
-                Held { by_writes: 0, by_others: slot.buffered_bytes().max(MAX_BUFFERED_BYTES / MAX_IN_FLIGHT_REQUESTS) }
-            }
+            true => HeldBytes { by_writes: slot.buffered_bytes() + WRITE_OVERHEAD, by_others: 0 },
+            false => HeldBytes {
+                by_writes: 0,
+                by_others: slot.buffered_bytes().max(MAX_BUFFERED_BYTES / MAX_IN_FLIGHT_REQUESTS),
+            },
         }
     }
 
     /// Changes one entry's share of this total.
-    fn update(&mut self, share: &mut Held, new: Held) {
+    fn update(&mut self, share: &mut HeldBytes, new: HeldBytes) {
         self.by_writes = self.by_writes - share.by_writes + new.by_writes;
         self.by_others = self.by_others - share.by_others + new.by_others;
         *share = new;
@@ -96,33 +97,33 @@ impl Wake for RequestWaker {
     }
 }
 
-impl RoundPipeline {
+impl BucketPipeline {
     /// Returns whether a request may overlap with all running ones.
-    fn allows(&self, next: Overlap) -> bool {
-        let allows = |running: Overlap| running.allows(next) || shares_round(running) && shares_round(next);
+    fn allows(&self, next: RequestClass) -> bool {
+        let allows = |running: RequestClass| running.allows(next) || shares_round(running) && shares_round(next);
         self.running.iter().all(|(overlap, count)| *count == 0 || allows(*overlap))
     }
 
     fn poll_entry(&mut self, index: usize) {
         let Some(entry) = self.entries.get_mut(index) else { return };
-        let Slot::Working(work) = &mut entry.slot else { return };
+        let InFlightRequest::Working(work) = &mut entry.slot else { return };
         let overlap = work.overlap;
         // A request that ran out of the task's budget would not queue for the lock, and a later one could overtake it.
         let polled = pin!(unconstrained(work.reply.as_mut())).poll(&mut Context::from_waker(&entry.waker));
         if let Poll::Ready(reply) = polled {
-            entry.slot = Slot::Done(reply);
+            entry.slot = InFlightRequest::Done(reply);
             *self.running.entry(overlap).or_default() -= 1;
         }
-        self.held.update(&mut entry.held, Held::of(&entry.slot, shares_round(overlap)));
+        self.held.update(&mut entry.held, HeldBytes::of(&entry.slot, shares_round(overlap)));
     }
 }
 
-impl Pipeline for RoundPipeline {
-    fn classify(listener: Listener, frame: &[u8]) -> Overlap {
+impl RequestPipeline for BucketPipeline {
+    fn classify(listener: Listener, frame: &[u8]) -> RequestClass {
         let key = frame.first_chunk().and_then(|key| ApiKey::from_i16(i16::from_be_bytes(*key)));
         match key {
-            Some(ApiKey::OffsetCommit | ApiKey::Heartbeat) if listener == Listener::Client => Overlap::Group,
-            _ => Overlap::of(listener, frame),
+            Some(ApiKey::OffsetCommit | ApiKey::Heartbeat) if listener == Listener::Client => RequestClass::Group,
+            _ => RequestClass::of(listener, frame),
         }
     }
 
@@ -134,36 +135,38 @@ impl Pipeline for RoundPipeline {
         self.held.by_writes < MAX_WRITE_BYTES && self.held.by_others < MAX_BUFFERED_BYTES
     }
 
-    fn may_begin(&self, next: Overlap) -> bool {
+    fn may_begin(&self, next: RequestClass) -> bool {
         // The produce requests of a burst have not queued for the lock yet, so a commit would overtake them.
-        next != Overlap::Group && self.deferred == 0 && self.allows(next)
+        next != RequestClass::Group && self.deferred == 0 && self.allows(next)
     }
 
     fn has_writes(&self) -> bool {
         self.held.by_writes > 0
     }
 
-    fn push(&mut self, slot: Slot) {
+    fn push(&mut self, slot: InFlightRequest) {
         let sequence = self.first + self.entries.len() as u64;
         let is_write = match &slot {
-            Slot::Working(work) if work.has_begun => {
+            InFlightRequest::Working(work) if work.has_begun => {
                 *self.running.entry(work.overlap).or_default() += 1;
                 // The next poll registers its own waker.
                 self.wakeups.lock().requests.insert(sequence);
                 shares_round(work.overlap)
             }
-            Slot::Working(work) => {
+            InFlightRequest::Working(work) => {
                 self.deferred += 1;
                 // A commit that is about to begin must not stop the connection from reading.
                 self.deferred == 1 && shares_round(work.overlap) && self.allows(work.overlap)
             }
             // Only a write can have begun behind waiting writes.
-            Slot::Done(_) => self.running.iter().any(|(overlap, count)| *count > 0 && shares_round(*overlap)),
+            InFlightRequest::Done(_) => {
+                self.running.iter().any(|(overlap, count)| *count > 0 && shares_round(*overlap))
+            }
         };
-        let mut held = Held::default();
-        self.held.update(&mut held, Held::of(&slot, is_write));
+        let mut held = HeldBytes::default();
+        self.held.update(&mut held, HeldBytes::of(&slot, is_write));
         let waker = Waker::from(Arc::new(RequestWaker { sequence, wakeups: self.wakeups.clone() }));
-        self.entries.push_back(Entry { slot, waker, held });
+        self.entries.push_back(QueuedRequest { slot, waker, held });
     }
 
     fn advance(&mut self, context: &mut Context<'_>) {
@@ -178,7 +181,9 @@ impl Pipeline for RoundPipeline {
         while self.deferred > 0 {
             let index = self.entries.len() - self.deferred;
             match &self.entries[index].slot {
-                Slot::Working(work) if self.allows(work.overlap) => *self.running.entry(work.overlap).or_default() += 1,
+                InFlightRequest::Working(work) if self.allows(work.overlap) => {
+                    *self.running.entry(work.overlap).or_default() += 1
+                }
                 _ => break,
             }
             self.deferred -= 1;
@@ -187,16 +192,16 @@ impl Pipeline for RoundPipeline {
     }
 
     fn pop_reply(&mut self) -> Option<Reply> {
-        let mut entry = self.entries.pop_front_if(|entry| matches!(entry.slot, Slot::Done(_)))?;
+        let mut entry = self.entries.pop_front_if(|entry| matches!(entry.slot, InFlightRequest::Done(_)))?;
         self.first += 1;
-        self.held.update(&mut entry.held, Held::default());
+        self.held.update(&mut entry.held, HeldBytes::default());
         match entry.slot {
-            Slot::Done(reply) => Some(reply),
-            Slot::Working(_) => None,
+            InFlightRequest::Done(reply) => Some(reply),
+            InFlightRequest::Working(_) => None,
         }
     }
 
-    fn first_mut(&mut self) -> Option<&mut Slot> {
+    fn first_mut(&mut self) -> Option<&mut InFlightRequest> {
         self.entries.front_mut().map(|entry| &mut entry.slot)
     }
 
@@ -212,19 +217,19 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::pipeline::Work;
+    use crate::pipeline::RunningRequest;
 
     /// A pipeline that records the order in which its requests are polled.
     #[derive(Default)]
     struct Harness {
-        pipeline: RoundPipeline,
+        pipeline: BucketPipeline,
         polls: Arc<Mutex<Vec<usize>>>,
         /// Dropping a sender completes its request.
         pending: Vec<oneshot::Sender<()>>,
     }
 
     impl Harness {
-        fn send(&mut self, overlap: Overlap, bytes: usize) {
+        fn send(&mut self, overlap: RequestClass, bytes: usize) {
             let (sender, mut receiver) = oneshot::channel();
             let (number, polls) = (self.pending.len(), self.polls.clone());
             self.pending.push(sender);
@@ -232,7 +237,7 @@ mod tests {
                 polls.lock().push(number);
                 pin!(&mut receiver).poll(context).map(|_| Reply::Close(number.to_string()))
             });
-            self.pipeline.push(Slot::Working(Work::new(Box::pin(reply), bytes, overlap, false)));
+            self.pipeline.push(InFlightRequest::Working(RunningRequest::new(Box::pin(reply), bytes, overlap, false)));
             self.advance();
         }
 
@@ -246,7 +251,7 @@ mod tests {
         let mut harness = Harness::default();
         for number in 0..5000 {
             assert!(harness.pipeline.may_read());
-            harness.send([Overlap::Produce, Overlap::Group][number % 2], 200);
+            harness.send([RequestClass::Produce, RequestClass::Group][number % 2], 200);
         }
         assert_eq!(*harness.polls.lock(), Vec::from_iter(0..5000));
         while harness.pending.pop().is_some() {
@@ -262,8 +267,11 @@ mod tests {
 
     #[test]
     fn writes_are_limited_by_bytes_and_other_requests_as_on_a_local_disk() {
-        let limits =
-            [(Overlap::Produce, 1 << 20, 32), (Overlap::Group, 0, 8192), (Overlap::Fetch, 100, MAX_IN_FLIGHT_REQUESTS)];
+        let limits = [
+            (RequestClass::Produce, 1 << 20, 32),
+            (RequestClass::Group, 0, 8192),
+            (RequestClass::Fetch, 100, MAX_IN_FLIGHT_REQUESTS),
+        ];
         for (overlap, bytes, expected) in limits {
             let mut harness = Harness::default();
             while harness.pipeline.may_read() {
@@ -276,7 +284,7 @@ mod tests {
     #[test]
     fn a_read_waits_for_earlier_commits_and_holds_back_later_ones() {
         let mut harness = Harness::default();
-        for overlap in [Overlap::Group, Overlap::None, Overlap::Group] {
+        for overlap in [RequestClass::Group, RequestClass::None, RequestClass::Group] {
             harness.send(overlap, 100);
         }
         assert_eq!(*harness.polls.lock(), [0]);

@@ -17,9 +17,9 @@ use strandline_common::buffer::BufferPool;
 use strandline_common::ids::Uuid;
 use strandline_store::{self as store, Store, TABLES};
 
-use super::lives::Numbered;
+use super::lives::NumberedState;
 use super::names::{self, PartitionName};
-use super::object::{Damaged, SegmentObject, Tail};
+use super::object::{CorruptSegment, SegmentFooter, SegmentObject};
 use super::state::{RemoteSegment, RemoteState};
 
 /// How many bytes of a segment are uploaded at once. Stores allow 10,000 parts of at least 5 MiB.
@@ -58,7 +58,7 @@ pub enum StoreError {
     Shared(Arc<StoreError>),
     /// An object has other bytes than were written.
     #[error("{0}")]
-    Damaged(#[from] Damaged),
+    Damaged(#[from] CorruptSegment),
     /// The store lacks what it had: it is another store, or an older copy.
     #[error("{0}")]
     Behind(String),
@@ -77,27 +77,27 @@ impl StoreError {
 
 /// Accesses the files of remote segments in a store. Clones share it.
 #[derive(Debug, Clone)]
-pub struct Files {
+pub struct RemoteFiles {
     store: Store,
     part: usize,
     buffers: BufferPool,
 }
 
-impl Files {
+impl RemoteFiles {
     /// Creates the access to a store.
-    pub fn new(store: Store) -> Files {
-        Files { store, part: PART, buffers: BufferPool::new(KEPT_BUFFERS) }
+    pub fn new(store: Store) -> RemoteFiles {
+        RemoteFiles { store, part: PART, buffers: BufferPool::new(KEPT_BUFFERS) }
     }
 
     /// Returns the same access with buffers of its own, of which it keeps this many unused bytes.
-    pub fn with_buffers(&self, kept: usize) -> Files {
-        Files { buffers: BufferPool::new(kept), ..self.clone() }
+    pub fn with_buffers(&self, kept: usize) -> RemoteFiles {
+        RemoteFiles { buffers: BufferPool::new(kept), ..self.clone() }
     }
 
     /// Returns the same access with parts of this size, so that small segments have several.
     #[cfg(any(test, feature = "test-util"))]
-    pub fn in_parts_of(self, part: usize) -> Files {
-        Files { part, ..self }
+    pub fn in_parts_of(self, part: usize) -> RemoteFiles {
+        RemoteFiles { part, ..self }
     }
 
     /// Returns the URL of the store.
@@ -212,7 +212,7 @@ impl Files {
                     Err(Error::NotFound { .. }) => continue,
                     found => found?.bytes().await?,
                 };
-                let state = RemoteState::decode(&bytes).map_err(|text| Damaged(format!("{name}: {text}")))?;
+                let state = RemoteState::decode(&bytes).map_err(|text| CorruptSegment(format!("{name}: {text}")))?;
                 return Ok(Some((number, state)));
             }
         })
@@ -300,7 +300,9 @@ impl Files {
             let tail = self.tail(segment).await?;
             match tail.crc == crc && self.size(&segment.object).await? == segment.bytes + segment.tail {
                 true => Ok(()),
-                false => Err(Damaged(format!("{} differs from the segment that was uploaded", segment.object)).into()),
+                false => {
+                    Err(CorruptSegment(format!("{} differs from the segment that was uploaded", segment.object)).into())
+                }
             }
         })
     }
@@ -319,7 +321,9 @@ impl Files {
             let bytes = store::read(&*self.objects(), &self.path(object), range, &self.buffers).await?;
             match bytes.len() as u64 == expected {
                 true => Ok(bytes),
-                false => Err(Damaged(format!("{object} has {} bytes: it must have {expected}", bytes.len())).into()),
+                false => {
+                    Err(CorruptSegment(format!("{object} has {} bytes: it must have {expected}", bytes.len())).into())
+                }
             }
         })
     }
@@ -328,10 +332,10 @@ impl Files {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Tail, StoreError>> {
+    pub fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<SegmentFooter, StoreError>> {
         Box::pin(async move {
             let bytes = self.read(&segment.object, segment.bytes..segment.bytes + segment.tail).await?;
-            Ok(Tail::parse(segment, &bytes)?)
+            Ok(SegmentFooter::parse(segment, &bytes)?)
         })
     }
 
@@ -376,7 +380,7 @@ impl Files {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn partitions(&self, any: &PartitionName) -> Result<BTreeMap<i32, Numbered>, StoreError> {
+    pub async fn partitions(&self, any: &PartitionName) -> Result<BTreeMap<i32, NumberedState>, StoreError> {
         let indexes = self.partition_indexes(any).await?.into_iter();
         let names: Vec<_> = indexes.map(|partition| PartitionName { partition, ..any.clone() }).collect();
         // A closure that borrows its argument would make the future useless for other threads.

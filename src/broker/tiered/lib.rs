@@ -32,8 +32,8 @@ pub mod state;
 mod tests;
 pub mod topics;
 
-pub use files::{Files, StoreError};
-pub use manager::{Local, Outcome, RemoteLogManager, Task};
+pub use files::{RemoteFiles, StoreError};
+pub use manager::{LocalLogState, RemoteLogManager, TaskOutcome, TieringTask};
 pub use names::PartitionName;
 pub use remote_log::{RemoteLog, SegmentReader};
 pub use state::{RemoteSegment, RemoteState};

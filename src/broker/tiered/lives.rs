@@ -20,15 +20,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::BoxFuture;
 use strandline_common::ids::Offset;
-use strandline_config::tiered::Origin;
+use strandline_config::tiered::TopicOrigin;
 use strandline_store::{TABLES, tables_folder};
 
-use super::files::{Files, StoreError};
+use super::files::{RemoteFiles, StoreError};
 use super::names::{self, PartitionName};
-use super::state::{Ancestor, RemoteState};
+use super::state::{ParentIncarnation, RemoteState};
 
 /// A state file with its number.
-pub type Numbered = (u64, RemoteState);
+pub type NumberedState = (u64, RemoteState);
 
 /// How many origins are followed for a partition without a state. Only a damaged store has a cycle.
 const MAX_ANCESTORS: usize = 64;
@@ -42,9 +42,9 @@ pub(super) fn is_continued_by(folder: &str, number: Option<u64>, later: &RemoteS
 }
 
 /// Returns the lives that were replaced by another one of `lives`, each with that successor.
-fn replaced(lives: &BTreeMap<PartitionName, Numbered>) -> BTreeMap<&PartitionName, &PartitionName> {
+fn replaced(lives: &BTreeMap<PartitionName, NumberedState>) -> BTreeMap<&PartitionName, &PartitionName> {
     let successor = |name: &PartitionName, number: u64| {
-        let replaces = |(later, (_, state)): &(&PartitionName, &Numbered)| {
+        let replaces = |(later, (_, state)): &(&PartitionName, &NumberedState)| {
             later.cluster_id == name.cluster_id && is_continued_by(&name.topic_folder(), Some(number), state)
         };
         lives.iter().find(replaces).map(|(later, _)| later)
@@ -52,7 +52,7 @@ fn replaced(lives: &BTreeMap<PartitionName, Numbered>) -> BTreeMap<&PartitionNam
     lives.iter().filter_map(|(name, (number, _))| Some((name, successor(name, *number)?))).collect()
 }
 
-impl Files {
+impl RemoteFiles {
     /// Returns the folders of all lives of a partition's topic in these clusters, each with the same partition index.
     async fn namesakes(&self, name: &PartitionName, clusters: Vec<String>) -> Result<Vec<PartitionName>, StoreError> {
         let mut found = Vec::new();
@@ -68,7 +68,7 @@ impl Files {
     }
 
     /// Returns the newest state of a partition in each life of its topic.
-    async fn lives(&self, name: &PartitionName) -> Result<BTreeMap<PartitionName, Numbered>, StoreError> {
+    async fn lives(&self, name: &PartitionName) -> Result<BTreeMap<PartitionName, NumberedState>, StoreError> {
         let mut lives = BTreeMap::new();
         for life in self.namesakes(name, self.clusters().await?).await? {
             if let Some(found) = self.newest_state(&life).await? {
@@ -102,12 +102,12 @@ impl Files {
     /// [`StoreError`].
     pub fn with_inherited<'a>(
         &'a self,
-        own: &'a BTreeMap<i32, Numbered>,
+        own: &'a BTreeMap<i32, NumberedState>,
     ) -> BoxFuture<'a, Result<BTreeMap<i32, RemoteState>, StoreError>> {
         Box::pin(async move {
             let mut states: BTreeMap<_, _> = own.iter().map(|(index, (_, state))| (*index, state.clone())).collect();
             let count = states.values().map(|state| state.topic.partitions).max().unwrap_or(0);
-            let next = |life: &BTreeMap<i32, Numbered>| {
+            let next = |life: &BTreeMap<i32, NumberedState>| {
                 let ancestor = life.values().find_map(|(_, state)| state.ancestor())?;
                 PartitionName::in_folder(&ancestor.folder, 0).filter(|_| !ancestor.is_complete && !ancestor.is_fork)
             };
@@ -132,7 +132,7 @@ impl Files {
     pub fn inherited<'a>(
         &'a self,
         name: &'a PartitionName,
-        origin: &'a Origin,
+        origin: &'a TopicOrigin,
         whole_segments: bool,
     ) -> BoxFuture<'a, Result<RemoteState, StoreError>> {
         Box::pin(async move {
@@ -140,7 +140,7 @@ impl Files {
                 return Ok(RemoteState::none());
             };
             let (end, own) = (origin.end_of(name.partition), self.newest_state(&from).await?);
-            let ancestor = Ancestor {
+            let ancestor = ParentIncarnation {
                 folder: origin.folder.clone(),
                 state: own.as_ref().map(|(number, _)| *number),
                 end,
@@ -175,9 +175,9 @@ impl Files {
     pub fn adopt<'a>(
         &'a self,
         name: &'a PartitionName,
-        origin: &'a Origin,
+        origin: &'a TopicOrigin,
         whole_segments: bool,
-    ) -> BoxFuture<'a, Result<Numbered, StoreError>> {
+    ) -> BoxFuture<'a, Result<NumberedState, StoreError>> {
         Box::pin(async move {
             let generation = self.next_generation(name).await?;
             let mut state = RemoteState { generation, ..self.inherited(name, origin, whole_segments).await? };

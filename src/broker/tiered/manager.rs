@@ -1,6 +1,6 @@
 //! Decides what is copied to the store and deleted there, for one partition and its leader. A state machine without I/O.
 //!
-//! [`RemoteLogManager::next`] returns the next [`Task`], and [`RemoteLogManager::done`] takes its [`Outcome`].
+//! [`RemoteLogManager::next`] returns the next [`TieringTask`], and [`RemoteLogManager::done`] takes its [`TaskOutcome`].
 //! There is one task at a time:
 //!
 //! | task | when |
@@ -22,14 +22,14 @@ use std::ops::Range;
 
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_log::leader_epoch::EpochEntry;
-use strandline_log::{SegmentInfo, Tiering};
+use strandline_log::{SegmentInfo, TieringConfig};
 
 use super::names;
 use super::state::{RemoteSegment, RemoteState, TopicInfo};
 
 /// The partition on this broker's disk, and its configuration.
 #[derive(Debug, Clone)]
-pub struct Local {
+pub struct LocalLogState {
     /// The first offset that can be read.
     pub log_start: Offset,
     /// The first offset on the disk.
@@ -43,7 +43,7 @@ pub struct Local {
     /// The segments with records, the oldest first.
     pub segments: Vec<SegmentInfo>,
     /// `None` if the topic is no longer tiered: its objects are deleted.
-    pub tiering: Option<Tiering>,
+    pub tiering: Option<TieringConfig>,
     /// `retention.ms`, if old records are deleted.
     pub retention_ms: Option<i64>,
     /// Records from this offset on are not deleted by their age.
@@ -56,7 +56,7 @@ pub struct Local {
 
 /// The next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Task {
+pub enum TieringTask {
     /// Read the newest state file.
     Load,
     /// Create a state file with this number, if there is none and no higher one.
@@ -76,7 +76,7 @@ pub enum Task {
 
 /// The result of a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum TaskOutcome {
     /// The newest state file with its number; `None` if there is none.
     Loaded(Option<(u64, RemoteState)>),
     /// The state file was created, and its number is the highest.
@@ -150,7 +150,7 @@ impl RemoteLogManager {
     /// Compares the state that was loaded with the log. Returns `false` if the last segment that was copied in this leader epoch
     /// is not one of this log: the data dir is a copy, and its original has gone on. Then there is no further task, and no
     /// record counts as copied.
-    pub fn check(&mut self, local: &Local) -> bool {
+    pub fn check(&mut self, local: &LocalLogState) -> bool {
         let last = self.state().and_then(|state| state.segments.last());
         let Some(last) = last.filter(|last| names::epoch_of(&last.object) == Some(self.epoch)) else { return true };
         let is_same = |segment: &SegmentInfo| {
@@ -163,17 +163,17 @@ impl RemoteLogManager {
     }
 
     /// Returns the offsets that are neither in the store nor on the disk, although no policy has deleted them.
-    pub fn lacking(&self, local: &Local) -> Option<Range<Offset>> {
+    pub fn lacking(&self, local: &LocalLogState) -> Option<Range<Offset>> {
         let state = self.state().filter(|_| local.tiering.is_some())?;
         Some(state.reach().max(local.log_start)..local.local_start).filter(|lacking| !lacking.is_empty())
     }
 
     /// Returns the next task; `None` if there is nothing to do until the log or the time changes.
-    pub fn next(&self, local: &Local, now: Timestamp) -> Option<Task> {
+    pub fn next(&self, local: &LocalLogState, now: Timestamp) -> Option<TieringTask> {
         if self.is_fenced || self.has_diverged || self.lacking(local).is_some() {
             return None;
         }
-        let Some((number, state)) = &self.known else { return Some(Task::Load) };
+        let Some((number, state)) = &self.known else { return Some(TieringTask::Load) };
         if local.log_end == 0 && state.end().is_some() {
             // This log never had a record, and will continue after the store.
             return None;
@@ -189,21 +189,21 @@ impl RemoteLogManager {
         let is_stored = *number > 0 || state.origin.is_some() || !state.segments.is_empty();
         let is_reconfigured = is_stored && wanted.topic != state.topic;
         if is_new || has_left || claims || is_reconfigured {
-            return Some(Task::Write { number: number + 1, state: wanted });
+            return Some(TieringTask::Write { number: number + 1, state: wanted });
         }
         if !self.has_swept && state.leader_epoch == self.epoch {
-            return Some(Task::Sweep);
+            return Some(TieringTask::Sweep);
         }
         if !state.garbage.is_empty() {
-            return Some(Task::Delete(state.garbage.clone()));
+            return Some(TieringTask::Delete(state.garbage.clone()));
         }
-        copy.map(Task::Copy)
+        copy.map(TieringTask::Copy)
     }
 
     /// Applies the outcome of the last task.
-    pub fn done(&mut self, task: &Task, outcome: Outcome) {
+    pub fn done(&mut self, task: &TieringTask, outcome: TaskOutcome) {
         match (task, outcome) {
-            (Task::Load, Outcome::Loaded(found)) => {
+            (TieringTask::Load, TaskOutcome::Loaded(found)) => {
                 let (number, state) = found.unwrap_or_else(|| (0, RemoteState::none()));
                 self.is_fenced = state.leader_epoch > self.epoch;
                 // A write may have been made although its answer was lost.
@@ -212,16 +212,16 @@ impl RemoteLogManager {
                 self.left.retain(|object| !state.garbage.contains(object));
                 self.known = Some((number, state));
             }
-            (Task::Write { number, state }, Outcome::Written) => {
+            (TieringTask::Write { number, state }, TaskOutcome::Written) => {
                 self.uploaded = None;
                 self.left.clear();
                 self.known = Some((*number, state.clone()));
             }
             // The last upload may have gone to another store. If it is in this one, the next sweep finds it.
-            (Task::Write { .. }, Outcome::Rejected) => *self = RemoteLogManager::new(self.epoch),
+            (TieringTask::Write { .. }, TaskOutcome::Rejected) => *self = RemoteLogManager::new(self.epoch),
             // The file may exist: with this content, or with that of another leader.
-            (Task::Write { .. }, _) => self.known = None,
-            (Task::Sweep, Outcome::Swept(objects)) => {
+            (TieringTask::Write { .. }, _) => self.known = None,
+            (TieringTask::Sweep, TaskOutcome::Swept(objects)) => {
                 self.has_swept = true;
                 let Some((_, state)) = &self.known else { return };
                 let named = |object: &String| {
@@ -230,20 +230,20 @@ impl RemoteLogManager {
                 let is_old = |object: &String| names::epoch_of(object).is_some_and(|epoch| epoch <= self.epoch);
                 self.left.extend(objects.into_iter().filter(|object| is_old(object) && !named(object)));
             }
-            (Task::Delete(objects), Outcome::Deleted) => {
+            (TieringTask::Delete(objects), TaskOutcome::Deleted) => {
                 if let Some((_, state)) = &mut self.known {
                     // The next state file leaves them out too. Until then, a new leader deletes them again.
                     state.garbage.retain(|object| !objects.contains(object));
                 }
             }
-            (Task::Copy(_), Outcome::Copied(segment)) => self.uploaded = Some(segment),
-            (Task::Copy(_), Outcome::Failed(Some(object))) => self.left.push(object),
+            (TieringTask::Copy(_), TaskOutcome::Copied(segment)) => self.uploaded = Some(segment),
+            (TieringTask::Copy(_), TaskOutcome::Failed(Some(object))) => self.left.push(object),
             _ => {}
         }
     }
 
     /// Returns the state as it should be.
-    fn wanted(&self, state: &RemoteState, local: &Local, now: Timestamp) -> RemoteState {
+    fn wanted(&self, state: &RemoteState, local: &LocalLogState, now: Timestamp) -> RemoteState {
         let mut wanted = RemoteState { leader_epoch: self.epoch, topic: local.topic.clone(), ..state.clone() };
         if wanted.topic != state.topic {
             wanted.configured_at = now.max(state.configured_at.saturating_add(1));
@@ -269,7 +269,7 @@ impl RemoteLogManager {
     }
 
     /// Returns the offset from which the next segment is copied, if it may be copied now.
-    fn next_copy(&self, state: &RemoteState, local: &Local, now: Timestamp) -> Option<Offset> {
+    fn next_copy(&self, state: &RemoteState, local: &LocalLogState, now: Timestamp) -> Option<Offset> {
         let tiering = local.tiering.filter(|tiering| !tiering.copy_disabled)?;
         let from = state.end().unwrap_or(0).max(local.log_start);
         let index = local.segments.partition_point(|segment| segment.end <= from);
@@ -289,7 +289,7 @@ impl RemoteLogManager {
 }
 
 /// Returns the log start offset after retention: the oldest segments go while they are too old, or the log is too large.
-fn log_start(state: &RemoteState, local: &Local, now: Timestamp) -> Offset {
+fn log_start(state: &RemoteState, local: &LocalLogState, now: Timestamp) -> Offset {
     let copied = state.end().unwrap_or(0);
     let remote = state.segments.iter().map(|segment| (segment.end, segment.bytes, segment.max_timestamp));
     let only_here = local.segments.iter().filter(|segment| segment.end > copied);
@@ -316,7 +316,7 @@ fn log_start(state: &RemoteState, local: &Local, now: Timestamp) -> Offset {
 
 /// Returns the offset up to which the records in the store are those of this log. They differ after an unclean election,
 /// and the log may be shorter.
-fn agreed_end(state: &RemoteState, local: &Local) -> Offset {
+fn agreed_end(state: &RemoteState, local: &LocalLogState) -> Offset {
     let here = |offset: Offset| {
         let after = local.epochs.partition_point(|entry| entry.start_offset <= offset);
         local.epochs.get(after.wrapping_sub(1)).map(|entry| entry.epoch)

@@ -32,7 +32,7 @@ const INDEX_INTERVAL: u64 = 64 << 10;
 /// Why an object is not a segment.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Damaged(pub String);
+pub struct CorruptSegment(pub String);
 
 /// A segment as it is uploaded.
 #[derive(Debug, Clone)]
@@ -50,24 +50,24 @@ impl SegmentObject {
     ///
     /// # Errors
     /// A batch is damaged.
-    pub fn new(object: String, closed: &ClosedSegment) -> Result<SegmentObject, Damaged> {
+    pub fn new(object: String, closed: &ClosedSegment) -> Result<SegmentObject, CorruptSegment> {
         let (mut offsets, mut times) = (Vec::new(), Vec::new());
         let (mut position, mut indexed) = (0u64, 0u64);
-        let mut max = time_index::Entry { timestamp: -1, offset: closed.start };
+        let mut max = time_index::TimeIndexEntry { timestamp: -1, offset: closed.start };
         let (mut last_time, mut crc) = (-1, 0);
         for batch in batches(&closed.batches) {
-            let at = |what: String| Damaged(format!("the segment is damaged at byte {position}: {what}"));
+            let at = |what: String| CorruptSegment(format!("the segment is damaged at byte {position}: {what}"));
             let batch = batch.map_err(|error| at(error.to_string()))?;
             batch.verify_crc().map_err(|error| at(error.to_string()))?;
             // The batch is still in the processor's cache.
             crc = crc32c::crc32c_append(crc, batch.as_bytes());
             if batch.max_timestamp() > max.timestamp {
-                max = time_index::Entry { timestamp: batch.max_timestamp(), offset: batch.last_offset() };
+                max = time_index::TimeIndexEntry { timestamp: batch.max_timestamp(), offset: batch.last_offset() };
             }
             if position >= indexed + INDEX_INTERVAL {
                 indexed = position;
                 let position = u32::try_from(position).map_err(|_| at("it is longer than 4 GiB".to_owned()))?;
-                let entry = offset_index::Entry { offset: batch.last_offset(), position };
+                let entry = offset_index::OffsetIndexEntry { offset: batch.last_offset(), position };
                 offsets.extend_from_slice(&offset_index::encode(closed.start, entry));
                 if max.timestamp > last_time {
                     last_time = max.timestamp;
@@ -107,7 +107,7 @@ impl SegmentObject {
 
 /// The part of an object after its batches.
 #[derive(Debug, Clone)]
-pub struct Tail {
+pub struct SegmentFooter {
     start: Offset,
     offsets: Bytes,
     times: Bytes,
@@ -121,13 +121,13 @@ pub struct Tail {
     pub crc: u32,
 }
 
-impl Tail {
+impl SegmentFooter {
     /// Parses the bytes after the batches of `segment`.
     ///
     /// # Errors
     /// They are not what was written.
-    pub fn parse(segment: &RemoteSegment, bytes: &Bytes) -> Result<Tail, Damaged> {
-        let damaged = |what: &str| Damaged(format!("{} has no valid footer: {what}", segment.object));
+    pub fn parse(segment: &RemoteSegment, bytes: &Bytes) -> Result<SegmentFooter, CorruptSegment> {
+        let damaged = |what: &str| CorruptSegment(format!("{} has no valid footer: {what}", segment.object));
         let at = bytes.len().checked_sub(FOOTER_LEN).ok_or_else(|| damaged("it is too short"))?;
         let footer = &bytes[at..];
         let u32_at = |at: usize| u32::from_be_bytes([footer[at], footer[at + 1], footer[at + 2], footer[at + 3]]);
@@ -149,7 +149,7 @@ impl Tail {
         });
         let aborted = transaction_index::decode(&aborted).map_err(|error| damaged(&error.to_string()))?;
         let epochs = LeaderEpochs::decode(&epochs).map_err(|error| damaged(&error.to_string()))?.entries().to_vec();
-        Ok(Tail { start: u64_at(8) as Offset, offsets, times, aborted, epochs, producers, crc: u32_at(52) })
+        Ok(SegmentFooter { start: u64_at(8) as Offset, offsets, times, aborted, epochs, producers, crc: u32_at(52) })
     }
 
     /// Returns the position from which to walk to reach `offset`.

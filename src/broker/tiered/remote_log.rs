@@ -13,9 +13,9 @@ use strandline_log::first_record;
 use strandline_log::{AbortedTxn, LogStart, TimestampOffset};
 use strandline_record::{LOG_OVERHEAD, batches};
 
-use super::files::{Files, StoreError};
+use super::files::{RemoteFiles, StoreError};
 use super::names::PartitionName;
-use super::object::{Damaged, Tail};
+use super::object::{CorruptSegment, SegmentFooter};
 use super::state::{RemoteSegment, RemoteState};
 
 /// How many bytes a search by time reads at once.
@@ -29,7 +29,7 @@ pub trait SegmentReader: Send + Sync {
     /// least one.
     fn bytes<'a>(&'a self, segment: &'a RemoteSegment, range: Range<u64>) -> BoxFuture<'a, Result<Bytes, StoreError>>;
     /// Returns the part after the batches.
-    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<Tail>, StoreError>>;
+    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<SegmentFooter>, StoreError>>;
     /// Returns the position of the batch with `offset`, if it is known without the index.
     fn position(&self, _segment: &RemoteSegment, _offset: Offset) -> Option<u64> {
         None
@@ -38,13 +38,13 @@ pub trait SegmentReader: Send + Sync {
     fn stopped(&self, _segment: &RemoteSegment, _offset: Offset, _position: u64) {}
 }
 
-impl SegmentReader for Files {
+impl SegmentReader for RemoteFiles {
     fn bytes<'a>(&'a self, segment: &'a RemoteSegment, range: Range<u64>) -> BoxFuture<'a, Result<Bytes, StoreError>> {
         Box::pin(self.read(&segment.object, range))
     }
 
-    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<Tail>, StoreError>> {
-        Box::pin(async move { Ok(Arc::new(Files::tail(self, segment).await?)) })
+    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<SegmentFooter>, StoreError>> {
+        Box::pin(async move { Ok(Arc::new(RemoteFiles::tail(self, segment).await?)) })
     }
 }
 
@@ -94,17 +94,17 @@ impl RemoteLog<'_> {
                 false => self.reader.bytes(segment, at..most).await?,
             };
             match select(&bytes, offset, segment.end, max_bytes, min_one) {
-                Selected::Batches { range, next } => {
+                SelectedBatches::Batches { range, next } => {
                     self.reader.stopped(segment, next, at + range.end as u64);
                     return Ok(Some(bytes.slice(range)));
                 }
-                Selected::End => return Ok(None),
-                Selected::Skipped(0) if whole => {
-                    return Err(Damaged(format!("{} has no valid batch at byte {at}", segment.object)).into());
+                SelectedBatches::End => return Ok(None),
+                SelectedBatches::Skipped(0) if whole => {
+                    return Err(CorruptSegment(format!("{} has no valid batch at byte {at}", segment.object)).into());
                 }
                 // The first batch is not complete in these bytes.
-                Selected::Skipped(0) => whole = true,
-                Selected::Skipped(bytes) => (at, whole) = (at + bytes as u64, false),
+                SelectedBatches::Skipped(0) => whole = true,
+                SelectedBatches::Skipped(bytes) => (at, whole) = (at + bytes as u64, false),
             }
         }
         Ok(None)
@@ -166,7 +166,7 @@ impl RemoteLog<'_> {
                     offset = batch.next_offset();
                     let wanted = |record: &TimestampOffset| record.timestamp >= timestamp && record.offset >= from;
                     if batch.max_timestamp() >= timestamp
-                        && let Some(found) = first_record(batch.as_bytes(), wanted).map_err(Damaged)?
+                        && let Some(found) = first_record(batch.as_bytes(), wanted).map_err(CorruptSegment)?
                     {
                         return Ok(Some(found));
                     }
@@ -208,7 +208,7 @@ impl RemoteLog<'_> {
             producers: tail.producers.to_vec(),
             markers: None,
         };
-        let damaged = |error| Damaged(format!("{}: {error}", segment.object));
+        let damaged = |error| CorruptSegment(format!("{}: {error}", segment.object));
         if !segment.object.starts_with(&format!("{name}/")) {
             start.forget_producers().map_err(damaged)?;
         }
@@ -218,7 +218,7 @@ impl RemoteLog<'_> {
 }
 
 /// What some bytes of a segment have for a reader.
-enum Selected {
+enum SelectedBatches {
     /// Batches for the reader, and the offset after them.
     Batches { range: Range<usize>, next: Offset },
     /// Only earlier batches, of this size in total.
@@ -227,21 +227,21 @@ enum Selected {
     End,
 }
 
-fn select(bytes: &[u8], offset: Offset, end: Offset, max_bytes: usize, min_one: bool) -> Selected {
+fn select(bytes: &[u8], offset: Offset, end: Offset, max_bytes: usize, min_one: bool) -> SelectedBatches {
     let (mut at, mut start, mut next) = (0, None, offset);
     for batch in batches(bytes).map_while(Result::ok) {
         let size = batch.size_in_bytes();
         if batch.next_offset() > end {
-            return start.map_or(Selected::End, |start| Selected::Batches { range: start..at, next });
+            return start.map_or(SelectedBatches::End, |start| SelectedBatches::Batches { range: start..at, next });
         }
         if batch.next_offset() > offset {
             let from = *start.get_or_insert(at);
             if at + size - from > max_bytes && !(min_one && at == from) {
-                return Selected::Batches { range: from..at, next };
+                return SelectedBatches::Batches { range: from..at, next };
             }
             next = batch.next_offset();
         }
         at += size;
     }
-    start.map_or(Selected::Skipped(at), |start| Selected::Batches { range: start..at, next })
+    start.map_or(SelectedBatches::Skipped(at), |start| SelectedBatches::Batches { range: start..at, next })
 }

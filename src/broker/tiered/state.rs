@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
-use strandline_config::tiered::Origin;
+use strandline_config::tiered::TopicOrigin;
 use strandline_config::topic as key;
 
 /// The leader epoch of the last state of a deleted topic. It fences every leader.
@@ -55,7 +55,7 @@ pub struct TopicInfo {
 
 /// The life of a partition that another life continues.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ancestor {
+pub struct ParentIncarnation {
     /// Its topic's folder.
     pub folder: String,
     /// The number of its newest state file when the new life began; `None` if it had none.
@@ -91,7 +91,7 @@ pub struct RemoteState {
     pub generation: u32,
     /// The life that this one continues.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub origin: Option<Ancestor>,
+    pub origin: Option<ParentIncarnation>,
 }
 
 impl RemoteState {
@@ -101,10 +101,16 @@ impl RemoteState {
     }
 
     /// Returns the life that this one continues. States of earlier releases have it only among the topic's configs.
-    pub fn ancestor(&self) -> Option<Ancestor> {
+    pub fn ancestor(&self) -> Option<ParentIncarnation> {
         self.origin.clone().or_else(|| {
-            let origin = Origin::parse(self.topic.configs.get(key::REMOTE_LOG_RESTORE_FROM.name())?)?;
-            Some(Ancestor { folder: origin.folder, state: None, end: None, is_fork: false, is_complete: false })
+            let origin = TopicOrigin::parse(self.topic.configs.get(key::REMOTE_LOG_RESTORE_FROM.name())?)?;
+            Some(ParentIncarnation {
+                folder: origin.folder,
+                state: None,
+                end: None,
+                is_fork: false,
+                is_complete: false,
+            })
         })
     }
 

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
 use strandline_log::leader_epoch::EpochEntry;
-use strandline_log::{SegmentInfo, Tiering};
+use strandline_log::{SegmentInfo, TieringConfig};
 
-use super::manager::{Local, Outcome, RemoteLogManager, Task};
+use super::manager::{LocalLogState, RemoteLogManager, TaskOutcome, TieringTask};
 use super::names::PartitionName;
 use super::state::{RemoteSegment, RemoteState, TopicInfo};
 
@@ -72,7 +72,7 @@ impl World {
         self.epochs.last().unwrap().epoch
     }
 
-    fn local(&self, broker: usize) -> Local {
+    fn local(&self, broker: usize) -> LocalLogState {
         let broker = &self.brokers[broker];
         let mut start = broker.start;
         let mut segments: Vec<SegmentInfo> = Vec::new();
@@ -83,14 +83,14 @@ impl World {
                 start = *end;
             }
         }
-        Local {
+        LocalLogState {
             log_start: broker.log_start,
             local_start: broker.start.max(broker.log_start),
             log_end: self.end,
             last_stable: self.end,
             epochs: self.epochs.clone(),
             segments,
-            tiering: Some(Tiering { copy_lag_ms: Some(0), ..Tiering::default() }),
+            tiering: Some(TieringConfig { copy_lag_ms: Some(0), ..TieringConfig::default() }),
             retention_ms: None,
             expirable_to: Offset::MAX,
             retention_bytes: self.retention,
@@ -103,18 +103,18 @@ impl World {
         let local = self.local(index);
         let Some(task) = self.brokers[index].manager.next(&local, NOW) else { return false };
         let outcome = match &task {
-            _ if fate == 1 => Outcome::Failed(None),
-            Task::Load => Outcome::Loaded(self.store.newest()),
-            Task::Write { number, state } => match self.store.create(*number, state) {
-                true => Outcome::Written,
-                false => Outcome::Rejected,
+            _ if fate == 1 => TaskOutcome::Failed(None),
+            TieringTask::Load => TaskOutcome::Loaded(self.store.newest()),
+            TieringTask::Write { number, state } => match self.store.create(*number, state) {
+                true => TaskOutcome::Written,
+                false => TaskOutcome::Rejected,
             },
-            Task::Sweep => Outcome::Swept(self.store.objects.iter().cloned().collect()),
-            Task::Delete(objects) => {
+            TieringTask::Sweep => TaskOutcome::Swept(self.store.objects.iter().cloned().collect()),
+            TieringTask::Delete(objects) => {
                 self.store.objects.retain(|object| !objects.contains(object));
-                Outcome::Deleted
+                TaskOutcome::Deleted
             }
-            Task::Copy(from) => {
+            TieringTask::Copy(from) => {
                 let segment = local.segments.iter().find(|segment| segment.end > *from).unwrap();
                 let epoch = self.brokers[index].manager.epoch();
                 let object = self.name.segment(*from, segment.end, epoch);
@@ -123,7 +123,7 @@ impl World {
                 let first = self.epochs.iter().rfind(|entry| entry.start_offset <= *from).unwrap();
                 let inside = self.epochs.iter().filter(|entry| (from + 1..segment.end).contains(&entry.start_offset));
                 let epochs = [(first.epoch, *from)].into_iter().chain(inside.map(|e| (e.epoch, e.start_offset)));
-                Outcome::Copied(RemoteSegment {
+                TaskOutcome::Copied(RemoteSegment {
                     object,
                     start: *from,
                     end: segment.end,
@@ -136,11 +136,11 @@ impl World {
             }
         };
         let outcome = match outcome {
-            Outcome::Copied(segment) if fate == 2 => Outcome::Failed(Some(segment.object)),
-            _ if fate == 2 => Outcome::Failed(None),
+            TaskOutcome::Copied(segment) if fate == 2 => TaskOutcome::Failed(Some(segment.object)),
+            _ if fate == 2 => TaskOutcome::Failed(None),
             outcome => outcome,
         };
-        let has_failed = matches!(outcome, Outcome::Failed(_) | Outcome::Rejected);
+        let has_failed = matches!(outcome, TaskOutcome::Failed(_) | TaskOutcome::Rejected);
         let broker = &mut self.brokers[index];
         broker.manager.done(&task, outcome);
         if let (Some(copied), Some(state)) = (broker.manager.copied_to(), broker.manager.state()) {
@@ -251,14 +251,14 @@ fn a_topic_that_is_no_longer_tiered_loses_its_objects() {
     world.brokers[0].ends = vec![4, 8];
     while world.step(0, 0) {}
     assert_eq!(world.store.objects.len(), 2);
-    let local = Local { tiering: None, log_start: 8, ..world.local(0) };
+    let local = LocalLogState { tiering: None, log_start: 8, ..world.local(0) };
     let manager = &mut world.brokers[0].manager;
-    let Some(Task::Write { number, state }) = manager.next(&local, NOW) else { panic!("it writes first") };
+    let Some(TieringTask::Write { number, state }) = manager.next(&local, NOW) else { panic!("it writes first") };
     assert!(state.segments.is_empty() && state.garbage.len() == 2);
-    let task = Task::Write { number, state: state.clone() };
-    manager.done(&task, Outcome::Written);
-    assert_eq!(manager.next(&local, NOW), Some(Task::Delete(state.garbage.clone())));
-    manager.done(&Task::Delete(state.garbage), Outcome::Deleted);
+    let task = TieringTask::Write { number, state: state.clone() };
+    manager.done(&task, TaskOutcome::Written);
+    assert_eq!(manager.next(&local, NOW), Some(TieringTask::Delete(state.garbage.clone())));
+    manager.done(&TieringTask::Delete(state.garbage), TaskOutcome::Deleted);
     assert_eq!(manager.next(&local, NOW), None);
 }
 
@@ -274,9 +274,9 @@ fn a_store_that_ends_before_the_disk_begins_gets_no_task() {
     world.brokers[0].ends.push(12);
     for (found, lacking) in [(None, 0..8), (older, 4..8)] {
         let (mut manager, local) = (RemoteLogManager::new(2), world.local(0));
-        manager.done(&Task::Load, Outcome::Loaded(found));
+        manager.done(&TieringTask::Load, TaskOutcome::Loaded(found));
         assert_eq!((manager.lacking(&local), manager.next(&local, NOW)), (Some(lacking), None));
-        assert!(manager.next(&Local { log_start: 8, ..local }, NOW).is_some(), "DeleteRecords gives them up");
+        assert!(manager.next(&LocalLogState { log_start: 8, ..local }, NOW).is_some(), "DeleteRecords gives them up");
     }
 }
 
@@ -287,8 +287,8 @@ fn only_retention_by_size_passes_the_limit_of_a_table() {
     world.brokers[0].ends = vec![4, 8];
     while world.step(0, 0) {}
     for (retention_bytes, expected) in [(None, 4), (Some(1), 8)] {
-        let local = Local { retention_ms: Some(1), expirable_to: 7, retention_bytes, ..world.local(0) };
-        let Some(Task::Write { state, .. }) = world.brokers[0].manager.next(&local, NOW + 2) else {
+        let local = LocalLogState { retention_ms: Some(1), expirable_to: 7, retention_bytes, ..world.local(0) };
+        let Some(TieringTask::Write { state, .. }) = world.brokers[0].manager.next(&local, NOW + 2) else {
             panic!("no write")
         };
         assert_eq!(state.log_start, expected);
@@ -302,7 +302,7 @@ fn a_changed_config_is_written_without_a_new_segment() {
     world.brokers[0].ends = vec![4, 8];
     while world.step(0, 0) {}
     let topic = TopicInfo { configs: [("retention.ms".to_owned(), "-1".to_owned())].into(), ..TopicInfo::default() };
-    let local = Local { topic: topic.clone(), ..world.local(0) };
-    let Some(Task::Write { state, .. }) = world.brokers[0].manager.next(&local, NOW) else { panic!("no write") };
+    let local = LocalLogState { topic: topic.clone(), ..world.local(0) };
+    let Some(TieringTask::Write { state, .. }) = world.brokers[0].manager.next(&local, NOW) else { panic!("no write") };
     assert_eq!((state.topic, state.configured_at), (topic, NOW));
 }

@@ -14,12 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use strandline_common::ids::{Offset, Uuid};
-use strandline_log::fs::{Entry, FileSystem};
+use strandline_log::fs::{DirEntry, FileSystem};
 use strandline_log::meta_properties::MetaProperties;
 use strandline_store::{self as store, Options, Store};
 
-use super::files::{Files, MORE, StoreError};
-use super::lives::{Numbered, is_continued_by};
+use super::files::{MORE, RemoteFiles, StoreError};
+use super::lives::{NumberedState, is_continued_by};
 use super::names::{PartitionName, topic_of};
 use super::state::{RemoteState, TopicInfo};
 
@@ -63,7 +63,7 @@ pub enum TopicsError {
 pub fn is_store(fs: &dyn FileSystem, root: &Path) -> bool {
     let folders = |dir: &Path| fs.list(dir).unwrap_or_default().into_iter().filter(|entry| entry.is_dir);
     let is_topic = |name: &str| topic_of(name).is_some() || name.ends_with(MORE);
-    let has_topics = |cluster: Entry| folders(&root.join(cluster.name)).any(|entry| is_topic(&entry.name));
+    let has_topics = |cluster: DirEntry| folders(&root.join(cluster.name)).any(|entry| is_topic(&entry.name));
     !MetaProperties::is_in(fs, root) && folders(root).any(has_topics)
 }
 
@@ -94,18 +94,18 @@ pub struct StoredTopic {
 }
 
 /// A life of a topic with the newest state of each partition.
-struct Life {
+struct TopicIncarnation {
     name: PartitionName,
-    states: BTreeMap<i32, Numbered>,
+    states: BTreeMap<i32, NumberedState>,
 }
 
-impl Life {
+impl TopicIncarnation {
     fn each(&self) -> impl Iterator<Item = &RemoteState> {
         self.states.values().map(|(_, state)| state)
     }
 
     /// Returns whether `later` continues this life, which has written nothing since.
-    fn is_continued_by(&self, later: &Life) -> bool {
+    fn is_continued_by(&self, later: &TopicIncarnation) -> bool {
         let folder = self.name.topic_folder();
         later.states.iter().all(|(index, (_, state))| {
             is_continued_by(&folder, self.states.get(index).map(|(number, _)| *number), state)
@@ -117,7 +117,7 @@ impl Life {
 /// only the origin has in the store, and whether the restored life can be taken all the same.
 fn passed_over(
     own: &BTreeMap<i32, RemoteState>,
-    origin: &Life,
+    origin: &TopicIncarnation,
     shared: &BTreeMap<i32, Offset>,
 ) -> Option<(String, bool)> {
     let (topic, mut later) = (&origin.name.topic, None);
@@ -152,7 +152,7 @@ struct StoredCluster {
 }
 
 impl StoredCluster {
-    async fn read(files: &Files, cluster_id: &str) -> Result<StoredCluster, StoreError> {
+    async fn read(files: &RemoteFiles, cluster_id: &str) -> Result<StoredCluster, StoreError> {
         let mut cluster = StoredCluster::default();
         for (topic, topic_id) in files.topics(cluster_id).await? {
             let name = PartitionName { cluster_id: cluster_id.to_owned(), topic, topic_id, partition: 0 };
@@ -194,7 +194,7 @@ impl StoredCluster {
 #[derive(Debug, Clone)]
 pub struct StoredTopics {
     /// The store.
-    pub files: Files,
+    pub files: RemoteFiles,
     /// The cluster's id. Of several, it is the one from which none was restored.
     pub cluster_id: String,
     /// The ids of the topics, by name. A topic that was created again has several.
@@ -210,7 +210,7 @@ impl StoredTopics {
     /// # Errors
     /// [`TopicsError`].
     pub async fn list(url: &str, options: &Options, cluster_id: Option<&str>) -> Result<StoredTopics, TopicsError> {
-        let files = Files::new(Store::open(url, options)?);
+        let files = RemoteFiles::new(Store::open(url, options)?);
         let failed = |source| TopicsError::Read { url: url.to_owned(), source };
         let mut ids = files.clusters().await.map_err(failed)?;
         if let Some(given) = cluster_id.filter(|given| ids.iter().any(|id| id == given)) {
@@ -260,22 +260,22 @@ impl StoredTopics {
         for (cluster_id, cluster) in &self.clusters {
             for (topic, topic_id) in cluster.topics.iter().filter(|(topic, _)| topic == name).cloned() {
                 let name = PartitionName { cluster_id: cluster_id.clone(), topic, topic_id, partition: 0 };
-                let life = Life { states: self.files.partitions(&name).await.map_err(failed)?, name };
+                let life = TopicIncarnation { states: self.files.partitions(&name).await.map_err(failed)?, name };
                 if !life.states.is_empty() && !life.each().any(RemoteState::is_deleted) {
                     lives.push(life);
                 }
             }
         }
-        let is_continued = |life: &Life| lives.iter().any(|later| life.is_continued_by(later));
+        let is_continued = |life: &TopicIncarnation| lives.iter().any(|later| life.is_continued_by(later));
         // States of earlier releases have no generation.
-        let rank = |life: &Life| {
+        let rank = |life: &TopicIncarnation| {
             let generation = life.each().map(|state| state.generation).max();
             (generation, !is_continued(life), life.each().filter_map(newest_record).max())
         };
         let newest_in = |cluster_id: &String| {
             lives.iter().filter(|life| life.name.cluster_id == *cluster_id).max_by_key(|life| rank(life))
         };
-        let newest: Vec<&Life> =
+        let newest: Vec<&TopicIncarnation> =
             self.clusters.keys().filter_map(newest_in).filter(|life| !is_continued(life)).collect();
         let life = match newest[..] {
             [] => {
@@ -309,9 +309,9 @@ impl StoredTopics {
     /// Checks that a life does not hide records of its origins in other clusters. Returns the warnings.
     fn check_origins(
         &self,
-        life: &Life,
+        life: &TopicIncarnation,
         partitions: &BTreeMap<i32, RemoteState>,
-        lives: &[Life],
+        lives: &[TopicIncarnation],
     ) -> Result<Vec<String>, TopicsError> {
         let (own, mut later) = (&life.name.cluster_id, life);
         let (mut shared, mut notes) = (BTreeMap::new(), Vec::new());

@@ -7,14 +7,14 @@ use strandline_protocol::messages::delete_acls::{DeleteAclsFilter, DeleteAclsReq
 use strandline_protocol::messages::describe_acls::DescribeAclsRequest;
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Admin, Each, outcome, unanswered};
+use super::{Admin, PerItemResults, outcome, unanswered};
 
 impl Admin {
     /// Creates entries. An entry that exists already is not an error.
     ///
     /// # Errors
     /// SECURITY_DISABLED for each entry if the cluster has no authorizer.
-    pub async fn create_acls(&self, acls: &[Acl]) -> Result<Each<Acl, ()>> {
+    pub async fn create_acls(&self, acls: &[Acl]) -> Result<PerItemResults<Acl, ()>> {
         let creation = |acl: &Acl| AclCreation {
             resource_type: acl.kind as i8,
             resource_name: Str::from(acl.name.as_str()),

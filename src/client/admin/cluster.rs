@@ -7,7 +7,7 @@ use strandline_protocol::ApiKey;
 use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
 use strandline_protocol::messages::describe_log_dirs::DescribeLogDirsRequest;
 
-use super::{Admin, Each, outcome};
+use super::{Admin, PerItemResults, outcome};
 use crate::{Result, offsets};
 
 /// The first version of DescribeCluster that can return fenced brokers.
@@ -112,7 +112,7 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the metadata request; the result has the error of each broker.
-    pub async fn describe_log_dirs(&self, brokers: &[NodeId]) -> Result<Each<NodeId, Vec<LogDir>>> {
+    pub async fn describe_log_dirs(&self, brokers: &[NodeId]) -> Result<PerItemResults<NodeId, Vec<LogDir>>> {
         let mut all = brokers.to_vec();
         if all.is_empty() {
             all = self.describe_cluster().await?.brokers.iter().map(|broker| broker.id).collect();

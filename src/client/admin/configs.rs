@@ -10,11 +10,11 @@ use strandline_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 
-use super::{Admin, Each, outcome, unanswered};
+use super::{Admin, PerItemResults, outcome, unanswered};
 
 /// A resource that has configs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Resource {
+pub enum ConfigResource {
     /// A topic.
     Topic(String),
     /// A broker; without an id, the defaults of all brokers.
@@ -25,42 +25,42 @@ pub enum Resource {
     Group(String),
 }
 
-impl Resource {
+impl ConfigResource {
     fn code(&self) -> i8 {
         match self {
-            Resource::Topic(_) => 2,
-            Resource::Broker(_) => 4,
-            Resource::BrokerLogger(_) => 8,
-            Resource::Group(_) => 32,
+            ConfigResource::Topic(_) => 2,
+            ConfigResource::Broker(_) => 4,
+            ConfigResource::BrokerLogger(_) => 8,
+            ConfigResource::Group(_) => 32,
         }
     }
 
     fn name(&self) -> String {
         match self {
-            Resource::Topic(name) | Resource::Group(name) => name.clone(),
-            Resource::Broker(id) => id.map(|id| id.to_string()).unwrap_or_default(),
-            Resource::BrokerLogger(id) => id.to_string(),
+            ConfigResource::Topic(name) | ConfigResource::Group(name) => name.clone(),
+            ConfigResource::Broker(id) => id.map(|id| id.to_string()).unwrap_or_default(),
+            ConfigResource::BrokerLogger(id) => id.to_string(),
         }
     }
 
     /// Returns the broker that must receive the request, if it matters.
     fn broker(&self) -> Option<NodeId> {
         match self {
-            Resource::Broker(id) => *id,
-            Resource::BrokerLogger(id) => Some(*id),
-            Resource::Topic(_) | Resource::Group(_) => None,
+            ConfigResource::Broker(id) => *id,
+            ConfigResource::BrokerLogger(id) => Some(*id),
+            ConfigResource::Topic(_) | ConfigResource::Group(_) => None,
         }
     }
 }
 
-impl std::fmt::Display for Resource {
+impl std::fmt::Display for ConfigResource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Resource::Topic(name) => write!(f, "topic {name}"),
-            Resource::Broker(Some(id)) => write!(f, "broker {id}"),
-            Resource::Broker(None) => write!(f, "all brokers"),
-            Resource::BrokerLogger(id) => write!(f, "the loggers of broker {id}"),
-            Resource::Group(name) => write!(f, "group {name}"),
+            ConfigResource::Topic(name) => write!(f, "topic {name}"),
+            ConfigResource::Broker(Some(id)) => write!(f, "broker {id}"),
+            ConfigResource::Broker(None) => write!(f, "all brokers"),
+            ConfigResource::BrokerLogger(id) => write!(f, "the loggers of broker {id}"),
+            ConfigResource::Group(name) => write!(f, "group {name}"),
         }
     }
 }
@@ -102,7 +102,7 @@ pub fn mirror_state(configs: &[ConfigEntry]) -> Option<(String, String)> {
 
 /// A change of one config.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Alteration {
+pub enum ConfigChange {
     /// Sets the config.
     Set(String, String),
     /// Resets the config to its default.
@@ -113,13 +113,13 @@ pub enum Alteration {
     Subtract(String, String),
 }
 
-impl Alteration {
+impl ConfigChange {
     fn config(&self) -> AlterableConfig {
         let (operation, name, value) = match self {
-            Alteration::Set(name, value) => (0, name, Some(value)),
-            Alteration::Delete(name) => (1, name, None),
-            Alteration::Append(name, value) => (2, name, Some(value)),
-            Alteration::Subtract(name, value) => (3, name, Some(value)),
+            ConfigChange::Set(name, value) => (0, name, Some(value)),
+            ConfigChange::Delete(name) => (1, name, None),
+            ConfigChange::Append(name, value) => (2, name, Some(value)),
+            ConfigChange::Subtract(name, value) => (3, name, Some(value)),
         };
         AlterableConfig { name: name.into(), config_operation: operation, value: value.map(Str::from) }
     }
@@ -132,9 +132,9 @@ impl Admin {
     /// The errors of the request; the result has the error of each resource.
     pub fn describe_configs<'a>(
         &'a self,
-        resources: &'a [Resource],
+        resources: &'a [ConfigResource],
         documentation: bool,
-    ) -> BoxFuture<'a, Result<Each<Resource, Vec<ConfigEntry>>>> {
+    ) -> BoxFuture<'a, Result<PerItemResults<ConfigResource, Vec<ConfigEntry>>>> {
         Box::pin(async move {
             let mut each = Vec::new();
             // A broker knows only its own configs, so there is one request for each resource.
@@ -184,9 +184,9 @@ impl Admin {
     /// The errors of the request; the result has the error of each resource.
     pub fn alter_configs<'a>(
         &'a self,
-        changes: &'a [(Resource, Vec<Alteration>)],
+        changes: &'a [(ConfigResource, Vec<ConfigChange>)],
         validate_only: bool,
-    ) -> BoxFuture<'a, Result<Each<Resource, ()>>> {
+    ) -> BoxFuture<'a, Result<PerItemResults<ConfigResource, ()>>> {
         Box::pin(async move {
             let mut each = Vec::new();
             for (resource, alterations) in changes {
@@ -194,7 +194,7 @@ impl Admin {
                     resources: vec![AlterConfigsResource {
                         resource_type: resource.code(),
                         resource_name: resource.name().into(),
-                        configs: alterations.iter().map(Alteration::config).collect(),
+                        configs: alterations.iter().map(ConfigChange::config).collect(),
                     }],
                     validate_only,
                 };

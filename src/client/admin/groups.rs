@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use strandline_common::ids::TopicPartition;
 use strandline_connection::{ClientError, Result};
-use strandline_network::Purpose;
-use strandline_network::offsets::{self, CommittedOffset, Committer, group_error};
+use strandline_network::ConnectionKind;
+use strandline_network::offsets::{self, CommitIdentity, CommittedOffset, group_error};
 use strandline_protocol::embedded::read_assignment;
 use strandline_protocol::messages::delete_groups::DeleteGroupsRequest;
 use strandline_protocol::messages::describe_groups::DescribeGroupsRequest;
@@ -15,7 +15,7 @@ use strandline_protocol::messages::offset_delete::{
 };
 use strandline_protocol::{ErrorCode, Request};
 
-use super::{Admin, Each, outcome, unanswered};
+use super::{Admin, PerItemResults, outcome, unanswered};
 
 /// A group in the list of groups.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -101,7 +101,7 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the request; the result has the error of each group.
-    pub async fn describe_groups(&self, ids: &[String]) -> Result<Each<String, GroupDescription>> {
+    pub async fn describe_groups(&self, ids: &[String]) -> Result<PerItemResults<String, GroupDescription>> {
         let mut each = Vec::new();
         for id in ids {
             let request = DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() };
@@ -158,7 +158,7 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the request; the result has the error of each group.
-    pub async fn delete_groups(&self, ids: &[String]) -> Result<Each<String, ()>> {
+    pub async fn delete_groups(&self, ids: &[String]) -> Result<PerItemResults<String, ()>> {
         let mut each = Vec::new();
         for id in ids {
             let request = DeleteGroupsRequest { groups_names: vec![id.into()] };
@@ -194,7 +194,8 @@ impl Admin {
         group: &str,
         offsets: &HashMap<TopicPartition, CommittedOffset>,
     ) -> Result<()> {
-        let Err(error) = offsets::commit(&self.network, &Committer::anyone(group), offsets, self.timeout).await else {
+        let Err(error) = offsets::commit(&self.network, &CommitIdentity::anyone(group), offsets, self.timeout).await
+        else {
             return Ok(());
         };
         // A share group refuses commits.
@@ -217,7 +218,7 @@ impl Admin {
         &self,
         group: &str,
         partitions: &[TopicPartition],
-    ) -> Result<Each<TopicPartition, ()>> {
+    ) -> Result<PerItemResults<TopicPartition, ()>> {
         let mut topics: BTreeMap<&str, Vec<OffsetDeleteRequestPartition>> = BTreeMap::new();
         for partition in partitions {
             let index = OffsetDeleteRequestPartition { partition_index: partition.partition };
@@ -257,7 +258,7 @@ impl Admin {
     pub(super) async fn ask_coordinator<R: Request>(&self, group: &str, request: &R) -> Result<R::Response> {
         let node = self.network.coordinator(group).await?;
         let forget = |_: &ClientError| self.network.forget_coordinator(group);
-        let connection = self.network.connection_for(node, Purpose::Group).await.inspect_err(forget)?;
+        let connection = self.network.connection_for(node, ConnectionKind::Group).await.inspect_err(forget)?;
         connection.call(request).await.inspect_err(forget)
     }
 }

@@ -43,7 +43,7 @@ pub struct BrokerHealth {
 
 /// Something that is wrong with a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub struct HealthProblem {
     /// The node.
     pub node: NodeId,
     /// A name that does not change between releases, such as `disk-full`.
@@ -63,7 +63,7 @@ impl BrokerHealth {
 
 impl ClusterHealth {
     /// Returns the problems of all brokers, the severe ones first.
-    pub fn problems(&self) -> Vec<Problem> {
+    pub fn problems(&self) -> Vec<HealthProblem> {
         let controller = self.controller();
         let mut problems = Vec::new();
         for BrokerHealth { id, address: (host, port), answer } in &self.brokers {
@@ -75,9 +75,9 @@ impl ClusterHealth {
                     }
                     None => problem.text.to_string(),
                 };
-                Problem { node: *id, cause: problem.cause.to_string(), is_severe: problem.is_severe, text }
+                HealthProblem { node: *id, cause: problem.cause.to_string(), is_severe: problem.is_severe, text }
             }));
-            problems.extend(answer.as_ref().err().map(|error| Problem {
+            problems.extend(answer.as_ref().err().map(|error| HealthProblem {
                 node: *id,
                 cause: NO_ANSWER.to_owned(),
                 is_severe: false,

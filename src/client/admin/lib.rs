@@ -61,7 +61,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
-use strandline_config::{Values, client};
+use strandline_config::{ConfigValues, client};
 use strandline_protocol::{ApiKey, ErrorCode, Request, Str};
 
 use strandline_connection::{ClientError, Connector, Result};
@@ -70,7 +70,7 @@ use strandline_network::config::NetworkConfig;
 use strandline_network::offsets::{self, ListedOffset};
 
 /// The result for each item of a call.
-pub type Each<K, T> = Vec<(K, Result<T>)>;
+pub type PerItemResults<K, T> = Vec<(K, Result<T>)>;
 
 /// Manages a cluster.
 #[derive(Debug)]
@@ -84,12 +84,12 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// Creates an admin client with the configuration `values` (of [`Scope::Admin`](strandline_config::Scope::Admin)). The
+    /// Creates an admin client with the configuration `values` (of [`ConfigScope::Admin`](strandline_config::ConfigScope::Admin)). The
     /// first request opens the first connection.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for invalid values.
-    pub fn new(connector: Connector, values: &Values) -> Result<Admin> {
+    pub fn new(connector: Connector, values: &ConfigValues) -> Result<Admin> {
         let connections = NetworkConfig::new(&connector, values)?;
         let network = Network::new(connector, connections);
         let timeout = values.get(client::admin::DEFAULT_API_TIMEOUT_MS).max(0) as u64;

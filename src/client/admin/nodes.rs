@@ -9,7 +9,7 @@ use strandline_protocol::acl::{AclFilter, ResourceKind};
 use strandline_protocol::messages::unregister_broker::UnregisterBrokerRequest;
 use strandline_protocol::messages::unregister_controller::UnregisterControllerRequest;
 
-use super::configs::{Alteration, Resource};
+use super::configs::{ConfigChange, ConfigResource};
 use super::quorum::{Quorum, QuorumReplica};
 use super::{Admin, outcome};
 use crate::{ClientError, Result, offsets};
@@ -27,21 +27,21 @@ const NO_MAJORITY: &str = "too few of the other voters are running: start them f
 
 /// What happens to the vote of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Vote {
+pub enum VoterChange {
     /// It is removed. These voters remain.
     Removed(Vec<NodeId>),
     /// It stays, for this reason.
     Kept(&'static str),
 }
 
-impl Vote {
+impl VoterChange {
     /// Returns a sentence about it.
     pub(super) fn note(&self, id: NodeId) -> String {
         match self {
-            Vote::Removed(voters) => {
+            VoterChange::Removed(voters) => {
                 format!("node {id} leaves the metadata quorum: the remaining voters are {voters:?}")
             }
-            Vote::Kept(why) => format!("node {id} remains a voter in the metadata quorum because {why}"),
+            VoterChange::Kept(why) => format!("node {id} remains a voter in the metadata quorum because {why}"),
         }
     }
 }
@@ -58,8 +58,8 @@ impl Admin {
                 return Err(ClientError::kafka(ErrorCode::BROKER_NOT_AVAILABLE, format!("{CORDONED} of broker {id}")));
             }
             // An empty list also overrides the broker's properties.
-            let change = Alteration::Set(CORDONED.to_owned(), if is_cordoned { "*" } else { "" }.to_owned());
-            let each = self.alter_configs(&[(Resource::Broker(Some(id)), vec![change])], false).await?;
+            let change = ConfigChange::Set(CORDONED.to_owned(), if is_cordoned { "*" } else { "" }.to_owned());
+            let each = self.alter_configs(&[(ConfigResource::Broker(Some(id)), vec![change])], false).await?;
             each.into_iter().try_for_each(|(_, result)| result)
         })
         .await
@@ -77,7 +77,7 @@ impl Admin {
     }
 
     /// Returns what happens to the votes of these nodes if they leave, in the order of the changes.
-    pub(super) async fn plan_votes(&self, leaving: &[NodeId]) -> Result<Vec<(QuorumReplica, Vote)>> {
+    pub(super) async fn plan_votes(&self, leaving: &[NodeId]) -> Result<Vec<(QuorumReplica, VoterChange)>> {
         let clock = &self.network.connector().clock;
         let deadline = clock.monotonic() + SILENCE;
         loop {
@@ -90,7 +90,7 @@ impl Admin {
             let fenced: Vec<NodeId> = brokers.iter().filter(|one| one.is_fenced).map(|one| one.broker.id).collect();
             let plan = plan_votes(&quorum, leaving, &fenced);
             // A new leader has not had contact with the voters yet.
-            if plan.iter().all(|(_, vote)| *vote != Vote::Kept(NO_MAJORITY)) || clock.monotonic() > deadline {
+            if plan.iter().all(|(_, vote)| *vote != VoterChange::Kept(NO_MAJORITY)) || clock.monotonic() > deadline {
                 return Ok(plan);
             }
             clock.sleep(ASK_AGAIN).await;
@@ -101,14 +101,16 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the requests.
-    pub async fn retire_voters(&self, leaving: &[NodeId]) -> Result<Vec<(QuorumReplica, Vote)>> {
+    pub async fn retire_voters(&self, leaving: &[NodeId]) -> Result<Vec<(QuorumReplica, VoterChange)>> {
         let mut plan = self.plan_votes(leaving).await?;
-        for (voter, vote) in plan.iter_mut().filter(|(_, vote)| matches!(vote, Vote::Removed(_))) {
+        for (voter, vote) in plan.iter_mut().filter(|(_, vote)| matches!(vote, VoterChange::Removed(_))) {
             let remove = || self.remove_voter(voter.id, voter.directory_id);
             match offsets::retrying(&self.network, self.timeout, remove).await {
                 // The response to an earlier attempt was lost.
                 Err(error) if error.code() == Some(ErrorCode::VOTER_NOT_FOUND) => {}
-                Err(error) if is_unsupported(&error) => *vote = Vote::Kept("this cluster has a static voter set"),
+                Err(error) if is_unsupported(&error) => {
+                    *vote = VoterChange::Kept("this cluster has a static voter set")
+                }
                 removed => removed?,
             }
         }
@@ -233,7 +235,7 @@ fn is_unsupported(error: &ClientError) -> bool {
 
 /// Returns the votes of the leaving voters. Each is removed if a majority of the remaining voters runs. Voters that are down
 /// go first, because that helps the majority.
-fn plan_votes(quorum: &Quorum, leaving: &[NodeId], fenced: &[NodeId]) -> Vec<(QuorumReplica, Vote)> {
+fn plan_votes(quorum: &Quorum, leaving: &[NodeId], fenced: &[NodeId]) -> Vec<(QuorumReplica, VoterChange)> {
     let newest = quorum.voters.iter().filter_map(|voter| voter.last_fetch).max().unwrap_or(0);
     let is_recent = |fetch: i64| newest - fetch < SILENCE.as_millis() as i64;
     let runs = |voter: &QuorumReplica| {
@@ -245,12 +247,12 @@ fn plan_votes(quorum: &Quorum, leaving: &[NodeId], fenced: &[NodeId]) -> Vec<(Qu
     let decide = |voter: &QuorumReplica| {
         let others: Vec<_> = voters.iter().copied().filter(|other| other.id != voter.id).collect();
         let vote = if others.is_empty() {
-            Vote::Kept("it is the only voter: add another one first")
+            VoterChange::Kept("it is the only voter: add another one first")
         } else if others.iter().filter(|other| runs(other)).count() * 2 <= others.len() {
-            Vote::Kept(NO_MAJORITY)
+            VoterChange::Kept(NO_MAJORITY)
         } else {
             voters = others;
-            Vote::Removed(voters.iter().map(|voter| voter.id).collect())
+            VoterChange::Removed(voters.iter().map(|voter| voter.id).collect())
         };
         (voter.clone(), vote)
     };
@@ -265,18 +267,18 @@ mod tests {
 
     #[test]
     fn a_vote_goes_only_if_most_remaining_voters_run() {
-        let plan = |last_of_3, leaving: &[NodeId], fenced: &[NodeId]| -> Vec<(NodeId, Vote)> {
+        let plan = |last_of_3, leaving: &[NodeId], fenced: &[NodeId]| -> Vec<(NodeId, VoterChange)> {
             let voter =
                 |id, last_fetch| QuorumReplica { id, directory_id: Uuid::ZERO, log_end_offset: None, last_fetch };
             let voters = vec![voter(1, Some(60_000)), voter(2, Some(59_900)), voter(3, last_of_3)];
             let quorum = Quorum { leader: 1, epoch: 1, high_watermark: 0, voters, observers: Vec::new() };
             plan_votes(&quorum, leaving, fenced).into_iter().map(|(voter, vote)| (voter.id, vote)).collect()
         };
-        let left = |voters: &[NodeId]| Vote::Removed(voters.to_vec());
+        let left = |voters: &[NodeId]| VoterChange::Removed(voters.to_vec());
         assert_eq!(plan(Some(59_000), &[2, 1, 4], &[]), [(2, left(&[1, 3])), (1, left(&[3]))]);
-        assert_eq!(plan(Some(59_000), &[2], &[3]), [(2, Vote::Kept(NO_MAJORITY))]);
+        assert_eq!(plan(Some(59_000), &[2], &[3]), [(2, VoterChange::Kept(NO_MAJORITY))]);
         for last_of_3 in [Some(50_000), None] {
-            assert_eq!(plan(last_of_3, &[2], &[]), [(2, Vote::Kept(NO_MAJORITY))]);
+            assert_eq!(plan(last_of_3, &[2], &[]), [(2, VoterChange::Kept(NO_MAJORITY))]);
             assert_eq!(plan(last_of_3, &[2, 3], &[]), [(3, left(&[1, 2])), (2, left(&[1]))]);
         }
     }

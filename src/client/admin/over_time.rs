@@ -19,7 +19,7 @@ pub struct TimeSpan {
     pub records: i64,
 }
 
-type Offsets = HashMap<TopicPartition, ListedOffset>;
+type ListedOffsets = HashMap<TopicPartition, ListedOffset>;
 
 impl Admin {
     /// Splits the time from the first record of these partitions to the newest into `count` equal intervals and returns
@@ -30,12 +30,12 @@ impl Admin {
     /// # Errors
     /// The errors of [`Admin::list_offsets`].
     pub async fn records_over_time(&self, partitions: &[TopicPartition], count: usize) -> Result<Vec<TimeSpan>> {
-        let ask = async |timestamp: Timestamp| -> Result<Offsets> {
+        let ask = async |timestamp: Timestamp| -> Result<ListedOffsets> {
             self.list_offsets(&partitions.iter().map(|name| (name.clone(), timestamp)).collect()).await
         };
         let (starts, ends) = futures_util::future::try_join(ask(EARLIEST), ask(LATEST)).await?;
         let (first, newest) = futures_util::future::try_join(ask(0), ask(MAX_TIMESTAMP)).await?;
-        let times = |found: &Offsets| -> Vec<Timestamp> {
+        let times = |found: &ListedOffsets| -> Vec<Timestamp> {
             found.values().filter(|listed| listed.offset >= 0).map(|listed| listed.timestamp).collect()
         };
         let (Some(from), Some(to)) = (times(&first).into_iter().min(), times(&newest).into_iter().max()) else {
@@ -46,7 +46,7 @@ impl Admin {
         let looked_up = futures_util::future::try_join_all(inner.iter().map(|edge| ask(*edge))).await?;
         let counts = (0..edges.len() - 1).map(|span| -> i64 {
             let at = |name: &TopicPartition, edge: usize| -> Offset {
-                let of = |found: &Offsets| found.get(name).map_or(-1, |listed| listed.offset);
+                let of = |found: &ListedOffsets| found.get(name).map_or(-1, |listed| listed.offset);
                 let (start, end) = (of(&starts).max(0), of(&ends).max(0));
                 match edge {
                     0 => start,

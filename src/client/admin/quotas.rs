@@ -41,14 +41,14 @@ impl std::fmt::Display for QuotaEntity {
 }
 
 /// The limits of an entity, by Kafka's names, such as `producer_byte_rate`.
-pub type Limits = Vec<(String, f64)>;
+pub type QuotaLimits = Vec<(String, f64)>;
 
 impl Admin {
     /// Returns the entities that have quotas. The parts of `wanted` select some of them.
     ///
     /// # Errors
     /// CLUSTER_AUTHORIZATION_FAILED without DESCRIBE_CONFIGS on the cluster.
-    pub async fn describe_quotas(&self, wanted: &QuotaEntity) -> Result<Vec<(QuotaEntity, Limits)>> {
+    pub async fn describe_quotas(&self, wanted: &QuotaEntity) -> Result<Vec<(QuotaEntity, QuotaLimits)>> {
         let component = |(kind, name): (&'static str, Option<&str>)| ComponentData {
             entity_type: Str::from_static(kind),
             match_type: if name.is_some() { 0 } else { 1 },

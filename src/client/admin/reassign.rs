@@ -12,7 +12,7 @@ use strandline_protocol::messages::list_partition_reassignments::{
 };
 use strandline_protocol::{ApiKey, ErrorCode};
 
-use super::{Admin, Each, outcome, unanswered};
+use super::{Admin, PerItemResults, outcome, unanswered};
 
 /// A partition that is being moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl Admin {
     pub async fn alter_reassignments(
         &self,
         targets: &[(TopicPartition, Option<Vec<NodeId>>)],
-    ) -> Result<Each<TopicPartition, ()>> {
+    ) -> Result<PerItemResults<TopicPartition, ()>> {
         self.alter_reassignments_with(targets, true).await
     }
 
@@ -52,7 +52,7 @@ impl Admin {
         &self,
         targets: &[(TopicPartition, Option<Vec<NodeId>>)],
         may_change_factor: bool,
-    ) -> Result<Each<TopicPartition, ()>> {
+    ) -> Result<PerItemResults<TopicPartition, ()>> {
         let allow_replication_factor_change =
             may_change_factor || self.version_of(ApiKey::AlterPartitionReassignments).await? == 0;
         let mut topics: BTreeMap<&str, Vec<ReassignablePartition>> = BTreeMap::new();

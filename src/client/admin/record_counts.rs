@@ -38,13 +38,13 @@ pub type OffsetRange = (TopicPartition, Offset, Offset);
 
 /// The number of records from an offset on, in the batches that were added so far.
 #[derive(Debug, Clone, Default)]
-struct Tally {
+struct RecordCounter {
     records: i64,
     /// Records of transactions whose end was not seen yet.
     open: HashMap<ProducerId, i64>,
 }
 
-impl Tally {
+impl RecordCounter {
     /// Adds the next batch; records before `start` do not count.
     fn add(&mut self, batch: &Batch<'_>, start: Offset) -> Result<(), BatchError> {
         if let Some(marker) = EndTxnMarker::read(batch)? {
@@ -79,27 +79,27 @@ impl Tally {
 
 /// The results for ranges that begin at the same offset.
 #[derive(Debug, Clone, Default)]
-struct Known {
-    tally: Tally,
+struct CachedCounts {
+    tally: RecordCounter,
     /// The next offset to count.
     at: Offset,
 }
 
 /// A partition of the topic with this id, and the first offset of the range.
-type Key = (Uuid, TopicPartition, Offset);
+type RangeKey = (Uuid, TopicPartition, Offset);
 
 /// The results so far.
 #[derive(Debug, Default)]
-pub(super) struct RecordCounts(Mutex<HashMap<Key, Known>>);
+pub(super) struct RecordCounts(Mutex<HashMap<RangeKey, CachedCounts>>);
 
 impl RecordCounts {
-    fn get(&self, key: &Key, end: Offset) -> Known {
+    fn get(&self, key: &RangeKey, end: Offset) -> CachedCounts {
         let known = self.0.lock().get(key).cloned();
         // The log may have been truncated since.
-        known.filter(|known| known.at <= end).unwrap_or(Known { tally: Tally::default(), at: key.2 })
+        known.filter(|known| known.at <= end).unwrap_or(CachedCounts { tally: RecordCounter::default(), at: key.2 })
     }
 
-    fn set(&self, key: &Key, known: Known) {
+    fn set(&self, key: &RangeKey, known: CachedCounts) {
         let mut all = self.0.lock();
         if all.len() >= MAX_KNOWN {
             all.clear();
@@ -108,7 +108,7 @@ impl RecordCounts {
     }
 
     /// Counts up to `end`, or until `budget` bytes were fetched. Ends early at an error.
-    async fn advance(&self, network: &Arc<Network>, key: &Key, end: Offset, budget: usize, within: Duration) {
+    async fn advance(&self, network: &Arc<Network>, key: &RangeKey, end: Offset, budget: usize, within: Duration) {
         let (_, partition, start) = key;
         let mut known = self.get(key, end);
         let mut bytes = 0;
@@ -150,7 +150,7 @@ impl Admin {
         let counted = |(_, start, end): &&OffsetRange| (1..=MAX_OFFSETS).contains(&(end - start));
         let short = ranges.iter().filter(counted).map(|range| (key(range), range.2));
         let short = short.filter(|(key, end)| self.counts.get(key, *end).at < *end);
-        let short: Vec<(Key, Offset)> = short.take(MAX_RANGES).collect();
+        let short: Vec<(RangeKey, Offset)> = short.take(MAX_RANGES).collect();
         let budget = MAX_BYTES / short.len().max(1);
         let counting = stream::iter(&short).for_each_concurrent(AT_ONCE, |(key, end)| {
             self.counts.advance(&self.network, key, *end, budget.max(1), within)
@@ -163,7 +163,7 @@ impl Admin {
             let (_, start, end) = range;
             let known = match counted(&range) {
                 true => self.counts.get(&key(range), *end),
-                false => Known { at: *start, ..Known::default() },
+                false => CachedCounts { at: *start, ..CachedCounts::default() },
             };
             known.tally.total() + (end - known.at).max(0)
         };
@@ -208,7 +208,7 @@ mod tests {
         append(8, 0, Some(false));
         append(7, 2, None);
         let count = |start| {
-            let mut tally = Tally::default();
+            let mut tally = RecordCounter::default();
             for batch in log.iter().map(|batch| Batch::parse(batch).unwrap()) {
                 if batch.next_offset() > start {
                     tally.add(&batch, start).unwrap();

@@ -24,7 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The offsets of a partition, as far as its brokers have returned them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Reach {
+pub struct ReplicaOffsets {
     /// The offset of the first available record.
     pub earliest: Option<Offset>,
     /// The high watermark: the offset after the last record that consumers see.
@@ -35,13 +35,13 @@ pub struct Reach {
 
 impl Admin {
     /// Returns the offsets of each partition of a topic, and of its replicas, in the order of the partitions.
-    pub async fn reach(&self, topic: &TopicView) -> Vec<Reach> {
+    pub async fn reach(&self, topic: &TopicView) -> Vec<ReplicaOffsets> {
         let (earliest, latest, log_ends) =
             tokio::join!(self.ends(topic, EARLIEST), self.ends(topic, LATEST), self.log_ends(topic));
-        let mut all: Vec<Reach> = Vec::new();
+        let mut all: Vec<ReplicaOffsets> = Vec::new();
         for index in 0..i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX) {
             let (earliest, latest) = (earliest.get(&index).copied(), latest.get(&index).copied());
-            all.push(Reach { earliest, latest, log_ends: BTreeMap::new() });
+            all.push(ReplicaOffsets { earliest, latest, log_ends: BTreeMap::new() });
         }
         for ((index, node), end) in log_ends {
             if let Some(reach) = usize::try_from(index).ok().and_then(|index| all.get_mut(index)) {

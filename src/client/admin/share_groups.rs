@@ -27,7 +27,7 @@ const COUNTING: Duration = Duration::from_secs(2);
 
 /// The jobs of a share group in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Jobs {
+pub struct ShareBacklog {
     /// The first offset that is not done.
     pub start: Offset,
     /// The number of jobs that are not done; `None` if the broker does not report it.
@@ -38,7 +38,7 @@ pub struct Jobs {
     pub given_up: Option<i64>,
 }
 
-impl Jobs {
+impl ShareBacklog {
     /// Returns how many jobs wait for a member.
     pub fn waiting(&self) -> Option<i64> {
         Some((self.lag? - self.locked?).max(0))
@@ -51,7 +51,7 @@ pub struct GroupOffsets {
     /// Its committed offsets; for a share group the first offsets that are not done.
     pub committed: HashMap<TopicPartition, CommittedOffset>,
     /// The jobs of a share group; empty for other groups.
-    pub jobs: HashMap<TopicPartition, Jobs>,
+    pub jobs: HashMap<TopicPartition, ShareBacklog>,
 }
 
 impl GroupOffsets {
@@ -79,7 +79,7 @@ impl Admin {
     ///
     /// # Errors
     /// The error of the group; GROUP_ID_NOT_FOUND if there is no such share group.
-    pub async fn share_group_jobs(&self, id: &str) -> Result<HashMap<TopicPartition, Jobs>> {
+    pub async fn share_group_jobs(&self, id: &str) -> Result<HashMap<TopicPartition, ShareBacklog>> {
         let mut jobs = self.stored_jobs(id).await?;
         tokio::select! {
             () = self.count_jobs(id, &mut jobs) => {}
@@ -97,7 +97,7 @@ impl Admin {
     }
 
     /// Returns what the coordinator knows of the jobs.
-    async fn stored_jobs(&self, id: &str) -> Result<HashMap<TopicPartition, Jobs>> {
+    async fn stored_jobs(&self, id: &str) -> Result<HashMap<TopicPartition, ShareBacklog>> {
         let group = DescribeShareGroupOffsetsRequestGroup { group_id: id.into(), ..Default::default() };
         let request = DescribeShareGroupOffsetsRequest { groups: vec![group] };
         offsets::retrying(&self.network, self.timeout, || async {
@@ -115,7 +115,10 @@ impl Admin {
                     if found.start_offset >= 0 {
                         let name = TopicPartition::new(&*topic.topic_name, found.partition_index);
                         let lag = known(found.lag);
-                        jobs.insert(name, Jobs { start: found.start_offset, lag, locked: None, given_up: None });
+                        jobs.insert(
+                            name,
+                            ShareBacklog { start: found.start_offset, lag, locked: None, given_up: None },
+                        );
                     }
                 }
             }
@@ -125,7 +128,7 @@ impl Admin {
     }
 
     /// Adds the numbers that the leaders of the partitions have. They stay unknown if a leader does not report them.
-    async fn count_jobs(&self, id: &str, jobs: &mut HashMap<TopicPartition, Jobs>) {
+    async fn count_jobs(&self, id: &str, jobs: &mut HashMap<TopicPartition, ShareBacklog>) {
         let mut names: Vec<std::sync::Arc<str>> = jobs.keys().map(|name| name.topic.as_str().into()).collect();
         names.sort_unstable();
         names.dedup();

@@ -17,9 +17,9 @@ use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_connection::Result;
 use strandline_network::MetadataScope;
 
-use super::configs::{Alteration, Resource};
+use super::configs::{ConfigChange, ConfigResource};
 use super::reassign::Reassignment;
-use super::{Admin, Each};
+use super::{Admin, PerItemResults};
 
 const LEADER_RATE: &str = "leader.replication.throttled.rate";
 const FOLLOWER_RATE: &str = "follower.replication.throttled.rate";
@@ -28,7 +28,7 @@ const FOLLOWER_REPLICAS: &str = "follower.replication.throttled.replicas";
 
 /// The sources and destinations of one partition's records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Movement {
+struct ReplicaMovement {
     sources: BTreeSet<NodeId>,
     destinations: BTreeSet<NodeId>,
 }
@@ -43,7 +43,7 @@ impl Admin {
         &self,
         targets: &[(TopicPartition, Vec<NodeId>)],
         rate: u64,
-    ) -> Result<Each<Resource, ()>> {
+    ) -> Result<PerItemResults<ConfigResource, ()>> {
         let moving = self.list_reassignments(None).await?;
         let names: BTreeSet<&str> = targets.iter().map(|(partition, _)| partition.topic.as_str()).collect();
         let names: Vec<Arc<str>> = names.into_iter().map(Into::into).collect();
@@ -55,9 +55,9 @@ impl Admin {
         let mut changes = topic_changes(&movements);
         let brokers: BTreeSet<NodeId> =
             movements.values().flat_map(|movement| movement.sources.union(&movement.destinations)).copied().collect();
-        let rates = [LEADER_RATE, FOLLOWER_RATE].map(|key| Alteration::Set(key.to_owned(), rate.to_string()));
+        let rates = [LEADER_RATE, FOLLOWER_RATE].map(|key| ConfigChange::Set(key.to_owned(), rate.to_string()));
         let there = brokers.into_iter().filter(|id| view.brokers.contains_key(id));
-        changes.extend(there.map(|id| (Resource::Broker(Some(id)), rates.to_vec())));
+        changes.extend(there.map(|id| (ConfigResource::Broker(Some(id)), rates.to_vec())));
         self.alter_configs(&changes, false).await
     }
 
@@ -66,13 +66,15 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the request; the result has the error of each topic and broker.
-    pub async fn lift_throttles(&self, topics: &[String]) -> Result<Each<Resource, ()>> {
+    pub async fn lift_throttles(&self, topics: &[String]) -> Result<PerItemResults<ConfigResource, ()>> {
         let view = self.network().refresh(MetadataScope::Topics(&[]), false).await?;
-        let delete = |keys: [&str; 2]| keys.map(|key| Alteration::Delete(key.to_owned())).to_vec();
+        let delete = |keys: [&str; 2]| keys.map(|key| ConfigChange::Delete(key.to_owned())).to_vec();
         let brokers: BTreeSet<NodeId> = view.brokers.keys().copied().collect();
-        let brokers = brokers.into_iter().map(|id| (Resource::Broker(Some(id)), delete([LEADER_RATE, FOLLOWER_RATE])));
-        let topics =
-            topics.iter().map(|name| (Resource::Topic(name.clone()), delete([LEADER_REPLICAS, FOLLOWER_REPLICAS])));
+        let brokers =
+            brokers.into_iter().map(|id| (ConfigResource::Broker(Some(id)), delete([LEADER_RATE, FOLLOWER_RATE])));
+        let topics = topics
+            .iter()
+            .map(|name| (ConfigResource::Topic(name.clone()), delete([LEADER_REPLICAS, FOLLOWER_REPLICAS])));
         let changes: Vec<_> = brokers.chain(topics).collect();
         self.alter_configs(&changes, false).await
     }
@@ -82,7 +84,7 @@ impl Admin {
     /// # Errors
     /// The errors of the request, and of the topic.
     pub async fn is_throttled(&self, topic: &str) -> Result<bool> {
-        let described = self.describe_configs(&[Resource::Topic(topic.to_owned())], false).await?;
+        let described = self.describe_configs(&[ConfigResource::Topic(topic.to_owned())], false).await?;
         for (_, configs) in described {
             let set = |key: &str| [LEADER_REPLICAS, FOLLOWER_REPLICAS].contains(&key);
             if configs?.iter().any(|config| set(&config.name) && !config.is_default()) {
@@ -99,24 +101,25 @@ fn movements(
     moving: &[Reassignment],
     targets: &[(TopicPartition, Vec<NodeId>)],
     holders: impl Fn(&TopicPartition) -> Vec<NodeId>,
-) -> BTreeMap<TopicPartition, Movement> {
-    let mut movements: BTreeMap<TopicPartition, Movement> = BTreeMap::new();
+) -> BTreeMap<TopicPartition, ReplicaMovement> {
+    let mut movements: BTreeMap<TopicPartition, ReplicaMovement> = BTreeMap::new();
     for one in moving {
         let destinations: BTreeSet<NodeId> = one.adding.iter().copied().collect();
         let sources = one.replicas.iter().copied().filter(|node| !destinations.contains(node)).collect();
-        movements.insert(one.partition.clone(), Movement { sources, destinations });
+        movements.insert(one.partition.clone(), ReplicaMovement { sources, destinations });
     }
     for (partition, target) in targets {
-        let movement = movements
-            .entry(partition.clone())
-            .or_insert_with(|| Movement { sources: holders(partition).into_iter().collect(), ..Movement::default() });
+        let movement = movements.entry(partition.clone()).or_insert_with(|| ReplicaMovement {
+            sources: holders(partition).into_iter().collect(),
+            ..ReplicaMovement::default()
+        });
         movement.destinations = target.iter().copied().filter(|node| !movement.sources.contains(node)).collect();
     }
     movements
 }
 
 /// Returns the configs with the throttled replicas of each topic.
-fn topic_changes(movements: &BTreeMap<TopicPartition, Movement>) -> Vec<(Resource, Vec<Alteration>)> {
+fn topic_changes(movements: &BTreeMap<TopicPartition, ReplicaMovement>) -> Vec<(ConfigResource, Vec<ConfigChange>)> {
     let mut lists: BTreeMap<&str, [Vec<String>; 2]> = BTreeMap::new();
     for (partition, movement) in movements {
         let [leaders, followers] = lists.entry(&partition.topic).or_default();
@@ -125,8 +128,11 @@ fn topic_changes(movements: &BTreeMap<TopicPartition, Movement>) -> Vec<(Resourc
         followers.extend(movement.destinations.iter().map(pair));
     }
     let changes = lists.into_iter().map(|(topic, [leaders, followers])| {
-        let set = |key: &str, replicas: Vec<String>| Alteration::Set(key.to_owned(), replicas.join(","));
-        (Resource::Topic(topic.to_owned()), vec![set(LEADER_REPLICAS, leaders), set(FOLLOWER_REPLICAS, followers)])
+        let set = |key: &str, replicas: Vec<String>| ConfigChange::Set(key.to_owned(), replicas.join(","));
+        (
+            ConfigResource::Topic(topic.to_owned()),
+            vec![set(LEADER_REPLICAS, leaders), set(FOLLOWER_REPLICAS, followers)],
+        )
     });
     changes.collect()
 }
@@ -139,10 +145,10 @@ mod tests {
         TopicPartition::new("t", partition)
     }
 
-    fn lists(movements: &BTreeMap<TopicPartition, Movement>) -> Vec<(String, String)> {
+    fn lists(movements: &BTreeMap<TopicPartition, ReplicaMovement>) -> Vec<(String, String)> {
         let changes = topic_changes(movements).into_iter().flat_map(|(_, changes)| changes);
         let set = changes.map(|change| match change {
-            Alteration::Set(key, value) => (key, value),
+            ConfigChange::Set(key, value) => (key, value),
             other => panic!("{other:?}"),
         });
         set.collect()

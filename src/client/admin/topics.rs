@@ -15,7 +15,7 @@ use strandline_protocol::messages::delete_records::{DeleteRecordsPartition, Dele
 use strandline_protocol::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
-use super::{Admin, Each, outcome, unanswered};
+use super::{Admin, PerItemResults, outcome, unanswered};
 use crate::{ClientError, Result, offsets};
 
 /// The first version of DeleteTopics that accepts topics by name or id.
@@ -59,14 +59,22 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the request; the result has the error of each topic.
-    pub async fn create_topics(&self, topics: &[NewTopic], validate_only: bool) -> Result<Each<String, CreatedTopic>> {
+    pub async fn create_topics(
+        &self,
+        topics: &[NewTopic],
+        validate_only: bool,
+    ) -> Result<PerItemResults<String, CreatedTopic>> {
         self.within_quota(topics, |admin, topics| {
             Box::pin(async move { admin.try_create_topics(&topics, validate_only).await })
         })
         .await
     }
 
-    async fn try_create_topics(&self, topics: &[NewTopic], validate_only: bool) -> Result<Each<String, CreatedTopic>> {
+    async fn try_create_topics(
+        &self,
+        topics: &[NewTopic],
+        validate_only: bool,
+    ) -> Result<PerItemResults<String, CreatedTopic>> {
         let creatable = topics.iter().map(|topic| CreatableTopic {
             name: topic.name.as_str().into(),
             num_partitions: if topic.assignments.is_empty() { topic.partitions.unwrap_or(-1) } else { -1 },
@@ -110,11 +118,11 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the request; the result has the error of each topic.
-    pub async fn delete_topics(&self, names: &[String]) -> Result<Each<String, ()>> {
+    pub async fn delete_topics(&self, names: &[String]) -> Result<PerItemResults<String, ()>> {
         self.within_quota(names, |admin, names| Box::pin(async move { admin.try_delete_topics(&names).await })).await
     }
 
-    async fn try_delete_topics(&self, names: &[String]) -> Result<Each<String, ()>> {
+    async fn try_delete_topics(&self, names: &[String]) -> Result<PerItemResults<String, ()>> {
         let by_state = self.network.any().await?.version(ApiKey::DeleteTopics)? >= DELETE_BY_STATE;
         let request = DeleteTopicsRequest {
             topics: if by_state {
@@ -157,7 +165,7 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the request; the result has the error of each topic.
-    pub async fn describe_topics(&self, names: &[String]) -> Result<Each<String, Arc<TopicView>>> {
+    pub async fn describe_topics(&self, names: &[String]) -> Result<PerItemResults<String, Arc<TopicView>>> {
         let topics: Vec<Arc<str>> = names.iter().map(|name| Arc::from(name.as_str())).collect();
         let view = offsets::retrying(&self.network, self.timeout, || {
             self.network.refresh(MetadataScope::Topics(&topics), false)
@@ -182,14 +190,22 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the request; the result has the error of each topic.
-    pub async fn create_partitions(&self, totals: &[(String, i32)], validate_only: bool) -> Result<Each<String, ()>> {
+    pub async fn create_partitions(
+        &self,
+        totals: &[(String, i32)],
+        validate_only: bool,
+    ) -> Result<PerItemResults<String, ()>> {
         self.within_quota(totals, |admin, totals| {
             Box::pin(async move { admin.try_create_partitions(&totals, validate_only).await })
         })
         .await
     }
 
-    async fn try_create_partitions(&self, totals: &[(String, i32)], validate_only: bool) -> Result<Each<String, ()>> {
+    async fn try_create_partitions(
+        &self,
+        totals: &[(String, i32)],
+        validate_only: bool,
+    ) -> Result<PerItemResults<String, ()>> {
         let topics = totals.iter().map(|(name, count)| CreatePartitionsTopic {
             name: name.into(),
             count: *count,
@@ -214,7 +230,10 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the request; the result has the error of each partition.
-    pub async fn delete_records(&self, before: &[(TopicPartition, Offset)]) -> Result<Each<TopicPartition, Offset>> {
+    pub async fn delete_records(
+        &self,
+        before: &[(TopicPartition, Offset)],
+    ) -> Result<PerItemResults<TopicPartition, Offset>> {
         let done = parking_lot::Mutex::new(HashMap::new());
         let last = offsets::retrying(&self.network, self.timeout, || self.delete_records_once(before, &done)).await;
         let mut done = done.into_inner();

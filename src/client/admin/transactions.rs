@@ -17,7 +17,7 @@ use strandline_protocol::messages::write_txn_markers::{
 };
 use strandline_protocol::{ErrorCode, Request};
 
-use super::{Admin, Each, outcome, unanswered};
+use super::{Admin, PerItemResults, outcome, unanswered};
 
 /// The state of a transaction that may still be committed.
 const OPEN: &str = "Ongoing";
@@ -114,7 +114,10 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the request; the result has the error of each id: TRANSACTIONAL_ID_NOT_FOUND if there is none.
-    pub async fn describe_transactions(&self, ids: &[String]) -> Result<Each<String, TransactionDescription>> {
+    pub async fn describe_transactions(
+        &self,
+        ids: &[String],
+    ) -> Result<PerItemResults<String, TransactionDescription>> {
         let mut each = Vec::new();
         for id in ids {
             each.push((id.clone(), self.describe_transaction(id).await));

@@ -15,7 +15,7 @@ use strandline_security::Secret;
 use strandline_security::sasl::Mechanism;
 use strandline_security::sasl::scram::{Hash, LEAST_ITERATIONS};
 
-use super::{Admin, Each, outcome, unanswered};
+use super::{Admin, PerItemResults, outcome, unanswered};
 
 /// The mechanisms of a user's passwords, with Kafka's numbers for them.
 const MECHANISMS: [(Mechanism, Hash, i8); 2] =
@@ -29,7 +29,7 @@ impl Admin {
     ///
     /// # Errors
     /// CLUSTER_AUTHORIZATION_FAILED without DESCRIBE on the cluster; RESOURCE_NOT_FOUND for an unknown user.
-    pub async fn describe_users(&self, users: &[String]) -> Result<Each<String, UserMechanisms>> {
+    pub async fn describe_users(&self, users: &[String]) -> Result<PerItemResults<String, UserMechanisms>> {
         let names = users.iter().map(|user| UserName { name: Str::from(user.as_str()) }).collect();
         let request = DescribeUserScramCredentialsRequest { users: (!users.is_empty()).then_some(names) };
         let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
@@ -92,7 +92,7 @@ impl Admin {
     ///
     /// # Errors
     /// CLUSTER_AUTHORIZATION_FAILED without ALTER on the cluster; RESOURCE_NOT_FOUND for an unknown user.
-    pub async fn delete_users(&self, users: &[String]) -> Result<Each<String, ()>> {
+    pub async fn delete_users(&self, users: &[String]) -> Result<PerItemResults<String, ()>> {
         if users.is_empty() {
             return Ok(Vec::new());
         }

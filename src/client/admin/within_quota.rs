@@ -4,7 +4,7 @@ use futures_util::future::BoxFuture;
 use strandline_connection::Result;
 use strandline_protocol::ErrorCode;
 
-use super::{Admin, Each};
+use super::{Admin, PerItemResults};
 
 impl Admin {
     /// Sends a request for `items`, and again for those that are refused because of a quota, until the time-out. The
@@ -15,8 +15,8 @@ impl Admin {
     pub(super) async fn within_quota<'a, I: Clone, T>(
         &'a self,
         items: &[I],
-        ask: impl Fn(&'a Admin, Vec<I>) -> BoxFuture<'a, Result<Each<String, T>>>,
-    ) -> Result<Each<String, T>> {
+        ask: impl Fn(&'a Admin, Vec<I>) -> BoxFuture<'a, Result<PerItemResults<String, T>>>,
+    ) -> Result<PerItemResults<String, T>> {
         let clock = &self.network.connector().clock;
         let deadline = clock.monotonic() + self.timeout;
         let mut each = ask(self, items.to_vec()).await?;

@@ -7,11 +7,11 @@ use strandline_common::ids::Timestamp;
 use strandline_config::client::{self, consumer, producer};
 use strandline_config::listener::SecurityProtocol;
 use strandline_config::security::{self, SecurityKeys};
-use strandline_config::{Scope, Values, rules};
+use strandline_config::{ConfigScope, ConfigValues, rules};
 use strandline_connection::ConnectionOptions;
 use strandline_connection::{ClientError, Result};
 use strandline_record::{Codec, Compression};
-use strandline_security::Security;
+use strandline_security::ClientSecurity;
 
 use strandline_connection::Connector;
 
@@ -42,7 +42,7 @@ pub struct NetworkConfig {
     /// `socket.connection.setup.timeout.ms`
     pub connect_timeout: Duration,
     /// TLS and authentication.
-    pub security: Security,
+    pub security: ClientSecurity,
 }
 
 /// A delay that doubles with each failure, up to a limit, with 20 percent of jitter.
@@ -56,7 +56,7 @@ pub struct Backoff {
 
 impl Backoff {
     /// Reads `retry.backoff.ms` and `retry.backoff.max.ms`.
-    fn of_retries(values: &Values) -> Backoff {
+    fn of_retries(values: &ConfigValues) -> Backoff {
         let (first, longest) = (values.get(client::RETRY_BACKOFF_MS), values.get(client::RETRY_BACKOFF_MAX_MS));
         Backoff { first: ms(first), longest: ms(longest) }
     }
@@ -102,7 +102,7 @@ impl NetworkConfig {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a server that is not host:port, and for settings of TLS or SASL that cannot be used.
-    pub fn new(connector: &Connector, values: &Values) -> Result<NetworkConfig> {
+    pub fn new(connector: &Connector, values: &ConfigValues) -> Result<NetworkConfig> {
         let bootstrap = values
             .get(client::BOOTSTRAP_SERVERS)
             .iter()
@@ -117,7 +117,7 @@ impl NetworkConfig {
         let protocol = SecurityProtocol::named(&values.get(client::SECURITY_PROTOCOL));
         let protocol = protocol.unwrap_or(SecurityProtocol::Plaintext);
         let (mechanism, keys) = (values.get(security::SASL_MECHANISM), SecurityKeys::of_client(values));
-        let security = Security::of(protocol, &mechanism, &keys, connector.tokens.clone());
+        let security = ClientSecurity::of(protocol, &mechanism, &keys, connector.tokens.clone());
         let client_id = values.get(client::CLIENT_ID);
         Ok(NetworkConfig {
             bootstrap,
@@ -200,8 +200,8 @@ impl ProducerConfig {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a level that the codec does not have.
-    pub fn new(values: &Values) -> Result<ProducerConfig> {
-        debug_assert_eq!(values.owner().scope, Scope::Producer);
+    pub fn new(values: &ConfigValues) -> Result<ProducerConfig> {
+        debug_assert_eq!(values.owner().scope, ConfigScope::Producer);
         let invalid = |error: &dyn std::fmt::Display| ClientError::invalid(error.to_string());
         let codec: Codec = values.get(producer::COMPRESSION_TYPE).parse().map_err(|error| invalid(&error))?;
         let level = match codec {
@@ -309,8 +309,8 @@ impl ConsumerConfig {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for an `auto.offset.reset` with an invalid duration.
-    pub fn new(values: &Values) -> Result<ConsumerConfig> {
-        debug_assert_eq!(values.owner().scope, Scope::Consumer);
+    pub fn new(values: &ConfigValues) -> Result<ConsumerConfig> {
+        debug_assert_eq!(values.owner().scope, ConfigScope::Consumer);
         let reset = values.get(consumer::AUTO_OFFSET_RESET);
         let offset_reset = match reset.as_str() {
             "latest" => OffsetReset::Latest,

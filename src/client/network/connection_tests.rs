@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_common::clock::Clock;
-use strandline_config::Scope;
-use strandline_connection::testing::{Answer, FakeBroker, all_versions, connector, values, while_time_passes};
+use strandline_config::ConfigScope;
+use strandline_connection::testing::{
+    FakeBroker, ScriptedResponse, all_versions, connector, values, while_time_passes,
+};
 use strandline_connection::*;
 use strandline_protocol::messages::api_versions::ApiVersion;
 use strandline_protocol::messages::api_versions::ApiVersionsRequest;
@@ -32,7 +34,7 @@ fn echo(broker: &FakeBroker) {
     broker.on(|request: HeartbeatRequest, _| {
         // The request's generation is returned as the error code, so that responses can be distinguished.
         let error_code = ErrorCode::from_code(request.generation_id as i16);
-        Answer::Reply(HeartbeatResponse { error_code, ..Default::default() })
+        ScriptedResponse::Reply(HeartbeatResponse { error_code, ..Default::default() })
     });
 }
 
@@ -89,7 +91,7 @@ async fn each_request_goes_out_in_the_highest_version_that_both_know() {
                 (api.min_version, api.max_version) = (90, 99);
             }
         }
-        Answer::Reply(response)
+        ScriptedResponse::Reply(response)
     });
     let (connector, _clock) = connector(&broker);
     let connection = open(&connector, options()).await.unwrap();
@@ -103,7 +105,7 @@ async fn each_request_goes_out_in_the_highest_version_that_both_know() {
 #[tokio::test]
 async fn a_late_response_closes_the_connection_and_fails_all_requests() {
     let broker = FakeBroker::new(1);
-    broker.on(|_: HeartbeatRequest, _| Answer::Silence);
+    broker.on(|_: HeartbeatRequest, _| ScriptedResponse::Silence);
     let (connector, clock) = connector(&broker);
     let connection = open(&connector, options()).await.unwrap();
     let request = HeartbeatRequest::default();
@@ -121,7 +123,7 @@ async fn a_late_response_closes_the_connection_and_fails_all_requests() {
 #[tokio::test]
 async fn a_broker_that_hangs_up_fails_every_caller_at_once() {
     let broker = FakeBroker::new(1);
-    broker.on(|_: HeartbeatRequest, _| Answer::HangUp);
+    broker.on(|_: HeartbeatRequest, _| ScriptedResponse::HangUp);
     let (connector, _clock) = connector(&broker);
     let connection = open(&connector, options()).await.unwrap();
     let request = HeartbeatRequest::default();
@@ -170,7 +172,7 @@ async fn a_dead_broker_is_tried_again_only_after_a_rest_that_grows() {
     let broker = FakeBroker::new(1);
     broker.refuses.store(true, Ordering::SeqCst);
     let (connector, clock) = connector(&broker);
-    let config = NetworkConfig::new(&connector, &values(Scope::Admin, &[])).unwrap();
+    let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
     let network = Network::new(connector, config);
     let start = clock.monotonic();
     for _ in 0..5 {
@@ -190,11 +192,11 @@ async fn a_dead_broker_is_tried_again_only_after_a_rest_that_grows() {
 async fn a_silent_broker_is_tried_last() {
     let (broker, other) = (FakeBroker::new(1), FakeBroker::new(1));
     broker.join("other", &other);
-    broker.on(|_: HeartbeatRequest, _| Answer::Silence);
-    other.on(|_: HeartbeatRequest, _| Answer::Reply(HeartbeatResponse::default()));
+    broker.on(|_: HeartbeatRequest, _| ScriptedResponse::Silence);
+    other.on(|_: HeartbeatRequest, _| ScriptedResponse::Reply(HeartbeatResponse::default()));
     let (connector, clock) = connector(&broker);
     let servers = [("bootstrap.servers", "fake:9092,other:9092")];
-    let config = NetworkConfig::new(&connector, &values(Scope::Admin, &servers)).unwrap();
+    let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &servers)).unwrap();
     let network = Network::new(connector, config);
     other.refuses.store(true, Ordering::SeqCst);
     while_time_passes(&clock, network.refresh(MetadataScope::All, false)).await.unwrap();
@@ -212,9 +214,9 @@ async fn a_silent_broker_is_tried_last() {
 async fn a_connection_that_owes_an_abandoned_response_is_replaced_unless_its_order_matters() {
     for is_ordered in [false, true] {
         let broker = FakeBroker::new(1);
-        broker.on(|_: HeartbeatRequest, _| Answer::Silence);
+        broker.on(|_: HeartbeatRequest, _| ScriptedResponse::Silence);
         let (connector, clock) = connector(&broker);
-        let config = NetworkConfig::new(&connector, &values(Scope::Admin, &[])).unwrap();
+        let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
         let network = Network::new(connector, config);
         let first = network.any().await.unwrap();
         let request = HeartbeatRequest::default();
@@ -237,7 +239,7 @@ async fn a_connection_that_owes_an_abandoned_response_is_replaced_unless_its_ord
 async fn a_missing_topic_is_looked_up_until_the_timeout() {
     let broker = FakeBroker::new(2);
     let (connector, clock) = connector(&broker);
-    let config = NetworkConfig::new(&connector, &values(Scope::Admin, &[])).unwrap();
+    let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
     let network = Network::new(connector, config);
     let topic = network.topic(&"t".into(), false, Duration::from_secs(1)).await.unwrap();
     assert_eq!(topic.partitions.len(), 2);
@@ -257,10 +259,10 @@ async fn a_coordinator_is_kept_until_it_is_forgotten() {
             port: 9092,
             ..Default::default()
         };
-        Answer::Reply(FindCoordinatorResponse { coordinators: vec![found], ..Default::default() })
+        ScriptedResponse::Reply(FindCoordinatorResponse { coordinators: vec![found], ..Default::default() })
     });
     let (connector, _clock) = connector(&broker);
-    let config = NetworkConfig::new(&connector, &values(Scope::Admin, &[])).unwrap();
+    let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
     let network = Network::new(connector, config);
     for _ in 0..3 {
         assert_eq!(network.coordinator("g").await.unwrap(), 1);
@@ -275,8 +277,9 @@ async fn a_coordinator_is_kept_until_it_is_forgotten() {
 async fn the_client_keeps_still_for_the_throttle_time() {
     let broker = FakeBroker::new(1);
     let (connector, clock) = connector(&broker);
-    broker
-        .on(|_: HeartbeatRequest, _| Answer::Reply(HeartbeatResponse { throttle_time_ms: 700, ..Default::default() }));
+    broker.on(|_: HeartbeatRequest, _| {
+        ScriptedResponse::Reply(HeartbeatResponse { throttle_time_ms: 700, ..Default::default() })
+    });
     let connection = open(&connector, options()).await.unwrap();
     connection.call(&HeartbeatRequest::default()).await.unwrap();
     let began = clock.monotonic();

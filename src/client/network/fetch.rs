@@ -15,7 +15,7 @@ use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTo
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_record::{BatchError, batches};
 
-use super::network::{MetadataScope, Network, Purpose};
+use super::network::{ConnectionKind, MetadataScope, Network};
 use super::offsets::{local_start, retrying};
 
 /// The first version of Fetch that identifies topics by id.
@@ -92,7 +92,7 @@ impl FetchBatches {
             let code = if known { ErrorCode::LEADER_NOT_AVAILABLE } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION };
             refused(view.errors.get(topic).copied().unwrap_or(code))
         })?;
-        let connection = network.connection_for(leader, Purpose::Fetch).await?;
+        let connection = network.connection_for(leader, ConnectionKind::Fetch).await?;
         let topic_id = view.topic_id(topic);
         let mut version = connection.version(ApiKey::Fetch)?;
         if topic_id.is_zero() {

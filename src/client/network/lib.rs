@@ -22,4 +22,4 @@ pub mod notices;
 pub mod offsets;
 pub mod trouble;
 
-pub use network::{MetadataScope, Network, Purpose};
+pub use network::{ConnectionKind, MetadataScope, Network};

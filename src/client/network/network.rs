@@ -24,14 +24,14 @@ use parking_lot::{Mutex, RwLock};
 use strandline_common::ids::{LeaderEpoch, NodeId};
 use strandline_connection::Connector;
 use strandline_connection::{ClientError, Result};
-use strandline_connection::{Connection, Stage};
+use strandline_connection::{ConnectStage, Connection};
 use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use strandline_protocol::{ApiKey, ErrorCode, Request, Str};
 
 use super::config::NetworkConfig;
 use super::metadata::{BrokerView, ClusterView, TopicView};
-use super::trouble::{EARLY, Troubles};
+use super::trouble::{ConnectionErrors, EARLY};
 
 /// How long [`Network::any`] waits for an address before it also tries the next one.
 const HEAD_START: Duration = Duration::from_millis(500);
@@ -52,7 +52,7 @@ pub enum MetadataScope<'a> {
 /// The purpose of a connection. A broker answers the requests of a connection one after the other, so requests that may
 /// wait at the broker have their own connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Purpose {
+pub enum ConnectionKind {
     /// Requests that are answered at once.
     Main,
     /// Fetches, which wait for records.
@@ -69,7 +69,7 @@ pub struct Network {
     connector: Connector,
     config: NetworkConfig,
     view: RwLock<Arc<ClusterView>>,
-    slots: Mutex<HashMap<(String, u16, Purpose), Arc<Slot>>>,
+    slots: Mutex<HashMap<(String, u16, ConnectionKind), Arc<ConnectionSlot>>>,
     /// One metadata request at a time.
     refreshing: tokio::sync::Mutex<()>,
     /// When the metadata was last requested, in milliseconds on the monotonic clock.
@@ -77,22 +77,22 @@ pub struct Network {
     coordinators: Mutex<HashMap<String, NodeId>>,
     /// The `host:port` of doubtful brokers, which are tried last.
     doubted: Mutex<HashSet<String>>,
-    troubles: Troubles,
+    troubles: ConnectionErrors,
     /// Whether any connection was opened so far.
     reached: AtomicBool,
 }
 
 /// The connection to one address.
 #[derive(Debug, Default)]
-struct Slot {
+struct ConnectionSlot {
     ready: RwLock<Option<Arc<Connection>>>,
     /// Whether its requests may wait at the broker, so that a late response means nothing.
     has_long_waits: bool,
-    attempt: tokio::sync::Mutex<Attempt>,
+    attempt: tokio::sync::Mutex<ReconnectBackoff>,
 }
 
 #[derive(Debug, Default)]
-struct Attempt {
+struct ReconnectBackoff {
     failures: u32,
     /// On the monotonic clock.
     not_before: Duration,
@@ -111,7 +111,7 @@ impl Network {
             refreshed: AtomicU64::new(0),
             coordinators: Mutex::default(),
             doubted: Mutex::default(),
-            troubles: Troubles::default(),
+            troubles: ConnectionErrors::default(),
             reached: AtomicBool::new(false),
         })
     }
@@ -138,11 +138,11 @@ impl Network {
     }
 
     /// Returns the current failures that keep this client from its cluster.
-    pub fn troubles(&self) -> &Troubles {
+    pub fn troubles(&self) -> &ConnectionErrors {
         &self.troubles
     }
 
-    /// Notes that `what` failed now: see [`Troubles::failed`].
+    /// Notes that `what` failed now: see [`ConnectionErrors::failed`].
     pub fn note_trouble(&self, what: &str, error: &ClientError) {
         self.troubles.failed(what, self.connector.clock.monotonic(), error);
     }
@@ -168,14 +168,14 @@ impl Network {
     /// # Errors
     /// [`ClientError::Disconnected`] and [`ClientError::Timeout`]; also for a broker that is not in the metadata.
     pub async fn connection(&self, node: NodeId) -> Result<Arc<Connection>> {
-        self.connection_for(node, Purpose::Main).await
+        self.connection_for(node, ConnectionKind::Main).await
     }
 
     /// Like [`Network::connection`], for a separate purpose.
     ///
     /// # Errors
     /// The errors of [`Network::connection`].
-    pub async fn connection_for(&self, node: NodeId, purpose: Purpose) -> Result<Arc<Connection>> {
+    pub async fn connection_for(&self, node: NodeId, purpose: ConnectionKind) -> Result<Arc<Connection>> {
         let address = self.view.read().brokers.get(&node).map(|broker| (broker.host.clone(), broker.port, purpose));
         match address {
             Some(address) => self.connect(address, Some(node)).await,
@@ -189,7 +189,7 @@ impl Network {
 
     /// Returns the connection to a broker, if it is open.
     pub fn ready(&self, node: NodeId) -> Option<Arc<Connection>> {
-        let address = self.view.read().brokers.get(&node).map(|b| (b.host.clone(), b.port, Purpose::Main))?;
+        let address = self.view.read().brokers.get(&node).map(|b| (b.host.clone(), b.port, ConnectionKind::Main))?;
         self.slots.lock().get(&address)?.open()
     }
 
@@ -207,7 +207,7 @@ impl Network {
 
     /// Uses an open connection for all requests to the broker at this address.
     pub fn adopt(&self, host: &str, port: u16, connection: Arc<Connection>) {
-        let slot = self.slots.lock().entry((host.to_owned(), port, Purpose::Main)).or_default().clone();
+        let slot = self.slots.lock().entry((host.to_owned(), port, ConnectionKind::Main)).or_default().clone();
         *slot.ready.write() = Some(connection);
         self.reached.store(true, Ordering::Relaxed);
     }
@@ -224,7 +224,7 @@ impl Network {
             let is_doubted = |(host, port): &(String, u16)| doubted.contains(&format!("{host}:{port}"));
             let mut open: Vec<_> = {
                 let slots = self.slots.lock();
-                let main = slots.iter().filter(|((_, _, purpose), _)| *purpose == Purpose::Main);
+                let main = slots.iter().filter(|((_, _, purpose), _)| *purpose == ConnectionKind::Main);
                 main.filter_map(|((host, port, _), slot)| Some(((host.clone(), *port), slot.open()?))).collect()
             };
             open.retain(|(address, _)| !is_doubted(address));
@@ -249,7 +249,7 @@ impl Network {
                 if let Some((host, port)) = addresses.next() {
                     let address = format!("{host}:{port}");
                     let broker = brokers.brokers.values().find(|broker| broker.host == host && broker.port == port);
-                    let connecting = self.connect((host, port, Purpose::Main), broker.map(|broker| broker.id));
+                    let connecting = self.connect((host, port, ConnectionKind::Main), broker.map(|broker| broker.id));
                     attempts.push(async move { (address, connecting.await) });
                 }
                 let ended = tokio::select! {
@@ -303,12 +303,12 @@ impl Network {
     /// Connects to an address; `advertised` is the broker that advertises it.
     fn connect(
         &self,
-        address: (String, u16, Purpose),
+        address: (String, u16, ConnectionKind),
         advertised: Option<NodeId>,
     ) -> BoxFuture<'_, Result<Arc<Connection>>> {
         Box::pin(async move {
-            let has_long_waits = matches!(address.2, Purpose::Fetch | Purpose::Join);
-            let new_slot = || Arc::new(Slot { has_long_waits, ..Slot::default() });
+            let has_long_waits = matches!(address.2, ConnectionKind::Fetch | ConnectionKind::Join);
+            let new_slot = || Arc::new(ConnectionSlot { has_long_waits, ..ConnectionSlot::default() });
             let slot = self.slots.lock().entry(address.clone()).or_insert_with(new_slot).clone();
             if let Some(connection) = slot.open() {
                 return Ok(connection);
@@ -353,7 +353,7 @@ impl Network {
     /// Opens a connection, and logs early if it takes long.
     async fn open(
         &self,
-        (host, port, _): &(String, u16, Purpose),
+        (host, port, _): &(String, u16, ConnectionKind),
         address: &Arc<str>,
         advertised: Option<NodeId>,
     ) -> Result<Arc<Connection>> {
@@ -366,12 +366,12 @@ impl Network {
             }
             _ => String::new(),
         };
-        let stage = Mutex::new(Stage::Connecting);
+        let stage = Mutex::new(ConnectStage::Connecting);
         let opening = async {
             let options = self.config.connections();
             let opened = Connection::dial_watched(&self.connector, host, *port, options, &stage).await;
             let stage = *stage.lock();
-            opened.map_err(|error| if stage <= Stage::Handshaking { error.with(&origin) } else { error })
+            opened.map_err(|error| if stage <= ConnectStage::Handshaking { error.with(&origin) } else { error })
         };
         let mut opening = std::pin::pin!(opening);
         tokio::select! {
@@ -596,7 +596,7 @@ impl Network {
     }
 }
 
-impl Slot {
+impl ConnectionSlot {
     fn open(&self) -> Option<Arc<Connection>> {
         let connection = self.ready.read().clone().filter(|connection| !connection.is_closed())?;
         let is_stalled = !self.has_long_waits && connection.is_stalled(STALL);

@@ -20,16 +20,16 @@ pub enum Severity {
 
 /// Passes every warning of the clients to a function, on the thread that logs it: the function must not block.
 #[derive(Debug)]
-pub struct Notices(pub fn(Severity, String));
+pub struct WarningSubscriber(pub fn(Severity, String));
 
-impl Notices {
+impl WarningSubscriber {
     /// Passes the clients' warnings to `show` from now on, unless the process already has a `tracing` subscriber.
     pub fn show(show: fn(Severity, String)) {
-        let _ = tracing::subscriber::set_global_default(Notices(show));
+        let _ = tracing::subscriber::set_global_default(WarningSubscriber(show));
     }
 }
 
-impl Subscriber for Notices {
+impl Subscriber for WarningSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         *metadata.level() <= Level::WARN && logger_of(metadata.target()).starts_with("strandline::client")
     }
@@ -39,7 +39,7 @@ impl Subscriber for Notices {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let mut sentence = Sentence::default();
+        let mut sentence = MessageVisitor::default();
         event.record(&mut sentence);
         let severity = if *event.metadata().level() == Level::ERROR { Severity::Error } else { Severity::Warning };
         (self.0)(severity, sentence.message + &sentence.fields);
@@ -60,12 +60,12 @@ impl Subscriber for Notices {
 
 /// The message, followed by the other fields.
 #[derive(Default)]
-struct Sentence {
+struct MessageVisitor {
     message: String,
     fields: String,
 }
 
-impl Visit for Sentence {
+impl Visit for MessageVisitor {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let _ = match field.name() {
             "message" => write!(self.message, "{value:?}"),
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn only_warnings_are_shown_with_their_fields() {
-        let notices = Notices(|_, sentence| SHOWN.lock().unwrap().push(sentence));
+        let notices = WarningSubscriber(|_, sentence| SHOWN.lock().unwrap().push(sentence));
         tracing::subscriber::with_default(notices, || {
             tracing::debug!("a detail");
             tracing::warn!(group = "g", error = %"refused", "no commit");

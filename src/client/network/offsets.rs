@@ -20,8 +20,8 @@ use strandline_protocol::messages::offset_for_leader_epoch::{
 use strandline_protocol::{ApiKey, ErrorCode};
 
 pub use self::groups::{
-    CommittedOffset, Committer, check_committed, commit, commit_once, commit_request, committed, committed_request,
-    explained, group_error, of_current_topics, read_committed,
+    CommitIdentity, CommittedOffset, check_committed, commit, commit_once, commit_request, committed,
+    committed_request, explained, group_error, of_current_topics, read_committed,
 };
 use super::network::{MetadataScope, Network};
 use super::trouble::{self, EARLY, MISSING};
@@ -57,7 +57,7 @@ where
     F: Future<Output = Result<T>>,
 {
     let began = network.connector().clock.monotonic();
-    let mut attempts = Attempts { network, within, began, failures: 0, logged: false, last: None };
+    let mut attempts = RetryState { network, within, began, failures: 0, logged: false, last: None };
     loop {
         let error = tokio::select! {
             result = attempt() => match result {
@@ -71,7 +71,7 @@ where
 }
 
 /// The attempts of a call so far. This part of [`retrying`] is not compiled for each call.
-struct Attempts<'a> {
+struct RetryState<'a> {
     network: &'a Network,
     within: Duration,
     began: Duration,
@@ -80,7 +80,7 @@ struct Attempts<'a> {
     last: Option<ClientError>,
 }
 
-impl Attempts<'_> {
+impl RetryState<'_> {
     fn left(&self) -> Duration {
         let deadline = self.network.deadline(self.began, self.within);
         deadline.saturating_sub(self.network.connector().clock.monotonic())

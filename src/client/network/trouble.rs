@@ -26,10 +26,10 @@ pub fn warn(error: &ClientError) {
 
 /// The current failures, by subject: an address, a topic, a group.
 #[derive(Debug, Default)]
-pub struct Troubles(Mutex<HashMap<String, Trouble>>);
+pub struct ConnectionErrors(Mutex<HashMap<String, OngoingError>>);
 
 #[derive(Debug)]
-struct Trouble {
+struct OngoingError {
     /// The first and the last failure, on the monotonic clock.
     since: Duration,
     last: Duration,
@@ -37,16 +37,16 @@ struct Trouble {
     logged: bool,
 }
 
-impl Troubles {
+impl ConnectionErrors {
     /// Notes that `what` failed `now`, on the monotonic clock. Logs the failure if it has lasted long enough.
     pub fn failed(&self, what: &str, now: Duration, error: &ClientError) {
         self.failed_since(what, now, now, error);
     }
 
-    /// Like [`Troubles::failed`], for a failure that began earlier.
+    /// Like [`ConnectionErrors::failed`], for a failure that began earlier.
     pub fn failed_since(&self, what: &str, since: Duration, now: Duration, error: &ClientError) {
         let mut troubles = self.0.lock();
-        let fresh = || Trouble { since, last: now, error: error.clone(), logged: false };
+        let fresh = || OngoingError { since, last: now, error: error.clone(), logged: false };
         let trouble = troubles.entry(what.to_owned()).or_insert_with(fresh);
         (trouble.last, trouble.error) = (now, error.clone());
         let log = !trouble.logged && now.saturating_sub(trouble.since.min(since)) >= EARLY;
@@ -80,9 +80,9 @@ mod tests {
 
     #[test]
     fn a_lasting_failure_is_logged_once() {
-        let troubles = Troubles::default();
+        let troubles = ConnectionErrors::default();
         let error = ClientError::Closed("client");
-        let logged = |troubles: &Troubles| troubles.0.lock().get("a").map(|trouble| trouble.logged);
+        let logged = |troubles: &ConnectionErrors| troubles.0.lock().get("a").map(|trouble| trouble.logged);
         troubles.failed("a", Duration::from_secs(10), &error);
         assert_eq!(logged(&troubles), Some(false));
         troubles.failed("a", Duration::from_secs(11), &error);

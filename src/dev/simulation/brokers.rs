@@ -12,14 +12,14 @@ use strandline_log::fs::SharedFs;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_log::fs::strict::StrictFs;
 use strandline_log::fs::watched::WatchedFs;
-use strandline_log::{Handles, LogConfig, LogDir, ReadError};
-use strandline_metadata::Image;
+use strandline_log::{FileCache, LogConfig, LogDir, ReadError};
+use strandline_metadata::MetadataImage;
 use strandline_metadata::plan::{self, Heartbeat, Registration};
 use strandline_protocol::ErrorCode;
 use strandline_record::batches;
 use strandline_replica::{
-    FetchError, FetchFrom, FollowError, IsrRequest, IsrState, LeaderData, Partition, PartitionSpec, Position,
-    ReplicaFetch, ReplicaManager, Throttled,
+    FetchError, FetchFrom, FetchPosition, FollowError, IsrRequest, IsrState, LeaderData, Partition, PartitionSpec,
+    ReplicaFetch, ReplicaManager, ThrottledRoles,
 };
 
 use super::commits::Coordinator;
@@ -32,8 +32,8 @@ pub(super) const DATA: &str = "/data";
 
 /// A message in flight.
 pub(super) enum Message {
-    Fetch { from: NodeId, to: NodeId, at: Position, epoch: i64 },
-    Fetched { from: NodeId, to: NodeId, at: Position, answer: Answer },
+    Fetch { from: NodeId, to: NodeId, at: FetchPosition, epoch: i64 },
+    Fetched { from: NodeId, to: NodeId, at: FetchPosition, answer: Answer },
     AlterIsr { from: NodeId, epoch: i64, request: IsrRequest },
     Granted { to: NodeId, id: TopicPartition, answer: Result<IsrState, ErrorCode> },
 }
@@ -61,7 +61,7 @@ pub(super) struct Up {
     /// Whether a write to its disk has failed.
     pub(super) failed: Arc<AtomicBool>,
     isr_requests: tokio::sync::mpsc::UnboundedReceiver<IsrRequest>,
-    image: Image,
+    image: MetadataImage,
     /// How much of the metadata log it has applied.
     applied: usize,
     pub(super) incarnation: Uuid,
@@ -72,7 +72,7 @@ pub(super) struct Up {
     /// Whether it waits for a controlled shutdown.
     pub(super) leaving: bool,
     /// The position of its next fetch; `None` while a fetch is in flight, or before the first one.
-    position: Option<Position>,
+    position: Option<FetchPosition>,
     /// How many more of its turns it waits before it sends its fetch again.
     pub(super) patience: usize,
     /// The coordinator of the group, while the broker leads and after the first request to it.
@@ -147,7 +147,7 @@ impl World {
         let has_failed = failed.clone();
         let disk: SharedFs = if id == ON_WINDOWS { StrictFs::as_on_windows(node.fs.clone()) } else { node.fs.clone() };
         let fs = WatchedFs::of(disk, move |_, _| has_failed.store(true, Ordering::Relaxed));
-        let dir = LogDir::open(Handles::new(fs, 64), Path::new(DATA), "test").unwrap();
+        let dir = LogDir::open(FileCache::new(fs, 64), Path::new(DATA), "test").unwrap();
         let previous_epoch = dir.previous_broker_epoch();
         let manager = ReplicaManager::new(dir, node.clock.clone()).unwrap();
         let isr_requests = manager.isr_requests().unwrap();
@@ -155,7 +155,7 @@ impl World {
             manager,
             failed,
             isr_requests,
-            image: Image::default(),
+            image: MetadataImage::default(),
             applied: 0,
             incarnation: Uuid::random(),
             epoch: None,
@@ -324,7 +324,7 @@ impl World {
         self.messages.push_back(Message::Fetch { from: id, to: leader, at: position, epoch });
     }
 
-    fn serve(&mut self, to: NodeId, from: NodeId, at: Position, epoch: i64) {
+    fn serve(&mut self, to: NodeId, from: NodeId, at: FetchPosition, epoch: i64) {
         let now = self.monotonic(to);
         let Some(partition) = self.partition(to) else { return };
         let fetch_from = FetchFrom {
@@ -354,7 +354,7 @@ impl World {
         self.messages.push_back(Message::Fetched { from: to, to: from, at, answer });
     }
 
-    fn take(&mut self, id: NodeId, at: Position, answer: Answer) {
+    fn take(&mut self, id: NodeId, at: FetchPosition, answer: Answer) {
         let Some(partition) = self.partition(id) else { return };
         let now = self.wall(id);
         let done = match answer {
@@ -431,11 +431,11 @@ impl World {
 }
 
 /// Returns whether the first batch of a response begins before the offset of its fetch.
-fn begins_before(data: &LeaderData, at: &Position) -> bool {
+fn begins_before(data: &LeaderData, at: &FetchPosition) -> bool {
     batches(&data.records).next().is_some_and(|batch| batch.unwrap().base_offset() < at.offset)
 }
 
-fn spec(image: &Image, local: NodeId, min_in_sync_replicas: i32, config: LogConfig) -> Option<PartitionSpec> {
+fn spec(image: &MetadataImage, local: NodeId, min_in_sync_replicas: i32, config: LogConfig) -> Option<PartitionSpec> {
     let topic = image.topic(TOPIC)?;
     let partition = topic.partitions.first()?;
     Some(PartitionSpec {
@@ -449,6 +449,6 @@ fn spec(image: &Image, local: NodeId, min_in_sync_replicas: i32, config: LogConf
         isr: partition.isr.clone(),
         config,
         min_in_sync_replicas,
-        throttled: Throttled::default(),
+        throttled: ThrottledRoles::default(),
     })
 }

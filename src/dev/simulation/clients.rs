@@ -13,7 +13,7 @@ use bytes::Bytes;
 use strandline_common::ids::{NodeId, Offset, ProducerId, Timestamp};
 use strandline_log::AppendError;
 use strandline_record::{BatchBuilder, BatchOptions, ProducerState};
-use strandline_replica::{Partition, Replication, WriteError};
+use strandline_replica::{Partition, PendingAck, WriteError};
 
 use super::{NODES, World};
 
@@ -42,7 +42,7 @@ struct Sent {
 /// A batch that the leader has appended, and that waits for replication.
 struct UnderWay {
     partition: Arc<Partition>,
-    append: Replication,
+    append: PendingAck,
     offset: Offset,
 }
 

@@ -9,23 +9,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_broker::coordinators::loading::load;
-use strandline_broker::coordinators::shard::{Inbox, Shard, marker as marker_batch};
+use strandline_broker::coordinators::shard::{CoordinatorShard, ShardReceivers, marker as marker_batch};
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::{LeaderEpoch, NodeId, ProducerId, TopicPartition, Uuid};
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_coordinator::groups::offsets::FetchTopics;
-use strandline_coordinator::transactions::{Answer, Call, Marker};
+use strandline_coordinator::transactions::{ClusterCall, ClusterCallResult, TxnMarker};
 use strandline_coordinator::{
-    Coordinator, GroupShard, ReplyToken, StepOf, TransactionEnd, TransactionEnded, TransactionShard,
+    Coordinator, CoordinatorResultOf, GroupShard, ReplyToken, TransactionEnd, TransactionEnded, TransactionShard,
 };
 use strandline_log::fs::SharedFs;
 use strandline_log::fs::memory::{MemoryFs, choices};
 use strandline_log::fs::strict::StrictFs;
-use strandline_log::{Admission, Guard, Handles, LogConfig, LogDir, Origin};
+use strandline_log::{AppendOptions, AppendOrigin, FileCache, LogConfig, LogDir, VerificationGuard};
 use strandline_metadata::records::{FeatureLevelRecord, PartitionRecord, TopicRecord};
-use strandline_metadata::{Image, MetadataRecord};
+use strandline_metadata::{MetadataImage, MetadataRecord};
 use strandline_protocol::ErrorCode;
-use strandline_replica::{FetchFrom, Partition, PartitionSpec, ReplicaFetch, ReplicaManager, Throttled};
+use strandline_replica::{FetchFrom, Partition, PartitionSpec, ReplicaFetch, ReplicaManager, ThrottledRoles};
 use tokio::sync::oneshot;
 
 use super::NOW;
@@ -45,7 +45,7 @@ pub(super) struct Broker {
 }
 
 /// A coordinator, and its requests to other brokers.
-pub(super) type Running<C> = (Arc<Shard<C>>, Inbox<C>);
+pub(super) type Running<C> = (Arc<CoordinatorShard<C>>, ShardReceivers<C>);
 
 impl Broker {
     pub(super) fn new(topic: &str, partition: i32) -> Broker {
@@ -92,7 +92,7 @@ impl Broker {
         self.epoch += 1;
         // Every eighth start is one on Windows.
         let fs: SharedFs = if self.epoch % 8 == 2 { StrictFs::as_on_windows(self.fs.clone()) } else { self.fs.clone() };
-        let dir = LogDir::open(Handles::new(fs, 64), Path::new("/data"), "test").unwrap();
+        let dir = LogDir::open(FileCache::new(fs, 64), Path::new("/data"), "test").unwrap();
         let manager = ReplicaManager::new(dir, clock.clone()).unwrap();
         let replicas = if self.copied.is_some() { vec![LEADER, FOLLOWER] } else { vec![LEADER] };
         let spec = PartitionSpec {
@@ -106,7 +106,7 @@ impl Broker {
             replicas,
             config: self.config.clone(),
             min_in_sync_replicas: 1,
-            throttled: Throttled::default(),
+            throttled: ThrottledRoles::default(),
         };
         let partition = manager.open_blocking(spec).unwrap();
         self.up = Some((Arc::new(manager), partition.clone()));
@@ -154,13 +154,13 @@ pub(super) fn topic_id(topic: &str) -> Uuid {
 pub(super) fn coordinator<C: Coordinator>(
     partition: Arc<Partition>,
     clock: &Arc<ManualClock>,
-    image: &Image,
+    image: &MetadataImage,
 ) -> Running<C> {
     let none: [(&str, &str); 0] = [];
-    let mut machine = C::configured(&Values::broker(none).unwrap().0);
+    let mut machine = C::configured(&ConfigValues::broker(none).unwrap().0);
     let epoch = partition.leader_epoch();
     load(&partition, epoch, &mut machine).unwrap();
-    let (shard, inbox) = Shard::new(machine, partition, clock.clone());
+    let (shard, inbox) = CoordinatorShard::new(machine, partition, clock.clone());
     shard.step(clock.now(), |machine, now| machine.on_metadata(image, &[], now));
     shard.step(clock.now(), |machine, now| machine.on_loaded(epoch, now));
     (shard, inbox)
@@ -179,11 +179,11 @@ pub(super) struct Cluster {
     choose: Box<dyn FnMut(usize) -> usize>,
     pub(super) clock: Arc<ManualClock>,
     pub(super) brokers: Vec<Broker>,
-    pub(super) image: Arc<Image>,
+    pub(super) image: Arc<MetadataImage>,
     transactions: Option<Running<TransactionShard>>,
     groups: Option<Running<GroupShard>>,
     /// The markers on their way to the partitions.
-    markers: Vec<Marker>,
+    markers: Vec<TxnMarker>,
     /// The transactional ids whose end the coordinator writes again.
     resting: Vec<String>,
     next_id: ProducerId,
@@ -287,7 +287,7 @@ impl Cluster {
     /// NOT_COORDINATOR if it does not run.
     pub(super) fn ask_groups(
         &mut self,
-        ask: impl FnOnce(&mut GroupShard, ReplyToken, i64) -> StepOf<GroupShard>,
+        ask: impl FnOnce(&mut GroupShard, ReplyToken, i64) -> CoordinatorResultOf<GroupShard>,
     ) -> Result<oneshot::Receiver<<GroupShard as Coordinator>::Reply>, ErrorCode> {
         let token = self.token();
         let (shard, _) = self.groups.as_ref().ok_or(ErrorCode::NOT_COORDINATOR)?;
@@ -300,7 +300,7 @@ impl Cluster {
     /// NOT_COORDINATOR if it does not run.
     pub(super) fn ask_transactions(
         &mut self,
-        ask: impl FnOnce(&mut TransactionShard, ReplyToken, i64) -> StepOf<TransactionShard>,
+        ask: impl FnOnce(&mut TransactionShard, ReplyToken, i64) -> CoordinatorResultOf<TransactionShard>,
     ) -> Result<oneshot::Receiver<<TransactionShard as Coordinator>::Reply>, ErrorCode> {
         let token = self.token();
         let (shard, _) = self.transactions.as_ref().ok_or(ErrorCode::NOT_COORDINATOR)?;
@@ -331,18 +331,18 @@ impl Cluster {
             && let Ok(call) = inbox.calls.try_recv()
         {
             match call {
-                Call::WriteMarker(marker) => self.markers.push(marker),
-                Call::Rest(id) => self.resting.push(id),
-                Call::AllocateProducerId => {
+                ClusterCall::WriteMarker(marker) => self.markers.push(marker),
+                ClusterCall::Rest(id) => self.resting.push(id),
+                ClusterCall::AllocateProducerId => {
                     self.next_id += 1;
-                    let answer = Answer::ProducerId(Ok(self.next_id));
+                    let answer = ClusterCallResult::ProducerId(Ok(self.next_id));
                     shard.step(self.clock.now(), |machine, now| machine.on_answer(answer, now));
                 }
             }
         }
     }
 
-    fn answer(&mut self, answer: Answer) {
+    fn answer(&mut self, answer: ClusterCallResult) {
         if let Some((shard, _)) = &self.transactions {
             shard.step(self.now(), |machine, now| machine.on_answer(answer, now));
         }
@@ -357,7 +357,7 @@ impl Cluster {
     /// Delivers one of the markers. It is sent again if it cannot be written, or if the response is lost.
     pub(super) fn deliver_marker(&mut self) {
         if let Some(id) = self.resting.pop() {
-            self.answer(Answer::Rested(id));
+            self.answer(ClusterCallResult::Rested(id));
         }
         if self.markers.is_empty() {
             return;
@@ -374,13 +374,13 @@ impl Cluster {
             self.markers.swap_remove(at);
             // A response to an earlier coordinator is lost.
             if marker.coordinator_epoch == self.brokers[self.transaction_coordinator()].epoch {
-                self.answer(Answer::Marked(marker));
+                self.answer(ClusterCallResult::Marked(marker));
             }
         }
     }
 
-    fn write_marker(&mut self, marker: &Marker) -> ErrorCode {
-        let Marker { partition, producer, committed, coordinator_epoch, version, .. } = marker.clone();
+    fn write_marker(&mut self, marker: &TxnMarker) -> ErrorCode {
+        let TxnMarker { partition, producer, committed, coordinator_epoch, version, .. } = marker.clone();
         let end = TransactionEnd { producer, committed, coordinator_epoch, version };
         if partition == self.brokers[self.group_coordinator()].id {
             let pending = self.ask_groups(|groups, token, _| groups.end_transaction(token.into(), end));
@@ -391,7 +391,11 @@ impl Cluster {
         let now = self.now();
         let broker = self.brokers.iter_mut().find(|broker| broker.id == partition).unwrap();
         let Some(found) = broker.partition() else { return ErrorCode::NOT_LEADER_OR_FOLLOWER };
-        let admission = Admission { origin: Origin::Coordinator, guard: Guard::Open, transaction_version: version };
+        let admission = AppendOptions {
+            origin: AppendOrigin::Coordinator,
+            guard: VerificationGuard::Open,
+            transaction_version: version,
+        };
         let appended = found.append_as_leader(marker_batch(&end, now).unwrap(), admission, now, true);
         broker.replicate(self.clock.monotonic());
         appended.map_or_else(|error| error.code(), |_| ErrorCode::NONE)
@@ -434,8 +438,8 @@ impl Cluster {
 }
 
 /// Returns the metadata of the cluster: the level of its transactions, and its topics.
-pub(super) fn image(data: &[Broker], level: i16) -> Image {
-    let mut image = Image::default();
+pub(super) fn image(data: &[Broker], level: i16) -> MetadataImage {
+    let mut image = MetadataImage::default();
     if level > 0 {
         let level = FeatureLevelRecord { name: "transaction.version".into(), feature_level: level };
         image.apply(&MetadataRecord::FeatureLevel(level)).unwrap();

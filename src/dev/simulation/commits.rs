@@ -13,13 +13,15 @@ use bytes::Bytes;
 use strandline_broker::coordinators::loading::{load, replay};
 use strandline_broker::coordinators::shard::batch;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Uuid};
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_coordinator::groups::offsets::{CommitPartition, CommitRequest, CommitTopic, FetchTopics};
-use strandline_coordinator::records::Record;
-use strandline_coordinator::{Coordinator as _, GroupConfig, GroupShard, Reply, ReplyToken, Step, Write, WriteId};
+use strandline_coordinator::records::GroupRecord;
+use strandline_coordinator::{
+    Coordinator as _, GroupConfig, GroupResult, GroupShard, GroupWrite, Reply, ReplyToken, WriteId,
+};
 use strandline_log::AppendError;
 use strandline_protocol::ErrorCode;
-use strandline_replica::{Partition, Replication, WriteError};
+use strandline_replica::{Partition, PendingAck, WriteError};
 
 use super::{NODES, World, Wrong};
 
@@ -35,7 +37,7 @@ pub(super) struct Coordinator {
     /// The leader epoch for which it was loaded.
     epoch: LeaderEpoch,
     /// Writes that wait for replication, with their offsets, in order.
-    under_way: VecDeque<(WriteId, Offset, Option<Replication>)>,
+    under_way: VecDeque<(WriteId, Offset, Option<PendingAck>)>,
     /// The offset of the last write.
     written: Offset,
 }
@@ -60,9 +62,9 @@ impl Committer {
 
 /// Returns the content of a commit's record in the format of the other records' values.
 pub(super) fn commit_value(key: &[u8], value: Option<&[u8]>) -> String {
-    let record = Record::decode(Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice));
+    let record = GroupRecord::decode(Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice));
     match record {
-        Ok(Some(Record::Offset { value: Some(committed), .. })) => format!("{COMMITS}:{}", committed.offset),
+        Ok(Some(GroupRecord::Offset { value: Some(committed), .. })) => format!("{COMMITS}:{}", committed.offset),
         other => panic!("{other:?} is no commit"),
     }
 }
@@ -93,13 +95,13 @@ impl World {
         let epoch = partition.leader_epoch();
         self.up(node).unwrap().coordinator.get_or_insert_with(|| {
             let none: [(&str, &str); 0] = [];
-            let mut groups = GroupShard::new(GroupConfig::new(&Values::broker(none).unwrap().0));
+            let mut groups = GroupShard::new(GroupConfig::new(&ConfigValues::broker(none).unwrap().0));
             match wrong {
                 Wrong::LoadsWhatIsShown => replay(&partition, partition.high_watermark(), &mut groups),
                 _ => load(&partition, epoch, &mut groups),
             }
             .unwrap();
-            assert_eq!(groups.on_loaded(0, now), Step::default(), "a group without members does not wait");
+            assert_eq!(groups.on_loaded(0, now), GroupResult::default(), "a group without members does not wait");
             Coordinator { groups, partition, epoch, under_way: VecDeque::new(), written: -1 }
         })
     }
@@ -115,11 +117,11 @@ impl World {
     }
 
     /// Delivers the replies of a step, and performs its writes.
-    fn take_step(&mut self, node: NodeId, step: Step) {
+    fn take_step(&mut self, node: NodeId, step: GroupResult) {
         for (token, reply) in step.replies {
             self.commit_answered(node, token, &reply);
         }
-        for Write { id, records, .. } in step.writes {
+        for GroupWrite { id, records, .. } in step.writes {
             let now = self.wall(node);
             let Some(coordinator) = self.up(node).and_then(|up| up.coordinator.as_mut()) else { return };
             match coordinator.partition.append_acks_all(batch::<GroupShard>(&records, now).unwrap(), now) {

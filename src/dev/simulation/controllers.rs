@@ -16,7 +16,7 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_metadata::image::PartitionImage;
 use strandline_metadata::plan::{self, AlterIsr, LogEnds};
-use strandline_metadata::{Image, MetadataRecord};
+use strandline_metadata::{MetadataImage, MetadataRecord};
 use strandline_protocol::ErrorCode;
 use strandline_replica::{IsrRequest, IsrState};
 
@@ -27,7 +27,7 @@ use super::{TOPIC, World};
 #[derive(Default)]
 pub(super) struct Controllers {
     /// The image after all records of the log.
-    pub(super) image: Image,
+    pub(super) image: MetadataImage,
     pub(super) log: Vec<Vec<MetadataRecord>>,
     /// The term of the active controller, or of the last one.
     term: u32,
@@ -56,8 +56,8 @@ impl Controllers {
 
     /// Returns the current image and those that may follow soon: with the proposal in flight, with `more`, and with ISR
     /// requests that may arrive.
-    pub(super) fn images(&self, messages: &VecDeque<Message>, more: &[MetadataRecord]) -> Vec<Image> {
-        let with = |image: &Image, records: &[MetadataRecord]| {
+    pub(super) fn images(&self, messages: &VecDeque<Message>, more: &[MetadataRecord]) -> Vec<MetadataImage> {
+        let with = |image: &MetadataImage, records: &[MetadataRecord]| {
             let mut image = image.clone();
             records.iter().for_each(|record| image.apply(record).unwrap());
             image
@@ -91,7 +91,7 @@ impl World {
     pub(super) fn decide(
         &mut self,
         requester: Option<(NodeId, TopicPartition)>,
-        plan: impl FnOnce(&Image) -> Result<Vec<MetadataRecord>, ErrorCode>,
+        plan: impl FnOnce(&MetadataImage) -> Result<Vec<MetadataRecord>, ErrorCode>,
     ) -> bool {
         if !self.controllers.may_decide() {
             return false;
@@ -184,7 +184,7 @@ impl World {
             return;
         }
         let Controllers { image, log, snapshot: (taken, records), .. } = &self.controllers;
-        let mut rebuilt = Image::default();
+        let mut rebuilt = MetadataImage::default();
         for record in records.iter().chain(log[*taken..].iter().flatten()) {
             rebuilt.apply(record).unwrap();
         }

@@ -74,8 +74,8 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, Offset, Timestamp};
 use strandline_log::LogConfig;
 use strandline_log::fs::memory::choices;
-use strandline_metadata::Image;
-use strandline_metadata::plan::{self, CreateTopic, Election, LogEnds};
+use strandline_metadata::MetadataImage;
+use strandline_metadata::plan::{self, CreateTopic, ElectionType, LogEnds};
 
 use self::brokers::{Message, Node};
 use self::clients::Producer;
@@ -229,7 +229,7 @@ impl World {
             ..Default::default()
         };
         let none: [(&str, &str); 0] = [];
-        let values = Arc::new(strandline_config::Values::broker(none).unwrap().0);
+        let values = Arc::new(strandline_config::ConfigValues::broker(none).unwrap().0);
         let records = plan::create_topic(&world.controllers.image, &new_topic, &values).unwrap();
         world.commit(records);
         world
@@ -330,7 +330,8 @@ impl World {
 
     /// Elects the preferred leader if it is in sync.
     fn prefer_leader(&mut self) {
-        let preferred = |image: &Image| plan::elect_leader(image, TOPIC, 0, Election::Preferred, &LogEnds::default());
+        let preferred =
+            |image: &MetadataImage| plan::elect_leader(image, TOPIC, 0, ElectionType::Preferred, &LogEnds::default());
         self.decide(None, |image| preferred(image).map_err(|refusal| refusal.code));
     }
 

@@ -7,7 +7,7 @@
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_metadata::MetadataRecord;
 use strandline_metadata::image::BrokerImage;
-use strandline_metadata::plan::{self, Reassign};
+use strandline_metadata::plan::{self, ReassignmentTarget};
 use strandline_metadata::records::PartitionChangeRecord;
 
 use super::{NODES, TOPIC, World, Wrong};
@@ -20,7 +20,7 @@ impl World {
     pub(super) fn reassign(&mut self) {
         let is_moving = self.controllers.image.partition(TOPIC, 0).unwrap().is_reassigning();
         let target = if is_moving && self.chance(40) { None } else { Some(self.some_nodes()) };
-        let reassignment = Reassign { topic: TOPIC.into(), partition: 0, target, may_change_factor: true };
+        let reassignment = ReassignmentTarget { topic: TOPIC.into(), partition: 0, target, may_change_factor: true };
         let records = match &reassignment.target {
             Some(target) if self.wrong == Wrong::MovesTooSoon => self.moved_already(target),
             _ => plan::reassign(&self.controllers.image, &reassignment).unwrap_or_default(),

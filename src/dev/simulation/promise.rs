@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use strandline_common::ids::NodeId;
 use strandline_metadata::image::{BrokerImage, PartitionImage};
-use strandline_metadata::{Image, MetadataRecord};
+use strandline_metadata::{MetadataImage, MetadataRecord};
 
 use super::{MIN_IN_SYNC, NODES, TOPIC, World};
 
@@ -74,7 +74,7 @@ impl World {
     }
 
     /// Returns whether enough replicas have the acknowledged records, according to an image, if one more broker falls.
-    fn holds(&self, image: &Image, falls: Option<NodeId>) -> bool {
+    fn holds(&self, image: &MetadataImage, falls: Option<NodeId>) -> bool {
         let PartitionImage { replicas, isr, eligible, leader, .. } = image.partition(TOPIC, 0).unwrap();
         let min = usize::try_from(MIN_IN_SYNC).unwrap();
         let survives = |other: NodeId| Some(other) != falls && self.survives(other, image);
@@ -106,7 +106,7 @@ impl World {
     }
 
     /// Returns false if a broker has fallen since its registration in an image, or is about to.
-    fn survives(&self, id: NodeId, image: &Image) -> bool {
+    fn survives(&self, id: NodeId, image: &MetadataImage) -> bool {
         let (node, Some(known)) = (&self.nodes[&id], image.broker(id)) else { return false };
         let was_stopped = |epoch: Option<i64>| epoch == Some(known.epoch);
         let survives = match &node.up {

@@ -23,17 +23,17 @@ use std::time::Duration;
 
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
-use strandline_coordinator::share::partition::acknowledge::{Acknowledgement, Decision};
-use strandline_coordinator::share::partition::acquire::{AcquireLimit, Acquired, LogBatch};
+use strandline_coordinator::share::partition::acknowledge::{AcknowledgeType, Acknowledgement};
+use strandline_coordinator::share::partition::acquire::{AcquireLimit, AcquiredRange, LogBatch};
 use strandline_coordinator::share::partition::{
-    DeadLetters, MemberId, SharePartition, ShareRules, ShareStep, StateChange,
+    DeadLetters, MemberId, SharePartition, SharePartitionConfig, SharePartitionEffects, StateChange,
 };
-use strandline_coordinator::share::records::Update;
-use strandline_coordinator::share::shard::{Answer, Call, Changed, ReadState, Reply, Step};
+use strandline_coordinator::share::records::ShareUpdate;
+use strandline_coordinator::share::shard::{ChangeResult, LogCall, LogCallResult, ReadState, Reply, ShareResult};
 use strandline_coordinator::share::{ShareKey, ShareShard};
-use strandline_coordinator::{Coordinator, ReplyToken, Token};
+use strandline_coordinator::{Coordinator, ReplyToken, TypedReplyToken};
 use strandline_log::fs::memory::choices;
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_protocol::ErrorCode;
 
 use super::cluster::{Broker, Running, coordinator, image, topic_id};
@@ -53,7 +53,7 @@ const STEPS: usize = 800;
 struct Leader {
     machine: SharePartition,
     /// The write that is on its way to the share coordinator.
-    writing: Option<Update>,
+    writing: Option<ShareUpdate>,
     letters: Vec<DeadLetters>,
 }
 
@@ -61,7 +61,7 @@ struct Leader {
 struct Request {
     member: usize,
     offsets: RangeInclusive<Offset>,
-    decision: Decision,
+    decision: AcknowledgeType,
 }
 
 /// What happened to a record.
@@ -79,16 +79,16 @@ struct Fate {
 struct Simulation {
     choose: Box<dyn FnMut(usize) -> usize>,
     clock: Arc<ManualClock>,
-    image: Image,
+    image: MetadataImage,
     /// The broker with the share coordinator.
     broker: Broker,
     coordinator: Option<Running<ShareShard>>,
     next_token: u64,
-    rules: ShareRules,
+    rules: SharePartitionConfig,
     leader: Option<Leader>,
     leader_epoch: LeaderEpoch,
     /// Writes of earlier leaders that are still on their way.
-    late: Vec<Update>,
+    late: Vec<ShareUpdate>,
     log: Vec<LogBatch>,
     log_start: Offset,
     records: BTreeMap<Offset, Fate>,
@@ -116,7 +116,7 @@ impl Simulation {
             broker: Broker::new("__share_group_state", 0),
             coordinator: None,
             next_token: 0,
-            rules: ShareRules {
+            rules: SharePartitionConfig {
                 lock_ms: LOCK_MS,
                 delivery_limit: LIMIT,
                 max_locks: 200,
@@ -137,7 +137,7 @@ impl Simulation {
         };
         simulation.coordinate();
         let created = simulation.ask(|shard, token, now| shard.initialize(token, key(), (STATE_EPOCH, 0), now));
-        assert_eq!(created, Some(Changed(Ok(()))));
+        assert_eq!(created, Some(ChangeResult(Ok(()))));
         simulation
     }
 
@@ -168,17 +168,20 @@ impl Simulation {
     }
 
     /// Sends a request to the share coordinator. Returns `None` if it does not run.
-    fn ask<T: TryFrom<Reply>>(&mut self, ask: impl FnOnce(&mut ShareShard, Token<T>, Timestamp) -> Step) -> Option<T> {
+    fn ask<T: TryFrom<Reply>>(
+        &mut self,
+        ask: impl FnOnce(&mut ShareShard, TypedReplyToken<T>, Timestamp) -> ShareResult,
+    ) -> Option<T> {
         self.next_token += 1;
         let (shard, inbox) = self.coordinator.as_mut()?;
         let mut reply = shard.ask(ReplyToken(self.next_token), |machine, token, now| ask(machine, token.into(), now));
         while let Ok(call) = inbox.calls.try_recv() {
             let partition = self.broker.partition()?;
             let answer = match call {
-                Call::End(_) => Answer::End(Some(partition.log_end_offset())),
-                Call::Cut(_, offset) => {
+                LogCall::End(_) => LogCallResult::End(Some(partition.log_end_offset())),
+                LogCall::Cut(_, offset) => {
                     partition.delete_records(offset).unwrap();
-                    Answer::Cut
+                    LogCallResult::Cut
                 }
             };
             shard.step(self.clock.now(), |machine, now| machine.on_answer(answer, now));
@@ -227,12 +230,12 @@ impl Simulation {
         self.resign();
     }
 
-    fn follow(&mut self, step: ShareStep) {
+    fn follow(&mut self, step: SharePartitionEffects) {
         for (token, reply) in step.replies {
             let Some(Request { offsets, decision, .. }) = self.requests.remove(&token) else { continue };
             self.trace(format!("{decision:?} of {offsets:?}: {reply:?}"));
             assert_ne!(reply, Err(ErrorCode::INVALID_RECORD_STATE), "a member has lost its lock of {offsets:?}");
-            if reply.is_ok() && matches!(decision, Decision::Accept | Decision::Reject) {
+            if reply.is_ok() && matches!(decision, AcknowledgeType::Accept | AcknowledgeType::Reject) {
                 self.settle_records(offsets);
             }
         }
@@ -240,7 +243,7 @@ impl Simulation {
         leader.letters.extend(step.dead_letters);
         if let Some(StateChange { start, done, batches }) = step.write {
             assert!(leader.writing.is_none(), "two writes are under way");
-            leader.writing = Some(Update { leader_epoch: self.leader_epoch, start, done, batches });
+            leader.writing = Some(ShareUpdate { leader_epoch: self.leader_epoch, start, done, batches });
         }
     }
 
@@ -255,7 +258,7 @@ impl Simulation {
         let Some(update) = self.leader.as_ref().and_then(|leader| leader.writing.clone()) else { return };
         let written = self.ask(|shard, token, now| shard.change(token, key(), STATE_EPOCH, update, now));
         let result = match written {
-            Some(Changed(result)) if !self.fails(15) => result,
+            Some(ChangeResult(result)) if !self.fails(15) => result,
             _ if self.chance(80) => return,
             _ => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         };
@@ -271,7 +274,7 @@ impl Simulation {
         let Some(update) = self.late.pop() else { return };
         let is_fenced = update.leader_epoch < self.leader_epoch;
         let written = self.ask(|shard, token, now| shard.change(token, key(), STATE_EPOCH, update, now));
-        if let (true, Some(Changed(result))) = (is_fenced, written) {
+        if let (true, Some(ChangeResult(result))) = (is_fenced, written) {
             assert_eq!(result, Err(ErrorCode::FENCED_LEADER_EPOCH), "an earlier leader has changed the state");
         }
     }
@@ -328,7 +331,7 @@ impl Simulation {
     fn disconnect(&mut self, member: usize) {
         // What it has already decided is not released.
         let decides = |request: &&Request| {
-            request.member == member && matches!(request.decision, Decision::Accept | Decision::Reject)
+            request.member == member && matches!(request.decision, AcknowledgeType::Accept | AcknowledgeType::Reject)
         };
         let decided = self.requests.values().filter(decides);
         let under_way: BTreeSet<Offset> = decided.flat_map(|request| request.offsets.clone()).collect();
@@ -353,7 +356,7 @@ impl Simulation {
         let batches: Vec<LogBatch> = self.log[from..].iter().take(read).copied().collect();
         let acquired = leader.machine.acquire(&MemberId::from(MEMBERS[member]), wanted, offset, batches, now);
         self.trace(format!("{} gets {acquired:?}", MEMBERS[member]));
-        for Acquired { first, last, count } in acquired {
+        for AcquiredRange { first, last, count } in acquired {
             assert!(count <= LIMIT, "{first} to {last} are delivered {count} times");
             for offset in first..=last {
                 let record = self.records.get_mut(&offset).unwrap_or_else(|| panic!("there is no record at {offset}"));
@@ -366,7 +369,7 @@ impl Simulation {
     }
 
     /// Lets a member decide about some of its records.
-    fn decide(&mut self, member: usize, decision: Decision) {
+    fn decide(&mut self, member: usize, decision: AcknowledgeType) {
         let under_way: BTreeSet<Offset> = self.requests.values().flat_map(|request| request.offsets.clone()).collect();
         let is_own =
             |(offset, (holder, _)): &(&Offset, &(usize, Timestamp))| *holder == member && !under_way.contains(offset);
@@ -381,12 +384,12 @@ impl Simulation {
         self.next_token += 1;
         let (token, now, offsets) = (ReplyToken(self.next_token), self.clock.now(), first..=last);
         for (_, record) in self.records.range_mut(offsets.clone()) {
-            record.was_accepted |= decision == Decision::Accept;
-            record.was_rejected |= decision == Decision::Reject;
+            record.was_accepted |= decision == AcknowledgeType::Accept;
+            record.was_rejected |= decision == AcknowledgeType::Reject;
         }
         match decision {
-            Decision::Release => self.locked.retain(|offset, _| !offsets.contains(offset)),
-            Decision::Renew => {
+            AcknowledgeType::Release => self.locked.retain(|offset, _| !offsets.contains(offset)),
+            AcknowledgeType::Renew => {
                 self.locked.range_mut(offsets.clone()).for_each(|(_, (_, until))| *until = now + LOCK_MS);
             }
             _ if self.answers_early => self.settle_records(offsets.clone()),
@@ -420,7 +423,7 @@ impl Simulation {
             55..110 => self.write(),
             110..140 => self.fetch(member),
             _ => {
-                use Decision::{Accept, Reject, Release, Renew};
+                use AcknowledgeType::{Accept, Reject, Release, Renew};
                 let decision = [Accept, Accept, Accept, Accept, Accept, Release, Reject, Renew][self.one_of(8)];
                 self.decide(member, decision);
             }
@@ -447,7 +450,7 @@ impl Simulation {
             }
             assert!(round < 10_000, "the group stays at {start}, and the log ends at {end}");
             self.fetch(0);
-            self.decide(0, Decision::Accept);
+            self.decide(0, AcknowledgeType::Accept);
         }
         for (offset, record) in &self.records {
             let is_given_up = match self.rules.has_dead_letters {

@@ -27,14 +27,16 @@ use strandline_broker::tiered::{apply_to_log, examined};
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::{LeaderEpoch, Offset};
 use strandline_log::fs::memory::choices;
-use strandline_log::{LogConfig, Tiering};
+use strandline_log::{LogConfig, TieringConfig};
 use strandline_record::{BatchBuilder, BatchOptions, batches};
 use strandline_replica::Partition;
 use strandline_store::Store;
-use strandline_store::faulty::{Fate, FaultyStore};
+use strandline_store::faulty::{FaultyStore, InjectedFault};
 use strandline_tiered::object::SegmentObject;
 use strandline_tiered::state::TopicInfo;
-use strandline_tiered::{Files, Outcome, PartitionName, RemoteLog, RemoteLogManager, RemoteState, Task};
+use strandline_tiered::{
+    PartitionName, RemoteFiles, RemoteLog, RemoteLogManager, RemoteState, TaskOutcome, TieringTask,
+};
 
 use super::cluster::{Broker, topic_id};
 use super::{NOW, number};
@@ -64,7 +66,7 @@ struct Simulation {
     /// Brokers that were the leader, and do not know yet that they are not.
     former: Vec<(Arc<Partition>, RemoteLogManager)>,
     store: FaultyStore,
-    files: Files,
+    files: RemoteFiles,
     weather: Weather,
     /// The number in each record of the log.
     sent: BTreeMap<Offset, u64>,
@@ -83,21 +85,21 @@ fn name() -> PartitionName {
 }
 
 /// Carries out a task, as a broker does.
-async fn carry_out(files: &Files, partition: &Partition, epoch: LeaderEpoch, task: &Task) -> Outcome {
+async fn carry_out(files: &RemoteFiles, partition: &Partition, epoch: LeaderEpoch, task: &TieringTask) -> TaskOutcome {
     let name = name();
     match task {
-        Task::Load => files.newest_state(&name).await.map_or(Outcome::Failed(None), Outcome::Loaded),
-        Task::Write { number, state } => match files.create_state(&name, *number, state).await {
-            Ok(true) => Outcome::Written,
-            Ok(false) => Outcome::Rejected,
-            Err(_) => Outcome::Failed(None),
+        TieringTask::Load => files.newest_state(&name).await.map_or(TaskOutcome::Failed(None), TaskOutcome::Loaded),
+        TieringTask::Write { number, state } => match files.create_state(&name, *number, state).await {
+            Ok(true) => TaskOutcome::Written,
+            Ok(false) => TaskOutcome::Rejected,
+            Err(_) => TaskOutcome::Failed(None),
         },
-        Task::Sweep => files.list(&name.to_string()).await.map_or(Outcome::Failed(None), Outcome::Swept),
-        Task::Delete(objects) => {
-            files.delete(objects.clone()).await.map_or(Outcome::Failed(None), |()| Outcome::Deleted)
+        TieringTask::Sweep => files.list(&name.to_string()).await.map_or(TaskOutcome::Failed(None), TaskOutcome::Swept),
+        TieringTask::Delete(objects) => {
+            files.delete(objects.clone()).await.map_or(TaskOutcome::Failed(None), |()| TaskOutcome::Deleted)
         }
-        Task::Copy(from) => {
-            let Some(job) = partition.with_log(|log| log.copy_job(*from)) else { return Outcome::Failed(None) };
+        TieringTask::Copy(from) => {
+            let Some(job) = partition.with_log(|log| log.copy_job(*from)) else { return TaskOutcome::Failed(None) };
             let closed = job.read().unwrap();
             let object = SegmentObject::new(name.segment(closed.start, closed.end, epoch), &closed).unwrap();
             let copied = async {
@@ -105,8 +107,8 @@ async fn carry_out(files: &Files, partition: &Partition, epoch: LeaderEpoch, tas
                 files.compare(&object).await
             };
             match copied.await {
-                Ok(()) => Outcome::Copied(object.segment),
-                Err(_) => Outcome::Failed(Some(object.segment.object)),
+                Ok(()) => TaskOutcome::Copied(object.segment),
+                Err(_) => TaskOutcome::Failed(Some(object.segment.object)),
             }
         }
     }
@@ -116,7 +118,7 @@ impl Simulation {
     fn new(seed: u64, forgets_the_state: bool) -> Simulation {
         let store = FaultyStore::over(Arc::new(InMemory::new()));
         let objects = Store::over(Arc::new(store.clone()), Default::default(), "faulty");
-        let tiering = Tiering { local_bytes: Some(1), copy_lag_ms: Some(0), ..Tiering::default() };
+        let tiering = TieringConfig { local_bytes: Some(1), copy_lag_ms: Some(0), ..TieringConfig::default() };
         let config = LogConfig {
             segment_bytes: SEGMENT,
             index_interval_bytes: 100,
@@ -132,7 +134,7 @@ impl Simulation {
             manager: RemoteLogManager::new(0),
             former: Vec::new(),
             store,
-            files: Files::new(objects).in_parts_of(PART),
+            files: RemoteFiles::new(objects).in_parts_of(PART),
             weather: Weather::Fine,
             sent: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
@@ -196,18 +198,18 @@ impl Simulation {
 
     /// Chooses what happens to the requests of the next task.
     fn choose_fates(&mut self) {
-        let fates = [Fate::Refused, Fate::AnswerLost, Fate::Hangs];
+        let fates = [InjectedFault::Refused, InjectedFault::AnswerLost, InjectedFault::Hangs];
         let (fate, at, ends) = (fates[self.one_of(fates.len())], self.one_of(8), self.one_of(2) == 0);
         let (weather, mut count) = (self.weather, 0);
         self.store.set(move |_, _| {
             count += 1;
             match weather {
-                Weather::Fine => Fate::Works,
-                Weather::Away => Fate::Refused,
+                Weather::Fine => InjectedFault::Works,
+                Weather::Away => InjectedFault::Refused,
                 Weather::Rough if count - 1 == at => fate,
                 // The connection is gone.
-                Weather::Rough if count > at && ends => Fate::Refused,
-                Weather::Rough => Fate::Works,
+                Weather::Rough if count > at && ends => InjectedFault::Refused,
+                Weather::Rough => InjectedFault::Works,
             }
         });
     }
@@ -226,7 +228,7 @@ impl Simulation {
             self.replace();
             return true;
         };
-        if let Outcome::Copied(segment) = &outcome {
+        if let TaskOutcome::Copied(segment) = &outcome {
             self.copied += 1;
             if self.forgets_the_state {
                 partition.with_log(|log| log.set_copied_to(segment.end));
@@ -234,7 +236,7 @@ impl Simulation {
             }
         }
         self.manager.done(&task, outcome);
-        assert!(task != Task::Load || self.manager.check(&local), "{:#?}", self.story);
+        assert!(task != TieringTask::Load || self.manager.check(&local), "{:#?}", self.story);
         apply_to_log(&partition, &self.manager);
         true
     }
@@ -278,7 +280,7 @@ impl Simulation {
 
     /// Returns the newest state in the store.
     fn state(&self) -> RemoteState {
-        self.store.set(|_, _| Fate::Works);
+        self.store.set(|_, _| InjectedFault::Works);
         let newest = self.files.newest_state(&name()).now_or_never().unwrap().unwrap();
         newest.map(|(_, state)| state).unwrap_or_default()
     }

@@ -8,7 +8,7 @@ use object_store::memory::InMemory;
 use strandline_broker::{Broker, BrokerOptions, Listener};
 use strandline_common::clock::{Clock, ManualClock, SystemClock};
 use strandline_common::transport::Tcp;
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_metrics::Metrics;
@@ -16,7 +16,7 @@ use strandline_protocol::encode_request;
 use strandline_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use strandline_record::{BatchBuilder, BatchOptions};
 use strandline_store::Store;
-use strandline_store::faulty::{Fate, FaultyStore};
+use strandline_store::faulty::{FaultyStore, InjectedFault};
 use tokio::sync::mpsc;
 
 /// Returns the result of work that must not wait for the store.
@@ -31,7 +31,9 @@ async fn soon<T>(work: impl Future<Output = T>) -> T {
 /// Starts a broker with one record in a topic that is a table.
 async fn with_a_table(clock: &Arc<ManualClock>, store: &FaultyStore) -> Arc<Broker> {
     let options = BrokerOptions {
-        properties: Arc::new(Values::broker([("log.dirs", "/data"), ("object.store.url", "memory://")]).unwrap().0),
+        properties: Arc::new(
+            ConfigValues::broker([("log.dirs", "/data"), ("object.store.url", "memory://")]).unwrap().0,
+        ),
         clock: clock.clone(),
         socket_clock: SystemClock::shared(),
         transport: Tcp::shared(),
@@ -66,8 +68,8 @@ async fn a_broker_ends_while_the_store_holds_up_a_table() {
         let broker = with_a_table(&clock, &store).await;
         let (requested, mut requests) = mpsc::unbounded_channel();
         store.set(move |_, path| match path.as_ref().ends_with(file) {
-            true => requested.send(()).map_or(Fate::Refused, |()| Fate::Hangs),
-            false => Fate::Works,
+            true => requested.send(()).map_or(InjectedFault::Refused, |()| InjectedFault::Hangs),
+            false => InjectedFault::Works,
         });
         clock.advance(Duration::from_secs(61));
         soon(requests.recv()).await;

@@ -17,12 +17,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use strandline_config::security::SecurityKeys;
-use strandline_config::{Scope, Values, broker as key};
+use strandline_config::{ConfigScope, ConfigValues, broker as key};
 use strandline_connection::Connector;
 use strandline_iceberg::metadata::TableMetadata;
 use strandline_iceberg::rest::{self, Origin};
 use strandline_registry::percent;
-use strandline_security::http::{Content, Url, exchange};
+use strandline_security::http::{RequestBody, Url, exchange};
 use strandline_security::tls::{TlsClient, TlsSettings};
 use strandline_store::tables_folder;
 use tokio::sync::OnceCell;
@@ -52,7 +52,7 @@ impl ExternalCatalog {
     ///
     /// # Errors
     /// A sentence with the config key.
-    pub(crate) fn of(values: &Values, connector: &Connector) -> Result<Option<ExternalCatalog>, String> {
+    pub(crate) fn of(values: &ConfigValues, connector: &Connector) -> Result<Option<ExternalCatalog>, String> {
         let Some(url) = url(values)? else { return Ok(None) };
         let options = options(values)?;
         let tls = if url.is_secure { Some(tls(&url, &options)?) } else { None };
@@ -200,7 +200,7 @@ impl ExternalCatalog {
     ) -> Result<(u16, Value), String> {
         let headers: Vec<_> = token.map(|token| ("authorization", format!("Bearer {token}"))).into_iter().collect();
         let tls = self.tls.as_ref().filter(|_| url.is_secure);
-        let content = Content { method, body, largest: LARGEST };
+        let content = RequestBody { method, body, largest: LARGEST };
         let response = tokio::select! {
             response = exchange(&self.connector.transport, tls, url, &headers, content) => response?,
             () = self.connector.clock.sleep(PATIENCE) => {
@@ -226,7 +226,7 @@ fn tls(url: &Url, options: &[(String, String)]) -> Result<TlsClient, String> {
     let own = options.iter().filter(|(name, _)| name.starts_with("ssl."));
     let own = own.map(|(name, value)| (name.as_str(), value.as_str())).chain([("bootstrap.servers", server.as_str())]);
     let name = key::ICEBERG_REST_CATALOG_OPTIONS.name();
-    let (own, _) = Values::client(Scope::Admin, own).map_err(|error| format!("{name}: {error}"))?;
+    let (own, _) = ConfigValues::client(ConfigScope::Admin, own).map_err(|error| format!("{name}: {error}"))?;
     let settings = TlsSettings::of(&SecurityKeys::of_client(&own)).map_err(|error| error.0)?;
     TlsClient::new(&settings, true).map_err(|error| error.0)
 }
@@ -235,7 +235,7 @@ fn tls(url: &Url, options: &[(String, String)]) -> Result<TlsClient, String> {
 ///
 /// # Errors
 /// A sentence with the config key.
-pub(super) fn options(values: &Values) -> Result<Vec<(String, String)>, String> {
+pub(super) fn options(values: &ConfigValues) -> Result<Vec<(String, String)>, String> {
     let key = key::ICEBERG_REST_CATALOG_OPTIONS;
     let options = super::options(values, key)?;
     for (name, value) in &options {
@@ -254,7 +254,7 @@ pub(super) fn options(values: &Values) -> Result<Vec<(String, String)>, String> 
 }
 
 /// Returns the URL of the catalog in a broker's configs.
-fn url(values: &Values) -> Result<Option<Url>, String> {
+fn url(values: &ConfigValues) -> Result<Option<Url>, String> {
     let name = key::ICEBERG_REST_CATALOG_URL.name();
     let parse = |text: String| {
         Url::parse(&text).ok_or_else(|| format!("{name} is {text}: it must be a URL such as https://host:8181/catalog"))
@@ -263,7 +263,7 @@ fn url(values: &Values) -> Result<Option<Url>, String> {
 }
 
 /// Checks the URL and the options of the catalog, and reads its certificates.
-pub(crate) fn check(values: &Values) -> Result<(), String> {
+pub(crate) fn check(values: &ConfigValues) -> Result<(), String> {
     let options = options(values)?;
     url(values)?.filter(|url| url.is_secure).map_or(Ok(()), |url| tls(&url, &options).map(drop))
 }

@@ -17,8 +17,8 @@ use strandline_iceberg::manifest::DataFile;
 use strandline_iceberg::metadata::Partitioning;
 use strandline_iceberg::schema::Schema;
 use strandline_scan::ScanError;
-use strandline_scan::scan::{Position, Scan, ScanOptions};
-use strandline_scan::schema::{Binary, Column, Shape};
+use strandline_scan::scan::{Scan, ScanBound, ScanOptions};
+use strandline_scan::schema::{Binary, Column, ScanSchema};
 use tokio::runtime::Handle;
 
 use super::folder::{Folder, Result, TableError};
@@ -165,10 +165,10 @@ impl Filling {
     fn fill_from(&mut self, partition: &Readable) -> Result<(Offset, bool)> {
         let range = partition.range;
         let options = ScanOptions {
-            start: Position::Offset(range.start),
-            end: Position::Offset(range.end),
+            start: ScanBound::Offset(range.start),
+            end: ScanBound::Offset(range.end),
             partitions: Some(vec![range.partition]),
-            shape: Shape { binary: Binary::Small, ..Shape::default() },
+            shape: ScanSchema { binary: Binary::Small, ..ScanSchema::default() },
             ..ScanOptions::default()
         };
         if let Values::WithSchemas(schemas) = &self.values {

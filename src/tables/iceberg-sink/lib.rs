@@ -44,14 +44,14 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_broker::{BrokerHandle, Node, TableProvider, TableService};
-use strandline_common::clock::Turn;
+use strandline_common::clock::WorkGuard;
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_config::Password;
-use strandline_config::{Key, Values, broker as broker_key, topic as key};
+use strandline_config::{ConfigValues, Key, broker as broker_key, topic as key};
 use strandline_iceberg::metadata::{Partitioning, TableMetadata};
 use strandline_metadata::image::TopicImage;
-use strandline_metadata::{Image, ResourceType, plan};
+use strandline_metadata::{MetadataImage, ResourceType, plan};
 use strandline_metrics::samples::Samples;
 use strandline_metrics::table::Metric;
 use strandline_network::Network;
@@ -117,13 +117,13 @@ struct Led {
 ///
 /// # Errors
 /// A sentence with the config key.
-fn check_options(values: &Values) -> Result<(), String> {
+fn check_options(values: &ConfigValues) -> Result<(), String> {
     options(values, broker_key::ICEBERG_CATALOG_CLIENT_OPTIONS)?;
     external_catalog::check(values)
 }
 
 /// Returns the options in a config: `name=value`, separated by commas.
-fn options(values: &Values, key: Key<Option<Password>>) -> Result<Vec<(String, String)>, String> {
+fn options(values: &ConfigValues, key: Key<Option<Password>>) -> Result<Vec<(String, String)>, String> {
     let parsed = store::parse(&values.get(key).unwrap_or_default());
     parsed.map(Options::into_pairs).map_err(|error| format!("{}: {error}", key.name()))
 }
@@ -159,13 +159,13 @@ impl Tables {
     }
 
     /// Returns whether a topic is a table, with its configs.
-    fn values(&self, image: &Image, topic: &str) -> Option<Values> {
+    fn values(&self, image: &MetadataImage, topic: &str) -> Option<ConfigValues> {
         image.configs(ResourceType::Topic, topic)?.get(key::ICEBERG_MODE.name())?;
         let (values, _) = plan::topic_values(image, &self.node.values(), topic);
         (values.get(key::ICEBERG_MODE) != DISABLED).then_some(values)
     }
 
-    fn led_in(&self, image: &Image, topic: &TopicImage) -> Option<Led> {
+    fn led_in(&self, image: &MetadataImage, topic: &TopicImage) -> Option<Led> {
         topic.partitions.first().filter(|first| first.leader == self.node.id)?;
         let values = self.values(image, &topic.name)?;
         let lag = u64::try_from(values.get(key::ICEBERG_TARGET_LAG_MS)).unwrap_or_default();
@@ -214,7 +214,7 @@ impl Tables {
     }
 
     /// Commits a table until another broker leads its topic, or it is no table any more.
-    async fn keep(self: Arc<Tables>, name: String, id: Uuid, mut turn: Turn) {
+    async fn keep(self: Arc<Tables>, name: String, id: Uuid, mut turn: WorkGuard) {
         let mut table = None;
         loop {
             let led = self.broker.read(|image| self.led_in(image, image.topic_by_id(id)?));

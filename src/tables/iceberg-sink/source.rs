@@ -11,7 +11,7 @@ use strandline_common::shutdown::Shutdown;
 use strandline_network::Network;
 use strandline_network::config::{Backoff, NetworkConfig};
 use strandline_network::offsets::{EARLIEST, LATEST, epoch_end, list_offsets};
-use strandline_scan::source::{Cursor, LocalPartition, PartitionRange, SharedSource, Source};
+use strandline_scan::source::{LocalPartition, PartitionCursor, PartitionRange, ScanSource, SharedSource};
 use strandline_scan::{FetchSource, Form, LogSource, ScanError, ValueSchemas};
 
 use super::Tables;
@@ -49,7 +49,7 @@ struct OnePartition {
     range: PartitionRange,
 }
 
-impl Source for OnePartition {
+impl ScanSource for OnePartition {
     fn topic(&self) -> &str {
         self.source.topic()
     }
@@ -70,7 +70,11 @@ impl Source for OnePartition {
         self.source.offsets_for_time(partitions, timestamp)
     }
 
-    fn open(&self, range: PartitionRange, read_committed: bool) -> std::result::Result<Box<dyn Cursor>, ScanError> {
+    fn open(
+        &self,
+        range: PartitionRange,
+        read_committed: bool,
+    ) -> std::result::Result<Box<dyn PartitionCursor>, ScanError> {
         self.source.open(range, read_committed)
     }
 }

@@ -22,10 +22,10 @@ use strandline_common::shutdown::Shutdown;
 use strandline_iceberg::manifest::{Status, read_list, read_manifest};
 use strandline_iceberg::metadata::{Partitioning, TableMetadata};
 use strandline_log::fs::memory::MemoryFs;
-use strandline_log::{Handles, Log, LogConfig, LogOptions};
+use strandline_log::{FileCache, Log, LogConfig, LogOptions};
 use strandline_record::{BatchBuilder, BatchOptions};
 use strandline_scan::LogSource;
-use strandline_scan::source::{LocalPartition, Source};
+use strandline_scan::source::{LocalPartition, ScanSource};
 use strandline_store::Store;
 
 use super::committer::{TopicTables, open_table};
@@ -108,7 +108,7 @@ impl Topic {
                 partition: TopicPartition::new("t", partition),
                 dir: format!("/t-{partition}").into(),
                 config: LogConfig::default(),
-                handles: Handles::new(Arc::new(MemoryFs::new()), 64),
+                handles: FileCache::new(Arc::new(MemoryFs::new()), 64),
                 recovery_point: 0,
                 log_start_offset: 0,
                 cleaned_to: 0,

@@ -16,7 +16,7 @@ use strandline_columns::byte_array;
 use super::schema::{Binary, Decoding};
 
 /// The collected cells of a column.
-enum Cells {
+enum CellBuffer {
     /// 16 bytes each: the value itself, or its length, its first bytes, and its position.
     Views(Vec<u128>),
     /// All bytes in one buffer, and the end of each value.
@@ -29,14 +29,14 @@ enum Cells {
 pub(super) struct ColumnBuilder {
     decoding: Decoding,
     binary: Binary,
-    cells: Cells,
+    cells: CellBuffer,
     nulls: NullBufferBuilder,
     /// Rows with the wrong length, and their bytes.
     bad: Vec<(usize, Vec<u8>)>,
 }
 
 /// A finished column, and the rows that could not be decoded, with their bytes; they are null in the column.
-pub(super) struct Finished {
+pub(super) struct FinishedColumn {
     pub(super) array: ArrayRef,
     pub(super) bad: Vec<(usize, Vec<u8>)>,
 }
@@ -44,23 +44,23 @@ pub(super) struct Finished {
 impl ColumnBuilder {
     pub(super) fn new(decoding: Decoding, binary: Binary) -> ColumnBuilder {
         let cells = match (decoding.width(), binary) {
-            (Some(width), _) => Cells::Fixed { width, bytes: Vec::new() },
-            (None, Binary::View) => Cells::Views(Vec::new()),
-            (None, _) => Cells::Run { ends: vec![0], bytes: Vec::new() },
+            (Some(width), _) => CellBuffer::Fixed { width, bytes: Vec::new() },
+            (None, Binary::View) => CellBuffer::Views(Vec::new()),
+            (None, _) => CellBuffer::Run { ends: vec![0], bytes: Vec::new() },
         };
         ColumnBuilder { decoding, binary, cells, nulls: NullBufferBuilder::new(0), bad: Vec::new() }
     }
 
     /// Returns whether the added values must be in one of the blocks that `finish` gets.
     pub(super) fn wants_blocks(&self) -> bool {
-        matches!(self.cells, Cells::Views(_))
+        matches!(self.cells, CellBuffer::Views(_))
     }
 
     /// Returns the number of copied bytes.
     pub(super) fn copied(&self) -> usize {
         match &self.cells {
-            Cells::Views(views) => views.len() * 16,
-            Cells::Run { bytes, .. } | Cells::Fixed { bytes, .. } => bytes.len(),
+            CellBuffer::Views(views) => views.len() * 16,
+            CellBuffer::Run { bytes, .. } | CellBuffer::Fixed { bytes, .. } => bytes.len(),
         }
     }
 
@@ -68,14 +68,16 @@ impl ColumnBuilder {
     #[inline]
     pub(super) fn push(&mut self, value: Option<&[u8]>, block: u32, offset: u32) {
         match (&mut self.cells, value) {
-            (Cells::Views(views), Some(value)) => views.push(view(value, block, offset)),
-            (Cells::Views(views), None) => views.push(0),
-            (Cells::Run { ends, bytes }, value) => {
+            (CellBuffer::Views(views), Some(value)) => views.push(view(value, block, offset)),
+            (CellBuffer::Views(views), None) => views.push(0),
+            (CellBuffer::Run { ends, bytes }, value) => {
                 bytes.extend_from_slice(value.unwrap_or_default());
                 ends.push(bytes.len() as i64);
             }
-            (Cells::Fixed { width, bytes }, Some(value)) if value.len() == *width => bytes.extend_from_slice(value),
-            (Cells::Fixed { width, bytes }, value) => {
+            (CellBuffer::Fixed { width, bytes }, Some(value)) if value.len() == *width => {
+                bytes.extend_from_slice(value)
+            }
+            (CellBuffer::Fixed { width, bytes }, value) => {
                 if let Some(value) = value {
                     self.bad.push((self.nulls.len(), value.to_vec()));
                 }
@@ -90,30 +92,32 @@ impl ColumnBuilder {
     }
 
     /// Returns the column; `blocks` are the buffers that the views refer to.
-    pub(super) fn finish(mut self, blocks: &[Buffer]) -> Result<Finished, ArrowError> {
+    pub(super) fn finish(mut self, blocks: &[Buffer]) -> Result<FinishedColumn, ArrowError> {
         let nulls = self.nulls.finish();
         let text = self.decoding == Decoding::Utf8;
         match self.cells {
-            Cells::Fixed { bytes, .. } => Ok(Finished { array: numbers(self.decoding, &bytes, nulls), bad: self.bad }),
-            Cells::Views(views) => {
+            CellBuffer::Fixed { bytes, .. } => {
+                Ok(FinishedColumn { array: numbers(self.decoding, &bytes, nulls), bad: self.bad })
+            }
+            CellBuffer::Views(views) => {
                 // An array without long values keeps no block: a null or empty block in the list breaks importers.
                 let long = views.iter().any(|view| *view as u32 > MAX_INLINE_VIEW_LEN);
                 let blocks = if long { blocks.to_vec() } else { Vec::new() };
                 let array = BinaryViewArray::try_new(ScalarBuffer::from(views), blocks, nulls)?;
                 if !text {
-                    return Ok(Finished { array: Arc::new(array), bad: Vec::new() });
+                    return Ok(FinishedColumn { array: Arc::new(array), bad: Vec::new() });
                 }
                 let bad = match array.clone().to_string_view() {
-                    Ok(array) => return Ok(Finished { array: Arc::new(array), bad: Vec::new() }),
+                    Ok(array) => return Ok(FinishedColumn { array: Arc::new(array), bad: Vec::new() }),
                     Err(_) => rows_that_are_no_text((0..array.len()).map(|row| array.value(row))),
                 };
                 let nulls = without(array.nulls(), array.len(), &bad);
                 let mut views = array.views().to_vec();
                 bad.iter().for_each(|(row, _)| views[*row] = 0);
                 let array = BinaryViewArray::try_new(views.into(), array.data_buffers().to_vec(), nulls)?;
-                Ok(Finished { array: Arc::new(array.to_string_view()?), bad })
+                Ok(FinishedColumn { array: Arc::new(array.to_string_view()?), bad })
             }
-            Cells::Run { ends, bytes } => run(ends, bytes, nulls, text, self.binary),
+            CellBuffer::Run { ends, bytes } => run(ends, bytes, nulls, text, self.binary),
         }
     }
 }
@@ -169,7 +173,7 @@ fn run(
     nulls: Option<NullBuffer>,
     text: bool,
     binary: Binary,
-) -> Result<Finished, ArrowError> {
+) -> Result<FinishedColumn, ArrowError> {
     let values = Buffer::from_vec(bytes);
     let build = |nulls: Option<NullBuffer>, values: Buffer| match binary {
         Binary::Small => {
@@ -180,7 +184,7 @@ fn run(
     };
     let array = build(nulls.clone(), values.clone());
     if array.is_ok() || !text {
-        return Ok(Finished { array: array?, bad: Vec::new() });
+        return Ok(FinishedColumn { array: array?, bad: Vec::new() });
     }
     let rows = ends.len() - 1;
     let bad = rows_that_are_no_text((0..rows).map(|row| &values[ends[row] as usize..ends[row + 1] as usize]));
@@ -190,7 +194,7 @@ fn run(
         mended[ends[*row] as usize..ends[*row + 1] as usize].fill(b'?');
     }
     let array = build(without(nulls.as_ref(), rows, &bad), Buffer::from_vec(mended))?;
-    Ok(Finished { array, bad })
+    Ok(FinishedColumn { array, bad })
 }
 
 fn numbers(decoding: Decoding, bytes: &[u8], nulls: Option<NullBuffer>) -> ArrayRef {

@@ -20,8 +20,8 @@ use strandline_client::producer::Record;
 use strandline_record::Header;
 use strandline_registry::framing::{KEY_HEADER, VALUE_HEADER};
 
-use super::objects::Objects;
-use super::plan::{NO_VALUE, Recipe, TablePlan, Target, Unpacking, unpacking};
+use super::objects::JsonRowWriter;
+use super::plan::{CellConversion, EncodingPlan, NO_VALUE, PartitionTarget, TablePlan, unpacking};
 use strandline_codecs::declared::{EncodedValues, RowWriter};
 use strandline_codecs::recast;
 use strandline_columns::types::{flat, per_second};
@@ -29,10 +29,10 @@ use strandline_columns::types::{flat, per_second};
 const MILLIS_OF_A_DAY: i64 = 86_400_000;
 
 /// The rows of a `RecordBatch`, cast to the few types that records are built from.
-pub(super) struct Rows {
+pub(super) struct RowEncoder {
     count: usize,
-    key: Source,
-    value: Source,
+    key: FieldInput,
+    value: FieldInput,
     partition: Option<ArrayRef>,
     timestamp: Option<Int64Array>,
     headers: Option<HeaderCells>,
@@ -40,8 +40,8 @@ pub(super) struct Rows {
 }
 
 /// The source of keys or values.
-enum Source {
-    Cells(Cells),
+enum FieldInput {
+    Cells(BinaryCells),
     /// The columns of a JSON object.
     Object(Vec<ArrayRef>),
     /// The columns of a value with a schema, in the types that are written.
@@ -52,7 +52,7 @@ enum Source {
 }
 
 /// The bytes of a column.
-enum Cells {
+enum BinaryCells {
     Null,
     Small(BinaryArray),
     Large(LargeBinaryArray),
@@ -61,9 +61,9 @@ enum Cells {
 }
 
 /// The source of the next row's key or value.
-enum Next<'a> {
-    Cells(&'a Cells),
-    Object(Objects<'a>),
+enum FieldCursor<'a> {
+    Cells(&'a BinaryCells),
+    Object(JsonRowWriter<'a>),
     Schema(RowWriter<'a>),
     Encoded(&'a EncodedValues, usize, Vec<u8>),
     Lacking,
@@ -73,14 +73,14 @@ enum Next<'a> {
 struct HeaderCells {
     ends: OffsetBuffer<i64>,
     nulls: Option<NullBuffer>,
-    keys: Cells,
-    values: Cells,
+    keys: BinaryCells,
+    values: BinaryCells,
     /// The null buffer of the pairs.
     pairs: Option<NullBuffer>,
 }
 
 /// A row's record, or the reason why it has none.
-pub(super) type Made<'a> = Result<Record<'a>, ClientError>;
+pub(super) type EncodeResult<'a> = Result<Record<'a>, ClientError>;
 
 impl TablePlan {
     /// Calls `sink` with the record of each row of `batch`, or with the reason why it has none, without sending
@@ -94,7 +94,7 @@ impl TablePlan {
         topic: &str,
         mut sink: impl FnMut(usize, Result<Record<'_>, ClientError>),
     ) -> Result<(), ArrowError> {
-        let all = Rows::new(self, batch, 0)?.each(self, topic, 0, |row, made| {
+        let all = RowEncoder::new(self, batch, 0)?.each(self, topic, 0, |row, made| {
             sink(row, made);
             true
         });
@@ -102,27 +102,27 @@ impl TablePlan {
     }
 }
 
-impl Rows {
+impl RowEncoder {
     /// Casts the columns of `batch`, whose schema is the plan's. It begins with row `first` of its table.
-    pub(super) fn new(plan: &TablePlan, batch: &RecordBatch, first: usize) -> Result<Rows, ArrowError> {
-        let source = |recipe: &Recipe| -> Result<Source, ArrowError> {
+    pub(super) fn new(plan: &TablePlan, batch: &RecordBatch, first: usize) -> Result<RowEncoder, ArrowError> {
+        let source = |recipe: &EncodingPlan| -> Result<FieldInput, ArrowError> {
             Ok(match recipe {
-                Recipe::Null => Source::Cells(Cells::Null),
-                Recipe::Column(index) => Source::Cells(Cells::new(batch.column(*index))?),
-                Recipe::Object(object) => {
-                    Source::Object(object.columns.iter().map(|at| batch.column(*at).clone()).collect())
+                EncodingPlan::Null => FieldInput::Cells(BinaryCells::Null),
+                EncodingPlan::Column(index) => FieldInput::Cells(BinaryCells::new(batch.column(*index))?),
+                EncodingPlan::Object(object) => {
+                    FieldInput::Object(object.columns.iter().map(|at| batch.column(*at).clone()).collect())
                 }
-                Recipe::Schema(rows) => Source::Schema(rows.prepared(batch)?),
-                Recipe::Encoded(_) => Source::Encoded(first),
-                Recipe::Lacking => Source::Lacking,
+                EncodingPlan::Schema(rows) => FieldInput::Schema(rows.prepared(batch)?),
+                EncodingPlan::Encoded(_) => FieldInput::Encoded(first),
+                EncodingPlan::Lacking => FieldInput::Lacking,
             })
         };
         let partition = match plan.partition {
-            Target::Column(index) => Some(integers(batch.column(index))?),
-            Target::ByKey | Target::At(_) => None,
+            PartitionTarget::Column(index) => Some(integers(batch.column(index))?),
+            PartitionTarget::ByKey | PartitionTarget::At(_) => None,
         };
         let tombstones = plan.tombstones.map(|index| recast(&unpack(batch.column(index))?, &DataType::Boolean));
-        Ok(Rows {
+        Ok(RowEncoder {
             tombstones: tombstones.transpose()?.map(|marks| marks.as_boolean().clone()),
             count: batch.num_rows(),
             key: source(&plan.key)?,
@@ -145,7 +145,7 @@ impl Rows {
         plan: &TablePlan,
         topic: &str,
         start: usize,
-        mut sink: impl FnMut(usize, Made<'_>) -> bool,
+        mut sink: impl FnMut(usize, EncodeResult<'_>) -> bool,
     ) -> Result<usize, ArrowError> {
         let mut key = self.key.next(&plan.key)?;
         let mut value = self.value.next(&plan.value)?;
@@ -180,11 +180,11 @@ impl Rows {
     }
 
     #[inline(always)]
-    fn partition(&self, target: &Target, row: usize) -> Result<Option<i32>, ClientError> {
+    fn partition(&self, target: &PartitionTarget, row: usize) -> Result<Option<i32>, ClientError> {
         let Some(column) = &self.partition else {
             return Ok(match target {
-                Target::At(partition) => Some(*partition),
-                Target::ByKey | Target::Column(_) => None,
+                PartitionTarget::At(partition) => Some(*partition),
+                PartitionTarget::ByKey | PartitionTarget::Column(_) => None,
             });
         };
         if column.is_null(row) {
@@ -204,30 +204,34 @@ impl Rows {
     }
 }
 
-impl Source {
-    fn next<'a>(&'a self, recipe: &'a Recipe) -> Result<Next<'a>, ArrowError> {
+impl FieldInput {
+    fn next<'a>(&'a self, recipe: &'a EncodingPlan) -> Result<FieldCursor<'a>, ArrowError> {
         match (self, recipe) {
-            (Source::Object(columns), Recipe::Object(recipe)) => Ok(Next::Object(Objects::new(recipe, columns)?)),
-            (Source::Schema(columns), Recipe::Schema(rows)) => Ok(Next::Schema(rows.writer(columns))),
-            (Source::Encoded(first), Recipe::Encoded(values)) => Ok(Next::Encoded(values, *first, Vec::new())),
-            (Source::Cells(cells), _) => Ok(Next::Cells(cells)),
-            (Source::Lacking, _) => Ok(Next::Lacking),
-            (Source::Object(_) | Source::Schema(_) | Source::Encoded(_), _) => {
+            (FieldInput::Object(columns), EncodingPlan::Object(recipe)) => {
+                Ok(FieldCursor::Object(JsonRowWriter::new(recipe, columns)?))
+            }
+            (FieldInput::Schema(columns), EncodingPlan::Schema(rows)) => Ok(FieldCursor::Schema(rows.writer(columns))),
+            (FieldInput::Encoded(first), EncodingPlan::Encoded(values)) => {
+                Ok(FieldCursor::Encoded(values, *first, Vec::new()))
+            }
+            (FieldInput::Cells(cells), _) => Ok(FieldCursor::Cells(cells)),
+            (FieldInput::Lacking, _) => Ok(FieldCursor::Lacking),
+            (FieldInput::Object(_) | FieldInput::Schema(_) | FieldInput::Encoded(_), _) => {
                 Err(ArrowError::InvalidArgumentError("these rows were encoded for another plan".to_owned()))
             }
         }
     }
 }
 
-impl Next<'_> {
+impl FieldCursor<'_> {
     #[inline]
     fn get(&mut self, row: usize, advice: Option<&str>) -> Result<Option<&[u8]>, ClientError> {
         let made = match self {
-            Next::Cells(cells) => return Ok(cells.get(row)),
-            Next::Object(objects) => objects.write(row).map(Some),
-            Next::Schema(writer) => writer.write(row),
-            Next::Encoded(values, first, buffer) => values.value(*first + row, buffer),
-            Next::Lacking => Err(NO_VALUE.to_owned()),
+            FieldCursor::Cells(cells) => return Ok(cells.get(row)),
+            FieldCursor::Object(objects) => objects.write(row).map(Some),
+            FieldCursor::Schema(writer) => writer.write(row),
+            FieldCursor::Encoded(values, first, buffer) => values.value(*first + row, buffer),
+            FieldCursor::Lacking => Err(NO_VALUE.to_owned()),
         };
         made.map_err(|reason| match advice {
             Some(advice) => ClientError::Invalid(format!("{reason}. {advice}").into()),
@@ -236,21 +240,21 @@ impl Next<'_> {
     }
 }
 
-impl Cells {
-    fn new(column: &ArrayRef) -> Result<Cells, ArrowError> {
+impl BinaryCells {
+    fn new(column: &ArrayRef) -> Result<BinaryCells, ArrowError> {
         let flat = unpack(column)?;
         Ok(match unpacking(flat.data_type()) {
-            Some(Unpacking::Null) => Cells::Null,
-            Some(Unpacking::Bytes(kind)) => {
+            Some(CellConversion::Null) => BinaryCells::Null,
+            Some(CellConversion::Bytes(kind)) => {
                 let bytes = recast(&flat, &kind)?;
                 match kind {
-                    DataType::Binary => Cells::Small(bytes.as_binary().clone()),
-                    DataType::LargeBinary => Cells::Large(bytes.as_binary().clone()),
-                    DataType::BinaryView => Cells::View(bytes.as_binary_view().clone()),
-                    _ => Cells::Fixed(bytes.as_fixed_size_binary().clone()),
+                    DataType::Binary => BinaryCells::Small(bytes.as_binary().clone()),
+                    DataType::LargeBinary => BinaryCells::Large(bytes.as_binary().clone()),
+                    DataType::BinaryView => BinaryCells::View(bytes.as_binary_view().clone()),
+                    _ => BinaryCells::Fixed(bytes.as_fixed_size_binary().clone()),
                 }
             }
-            Some(Unpacking::Number(kind)) => Cells::Fixed(big_endian(&recast(&flat, &kind)?)?),
+            Some(CellConversion::Number(kind)) => BinaryCells::Fixed(big_endian(&recast(&flat, &kind)?)?),
             None => {
                 let sentence = format!("type {} cannot be converted to bytes", flat.data_type());
                 return Err(ArrowError::InvalidArgumentError(sentence));
@@ -261,11 +265,11 @@ impl Cells {
     #[inline]
     fn get(&self, row: usize) -> Option<&[u8]> {
         match self {
-            Cells::Null => None,
-            Cells::Small(cells) => cells.is_valid(row).then(|| cells.value(row)),
-            Cells::Large(cells) => cells.is_valid(row).then(|| cells.value(row)),
-            Cells::View(cells) => cells.is_valid(row).then(|| cells.value(row)),
-            Cells::Fixed(cells) => cells.is_valid(row).then(|| cells.value(row)),
+            BinaryCells::Null => None,
+            BinaryCells::Small(cells) => cells.is_valid(row).then(|| cells.value(row)),
+            BinaryCells::Large(cells) => cells.is_valid(row).then(|| cells.value(row)),
+            BinaryCells::View(cells) => cells.is_valid(row).then(|| cells.value(row)),
+            BinaryCells::Fixed(cells) => cells.is_valid(row).then(|| cells.value(row)),
         }
     }
 }
@@ -304,7 +308,13 @@ impl HeaderCells {
         let Some(fields) = pairs.as_struct_opt() else {
             // A list of nulls, which usually means that all lists are empty.
             let none = Some(NullBuffer::new_null(pairs.len()));
-            return Ok(Some(HeaderCells { ends, nulls, keys: Cells::Null, values: Cells::Null, pairs: none }));
+            return Ok(Some(HeaderCells {
+                ends,
+                nulls,
+                keys: BinaryCells::Null,
+                values: BinaryCells::Null,
+                pairs: none,
+            }));
         };
         let named = |name: &str, at: usize| fields.column_by_name(name).unwrap_or(fields.column(at)).clone();
         let (keys, values) = match column.data_type() {
@@ -312,7 +322,7 @@ impl HeaderCells {
             _ => (named("key", 0), named("value", 1)),
         };
         let pairs = fields.nulls().cloned();
-        Ok(Some(HeaderCells { ends, nulls, keys: Cells::new(&keys)?, values: Cells::new(&values)?, pairs }))
+        Ok(Some(HeaderCells { ends, nulls, keys: BinaryCells::new(&keys)?, values: BinaryCells::new(&values)?, pairs }))
     }
 
     fn get<'a>(&'a self, row: usize, headers: &mut Vec<Header<'a>>) -> Result<(), ClientError> {

@@ -17,7 +17,7 @@ use strandline_protocol::ErrorCode;
 use tokio::task::JoinHandle;
 
 use super::ScanError;
-use super::source::{Chunk, Cursor, PartitionRange, Source, last_batch_end};
+use super::source::{LogChunk, PartitionCursor, PartitionRange, ScanSource, last_batch_end};
 
 /// The size of one fetch in bytes. The next fetch is in flight while one is processed, so a scan holds two.
 const CHUNK: i32 = 8 << 20;
@@ -137,7 +137,7 @@ impl FetchSource {
     }
 }
 
-impl Source for FetchSource {
+impl ScanSource for FetchSource {
     fn topic(&self) -> &str {
         &self.topic
     }
@@ -174,7 +174,11 @@ impl Source for FetchSource {
         Ok(found)
     }
 
-    fn open(&self, range: PartitionRange, read_committed: bool) -> std::result::Result<Box<dyn Cursor>, ScanError> {
+    fn open(
+        &self,
+        range: PartitionRange,
+        read_committed: bool,
+    ) -> std::result::Result<Box<dyn PartitionCursor>, ScanError> {
         Ok(Box::new(FetchCursor { source: self.clone(), range, read_committed, coming: None, idle_since: None }))
     }
 }
@@ -229,8 +233,8 @@ impl FetchCursor {
     }
 }
 
-impl Cursor for FetchCursor {
-    fn next(&mut self) -> std::result::Result<Option<Chunk>, ScanError> {
+impl PartitionCursor for FetchCursor {
+    fn next(&mut self) -> std::result::Result<Option<LogChunk>, ScanError> {
         while self.range.start < self.range.end {
             let coming = self.coming.take().unwrap_or_else(|| self.ask());
             let fetched = self.source.join(coming).map_err(|error| self.explain(error))?;
@@ -256,7 +260,7 @@ impl Cursor for FetchCursor {
             if last < self.range.end {
                 self.coming = Some(self.ask());
             }
-            return Ok(Some(Chunk { batches: fetched.batches, aborted: fetched.aborted }));
+            return Ok(Some(LogChunk { batches: fetched.batches, aborted: fetched.aborted }));
         }
         Ok(None)
     }

@@ -19,11 +19,11 @@ use strandline_registry::framing::{self, SchemaKey};
 
 use super::ScanError;
 use super::scan::{INFERRED_FROM, Scan, ScanOptions};
-use super::schema::{Column, Decoding, Inferred, OnError, Shape};
+use super::schema::{Column, Decoding, Inferred, OnError, ScanSchema};
 
 /// Returns the schemas of one topic's keys or values; `None` if there is no registry. A call may read a topic, so it is made
 /// only for records that have the id of a schema.
-pub type Catalog = Arc<dyn Fn(Form) -> Result<Option<Arc<ValueSchemas>>, ScanError> + Send + Sync>;
+pub type SchemaLookup = Arc<dyn Fn(Form) -> Result<Option<Arc<ValueSchemas>>, ScanError> + Send + Sync>;
 
 /// A format that `auto` can choose.
 #[derive(Debug, Clone)]
@@ -64,7 +64,7 @@ pub fn printable(bytes: &[u8]) -> Option<&str> {
 
 /// What the keys or values so far have in common.
 #[derive(Default)]
-struct Survey {
+struct FormatDetector {
     has_data: bool,
     ids: HashSet<SchemaKey>,
     lacks_ids: bool,
@@ -72,7 +72,7 @@ struct Survey {
     lacks_text: bool,
 }
 
-impl Survey {
+impl FormatDetector {
     fn add(&mut self, data: &[u8], header: Option<&[u8]>) {
         self.has_data = true;
         match framing::split(data, header) {
@@ -86,9 +86,9 @@ impl Survey {
     /// Returns the format for data without a schema.
     fn plain_format(&self) -> Format {
         match self {
-            Survey { has_data: false, .. } => Format::Binary,
-            Survey { lacks_objects: false, .. } => Format::Json,
-            Survey { lacks_text: false, .. } => Format::Text,
+            FormatDetector { has_data: false, .. } => Format::Binary,
+            FormatDetector { lacks_objects: false, .. } => Format::Json,
+            FormatDetector { lacks_text: false, .. } => Format::Text,
             _ => Format::Binary,
         }
     }
@@ -112,9 +112,9 @@ impl Scan {
     ///
     /// # Errors
     /// The errors of [`ScanReader::next_batch`](super::ScanReader::next_batch), and of a registry that does not answer.
-    pub fn format(&self, form: Form, catalog: &Catalog, rows: Option<usize>) -> Result<Format, ScanError> {
+    pub fn format(&self, form: Form, catalog: &SchemaLookup, rows: Option<usize>) -> Result<Format, ScanError> {
         let survey = |scans: Vec<Scan>| {
-            let mut survey = Survey::default();
+            let mut survey = FormatDetector::default();
             for scan in scans {
                 scan.look(form, &mut |data, header| {
                     survey.add(data, header);
@@ -150,12 +150,16 @@ impl Scan {
         let shape = match schemas.form() {
             Form::Key => {
                 let key_schemas = Some((schemas.clone(), self.infer_key(schemas, rows)?));
-                Shape { key_schemas, ..Shape::of(&[Column::Key]) }
+                ScanSchema { key_schemas, ..ScanSchema::of(&[Column::Key]) }
             }
             Form::Value | Form::Debezium => {
                 let json = Some(Arc::new(self.infer_schemas(schemas, rows)?));
-                let shape =
-                    Shape { json, schemas: Some(schemas.clone()), inferred: Inferred::Fields, ..Shape::default() };
+                let shape = ScanSchema {
+                    json,
+                    schemas: Some(schemas.clone()),
+                    inferred: Inferred::Fields,
+                    ..ScanSchema::default()
+                };
                 shape.choose(None)?
             }
         };
@@ -179,7 +183,7 @@ impl Scan {
     ///
     /// # Errors
     /// The errors of [`Scan::format`].
-    pub fn format_of_fields(&self, catalog: &Catalog, rows: Option<usize>) -> Result<Option<Format>, ScanError> {
+    pub fn format_of_fields(&self, catalog: &SchemaLookup, rows: Option<usize>) -> Result<Option<Format>, ScanError> {
         let mut has_object = false;
         let mut ids = HashSet::new();
         for part in self.sample_or_all(rows) {
@@ -212,11 +216,11 @@ impl Scan {
     /// The errors of [`Scan::format`], [`Scan::infer_json`] and [`Scan::infer_schemas`].
     pub fn auto_shape(
         &self,
-        mut shape: Shape,
+        mut shape: ScanSchema,
         [keys, values]: [bool; 2],
-        catalog: &Catalog,
+        catalog: &SchemaLookup,
         rows: Option<usize>,
-    ) -> Result<Shape, ScanError> {
+    ) -> Result<ScanSchema, ScanError> {
         match keys.then(|| self.format(Form::Key, catalog, rows)).transpose()? {
             Some(Format::Schema(schemas)) => {
                 shape.key_schemas = Some((schemas.clone(), self.infer_key(&schemas, rows)?));
@@ -228,10 +232,10 @@ impl Scan {
         let fields = match values.then(|| self.format(Form::Value, catalog, rows)).transpose()? {
             Some(Format::Schema(schemas)) => self.infer_schemas(shape.schemas.insert(schemas), rows)?,
             Some(Format::Json) => self.infer_json(rows.unwrap_or(usize::MAX))?,
-            Some(Format::Text) => return Ok(Shape { value: Decoding::Utf8, ..shape }),
+            Some(Format::Text) => return Ok(ScanSchema { value: Decoding::Utf8, ..shape }),
             Some(Format::Binary) | None => return Ok(shape),
         };
-        Ok(Shape { json: Some(Arc::new(fields)), inferred: Inferred::Fields, ..shape })
+        Ok(ScanSchema { json: Some(Arc::new(fields)), inferred: Inferred::Fields, ..shape })
     }
 
     /// Returns the same rows for a person: with the format `auto` for the keys, the values or both, as in
@@ -239,7 +243,7 @@ impl Scan {
     ///
     /// # Errors
     /// The errors of [`Scan::auto_shape`].
-    pub fn displayed(&self, [keys, values]: [bool; 2], catalog: &Catalog) -> Result<Scan, ScanError> {
+    pub fn displayed(&self, [keys, values]: [bool; 2], catalog: &SchemaLookup) -> Result<Scan, ScanError> {
         let has = |wanted| self.shape.columns.iter().any(|(_, column)| *column == wanted);
         let parts = [keys && has(Column::Key), values && has(Column::Value)];
         let shape = self.auto_shape(self.shape.clone(), parts, catalog, None)?;
@@ -262,7 +266,7 @@ impl Scan {
     }
 }
 
-impl Shape {
+impl ScanSchema {
     /// Returns the names of the formats of its keys and its values.
     pub fn formats(&self) -> (&'static str, &'static str) {
         let key = match (&self.key_schemas, &self.key_json) {

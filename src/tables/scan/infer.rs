@@ -15,7 +15,7 @@ use strandline_common::ids::Offset;
 
 use super::ScanError;
 use super::scan::{INFERRED_FROM, Scan};
-use super::schema::{Column, Inferred, OnError, Shape};
+use super::schema::{Column, Inferred, OnError, ScanSchema};
 use super::source::PartitionRange;
 
 impl Scan {
@@ -54,11 +54,11 @@ impl Scan {
         else {
             return Ok(Vec::new());
         };
-        let parsing = self.with_shape(Shape { date_fields: DateFields::All, ..shape.clone() })?;
+        let parsing = self.with_shape(ScanSchema { date_fields: DateFields::All, ..shape.clone() })?;
         let names = known.fields().iter().map(|field| field.name().as_str());
         // The known fields keep their indexes, so the columns stay valid.
         let found = parsing.infer(&self.samples(INFERRED_FROM as u64), Inference::new(names), 0)?;
-        let parsed = Shape { json: Some(Arc::new(found)), ..shape.clone() };
+        let parsed = ScanSchema { json: Some(Arc::new(found)), ..shape.clone() };
         let mut paths = Vec::new();
         for (column, (_, content)) in parsed.schema().fields().iter().zip(&shape.columns) {
             if shape.field_of(*content).is_some() {
@@ -71,7 +71,7 @@ impl Scan {
     /// Checks that each value is null or a JSON object.
     fn check_json(&self) -> Result<(), ScanError> {
         let json = Some(Arc::new(Schema::empty()));
-        let shape = Shape { columns: Vec::new(), json, on_error: OnError::Raise, ..self.shape.clone() };
+        let shape = ScanSchema { columns: Vec::new(), json, on_error: OnError::Raise, ..self.shape.clone() };
         let mut reader = self.with_shape(shape)?.reader();
         loop {
             match reader.next_batch() {
@@ -166,7 +166,7 @@ impl Scan {
     fn infer(&self, scans: &[Scan], inference: Inference, rows: u64) -> Result<Schema, ScanError> {
         let mut inference = inference.parsing_dates(self.shape.date_fields.clone());
         for scan in scans {
-            let mut reader = scan.with_shape(Shape::of(&[Column::Value]))?.reader();
+            let mut reader = scan.with_shape(ScanSchema::of(&[Column::Value]))?.reader();
             while let Some(batch) = reader.next_batch()? {
                 batch.column(0).as_binary_view().iter().flatten().for_each(|value| inference.push(value));
             }
@@ -221,7 +221,7 @@ impl Scan {
     /// Looks at the records of this scan.
     pub(crate) fn look(&self, form: Form, look: Look<'_>) -> Result<(), ScanError> {
         let shown = if form == Form::Key { Column::Key } else { Column::Value };
-        let mut reader = self.with_shape(Shape::of(&[shown, Column::Headers]))?.reader();
+        let mut reader = self.with_shape(ScanSchema::of(&[shown, Column::Headers]))?.reader();
         while let Some(batch) = reader.next_batch()? {
             let (data, headers) = (batch.column(0).as_binary_view(), batch.column(1).as_list::<i32>());
             for row in (0..batch.num_rows()).filter(|row| data.is_valid(*row)) {

@@ -9,7 +9,7 @@ use strandline_codecs::catalog::Form;
 use strandline_columns::{DateFields, Inference, Inferred, JsonBuilder, Reason, settled};
 
 use super::ScanError;
-use super::problems::{Notices, Problems};
+use super::problems::{DecodeFailures, DecodeWarnings};
 use super::scan::{INFERRED_FROM, Scan};
 
 impl Scan {
@@ -61,8 +61,8 @@ impl JsonKeys {
     /// Returns the column, and whether a valid key does not fit its inferred type.
     pub(super) fn finish(
         mut self,
-        problems: &mut Problems,
-        notices: &mut Notices,
+        problems: &mut DecodeFailures,
+        notices: &mut DecodeWarnings,
     ) -> Result<(ArrayRef, bool), ScanError> {
         let decoded = self.json.finish()?;
         let mut misfits = false;

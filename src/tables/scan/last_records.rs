@@ -8,12 +8,12 @@ use arrow_array::{Array, RecordBatch};
 use strandline_common::ids::{Offset, Timestamp};
 
 use super::ScanError;
-use super::index::keys::{Keys, Record};
+use super::index::keys::{KeyIndex, RecordVersion};
 use super::index::{NO_TIMESTAMP, check_capacity};
 use super::reader::ScanReader;
 use super::scan::Scan;
-use super::schema::{Column, Shape};
-use super::selection::Selection;
+use super::schema::{Column, ScanSchema};
+use super::selection::OffsetSelection;
 
 /// The search for the last records of a scan. Its memory grows with the keys, not with the records.
 pub struct LastRecords {
@@ -22,7 +22,7 @@ pub struct LastRecords {
     /// Only records before this time count.
     before: Option<Timestamp>,
     has_later: bool,
-    keys: Keys,
+    keys: KeyIndex,
 }
 
 impl LastRecords {
@@ -31,9 +31,10 @@ impl LastRecords {
     /// # Errors
     /// The errors of [`Scan::with_shape`].
     pub fn new(scan: &Scan, before: Option<Timestamp>) -> Result<LastRecords, ScanError> {
-        let shape = Shape::of(&[Column::Partition, Column::Offset, Column::Timestamp, Column::Key, Column::Tombstone]);
+        let shape =
+            ScanSchema::of(&[Column::Partition, Column::Offset, Column::Timestamp, Column::Key, Column::Tombstone]);
         let reader = scan.with_shape(shape)?.reader();
-        Ok(LastRecords { scan: scan.clone(), reader, before, has_later: false, keys: Keys::default() })
+        Ok(LastRecords { scan: scan.clone(), reader, before, has_later: false, keys: KeyIndex::default() })
     }
 
     /// Reads the next batch of keys. Returns `false` if there is none.
@@ -58,7 +59,7 @@ impl LastRecords {
             if self.before.is_some_and(|before| timestamp >= before || timestamp == NO_TIMESTAMP) {
                 self.has_later = true;
             } else if keys.is_valid(row) {
-                let record = Record {
+                let record = RecordVersion {
                     partition: partitions.value(row),
                     offset: offsets.value(row),
                     timestamp,
@@ -80,6 +81,6 @@ impl LastRecords {
         for record in self.keys.current_records() {
             offsets.entry(record.partition).or_default().push(record.offset);
         }
-        self.scan.with_selection(Selection::new(offsets), self.before)
+        self.scan.with_selection(OffsetSelection::new(offsets), self.before)
     }
 }

@@ -14,7 +14,7 @@ use strandline_json::write::Style;
 
 /// How to create a JSON object.
 #[derive(Debug)]
-pub(super) struct ObjectRecipe {
+pub(super) struct JsonEncodingPlan {
     /// The indexes of its columns in the table.
     pub(super) columns: Vec<usize>,
     pub(super) fields: Vec<FieldRef>,
@@ -25,7 +25,7 @@ pub(super) struct ObjectRecipe {
     pub(super) warning: OnceLock<String>,
 }
 
-impl ObjectRecipe {
+impl JsonEncodingPlan {
     /// Creates the recipe for these columns, with their indexes in the table.
     ///
     /// # Errors
@@ -33,7 +33,7 @@ impl ObjectRecipe {
     pub(super) fn new<'a>(
         columns: &[(usize, &'a Field)],
         style: Style,
-    ) -> Result<ObjectRecipe, (&'a Field, &'static str)> {
+    ) -> Result<JsonEncodingPlan, (&'a Field, &'static str)> {
         for (_, column) in columns {
             if column.extension_type_name() == Some("pandas.period") {
                 return Err((*column, "its values are pandas periods: convert them to text with astype(str)"));
@@ -47,44 +47,44 @@ impl ObjectRecipe {
         }
         let warning = columns.iter().find_map(|(_, it)| marks::warning(it)).map(OnceLock::from).unwrap_or_default();
         let (columns, fields) = columns.iter().map(|(index, field)| (*index, Arc::new((*field).clone()))).unzip();
-        Ok(ObjectRecipe { columns, fields, format: style.into(), framing: None, warning })
+        Ok(JsonEncodingPlan { columns, fields, format: style.into(), framing: None, warning })
     }
 
     /// Returns the same recipe with the id of a schema in front.
-    pub(super) fn with_schema(self, framing: Framing) -> ObjectRecipe {
+    pub(super) fn with_schema(self, framing: Framing) -> JsonEncodingPlan {
         let warning = framing.warning.clone().map(OnceLock::from).unwrap_or_default();
         let format = Format { refuses_infinity: true, ..self.format };
-        ObjectRecipe { format, framing: Some(framing), warning, ..self }
+        JsonEncodingPlan { format, framing: Some(framing), warning, ..self }
     }
 }
 
 /// Writes one row after the other into the same buffer.
-pub(super) struct Objects<'a> {
-    recipe: &'a ObjectRecipe,
-    row: Row,
+pub(super) struct JsonRowWriter<'a> {
+    recipe: &'a JsonEncodingPlan,
+    row: JsonRowEncoder,
     checker: Option<Box<Checker<'a>>>,
     buffer: Vec<u8>,
 }
 
-enum Row {
+enum JsonRowEncoder {
     Object(encoder::Objects),
     /// The only column is the value itself.
     Alone(Encoder),
 }
 
-impl<'a> Objects<'a> {
+impl<'a> JsonRowWriter<'a> {
     /// Creates it for these columns, which must match the recipe.
-    pub(super) fn new(recipe: &'a ObjectRecipe, columns: &[ArrayRef]) -> Result<Objects<'a>, ArrowError> {
+    pub(super) fn new(recipe: &'a JsonEncodingPlan, columns: &[ArrayRef]) -> Result<JsonRowWriter<'a>, ArrowError> {
         let row = match (&recipe.framing, &recipe.fields[..], columns) {
             (Some(framing), [field], [column]) if framing.top.is_alone() => {
-                Encoder::new(field, column, recipe.format).map(Row::Alone)
+                Encoder::new(field, column, recipe.format).map(JsonRowEncoder::Alone)
             }
-            (_, fields, columns) => encoder::Objects::new(fields, columns, recipe.format).map(Row::Object),
+            (_, fields, columns) => encoder::Objects::new(fields, columns, recipe.format).map(JsonRowEncoder::Object),
         };
         let row = row.ok_or_else(|| ArrowError::SchemaError("a column's type does not match the schema".to_owned()))?;
         let own: Vec<&Field> = recipe.fields.iter().map(AsRef::as_ref).collect();
         let checker = recipe.framing.as_ref().and_then(|framing| Checker::new(framing, &own)).map(Box::new);
-        Ok(Objects { recipe, row, checker, buffer: Vec::new() })
+        Ok(JsonRowWriter { recipe, row, checker, buffer: Vec::new() })
     }
 
     /// Returns the JSON object of a row.
@@ -96,8 +96,8 @@ impl<'a> Objects<'a> {
         let prefix = self.recipe.framing.as_ref().map_or(&[][..], |framing| &framing.prefix);
         self.buffer.extend_from_slice(prefix);
         match &self.row {
-            Row::Object(objects) => objects.write(row, &mut self.buffer)?,
-            Row::Alone(column) => column.write(row, &mut self.buffer)?,
+            JsonRowEncoder::Object(objects) => objects.write(row, &mut self.buffer)?,
+            JsonRowEncoder::Alone(column) => column.write(row, &mut self.buffer)?,
         }
         if let Some(checker) = &mut self.checker {
             let checked = checker.check(&mut self.buffer, prefix.len(), &self.recipe.warning);

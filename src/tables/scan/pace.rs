@@ -6,17 +6,17 @@ use strandline_common::ids::Timestamp;
 
 /// The speed of a replay. The first row with a timestamp is due at once, and so is each row that is older than one before it.
 #[derive(Debug, Clone, Copy)]
-pub struct Pace {
+pub struct ReplayRate {
     /// The seconds of timestamps that pass in one second.
     speed: f64,
     /// The first timestamp, and when it was due.
     first: Option<(Timestamp, Duration)>,
 }
 
-impl Pace {
+impl ReplayRate {
     /// Creates it; `None` unless `speed` is above 0.
-    pub fn new(speed: f64) -> Option<Pace> {
-        (speed > 0.0).then_some(Pace { speed, first: None })
+    pub fn new(speed: f64) -> Option<ReplayRate> {
+        (speed > 0.0).then_some(ReplayRate { speed, first: None })
     }
 
     /// Returns how long a row must wait from `now` on, which is a time on the monotonic clock.
@@ -33,9 +33,9 @@ mod tests {
 
     #[test]
     fn a_row_is_due_by_its_distance_from_the_first() {
-        let (mut pace, hour) = (Pace::new(3600.0).unwrap(), 3_600_000);
+        let (mut pace, hour) = (ReplayRate::new(3600.0).unwrap(), 3_600_000);
         let mut wait = |hours: i64, now| pace.wait(hours * hour, Duration::from_secs(now)).as_secs();
         assert_eq!([wait(5, 100), wait(8, 100), wait(8, 102), wait(8, 104), wait(1, 104)], [0, 3, 1, 0, 0]);
-        assert!([0.0, -1.0, f64::NAN].into_iter().all(|speed| Pace::new(speed).is_none()));
+        assert!([0.0, -1.0, f64::NAN].into_iter().all(|speed| ReplayRate::new(speed).is_none()));
     }
 }

@@ -8,44 +8,44 @@ use std::thread;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use strandline_client::consumer::batch::Aborted;
+use strandline_client::consumer::batch::AbortedProducers;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_record::batches;
 
 use super::ScanError;
-use super::rows::Rows;
+use super::rows::RowsBuilder;
 
 /// The largest number of threads for one scan. With more, reading the log is the limit.
 const MAX_THREADS: usize = 16;
 
 /// Consecutive record batches of a partition, and the offsets to read of them.
-pub(super) struct Slice {
+pub(super) struct BatchSlice {
     pub(super) partition: Arc<TopicPartition>,
     pub(super) range: Range<Offset>,
     pub(super) bytes: Bytes,
-    pub(super) aborted: Option<Aborted>,
+    pub(super) aborted: Option<AbortedProducers>,
 }
 
 /// How much more a part takes.
-pub(super) struct Room {
+pub(super) struct RemainingCapacity {
     pub(super) bytes: usize,
     pub(super) rows: usize,
 }
 
-impl Room {
+impl RemainingCapacity {
     pub(super) fn is_used(&self) -> bool {
         self.bytes == 0 || self.rows == 0
     }
 }
 
-impl Slice {
-    pub(super) fn add_to(mut self, rows: &mut Rows<'_>) -> Result<(), ScanError> {
+impl BatchSlice {
+    pub(super) fn add_to(mut self, rows: &mut RowsBuilder<'_>) -> Result<(), ScanError> {
         rows.add_chunk(&self.partition, &self.bytes, self.range, self.aborted.as_mut())
     }
 
     /// Keeps the record batches that use up the room, and returns the others. A slice with aborted transactions stays
     /// whole, because their markers decide about the batches after them. So does a damaged one, whose reader reports it.
-    pub(super) fn split_off(&mut self, room: &mut Room) -> Option<Slice> {
+    pub(super) fn split_off(&mut self, room: &mut RemainingCapacity) -> Option<BatchSlice> {
         let mut kept = 0;
         for batch in batches(&self.bytes).map_while(Result::ok) {
             if room.is_used() && self.aborted.is_none() {
@@ -59,7 +59,7 @@ impl Slice {
             return None;
         }
         let bytes = self.bytes.split_off(kept);
-        Some(Slice { partition: self.partition.clone(), range: self.range.clone(), bytes, aborted: None })
+        Some(BatchSlice { partition: self.partition.clone(), range: self.range.clone(), bytes, aborted: None })
     }
 }
 

@@ -8,10 +8,10 @@ use strandline_common::ids::Uuid;
 
 use super::ScanError;
 use super::scan::Scan;
-use super::schema::{Column, Shape};
-use super::selection::Selection;
+use super::schema::{Column, ScanSchema};
+use super::selection::OffsetSelection;
 use super::source::{PartitionRange, SharedSource};
-use super::times::Times;
+use super::times::TimeRange;
 
 /// A scan without its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct ScanParts {
     /// The offsets to read.
     pub ranges: Vec<PartitionRange>,
     /// The columns.
-    pub shape: Shape,
+    pub shape: ScanSchema,
     /// The largest number of rows in one record batch.
     pub batch_rows: usize,
     /// The largest number of rows in total.
@@ -31,9 +31,9 @@ pub struct ScanParts {
     /// Whether records of open and aborted transactions are left out.
     pub read_committed: bool,
     /// The timestamps of the rows.
-    pub times: Times,
+    pub times: TimeRange,
     /// The only offsets that have rows, if not all do.
-    pub selection: Option<Selection>,
+    pub selection: Option<OffsetSelection>,
 }
 
 impl Scan {

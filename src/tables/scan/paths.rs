@@ -10,7 +10,7 @@ use arrow_select::nullif::nullif;
 /// The path to a field within the objects of a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldPath {
-    /// The outermost field, by its index in [`Shape::json`](super::Shape::json).
+    /// The outermost field, by its index in [`ScanSchema::json`](super::ScanSchema::json).
     pub field: usize,
     /// The names of the fields within it, from the outside in.
     pub names: Vec<String>,

@@ -27,7 +27,7 @@ use strandline_columns::encoder::is_uuid;
 use strandline_common::ids::Uuid;
 
 use super::SendError;
-use super::objects::ObjectRecipe;
+use super::objects::JsonEncodingPlan;
 use super::schema::Column;
 use strandline_columns::types::{flat, item_of};
 use strandline_json::write::Style;
@@ -38,7 +38,7 @@ pub(super) const NO_VALUE: &str =
 
 /// The source of a record's key or value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Made {
+pub enum FieldSource {
     /// Nothing: it is null.
     #[default]
     Null,
@@ -54,7 +54,7 @@ pub enum Made {
 
 /// How the partition of a record is chosen.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Placed {
+pub enum Partitioning {
     /// By the key, or by the producer if there is no key.
     #[default]
     ByKey,
@@ -68,11 +68,11 @@ pub enum Placed {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TableOptions {
     /// The key.
-    pub key: Made,
+    pub key: FieldSource,
     /// The value.
-    pub value: Made,
+    pub value: FieldSource,
     /// The partition.
-    pub partition: Placed,
+    pub partition: Partitioning,
     /// The column of timestamps; if `None`, each record has the time at which it is sent.
     pub timestamp: Option<String>,
     /// Whether the default value has that column too.
@@ -88,9 +88,9 @@ pub struct TableOptions {
 /// [`TableOptions`] resolved against a schema.
 #[derive(Debug)]
 pub struct TablePlan {
-    pub(super) key: Recipe,
-    pub(super) value: Recipe,
-    pub(super) partition: Target,
+    pub(super) key: EncodingPlan,
+    pub(super) value: EncodingPlan,
+    pub(super) partition: PartitionTarget,
     pub(super) timestamp: Option<usize>,
     pub(super) headers: Option<usize>,
     pub(super) tombstones: Option<usize>,
@@ -112,10 +112,10 @@ pub struct TablePlan {
 
 /// How to create a key or a value.
 #[derive(Debug)]
-pub(super) enum Recipe {
+pub(super) enum EncodingPlan {
     Null,
     Column(usize),
-    Object(Box<ObjectRecipe>),
+    Object(Box<JsonEncodingPlan>),
     Schema(Box<DeclaredRows>),
     Encoded(Box<EncodedValues>),
     /// No column is left for the value, so only tombstones can be sent.
@@ -124,14 +124,14 @@ pub(super) enum Recipe {
 
 /// How the partition of a record is chosen.
 #[derive(Debug)]
-pub(super) enum Target {
+pub(super) enum PartitionTarget {
     ByKey,
     At(i32),
     Column(usize),
 }
 
 /// How the cells of a column are converted to bytes, after dictionaries and runs are expanded.
-pub(super) enum Unpacking {
+pub(super) enum CellConversion {
     /// All cells are null.
     Null,
     /// The cells are bytes or text, which are cast to this type.
@@ -144,13 +144,13 @@ impl TableOptions {
     /// Returns the names of the columns that have a use, other than being a field of the default value.
     pub fn used(&self) -> HashSet<&String> {
         let mut used = HashSet::new();
-        for made in [&self.key, &self.value].into_iter().filter(|_| self.value != Made::RestAndKey) {
+        for made in [&self.key, &self.value].into_iter().filter(|_| self.value != FieldSource::RestAndKey) {
             used.extend(made.names());
         }
         used.extend(
             self.timestamp.iter().filter(|_| !self.keeps_timestamp).chain(&self.headers).chain(&self.tombstones),
         );
-        if let Placed::Column(name) = &self.partition {
+        if let Partitioning::Column(name) = &self.partition {
             used.insert(name);
         }
         used
@@ -165,13 +165,13 @@ impl TableOptions {
     }
 }
 
-impl Made {
+impl FieldSource {
     /// Returns the columns that it names.
     pub fn names(&self) -> &[String] {
         match self {
-            Made::Column(name) => std::slice::from_ref(name),
-            Made::Object(names) => names,
-            Made::Null | Made::Rest | Made::RestAndKey => &[],
+            FieldSource::Column(name) => std::slice::from_ref(name),
+            FieldSource::Object(names) => names,
+            FieldSource::Null | FieldSource::Rest | FieldSource::RestAndKey => &[],
         }
     }
 }
@@ -182,35 +182,35 @@ impl TablePlan {
     /// # Errors
     /// [`SendError::Invalid`] for a missing column, with the names of all columns, or for a type without a byte format.
     pub fn new(schema: &Schema, options: &TableOptions) -> Result<TablePlan, SendError> {
-        let columns = Columns::of(schema);
+        let columns = ColumnLookup::of(schema);
         let rest = options.rest(schema);
-        let make = |what: &str, made: &Made| match made {
-            Made::Null => Ok(Recipe::Null),
-            Made::Column(name) => {
+        let make = |what: &str, made: &FieldSource| match made {
+            FieldSource::Null => Ok(EncodingPlan::Null),
+            FieldSource::Column(name) => {
                 let (index, field) = columns.find(what, name)?;
                 check_bytes(what, field)?;
-                Ok(Recipe::Column(index))
+                Ok(EncodingPlan::Column(index))
             }
-            Made::Object(names) if names.is_empty() => {
+            FieldSource::Object(names) if names.is_empty() => {
                 Err(SendError::Invalid(format!("{what} is an empty list: name the columns of the JSON object")))
             }
-            Made::Object(names) => object(&columns, what, names),
-            Made::Rest if rest.is_empty() && options.tombstones.is_some() => Ok(Recipe::Lacking),
-            Made::Rest if rest.is_empty() && !schema.fields().is_empty() => {
+            FieldSource::Object(names) => object(&columns, what, names),
+            FieldSource::Rest if rest.is_empty() && options.tombstones.is_some() => Ok(EncodingPlan::Lacking),
+            FieldSource::Rest if rest.is_empty() && !schema.fields().is_empty() => {
                 Err(SendError::Invalid(NO_VALUE.to_owned()))
             }
-            Made::Rest | Made::RestAndKey => object(&columns, what, &rest),
+            FieldSource::Rest | FieldSource::RestAndKey => object(&columns, what, &rest),
         };
         let partition = match &options.partition {
-            Placed::ByKey => Target::ByKey,
-            Placed::At(partition) => Target::At(*partition),
-            Placed::Column(name) => {
+            Partitioning::ByKey => PartitionTarget::ByKey,
+            Partitioning::At(partition) => PartitionTarget::At(*partition),
+            Partitioning::Column(name) => {
                 let (index, field) = columns.find("partition", name)?;
                 let kind = flat(field.data_type());
                 if !(kind.is_integer() || kind.is_null()) {
                     return Err(refused("partition", field, "it must contain integers"));
                 }
-                Target::Column(index)
+                PartitionTarget::Column(index)
             }
         };
         let timestamp = options.timestamp.as_ref().map(|name| {
@@ -241,14 +241,15 @@ impl TablePlan {
             }
         });
         let (key, mut value) = (make("key", &options.key)?, make("value", &options.value)?);
-        if let (Recipe::Object(object), true) = (&mut value, options.allow_nan) {
+        if let (EncodingPlan::Object(object), true) = (&mut value, options.allow_nan) {
             object.format.options.allow_nan = true;
         }
         let timestamp = timestamp.transpose()?;
-        let has_time = |recipe: &Recipe| matches!(recipe, Recipe::Object(it) if timestamp.is_some_and(|at| it.columns.contains(&at)));
+        let has_time = |recipe: &EncodingPlan| matches!(recipe, EncodingPlan::Object(it) if timestamp.is_some_and(|at| it.columns.contains(&at)));
         let only_timestamp = options.timestamp.clone().filter(|_| !has_time(&key) && !has_time(&value));
-        let is_in_value =
-            |name: &str| matches!(options.value, Made::Rest | Made::RestAndKey) && rest.iter().any(|it| it == name);
+        let is_in_value = |name: &str| {
+            matches!(options.value, FieldSource::Rest | FieldSource::RestAndKey) && rest.iter().any(|it| it == name)
+        };
         Ok(TablePlan {
             untyped: None,
             declaration: None,
@@ -269,8 +270,8 @@ impl TablePlan {
     /// Returns the partition of all records, if there is only one.
     pub(super) fn fixed_partition(&self) -> Option<i32> {
         match self.partition {
-            Target::At(partition) => Some(partition),
-            Target::ByKey | Target::Column(_) => None,
+            PartitionTarget::At(partition) => Some(partition),
+            PartitionTarget::ByKey | PartitionTarget::Column(_) => None,
         }
     }
 }
@@ -323,7 +324,7 @@ pub(super) fn names_in_value(columns: &[Field]) -> Vec<String> {
 }
 
 /// Returns the recipe of a JSON object of the columns with these names.
-fn object(columns: &Columns<'_>, what: &str, names: &[String]) -> Result<Recipe, SendError> {
+fn object(columns: &ColumnLookup<'_>, what: &str, names: &[String]) -> Result<EncodingPlan, SendError> {
     let (mut found, mut seen) = (Vec::with_capacity(names.len()), HashSet::new());
     for name in names {
         found.push(columns.find(what, name)?);
@@ -336,28 +337,28 @@ fn object(columns: &Columns<'_>, what: &str, names: &[String]) -> Result<Recipe,
         names_in_value(&fields).into_iter().zip(&mut fields).for_each(|(name, field)| field.set_name(name));
     }
     let found: Vec<_> = found.iter().map(|(index, _)| *index).zip(&fields).collect();
-    Ok(Recipe::Object(Box::new(json_recipe(what, &found)?)))
+    Ok(EncodingPlan::Object(Box::new(json_recipe(what, &found)?)))
 }
 
-pub(super) fn json_recipe(what: &str, columns: &[(usize, &Field)]) -> Result<ObjectRecipe, SendError> {
+pub(super) fn json_recipe(what: &str, columns: &[(usize, &Field)]) -> Result<JsonEncodingPlan, SendError> {
     let style = if what == "key" { Style::Arrow } else { Style::Value };
-    ObjectRecipe::new(columns, style).map_err(|(field, instead)| refused(what, field, instead))
+    JsonEncodingPlan::new(columns, style).map_err(|(field, instead)| refused(what, field, instead))
 }
 
 /// The columns of a table, by name.
-struct Columns<'a> {
+struct ColumnLookup<'a> {
     schema: &'a Schema,
     /// The index of each name; `None` if several columns have it.
     by_name: HashMap<&'a str, Option<usize>>,
 }
 
-impl<'a> Columns<'a> {
-    fn of(schema: &'a Schema) -> Columns<'a> {
+impl<'a> ColumnLookup<'a> {
+    fn of(schema: &'a Schema) -> ColumnLookup<'a> {
         let mut by_name = HashMap::with_capacity(schema.fields().len());
         for (index, field) in schema.fields().iter().enumerate() {
             by_name.entry(field.name().as_str()).and_modify(|known| *known = None).or_insert(Some(index));
         }
-        Columns { schema, by_name }
+        ColumnLookup { schema, by_name }
     }
 
     fn find(&self, what: &str, name: &str) -> Result<(usize, &'a Field), SendError> {
@@ -388,19 +389,19 @@ fn is_row_numbers(schema: &Schema, field: &Field) -> bool {
 }
 
 /// Returns how the cells of a column are converted to bytes, if they can be.
-pub(super) fn unpacking(kind: &DataType) -> Option<Unpacking> {
+pub(super) fn unpacking(kind: &DataType) -> Option<CellConversion> {
     use DataType::*;
     Some(match flat(kind) {
-        Null => Unpacking::Null,
-        Binary | Utf8 => Unpacking::Bytes(Binary),
-        LargeBinary | LargeUtf8 => Unpacking::Bytes(LargeBinary),
-        BinaryView | Utf8View => Unpacking::Bytes(BinaryView),
-        FixedSizeBinary(width) => Unpacking::Bytes(FixedSizeBinary(width)),
-        Int8 | UInt8 | Int16 => Unpacking::Number(Int16),
-        UInt16 | Int32 => Unpacking::Number(Int32),
-        UInt32 | Int64 => Unpacking::Number(Int64),
-        Float16 | Float32 => Unpacking::Number(Float32),
-        Float64 => Unpacking::Number(Float64),
+        Null => CellConversion::Null,
+        Binary | Utf8 => CellConversion::Bytes(Binary),
+        LargeBinary | LargeUtf8 => CellConversion::Bytes(LargeBinary),
+        BinaryView | Utf8View => CellConversion::Bytes(BinaryView),
+        FixedSizeBinary(width) => CellConversion::Bytes(FixedSizeBinary(width)),
+        Int8 | UInt8 | Int16 => CellConversion::Number(Int16),
+        UInt16 | Int32 => CellConversion::Number(Int32),
+        UInt32 | Int64 => CellConversion::Number(Int64),
+        Float16 | Float32 => CellConversion::Number(Float32),
+        Float64 => CellConversion::Number(Float64),
         _ => return None,
     })
 }
@@ -423,8 +424,9 @@ fn check_bytes(what: &str, field: &Field) -> Result<(), SendError> {
 fn is_headers(kind: &DataType) -> bool {
     let entries = if let DataType::Map(entries, _) = kind { Some(entries) } else { item_of(kind) };
     let Some(pairs) = entries.map(|entries| entries.data_type()) else { return kind.is_null() };
-    let is_bytes =
-        |field: &FieldRef| matches!(unpacking(field.data_type()), Some(Unpacking::Bytes(_) | Unpacking::Null));
+    let is_bytes = |field: &FieldRef| {
+        matches!(unpacking(field.data_type()), Some(CellConversion::Bytes(_) | CellConversion::Null))
+    };
     match (pairs, kind) {
         // A column of empty lists.
         (DataType::Null, _) => true,

@@ -13,7 +13,7 @@ use strandline_registry::SchemaType;
 use strandline_registry::client::{RegistryClient, RegistryError};
 
 use super::SendError;
-use super::plan::{Made, Recipe, TableOptions, TablePlan, json_recipe, names_in_value};
+use super::plan::{EncodingPlan, FieldSource, TableOptions, TablePlan, json_recipe, names_in_value};
 use super::source::SharedSource;
 use super::stored::newest_messages;
 
@@ -30,29 +30,29 @@ impl TablePlan {
     ) -> Result<TablePlan, SendError> {
         let mut own = options.clone();
         for (made, declared) in [(&mut own.key, &key), (&mut own.value, &value)] {
-            if let (Made::Column(name), Some(_)) = (&*made, declared) {
-                *made = Made::Object(vec![name.clone()]);
+            if let (FieldSource::Column(name), Some(_)) = (&*made, declared) {
+                *made = FieldSource::Object(vec![name.clone()]);
             }
         }
         if let Some(fields) = value
             .as_ref()
             .and_then(|it| it.fields())
-            .filter(|_| own.value == Made::Rest || own.value == Made::RestAndKey)
+            .filter(|_| own.value == FieldSource::Rest || own.value == FieldSource::RestAndKey)
         {
             let wanted: HashSet<String> = fields.into_iter().chain(own.rest(schema)).collect();
             let names: Vec<_> =
                 schema.fields().iter().map(|it| it.name().clone()).filter(|it| wanted.contains(it)).collect();
-            own.value = if names.is_empty() { own.value } else { Made::Object(names) };
+            own.value = if names.is_empty() { own.value } else { FieldSource::Object(names) };
         }
         let mut plan = TablePlan::new(schema, &own)?;
         plan.is_declared = key.is_some() || value.is_some();
         for (recipe, made, declared) in [(&mut plan.key, &options.key, &key), (&mut plan.value, &options.value, &value)]
         {
-            if let (Recipe::Object(object), Some(declared)) = (&*recipe, declared) {
+            if let (EncodingPlan::Object(object), Some(declared)) = (&*recipe, declared) {
                 let columns: Vec<_> =
                     object.columns.iter().copied().zip(object.fields.iter().map(AsRef::as_ref)).collect();
-                let rows = DeclaredRows::new(declared.clone(), &columns, matches!(made, Made::Column(_)));
-                *recipe = Recipe::Schema(Box::new(rows));
+                let rows = DeclaredRows::new(declared.clone(), &columns, matches!(made, FieldSource::Column(_)));
+                *recipe = EncodingPlan::Schema(Box::new(rows));
             }
         }
         [plan.has_key_id, plan.has_schema_id] =
@@ -65,7 +65,7 @@ impl TablePlan {
     #[must_use]
     pub fn with_values(mut self, values: EncodedValues, has_timestamp: bool) -> TablePlan {
         self.only_timestamp.take_if(|_| has_timestamp);
-        TablePlan { value: Recipe::Encoded(Box::new(values)), ..self }
+        TablePlan { value: EncodingPlan::Encoded(Box::new(values)), ..self }
     }
 
     /// Returns the first row that gets no record, with the reason. Nothing is sent.
@@ -110,9 +110,11 @@ impl TablePlan {
         Box::pin(async move {
             let topic = source.topic();
             let (indexes, alone) = match &self.value {
-                Recipe::Column(index) => (vec![*index], true),
-                Recipe::Object(object) => (object.columns.clone(), false),
-                Recipe::Null | Recipe::Schema(_) | Recipe::Encoded(_) | Recipe::Lacking => return Ok(self),
+                EncodingPlan::Column(index) => (vec![*index], true),
+                EncodingPlan::Object(object) => (object.columns.clone(), false),
+                EncodingPlan::Null | EncodingPlan::Schema(_) | EncodingPlan::Encoded(_) | EncodingPlan::Lacking => {
+                    return Ok(self);
+                }
             };
             let mut fields: Vec<Field> = indexes.iter().map(|index| schema.field(*index).clone()).collect();
             // A table without rows and without types, such as an empty list, says nothing about a schema.
@@ -138,16 +140,18 @@ impl TablePlan {
                     written_columns(registry, (topic, kind), indexes.into_iter().zip(fields).collect()).await?;
                 let columns: Vec<(usize, &Field)> = written.iter().map(|(index, field)| (*index, field)).collect();
                 Ok::<_, SendError>(match kind {
-                    SchemaType::Avro => Recipe::Schema(Box::new(avro_rows(registry, topic, &columns, alone).await?)),
+                    SchemaType::Avro => {
+                        EncodingPlan::Schema(Box::new(avro_rows(registry, topic, &columns, alone).await?))
+                    }
                     SchemaType::Json => {
                         let json = json_recipe("value", &columns)?;
                         let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
                         let framing = json_schema::framing(registry, topic, &fields, alone).await?;
-                        Recipe::Object(Box::new(json.with_schema(framing)))
+                        EncodingPlan::Object(Box::new(json.with_schema(framing)))
                     }
                     SchemaType::Protobuf => {
                         let newest = Box::pin(newest_messages(source.clone()));
-                        Recipe::Schema(Box::new(protobuf_rows(registry, (topic, newest), &columns).await?))
+                        EncodingPlan::Schema(Box::new(protobuf_rows(registry, (topic, newest), &columns).await?))
                     }
                 })
             };

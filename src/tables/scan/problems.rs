@@ -14,11 +14,11 @@ use strandline_columns::{BadValue, count};
 
 /// What a reader has found in the values so far, for warnings to the user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Notices {
+pub struct DecodeWarnings {
     /// The fields that have no column, although all fields were wanted, because the columns were inferred from a sample.
     /// Each has the number of records with this field.
     pub left_out: BTreeMap<String, u64>,
-    /// The columns that [`Shape::untyped`](super::Shape::untyped) has found in the rows of a scan.
+    /// The columns that [`ScanSchema::untyped`](super::ScanSchema::untyped) has found in the rows of a scan.
     pub untyped: BTreeSet<String>,
     /// The warnings about values that were read otherwise than they were probably meant.
     pub warnings: BTreeSet<String>,
@@ -26,9 +26,9 @@ pub struct Notices {
     pub of_model: Findings,
 }
 
-impl Notices {
+impl DecodeWarnings {
     /// Adds the notices about further rows.
-    pub(super) fn add(&mut self, other: Notices) {
+    pub(super) fn add(&mut self, other: DecodeWarnings) {
         other.left_out.into_iter().for_each(|(field, records)| count(&mut self.left_out, field, records));
         self.untyped.extend(other.untyped);
         self.warnings.extend(other.warnings);
@@ -42,7 +42,7 @@ impl Notices {
 }
 
 /// A cell that could not be decoded.
-pub(super) struct Problem {
+pub(super) struct DecodeFailure {
     /// `key` or `value`.
     pub(super) column: &'static str,
     /// The expected format.
@@ -51,14 +51,14 @@ pub(super) struct Problem {
 }
 
 /// The first problem of each row, if it has one.
-pub(super) struct Problems {
+pub(super) struct DecodeFailures {
     rows: usize,
-    by_row: BTreeMap<usize, Problem>,
+    by_row: BTreeMap<usize, DecodeFailure>,
 }
 
-impl Problems {
-    pub(super) fn new(rows: usize) -> Problems {
-        Problems { rows, by_row: BTreeMap::new() }
+impl DecodeFailures {
+    pub(super) fn new(rows: usize) -> DecodeFailures {
+        DecodeFailures { rows, by_row: BTreeMap::new() }
     }
 
     /// Adds the invalid cells of the key or the value, which were expected in the format `wanted`.
@@ -69,12 +69,12 @@ impl Problems {
         cells: impl IntoIterator<Item = BadValue>,
     ) {
         for bad in cells {
-            self.by_row.entry(bad.row).or_insert(Problem { column, wanted, bad });
+            self.by_row.entry(bad.row).or_insert(DecodeFailure { column, wanted, bad });
         }
     }
 
     /// Returns the problem of the first row that has one.
-    pub(super) fn first(&self) -> Option<(usize, &Problem)> {
+    pub(super) fn first(&self) -> Option<(usize, &DecodeFailure)> {
         self.by_row.first_key_value().map(|(row, problem)| (*row, problem))
     }
 

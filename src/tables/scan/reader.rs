@@ -10,20 +10,20 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use arrow_array::{RecordBatch, RecordBatchReader};
 use arrow_cast::{CastOptions, can_cast_types, cast_with_options};
 use arrow_schema::{ArrowError, DataType, Schema, SchemaRef};
-use strandline_client::consumer::batch::Aborted;
+use strandline_client::consumer::batch::AbortedProducers;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_record::batches;
 
 use super::ScanError;
 use super::column::compacted;
-use super::parallel::{self, Room, Slice};
-use super::problems::Notices;
-use super::rows::{Finished, Rows};
+use super::parallel::{self, BatchSlice, RemainingCapacity};
+use super::problems::DecodeWarnings;
+use super::rows::{FinishedRows, RowsBuilder};
 use super::scan::{BATCH_ROWS, Scan};
-use super::schema::{Binary, OnError, Shape};
-use super::selection::Selection;
-use super::source::{Cursor, PartitionRange, SharedSource};
-use super::times::Times;
+use super::schema::{Binary, OnError, ScanSchema};
+use super::selection::OffsetSelection;
+use super::source::{PartitionCursor, PartitionRange, SharedSource};
+use super::times::TimeRange;
 
 /// About how many bytes are collected for one record batch.
 const BATCH_BYTES: usize = 32 << 20;
@@ -84,7 +84,7 @@ impl Scan {
         Ok(self.read_as(schema, shape))
     }
 
-    fn read_as(&self, schema: SchemaRef, shape: Shape) -> ScanReader {
+    fn read_as(&self, schema: SchemaRef, shape: ScanSchema) -> ScanReader {
         let of_keys = shape.key_schemas.as_ref().map(|(schemas, _)| schemas);
         shape.schemas.iter().chain(of_keys).for_each(|schemas| schemas.set_topic(self.topic()));
         ScanReader {
@@ -106,9 +106,9 @@ impl Scan {
             missing: self.selected_rows().unwrap_or(0),
             may_outgrow: false,
             failed: None,
-            notices: Notices::default(),
+            notices: DecodeWarnings::default(),
             has_misfits: false,
-            progress: Arc::new(Progress {
+            progress: Arc::new(ScanProgress {
                 offsets: self.offsets(),
                 done: AtomicU64::new(0),
                 has_gaps: AtomicBool::new(false),
@@ -127,7 +127,7 @@ impl Scan {
     /// # Errors
     /// The errors of [`ScanReader::next_batch`].
     pub fn estimated_size(&self) -> Result<u64, ScanError> {
-        let Some(Slice { bytes, .. }) = self.reader().next_chunk()? else { return Ok(0) };
+        let Some(BatchSlice { bytes, .. }) = self.reader().next_chunk()? else { return Ok(0) };
         let sizes =
             batches(&bytes).flatten().map(|it| (it.size_in_bytes() as u64, it.last_offset() - it.base_offset() + 1));
         let (size, offsets) = sizes.fold((0, 0), |all, own| (all.0 + own.0, all.1 + own.1));
@@ -145,14 +145,14 @@ impl Scan {
         }
         if self.selection.is_some() {
             return self
-                .with_shape(Shape::of(&[]))?
+                .with_shape(ScanSchema::of(&[]))?
                 .reader()
                 .try_fold(0, |count, batch| Ok(count + batch?.num_rows() as u64));
         }
         let mut reader = self.reader();
         let mut count = 0;
         while count < reader.left
-            && let Some(Slice { partition, range, bytes, mut aborted }) = reader.next_chunk()?
+            && let Some(BatchSlice { partition, range, bytes, mut aborted }) = reader.next_chunk()?
         {
             let wrong = |source| ScanError::Batch { partition: TopicPartition::clone(&partition), source };
             for batch in batches(&bytes) {
@@ -179,13 +179,13 @@ impl Scan {
 
 /// The progress of a reader.
 #[derive(Debug)]
-pub struct Progress {
+pub struct ScanProgress {
     offsets: u64,
     done: AtomicU64,
     has_gaps: AtomicBool,
 }
 
-impl Progress {
+impl ScanProgress {
     /// Returns the number of offsets in the scan, but no more than its limit.
     pub fn total(&self) -> u64 {
         self.offsets
@@ -203,10 +203,10 @@ impl Progress {
 }
 
 /// The partition that is being read.
-struct Open {
+struct OpenPartition {
     partition: Arc<TopicPartition>,
     range: PartitionRange,
-    cursor: Box<dyn Cursor>,
+    cursor: Box<dyn PartitionCursor>,
     /// The next offset to read.
     at: Offset,
 }
@@ -216,31 +216,31 @@ pub struct ScanReader {
     /// The schema in which the rows are built, and the schema in which they are returned.
     own: SchemaRef,
     schema: SchemaRef,
-    shape: Shape,
+    shape: ScanSchema,
     source: SharedSource,
     waiting: VecDeque<PartitionRange>,
-    current: Option<Open>,
+    current: Option<OpenPartition>,
     /// Whether several threads decode its values.
     is_parallel: bool,
     /// What is left of a chunk that was larger than a part.
-    rest: Option<Slice>,
+    rest: Option<BatchSlice>,
     /// The parts that the threads have decoded, in their order.
-    decoded: VecDeque<Result<Finished, ScanError>>,
+    decoded: VecDeque<Result<FinishedRows, ScanError>>,
     /// Rows that were built but not returned yet.
     ready: Option<RecordBatch>,
     batch_rows: usize,
     left: u64,
     read_committed: bool,
-    times: Times,
-    selection: Option<Selection>,
+    times: TimeRange,
+    selection: Option<OffsetSelection>,
     /// The number of selected rows that were not returned yet.
     missing: u64,
     may_outgrow: bool,
     /// The error to return after the rows before it.
     failed: Option<ScanError>,
-    notices: Notices,
+    notices: DecodeWarnings,
     has_misfits: bool,
-    progress: Arc<Progress>,
+    progress: Arc<ScanProgress>,
 }
 
 impl ScanReader {
@@ -250,12 +250,12 @@ impl ScanReader {
     }
 
     /// Returns its progress, which another thread may read.
-    pub fn progress(&self) -> Arc<Progress> {
+    pub fn progress(&self) -> Arc<ScanProgress> {
         self.progress.clone()
     }
 
     /// Returns the notices about the values so far.
-    pub fn notices(&self) -> &Notices {
+    pub fn notices(&self) -> &DecodeWarnings {
         &self.notices
     }
 
@@ -317,7 +317,7 @@ impl ScanReader {
             return Err(error);
         }
         let next = if self.is_parallel { self.next_part() } else { self.collect() };
-        let Some(Finished { batch, failed, misfits, notices }) = next? else { return Ok(None) };
+        let Some(FinishedRows { batch, failed, misfits, notices }) = next? else { return Ok(None) };
         if self.may_outgrow && (misfits || !notices.left_out.is_empty()) {
             return Err(ScanError::Outgrown);
         }
@@ -335,10 +335,10 @@ impl ScanReader {
     }
 
     /// Converts the next chunks on this thread; returns `None` if they have no rows.
-    fn collect(&mut self) -> Result<Option<Finished>, ScanError> {
+    fn collect(&mut self) -> Result<Option<FinishedRows>, ScanError> {
         let (shape, selection) = (self.shape.clone(), self.selection.clone());
         let most = usize::try_from(self.left).unwrap_or(usize::MAX);
-        let mut rows = Rows::new(&shape, self.own.clone(), most, self.may_outgrow);
+        let mut rows = RowsBuilder::new(&shape, self.own.clone(), most, self.may_outgrow);
         (rows.times, rows.selection) = (self.times, selection.as_ref());
         while rows.len() < self.batch_rows
             && (rows.len() as u64) < self.left
@@ -351,7 +351,7 @@ impl ScanReader {
     }
 
     /// Returns the next decoded part that has rows or an error.
-    fn next_part(&mut self) -> Result<Option<Finished>, ScanError> {
+    fn next_part(&mut self) -> Result<Option<FinishedRows>, ScanError> {
         loop {
             if self.decoded.is_empty() {
                 self.decode_parts();
@@ -377,7 +377,7 @@ impl ScanReader {
         let (shape, schema, times, may_outgrow) = (&self.shape, &self.own, self.times, self.may_outgrow);
         let selection = self.selection.as_ref();
         self.decoded.extend(parallel::map(parts, |part| {
-            let mut rows = Rows::new(shape, schema.clone(), usize::MAX, may_outgrow);
+            let mut rows = RowsBuilder::new(shape, schema.clone(), usize::MAX, may_outgrow);
             (rows.times, rows.selection) = (times, selection);
             part.into_iter().try_for_each(|slice| slice.add_to(&mut rows))?;
             rows.finish()
@@ -386,8 +386,8 @@ impl ScanReader {
     }
 
     /// Adds the next record batches to a part, until it is full.
-    fn fill(&mut self, part: &mut Vec<Slice>) -> Result<(), ScanError> {
-        let mut room = Room { bytes: PART_BYTES, rows: self.batch_rows.max(BATCH_ROWS) };
+    fn fill(&mut self, part: &mut Vec<BatchSlice>) -> Result<(), ScanError> {
+        let mut room = RemainingCapacity { bytes: PART_BYTES, rows: self.batch_rows.max(BATCH_ROWS) };
         while !room.is_used()
             && let Some(mut slice) = self.next_chunk()?
         {
@@ -398,7 +398,7 @@ impl ScanReader {
     }
 
     /// Returns the next record batches of the source.
-    fn next_chunk(&mut self) -> Result<Option<Slice>, ScanError> {
+    fn next_chunk(&mut self) -> Result<Option<BatchSlice>, ScanError> {
         if let Some(rest) = self.rest.take() {
             return Ok(Some(rest));
         }
@@ -409,7 +409,7 @@ impl ScanReader {
                     let Some(range) = self.waiting.pop_front() else { return Ok(None) };
                     let partition = Arc::new(TopicPartition::new(self.source.topic(), range.partition));
                     let cursor = self.source.open(range, self.read_committed)?;
-                    self.current.insert(Open { partition, range, cursor, at: range.start })
+                    self.current.insert(OpenPartition { partition, range, cursor, at: range.start })
                 }
             };
             let Some(chunk) = open.cursor.next()? else {
@@ -427,11 +427,11 @@ impl ScanReader {
             self.progress.has_gaps.fetch_or(has_gaps, Ordering::Relaxed);
             self.progress.done.fetch_add((end - open.at) as u64, Ordering::Relaxed);
             open.at = end;
-            return Ok(Some(Slice {
+            return Ok(Some(BatchSlice {
                 partition: open.partition.clone(),
                 range: open.range.start..open.range.end,
                 bytes: chunk.batches,
-                aborted: (!chunk.aborted.is_empty()).then(|| Aborted::new(chunk.aborted)),
+                aborted: (!chunk.aborted.is_empty()).then(|| AbortedProducers::new(chunk.aborted)),
             }));
         }
     }

@@ -12,7 +12,7 @@ use arrow_cast::cast;
 use arrow_schema::{ArrowError, Field, Schema, SchemaRef};
 use bytes::Bytes;
 use strandline_client::consumer::FetchedBatch;
-use strandline_client::consumer::batch::Aborted;
+use strandline_client::consumer::batch::AbortedProducers;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_record::{Batch, BatchError, RecordView, batches};
 
@@ -20,10 +20,10 @@ use super::ScanError;
 use super::column::ColumnBuilder;
 use super::headers::HeadersBuilder;
 use super::json_keys::JsonKeys;
-use super::problems::{Notices, Problems};
-use super::schema::{Column, Inferred, OnError, Shape};
-use super::selection::Selection;
-use super::times::Times;
+use super::problems::{DecodeFailures, DecodeWarnings};
+use super::schema::{Column, Inferred, OnError, ScanSchema};
+use super::selection::OffsetSelection;
+use super::times::TimeRange;
 use strandline_codecs::{KEY, SchemaBuilder};
 use strandline_columns::{BadValue, JsonBuilder, Misfit, Reason};
 
@@ -34,8 +34,8 @@ const MAX_DECOMPRESSED_BYTES: usize = 1 << 30;
 const INFERRED_TYPE_HINT: &str = "its type was inferred from other records, so pass a schema that covers all values";
 
 /// Decodes records into Arrow column builders.
-pub(super) struct Rows<'a> {
-    shape: &'a Shape,
+pub(super) struct RowsBuilder<'a> {
+    shape: &'a ScanSchema,
     schema: SchemaRef,
     /// The run-length encoded partition column: each partition with the exclusive end of its rows.
     partition_runs: Vec<(Arc<TopicPartition>, usize)>,
@@ -61,29 +61,34 @@ pub(super) struct Rows<'a> {
     copy_buffer: Vec<u8>,
     /// The row limit. Later records are not decoded.
     max_rows: usize,
-    /// The timestamp filter that [`Rows::add_chunk`] applies.
-    pub(super) times: Times,
+    /// The timestamp filter that [`RowsBuilder::add_chunk`] applies.
+    pub(super) times: TimeRange,
     /// The offset filter. `None` selects every offset.
-    pub(super) selection: Option<&'a Selection>,
+    pub(super) selection: Option<&'a OffsetSelection>,
     /// The selected offsets that remain in the current chunk.
     selected: Option<&'a [Offset]>,
 }
 
 /// The collected rows.
-pub(super) struct Finished {
+pub(super) struct FinishedRows {
     /// The rows, truncated at the first decoding failure under [`OnError::Raise`].
     pub(super) batch: RecordBatch,
     /// The error that truncated the batch.
     pub(super) failed: Option<ScanError>,
     /// Whether any value does not match its inferred column type.
     pub(super) misfits: bool,
-    pub(super) notices: Notices,
+    pub(super) notices: DecodeWarnings,
 }
 
-impl<'a> Rows<'a> {
+impl<'a> RowsBuilder<'a> {
     /// Creates a builder for up to `max_rows` rows. With `strict_nulls`, a value in a field inferred as always null is
     /// a type mismatch. Otherwise the field is read as text.
-    pub(super) fn new(shape: &'a Shape, schema: SchemaRef, max_rows: usize, strict_nulls: bool) -> Rows<'a> {
+    pub(super) fn new(
+        shape: &'a ScanSchema,
+        schema: SchemaRef,
+        max_rows: usize,
+        strict_nulls: bool,
+    ) -> RowsBuilder<'a> {
         let is_projected = |column| shape.columns.iter().any(|(_, projected)| *projected == column);
         let (json, schema_values) = match (shape.json_wanted(strict_nulls), &shape.schemas) {
             (Some((projected, schema)), Some(schemas)) => {
@@ -100,7 +105,7 @@ impl<'a> Rows<'a> {
         });
         let json_keys = shape.key_json.as_ref().filter(|_| is_projected(Column::Key)).map(JsonKeys::new);
 
-        Rows {
+        RowsBuilder {
             shape,
             schema,
             partition_runs: Vec::new(),
@@ -121,7 +126,7 @@ impl<'a> Rows<'a> {
             block_bytes: 0,
             copy_buffer: Vec::new(),
             max_rows,
-            times: Times::default(),
+            times: TimeRange::default(),
             selection: None,
             selected: None,
         }
@@ -149,7 +154,7 @@ impl<'a> Rows<'a> {
         partition: &Arc<TopicPartition>,
         bytes: &Bytes,
         range: Range<Offset>,
-        mut aborted: Option<&mut Aborted>,
+        mut aborted: Option<&mut AbortedProducers>,
     ) -> Result<(), ScanError> {
         let batch_error = |source| ScanError::Batch { partition: TopicPartition::clone(partition), source };
         let mut decompressed = Vec::new();
@@ -213,7 +218,7 @@ impl<'a> Rows<'a> {
         Ok(())
     }
 
-    /// Adds a batch fetched by a consumer. Must not be mixed with [`Rows::add_chunk`]. The bytes are copied so that a
+    /// Adds a batch fetched by a consumer. Must not be mixed with [`RowsBuilder::add_chunk`]. The bytes are copied so that a
     /// streamed row does not keep the whole fetch response alive.
     pub(super) fn add_fetched(&mut self, batch: &FetchedBatch) {
         let block_index = self.blocks.len() as u32;
@@ -347,7 +352,7 @@ impl<'a> Rows<'a> {
     }
 
     /// Returns the rows as a `RecordBatch`.
-    pub(super) fn finish(mut self) -> Result<Finished, ScanError> {
+    pub(super) fn finish(mut self) -> Result<FinishedRows, ScanError> {
         let rows = self.offsets.len();
         debug_assert_eq!(self.timestamps.len(), rows, "every row has a timestamp slot");
 
@@ -356,7 +361,7 @@ impl<'a> Rows<'a> {
             self.push_block(Buffer::from_vec(copy_buffer));
         }
 
-        let mut problems = Problems::new(rows);
+        let mut problems = DecodeFailures::new(rows);
         let mut key = self.key.take().map(|key| key.finish(&self.blocks)).transpose()?;
         let mut value = self.value.take().map(|value| value.finish(&self.blocks)).transpose()?;
         for (column, decoding, finished) in [("key", self.shape.key, &mut key), ("value", self.shape.value, &mut value)]
@@ -372,7 +377,7 @@ impl<'a> Rows<'a> {
 
         let mut fields: BTreeMap<usize, ArrayRef> = BTreeMap::new();
         let mut misfits = false;
-        let mut notices = Notices::default();
+        let mut notices = DecodeWarnings::default();
         if let Some((projected, json)) = self.json.take() {
             let mut decoded = json.finish()?;
             notices.warnings.extend(decoded.warnings.into_iter().chain(self.shape.text_warnings()));
@@ -474,7 +479,7 @@ impl<'a> Rows<'a> {
             Some((row, error)) => (batch.slice(0, row), Some(error)),
             None => (batch, None),
         };
-        Ok(Finished { batch, failed, misfits, notices })
+        Ok(FinishedRows { batch, failed, misfits, notices })
     }
 
     fn partition_column(&self) -> Int32Array {
@@ -486,7 +491,7 @@ impl<'a> Rows<'a> {
     }
 
     /// Returns the first row that could not be decoded, and the error.
-    fn first_failure(&self, problems: &Problems) -> Option<(usize, ScanError)> {
+    fn first_failure(&self, problems: &DecodeFailures) -> Option<(usize, ScanError)> {
         let (row, problem) = problems.first()?;
         let (partition, _) = self.partition_runs.iter().find(|(_, end)| row < *end)?;
         let partition = TopicPartition::clone(partition);

@@ -12,10 +12,10 @@ use strandline_common::units;
 
 use super::ScanError;
 use super::parts::ScanParts;
-use super::schema::Shape;
-use super::selection::Selection;
+use super::schema::ScanSchema;
+use super::selection::OffsetSelection;
 use super::source::{PartitionRange, SharedSource};
-use super::times::{Search, Times};
+use super::times::{LateRecordSearch, TimeRange};
 
 /// The default of the largest number of rows in a record batch.
 pub const BATCH_ROWS: usize = 1 << 16;
@@ -24,7 +24,7 @@ pub const INFERRED_FROM: usize = 1_000;
 
 /// The start or end of a scan in each partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Position {
+pub enum ScanBound {
     /// The first available record.
     Earliest,
     /// After the last record.
@@ -37,15 +37,15 @@ pub enum Position {
     Time(Timestamp),
 }
 
-impl Position {
+impl ScanBound {
     pub(super) fn time(&self) -> Option<Timestamp> {
-        if let Position::Time(timestamp) = self { Some(*timestamp) } else { None }
+        if let ScanBound::Time(timestamp) = self { Some(*timestamp) } else { None }
     }
 
     /// Parses a duration back from `now`: "500ms", "90s", "15m", "12h", "7d". Returns `None` for any other text.
-    pub fn ago(text: &str, now: Timestamp) -> Option<Position> {
+    pub fn ago(text: &str, now: Timestamp) -> Option<ScanBound> {
         let millis = units::millis(text)?;
-        Some(Position::Time(now.saturating_sub(millis.round() as i64)))
+        Some(ScanBound::Time(now.saturating_sub(millis.round() as i64)))
     }
 }
 
@@ -53,13 +53,13 @@ impl Position {
 #[derive(Debug, Clone)]
 pub struct ScanOptions {
     /// The start.
-    pub start: Position,
+    pub start: ScanBound,
     /// The end: the record at this position is not included.
-    pub end: Position,
+    pub end: ScanBound,
     /// The partitions; `None` for all.
     pub partitions: Option<Vec<i32>>,
     /// The columns.
-    pub shape: Shape,
+    pub shape: ScanSchema,
     /// The largest number of rows in one record batch.
     pub batch_rows: usize,
     /// The largest number of rows in total.
@@ -72,10 +72,10 @@ impl Default for ScanOptions {
     /// Returns the options for all committed records, and all columns.
     fn default() -> ScanOptions {
         ScanOptions {
-            start: Position::Earliest,
-            end: Position::Latest,
+            start: ScanBound::Earliest,
+            end: ScanBound::Latest,
             partitions: None,
-            shape: Shape::default(),
+            shape: ScanSchema::default(),
             batch_rows: BATCH_ROWS,
             limit: None,
             read_committed: true,
@@ -88,13 +88,13 @@ impl Default for ScanOptions {
 pub struct Scan {
     pub(super) source: SharedSource,
     pub(super) ranges: Vec<PartitionRange>,
-    pub(super) shape: Shape,
+    pub(super) shape: ScanSchema,
     pub(super) batch_rows: usize,
     pub(super) limit: Option<u64>,
     pub(super) read_committed: bool,
-    pub(super) times: Times,
+    pub(super) times: TimeRange,
     /// The only offsets that have rows, if not all do.
-    pub(super) selection: Option<Selection>,
+    pub(super) selection: Option<OffsetSelection>,
     /// Whether records in its times may follow its last offsets.
     pub(super) may_lack_rows: bool,
 }
@@ -130,8 +130,8 @@ impl Scan {
         }
         let begins = resolve(&source, &bounds, &start, |bound| bound.start)?;
         let ends = resolve(&source, &bounds, &end, |bound| bound.end)?;
-        let times = Times { start: start.time(), end: end.time() };
-        let mut search = Search::new(&source, times, to_end);
+        let times = TimeRange { start: start.time(), end: end.time() };
+        let mut search = LateRecordSearch::new(&source, times, to_end);
         let mut ranges = Vec::with_capacity(bounds.len());
         for (bound, (start, end)) in bounds.iter().zip(begins.into_iter().zip(ends)) {
             let (start, mut end) = (start.clamp(bound.start, bound.end), end.clamp(bound.start, bound.end));
@@ -160,7 +160,7 @@ impl Scan {
     }
 
     /// Returns the columns.
-    pub fn shape(&self) -> &Shape {
+    pub fn shape(&self) -> &ScanSchema {
         &self.shape
     }
 
@@ -173,7 +173,7 @@ impl Scan {
     ///
     /// # Errors
     /// [`ScanError::Invalid`] for conflicting columns.
-    pub fn with_shape(&self, shape: Shape) -> Result<Scan, ScanError> {
+    pub fn with_shape(&self, shape: ScanSchema) -> Result<Scan, ScanError> {
         shape.check()?;
         Ok(Scan { shape, ..self.clone() })
     }
@@ -217,7 +217,7 @@ impl Scan {
             let start = found.get(&range.partition).copied().unwrap_or(range.end);
             PartitionRange { start: start.clamp(range.start, range.end), ..*range }
         });
-        let times = Times { start: self.times.start.max(Some(timestamp)), ..self.times };
+        let times = TimeRange { start: self.times.start.max(Some(timestamp)), ..self.times };
         Ok(Scan { ranges: later.collect(), times, ..self.clone() })
     }
 
@@ -228,7 +228,7 @@ impl Scan {
             return self.clone();
         }
         let end = Some(self.times.end.map_or(timestamp, |end| end.min(timestamp)));
-        Scan { times: Times { end, ..self.times }, ..self.clone() }
+        Scan { times: TimeRange { end, ..self.times }, ..self.clone() }
     }
 }
 
@@ -236,28 +236,28 @@ impl Scan {
 fn resolve(
     source: &SharedSource,
     bounds: &[PartitionRange],
-    position: &Position,
+    position: &ScanBound,
     open: impl Fn(&PartitionRange) -> Offset,
 ) -> Result<Vec<Offset>, ScanError> {
     let times = match position {
-        Position::Time(timestamp) => {
+        ScanBound::Time(timestamp) => {
             let partitions: Vec<i32> = bounds.iter().map(|bound| bound.partition).collect();
             source.offsets_for_time(&partitions, *timestamp)?
         }
         _ => BTreeMap::new(),
     };
-    if let Position::Offsets(offsets) = position
+    if let ScanBound::Offsets(offsets) = position
         && let Some(unknown) = offsets.keys().find(|index| !bounds.iter().any(|bound| bound.partition == **index))
     {
         let sentence = format!("there is an offset for partition {unknown}, which this scan does not read");
         return Err(ScanError::Invalid(sentence));
     }
     let offset = |bound: &PartitionRange| match position {
-        Position::Earliest => bound.start,
-        Position::Latest => bound.end,
-        Position::Offset(offset) => *offset,
-        Position::Offsets(offsets) => offsets.get(&bound.partition).copied().unwrap_or_else(|| open(bound)),
-        Position::Time(_) => times.get(&bound.partition).copied().unwrap_or(bound.end),
+        ScanBound::Earliest => bound.start,
+        ScanBound::Latest => bound.end,
+        ScanBound::Offset(offset) => *offset,
+        ScanBound::Offsets(offsets) => offsets.get(&bound.partition).copied().unwrap_or_else(|| open(bound)),
+        ScanBound::Time(_) => times.get(&bound.partition).copied().unwrap_or(bound.end),
     };
     Ok(bounds.iter().map(offset).collect())
 }

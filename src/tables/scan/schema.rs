@@ -44,9 +44,9 @@ pub enum Column {
     Value,
     /// Its headers.
     Headers,
-    /// A field of its JSON value: by its index in [`Shape::json`].
+    /// A field of its JSON value: by its index in [`ScanSchema::json`].
     Field(usize),
-    /// A field within an object of its value: by its index in [`Shape::paths`].
+    /// A field within an object of its value: by its index in [`ScanSchema::paths`].
     Path(usize),
     /// Whether its value is null. The fields of such a value are the same as those of an empty object.
     Tombstone,
@@ -190,7 +190,7 @@ impl OnError {
 
 /// The columns of a scan: their content, names and types.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shape {
+pub struct ScanSchema {
     /// The columns in order, each with its name.
     pub columns: Vec<(String, Column)>,
     /// The format of the key.
@@ -217,10 +217,10 @@ pub struct Shape {
     pub on_error: OnError,
 }
 
-impl Default for Shape {
+impl Default for ScanSchema {
     /// Returns all columns, as bytes, without a copy.
-    fn default() -> Shape {
-        Shape {
+    fn default() -> ScanSchema {
+        ScanSchema {
             columns: Column::ALL.iter().map(|column| (column.name().to_owned(), *column)).collect(),
             key: Decoding::Binary,
             value: Decoding::Binary,
@@ -237,12 +237,12 @@ impl Default for Shape {
     }
 }
 
-impl Shape {
+impl ScanSchema {
     /// Returns only these columns of the records, as bytes, without a copy.
-    pub fn of(columns: &[Column]) -> Shape {
-        Shape {
+    pub fn of(columns: &[Column]) -> ScanSchema {
+        ScanSchema {
             columns: columns.iter().map(|column| (column.name().to_owned(), *column)).collect(),
-            ..Shape::default()
+            ..ScanSchema::default()
         }
     }
 
@@ -257,7 +257,7 @@ impl Shape {
     ///
     /// # Errors
     /// [`ScanError::Invalid`] for a missing column, with the names of all columns, and for conflicting names.
-    pub fn choose(mut self, wanted: Option<&[(String, String)]>) -> Result<Shape, ScanError> {
+    pub fn choose(mut self, wanted: Option<&[(String, String)]>) -> Result<ScanSchema, ScanError> {
         if let (Some(json), Some(wanted), true) = (&mut self.json, wanted, self.inferred != Inferred::No)
             && json.fields().is_empty()
         {
@@ -311,7 +311,7 @@ impl Shape {
                 None => {}
             }
         }
-        let shape = Shape { columns, inferred, ..self };
+        let shape = ScanSchema { columns, inferred, ..self };
         shape.check()?;
         Ok(shape)
     }
@@ -322,14 +322,14 @@ impl Shape {
     }
 
     /// Returns the same shape with only these of its columns: fields that occur later are left out.
-    pub fn only(self, columns: Vec<(String, Column)>) -> Shape {
+    pub fn only(self, columns: Vec<(String, Column)>) -> ScanSchema {
         let inferred = if self.inferred == Inferred::Fields { Inferred::Types } else { self.inferred };
-        Shape { columns, inferred, ..self }
+        ScanSchema { columns, inferred, ..self }
     }
 
     /// Returns the same shape with fields of these types; if all fields are wanted, new ones become columns after the
     /// other fields of the value.
-    pub(super) fn widened(&self, json: Schema) -> Shape {
+    pub(super) fn widened(&self, json: Schema) -> ScanSchema {
         let known = self.json.as_ref().map_or(0, |json| json.fields().len());
         let mut columns = self.columns.clone();
         if self.inferred == Inferred::Fields {
@@ -338,7 +338,7 @@ impl Shape {
             let new: Vec<usize> = (known..names.len()).collect();
             insert_fields(&mut columns, last.map_or(0, |last| last + 1), &names, &new);
         }
-        Shape { json: Some(Arc::new(json)), columns, ..self.clone() }
+        ScanSchema { json: Some(Arc::new(json)), columns, ..self.clone() }
     }
 
     /// Checks that no two columns have the same name or the same content, and that JSON can be decoded to its fields.
@@ -398,7 +398,7 @@ impl Shape {
     }
 }
 
-impl Shape {
+impl ScanSchema {
     /// Returns the type of the column of keys.
     pub(super) fn key_type(&self) -> DataType {
         match &self.key_schemas {
@@ -437,7 +437,7 @@ impl Shape {
     }
 
     /// Returns the fields of the value that the columns need: each once, with their schema. All are nullable, because a
-    /// value may lack them. Types are as in [`Shape::schema`], or with `raw` as they were inferred.
+    /// value may lack them. Types are as in [`ScanSchema::schema`], or with `raw` as they were inferred.
     pub(super) fn json_wanted(&self, raw: bool) -> Option<(Vec<usize>, SchemaRef)> {
         let json = self.json.as_ref()?;
         let mut seen = HashSet::new();

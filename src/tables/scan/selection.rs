@@ -8,20 +8,20 @@ use strandline_common::ids::{Offset, Timestamp};
 
 use super::scan::Scan;
 use super::source::PartitionRange;
-use super::times::Times;
+use super::times::TimeRange;
 
 /// Offsets by partition, in ascending order. Each has had a row, so a reader that finds none reports an error.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Selection(Arc<BTreeMap<i32, Vec<Offset>>>);
+pub struct OffsetSelection(Arc<BTreeMap<i32, Vec<Offset>>>);
 
-impl Selection {
+impl OffsetSelection {
     /// Creates it from offsets in any order.
-    pub fn new(mut offsets: BTreeMap<i32, Vec<Offset>>) -> Selection {
+    pub fn new(mut offsets: BTreeMap<i32, Vec<Offset>>) -> OffsetSelection {
         for offsets in offsets.values_mut() {
             offsets.sort_unstable();
             offsets.dedup();
         }
-        Selection(Arc::new(offsets))
+        OffsetSelection(Arc::new(offsets))
     }
 
     /// Returns its offsets in this range of a partition.
@@ -34,9 +34,9 @@ impl Selection {
 
 impl Scan {
     /// Returns the same scan with only these of its rows, which were selected among those `before` a time, if there is one.
-    pub fn with_selection(&self, selection: Selection, before: Option<Timestamp>) -> Scan {
+    pub fn with_selection(&self, selection: OffsetSelection, before: Option<Timestamp>) -> Scan {
         // The selected records are in its times. The end stays, because it says that later records are left out.
-        let times = Times { start: None, end: before.or(self.times.end) };
+        let times = TimeRange { start: None, end: before.or(self.times.end) };
         Scan { selection: Some(selection), times, ..self.clone() }
     }
 

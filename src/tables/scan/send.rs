@@ -10,14 +10,14 @@ use std::time::Duration;
 use arrow_array::RecordBatch;
 use arrow_schema::ArrowError;
 use strandline_client::ClientError;
-use strandline_client::producer::{Bulk, Record, bulk::BulkReport};
+use strandline_client::producer::{BulkSender, Record, bulk::BulkReport};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::Timestamp;
 
 use super::SendError;
-use super::encode::Rows;
-use super::pace::Pace;
-use super::plan::{Recipe, TablePlan};
+use super::encode::RowEncoder;
+use super::pace::ReplayRate;
+use super::plan::{EncodingPlan, TablePlan};
 
 /// The number of rows that are prepared at once, because a `RecordBatch` may have any number of them.
 const SLICE: usize = 8192;
@@ -28,17 +28,17 @@ const LOOK_UP: usize = 64;
 pub struct TableSender<'a, I> {
     plan: TablePlan,
     batches: I,
-    bulk: Bulk<'a>,
+    bulk: BulkSender<'a>,
     clock: SharedClock,
     /// The rest of the current `RecordBatch`.
     batch: Option<RecordBatch>,
     /// A slice of it, and the index of the next row.
-    slice: Option<(Rows, usize)>,
+    slice: Option<(RowEncoder, usize)>,
     /// The number of rows before the slice.
     sent: u64,
     ended: bool,
     oldest: Option<Timestamp>,
-    pace: Option<Pace>,
+    pace: Option<ReplayRate>,
 }
 
 impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I> {
@@ -47,7 +47,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
     ///
     /// # Errors
     /// [`SendError::Invalid`] for a partition that the topic lacks.
-    pub fn new(plan: TablePlan, batches: I, bulk: Bulk<'a>) -> Result<TableSender<'a, I>, SendError> {
+    pub fn new(plan: TablePlan, batches: I, bulk: BulkSender<'a>) -> Result<TableSender<'a, I>, SendError> {
         if let Some(partition) = plan.fixed_partition() {
             let (topic, known) = (bulk.topic(), bulk.partition_count());
             if usize::try_from(partition).is_err() {
@@ -74,7 +74,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
     }
 
     /// Returns the same sender, which holds back each row until its timestamp is due at this pace.
-    pub fn at_pace(self, pace: Option<Pace>) -> TableSender<'a, I> {
+    pub fn at_pace(self, pace: Option<ReplayRate>) -> TableSender<'a, I> {
         TableSender { pace, ..self }
     }
 
@@ -105,12 +105,12 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
     /// Returns the warnings about rows so far that were written otherwise than they may be meant.
     pub fn warnings(&self) -> Vec<String> {
         let mut of_cells: Vec<String> = match &self.plan.value {
-            Recipe::Object(object) => object.warning.get().into_iter().cloned().collect(),
-            Recipe::Schema(rows) => self.plan.untyped.iter().cloned().chain(rows.warnings()).collect(),
-            Recipe::Encoded(values) => values.warnings(),
-            Recipe::Null | Recipe::Column(_) | Recipe::Lacking => Vec::new(),
+            EncodingPlan::Object(object) => object.warning.get().into_iter().cloned().collect(),
+            EncodingPlan::Schema(rows) => self.plan.untyped.iter().cloned().chain(rows.warnings()).collect(),
+            EncodingPlan::Encoded(values) => values.warnings(),
+            EncodingPlan::Null | EncodingPlan::Column(_) | EncodingPlan::Lacking => Vec::new(),
         };
-        if let Recipe::Schema(keys) = &self.plan.key {
+        if let EncodingPlan::Schema(keys) = &self.plan.key {
             of_cells.extend(keys.warnings());
         }
         let of_name = self.plan.hiding.map(|name| {
@@ -152,7 +152,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
                 continue;
             }
             let slice = batch.slice(0, rows.min(SLICE));
-            self.slice = Some((Rows::new(&self.plan, &slice, self.sent as usize).map_err(broken(self.sent))?, 0));
+            self.slice = Some((RowEncoder::new(&self.plan, &slice, self.sent as usize).map_err(broken(self.sent))?, 0));
             self.batch = (rows > SLICE).then(|| batch.slice(SLICE, rows - SLICE));
             return Ok(true);
         }

@@ -1,6 +1,6 @@
 //! The sources of a scan's record batches.
 //!
-//! A [`Source`] provides a topic's offset bounds, timestamp lookups and a [`Cursor`] per partition. Cursors return
+//! A [`ScanSource`] provides a topic's offset bounds, timestamp lookups and a [`PartitionCursor`] per partition. Cursors return
 //! whole record batches in the log format, so one decoder serves every source.
 
 use std::any::Any;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use strandline_common::ids::{Offset, ProducerId, Timestamp, TopicPartition, Uuid};
-use strandline_log::{FoundLog, LogReader, ReadError, ReadOnlyDir, StorageError};
+use strandline_log::{LogReader, ReadError, ReadOnlyDir, ReadOnlyLog, StorageError};
 
 use super::ScanError;
 
@@ -31,7 +31,7 @@ pub struct PartitionRange {
 
 /// Consecutive record batches of a log.
 #[derive(Debug, Clone, Default)]
-pub struct Chunk {
+pub struct LogChunk {
     /// Whole batches.
     pub batches: Bytes,
     /// For committed reads: the aborted transactions in them, by producer and first offset.
@@ -39,16 +39,16 @@ pub struct Chunk {
 }
 
 /// Reads one partition in offset order.
-pub trait Cursor: Send {
+pub trait PartitionCursor: Send {
     /// Returns the next batches; `None` when the cursor has reached its end offset.
     ///
     /// # Errors
     /// Errors of the log or the cluster. After an error, do not call it again.
-    fn next(&mut self) -> Result<Option<Chunk>, ScanError>;
+    fn next(&mut self) -> Result<Option<LogChunk>, ScanError>;
 }
 
 /// The partitions of one topic. Calls may block on a disk or a cluster.
-pub trait Source: fmt::Debug + Send + Sync {
+pub trait ScanSource: fmt::Debug + Send + Sync {
     /// Returns the topic.
     fn topic(&self) -> &str;
 
@@ -79,7 +79,7 @@ pub trait Source: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// Errors of the log or the cluster.
-    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn Cursor>, ScanError>;
+    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError>;
 }
 
 /// One partition's log in this process.
@@ -127,7 +127,7 @@ impl LogSource {
     }
 
     /// Like [`LogSource::in_dir`], for logs that are already open.
-    pub(crate) fn from_logs(topic: &str, logs: BTreeMap<i32, FoundLog>) -> Option<(LogSource, Vec<String>)> {
+    pub(crate) fn from_logs(topic: &str, logs: BTreeMap<i32, ReadOnlyLog>) -> Option<(LogSource, Vec<String>)> {
         let mut notes = Vec::new();
         let mut partitions = BTreeMap::new();
         for (partition, log) in logs {
@@ -157,7 +157,7 @@ impl LogSource {
     }
 }
 
-impl Source for LogSource {
+impl ScanSource for LogSource {
     fn topic(&self) -> &str {
         &self.topic
     }
@@ -191,7 +191,7 @@ impl Source for LogSource {
         Ok(offsets)
     }
 
-    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn Cursor>, ScanError> {
+    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {
         let local = self.local_partition(range.partition)?.clone();
         let cursor = LogCursor { topic_partition: self.topic_partition(range.partition), local, range, read_committed };
         Ok(Box::new(cursor))
@@ -231,8 +231,8 @@ impl LogCursor {
     }
 }
 
-impl Cursor for LogCursor {
-    fn next(&mut self) -> Result<Option<Chunk>, ScanError> {
+impl PartitionCursor for LogCursor {
+    fn next(&mut self) -> Result<Option<LogChunk>, ScanError> {
         let PartitionRange { start, end, .. } = self.range;
         if start >= end {
             return Ok(None);
@@ -252,7 +252,7 @@ impl Cursor for LogCursor {
         let aborted = aborted.iter().map(|txn| (txn.producer_id, txn.first_offset)).collect();
 
         self.range.start = next_offset;
-        Ok(Some(Chunk { batches: read.records, aborted }))
+        Ok(Some(LogChunk { batches: read.records, aborted }))
     }
 }
 
@@ -262,4 +262,4 @@ pub(crate) fn last_batch_end(bytes: &[u8]) -> Option<Offset> {
 }
 
 /// A source that several scans share.
-pub type SharedSource = Arc<dyn Source>;
+pub type SharedSource = Arc<dyn ScanSource>;

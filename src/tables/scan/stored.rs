@@ -11,7 +11,7 @@ use strandline_registry::framing::{self, SchemaKey};
 use strandline_registry::{Image, Record};
 
 use crate::scan::{Scan, ScanOptions};
-use crate::schema::{Column, Shape};
+use crate::schema::{Column, ScanSchema};
 use crate::source::{PartitionRange, SharedSource};
 use crate::{ScanError, SendError};
 
@@ -24,7 +24,7 @@ const PARTITIONS: usize = 8;
 /// # Errors
 /// The errors of a scan.
 pub fn stored_schemas(source: SharedSource, form: Form) -> Result<Arc<ValueSchemas>, ScanError> {
-    let shape = Shape::of(&[Column::Key, Column::Value]);
+    let shape = ScanSchema::of(&[Column::Key, Column::Value]);
     let mut image = Image::default();
     let mut reader = Scan::new(source, ScanOptions { shape, ..ScanOptions::default() })?.reader();
     while let Some(batch) = reader.next_batch()? {

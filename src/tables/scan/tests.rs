@@ -12,10 +12,10 @@ use arrow_schema::{DataType, Field, Schema};
 use proptest::prelude::*;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_log::fs::memory::MemoryFs;
-use strandline_log::{Handles, Log, LogConfig, LogOptions};
+use strandline_log::{FileCache, Log, LogConfig, LogOptions};
 use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression, EndTxnMarker, Header, ProducerState};
 
-use super::scan::Position;
+use super::scan::ScanBound;
 use super::schema::OnError;
 use super::source::LocalPartition;
 use super::*;
@@ -40,7 +40,7 @@ fn new_log(partition: i32) -> Log {
         partition: TopicPartition::new("t", partition),
         dir: format!("/t-{partition}").into(),
         config,
-        handles: Handles::new(Arc::new(MemoryFs::new()), 64),
+        handles: FileCache::new(Arc::new(MemoryFs::new()), 64),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
@@ -149,8 +149,8 @@ proptest! {
             made.push(log);
         }
         for binary in [Binary::View, Binary::Large, Binary::Small] {
-            let shape = Shape { binary, ..Shape::default() };
-            let (start, end) = (Position::Offset(start), Position::Offset(end));
+            let shape = ScanSchema { binary, ..ScanSchema::default() };
+            let (start, end) = (ScanBound::Offset(start), ScanBound::Offset(end));
             let scan = scan(&made, ScanOptions { start, end, shape, batch_rows, ..ScanOptions::default() });
             prop_assert_eq!(&rows(&scan), &expected);
             prop_assert_eq!(scan.count().unwrap(), expected.len() as u64);
@@ -168,7 +168,7 @@ fn a_mapped_batch_is_read_without_a_copy() {
         partition: TopicPartition::new("t", 0),
         dir: dir.path().join("t-0"),
         config: LogConfig::default(),
-        handles: Handles::new(strandline_log::fs::RealFs::shared(), 64),
+        handles: FileCache::new(strandline_log::fs::RealFs::shared(), 64),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
@@ -195,11 +195,11 @@ fn columns_are_chosen_named_and_decoded() {
     let typed =
         |offset, key: i64, value: &str| Row { key: Some(key.to_be_bytes().into()), ..row(offset, value.as_bytes()) };
     append(&mut log, &[typed(0, -7, "na\u{ef}ve, and longer than a view"), typed(1, i64::MAX, "")], Codec::Zstd);
-    let shape = Shape {
+    let shape = ScanSchema {
         columns: vec![("text".to_owned(), Column::Value), ("id".to_owned(), Column::Key)],
         key: Decoding::Int64,
         value: Decoding::Utf8,
-        ..Shape::default()
+        ..ScanSchema::default()
     };
     let scan = scan(&[log], ScanOptions { shape, ..ScanOptions::default() });
     let [batch] = batches(&scan).try_into().unwrap();
@@ -217,7 +217,7 @@ fn undecodable_values_are_reported_or_null() {
         let mut log = new_log(0);
         let bad = [&[0xff; 20][..], b"\xffx"].map(|value| row(0, value));
         append(&mut log, &[row(0, b"fine, and longer than a view"), bad[0].clone(), bad[1].clone()], Codec::None);
-        let shape = Shape { value: Decoding::Utf8, binary, ..Shape::default() };
+        let shape = ScanSchema { value: Decoding::Utf8, binary, ..ScanSchema::default() };
         let logs = [log];
         let raise = scan(&logs, ScanOptions { shape: shape.clone(), ..ScanOptions::default() });
         let mut reader = raise.reader();
@@ -225,14 +225,14 @@ fn undecodable_values_are_reported_or_null() {
         let error = reader.next_batch().unwrap_err().to_string();
         assert_eq!(error, "the value of the record at offset 1 of t-0 is not text: its bytes are not UTF-8");
         assert!(reader.next_batch().unwrap().is_none(), "nothing follows an error");
-        let shape = Shape { on_error: OnError::Null, ..shape };
+        let shape = ScanSchema { on_error: OnError::Null, ..shape };
         let found = rows(&raise.with_shape(shape).unwrap());
         let values: Vec<_> = found.into_iter().map(|row| row.value).collect();
         assert_eq!(values, [Some(b"fine, and longer than a view".to_vec()), None, None]);
     }
     let mut log = new_log(0);
     append(&mut log, &[row(0, &[0; 8]), row(1, &[0; 7])], Codec::None);
-    let shape = Shape { value: Decoding::Float64, ..Shape::default() };
+    let shape = ScanSchema { value: Decoding::Float64, ..ScanSchema::default() };
     let error = scan(&[log], ScanOptions { shape, ..ScanOptions::default() }).reader().nth(1).unwrap().unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -251,12 +251,12 @@ fn json_values_become_columns() {
     let schema = plain.infer_json(10).unwrap();
     let names: Vec<_> = schema.fields().iter().map(|field| field.name().as_str()).collect();
     assert_eq!(names, ["n", "s", "offset"]);
-    let shape = Shape { json: Some(Arc::new(schema)), on_error: OnError::Column, ..Shape::default() };
+    let shape = ScanSchema { json: Some(Arc::new(schema)), on_error: OnError::Column, ..ScanSchema::default() };
     let chosen = |pairs: &[(&str, &str)]| {
         let pairs: Vec<_> = pairs.iter().map(|(name, shown)| ((*name).to_owned(), (*shown).to_owned())).collect();
         shape.clone().choose(Some(&pairs))
     };
-    let names = |shape: Shape| shape.columns.into_iter().map(|(name, _)| name).collect::<Vec<_>>();
+    let names = |shape: ScanSchema| shape.columns.into_iter().map(|(name, _)| name).collect::<Vec<_>>();
     let all = ["partition", "offset", "timestamp", "key", "n", "s", "value.offset", "headers", "error"];
     assert_eq!(names(shape.clone().choose(None).unwrap()), all);
     assert_eq!(names(chosen(&[("value", "value")]).unwrap()), ["n", "s", "offset", "error"]);
@@ -270,8 +270,8 @@ fn json_values_become_columns() {
     assert_eq!((0..4).filter(|row| errors.is_valid(*row)).collect::<Vec<_>>(), [1]);
     assert_eq!(errors.column(1).as_binary::<i32>().value(1), b"{\"n\": ");
     assert_eq!(errors.column(2).as_string::<i32>().value(1), "it is incomplete");
-    let raise = Shape { on_error: OnError::Raise, ..chosen(&[("n", "n")]).unwrap() };
-    let raise = Shape { columns: raise.columns[..1].to_vec(), ..raise };
+    let raise = ScanSchema { on_error: OnError::Raise, ..chosen(&[("n", "n")]).unwrap() };
+    let raise = ScanSchema { columns: raise.columns[..1].to_vec(), ..raise };
     let mut reader = plain.with_shape(raise).unwrap().reader();
     assert_eq!(reader.next_batch().unwrap().unwrap().num_rows(), 1);
     let error = reader.next_batch().unwrap_err().to_string();
@@ -285,7 +285,7 @@ fn a_scan_without_json_objects_has_the_fields_of_the_topic() {
         for (offset, value) in values.iter().enumerate() {
             append(&mut log, &[Row { value: value.map(<[u8]>::to_vec), ..row(offset as i64, b"") }], Codec::None);
         }
-        let options = ScanOptions { start: Position::Offset(start), ..ScanOptions::default() };
+        let options = ScanOptions { start: ScanBound::Offset(start), ..ScanOptions::default() };
         let schema = scan(&[log], options).infer_json(10);
         schema.map(|schema| schema.fields().iter().map(|field| field.to_string()).collect::<Vec<_>>())
     };
@@ -303,7 +303,7 @@ fn a_scan_without_json_objects_has_the_fields_of_the_topic() {
     // Any name may become a field.
     let wanted = ["offset", "km", "value.key"].map(|name| (name.to_owned(), name.to_owned()));
     let inferred = schema::Inferred::Fields;
-    let shape = Shape { json: Some(Arc::new(Schema::empty())), inferred, ..Shape::default() };
+    let shape = ScanSchema { json: Some(Arc::new(Schema::empty())), inferred, ..ScanSchema::default() };
     let shape = shape.choose(Some(&wanted)).unwrap();
     assert_eq!(shape.schema().field(2), &Field::new("value.key", DataType::Utf8, true));
 }
@@ -318,7 +318,7 @@ fn columns_that_were_inferred_are_widened_for_all_records() {
     (0..8).for_each(|_| append(&mut log, &rows(&early), Codec::None));
     let plain = scan(&[log], ScanOptions::default());
     let json = Some(Arc::new(plain.infer_json(30).unwrap()));
-    let shape = Shape { json, inferred: schema::Inferred::Fields, ..Shape::default() };
+    let shape = ScanSchema { json, inferred: schema::Inferred::Fields, ..ScanSchema::default() };
     let sampled = plain.with_shape(shape.choose(None).unwrap()).unwrap();
     let types = |scan: &Scan| {
         let schema = scan.schema();
@@ -348,8 +348,10 @@ fn columns_that_were_inferred_are_widened_for_all_records() {
 fn a_requested_schema_is_applied_or_refused() {
     let mut log = new_log(0);
     append(&mut log, &[row(0, b"a value that is longer than a view")], Codec::None);
-    let shape =
-        Shape { columns: vec![("offset".into(), Column::Offset), ("value".into(), Column::Value)], ..Shape::default() };
+    let shape = ScanSchema {
+        columns: vec![("offset".into(), Column::Offset), ("value".into(), Column::Value)],
+        ..ScanSchema::default()
+    };
     let scan = scan(&[log], ScanOptions { shape, ..ScanOptions::default() });
     let wanted =
         |offset, value| Schema::new(vec![Field::new("offset", offset, true), Field::new("value", value, true)]);
@@ -407,7 +409,7 @@ fn positions_are_offsets_or_times_within_the_log() {
         let scan = scan(&logs, ScanOptions { start, end, ..ScanOptions::default() });
         (scan.ranges()[0].start, scan.ranges()[0].end)
     };
-    use Position::{Earliest, Latest, Offset, Offsets, Time};
+    use ScanBound::{Earliest, Latest, Offset, Offsets, Time};
     assert_eq!(range(Earliest, Latest), (0, 10));
     assert_eq!(range(Offset(3), Offset(7)), (3, 7));
     assert_eq!(range(Offset(-3), Offset(70)), (0, 10));
@@ -436,7 +438,7 @@ fn read_committed_excludes_aborted_records() {
         log.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
         if let Some(committed) = committed {
             let marker = EndTxnMarker { committed, coordinator_epoch: 0 }.build(NOW, 7, 0).unwrap();
-            log.append(marker, 0, strandline_log::Origin::Coordinator, NOW).unwrap();
+            log.append(marker, 0, strandline_log::AppendOrigin::Coordinator, NOW).unwrap();
         }
     };
     transaction(&mut log, "kept", Some(true));

@@ -19,14 +19,14 @@ const REMOTE_BYTES: usize = 16 << 20;
 
 /// The timestamps of the rows of a scan. With a bound, records without a timestamp are left out.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Times {
+pub struct TimeRange {
     /// The first timestamp.
     pub start: Option<Timestamp>,
     /// The timestamp after the last.
     pub end: Option<Timestamp>,
 }
 
-impl Times {
+impl TimeRange {
     /// Returns whether there is no bound.
     pub fn is_all(&self) -> bool {
         self.start.is_none() && self.end.is_none()
@@ -65,20 +65,20 @@ impl Times {
 }
 
 /// Searches the records after the end of a scan for those that are in its times.
-pub(super) struct Search<'a> {
+pub(super) struct LateRecordSearch<'a> {
     source: &'a SharedSource,
-    times: Times,
+    times: TimeRange,
     /// How many more bytes may be read.
     left: usize,
     /// Whether records were not searched because of that limit.
     pub(super) is_partial: bool,
 }
 
-impl<'a> Search<'a> {
+impl<'a> LateRecordSearch<'a> {
     /// Creates a search; with `to_end` it has no limit.
-    pub(super) fn new(source: &'a SharedSource, times: Times, to_end: bool) -> Search<'a> {
+    pub(super) fn new(source: &'a SharedSource, times: TimeRange, to_end: bool) -> LateRecordSearch<'a> {
         let left = if to_end || source.is_local() { usize::MAX } else { REMOTE_BYTES };
-        Search { source, times, left, is_partial: false }
+        LateRecordSearch { source, times, left, is_partial: false }
     }
 
     /// Returns the offset after the last record of `rest` that is in the times; the start of `rest` if there is none.

@@ -5,9 +5,9 @@ use arrow_array::{Array, RecordBatch};
 use arrow_schema::DataType;
 use strandline_columns::WITHOUT_STRINGS;
 
-use super::schema::{Column, Shape};
+use super::schema::{Column, ScanSchema};
 
-impl Shape {
+impl ScanSchema {
     /// Returns a warning for each column that has text although its values are no strings.
     pub(super) fn text_warnings(&self) -> impl Iterator<Item = String> {
         self.columns.iter().filter_map(|(name, column)| {

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use strandline_admin::Admin;
 use strandline_common::principal::Principal;
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_protocol::acl::{
     Acl, AclFilter, NameFilter, Operation, PatternType, Permission, ResourceKind, WILDCARD,
 };
@@ -152,7 +152,7 @@ impl Create {
 
 impl Acls {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let values = self.connect.values(Scope::Admin, &[])?;
+        let values = self.connect.values(ConfigScope::Admin, &[])?;
         connect::run_admin(&values, async |admin, output| self.act(admin, output).await)
     }
 

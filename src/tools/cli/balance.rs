@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 use strandline_admin::Admin;
-use strandline_admin::balance::{Load, MoveOptions, Progress, Report};
+use strandline_admin::balance::{BalanceReport, BrokerLoad, MoveOptions, MoveProgress};
 use strandline_common::ids::NodeId;
 
 use super::Failure;
@@ -49,7 +49,7 @@ impl Balance {
         MoveOptions { dry_run: self.dry_run, throttle: self.throttle, ..MoveOptions::default() }
     }
 
-    fn write(&self, report: &Report, output: &mut Output, as_json: bool) -> Result<(), Failure> {
+    fn write(&self, report: &BalanceReport, output: &mut Output, as_json: bool) -> Result<(), Failure> {
         let bytes = report.moves.iter().fold(0, |sum: u64, one| sum.saturating_add(one.bytes));
         let moves = report.moves.iter().map(|one| {
             let (topic, partition) = (&one.partition.topic, one.partition.partition);
@@ -57,7 +57,8 @@ impl Balance {
         });
         let move_columns = ["topic", "partition", "before", "after", "bytes"];
         if as_json {
-            let load = |load: &Load| json!({"bytes": load.bytes, "replicas": load.replicas, "leaders": load.leaders});
+            let load =
+                |load: &BrokerLoad| json!({"bytes": load.bytes, "replicas": load.replicas, "leaders": load.leaders});
             let brokers = report.brokers.iter();
             let brokers =
                 brokers.map(|(id, before, after)| json!({"broker": id, "before": load(before), "after": load(after)}));
@@ -79,7 +80,7 @@ impl Balance {
         }
         let mut table = Table::new(&["broker", "bytes", "replicas", "leaders"]);
         for (id, before, after) in &report.brokers {
-            let change = |of: fn(&Load) -> u64| match (of(before), of(after)) {
+            let change = |of: fn(&BrokerLoad) -> u64| match (of(before), of(after)) {
                 (before, after) if before == after => json!(before.to_string()),
                 (before, after) => json!(format!("{before} -> {after}")),
             };
@@ -117,8 +118,8 @@ impl Drain {
 async fn with_progress(
     admin: &Admin,
     options: &MoveOptions,
-    moving: impl Future<Output = strandline_client::Result<Report>>,
-) -> Result<Report, Failure> {
+    moving: impl Future<Output = strandline_client::Result<BalanceReport>>,
+) -> Result<BalanceReport, Failure> {
     let (mut changes, mut moving) = (options.progress.subscribe(), Box::pin(moving));
     let mut pause = Duration::ZERO;
     loop {
@@ -130,7 +131,7 @@ async fn with_progress(
             report = &mut moving => return Ok(report?),
             Ok(()) = next => {}
         }
-        let progress: Progress = changes.borrow_and_update().clone();
+        let progress: MoveProgress = changes.borrow_and_update().clone();
         eprintln!("strandline: {progress}");
         pause = BETWEEN_LINES;
     }

@@ -7,12 +7,12 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use strandline_admin::Admin;
 use strandline_admin::cluster::DescribedBroker;
-use strandline_admin::configs::Resource;
+use strandline_admin::configs::ConfigResource;
 use strandline_admin::health::ClusterHealth;
 use strandline_admin::quorum::{Quorum, QuorumReplica};
 use strandline_admin::reassign::Reassignment;
 use strandline_common::ids::{NodeId, TopicPartition};
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_metadata::topic_name::is_internal;
 use strandline_network::metadata::{PartitionView, TopicView};
 
@@ -79,8 +79,8 @@ impl Cluster {
             return Err("a controller does not describe partitions: --bootstrap-server must be a broker".into());
         }
         let values = match &self.bootstrap_controller {
-            Some(servers) => self.connect.values_at(servers, Scope::Admin)?,
-            None => self.connect.values(Scope::Admin, &[])?,
+            Some(servers) => self.connect.values_at(servers, ConfigScope::Admin)?,
+            None => self.connect.values(ConfigScope::Admin, &[])?,
         };
         connect::run(async |connector| {
             let mut admin = Admin::new(connector.clone(), &values)?;
@@ -93,7 +93,7 @@ impl Cluster {
             {
                 // Apache Kafka's controllers do not forward requests.
                 let server = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-                admin = Admin::new(connector, &self.connect.values_at(&server, Scope::Admin)?)?;
+                admin = Admin::new(connector, &self.connect.values_at(&server, ConfigScope::Admin)?)?;
             }
             let mut output = Output::stdout();
             match &self.action {
@@ -409,11 +409,12 @@ async fn min_isrs<'a>(
     topics: impl Iterator<Item = &'a TopicView>,
 ) -> Result<BTreeMap<String, usize>, Failure> {
     let replicated = topics.filter(|topic| topic.partitions.iter().any(|partition| partition.replicas.len() > 1));
-    let resources: Vec<Resource> = replicated.map(|topic| Resource::Topic(topic.name.to_string())).collect();
+    let resources: Vec<ConfigResource> =
+        replicated.map(|topic| ConfigResource::Topic(topic.name.to_string())).collect();
     let mut mins = BTreeMap::new();
     for (resource, configs) in admin.describe_configs(&resources, false).await? {
         // A topic that was deleted meanwhile has no configs.
-        let (Resource::Topic(name), Ok(configs)) = (resource, configs) else { continue };
+        let (ConfigResource::Topic(name), Ok(configs)) = (resource, configs) else { continue };
         let min = configs.into_iter().find(|config| config.name == "min.insync.replicas");
         if let Some(min) = min.and_then(|min| min.value?.parse().ok()) {
             mins.insert(name, min);

@@ -10,14 +10,14 @@ use strandline_admin::Admin;
 use strandline_client::Connector;
 use strandline_common::clock::SystemClock;
 use strandline_common::transport::Tcp;
-use strandline_config::adopt::{Adopted, Origin, adopt, is_for_registry};
-use strandline_config::{Scope, Values, find, properties};
-use strandline_network::notices::Notices;
+use strandline_config::adopt::{NormalizedSettings, SettingOrigin, adopt, is_for_registry};
+use strandline_config::{ConfigScope, ConfigValues, find, properties};
+use strandline_network::notices::WarningSubscriber;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::client::settings::Settings;
 use strandline_scan::ValueSchemas;
-use strandline_scan::formats::Catalog;
-use strandline_security::{Secret, Security};
+use strandline_scan::formats::SchemaLookup;
+use strandline_security::{ClientSecurity, Secret};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::Failure;
@@ -49,16 +49,21 @@ impl Connect {
 
     /// Returns the configuration of a client of this scope. `own` has the values of the command's other options; -X
     /// overrides them, and they override the file.
-    pub(super) fn values(&self, scope: Scope, own: &[(&str, &str)]) -> Result<Values, Failure> {
+    pub(super) fn values(&self, scope: ConfigScope, own: &[(&str, &str)]) -> Result<ConfigValues, Failure> {
         self.collect(self.bootstrap_server.as_deref(), scope, own)
     }
 
     /// Returns the configuration of a client that connects to other servers than the option's.
-    pub(super) fn values_at(&self, servers: &str, scope: Scope) -> Result<Values, Failure> {
+    pub(super) fn values_at(&self, servers: &str, scope: ConfigScope) -> Result<ConfigValues, Failure> {
         self.collect(Some(servers), scope, &[])
     }
 
-    fn collect(&self, servers: Option<&str>, scope: Scope, own: &[(&str, &str)]) -> Result<Values, Failure> {
+    fn collect(
+        &self,
+        servers: Option<&str>,
+        scope: ConfigScope,
+        own: &[(&str, &str)],
+    ) -> Result<ConfigValues, Failure> {
         let file = self.file()?;
         let mut pairs = vec![("bootstrap.servers", "127.0.0.1:9092"), ("client.id", "strandline")];
         // A file is often shared by producers, consumers and tools, and each has keys of its own.
@@ -71,7 +76,7 @@ impl Connect {
         pairs.extend(given.iter().map(|(key, value)| (*key, value.as_str())));
         pairs.retain(|(key, _)| !is_for_registry(key));
         // A later value replaces an earlier one, also if its key is written differently.
-        let (values, notices) = Values::client(scope, pairs)?;
+        let (values, notices) = ConfigValues::client(scope, pairs)?;
         for notice in file.notices.into_iter().chain(notices) {
             eprintln!("strandline: {notice}");
         }
@@ -94,7 +99,7 @@ impl Connect {
     }
 
     /// Returns the schemas in the registry that [`Connect::registry`] finds.
-    pub(super) fn catalog(&self, url: Option<&str>, connector: &Connector) -> Result<Catalog, Failure> {
+    pub(super) fn catalog(&self, url: Option<&str>, connector: &Connector) -> Result<SchemaLookup, Failure> {
         let client =
             |settings| Arc::new(RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone()));
         let (registry, runtime) = (self.registry(url)?.map(client), connector.runtime.clone());
@@ -108,7 +113,7 @@ impl Connect {
         let own = [("bootstrap.servers", "127.0.0.1:9092"), ("client.id", "strandline")];
         let mut pairs: Vec<_> = own.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         let of_file =
-            file.pairs.into_iter().filter(|(key, _)| find(Scope::Admin, key).is_some() || is_for_registry(key));
+            file.pairs.into_iter().filter(|(key, _)| find(ConfigScope::Admin, key).is_some() || is_for_registry(key));
         pairs.extend(of_file.map(|(key, value)| (key.to_owned(), value)).chain(file.registry));
         pairs.extend(self.bootstrap_server.clone().map(|servers| ("bootstrap.servers".to_owned(), servers)));
         for config in &self.client_configs {
@@ -118,13 +123,13 @@ impl Connect {
     }
 
     /// Returns the configs in the file of --command-config.
-    fn file(&self) -> Result<Adopted, Failure> {
-        let Some(path) = &self.command_config else { return Ok(Adopted::default()) };
+    fn file(&self) -> Result<NormalizedSettings, Failure> {
+        let Some(path) = &self.command_config else { return Ok(NormalizedSettings::default()) };
         let option = self.file_option.unwrap_or("--command-config");
         let fail = |cause: &dyn Display| Failure::Sentence(format!("{option} {}: {cause}", path.display()));
         let bytes = std::fs::read(path).map_err(|cause| fail(&cause))?;
         let pairs = properties::read(&bytes).map_err(|cause| fail(&cause))?;
-        adopt(Scope::Client, Origin::Shared, pairs).map_err(|cause| fail(&cause))
+        adopt(ConfigScope::Client, SettingOrigin::Shared, pairs).map_err(|cause| fail(&cause))
     }
 }
 
@@ -161,7 +166,7 @@ pub(super) fn run_outside(command: impl FnOnce(Connector) -> Result<(), Failure>
         clock: SystemClock::shared(),
         runtime: runtime.handle().clone(),
         tokens: None,
-        security: Security::default(),
+        security: ClientSecurity::default(),
     };
     let done = command(connector);
     runtime.shutdown_background();
@@ -169,7 +174,7 @@ pub(super) fn run_outside(command: impl FnOnce(Connector) -> Result<(), Failure>
 }
 
 fn runtime() -> std::io::Result<Runtime> {
-    Notices::show(|_, sentence| eprintln!("strandline: {sentence}"));
+    WarningSubscriber::show(|_, sentence| eprintln!("strandline: {sentence}"));
     Builder::new_multi_thread().worker_threads(2).thread_name("strandline").enable_all().build()
 }
 
@@ -186,7 +191,7 @@ pub(super) fn stop_signal() -> std::io::Result<impl Future<Output = ()> + Send> 
 
 /// Runs a command that manages a cluster, and flushes its output even if it fails.
 pub(super) fn run_admin(
-    values: &Values,
+    values: &ConfigValues,
     command: impl AsyncFnOnce(&Admin, &mut Output) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     run(async |connector| {
@@ -212,7 +217,7 @@ pub(super) fn run<F: Future<Output = Result<(), Failure>>>(
             clock: SystemClock::shared(),
             runtime,
             tokens: None,
-            security: Security::default(),
+            security: ClientSecurity::default(),
         })
         .await
     });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use strandline_admin::Admin;
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_console::{self as console, Options};
 use strandline_registry::client::RegistryClient;
 
@@ -45,7 +45,7 @@ impl Console {
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let mut own = vec![TIMEOUT];
         own.extend(self.bootstrap.as_deref().map(|servers| ("bootstrap.servers", servers)));
-        let values = self.connect.values(Scope::Admin, &own)?;
+        let values = self.connect.values(ConfigScope::Admin, &own)?;
         let registry = self.connect.registry(self.schema_registry.as_deref())?;
         connect::run(async |connector| {
             let registry = registry.map(|settings| {

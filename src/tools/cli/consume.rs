@@ -14,7 +14,7 @@ use strandline_client::consumer::{Consumer, FetchedBatch, RebalanceEvent};
 use strandline_client::{ClientError, Connector};
 use strandline_common::datetime;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_network::MetadataScope;
 use strandline_network::offsets::{EARLIEST, LATEST};
 
@@ -176,7 +176,7 @@ impl Consume {
         }
         // A misspelt topic name is an error; the topic must not be created.
         own.push(("allow.auto.create.topics", "false"));
-        let values = self.connect.values(Scope::Consumer, &own)?;
+        let values = self.connect.values(ConfigScope::Consumer, &own)?;
         connect::run(async |connector: Connector| {
             // A write to a reader that does not read cannot be interrupted, and must not keep the process alive.
             let (stopped, clock) = (connect::stop_signal()?, connector.clock.clone());

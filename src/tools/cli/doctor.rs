@@ -2,8 +2,8 @@
 
 use clap::Args;
 use serde_json::json;
-use strandline_admin::doctor::{Question, Report, examine};
-use strandline_config::Scope;
+use strandline_admin::doctor::{DiagnosisScope, DoctorReport, examine};
+use strandline_config::ConfigScope;
 use strandline_network::config::NetworkConfig;
 
 use super::Failure;
@@ -34,10 +34,10 @@ pub(super) struct Doctor {
 impl Doctor {
     pub(super) fn run(self) -> Result<(), Failure> {
         let values = match &self.bootstrap {
-            Some(servers) => self.connect.values_at(servers, Scope::Admin)?,
-            None => self.connect.values(Scope::Admin, &[])?,
+            Some(servers) => self.connect.values_at(servers, ConfigScope::Admin)?,
+            None => self.connect.values(ConfigScope::Admin, &[])?,
         };
-        let question = Question { topics: self.topics, group: self.group, reader: None };
+        let question = DiagnosisScope { topics: self.topics, group: self.group, reader: None };
         connect::run(async |connector| {
             let config = NetworkConfig::new(&connector, &values)?;
             let report = examine(&connector, &config, &question).await;
@@ -47,7 +47,7 @@ impl Doctor {
     }
 }
 
-fn write(report: &Report, as_json: bool) -> Result<(), Failure> {
+fn write(report: &DoctorReport, as_json: bool) -> Result<(), Failure> {
     let mut output = Output::stdout();
     if as_json {
         let mut table = Table::new(&["severity", "code", "text"]);

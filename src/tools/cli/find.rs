@@ -14,12 +14,12 @@ use strandline_client::Connector;
 use strandline_common::clock::SystemClock;
 use strandline_common::numbers::grouped;
 use strandline_common::shutdown::Shutdown;
-use strandline_config::{Scope, bucket};
+use strandline_config::{ConfigScope, bucket};
 use strandline_log::ReadOnlyDir;
 use strandline_log::fs::RealFs;
-use strandline_scan::find::{Finder, Found, Groups, LIMIT, OFFSETS_TOPIC};
-use strandline_scan::scan::Position;
-use strandline_scan::store::data_dir::DirTopic;
+use strandline_scan::find::{GroupOffsetsByTopic, LIMIT, OFFSETS_TOPIC, SearchResult, TopicSearcher};
+use strandline_scan::scan::ScanBound;
+use strandline_scan::store::data_dir::OfflineTopic;
 use strandline_scan::{FetchSource, LogSource, ScanError};
 use strandline_store::Options;
 
@@ -69,11 +69,11 @@ impl Find {
         self.format.check()?;
         let now = SystemClock::shared().now();
         let positions = [scan::position("--start", &self.start, now)?, scan::position("--end", &self.end, now)?];
-        let finder = Finder::new(&self.text, self.limit)?;
+        let finder = TopicSearcher::new(&self.text, self.limit)?;
         connect::run_outside(|connector| match &self.data_dir {
             Some(dir) => self.in_dir(dir, &connector, finder, &positions),
             None => {
-                let admin = Admin::new(connector.clone(), &self.connect.values(Scope::Admin, &[])?)?;
+                let admin = Admin::new(connector.clone(), &self.connect.values(ConfigScope::Admin, &[])?)?;
                 let done = self.in_cluster(&admin, &connector, finder, &positions);
                 admin.close();
                 done
@@ -85,8 +85,8 @@ impl Find {
         &self,
         admin: &Admin,
         connector: &Connector,
-        mut finder: Finder,
-        positions: &[Position; 2],
+        mut finder: TopicSearcher,
+        positions: &[ScanBound; 2],
     ) -> Result<(), Failure> {
         let catalog = self.connect.catalog(self.schema_registry.as_deref(), connector)?;
         let topics = connector.runtime.block_on(async {
@@ -106,7 +106,9 @@ impl Find {
         let found = finder.finish();
         let groups = match found.hits.is_empty() {
             true => None,
-            false => connector.runtime.block_on(stop.unless_begun(Groups::of_cluster(admin))).transpose()?,
+            false => {
+                connector.runtime.block_on(stop.unless_begun(GroupOffsetsByTopic::of_cluster(admin))).transpose()?
+            }
         };
         self.print(&found, groups, searched, &stop)
     }
@@ -115,8 +117,8 @@ impl Find {
         &self,
         dir: &Path,
         connector: &Connector,
-        mut finder: Finder,
-        positions: &[Position; 2],
+        mut finder: TopicSearcher,
+        positions: &[ScanBound; 2],
     ) -> Result<(), Failure> {
         let dir = match dir.to_str().filter(|dir| bucket::is_url(dir)) {
             Some(url) => read_dir(url, Options::default())?.ok_or_else(|| format!("{url} is not a data directory"))?,
@@ -133,21 +135,23 @@ impl Find {
         let catalog = scan::catalog_in(&dir);
         for name in names {
             let missing = || format!("topic {name} not found in {}", dir.root().display());
-            let topic = DirTopic::open(&dir, &name, &Options::default(), &connector.runtime)?.ok_or_else(missing)?;
+            let topic =
+                OfflineTopic::open(&dir, &name, &Options::default(), &connector.runtime)?.ok_or_else(missing)?;
             topic.notes().for_each(|note| eprintln!("strandline: {note}"));
             finder.add(topic.source(), &catalog, positions.clone())?;
         }
         let stop = stop_signal(connector)?;
         let searched = search(&mut finder, connector, &stop);
-        let groups = LogSource::in_dir(&dir, OFFSETS_TOPIC)?.map(|(source, _)| Groups::of_log(Arc::new(source)));
+        let groups =
+            LogSource::in_dir(&dir, OFFSETS_TOPIC)?.map(|(source, _)| GroupOffsetsByTopic::of_log(Arc::new(source)));
         self.print(&finder.finish(), Some(groups.transpose()?.unwrap_or_default()), searched, &stop)
     }
 
     /// Prints the hits, also those before an error or Ctrl-C.
     fn print(
         &self,
-        found: &Found,
-        groups: Option<Groups>,
+        found: &SearchResult,
+        groups: Option<GroupOffsetsByTopic>,
         searched: Result<(), ScanError>,
         stop: &Shutdown,
     ) -> Result<(), Failure> {
@@ -177,7 +181,7 @@ fn stop_signal(connector: &Connector) -> Result<Shutdown, Failure> {
 }
 
 /// Searches until the end or the signal, and shows the progress on a terminal.
-fn search(finder: &mut Finder, connector: &Connector, stop: &Shutdown) -> Result<(), ScanError> {
+fn search(finder: &mut TopicSearcher, connector: &Connector, stop: &Shutdown) -> Result<(), ScanError> {
     let (is_shown, mut due, mut width) = (std::io::stderr().is_terminal(), connector.clock.monotonic() + PROGRESS, 0);
     let mut step = Ok(true);
     while matches!(step, Ok(true)) && !stop.has_begun() {

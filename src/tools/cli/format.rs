@@ -20,8 +20,8 @@ use clap::Args;
 use strandline_cluster::BrokerSettings;
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{NodeId, Uuid};
-use strandline_config::{Values, broker as key, listener, rules};
-use strandline_controller::{self as controller, Voter};
+use strandline_config::{ConfigValues, broker as key, listener, rules};
+use strandline_controller::{self as controller, QuorumNode};
 use strandline_log::dir::make_root;
 use strandline_log::fs::RealFs;
 use strandline_log::meta_properties::MetaProperties;
@@ -148,7 +148,7 @@ impl Format {
     }
 
     /// Returns the first voters to store in the dir; `None` if there are none.
-    fn voters(&self, values: &Values) -> Result<Option<Vec<Voter>>, Failure> {
+    fn voters(&self, values: &ConfigValues) -> Result<Option<Vec<QuorumNode>>, Failure> {
         let names_voters = !values.get(key::CONTROLLER_QUORUM_VOTERS).is_empty();
         if names_voters && (self.standalone || self.initial_controllers.is_some()) {
             let sentence = "You cannot specify controller.quorum.voters and format the node with --initial-controllers or \
@@ -179,8 +179,8 @@ impl Format {
 }
 
 /// Returns this node as a voter, with a new log directory id.
-fn itself(values: &Values) -> Result<Voter, Failure> {
-    let listeners = listener::bound(values, listener::Role::Controller)?;
+fn itself(values: &ConfigValues) -> Result<QuorumNode, Failure> {
+    let listeners = listener::bound(values, listener::ListenerRole::Controller)?;
     let first = listeners.first().ok_or(
         "No controller listeners found: listeners must include a listener named in controller.listener.names"
             .to_owned(),
@@ -188,7 +188,7 @@ fn itself(values: &Values) -> Result<Voter, Failure> {
     let own = &first.endpoint;
     let (host, port) = listener::advertised_controller(values, &own.host, own.port)?;
     let host = if host.is_empty() { "localhost".to_owned() } else { host };
-    Ok(Voter { id: rules::node_id(values), directory_id: Uuid::random(), host, port })
+    Ok(QuorumNode { id: rules::node_id(values), directory_id: Uuid::random(), host, port })
 }
 
 /// Parses MECHANISM=[name=USER,password=PASSWORD] with Kafka's other options: salt and saltedpassword in base64, and
@@ -230,7 +230,7 @@ pub(super) fn scram_user(text: &str) -> Result<MetadataRecord, Failure> {
 }
 
 /// Parses id@host:port:directory,...
-fn initial_controllers(text: &str) -> Result<Vec<Voter>, Failure> {
+fn initial_controllers(text: &str) -> Result<Vec<QuorumNode>, Failure> {
     let mut ids = BTreeSet::new();
     let mut voters = Vec::new();
     for one in text.split(',').map(str::trim).filter(|one| !one.is_empty()) {
@@ -248,7 +248,7 @@ fn initial_controllers(text: &str) -> Result<Vec<Voter>, Failure> {
         if !ids.insert(id) {
             return Err(Failure::Sentence(format!("Node id {id} was specified more than once.")));
         }
-        voters.push(Voter { id, directory_id, host, port });
+        voters.push(QuorumNode { id, directory_id, host, port });
     }
     if voters.is_empty() {
         return Err(Failure::Sentence(

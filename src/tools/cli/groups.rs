@@ -9,13 +9,13 @@ use serde_json::json;
 use strandline_admin::Admin;
 use strandline_admin::groups::GroupDescription;
 use strandline_admin::record_counts::OffsetRange;
-use strandline_admin::share_groups::{GroupOffsets, Jobs};
+use strandline_admin::share_groups::{GroupOffsets, ShareBacklog};
 use strandline_client::consumer::Consumer;
 use strandline_client::producer::Producer;
 use strandline_client::queue::redrive;
 use strandline_common::datetime;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_network::MetadataScope;
 use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 
@@ -140,7 +140,7 @@ fn topic_and_partitions(text: &str) -> Result<(&str, Option<Vec<i32>>), String> 
 
 impl Groups {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let values = self.connect.values(Scope::Admin, &[])?;
+        let values = self.connect.values(ConfigScope::Admin, &[])?;
         connect::run_admin(&values, async |admin, output| self.act(admin, output).await)
     }
 
@@ -168,8 +168,9 @@ impl Groups {
     async fn redrive(&self, admin: &Admin, group: &str, topic: &str, output: &mut Output) -> Result<(), Failure> {
         let (connector, id) = (admin.network().connector(), redrive::progress_group(group));
         let own = [&redrive::CONSUMER[..], &[("group.id", id.as_str())]].concat();
-        let mut consumer = Consumer::new(connector.clone(), &self.connect.values(Scope::Consumer, &own)?)?;
-        let producer = Producer::new(connector.clone(), &self.connect.values(Scope::Producer, &redrive::PRODUCER)?)?;
+        let mut consumer = Consumer::new(connector.clone(), &self.connect.values(ConfigScope::Consumer, &own)?)?;
+        let producer =
+            Producer::new(connector.clone(), &self.connect.values(ConfigScope::Producer, &redrive::PRODUCER)?)?;
         let redriven = redrive::redrive(admin, &mut consumer, &producer, group, topic).await?;
         let mut table = Table::new(&["group", "topic", "sent", "skipped"]);
         table.row([json!(group), json!(topic), json!(redriven.sent), json!(redriven.skipped)]);
@@ -261,7 +262,7 @@ impl Groups {
                 json!(jobs.map(|jobs| jobs.start)),
                 json!(ends.get(partition)),
                 json!(jobs.and_then(|jobs| jobs.lag)),
-                json!(jobs.and_then(Jobs::waiting)),
+                json!(jobs.and_then(ShareBacklog::waiting)),
                 json!(jobs.and_then(|jobs| jobs.locked)),
                 json!(jobs.and_then(|jobs| jobs.given_up)),
                 json!(group.members.iter().filter(|member| member.assignment.contains(partition)).count()),

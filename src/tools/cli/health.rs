@@ -1,7 +1,7 @@
 //! The health of the nodes in `strandline cluster status`: a row of facts for each broker, and a line for each problem.
 
 use serde_json::{Value, json};
-use strandline_admin::health::{BrokerHealth, ClusterHealth, Problem};
+use strandline_admin::health::{BrokerHealth, ClusterHealth, HealthProblem};
 
 use super::Failure;
 use super::cluster::{named, write_table};
@@ -34,12 +34,11 @@ pub(super) fn rows(health: &ClusterHealth) -> Vec<Vec<Value>> {
 
 /// Returns the problems as JSON objects.
 pub(super) fn problems(health: &ClusterHealth) -> Vec<Value> {
-    let object =
-        |one: Problem| json!({"node": one.node, "cause": one.cause, "severity": severity(&one), "text": one.text});
+    let object = |one: HealthProblem| json!({"node": one.node, "cause": one.cause, "severity": severity(&one), "text": one.text});
     health.problems().into_iter().map(object).collect()
 }
 
-fn severity(problem: &Problem) -> &'static str {
+fn severity(problem: &HealthProblem) -> &'static str {
     if problem.is_severe { "problem" } else { "warning" }
 }
 

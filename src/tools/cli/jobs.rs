@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use strandline_admin::Admin;
 use strandline_admin::jobs::Job;
 use strandline_common::datetime;
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 
 use super::Failure;
 use super::connect::{self, Connect};
@@ -66,7 +66,7 @@ impl Jobs {
                 .ok_or("--url requires the Python package: run this command as `python -m strandline jobs delete`")?;
             return Ok(delete(self.connect.pairs()?, name, *outputs, url)?);
         }
-        let values = self.connect.values(Scope::Admin, &[])?;
+        let values = self.connect.values(ConfigScope::Admin, &[])?;
         connect::run_admin(&values, async |admin, output| match &self.action {
             Action::List => self.list(admin, output).await,
             Action::Describe { name } => self.describe(admin, name, output).await,

@@ -13,14 +13,14 @@ use arrow_ipc::reader::{FileReader, StreamReader};
 use arrow_schema::{ArrowError, DataType, Field, Schema};
 use clap::{Args, ValueEnum};
 use strandline_client::Connector;
-use strandline_client::producer::{Bulk, Producer};
+use strandline_client::producer::{BulkSender, Producer};
 use strandline_codecs::declared::Declared;
 use strandline_columns::encoder::{JSON, is_uuid};
 use strandline_columns::types::flat;
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_load::csv::Decimal;
 use strandline_load::{self as files, Csv, CsvOptions, Source, Utf8, lines, text};
-use strandline_scan::plan::{Made, with_key};
+use strandline_scan::plan::{FieldSource, with_key};
 use strandline_scan::{TableOptions, TablePlan, TableSender};
 
 use super::Failure;
@@ -217,7 +217,7 @@ impl Load {
 
     /// Returns the rows of a table. The key is sent as text, unless its column has bytes.
     fn table(&self, reader: Box<dyn RecordBatchReader>) -> Result<Rows<'static>, Failure> {
-        let (schema, options) = (reader.schema(), TableOptions { value: Made::Rest, ..TableOptions::default() });
+        let (schema, options) = (reader.schema(), TableOptions { value: FieldSource::Rest, ..TableOptions::default() });
         let Some(key) = &self.key else { return Ok((reader, options)) };
         let index = schema.index_of(key).map_err(|error| format!("{}: {error}", self.file.display()))?;
         let bytes = flat(schema.field(index).data_type()).is_binary() && !is_uuid(schema.field(index));
@@ -226,7 +226,7 @@ impl Load {
         let name = format!("{key}\0");
         let field = Field::new(&name, kind, true);
         let batches = with_key(reader, (index, !self.no_keep_key), field);
-        Ok((Box::new(batches), TableOptions { key: Made::Column(name), ..options }))
+        Ok((Box::new(batches), TableOptions { key: FieldSource::Column(name), ..options }))
     }
 
     /// Returns the rows of keys and values. Under a schema, the values are read as JSON.
@@ -235,12 +235,12 @@ impl Load {
         batches: Box<dyn Iterator<Item = Result<RecordBatch, ArrowError>> + 'a>,
         is_json: bool,
     ) -> Rows<'a> {
-        let key = if self.key.is_some() { Made::Column(files::KEY.to_owned()) } else { Made::Null };
+        let key = if self.key.is_some() { FieldSource::Column(files::KEY.to_owned()) } else { FieldSource::Null };
         let mut fields: Vec<Field> = files::schema().fields().iter().map(|field| Field::clone(field)).collect();
         // The name of no field of a schema, so that the column is the value itself.
         fields[1].set_name("\0");
         fields[1].metadata_mut().extend(is_json.then(|| ("ARROW:extension:name".to_owned(), JSON.to_owned())));
-        let options = TableOptions { key, value: Made::Column("\0".to_owned()), ..TableOptions::default() };
+        let options = TableOptions { key, value: FieldSource::Column("\0".to_owned()), ..TableOptions::default() };
         (Box::new(RecordBatchIterator::new(batches, Arc::new(Schema::new(fields)))), options)
     }
 
@@ -254,13 +254,13 @@ impl Load {
     fn send(&self, (batches, options): Rows<'_>, declared: Declaration) -> Result<(), Failure> {
         let plan = TablePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
         let own: Vec<_> = self.compression.iter().map(|codec| ("compression.type", codec.as_str())).collect();
-        let values = self.connect.values(Scope::Producer, &own)?;
+        let values = self.connect.values(ConfigScope::Producer, &own)?;
         connect::run_outside(|connector: Connector| {
             let runtime = connector.runtime.clone();
             runtime.block_on(self.schema.register(declared.as_deref(), &self.topic, (&self.connect, &connector)))?;
             let producer = Producer::new(connector, &values)?;
             let topic = runtime.block_on(producer.partitions(&self.topic, producer.config().max_block))?;
-            let mut sender = TableSender::new(plan, batches, Bulk::new(&producer, &topic.name)?)?;
+            let mut sender = TableSender::new(plan, batches, BulkSender::new(&producer, &topic.name)?)?;
             while !sender.advance(STEP)? {}
             sender.warnings().iter().for_each(|warning| eprintln!("strandline: {}: {warning}", self.file.display()));
             let report = sender.into_report();

@@ -13,12 +13,12 @@ use strandline_admin::Admin;
 use strandline_client::Connector;
 use strandline_common::datetime;
 use strandline_common::ids::Offset;
-use strandline_config::Scope;
-use strandline_metrics::table::Kind;
+use strandline_config::ConfigScope;
+use strandline_metrics::table::MetricType;
 use strandline_metrics::text::write_metric;
 use strandline_mirror::{MirrorError, Options, Run, Start, Status, Summary, failover};
 use strandline_network::Network;
-use strandline_scan::scan::Position;
+use strandline_scan::scan::ScanBound;
 
 use super::Failure;
 use super::connect::{self, Connect};
@@ -146,14 +146,14 @@ impl Mirror {
 }
 
 fn network(connect: &Connect, connector: &Connector) -> Result<Arc<Network>, Failure> {
-    Ok(Admin::new(connector.clone(), &connect.values(Scope::Admin, &[])?)?.network().clone())
+    Ok(Admin::new(connector.clone(), &connect.values(ConfigScope::Admin, &[])?)?.network().clone())
 }
 
 fn start_of(text: &str, connector: &Connector) -> Result<Start, Failure> {
-    match (text, Position::ago(text, connector.clock.now()), datetime::parse(text)) {
+    match (text, ScanBound::ago(text, connector.clock.now()), datetime::parse(text)) {
         ("earliest", ..) => Ok(Start::Earliest),
         ("latest", ..) => Ok(Start::Latest),
-        (_, Some(Position::Time(time)), _) | (.., Some(time)) => Ok(Start::Time(time)),
+        (_, Some(ScanBound::Time(time)), _) | (.., Some(time)) => Ok(Start::Time(time)),
         _ => Err(format!(
             "--start {text}: it must be earliest, latest, a time like 2026-03-01T12:00:00Z, or a duration like 15m"
         )
@@ -196,15 +196,15 @@ fn metrics_of(run: &Run) -> String {
     let status = run.status();
     let mut page = String::new();
     let copied = [(Vec::new(), status.copied as f64)];
-    write_metric(&mut page, "strandline_mirror_records_total", Kind::Counter, "Records copied.", copied);
+    write_metric(&mut page, "strandline_mirror_records_total", MetricType::Counter, "Records copied.", copied);
     let name = "strandline_mirror_last_round_timestamp_seconds";
     let last_round = [(Vec::new(), (status.last_round / 1000) as f64)];
-    write_metric(&mut page, name, Kind::Gauge, "Time of the last complete round.", last_round);
+    write_metric(&mut page, name, MetricType::Gauge, "Time of the last complete round.", last_round);
     let mut lags = Vec::new();
     for (topic, (state, lag)) in &status.topics {
         lags.push((vec![("topic", &**topic), ("state", state.name())], *lag as f64));
     }
-    write_metric(&mut page, "strandline_mirror_lag", Kind::Gauge, "Offsets not copied yet.", lags);
+    write_metric(&mut page, "strandline_mirror_lag", MetricType::Gauge, "Offsets not copied yet.", lags);
     page
 }
 

@@ -19,7 +19,7 @@ use clap::Args;
 use strandline_client::Connector;
 use strandline_client::producer::{Delivery, NotSent, Producer, Record};
 use strandline_codecs::declared::{Datum, Declared, Fit, Warnings};
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_load::text::without_mark;
 use strandline_record::Header;
 use tokio::sync::mpsc;
@@ -102,7 +102,7 @@ impl Produce {
         let mut own = vec![];
         own.extend(self.compression.as_deref().map(|codec| ("compression.type", codec)));
         own.extend(self.acks.as_deref().map(|acks| ("acks", acks)));
-        let values = self.connect.values(Scope::Producer, &own)?;
+        let values = self.connect.values(ConfigScope::Producer, &own)?;
         let headers: Vec<(&str, Option<&str>)> = self
             .headers
             .iter()

@@ -4,7 +4,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 use strandline_admin::Admin;
 use strandline_admin::quotas::{DEFAULT, QuotaEntity};
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 
 use super::Failure;
 use super::connect::{self, Connect};
@@ -107,7 +107,7 @@ impl Entity {
 
 impl Quotas {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let values = self.connect.values(Scope::Admin, &[])?;
+        let values = self.connect.values(ConfigScope::Admin, &[])?;
         connect::run_admin(&values, async |admin, _| self.act(admin).await)
     }
 

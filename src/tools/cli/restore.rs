@@ -8,11 +8,11 @@ use strandline_cluster::BrokerSettings;
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{NodeId, Timestamp};
 use strandline_log::fs::RealFs;
-use strandline_scan::scan::Position;
+use strandline_scan::scan::ScanBound;
 use strandline_security::Secret;
 use strandline_snapshot::{Manifest, RestoreOptions, Restored, Workspace, check_references, is_archive, unpack};
 use strandline_store::Store;
-use strandline_tiered::Files;
+use strandline_tiered::RemoteFiles;
 
 use super::Failure;
 use super::connect;
@@ -51,8 +51,8 @@ pub(super) struct Restore {
 
 /// Parses the argument of `--as-of`.
 fn moment(text: &str, now: Timestamp) -> Result<Timestamp, Failure> {
-    match Position::ago(text, now) {
-        Some(Position::Time(moment)) => Ok(moment),
+    match ScanBound::ago(text, now) {
+        Some(ScanBound::Time(moment)) => Ok(moment),
         _ => datetime::parse(text).ok_or_else(|| {
             Failure::Sentence(format!(
                 "--as-of {text}: it must be a time like 2026-03-01T12:00:00Z, or a relative time like 15m"
@@ -151,7 +151,7 @@ impl Verify {
         manifest.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
         references.iter().for_each(|reference| eprintln!("strandline: {reference}"));
         if let Some(url) = self.store.as_ref().filter(|_| !references.is_empty()) {
-            let files = Files::new(Store::open(url, &store_options(&self.options)?)?);
+            let files = RemoteFiles::new(Store::open(url, &store_options(&self.options)?)?);
             connect::run_outside(|connector| Ok(connector.runtime.block_on(check_references(&files, &references))?))?;
         }
         let state = match (&self.store, references.is_empty()) {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use clap::Args;
 use serde_json::json;
 use strandline_admin::Admin;
-use strandline_admin::configs::Resource;
+use strandline_admin::configs::ConfigResource;
 use strandline_admin::topics::NewTopic;
 use strandline_common::clock::SystemClock;
 use strandline_common::datetime;
@@ -81,7 +81,7 @@ pub(super) fn store_options(given: &[String]) -> Result<Options, Failure> {
 /// Returns the limits of retention that a new topic gets from a broker; `None` if they cannot be read.
 async fn default_retention(admin: &Admin) -> Option<BTreeMap<&'static str, i64>> {
     let broker = admin.describe_cluster().await.ok()?.brokers.first()?.id;
-    let (_, configs) = admin.describe_configs(&[Resource::Broker(Some(broker))], false).await.ok()?.pop()?;
+    let (_, configs) = admin.describe_configs(&[ConfigResource::Broker(Some(broker))], false).await.ok()?.pop()?;
     let configs = configs.ok()?;
     let number = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_ref()?.parse::<i64>().ok();
     let units = [("log.retention.ms", 1), ("log.retention.minutes", 60_000), ("log.retention.hours", 3_600_000)];

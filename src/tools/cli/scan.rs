@@ -18,18 +18,18 @@ use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::clock::SystemClock;
 use strandline_common::datetime;
 use strandline_common::ids::Timestamp;
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_log::ReadOnlyDir;
 use strandline_log::fs::RealFs;
 use strandline_registry::client::RegistryClient;
-use strandline_scan::formats::{Catalog, for_reading};
-use strandline_scan::scan::{BATCH_ROWS, Position};
+use strandline_scan::formats::{SchemaLookup, for_reading};
+use strandline_scan::scan::{BATCH_ROWS, ScanBound};
 use strandline_scan::schema::{Inferred, OnError};
 use strandline_scan::source::SharedSource;
 use strandline_scan::store::StoreSource;
-use strandline_scan::store::data_dir::DirTopic;
+use strandline_scan::store::data_dir::OfflineTopic;
 use strandline_scan::{
-    Binary, Decoding, FetchSource, Form, LogSource, Scan, ScanError, ScanOptions, Shape, ValueSchemas,
+    Binary, Decoding, FetchSource, Form, LogSource, Scan, ScanError, ScanOptions, ScanSchema, ValueSchemas,
 };
 
 use super::Failure;
@@ -187,10 +187,10 @@ impl ScanTopic {
                 topic.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
                 let source =
                     StoreSource::new(files, connector.runtime.clone(), &self.topic, topic.topic_id, topic.partitions);
-                self.write(Arc::new(source), options, schemas, &(Arc::new(|_| Ok(None)) as Catalog))
+                self.write(Arc::new(source), options, schemas, &(Arc::new(|_| Ok(None)) as SchemaLookup))
             });
         }
-        let values = self.connect.values(Scope::Admin, &[])?;
+        let values = self.connect.values(ConfigScope::Admin, &[])?;
         connect::run_outside(|connector| {
             let admin = Admin::new(connector.clone(), &values)?;
             let source = Arc::new(FetchSource::new(admin.network().clone(), &self.topic, admin.timeout()));
@@ -236,7 +236,7 @@ impl ScanTopic {
 
     /// Opens the topic in a data dir.
     fn topic_in(&self, dir: &ReadOnlyDir, connector: &Connector) -> Result<SharedSource, Failure> {
-        let Some(topic) = DirTopic::open(dir, &self.topic, &self.store.options()?, &connector.runtime)? else {
+        let Some(topic) = OfflineTopic::open(dir, &self.topic, &self.store.options()?, &connector.runtime)? else {
             let sentence = format!("topic {} not found in {}", self.topic, dir.root().display());
             return Err(Failure::Sentence(sentence));
         };
@@ -246,7 +246,7 @@ impl ScanTopic {
 
     fn options(&self, now: Timestamp) -> Result<ScanOptions, Failure> {
         let [key, value] = self.formats();
-        let shape = Shape {
+        let shape = ScanSchema {
             key: match key {
                 "auto" | "json" | "schema" => Decoding::Binary,
                 key => Decoding::parse("--key-format", key)?,
@@ -259,7 +259,7 @@ impl ScanTopic {
             binary: if matches!(self.format, Format::Arrow | Format::Parquet) { Binary::Large } else { Binary::View },
             on_error: self.errors,
             date_fields: self.parse_dates.into(),
-            ..Shape::default()
+            ..ScanSchema::default()
         };
         Ok(ScanOptions {
             start: position("--start", &self.start, now)?,
@@ -277,7 +277,7 @@ impl ScanTopic {
         source: SharedSource,
         options: ScanOptions,
         schemas: Schemas,
-        catalog: &Catalog,
+        catalog: &SchemaLookup,
     ) -> Result<(), Failure> {
         let shape = options.shape.clone();
         let scan = Scan::searching(source, options, self.read_to_end)?;
@@ -304,7 +304,7 @@ impl ScanTopic {
             self.columns.as_ref().map(|columns| columns.iter().map(|column| named(column)).collect());
         let inferred = if json.is_some() { Inferred::Fields } else { Inferred::No };
         let key_json = (key == "json").then(|| scan.infer_json_key(None)).transpose()?;
-        let shape = Shape { json, schemas: schemas.value, key_schemas, key_json, inferred, ..shape };
+        let shape = ScanSchema { json, schemas: schemas.value, key_schemas, key_json, inferred, ..shape };
         let mut shape = scan.auto_shape(shape, [key == "auto", value == "auto"], catalog, None)?;
         if self.format == Format::Table {
             match scan.auto_shape(
@@ -354,7 +354,7 @@ pub(super) fn print<E: std::fmt::Display>(
 }
 
 /// Returns the schemas in a data dir.
-pub(super) fn catalog_in(dir: &ReadOnlyDir) -> Catalog {
+pub(super) fn catalog_in(dir: &ReadOnlyDir) -> SchemaLookup {
     let log = LogSource::in_dir(dir, SCHEMAS_TOPIC).map_err(|error| error.to_string());
     Arc::new(move |form| {
         let log = log.clone().map_err(ScanError::Store)?;
@@ -389,21 +389,21 @@ fn named(text: &str) -> (String, String) {
 }
 
 /// Parses the value of `--start` or `--end`.
-pub(super) fn position(option: &str, text: &str, now: Timestamp) -> Result<Position, String> {
+pub(super) fn position(option: &str, text: &str, now: Timestamp) -> Result<ScanBound, String> {
     let by_partition = || {
         let pairs = text.split(',').map(|pair| {
             let (index, offset) = pair.split_once(':')?;
             Some((index.parse::<i32>().ok()?, offset.parse::<i64>().ok()?))
         });
-        pairs.collect::<Option<BTreeMap<_, _>>>().map(Position::Offsets)
+        pairs.collect::<Option<BTreeMap<_, _>>>().map(ScanBound::Offsets)
     };
     match text {
-        "earliest" => return Ok(Position::Earliest),
-        "latest" => return Ok(Position::Latest),
+        "earliest" => return Ok(ScanBound::Earliest),
+        "latest" => return Ok(ScanBound::Latest),
         _ => {}
     }
-    let found = text.parse().ok().map(Position::Offset).or_else(by_partition);
-    found.or_else(|| Position::ago(text, now)).or_else(|| datetime::parse(text).map(Position::Time)).ok_or_else(|| {
+    let found = text.parse().ok().map(ScanBound::Offset).or_else(by_partition);
+    found.or_else(|| ScanBound::ago(text, now)).or_else(|| datetime::parse(text).map(ScanBound::Time)).ok_or_else(|| {
         format!(
             "{option} {text:?}: it must be earliest, latest, an offset, offsets by partition like 0:100,2:50, a time \
              like 2013-01-01T05:15:00Z, or a relative time like 90s, 15m, 12h or 7d"
@@ -419,14 +419,14 @@ mod tests {
     fn positions_have_the_syntax_of_python() {
         let now = 1_700_000_000_000;
         for (text, meant) in [
-            ("earliest", Position::Earliest),
-            ("latest", Position::Latest),
-            ("42", Position::Offset(42)),
-            ("0:100,2:50", Position::Offsets(BTreeMap::from([(0, 100), (2, 50)]))),
-            ("90s", Position::Time(now - 90_000)),
-            ("1.5h", Position::Time(now - 5_400_000)),
-            ("2013-01-01", Position::Time(1_356_998_400_000)),
-            ("2013-01-01T05:15:00Z", Position::Time(1_357_017_300_000)),
+            ("earliest", ScanBound::Earliest),
+            ("latest", ScanBound::Latest),
+            ("42", ScanBound::Offset(42)),
+            ("0:100,2:50", ScanBound::Offsets(BTreeMap::from([(0, 100), (2, 50)]))),
+            ("90s", ScanBound::Time(now - 90_000)),
+            ("1.5h", ScanBound::Time(now - 5_400_000)),
+            ("2013-01-01", ScanBound::Time(1_356_998_400_000)),
+            ("2013-01-01T05:15:00Z", ScanBound::Time(1_357_017_300_000)),
         ] {
             assert_eq!(position("--start", text, now), Ok(meant), "{text}");
         }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use strandline_admin::Admin;
 use strandline_common::clock::SystemClock;
-use strandline_config::{Scope, Values};
+use strandline_config::{ConfigScope, ConfigValues};
 use strandline_log::fs::RealFs;
 use strandline_snapshot::{Mask, fetch_snapshot};
 
@@ -34,10 +34,10 @@ pub(super) struct Snapshot {
 
 impl Snapshot {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let values = self.connect.values(Scope::Admin, &[])?;
+        let values = self.connect.values(ConfigScope::Admin, &[])?;
         connect::run_outside(|connector| {
             let admin = Admin::new(connector, &values)?;
-            let (broker, _) = Values::broker(std::iter::empty::<(&str, &str)>())?;
+            let (broker, _) = ConfigValues::broker(std::iter::empty::<(&str, &str)>())?;
             let (mask, now) = (self.mask.map(Mask::fields), SystemClock::shared().now());
             let written =
                 fetch_snapshot(&RealFs::shared(), &admin, &self.path, self.topics.as_deref(), mask, &broker, now)?;

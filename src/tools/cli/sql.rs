@@ -9,7 +9,7 @@ use arrow_array::RecordBatchReader;
 use clap::Args;
 use serde_json::{Map, Value};
 use strandline_common::clock::SystemClock;
-use strandline_scan::scan::Position;
+use strandline_scan::scan::ScanBound;
 use strandline_scan::schema::OnError;
 
 use super::Failure;
@@ -136,11 +136,11 @@ impl Sql {
     /// Returns the options for reading, by their names in Python.
     fn keywords(&self) -> Result<Value, Failure> {
         let now = SystemClock::shared().now();
-        let start = Some(scan::position("--start", &self.start, now)?).filter(|it| *it != Position::Earliest);
-        let end = Some(scan::position("--end", &self.end, now)?).filter(|it| *it != Position::Latest);
+        let start = Some(scan::position("--start", &self.start, now)?).filter(|it| *it != ScanBound::Earliest);
+        let end = Some(scan::position("--end", &self.end, now)?).filter(|it| *it != ScanBound::Latest);
         let params: Map<_, _> = self.param.iter().map(|(name, text)| (name.clone(), text.as_str().into())).collect();
         // A watched query counts a duration back from each of its runs.
-        let is_moving = self.watch && Position::ago(&self.start, now).is_some();
+        let is_moving = self.watch && ScanBound::ago(&self.start, now).is_some();
         let start = if is_moving { Some(self.start.as_str().into()) } else { start.map(json) };
         Ok(serde_json::json!({
             "watch": self.watch,
@@ -163,12 +163,12 @@ fn param(text: &str) -> Result<(String, String), String> {
 }
 
 /// Returns a position as JSON whose value Python's scans take.
-fn json(position: Position) -> Value {
+fn json(position: ScanBound) -> Value {
     match position {
-        Position::Earliest => "earliest".into(),
-        Position::Latest => "latest".into(),
-        Position::Offset(offset) => offset.into(),
-        Position::Offsets(offsets) => offsets.into_iter().map(|(index, offset)| (index.to_string(), offset)).collect(),
-        Position::Time(timestamp) => strandline_common::datetime::show(timestamp).into(),
+        ScanBound::Earliest => "earliest".into(),
+        ScanBound::Latest => "latest".into(),
+        ScanBound::Offset(offset) => offset.into(),
+        ScanBound::Offsets(offsets) => offsets.into_iter().map(|(index, offset)| (index.to_string(), offset)).collect(),
+        ScanBound::Time(timestamp) => strandline_common::datetime::show(timestamp).into(),
     }
 }

@@ -12,7 +12,7 @@ use strandline_admin::delegation_tokens::DelegationToken;
 use strandline_common::datetime;
 use strandline_common::principal::Principal;
 use strandline_common::units;
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 
 use super::Failure;
 use super::connect::{self, Connect};
@@ -85,7 +85,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
 
 impl Tokens {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let values = self.connect.values(Scope::Admin, &[])?;
+        let values = self.connect.values(ConfigScope::Admin, &[])?;
         connect::run_admin(&values, async |admin, output| self.act(admin, output).await)
     }
 

@@ -9,7 +9,7 @@ use strandline_admin::Admin;
 use strandline_common::ids::TopicPartition;
 use strandline_common::numbers::bytes;
 use strandline_network::offsets::{EARLIEST, LATEST};
-use strandline_scan::formats::Catalog;
+use strandline_scan::formats::SchemaLookup;
 use strandline_scan::scan::INFERRED_FROM;
 use strandline_scan::{FetchSource, Form, Scan, ScanError, ScanOptions};
 
@@ -21,7 +21,12 @@ use super::topics::replication;
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Returns the table. What cannot be read is null, and stderr has the reason. With `is_json`, sizes are numbers of bytes.
-pub(super) async fn long(admin: &Admin, internal: bool, catalog: &Catalog, is_json: bool) -> Result<Table, Failure> {
+pub(super) async fn long(
+    admin: &Admin,
+    internal: bool,
+    catalog: &SchemaLookup,
+    is_json: bool,
+) -> Result<Table, Failure> {
     let topics = admin.list_topics(internal).await?;
     let partitions =
         |name: &str, count: usize| (0..count as i32).map(|it| TopicPartition::new(name, it)).collect::<Vec<_>>();
@@ -67,7 +72,7 @@ async fn sizes(admin: &Admin) -> HashMap<TopicPartition, i64> {
 }
 
 /// Returns the formats that `auto` chooses for the keys and the values of a topic.
-async fn formats(admin: &Admin, topic: &str, catalog: &Catalog) -> [Option<&'static str>; 2] {
+async fn formats(admin: &Admin, topic: &str, catalog: &SchemaLookup) -> [Option<&'static str>; 2] {
     let (source, catalog) = (FetchSource::new(admin.network().clone(), topic, admin.timeout()), catalog.clone());
     let reading = tokio::task::spawn_blocking(move || {
         let scan = Scan::new(Arc::new(source), ScanOptions::default())?;

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use strandline_admin::configs::{Alteration, Resource};
+use strandline_admin::configs::{ConfigChange, ConfigResource};
 use strandline_admin::topics::NewTopic;
-use strandline_admin::{Admin, Each};
+use strandline_admin::{Admin, PerItemResults};
 use strandline_common::datetime;
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_network::MetadataScope;
 use strandline_network::metadata::TopicView;
 use strandline_network::offsets::{
@@ -124,7 +124,7 @@ enum Action {
 
 impl Topics {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let values = self.connect.values(Scope::Admin, &[])?;
+        let values = self.connect.values(ConfigScope::Admin, &[])?;
         connect::run_admin(&values, async |admin, output| self.act(admin, output).await)
     }
 
@@ -185,7 +185,7 @@ impl Topics {
 
     async fn describe(&self, admin: &Admin, names: &[String], output: &mut Output) -> Result<(), Failure> {
         let topics = known(admin, names).await?;
-        let resources: Vec<_> = topics.iter().map(|topic| Resource::Topic(topic.name.to_string())).collect();
+        let resources: Vec<_> = topics.iter().map(|topic| ConfigResource::Topic(topic.name.to_string())).collect();
         let configs = admin.describe_configs(&resources, false).await?;
         for (index, (topic, (_, configs))) in topics.iter().zip(configs).enumerate() {
             // The configs that are set for this topic; the others are defaults of the broker or of Kafka.
@@ -273,8 +273,8 @@ async fn alter(
     configs: &[(&str, String)],
     deleted: &[String],
 ) -> Result<(), Failure> {
-    let set = configs.iter().map(|(key, value)| Alteration::Set((*key).to_owned(), value.clone()));
-    let alterations: Vec<_> = set.chain(deleted.iter().map(|key| Alteration::Delete(key.clone()))).collect();
+    let set = configs.iter().map(|(key, value)| ConfigChange::Set((*key).to_owned(), value.clone()));
+    let alterations: Vec<_> = set.chain(deleted.iter().map(|key| ConfigChange::Delete(key.clone()))).collect();
     if partitions.is_none() && alterations.is_empty() {
         return Err(Failure::Sentence("nothing to alter: use --partitions, --config or --delete-config".to_owned()));
     }
@@ -282,7 +282,7 @@ async fn alter(
         each(admin.create_partitions(&[(name.to_owned(), count)], false).await?, |_, ()| {})?;
     }
     if !alterations.is_empty() {
-        let changes = [(Resource::Topic(name.to_owned()), alterations)];
+        let changes = [(ConfigResource::Topic(name.to_owned()), alterations)];
         each(admin.alter_configs(&changes, false).await?, |_, ()| {})?;
     }
     Ok(())
@@ -305,7 +305,7 @@ pub(super) async fn known(admin: &Admin, names: &[String]) -> Result<Vec<Arc<Top
 }
 
 /// Passes successful results to `done`, and prints the errors to stderr.
-pub(super) fn each<K, T>(results: Each<K, T>, mut done: impl FnMut(K, T)) -> Result<(), Failure> {
+pub(super) fn each<K, T>(results: PerItemResults<K, T>, mut done: impl FnMut(K, T)) -> Result<(), Failure> {
     let mut all_well = true;
     for (key, result) in results {
         match result {

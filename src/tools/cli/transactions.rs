@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use serde_json::json;
 use strandline_admin::Admin;
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 
 use super::Failure;
 use super::connect::{self, Connect};
@@ -56,7 +56,7 @@ enum Action {
 
 impl Transactions {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let values = self.connect.values(Scope::Admin, &[])?;
+        let values = self.connect.values(ConfigScope::Admin, &[])?;
         connect::run_admin(&values, async |admin, output| self.act(admin, output).await)
     }
 

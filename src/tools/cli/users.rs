@@ -6,7 +6,7 @@ use std::num::NonZeroU32;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use strandline_admin::Admin;
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_security::Secret;
 use strandline_security::sasl::Mechanism;
 use tokio::runtime::Builder;
@@ -66,7 +66,7 @@ fn mechanism(name: &str) -> Result<Mechanism, String> {
 
 impl Users {
     pub(super) fn run(mut self) -> Result<(), Failure> {
-        let values = self.connect.values(Scope::Admin, &[])?;
+        let values = self.connect.values(ConfigScope::Admin, &[])?;
         if let Action::Set { user, password: password @ None, .. } = &mut self.action {
             *password = Some(read_password(user)?);
         }

@@ -75,7 +75,7 @@ impl AddVoter {
         if !listener::has_role(&values, "controller") {
             return Err("process.roles does not include controller: only a controller can be a voter".into());
         }
-        let listeners = listener::bound(&values, listener::Role::Controller)?;
+        let listeners = listener::bound(&values, listener::ListenerRole::Controller)?;
         let own =
             &listeners.first().ok_or("listeners must include a listener named in controller.listener.names")?.endpoint;
         let (host, port) = listener::advertised_controller(&values, &own.host, own.port)?;

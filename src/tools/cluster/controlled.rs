@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
-use strandline_broker::BrokerCut;
-use strandline_log::fs::faulty::Faults;
+use strandline_broker::BrokerSnapshot;
+use strandline_log::fs::faulty::DiskFaults;
 use tokio::sync::mpsc;
 
 use super::network::Network;
@@ -45,7 +45,8 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
     std::thread::Builder::new().name("strandline-orders".to_owned()).spawn(move || listen(&sender, &listening))?;
     let settings = BrokerSettings::new();
     let network = Network::new(settings.transport.clone(), settings.socket_clock.clone());
-    let mut child = Controlled { network, settings, disk: Faults::default(), stage: Stage::Begun, died: None, subject };
+    let mut child =
+        Controlled { network, settings, disk: DiskFaults::default(), stage: Stage::Begun, died: None, subject };
     tokio::pin!(terminated);
     let (order, hand_over) = loop {
         tokio::select! {
@@ -89,7 +90,7 @@ fn listen(orders: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Runnin
     while let Some(order) = next() {
         match (&order.message, running.lock().clone()) {
             (ToChild::Lock, Some(subject)) => {
-                let (cut, unlock) = BrokerCut::of(subject.broker.replicas(), || {
+                let (cut, unlock) = BrokerSnapshot::of(subject.broker.replicas(), || {
                     // If this fails, the parent has ended, and the next line is the last.
                     let _ = reply(order.id, FromChild::Did(Answer::Done));
                     loop {
@@ -142,7 +143,7 @@ enum Stage {
 struct Controlled {
     network: Arc<Network>,
     settings: BrokerSettings,
-    disk: Faults,
+    disk: DiskFaults,
     stage: Stage,
     died: Option<Death>,
     /// For commands that no task handles.

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use strandline_broker::has_started_before;
-use strandline_config::listener::{self, Role};
+use strandline_config::listener::{self, ListenerRole};
 use strandline_config::security::{self as key, SecurityKeys};
-use strandline_config::{Scope, Values, find, properties, rules};
+use strandline_config::{ConfigScope, ConfigValues, find, properties, rules};
 use strandline_metadata::plan::CreateTopic;
 use strandline_security::jaas;
 
@@ -113,8 +113,9 @@ impl BrokerSettings {
     }
 
     /// Gives each mechanism of each listener its module of a JAAS file, unless it has a `sasl.jaas.config` of its own.
-    fn add_logins(&mut self, values: &Values, modules: &[(String, String)]) {
-        let bound = [Role::Client, Role::Controller].map(|role| listener::bound(values, role).unwrap_or_default());
+    fn add_logins(&mut self, values: &ConfigValues, modules: &[(String, String)]) {
+        let bound = [ListenerRole::Client, ListenerRole::Controller]
+            .map(|role| listener::bound(values, role).unwrap_or_default());
         let bound = bound.into_iter().flatten().map(|spec| spec.endpoint.name);
         // A broker logs in to the controllers without such a listener of its own.
         for name in bound.chain(values.get(strandline_config::broker::CONTROLLER_LISTENER_NAMES)) {
@@ -152,8 +153,8 @@ fn is_module_of(text: &str, mechanism: &str) -> bool {
 /// Returns whether an empty text is a value of a key, and not the same as no variable.
 fn may_be_empty(key: &str) -> bool {
     let key = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.')).map_or(key, |(_, key)| key);
-    let accepts = find(Scope::Broker, key).is_some_and(|it| it.default_text().is_some());
-    accepts && Values::broker([(key, "")]).is_ok() && !NEVER_EMPTY.iter().any(|start| key.starts_with(start))
+    let accepts = find(ConfigScope::Broker, key).is_some_and(|it| it.default_text().is_some());
+    accepts && ConfigValues::broker([(key, "")]).is_ok() && !NEVER_EMPTY.iter().any(|start| key.starts_with(start))
 }
 
 /// Returns a value as a properties file gives it. On Windows, for which there is no image, a backslash is part of a path.

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use strandline_broker::{
-    FaultEffect, Interruption, LoggedRequest, Release, RequestFault, Selection, can_be_refused,
+    FaultEffect, KafkaRelease, LoggedRequest, RequestFault, RequestSelector, TransportFault, can_be_refused,
     can_be_refused_for_a_topic,
 };
 use strandline_common::ids::NodeId;
@@ -39,7 +39,7 @@ pub struct InterruptedRequests {
     /// The API.
     pub api: ApiKey,
     /// What happens to them.
-    pub interruption: Interruption,
+    pub interruption: TransportFault,
     /// The number of requests; `None` for all.
     pub times: Option<u64>,
     /// Only requests that name this topic.
@@ -47,7 +47,7 @@ pub struct InterruptedRequests {
     /// Only requests of this client (`client.id`).
     pub client_id: Option<String>,
     /// Which of these requests.
-    pub selection: Selection,
+    pub selection: RequestSelector,
 }
 
 impl LocalCluster {
@@ -142,7 +142,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
-    pub async fn advertise(&self, id: NodeId, release: Option<Release>) -> Result<(), LocalError> {
+    pub async fn advertise(&self, id: NodeId, release: Option<KafkaRelease>) -> Result<(), LocalError> {
         self.ask_of(id, Order::Advertise(release)).await.map(drop)
     }
 

@@ -16,19 +16,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use strandline_broker::{Broker, BrokerCut};
+use strandline_broker::{Broker, BrokerSnapshot};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
-use strandline_config::{Values, broker as key};
-use strandline_controller::{Voter, read_metadata};
+use strandline_config::{ConfigValues, broker as key};
+use strandline_controller::{QuorumNode, read_metadata};
 use strandline_log::fs::{Durability, SharedFs};
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_snapshot::{
     Assembled, CopyError, CopySpec, Destination, Lineage, Parts, Target, WAREHOUSE, assemble, clear, distribute,
     identity,
 };
 use strandline_store::{self as store, Store};
-use strandline_tiered::Files;
+use strandline_tiered::RemoteFiles;
 use strandline_tiered::topics::TopicsError;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
@@ -71,13 +71,13 @@ pub(super) struct Selection<'a> {
 impl LocalCluster {
     /// Returns the store with the remote segments of a copy of this cluster, before the copy begins its life; `None` if
     /// there is none.
-    pub(super) async fn store_for(&self, copy: &Assembled) -> Result<Option<Files>, CopyError> {
+    pub(super) async fn store_for(&self, copy: &Assembled) -> Result<Option<RemoteFiles>, CopyError> {
         let Some((url, options)) = self.store_of_remote_segments() else {
             let remote = copy.remote_ranges(self.file_system().as_ref())?;
             return remote.into_keys().next().map_or(Ok(None), |partition| Err(CopyError::NoStore(partition)));
         };
         let store = store::parse(&options).and_then(|options| Store::open(&url, &options));
-        let files = Files::new(store.map_err(TopicsError::from)?);
+        let files = RemoteFiles::new(store.map_err(TopicsError::from)?);
         copy.check_remote_segments(self.file_system().as_ref(), &files, &self.cluster_id().await?).await?;
         // This cluster may have been restored so recently that it has no states of its own.
         copy.share_remote_segments(&files, &self.cluster_id().await?, false).await?;
@@ -106,7 +106,7 @@ impl LocalCluster {
         Ok(())
     }
 
-    async fn delete_from_store(&self, values: &Values) -> Result<(), LocalError> {
+    async fn delete_from_store(&self, values: &ConfigValues) -> Result<(), LocalError> {
         let Some(url) = values.get(key::OBJECT_STORE_URL) else { return Ok(()) };
         // The folder of the store may be gone, and opening it would create its folder.
         if !url.contains("://") && matches!(self.file_system().stat(Path::new(&url)), Ok(None)) {
@@ -114,13 +114,13 @@ impl LocalCluster {
         }
         let options = store::parse(&values.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default());
         let store = options.and_then(|options| Store::open(&url, &options));
-        let files = Files::new(store.map_err(|error| CopyError::from(TopicsError::from(error)))?);
+        let files = RemoteFiles::new(store.map_err(|error| CopyError::from(TopicsError::from(error)))?);
         let deleted = files.delete_cluster(&self.cluster_id().await?).await;
         Ok(deleted.map_err(|source| CopyError::from(TopicsError::Read { url, source }))?)
     }
 
     /// Returns the configs of a broker.
-    pub(super) fn broker_values(&self) -> Result<Values, LocalError> {
+    pub(super) fn broker_values(&self) -> Result<ConfigValues, LocalError> {
         let first = self.members.first();
         first.settings.values().map_err(|source| LocalError::Start { id: first.id, source: source.into() })
     }
@@ -176,7 +176,7 @@ impl LocalCluster {
                 Member::new(id, settings, runner)
             })
             .collect();
-        let finish = |founders: Vec<Voter>| -> Result<Vec<Voter>, LocalError> {
+        let finish = |founders: Vec<QuorumNode>| -> Result<Vec<QuorumNode>, LocalError> {
             if let ([target], true) = (targets.as_slice(), is_alone) {
                 copy.finish(fs.as_ref(), target, &founders, durability, now)?;
                 destination.complete()?;
@@ -230,16 +230,18 @@ impl LocalCluster {
         &self,
         root: &Path,
         selection: &Selection<'_>,
-    ) -> Result<Option<(Vec<Parts>, Image)>, LocalError> {
+    ) -> Result<Option<(Vec<Parts>, MetadataImage)>, LocalError> {
         let brokers = self.running();
         join_all(brokers.iter().map(|broker| broker.prepare_cut())).await;
         let (fs, is_alone) = (self.file_system(), self.members.len() == 1);
         let cutting = || -> Result<_, CopyError> {
             let replicas: Vec<_> = brokers.iter().map(|broker| broker.replicas().clone()).collect();
-            let cuts = BrokerCut::of_all(&replicas);
+            let cuts = BrokerSnapshot::of_all(&replicas);
             let newest = brokers.iter().max_by_key(|broker| broker.controller().last_applied());
-            let Some(image) = newest.map(|broker| broker.controller().read(Image::clone)) else { return Ok(None) };
-            let write = |(broker, cut): (&Arc<Broker>, BrokerCut)| -> Result<Parts, CopyError> {
+            let Some(image) = newest.map(|broker| broker.controller().read(MetadataImage::clone)) else {
+                return Ok(None);
+            };
+            let write = |(broker, cut): (&Arc<Broker>, BrokerSnapshot)| -> Result<Parts, CopyError> {
                 let (id, dir) = (broker.node().id, part_dir(root, is_alone, broker.node().id));
                 let led =
                     cut.write(files_of(broker, fs.clone()).as_ref(), &dir, selection.topics, selection.earlier)?;
@@ -256,7 +258,7 @@ impl LocalCluster {
         &self,
         root: &Path,
         selection: &Selection<'_>,
-    ) -> Result<Option<(Vec<Parts>, Image)>, LocalError> {
+    ) -> Result<Option<(Vec<Parts>, MetadataImage)>, LocalError> {
         let running: &Vec<&Member> =
             &self.up().into_iter().filter(|member| member.state() == BrokerState::Running).collect();
         let is_alone = self.members.len() == 1;
@@ -322,10 +324,10 @@ fn part_dir(root: &Path, is_alone: bool, id: NodeId) -> PathBuf {
 }
 
 /// Returns the voters of a copy, with their new addresses.
-fn founders(bound: &[Bound], targets: &[Target]) -> Vec<Voter> {
+fn founders(bound: &[Bound], targets: &[Target]) -> Vec<QuorumNode> {
     let voter = |(bound, target): (&Bound, &Target)| {
         let (host, port) = bound.controller.clone().unwrap_or_default();
-        Voter { id: target.meta.node_id, directory_id: target.meta.directory_id, host, port }
+        QuorumNode { id: target.meta.node_id, directory_id: target.meta.directory_id, host, port }
     };
     bound.iter().zip(targets).take(voters(bound.len())).map(voter).collect()
 }

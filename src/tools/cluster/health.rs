@@ -10,7 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use strandline_broker::Broker;
 use strandline_common::ids::NodeId;
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 
 use super::links::Links;
 
@@ -49,7 +49,7 @@ pub(super) async fn until_well(broker: &Arc<Broker>, conditions: &Conditions) {
 }
 
 /// Returns when `find` finds something in the metadata of `broker`; never, if the broker stops before.
-pub(super) async fn until<T>(broker: &Arc<Broker>, find: impl Fn(&Image) -> Option<T>) -> T {
+pub(super) async fn until<T>(broker: &Arc<Broker>, find: impl Fn(&MetadataImage) -> Option<T>) -> T {
     let mut news = broker.controller().subscribe();
     loop {
         if let Some(found) = broker.controller().read(&find) {
@@ -63,13 +63,13 @@ pub(super) async fn until<T>(broker: &Arc<Broker>, find: impl Fn(&Image) -> Opti
 }
 
 /// Returns the leader of a partition, unless it is in `not_in`.
-pub(super) fn leader(image: &Image, topic: &str, partition: i32, not_in: &BTreeSet<NodeId>) -> Option<NodeId> {
+pub(super) fn leader(image: &MetadataImage, topic: &str, partition: i32, not_in: &BTreeSet<NodeId>) -> Option<NodeId> {
     let leader = image.partition(topic, partition)?.leader;
     (leader >= 0 && !not_in.contains(&leader)).then_some(leader)
 }
 
 /// Returns whether a topic exists, and all its replicas are in sync.
-pub(super) fn in_sync(image: &Image, topic: &str, conditions: &Conditions) -> Option<()> {
+pub(super) fn in_sync(image: &MetadataImage, topic: &str, conditions: &Conditions) -> Option<()> {
     let mut partitions = image.topic(topic)?.partitions.iter();
     let is_in_sync = partitions.all(|partition| {
         partition
@@ -81,21 +81,21 @@ pub(super) fn in_sync(image: &Image, topic: &str, conditions: &Conditions) -> Op
 }
 
 /// Returns whether these topics exist.
-pub(super) fn known(image: &Image, topics: &[String]) -> Option<()> {
+pub(super) fn known(image: &MetadataImage, topics: &[String]) -> Option<()> {
     topics.iter().all(|topic| image.topic(topic).is_some()).then_some(())
 }
 
 /// Returns whether a broker is fenced.
-pub(super) fn fenced(image: &Image, id: NodeId) -> Option<()> {
+pub(super) fn fenced(image: &MetadataImage, id: NodeId) -> Option<()> {
     image.broker(id).is_none_or(|broker| broker.fenced).then_some(())
 }
 
 /// Returns whether a broker may lead.
-pub(super) fn active(image: &Image, id: NodeId) -> Option<()> {
+pub(super) fn active(image: &MetadataImage, id: NodeId) -> Option<()> {
     image.broker(id)?.is_active().then_some(())
 }
 
-fn problem(image: &Image, conditions: &Conditions) -> Option<String> {
+fn problem(image: &MetadataImage, conditions: &Conditions) -> Option<String> {
     let running = &conditions.running;
     for id in running {
         if !image.broker(*id).is_some_and(|broker| broker.is_active()) {

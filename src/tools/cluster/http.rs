@@ -26,7 +26,7 @@ use strandline_client::Connector;
 use strandline_common::ids::NodeId;
 use strandline_common::transport::{self, BoxStream, Listener, SharedTransport, Transport};
 use strandline_config::listener::{self, Endpoint, SecurityProtocol};
-use strandline_config::{Scope, Values, broker as key};
+use strandline_config::{ConfigScope, ConfigValues, broker as key};
 use strandline_console as console;
 use strandline_console::clients::PushedMetrics;
 use strandline_console::control::Pending;
@@ -37,7 +37,7 @@ use strandline_metrics::text::{Format, encode};
 use strandline_protocol::messages::describe_cluster::HealthProblem;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::client::settings::Settings;
-use strandline_security::Security;
+use strandline_security::ClientSecurity;
 use strandline_server::Server;
 use tokio::runtime::Handle;
 
@@ -158,11 +158,11 @@ struct Direct {
 }
 
 impl Transport for Direct {
-    fn bind<'a>(&'a self, host: &'a str, port: u16) -> transport::Pending<'a, Box<dyn Listener>> {
+    fn bind<'a>(&'a self, host: &'a str, port: u16) -> transport::IoFuture<'a, Box<dyn Listener>> {
         self.inner.bind(host, port)
     }
 
-    fn connect<'a>(&'a self, host: &'a str, port: u16) -> transport::Pending<'a, BoxStream> {
+    fn connect<'a>(&'a self, host: &'a str, port: u16) -> transport::IoFuture<'a, BoxStream> {
         match self.advertised.as_ref().is_some_and(|own| *own.host == *host && own.port == port) {
             true => self.inner.connect(&self.local.0, self.local.1),
             false => self.inner.connect(host, port),
@@ -191,11 +191,11 @@ fn admin(settings: &BrokerSettings, open: &Server, advertised: &[BrokerEndpoint]
         clock: settings.socket_clock.clone(),
         runtime: Handle::current(),
         tokens: None,
-        security: Security::default(),
+        security: ClientSecurity::default(),
     };
     let servers = address.to_string();
     let own = [("bootstrap.servers", servers.as_str()), ("default.api.timeout.ms", "10000")];
-    let (values, _) = Values::client(Scope::Admin, own).ok()?;
+    let (values, _) = ConfigValues::client(ConfigScope::Admin, own).ok()?;
     Admin::new(connector, &values).ok()
 }
 

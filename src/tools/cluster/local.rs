@@ -18,7 +18,7 @@ use strandline_client::ClientError;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_config::{bucket, listener};
-use strandline_controller::Voter;
+use strandline_controller::QuorumNode;
 use strandline_log::fs::FileSystem;
 use strandline_log::fs::faulty::DiskFault;
 use strandline_log::meta_properties::MetaProperties;
@@ -201,7 +201,7 @@ impl Member {
 #[derive(Debug)]
 pub struct LocalCluster {
     pub(super) members: Members,
-    pub(super) voters: Mutex<Vec<Voter>>,
+    pub(super) voters: Mutex<Vec<QuorumNode>>,
     pub(super) ports: Mutex<Vec<(u16, NodeId)>>,
     /// The id of the next new broker; locked while a broker is added or removed.
     pub(super) next_id: tokio::sync::Mutex<NodeId>,
@@ -264,7 +264,7 @@ impl LocalCluster {
         }
         let voter = |(broker, directory_id): (&Bound, &Uuid)| {
             let (host, port) = broker.controller.clone().filter(|_| roster.voters.contains(&broker.id))?;
-            Some(Voter { id: broker.id, directory_id: *directory_id, host, port })
+            Some(QuorumNode { id: broker.id, directory_id: *directory_id, host, port })
         };
         let voters = |bound: &[Bound]| Ok(bound.iter().zip(&directories.ids).filter_map(voter).collect());
         let mut cluster = LocalCluster::of(members, changes, voters).await?;
@@ -276,7 +276,7 @@ impl LocalCluster {
     pub(super) async fn of(
         mut members: Vec<Member>,
         changes: Changes,
-        voters: impl FnOnce(&[Bound]) -> Result<Vec<Voter>, LocalError>,
+        voters: impl FnOnce(&[Bound]) -> Result<Vec<QuorumNode>, LocalError>,
     ) -> Result<LocalCluster, LocalError> {
         let binding = members.iter().map(|member| async {
             member.runner.bind(&member.settings, Vec::new()).await.map_err(|source| member.failed(source))

@@ -29,7 +29,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_common::clock::{SharedClock, Sleep};
 use strandline_common::ids::NodeId;
-use strandline_common::transport::{BoxStream, Listener, Pending, SharedTransport, Transport};
+use strandline_common::transport::{BoxStream, IoFuture, Listener, SharedTransport, Transport};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::links::Links;
@@ -171,7 +171,7 @@ struct Port {
 }
 
 impl Transport for Port {
-    fn bind<'a>(&'a self, host: &'a str, port: u16) -> Pending<'a, Box<dyn Listener>> {
+    fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn Listener>> {
         Box::pin(async move {
             let listener = self.network.under.bind(host, port).await?;
             self.network.ports.lock().insert(listener.local_addr()?.port(), self.id);
@@ -180,7 +180,7 @@ impl Transport for Port {
         })
     }
 
-    fn connect<'a>(&'a self, host: &'a str, port: u16) -> Pending<'a, BoxStream> {
+    fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
         Box::pin(async move {
             let network = &self.network;
             let mut send = vec![network.gate(self.id)];
@@ -220,7 +220,7 @@ impl Listener for GatedListener {
         self.listener.limit_send_buffer(bytes)
     }
 
-    fn accept(&self) -> Pending<'_, (BoxStream, SocketAddr)> {
+    fn accept(&self) -> IoFuture<'_, (BoxStream, SocketAddr)> {
         Box::pin(async move {
             std::future::poll_fn(|context| self.gate.poll_open(context)).await;
             let (under, peer) = self.listener.accept().await?;

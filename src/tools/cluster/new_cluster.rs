@@ -14,7 +14,7 @@ use std::num::NonZeroU32;
 use std::path::Path;
 
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
-use strandline_controller::{self as controller, Voter};
+use strandline_controller::{self as controller, QuorumNode};
 use strandline_log::dir::make_root;
 use strandline_log::fs::FileSystem;
 use strandline_log::meta_properties::MetaProperties;
@@ -53,7 +53,7 @@ pub struct NewNode {
     pub folder: String,
     /// Its files.
     pub files: Vec<NewFile>,
-    voter: Voter,
+    voter: QuorumNode,
 }
 
 /// A file to write.
@@ -140,7 +140,7 @@ impl NewCluster {
                     NewFile::secret("keystore.pem", format!("{certificate}{key}")),
                     NewFile::open("ca.pem", &authority.certificate),
                 ],
-                voter: Voter { id, directory_id: Uuid::random(), host: place.host.clone(), port: place.port + 1 },
+                voter: QuorumNode { id, directory_id: Uuid::random(), host: place.host.clone(), port: place.port + 1 },
             });
         }
         let mut files = vec![NewFile::open("ca.pem", &authority.certificate), NewFile::secret("ca.key", authority.key)];
@@ -158,7 +158,7 @@ impl NewCluster {
     /// # Errors
     /// File system errors.
     pub fn format(&self, node: &NewNode, folder: &Path, fs: &dyn FileSystem, now: Timestamp) -> Result<(), String> {
-        let voters: Vec<Voter> = self.nodes.iter().map(|node| node.voter.clone()).collect();
+        let voters: Vec<QuorumNode> = self.nodes.iter().map(|node| node.voter.clone()).collect();
         let root = folder.join("data");
         make_root(fs, &root).map_err(|error| format!("{}: {error}", root.display()))?;
         controller::format_dir(fs, &root, &voters, &self.records, now).map_err(|error| error.to_string())?;
@@ -255,8 +255,8 @@ ssl.truststore.certificates={authority}
 
 #[cfg(test)]
 mod tests {
-    use strandline_config::adopt::{Origin, adopt};
-    use strandline_config::{Scope, Values, broker, properties};
+    use strandline_config::adopt::{SettingOrigin, adopt};
+    use strandline_config::{ConfigScope, ConfigValues, broker, properties};
 
     use super::*;
 
@@ -271,7 +271,7 @@ mod tests {
         let mut listeners = Vec::new();
         for node in &cluster.nodes {
             let pairs = properties::parse(&node.files[0].text).unwrap();
-            let (values, notices) = Values::broker(pairs).unwrap();
+            let (values, notices) = ConfigValues::broker(pairs).unwrap();
             assert!(notices.is_empty(), "{notices:?}");
             listeners.push(values.get(broker::LISTENERS)[0].clone());
         }
@@ -285,7 +285,7 @@ mod tests {
         let names: Vec<&str> = cluster.files.iter().map(|file| file.name.as_str()).collect();
         assert_eq!(names, ["ca.pem", "ca.key", "admin.properties", "alice.properties"]);
         let pairs = properties::parse(&cluster.files[3].text).unwrap();
-        let adopted = adopt(Scope::Admin, Origin::Shared, pairs).unwrap();
+        let adopted = adopt(ConfigScope::Admin, SettingOrigin::Shared, pairs).unwrap();
         assert!(adopted.notices.is_empty() && adopted.pairs.contains(&("bootstrap.servers", "[::1]:9092".to_owned())));
         assert!(cluster.files.iter().all(|file| file.is_secret != (file.name == "ca.pem")));
     }

@@ -15,13 +15,13 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use strandline_broker::{Broker, BrokerCut, CopiedPartition, LoggedRequest, Release, RequestFault};
+use strandline_broker::{Broker, BrokerSnapshot, CopiedPartition, KafkaRelease, LoggedRequest, RequestFault};
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{NodeId, Offset};
-use strandline_controller::{Voter, write_metadata};
-use strandline_log::fs::faulty::{DiskFault, Faults};
+use strandline_controller::{QuorumNode, write_metadata};
+use strandline_log::fs::faulty::{DiskFault, DiskFaults};
 use strandline_log::fs::{Durability, RealFs};
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_metrics::samples::Sample;
 use strandline_snapshot::CopyError;
 
@@ -54,7 +54,7 @@ pub(super) enum Order {
     /// Return the recorded requests from this number on.
     Requests(u64),
     /// Advertise the API versions of a release of Apache Kafka, or the broker's own.
-    Advertise(Option<Release>),
+    Advertise(Option<KafkaRelease>),
     /// End the session of a member: the group's id and the member's.
     EndSession(String, String),
     /// Return at once why the cluster is not healthy according to this broker.
@@ -118,9 +118,9 @@ pub(super) enum Answer {
 pub(super) struct Subject {
     pub(super) broker: Arc<Broker>,
     pub(super) network: Arc<Network>,
-    pub(super) disk: Faults,
+    pub(super) disk: DiskFaults,
     /// The last cut, if it was not written yet.
-    pub(super) cut: Arc<Mutex<Option<BrokerCut>>>,
+    pub(super) cut: Arc<Mutex<Option<BrokerSnapshot>>>,
 }
 
 impl Subject {
@@ -145,7 +145,7 @@ impl Subject {
             Order::Problem(conditions) => return Answer::Problem(health::of(&self.broker, &conditions).await),
             Order::UntilHealthy(conditions) => health::until_well(&self.broker, &conditions).await,
             Order::UntilLed(topic, partition, not_in) => {
-                let find = |image: &Image| health::leader(image, &topic, partition, &not_in);
+                let find = |image: &MetadataImage| health::leader(image, &topic, partition, &not_in);
                 return Answer::Leader(health::until(&self.broker, find).await);
             }
             Order::UntilInSync(topic, conditions) => {
@@ -163,7 +163,8 @@ impl Subject {
                 let writing = move || -> Result<Answer, CopyError> {
                     let fs = files_of(&broker, RealFs::shared());
                     let led = cut.write(fs.as_ref(), &dir, topics.as_deref(), earlier.as_deref())?;
-                    let (image, applied) = (broker.controller().read(Image::clone), broker.controller().last_applied());
+                    let (image, applied) =
+                        (broker.controller().read(MetadataImage::clone), broker.controller().last_applied());
                     let now = SystemClock::shared().now();
                     write_metadata(fs.as_ref(), &dir, &image, &[], Durability::Lazy, now)?;
                     let followed = cut.followed().iter().map(|id| (id.topic.clone(), id.partition));
@@ -223,13 +224,13 @@ pub(super) struct Birth {
 }
 
 impl Birth {
-    pub(super) fn of(voters: &[Voter]) -> Birth {
-        let fields = |voter: &Voter| (voter.id, voter.directory_id.to_string(), voter.host.clone(), voter.port);
+    pub(super) fn of(voters: &[QuorumNode]) -> Birth {
+        let fields = |voter: &QuorumNode| (voter.id, voter.directory_id.to_string(), voter.host.clone(), voter.port);
         Birth { voters: voters.iter().map(fields).collect(), ..Birth::default() }
     }
 
-    pub(super) fn voters(&self) -> Vec<Voter> {
-        let voter = |(id, directory_id, host, port): &(NodeId, String, String, u16)| Voter {
+    pub(super) fn voters(&self) -> Vec<QuorumNode> {
+        let voter = |(id, directory_id, host, port): &(NodeId, String, String, u16)| QuorumNode {
             id: *id,
             directory_id: directory_id.parse().unwrap_or_default(),
             host: host.clone(),

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 
 use serde::{Deserialize, Serialize};
-use strandline_config::{Scope, shown};
+use strandline_config::{ConfigScope, shown};
 
 /// Names and values. Their `Debug` leaves out passwords, because log messages may contain it.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -13,7 +13,7 @@ pub(super) struct Properties(pub(super) Vec<(String, String)>);
 
 impl fmt::Debug for Properties {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(self.iter().map(|(name, value)| (name, shown(Scope::Broker, name, value)))).finish()
+        f.debug_map().entries(self.iter().map(|(name, value)| (name, shown(ConfigScope::Broker, name, value)))).finish()
     }
 }
 

@@ -8,11 +8,11 @@
 use std::path::PathBuf;
 
 use strandline_admin::Admin;
-use strandline_admin::balance::{MoveOptions, Report};
-use strandline_admin::nodes::Vote;
+use strandline_admin::balance::{BalanceReport, MoveOptions};
+use strandline_admin::nodes::VoterChange;
 use strandline_admin::quorum::NewVoter;
 use strandline_common::ids::NodeId;
-use strandline_controller::Voter;
+use strandline_controller::QuorumNode;
 use strandline_network::offsets::retrying;
 use strandline_protocol::ErrorCode;
 
@@ -82,7 +82,12 @@ impl LocalCluster {
     /// # Errors
     /// [`LocalError::Members`] if fewer than two brokers would remain, or no majority of voters; [`LocalError::Client`] with
     /// the errors of a drain; [`LocalError::Unknown`], [`LocalError::State`], [`LocalError::Stop`], [`LocalError::DataDir`].
-    pub async fn remove_broker(&self, admin: &Admin, id: NodeId, options: &MoveOptions) -> Result<Report, LocalError> {
+    pub async fn remove_broker(
+        &self,
+        admin: &Admin,
+        id: NodeId,
+        options: &MoveOptions,
+    ) -> Result<BalanceReport, LocalError> {
         let next = self.next_id.lock().await;
         let member = self.member(id)?;
         if self.members.len() <= 2 {
@@ -94,11 +99,11 @@ impl LocalCluster {
             return Err(LocalError::State { id, state: "is paused: resume it, or kill it" });
         }
         let report = match admin.drain(&[id], true, options).await {
-            Err(error) if error.code() == Some(ErrorCode::BROKER_ID_NOT_REGISTERED) => Report::default(),
+            Err(error) if error.code() == Some(ErrorCode::BROKER_ID_NOT_REGISTERED) => BalanceReport::default(),
             report => report?,
         };
         self.fill_voters(admin, Some(id)).await?;
-        if let [(_, Vote::Kept(why))] = admin.retire_voters(&[id]).await?.as_slice() {
+        if let [(_, VoterChange::Kept(why))] = admin.retire_voters(&[id]).await?.as_slice() {
             return Err(LocalError::Members(format!("broker {id} is empty but remains a voter because {why}")));
         }
         self.voters.lock().retain(|voter| voter.id != id);
@@ -136,7 +141,7 @@ impl LocalCluster {
             }
             let mut known = self.voters.lock();
             known.retain(|voter| voter.id != id);
-            known.push(Voter { id, directory_id, host, port });
+            known.push(QuorumNode { id, directory_id, host, port });
             count += 1;
         }
         Ok(())

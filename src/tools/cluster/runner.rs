@@ -15,7 +15,7 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use strandline_broker::Broker;
 use strandline_common::ids::NodeId;
-use strandline_log::fs::faulty::{DiskFault, Faults};
+use strandline_log::fs::faulty::{DiskFault, DiskFaults};
 use strandline_protocol::ErrorCode;
 use tokio::sync::watch;
 
@@ -81,7 +81,7 @@ impl Runner {
             None => Runner::Here(Arc::new(Here {
                 network: network.clone(),
                 port,
-                disk: Faults::default(),
+                disk: DiskFaults::default(),
                 changes: changes.clone(),
                 stage: Mutex::default(),
             })),
@@ -235,7 +235,7 @@ pub(super) struct Here {
     network: Arc<Network>,
     /// Its id in the network.
     port: NodeId,
-    disk: Faults,
+    disk: DiskFaults,
     changes: Changes,
     stage: Mutex<Stage>,
 }

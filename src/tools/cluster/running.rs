@@ -12,10 +12,10 @@ use std::time::Duration;
 use strandline_broker::{Broker, BrokerOptions, OpenError, has_started_before};
 use strandline_common::ids::NodeId;
 use strandline_common::os::host_name;
-use strandline_config::listener::{self, Endpoint, ListenerSpec, Role, advertised, bound};
-use strandline_config::{ConfigError, Values, broker as key, rules};
-use strandline_controller::Voter;
-use strandline_metadata::Refusal;
+use strandline_config::listener::{self, Endpoint, ListenerRole, ListenerSpec, advertised, bound};
+use strandline_config::{ConfigError, ConfigValues, broker as key, rules};
+use strandline_controller::QuorumNode;
+use strandline_metadata::ApiError;
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_metrics::Metrics;
 use strandline_protocol::{ErrorCode, Str};
@@ -53,7 +53,7 @@ pub enum StartError {
     },
     /// The cluster refused the broker.
     #[error("{0}")]
-    Join(Refusal),
+    Join(ApiError),
     /// It was stopped before it had joined its cluster.
     #[error("stopped before it had joined its cluster")]
     Stopped,
@@ -106,7 +106,7 @@ impl StartError {
 #[derive(Debug)]
 pub struct BoundBroker {
     settings: BrokerSettings,
-    properties: Arc<Values>,
+    properties: Arc<ConfigValues>,
     /// In the order of `listeners`; empty for a node that is only a controller, which has a controller listener
     /// instead.
     clients: Vec<Server>,
@@ -149,7 +149,7 @@ impl BoundBroker {
     /// # Errors
     /// [`StartError::Config`], [`StartError::Listeners`], [`StartError::Bind`].
     pub async fn bind(settings: BrokerSettings) -> Result<BoundBroker, StartError> {
-        let (properties, notices) = Values::broker(settings.properties.iter().map(|(key, value)| (key, value)))?;
+        let (properties, notices) = ConfigValues::broker(settings.properties.iter().map(|(key, value)| (key, value)))?;
         for notice in notices {
             tracing::info!("{notice}");
         }
@@ -161,14 +161,15 @@ impl BoundBroker {
             tracing::warn!("{warning}");
         }
         let properties = Arc::new(properties);
-        let listeners = bound(&properties, Role::Client).map_err(StartError::Listeners)?;
+        let listeners = bound(&properties, ListenerRole::Client).map_err(StartError::Listeners)?;
         let mut clients = Vec::new();
         for spec in &listeners {
             clients.push(bind(&settings, &properties, spec.clone()).await?);
         }
         let others = !listener::voters(&properties).map_err(StartError::Listeners)?.is_empty()
             || !listener::bootstrap_servers(&properties).map_err(StartError::Listeners)?.is_empty();
-        let controllers = match bound(&properties, Role::Controller).map_err(StartError::Listeners)?.as_slice() {
+        let controllers = match bound(&properties, ListenerRole::Controller).map_err(StartError::Listeners)?.as_slice()
+        {
             // Apache Kafka's brokers have none, because they fetch the metadata. Strandline's controllers send it to
             // all brokers.
             [] if others => {
@@ -177,7 +178,7 @@ impl BoundBroker {
                 let name = names.first().map_or_else(|| "CONTROLLER".to_owned(), |name| name.to_ascii_uppercase());
                 let endpoint = Endpoint { name, host, port: 0 };
                 let protocol = listener::protocol_of(&properties, &endpoint.name).map_err(StartError::Listeners)?;
-                let spec = ListenerSpec { endpoint, role: Role::Controller, protocol };
+                let spec = ListenerSpec { endpoint, role: ListenerRole::Controller, protocol };
                 Some(bind(&settings, &properties, spec).await?)
             }
             [] => None,
@@ -218,7 +219,7 @@ impl BoundBroker {
         let endpoint =
             |server: &Server| Endpoint { port: server.address().port(), ..server.spec().endpoint.clone() }.to_string();
         // A listener for controllers that the properties do not have gets another port at each start.
-        let has_controllers = bound(&self.properties, Role::Controller).is_ok_and(|specs| !specs.is_empty());
+        let has_controllers = bound(&self.properties, ListenerRole::Controller).is_ok_and(|specs| !specs.is_empty());
         let controllers = self.controllers.iter().filter(|_| has_controllers);
         self.clients.iter().chain(controllers).map(endpoint).collect::<Vec<_>>().join(",")
     }
@@ -228,7 +229,7 @@ impl BoundBroker {
     ///
     /// # Errors
     /// [`StartError::Open`], [`StartError::Join`], [`StartError::Listeners`].
-    pub async fn start(self, voters: Vec<Voter>) -> Result<RunningBroker, StartError> {
+    pub async fn start(self, voters: Vec<QuorumNode>) -> Result<RunningBroker, StartError> {
         self.start_unless(std::future::pending(), voters).await
     }
 
@@ -236,7 +237,7 @@ impl BoundBroker {
     async fn start_unless(
         self,
         stopped: impl Future<Output = ()>,
-        voters: Vec<Voter>,
+        voters: Vec<QuorumNode>,
     ) -> Result<RunningBroker, StartError> {
         let BoundBroker { settings, properties, clients, controllers, http, registry, catalog } = self;
         let here = controllers.as_ref().map(|server| advertised_controller(&properties, server)).transpose()?;
@@ -282,7 +283,7 @@ impl BoundBroker {
         let joined = tokio::select! {
             joined = broker.join(endpoints) => joined.map_err(StartError::Join),
             Some(reason) = broker.controller().superseded() => {
-                Err(StartError::Join(Refusal::new(ErrorCode::INCONSISTENT_VOTER_SET, reason)))
+                Err(StartError::Join(ApiError::new(ErrorCode::INCONSISTENT_VOTER_SET, reason)))
             }
             () = stopped => Err(StartError::Stopped),
         };
@@ -343,10 +344,10 @@ fn address(clients: &[Server], controllers: &Option<Server>) -> SocketAddr {
     server.map_or_else(|| SocketAddr::from(([0, 0, 0, 0], 0)), Server::address)
 }
 
-async fn bind(settings: &BrokerSettings, properties: &Values, spec: ListenerSpec) -> Result<Server, StartError> {
+async fn bind(settings: &BrokerSettings, properties: &ConfigValues, spec: ListenerSpec) -> Result<Server, StartError> {
     let endpoint = spec.endpoint.clone();
     let security = ListenerSecurity::of(properties, &spec).map_err(|error| StartError::Listeners(error.0))?;
-    if spec.role == Role::Controller || !has_started_before(properties, &*settings.file_system) {
+    if spec.role == ListenerRole::Controller || !has_started_before(properties, &*settings.file_system) {
         security.check(&spec).map_err(|error| StartError::Listeners(error.0))?;
     }
     Server::bind(&settings.transport, spec, security).await.map_err(|source| StartError::Bind { endpoint, source })
@@ -400,7 +401,7 @@ impl RunningBroker {
     ) -> Result<RunningBroker, StartError> {
         let bound = BoundBroker::bind(settings).await?;
         let voters = listener::voters(&bound.properties).map_err(StartError::Listeners)?;
-        let voters = voters.into_iter().map(|(id, host, port)| Voter { id, host, port, ..Default::default() });
+        let voters = voters.into_iter().map(|(id, host, port)| QuorumNode { id, host, port, ..Default::default() });
         let voters = voters.collect();
         bound.start_unless(stopped, voters).await
     }
@@ -481,14 +482,14 @@ impl RunningBroker {
 
 /// Returns the address of the controller listener for other nodes. A name stays a name, because certificates and Kerberos
 /// principals have it, and its address may change. The host is empty for a listener on all addresses.
-fn advertised_controller(properties: &Values, server: &Server) -> Result<(String, u16), StartError> {
+fn advertised_controller(properties: &ConfigValues, server: &Server) -> Result<(String, u16), StartError> {
     listener::advertised_controller(properties, &server.spec().endpoint.host, server.address().port())
         .map_err(StartError::Listeners)
 }
 
 /// Returns the addresses of all listeners for other nodes and clients: `advertised.listeners`, or the bound ones, with
 /// the real port and a real host. A listener that is not advertised can be used only by clients that know its address.
-fn advertised_endpoints(properties: &Values, clients: &[Server]) -> Result<Vec<BrokerEndpoint>, String> {
+fn advertised_endpoints(properties: &ConfigValues, clients: &[Server]) -> Result<Vec<BrokerEndpoint>, String> {
     let advertised = advertised(properties)?;
     let mut endpoints = Vec::new();
     for server in clients {

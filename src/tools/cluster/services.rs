@@ -27,7 +27,7 @@ use strandline_common::clock::SharedClock;
 use strandline_common::principal::Principal;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::{BoxStream, Listener};
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_config::listener::{self, Endpoint, ListenerSpec};
 use strandline_console::http;
 use strandline_security::listener::ListenerSecurity;
@@ -64,7 +64,7 @@ impl Service {
         }
     }
 
-    fn listener(self, properties: &Values) -> Result<Option<ListenerSpec>, String> {
+    fn listener(self, properties: &ConfigValues) -> Result<Option<ListenerSpec>, String> {
         match self {
             Service::SchemaRegistry => listener::schema_registry(properties),
             Service::IcebergCatalog => listener::iceberg_catalog(properties),
@@ -114,7 +114,7 @@ impl ServiceServer {
     pub(super) async fn bind(
         service: Service,
         settings: &BrokerSettings,
-        properties: &Values,
+        properties: &ConfigValues,
     ) -> Result<Option<ServiceServer>, StartError> {
         let spec = service.listener(properties).map_err(StartError::Listeners)?;
         let Some(spec) = spec.filter(|_| listener::has_role(properties, "broker")) else { return Ok(None) };

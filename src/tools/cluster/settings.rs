@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use strandline_common::clock::{SharedClock, SystemClock};
 use strandline_common::transport::{SharedTransport, Tcp};
-use strandline_config::{ConfigError, Scope, Values, broker, bucket, find, is_foreign, properties};
-use strandline_log::fs::faulty::Faults;
+use strandline_config::{ConfigError, ConfigScope, ConfigValues, broker, bucket, find, is_foreign, properties};
+use strandline_log::fs::faulty::DiskFaults;
 use strandline_log::fs::{FileSystem, RealFs, UnsyncedFs, read_file};
 use strandline_metadata::plan::CreateTopic;
 
@@ -58,7 +58,7 @@ pub struct BrokerSettings {
     pub(super) socket_clock: SharedClock,
     pub(super) transport: SharedTransport,
     pub(super) file_system: Arc<dyn FileSystem>,
-    pub(super) disk_faults: Option<Faults>,
+    pub(super) disk_faults: Option<DiskFaults>,
     pub(super) durable: bool,
     pub(super) cluster_id: Option<String>,
     /// Whether the broker counts events for its metrics.
@@ -109,7 +109,7 @@ impl BrokerSettings {
     pub fn from_properties(path: &Path) -> Result<BrokerSettings, SettingsError> {
         let settings = BrokerSettings::new();
         let pairs = properties::read(&settings.read(path)?)?.into_iter();
-        let is_foreign = |key: &str| is_foreign(Scope::Broker, key) && !key.starts_with("config.providers");
+        let is_foreign = |key: &str| is_foreign(ConfigScope::Broker, key) && !key.starts_with("config.providers");
         let (foreign, properties): (Vec<_>, Vec<_>) = pairs.partition(|(key, _)| is_foreign(key));
         let foreign = foreign.into_iter().map(|(key, _)| key).collect();
         Ok(BrokerSettings { properties: Properties(properties), foreign, ..settings })
@@ -145,15 +145,15 @@ impl BrokerSettings {
 
     /// Returns whether a key exists.
     pub fn knows(key: &str) -> bool {
-        find(Scope::Broker, key).is_some()
+        find(ConfigScope::Broker, key).is_some()
     }
 
     /// Returns the values of all keys, with Kafka's defaults for those that are not set.
     ///
     /// # Errors
     /// An error for an invalid key or value.
-    pub fn values(&self) -> Result<Values, ConfigError> {
-        Values::broker(self.properties.iter().map(|(key, value)| (key, value))).map(|(values, _)| values)
+    pub fn values(&self) -> Result<ConfigValues, ConfigError> {
+        ConfigValues::broker(self.properties.iter().map(|(key, value)| (key, value))).map(|(values, _)| values)
     }
 
     /// Uses another clock for everything, such as a [`ManualClock`](strandline_common::clock::ManualClock).

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use strandline_bucket::{Bucket, BucketOptions};
 use strandline_common::ids::{NodeId, Offset, TopicPartition};
-use strandline_config::{Values, bucket, rules};
+use strandline_config::{ConfigValues, bucket, rules};
 use strandline_log::fs::{Durability, SharedFs};
 use strandline_log::meta_properties::MetaProperties;
 use strandline_log::shared_offsets;
@@ -20,7 +20,7 @@ use super::settings::BrokerSettings;
 
 /// Returns the node id of a single broker whose settings have none.
 fn default_node() -> NodeId {
-    Values::broker(std::iter::empty::<(&str, &str)>()).map_or(1, |(values, _)| rules::node_id(&values))
+    ConfigValues::broker(std::iter::empty::<(&str, &str)>()).map_or(1, |(values, _)| rules::node_id(&values))
 }
 
 impl LocalCluster {
@@ -114,7 +114,7 @@ impl BrokerSettings {
         from: &Path,
         url: &str,
         options: &RestoreOptions,
-        values: &Values,
+        values: &ConfigValues,
     ) -> Result<Restored, CopyError> {
         let to = Path::new(url);
         let opening = BucketOptions::of(url, values, self.file_system.clone(), self.socket_clock.clone());

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use strandline_admin::topics::{CreatedTopic, NewTopic};
-use strandline_admin::{Admin, Each};
+use strandline_admin::{Admin, PerItemResults};
 use strandline_client as client;
 use strandline_common::ids::NodeId;
 use strandline_network::Network;
@@ -198,7 +198,7 @@ impl LocalCluster {
         &self,
         admin: &Admin,
         topics: &[NewTopic],
-    ) -> client::Result<Each<String, CreatedTopic>> {
+    ) -> client::Result<PerItemResults<String, CreatedTopic>> {
         self.doubt_unheard(admin.network());
         let each = admin.create_topics(topics, false).await?;
         let made: Vec<String> = each.iter().filter(|(_, made)| made.is_ok()).map(|(name, _)| name.clone()).collect();

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use strandline_common::datetime;
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
-use strandline_config::listener::{self, Role};
+use strandline_config::listener::{self, ListenerRole};
 use strandline_config::{broker as key, rules};
 use strandline_log::fs::{FileSystem, read_file};
 use strandline_log::meta_properties::{self, MetaProperties};
@@ -212,8 +212,9 @@ impl WrittenNode {
     fn read(id: NodeId, path: &Path) -> Result<WrittenNode, String> {
         let settings = BrokerSettings::from_properties(path).map_err(|error| error.to_string())?;
         let values = settings.values().map_err(|error| format!("{}: {error}", path.display()))?;
-        let bound =
-            listener::bound(&values, Role::Client)?.into_iter().chain(listener::bound(&values, Role::Controller)?);
+        let bound = listener::bound(&values, ListenerRole::Client)?
+            .into_iter()
+            .chain(listener::bound(&values, ListenerRole::Controller)?);
         let addresses: Vec<(String, u16)> = bound.map(|spec| (spec.endpoint.host, spec.endpoint.port)).collect();
         let advertised =
             if values.is_set(key::ADVERTISED_LISTENERS) { listener::advertised(&values)? } else { Vec::new() };

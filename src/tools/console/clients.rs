@@ -11,7 +11,7 @@ use axum::extract::{Path, State};
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::NodeId;
 use strandline_metrics::samples::Sample;
-use strandline_metrics::table::{Kind, Metric};
+use strandline_metrics::table::{Metric, MetricType};
 
 use super::Console;
 use super::answer::{Page, Params, Problem, Rows};
@@ -117,7 +117,7 @@ fn grouped(samples: Vec<(NodeId, Vec<Sample>)>) -> BTreeMap<String, (ClientRow, 
             *client = ClientRow { instance, client_id, software, attributes, broker, values: client.values };
         } else {
             client.values += 1;
-            let is_counter = sample.kind == Kind::Counter;
+            let is_counter = sample.kind == MetricType::Counter;
             let (metric, attributes) = (label("metric"), label("attributes"));
             values.push(ValueRow { metric, attributes, value: sample.value, is_counter });
         }

@@ -58,7 +58,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summ
     let topics = console.ask(source.list_topics(true)).await?;
     let jobs = super::jobs::available(&console).await;
     let view = source.network().view();
-    let problem = |health::Problem { node, cause, is_severe, text }| NodeProblem { node, cause, is_severe, text };
+    let problem = |health::HealthProblem { node, cause, is_severe, text }| NodeProblem { node, cause, is_severe, text };
     let mut brokers: Vec<NodeId> = view.brokers.keys().copied().collect();
     brokers.sort_unstable();
     let mut summary = Summary {

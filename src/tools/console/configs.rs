@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use axum::http::HeaderMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use strandline_admin::configs::{Alteration, Resource};
+use strandline_admin::configs::{ConfigChange, ConfigResource};
 
 use super::Console;
 use super::answer::{Problem, check_change};
@@ -31,7 +31,7 @@ pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,
 ) -> Result<Json<Vec<ConfigRow>>, Problem> {
-    let resources = [Resource::Topic(name.clone())];
+    let resources = [ConfigResource::Topic(name.clone())];
     let described = console.ask(console.admin().describe_configs(&resources, true)).await?.pop();
     let (_, entries) = described.ok_or_else(|| Problem::missing(format!("there is no topic {name:?}")))?;
     let rows = entries?.into_iter().map(|entry| ConfigRow {
@@ -63,10 +63,10 @@ pub(super) async fn post(
 ) -> Result<Json<Value>, Problem> {
     check_change(&console.options, &headers)?;
     let alteration = match change.value {
-        Some(value) => Alteration::Set(change.name, value),
-        None => Alteration::Delete(change.name),
+        Some(value) => ConfigChange::Set(change.name, value),
+        None => ConfigChange::Delete(change.name),
     };
-    let changes = [(Resource::Topic(name), vec![alteration])];
+    let changes = [(ConfigResource::Topic(name), vec![alteration])];
     for (_, result) in console.ask(console.admin().alter_configs(&changes, false)).await? {
         result?;
     }

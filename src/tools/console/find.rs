@@ -11,8 +11,8 @@ use axum::extract::State;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use strandline_common::ids::{Offset, Timestamp};
-use strandline_scan::find::{Finder, Found, Groups};
-use strandline_scan::scan::Position;
+use strandline_scan::find::{GroupOffsetsByTopic, SearchResult, TopicSearcher};
+use strandline_scan::scan::ScanBound;
 use strandline_scan::{FetchSource, ScanError};
 
 use crate::answer::{Params, Problem};
@@ -42,17 +42,17 @@ pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Params(search): Params<Search>,
 ) -> Result<Json<Value>, Problem> {
-    let finder = Finder::new(&search.text, HITS)?;
+    let finder = TopicSearcher::new(&search.text, HITS)?;
     let (first, resume) = search.next.as_deref().map_or(Ok(("", (0, 0))), parse)?;
     let topics = console.ask(console.admin().list_topics(false)).await?;
     let names: Vec<Arc<str>> = topics.iter().map(|topic| topic.name.clone()).filter(|name| **name >= *first).collect();
     let resume = names.first().filter(|name| ***name == *first).map(|_| resume);
-    let (searching, start) = (console.clone(), search.since.map_or(Position::Earliest, Position::Time));
+    let (searching, start) = (console.clone(), search.since.map_or(ScanBound::Earliest, ScanBound::Time));
     let reading = tokio::task::spawn_blocking(move || read(&searching, finder, &names, &start, resume));
     let (found, next) = reading.await.map_err(|_| Problem::failed("the search failed"))??;
     let groups = match found.hits.is_empty() {
-        true => Groups::default(),
-        false => console.ask(Groups::of_cluster(console.admin())).await?,
+        true => GroupOffsetsByTopic::default(),
+        false => console.ask(GroupOffsetsByTopic::of_cluster(console.admin())).await?,
     };
     let cut = |text: &String| text.chars().take(PREVIEW).collect::<String>();
     let hits = found.hits.iter().map(|hit| {
@@ -85,14 +85,14 @@ pub(super) async fn get(
 }
 
 /// The hits of one answer, and where the search continues.
-type Page = (Found, Option<(Arc<str>, Resume)>);
+type Page = (SearchResult, Option<(Arc<str>, Resume)>);
 
 /// Searches these topics until the time is up; the first one from `resume` on. Each call makes progress.
 fn read(
     console: &Console,
-    mut finder: Finder,
+    mut finder: TopicSearcher,
     topics: &[Arc<str>],
-    start: &Position,
+    start: &ScanBound,
     mut resume: Option<Resume>,
 ) -> Result<Page, ScanError> {
     let (network, catalog) = (console.admin().network(), console.catalog());
@@ -103,7 +103,7 @@ fn read(
             return Ok((finder.finish(), Some((topic.clone(), (0, 0)))));
         }
         let source = FetchSource::new(network.clone(), topic, PATIENCE);
-        finder.add(Arc::new(source), &catalog, [start.clone(), Position::Latest])?;
+        finder.add(Arc::new(source), &catalog, [start.clone(), ScanBound::Latest])?;
         if let Some(position) = resume.take() {
             finder.skip_to(position);
         }

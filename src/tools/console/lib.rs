@@ -57,7 +57,7 @@ use strandline_admin::Admin;
 use strandline_client::{self as client, ClientError};
 use strandline_registry::client::RegistryClient;
 use strandline_scan::ValueSchemas;
-use strandline_scan::formats::Catalog;
+use strandline_scan::formats::SchemaLookup;
 
 use answer::Problem;
 use clients::PushedMetrics;
@@ -99,7 +99,7 @@ impl Console {
     }
 
     /// Returns the schemas in its registry.
-    fn catalog(&self) -> Catalog {
+    fn catalog(&self) -> SchemaLookup {
         let (registry, runtime) = (self.options.registry.clone(), self.admin.network().connector().runtime.clone());
         Arc::new(move |form| Ok(registry.clone().map(|it| ValueSchemas::new(it, runtime.clone(), form))))
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use serde::{Deserialize, Serialize};
-use strandline_admin::configs::{Resource, mirror_state};
+use strandline_admin::configs::{ConfigResource, mirror_state};
 use strandline_admin::jobs::Job;
 use strandline_admin::record_counts::OffsetRange;
 use strandline_common::ids::{Offset, TopicPartition};
@@ -104,7 +104,7 @@ pub(super) async fn get(
     let row = rows(&console, &[topic], &sizes).await.pop();
     let row = row.ok_or_else(|| Problem::missing(format!("there is no topic {name:?}")))?;
     // The user may lack the permission to read configs.
-    let configs = console.ask(console.admin().describe_configs(&[Resource::Topic(name)], false)).await;
+    let configs = console.ask(console.admin().describe_configs(&[ConfigResource::Topic(name)], false)).await;
     let mirror = configs.ok().and_then(|mut described| mirror_state(&described.pop()?.1.ok()?));
     Ok(Json(TopicRow { mirror, ..row }))
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use strandline_admin::Admin;
 use strandline_config::mirror::{self, FOLLOWED};
-use strandline_config::{ConfigError, Owner, topic as key};
+use strandline_config::{ConfigError, ConfigOwner, topic as key};
 use strandline_connection::{ClientError, Result as ClientResult};
 use strandline_network::offsets;
 use strandline_protocol::ErrorCode;
@@ -163,7 +163,7 @@ fn for_copy(topic: &str, name: &str, value: &str) -> Result<String, String> {
     if OF_TARGET.iter().any(|beginning| name.starts_with(beginning)) {
         return Err("it belongs to the target".to_owned());
     }
-    match strandline_config::check(&Owner::topic(topic), name, value) {
+    match strandline_config::check(&ConfigOwner::topic(topic), name, value) {
         Ok((_, parsed)) => Ok(parsed.text().unwrap_or_default()),
         Err(ConfigError::Invalid { must, .. }) => Err(format!("on the target it must be {must}")),
         Err(_) => Err("Strandline does not support it".to_owned()),

@@ -8,7 +8,7 @@ use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition, Uuid};
 use strandline_connection::{ClientError, Result};
 use strandline_network::fetch::FetchBatches;
 use strandline_network::offsets::{EARLIEST, LATEST, list_offsets};
-use strandline_network::{Network, Purpose};
+use strandline_network::{ConnectionKind, Network};
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use strandline_protocol::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
@@ -77,7 +77,7 @@ pub(super) async fn append(
     let topic_data = by_topic(tickets.iter().zip(appends).map(data)).into_iter().map(topic).collect();
     let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: CALL.as_millis() as i32, topic_data };
     // Requests that wait have a connection of their own.
-    let response = target.connection_for(leader, Purpose::Fetch).await?.call(&request).await?;
+    let response = target.connection_for(leader, ConnectionKind::Fetch).await?.call(&request).await?;
     let mut found = HashMap::new();
     for topic in response.responses {
         found.extend(topic.partition_responses.into_iter().map(|answer| ((topic.topic_id, answer.index), answer)));
@@ -115,7 +115,7 @@ pub(super) async fn fetch(
     tickets: &[Ticket],
     max_wait: Duration,
 ) -> Answers<PartitionData> {
-    let connection = source.connection_for(leader, Purpose::Fetch).await?;
+    let connection = source.connection_for(leader, ConnectionKind::Fetch).await?;
     let mut version = connection.version(ApiKey::Fetch)?;
     if tickets.iter().any(|ticket| ticket.topic_id.is_zero()) {
         version = version.min(TOPIC_IDS - 1);

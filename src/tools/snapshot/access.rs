@@ -5,14 +5,14 @@
 use std::collections::BTreeSet;
 
 use strandline_admin::Admin;
-use strandline_admin::configs::{ConfigEntry, Resource};
+use strandline_admin::configs::{ConfigEntry, ConfigResource};
 use strandline_admin::quotas::QuotaEntity;
 use strandline_client::ClientError;
 use strandline_common::ids::Uuid;
 use strandline_metadata::plan::{self, NewScram, ScramChange};
 use strandline_metadata::quotas::{QuotaChange, alter_quotas};
 use strandline_metadata::records::ConfigRecord;
-use strandline_metadata::{Image, MetadataRecord, ResourceType};
+use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType};
 use strandline_protocol::acl::{Acl, AclFilter, ResourceKind};
 use strandline_protocol::{ErrorCode, Str};
 use strandline_security::sasl::Mechanism;
@@ -40,7 +40,7 @@ impl Access {
     ///
     /// # Errors
     /// The cluster does not answer.
-    pub(super) async fn read(admin: &Admin, image: &Image, is_whole: bool) -> Result<Access, ClientError> {
+    pub(super) async fn read(admin: &Admin, image: &MetadataImage, is_whole: bool) -> Result<Access, ClientError> {
         let mut access = Access::default();
         access.add_acls(admin, image, is_whole).await?;
         access.add_quotas(admin).await?;
@@ -64,7 +64,7 @@ impl Access {
         }
     }
 
-    async fn add_acls(&mut self, admin: &Admin, image: &Image, is_whole: bool) -> Result<(), ClientError> {
+    async fn add_acls(&mut self, admin: &Admin, image: &MetadataImage, is_whole: bool) -> Result<(), ClientError> {
         let response = admin.describe_acls(&AclFilter::default()).await;
         if response.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::SECURITY_DISABLED)) {
             return Ok(());
@@ -104,7 +104,7 @@ impl Access {
         Ok(())
     }
 
-    async fn add_users(&mut self, admin: &Admin, image: &Image) -> Result<(), ClientError> {
+    async fn add_users(&mut self, admin: &Admin, image: &MetadataImage) -> Result<(), ClientError> {
         let users = self.unless_refused("users", admin.describe_users(&[]).await)?.unwrap_or_default();
         if !users.is_empty() {
             self.notes.push(format!(
@@ -134,13 +134,13 @@ impl Access {
     /// configs may belong to the machines of the origin.
     async fn add_broker_configs(&mut self, admin: &Admin) -> Result<(), ClientError> {
         let brokers = admin.describe_cluster().await?.brokers.into_iter().map(|broker| Some(broker.id));
-        let resources: Vec<Resource> = [None].into_iter().chain(brokers).map(Resource::Broker).collect();
+        let resources: Vec<ConfigResource> = [None].into_iter().chain(brokers).map(ConfigResource::Broker).collect();
         let response = admin.describe_configs(&resources, false).await;
         let response = response.and_then(|each| each.into_iter().map(|(_, configs)| configs).collect());
         let each: Vec<Vec<_>> = self.unless_refused("dynamic broker configs", response)?.unwrap_or_default();
         let mut left_out = BTreeSet::new();
         for (resource, configs) in resources.iter().zip(each) {
-            if *resource != Resource::Broker(None) {
+            if *resource != ConfigResource::Broker(None) {
                 left_out.extend(configs.into_iter().filter(is_lost).map(|config| config.name));
                 continue;
             }

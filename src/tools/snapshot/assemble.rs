@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use strandline_broker::{CopiedPartition, SettleError, is_copied};
+use strandline_broker::{CopiedPartition, FinalizeCopyError, is_copied};
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use strandline_controller::{ControllerError, Voter, write_metadata};
-use strandline_log::checkpoint::{self, Offsets};
+use strandline_controller::{ControllerError, QuorumNode, write_metadata};
+use strandline_log::checkpoint::{self, CheckpointOffsets};
 use strandline_log::dir::CLEAN_SHUTDOWN;
 use strandline_log::fs::names::check_topics;
 use strandline_log::fs::{Durability, FileSystem, SharedFs, replace_file};
 use strandline_log::meta_properties::{self, MetaProperties};
-use strandline_log::{Handles, Log, LogConfig, LogOptions, StorageError, copy_log};
-use strandline_metadata::Image;
+use strandline_log::{FileCache, Log, LogConfig, LogOptions, StorageError, copy_log};
+use strandline_metadata::MetadataImage;
 use strandline_tiered::topics::TopicsError;
 
 /// How many files of a log stay open.
@@ -38,7 +38,7 @@ pub enum CopyError {
     Storage(#[from] StorageError),
     /// Transactions and groups cannot be ended.
     #[error(transparent)]
-    Settle(#[from] SettleError),
+    Settle(#[from] FinalizeCopyError),
     /// The metadata cannot be written.
     #[error(transparent)]
     Metadata(#[from] ControllerError),
@@ -102,14 +102,14 @@ pub struct Parts {
 #[derive(Debug)]
 pub struct Assembled {
     /// The metadata of the copy.
-    pub image: Image,
+    pub image: MetadataImage,
     /// The replicas of each partition in the original cluster, by topic.
     pub replicas: BTreeMap<String, Vec<Vec<NodeId>>>,
     pub(super) root: PathBuf,
-    pub(super) ends: Offsets,
-    pub(super) starts: Offsets,
+    pub(super) ends: CheckpointOffsets,
+    pub(super) starts: CheckpointOffsets,
     /// The ends of the compacted parts.
-    pub(super) cleaned: Offsets,
+    pub(super) cleaned: CheckpointOffsets,
     /// The partitions that may have an open transaction, or producer ids and leader epochs that the metadata lacks.
     pub(super) unchecked: Vec<TopicPartition>,
     /// A sentence for each way in which the copy differs from its origin.
@@ -130,7 +130,7 @@ pub(super) fn open_log(
         partition: partition.clone(),
         dir: root.join(partition.to_string()),
         config: LogConfig { max_message_bytes: i32::MAX as usize, ..LogConfig::default() },
-        handles: Handles::new(fs.clone(), MAX_OPEN_FILES),
+        handles: FileCache::new(fs.clone(), MAX_OPEN_FILES),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
@@ -147,7 +147,7 @@ type Chosen<'a> = BTreeMap<TopicPartition, (&'a Parts, &'a CopiedPartition)>;
 ///
 /// # Errors
 /// [`CopyError::Leaderless`] if the leader of a partition did not run, or had just been elected: a later cut may succeed.
-fn choose<'a>(image: &Image, parts: &'a [Parts], topics: Option<&[String]>) -> Result<Chosen<'a>, CopyError> {
+fn choose<'a>(image: &MetadataImage, parts: &'a [Parts], topics: Option<&[String]>) -> Result<Chosen<'a>, CopyError> {
     let mut chosen = Chosen::new();
     for part in parts {
         for copied in &part.led {
@@ -192,7 +192,7 @@ pub struct CopySpec<'a> {
 pub fn assemble(
     fs: &SharedFs,
     root: &Path,
-    image: &Image,
+    image: &MetadataImage,
     parts: &[Parts],
     spec: &CopySpec<'_>,
 ) -> Result<Assembled, CopyError> {
@@ -224,7 +224,7 @@ pub fn assemble(
     let copy = image.copy(|topic| is_copied(topic, spec.topics), replicas, latest)?;
     let unchecked: Vec<TopicPartition> =
         chosen.iter().filter(|(_, (_, copied))| copied.has_open_transaction).map(|(id, _)| id.clone()).collect();
-    let offsets = |offset: fn(&CopiedPartition) -> i64| -> Offsets {
+    let offsets = |offset: fn(&CopiedPartition) -> i64| -> CheckpointOffsets {
         chosen.iter().map(|(id, (_, copied))| (id.clone(), offset(copied))).filter(|(_, offset)| *offset > 0).collect()
     };
     let ends = offsets(|copied| copied.log_end);
@@ -238,7 +238,7 @@ pub fn assemble(
 
 impl Assembled {
     /// Returns the copy in the folder `root`, which has no logs yet.
-    pub(super) fn new(image: Image, root: &Path) -> Assembled {
+    pub(super) fn new(image: MetadataImage, root: &Path) -> Assembled {
         let (ends, starts, cleaned) = Default::default();
         let (replicas, unchecked, notes, defaults) = Default::default();
         Assembled { image, replicas, root: root.to_owned(), ends, starts, cleaned, unchecked, notes, defaults }
@@ -258,7 +258,7 @@ impl Assembled {
         &self,
         fs: &dyn FileSystem,
         target: &Target,
-        voters: &[Voter],
+        voters: &[QuorumNode],
         durability: Durability,
         now: Timestamp,
     ) -> Result<(), CopyError> {
@@ -274,7 +274,7 @@ impl Assembled {
         ];
         for (name, offsets) in checkpoints {
             let own = offsets.iter().filter(|(id, _)| self.has(id, target.meta.node_id));
-            let own: Offsets = own.map(|(id, offset)| (id.clone(), *offset)).collect();
+            let own: CheckpointOffsets = own.map(|(id, offset)| (id.clone(), *offset)).collect();
             if !own.is_empty() {
                 write(name, &checkpoint::encode(&own))?;
             }
@@ -296,22 +296,22 @@ pub struct Target {
 
 impl Target {
     /// Returns its broker as the only voter of its quorum.
-    pub fn voters(&self) -> Vec<Voter> {
+    pub fn voters(&self) -> Vec<QuorumNode> {
         Target::first_voters(std::slice::from_ref(self))
     }
 
     /// Returns the voters of a cluster with these brokers. When they start, they get their addresses from
     /// `controller.quorum.voters`, or from each other through `controller.quorum.bootstrap.servers`.
-    pub fn first_voters(targets: &[Target]) -> Vec<Voter> {
+    pub fn first_voters(targets: &[Target]) -> Vec<QuorumNode> {
         let count = match targets.len() {
             0..=2 => 1,
             3..=9 => 3,
             _ => 5,
         };
-        let voter = |target: &Target| Voter {
+        let voter = |target: &Target| QuorumNode {
             id: target.meta.node_id,
             directory_id: target.meta.directory_id,
-            ..Voter::default()
+            ..QuorumNode::default()
         };
         targets.iter().take(count).map(voter).collect()
     }
@@ -325,7 +325,7 @@ pub fn distribute(
     fs: &dyn FileSystem,
     copy: &Assembled,
     targets: &[Target],
-    voters: &[Voter],
+    voters: &[QuorumNode],
     durability: Durability,
     now: Timestamp,
 ) -> Result<(), CopyError> {

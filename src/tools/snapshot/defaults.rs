@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use strandline_config::{Scope, Source, Values, find};
+use strandline_config::{ConfigScope, ConfigSource, ConfigValues, find};
 use strandline_metadata::ResourceType;
 
 use super::assemble::{Assembled, CopyError};
@@ -23,19 +23,22 @@ const KEYS: [(&str, &str); 4] = [
 const SHORTER_RETENTION: &str = "retention.ms";
 
 /// Returns the properties of the origin's brokers as far as they delete records earlier; `None` if they do not.
-pub(super) fn shorter_retention(defaults: &BTreeMap<String, String>) -> Option<Values> {
-    Some(Values::broker([("log.retention.ms", defaults.get(SHORTER_RETENTION)?.as_str())]).ok()?.0)
+pub(super) fn shorter_retention(defaults: &BTreeMap<String, String>) -> Option<ConfigValues> {
+    Some(ConfigValues::broker([("log.retention.ms", defaults.get(SHORTER_RETENTION)?.as_str())]).ok()?.0)
 }
 
 /// Returns a key of a topic without configs on a broker with these properties.
-fn of_topic(broker: &Values, key: &str) -> Option<String> {
-    Values::topic("topic", Arc::new(broker.clone()), std::iter::empty::<(&str, &str)>()).ok()?.describe(key)?.value
+fn of_topic(broker: &ConfigValues, key: &str) -> Option<String> {
+    ConfigValues::topic("topic", Arc::new(broker.clone()), std::iter::empty::<(&str, &str)>())
+        .ok()?
+        .describe(key)?
+        .value
 }
 
 /// Returns whether the properties of a broker set the default of a topic's key, in any unit.
-fn is_property(broker: &Values, key: &str) -> bool {
-    let synonyms = find(Scope::Topic, key).map_or(&[][..], |def| def.synonyms);
-    broker.given(Source::StaticBroker).any(|(name, _)| synonyms.iter().any(|synonym| synonym.name == name))
+fn is_property(broker: &ConfigValues, key: &str) -> bool {
+    let synonyms = find(ConfigScope::Topic, key).map_or(&[][..], |def| def.synonyms);
+    broker.given(ConfigSource::StaticBroker).any(|(name, _)| synonyms.iter().any(|synonym| synonym.name == name))
 }
 
 /// Returns whether a value keeps records that the default deletes. A negative time is no limit.
@@ -50,7 +53,7 @@ impl Assembled {
     /// Notes the value that a topic of the origin has from its brokers.
     pub(super) fn note_default(&mut self, key: &str, value: &str) {
         let Some((_, name)) = KEYS.iter().find(|(known, _)| *known == key) else { return };
-        let plain = Values::broker(std::iter::empty::<(&str, &str)>()).ok();
+        let plain = ConfigValues::broker(std::iter::empty::<(&str, &str)>()).ok();
         let default = plain.and_then(|(plain, _)| of_topic(&plain, key));
         match default.filter(|default| default != value) {
             Some(default) if keeps_more(value, &default) => {
@@ -62,7 +65,7 @@ impl Assembled {
     }
 
     /// Notes the properties of the origin's brokers.
-    pub fn note_defaults(&mut self, broker: &Values) {
+    pub fn note_defaults(&mut self, broker: &ConfigValues) {
         for (key, _) in KEYS {
             if let Some(value) = of_topic(broker, key) {
                 self.note_default(key, &value);
@@ -74,7 +77,7 @@ impl Assembled {
     pub(super) fn set_defaults(
         &mut self,
         defaults: &BTreeMap<String, String>,
-        broker: &Values,
+        broker: &ConfigValues,
     ) -> Result<(), CopyError> {
         for (key, name) in KEYS {
             let is_set = self.image.configs(ResourceType::Broker, "").is_some_and(|set| set.contains_key(name))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::Uuid;
-use strandline_common::shutdown::{BeginOnDrop, Shutdown};
+use strandline_common::shutdown::{Shutdown, ShutdownOnDrop};
 use strandline_network::{MetadataScope, Network};
 
 /// The pause between two looks at the client's metadata. A reader that fails refreshes it.
@@ -17,7 +17,7 @@ pub(super) struct Watch {
     /// The id of each topic, which is zero before Kafka 2.8.
     ids: Arc<HashMap<String, Uuid>>,
     deleted: Shutdown,
-    _ends: BeginOnDrop,
+    _ends: ShutdownOnDrop,
 }
 
 impl Watch {

@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use strandline_log::dir::CLEAN_SHUTDOWN;
-use strandline_log::fs::{Durability, Entry, FileLock, FileSystem, SharedFs};
+use strandline_log::fs::{DirEntry, Durability, FileLock, FileSystem, SharedFs};
 use strandline_log::meta_properties::{self, INCOMPLETE};
 
 use super::CopyError;
@@ -31,14 +31,14 @@ pub struct Destination {
 }
 
 /// Returns the entries of a data dir, without those that an empty one may have.
-fn contents(fs: &dyn FileSystem, dir: &Path) -> io::Result<Vec<Entry>> {
+fn contents(fs: &dyn FileSystem, dir: &Path) -> io::Result<Vec<DirEntry>> {
     let mut entries = fs.list(dir)?;
     entries.retain(|entry| entry.name != LOST_AND_FOUND && entry.name != INCOMPLETE);
     Ok(entries)
 }
 
 /// Returns whether a restore or a fork writes an entry with this name.
-fn is_written(Entry { name, is_dir }: &Entry) -> bool {
+fn is_written(DirEntry { name, is_dir }: &DirEntry) -> bool {
     match is_dir {
         true => {
             let known = ["copy", WAREHOUSE, "__cluster_metadata-0"];
@@ -56,7 +56,7 @@ fn is_written(Entry { name, is_dir }: &Entry) -> bool {
 /// # Errors
 /// File system errors.
 pub fn clear(fs: &dyn FileSystem, dir: &Path) -> Result<(), CopyError> {
-    let remove = |entry: Entry| match entry.is_dir {
+    let remove = |entry: DirEntry| match entry.is_dir {
         true => fs.remove_dir_all(&dir.join(entry.name)),
         false => fs.remove_file(&dir.join(entry.name)),
     };

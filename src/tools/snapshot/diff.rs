@@ -24,7 +24,7 @@ use arrow_array::builder::{Int32Builder, Int64Builder, StringBuilder};
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::ArrowError;
 use strandline_admin::Admin;
-use strandline_admin::configs::{Resource, mirror_state};
+use strandline_admin::configs::{ConfigResource, mirror_state};
 use strandline_client::ClientError;
 use strandline_common::ids::{NodeId, Offset, TopicPartition};
 use strandline_config::{mirror, topic as key};
@@ -196,7 +196,8 @@ fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<Contents, DiffEr
         let is_wanted = |name: &str| wanted.is_none_or(|wanted| wanted.iter().any(|other| other == name));
         let found = admin.list_topics(false).await?;
         let found: Vec<_> = found.into_iter().filter(|topic| is_wanted(&topic.name)).collect();
-        let resources: Vec<Resource> = found.iter().map(|topic| Resource::Topic(topic.name.to_string())).collect();
+        let resources: Vec<ConfigResource> =
+            found.iter().map(|topic| ConfigResource::Topic(topic.name.to_string())).collect();
         let configs = admin.describe_configs(&resources, false).await?;
         let mut topics = BTreeMap::new();
         for (topic, (_, configs)) in found.iter().zip(configs) {

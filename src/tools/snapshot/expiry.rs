@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use strandline_broker::expiring_groups;
 use strandline_common::ids::Timestamp;
-use strandline_config::{Values, topic as key};
+use strandline_config::{ConfigValues, topic as key};
 use strandline_log::fs::SharedFs;
 use strandline_metadata::plan;
 
@@ -23,7 +23,12 @@ pub fn expired_records(topic: &str, retention_ms: i64) -> String {
 impl Assembled {
     /// Adds a note for each topic whose retention deletes records now, and for groups whose offsets have expired. `broker` has
     /// the properties of the new brokers.
-    pub(super) fn note_expired(&mut self, fs: &SharedFs, broker: &Values, now: Timestamp) -> Result<(), CopyError> {
+    pub(super) fn note_expired(
+        &mut self,
+        fs: &SharedFs,
+        broker: &ConfigValues,
+        now: Timestamp,
+    ) -> Result<(), CopyError> {
         let (values, mut expired) = (Arc::new(plan::broker_values(&self.image, broker, -1).0), BTreeMap::new());
         for id in &self.unchecked {
             let (topic, _) = plan::topic_values(&self.image, &values, &id.topic);

@@ -24,23 +24,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strandline_admin::Admin;
-use strandline_admin::configs::Resource;
+use strandline_admin::configs::ConfigResource;
 use strandline_broker::write_positions;
 use strandline_client::ClientError;
 use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::{NodeId, Offset, ProducerId, Timestamp, TopicPartition, Uuid};
 use strandline_common::shutdown::Shutdown;
-use strandline_config::{Values, rules, topic as key};
+use strandline_config::{ConfigValues, rules, topic as key};
 use strandline_log::AppendError;
-use strandline_log::checkpoint::Offsets;
+use strandline_log::checkpoint::CheckpointOffsets;
 use strandline_log::fs::{OpenMode, SharedFs};
 use strandline_metadata::records::{PartitionRecord, RemoveTopicRecord, TopicRecord};
-use strandline_metadata::{Image, MetadataRecord, ResourceType, plan};
+use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType, plan};
 use strandline_network::metadata::TopicView;
 use strandline_network::offsets::{EARLIEST, LATEST};
 use strandline_protocol::Str;
 use strandline_record::{Batch, BatchError, batches};
-use strandline_scan::source::{PartitionRange, Source};
+use strandline_scan::source::{PartitionRange, ScanSource};
 use strandline_scan::{FetchSource, ScanError};
 
 use super::access::{Access, listed};
@@ -108,11 +108,11 @@ pub fn fetch_snapshot(
     path: &Path,
     topics: Option<&[String]>,
     mut mask: Option<Mask>,
-    values: &Values,
+    values: &ConfigValues,
     now: Timestamp,
 ) -> Result<Manifest, FetchedError> {
     let (workspace, node) = (folder::begin(fs, path)?, rules::node_id(values));
-    let mut image = Image::default();
+    let mut image = MetadataImage::default();
     plan::bootstrap(1).iter().try_for_each(|record| image.apply(record))?;
     let root = workspace.folder();
     fs.create_dir_all(&root).map_err(CopyError::file(&root))?;
@@ -184,7 +184,7 @@ impl Fetched<'_> {
         &mut self,
         topics: Option<&[String]>,
         mask: &mut Option<Mask>,
-        values: &Values,
+        values: &ConfigValues,
     ) -> Result<(), FetchedError> {
         let clock = self.admin.network().connector().clock.clone();
         let (began, mut round, mut is_first) = (clock.monotonic(), 0, true);
@@ -313,7 +313,8 @@ impl Fetched<'_> {
 
     /// Adds a new topic with its configs to the metadata, and returns its id.
     fn add_configs(&mut self, topic: &TopicView) -> Result<Uuid, FetchedError> {
-        let described = self.wait(self.admin.describe_configs(&[Resource::Topic(topic.name.to_string())], false))?;
+        let described =
+            self.wait(self.admin.describe_configs(&[ConfigResource::Topic(topic.name.to_string())], false))?;
         let id = if topic.id.is_zero() { Uuid::random() } else { topic.id };
         self.copy.image.apply(&MetadataRecord::Topic(TopicRecord { name: Str::from(&*topic.name), topic_id: id }))?;
         let added = FetchedTopic { ids: (topic.id, id), tombstone_ms: u128::MAX, has_gaps: false };
@@ -342,7 +343,7 @@ impl Fetched<'_> {
     fn add_new_records(
         &mut self,
         topics: &[Arc<TopicView>],
-        before: &Offsets,
+        before: &CheckpointOffsets,
         stop: &Shutdown,
         mask: &mut Option<Mask>,
     ) -> Result<BTreeMap<TopicPartition, Found>, FetchedError> {
@@ -392,7 +393,7 @@ impl Fetched<'_> {
             return Ok(());
         }
         self.add_topic(&topic)?;
-        self.add_new_records(&[topic], &Offsets::new(), &Shutdown::new(), mask).map(drop)
+        self.add_new_records(&[topic], &CheckpointOffsets::new(), &Shutdown::new(), mask).map(drop)
     }
 
     /// Copies those of these offsets that the copy lacks. If retention deletes records before they are read, the copy begins
@@ -515,7 +516,11 @@ fn partitions(topics: &[Arc<TopicView>]) -> Vec<TopicPartition> {
 }
 
 /// Returns the log start offsets or the high watermarks of all these partitions.
-async fn offsets(admin: &Admin, partitions: Vec<TopicPartition>, which: Timestamp) -> Result<Offsets, ClientError> {
+async fn offsets(
+    admin: &Admin,
+    partitions: Vec<TopicPartition>,
+    which: Timestamp,
+) -> Result<CheckpointOffsets, ClientError> {
     let found = admin.list_offsets(&partitions.iter().map(|id| (id.clone(), which)).collect::<HashMap<_, _>>()).await?;
     let offset = |id: TopicPartition| match found.get(&id) {
         Some(found) => Ok((id, found.offset)),

@@ -17,7 +17,7 @@ use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition};
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_log::fs::{Durability, FileSystem, OpenMode, SharedFs, read_file, replace_file};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 
@@ -260,7 +260,7 @@ impl Assembled {
         (fs, workspace): (&SharedFs, Workspace),
         (origin, is_masked): (&str, bool),
         node: NodeId,
-        values: &Values,
+        values: &ConfigValues,
         now: Timestamp,
     ) -> Result<Manifest, CopyError> {
         // A broker can open the folder itself.

@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 
 use strandline_admin::Admin;
-use strandline_admin::configs::Resource;
+use strandline_admin::configs::ConfigResource;
 use strandline_broker::GroupPositions;
 use strandline_client::ClientError;
 use strandline_common::ids::TopicPartition;
 use strandline_metadata::image::ImageError;
-use strandline_metadata::{Image, ResourceType};
+use strandline_metadata::{MetadataImage, ResourceType};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::list_config_resources::ListConfigResourcesRequest;
 
@@ -100,7 +100,7 @@ impl Groups {
 
     async fn add_configs(&mut self, admin: &Admin, id: &str) -> Result<(), ClientError> {
         // Clusters before Kafka 4.0 have no configs of groups, and refuse the request.
-        for (_, configs) in admin.describe_configs(&[Resource::Group(id.to_owned())], false).await? {
+        for (_, configs) in admin.describe_configs(&[ConfigResource::Group(id.to_owned())], false).await? {
             if configs.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::GROUP_AUTHORIZATION_FAILED)) {
                 self.notes.push(format!(
                     "the snapshot does not include the configs of group {id}: reading them requires DescribeConfigs \
@@ -114,7 +114,7 @@ impl Groups {
     }
 
     /// Adds the configs of the groups to the metadata.
-    pub(super) fn configure(&self, image: &mut Image) -> Result<(), ImageError> {
+    pub(super) fn configure(&self, image: &mut MetadataImage) -> Result<(), ImageError> {
         let mut configs = self.configs.iter();
         configs.try_for_each(|(group, name, value)| image.set_config((ResourceType::Group, group), name, Some(value)))
     }

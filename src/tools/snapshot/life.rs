@@ -16,13 +16,13 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use strandline_broker::{AsOf, Unsettled, is_tiered, settle};
+use strandline_broker::{PointInTime, UnfinalizedCopy, is_tiered, settle};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
-use strandline_config::tiered::{Origin, Undone};
-use strandline_config::{Values, mirror, topic as key};
-use strandline_log::checkpoint::Offsets;
+use strandline_config::tiered::{RolledBackRecords, TopicOrigin};
+use strandline_config::{ConfigValues, mirror, topic as key};
+use strandline_log::checkpoint::CheckpointOffsets;
 use strandline_log::fs::{FileSystem, SharedFs};
-use strandline_metadata::{Image, ResourceType};
+use strandline_metadata::{MetadataImage, ResourceType};
 use strandline_tiered::topics::StoredTopic;
 use strandline_tiered::{PartitionName, RemoteState};
 
@@ -38,7 +38,7 @@ pub struct Lineage<'a> {
     /// Whether it uses all remote segments of its origin, and not only those that its logs lack.
     pub shares_segments: bool,
     /// Set if the logs were cut at a moment.
-    pub as_of: Option<&'a AsOf>,
+    pub as_of: Option<&'a PointInTime>,
 }
 
 /// Returns the folder of a topic in the object store.
@@ -50,8 +50,8 @@ pub(super) fn folder_in_store(cluster_id: &str, topic: &str, topic_id: Uuid) -> 
 pub(super) fn remote_ranges(
     fs: &dyn FileSystem,
     root: &std::path::Path,
-    image: &Image,
-    starts: &Offsets,
+    image: &MetadataImage,
+    starts: &CheckpointOffsets,
 ) -> Result<BTreeMap<TopicPartition, Range<Offset>>, CopyError> {
     let mut ranges = BTreeMap::new();
     for topic in image.topics().filter(|topic| is_tiered(image, &topic.name)) {
@@ -73,20 +73,20 @@ pub(super) fn remote_ranges(
 }
 
 /// Returns the origin of a topic that continues what a store has of it.
-pub fn origin_in_store(name: &str, topic: &StoredTopic) -> Origin {
+pub fn origin_in_store(name: &str, topic: &StoredTopic) -> TopicOrigin {
     let latest_epoch = |state: &RemoteState| {
         let epochs = state.segments.iter().flat_map(|segment| segment.epochs.iter().map(|(epoch, _)| *epoch));
         epochs.fold(state.leader_epoch, i32::max)
     };
     let count = topic.partitions.keys().max().map_or(0, |last| last + 1);
     let end = |index| topic.partitions.get(&index).map_or(0, |state| state.end().unwrap_or(state.log_start));
-    Origin {
+    TopicOrigin {
         folder: folder_in_store(&topic.cluster_id, name, topic.topic_id),
         epoch: topic.partitions.values().map(latest_epoch).fold(0, i32::max).saturating_add(1),
         ends: Some((0..count).map(end).collect()),
         is_fork: false,
         is_complete: false,
-        undone: Undone::default(),
+        undone: RolledBackRecords::default(),
         earlier: None,
     }
 }
@@ -108,13 +108,13 @@ impl Assembled {
         &mut self,
         fs: &SharedFs,
         lineage: &Lineage<'_>,
-        values: &Values,
+        values: &ConfigValues,
         now: Timestamp,
     ) -> Result<String, CopyError> {
         // Markers follow, which the origin does not have.
         let mut continued = self.ends.clone();
         continued.extend(lineage.as_of.into_iter().flat_map(|as_of| as_of.cuts.clone()));
-        let copy = Unsettled {
+        let copy = UnfinalizedCopy {
             root: &self.root,
             image: &self.image,
             ends: &self.ends,
@@ -160,8 +160,8 @@ impl Assembled {
         &mut self,
         fs: &dyn FileSystem,
         lineage: &Lineage<'_>,
-        continued: &Offsets,
-        aborted: &Offsets,
+        continued: &CheckpointOffsets,
+        aborted: &CheckpointOffsets,
     ) -> Result<(), CopyError> {
         let (image, remote) = (&self.image, self.remote_ranges(fs)?);
         let mut changes = Vec::new();
@@ -177,8 +177,8 @@ impl Assembled {
             let ids = || (0..).zip(&topic.partitions).map(|(index, _)| TopicPartition::new(name, index));
             let shares = lineage.shares_segments && is_tiered(image, name);
             let lacks_records = ids().any(|id| remote.contains_key(&id));
-            let before = earlier.iter().flat_map(Origin::lives).filter(|life| is_table && life.folder != folder);
-            let before: Vec<Origin> = before.map(|life| Origin { earlier: None, ..life.clone() }).collect();
+            let before = earlier.iter().flat_map(TopicOrigin::lives).filter(|life| is_table && life.folder != folder);
+            let before: Vec<TopicOrigin> = before.map(|life| TopicOrigin { earlier: None, ..life.clone() }).collect();
             // A snapshot has the record already, with the ends before its own markers.
             let earlier = earlier.filter(|earlier| earlier.folder == folder);
             let end = |id: TopicPartition| match lacks_records && !shares {
@@ -191,16 +191,16 @@ impl Assembled {
                         .map_or(end, |known| known.min(end))
                 }
             };
-            let own = |offsets: &Offsets| -> BTreeMap<i32, Offset> {
+            let own = |offsets: &CheckpointOffsets| -> BTreeMap<i32, Offset> {
                 ids().filter_map(|id| Some((id.partition, *offsets.get(&id)?))).collect()
             };
             let unknown = lineage.as_of.map(|as_of| own(&as_of.unknown)).unwrap_or_default();
             let as_of = lineage.as_of.filter(|_| !unknown.is_empty()).map(|as_of| as_of.moment);
-            let mut undone = Undone { aborted: own(aborted), as_of, unknown };
+            let mut undone = RolledBackRecords { aborted: own(aborted), as_of, unknown };
             for (index, first) in earlier.iter().flat_map(|earlier| &earlier.undone.aborted) {
                 undone.aborted.entry(*index).and_modify(|known| *known = *first.min(known)).or_insert(*first);
             }
-            let origin = Origin {
+            let origin = TopicOrigin {
                 undone,
                 epoch: topic.partitions.iter().map(|partition| partition.leader_epoch).min().unwrap_or(0),
                 ends: Some(ids().map(end).collect()),
@@ -209,7 +209,7 @@ impl Assembled {
                 folder,
                 earlier: None,
             };
-            let origin = Origin::of_lives([origin].into_iter().chain(before).collect());
+            let origin = TopicOrigin::of_lives([origin].into_iter().chain(before).collect());
             changes.push((name.to_owned(), origin.map(|origin| origin.to_string())));
         }
         for (topic, value) in changes {

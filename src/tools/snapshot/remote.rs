@@ -8,9 +8,9 @@ use futures_util::{StreamExt, TryStreamExt};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_log::fs::{FileSystem, OpenMode, remove_if_exists, share_or_copy};
 use strandline_log::{AbortedTxn, partition_metadata};
-use strandline_tiered::object::Damaged;
+use strandline_tiered::object::CorruptSegment;
 use strandline_tiered::topics::TopicsError;
-use strandline_tiered::{Files, PartitionName, RemoteLog, RemoteSegment, RemoteState, StoreError};
+use strandline_tiered::{PartitionName, RemoteFiles, RemoteLog, RemoteSegment, RemoteState, StoreError};
 
 use super::assemble::{Assembled, CopyError};
 use super::folder::Reference;
@@ -20,13 +20,13 @@ const AT_ONCE: usize = 16;
 /// How many bytes are downloaded with one request.
 const READ: usize = 16 << 20;
 
-fn failed(files: &Files) -> impl Fn(StoreError) -> CopyError {
+fn failed(files: &RemoteFiles) -> impl Fn(StoreError) -> CopyError {
     |source| TopicsError::Read { url: files.url(), source }.into()
 }
 
 /// Returns the error for records that are neither in a log nor in the store.
-fn missing(files: &Files, name: &PartitionName, offsets: Range<Offset>) -> CopyError {
-    failed(files)(Damaged(format!("{name} lacks the offsets {} to {}", offsets.start, offsets.end - 1)).into())
+fn missing(files: &RemoteFiles, name: &PartitionName, offsets: Range<Offset>) -> CopyError {
+    failed(files)(CorruptSegment(format!("{name} lacks the offsets {} to {}", offsets.start, offsets.end - 1)).into())
 }
 
 fn segment_path(dir: &Path, base: Offset, suffix: &str) -> PathBuf {
@@ -50,7 +50,7 @@ impl Assembled {
     pub async fn check_remote_segments(
         &self,
         fs: &dyn FileSystem,
-        files: &Files,
+        files: &RemoteFiles,
         origin: &str,
     ) -> Result<(), CopyError> {
         let checks = self.remote_ranges(fs)?.into_iter().filter_map(|(id, offsets)| {
@@ -76,7 +76,12 @@ impl Assembled {
     ///
     /// # Errors
     /// [`CopyError::RemoteSegments`].
-    pub async fn share_remote_segments(&self, files: &Files, cluster_id: &str, is_new: bool) -> Result<(), CopyError> {
+    pub async fn share_remote_segments(
+        &self,
+        files: &RemoteFiles,
+        cluster_id: &str,
+        is_new: bool,
+    ) -> Result<(), CopyError> {
         let mut adoptions = Vec::new();
         for topic in self.image.topics() {
             let Some(origin) = self.image.origin_of(&topic.name).filter(|origin| !origin.is_complete) else { continue };
@@ -104,7 +109,7 @@ impl Assembled {
     pub async fn download_remote_segments(
         &mut self,
         fs: &dyn FileSystem,
-        files: &Files,
+        files: &RemoteFiles,
         origin: &str,
         earlier: Option<&Path>,
     ) -> Result<(), CopyError> {
@@ -131,7 +136,7 @@ impl Assembled {
 /// The download of one partition.
 struct Download<'a> {
     fs: &'a dyn FileSystem,
-    files: &'a Files,
+    files: &'a RemoteFiles,
     name: PartitionName,
     dir: PathBuf,
     earlier: Option<PathBuf>,
@@ -209,7 +214,8 @@ impl Download<'_> {
         while let Some(bytes) = log.read(offset, READ, true).await.map_err(failed(self.files))? {
             for batch in strandline_record::batches(&bytes) {
                 let checked = batch.and_then(|batch| batch.verify_crc().map(|()| batch.next_offset()));
-                let damaged = |error| Damaged(format!("{} is damaged at offset {offset}: {error}", segment.object));
+                let damaged =
+                    |error| CorruptSegment(format!("{} is damaged at offset {offset}: {error}", segment.object));
                 offset = checked.map_err(|error| failed(self.files)(damaged(error).into()))?;
             }
             file.write_at(position, &mut [IoSlice::new(&bytes)]).map_err(CopyError::file(path))?;
@@ -227,7 +233,7 @@ impl Download<'_> {
 ///
 /// # Errors
 /// The first offsets that the store lacks, or its error.
-pub async fn check_references(files: &Files, references: &[Reference]) -> Result<(), CopyError> {
+pub async fn check_references(files: &RemoteFiles, references: &[Reference]) -> Result<(), CopyError> {
     for Reference { partition: TopicPartition { partition, .. }, offsets, folder } in references {
         let Some(name) = PartitionName::in_folder(folder, *partition) else { continue };
         let own = files.partitions(&name).await.map_err(failed(files))?;

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use strandline_broker::is_tiered;
 use strandline_common::ids::{NodeId, Timestamp};
-use strandline_config::{Values, broker as broker_key, topic as key};
+use strandline_config::{ConfigValues, broker as broker_key, topic as key};
 use strandline_controller::read_metadata;
 use strandline_log::fs::names::check_topics;
 use strandline_log::fs::{Durability, FileSystem, SharedFs};
@@ -72,7 +72,7 @@ pub fn restore(
     from: &Path,
     to: &Path,
     options: &RestoreOptions,
-    values: &Values,
+    values: &ConfigValues,
     now: Timestamp,
 ) -> Result<Restored, CopyError> {
     let destination = Destination::claim(fs, to, options.durability())?;
@@ -96,7 +96,7 @@ struct Restoring<'a> {
     fs: &'a SharedFs,
     root: &'a Path,
     options: &'a RestoreOptions,
-    values: &'a Values,
+    values: &'a ConfigValues,
     now: Timestamp,
 }
 

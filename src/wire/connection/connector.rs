@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use strandline_common::clock::SharedClock;
 use strandline_common::transport::SharedTransport;
-use strandline_security::Security;
+use strandline_security::ClientSecurity;
 use strandline_security::token::TokenSource;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
@@ -22,7 +22,7 @@ pub struct Connector {
     /// Provides the tokens for logins by OAUTHBEARER, if the program does so.
     pub tokens: Option<Arc<dyn TokenSource>>,
     /// How connections are protected. A client reads it from its configuration.
-    pub security: Security,
+    pub security: ClientSecurity,
 }
 
 impl Connector {

@@ -38,7 +38,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 pub use connector::Connector;
 pub use error::{ClientError, Result, lost};
-use login::{Renewal, renew};
+use login::{Reauthentication, renew};
 use read::{is_other_server, read};
 
 /// The configuration of a connection.
@@ -57,11 +57,11 @@ pub struct ConnectionOptions {
 /// A connection to one broker; it is closed when it is dropped.
 #[derive(Debug)]
 pub struct Connection {
-    shared: Arc<Shared>,
-    outgoing: mpsc::UnboundedSender<Outgoing>,
+    shared: Arc<ConnectionState>,
+    outgoing: mpsc::UnboundedSender<OutgoingRequest>,
     /// The requests that wait for the end of a login; `None` if there is no login in progress.
-    held: Mutex<Option<Vec<Outgoing>>>,
-    renewals: mpsc::UnboundedSender<Renewal>,
+    held: Mutex<Option<Vec<OutgoingRequest>>>,
+    renewals: mpsc::UnboundedSender<Reauthentication>,
     versions: OnceLock<Vec<(ApiKey, Versions)>>,
     correlation: AtomicI32,
     options: ConnectionOptions,
@@ -69,7 +69,7 @@ pub struct Connection {
 }
 
 #[derive(Debug)]
-struct Shared {
+struct ConnectionState {
     address: Arc<str>,
     closed: AtomicBool,
     /// Whether the broker has answered a request other than ApiVersions,
@@ -80,7 +80,7 @@ struct Shared {
     /// Why it was closed.
     cause: Mutex<Option<ClientError>>,
     /// The callers of the requests without a response, oldest first.
-    waiting: Waiting,
+    waiting: InFlightRequests,
     in_flight: AtomicUsize,
     /// Whether it has had requests that rely on their order: those of [`Connection::start`] and [`Connection::send`].
     is_ordered: AtomicBool,
@@ -93,25 +93,25 @@ struct Shared {
 }
 
 #[derive(Debug)]
-struct Outgoing {
+struct OutgoingRequest {
     frame: Frame,
     correlation: i32,
-    reply: Awaited,
+    reply: CompletionSender,
 }
 
 /// What the caller of a request waits for.
 #[derive(Debug)]
-enum Awaited {
+enum CompletionSender {
     Response(oneshot::Sender<Bytes>),
     /// The request has no response. The caller gets no bytes when the system has taken all of the request.
     Write(oneshot::Sender<Bytes>),
 }
 
-type Waiting = Mutex<VecDeque<(i32, oneshot::Sender<Bytes>)>>;
+type InFlightRequests = Mutex<VecDeque<(i32, oneshot::Sender<Bytes>)>>;
 
 /// How far an attempt to connect has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Default)]
-pub enum Stage {
+pub enum ConnectStage {
     /// The connection is not accepted yet.
     #[default]
     Connecting,
@@ -123,17 +123,17 @@ pub enum Stage {
     LoggingIn,
 }
 
-impl Stage {
+impl ConnectStage {
     /// Returns what a broker that does not answer at this stage does, and the likely reason.
     pub fn silence(self) -> &'static str {
         match self {
-            Stage::Connecting => "it has not responded yet",
-            Stage::Handshaking => {
+            ConnectStage::Connecting => "it has not responded yet",
+            ConnectStage::Handshaking => {
                 "it accepted the connection but did not respond to the TLS handshake: check that the broker is \
                  responsive and that this port uses TLS"
             }
-            Stage::LoggingIn => "it did not respond to the authentication request",
-            Stage::Asking => {
+            ConnectStage::LoggingIn => "it did not respond to the authentication request",
+            ConnectStage::Asking => {
                 "it accepted the connection but did not respond: check that it is a responsive Kafka broker, and \
                  whether it requires TLS"
             }
@@ -165,7 +165,7 @@ impl Connection {
         host: &'a str,
         port: u16,
         options: ConnectionOptions,
-        stage: &'a Mutex<Stage>,
+        stage: &'a Mutex<ConnectStage>,
     ) -> BoxFuture<'a, Result<Arc<Connection>>> {
         Box::pin(async move {
             let address: Arc<str> = format!("{host}:{port}").into();
@@ -181,7 +181,7 @@ impl Connection {
                 }
             };
             if let Some(tls) = &connector.security.tls {
-                *stage.lock() = Stage::Handshaking;
+                *stage.lock() = ConnectStage::Handshaking;
                 let within = options.request_timeout;
                 stream = tokio::select! {
                     stream = tls.connect(stream, host) => stream.map_err(|cause| handshake_failed(&address, host, &cause))?,
@@ -190,9 +190,9 @@ impl Connection {
                     }
                 };
             }
-            *stage.lock() = Stage::Asking;
+            *stage.lock() = ConnectStage::Asking;
             let connection = Connection::open(connector, stream, address, options).await?;
-            *stage.lock() = Stage::LoggingIn;
+            *stage.lock() = ConnectStage::LoggingIn;
             connection.log_in().await?;
             Ok(connection)
         })
@@ -210,14 +210,14 @@ impl Connection {
         options: ConnectionOptions,
     ) -> Result<Arc<Connection>> {
         let (outgoing, queue) = mpsc::unbounded_channel();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ConnectionState {
             address,
             closed: AtomicBool::new(false),
             is_useful: AtomicBool::new(false),
             is_cut: AtomicBool::new(false),
             close: Notify::new(),
             cause: Mutex::new(None),
-            waiting: Waiting::default(),
+            waiting: InFlightRequests::default(),
             in_flight: AtomicUsize::new(0),
             is_ordered: AtomicBool::new(false),
             last_used: AtomicU64::new(connector.clock.monotonic().as_millis() as u64),
@@ -372,34 +372,34 @@ impl Connection {
     ///
     /// # Errors
     /// [`ClientError::Disconnected`], or an encoding error.
-    pub fn send<R: Request>(self: &Arc<Self>, request: &R, version: i16) -> Result<Reply<R>> {
+    pub fn send<R: Request>(self: &Arc<Self>, request: &R, version: i16) -> Result<PendingResponse<R>> {
         let (sender, receiver) = oneshot::channel();
         self.shared.is_ordered.store(true, Ordering::Relaxed);
-        self.post(request, version, Awaited::Write(sender), false)?;
-        Ok(Reply { connection: self.clone(), receiver, version, has_response: false, request: PhantomData })
+        self.post(request, version, CompletionSender::Write(sender), false)?;
+        Ok(PendingResponse { connection: self.clone(), receiver, version, has_response: false, request: PhantomData })
     }
 
     /// Queues a request and returns a handle for its response. Requests are sent in the order of these calls.
     ///
     /// # Errors
     /// [`ClientError::Disconnected`], or an encoding error.
-    pub fn start<R: Request>(self: &Arc<Self>, request: &R, version: i16) -> Result<Reply<R>> {
+    pub fn start<R: Request>(self: &Arc<Self>, request: &R, version: i16) -> Result<PendingResponse<R>> {
         let (sender, receiver) = oneshot::channel();
         self.shared.is_ordered.store(true, Ordering::Relaxed);
-        self.post(request, version, Awaited::Response(sender), false)?;
-        Ok(Reply { connection: self.clone(), receiver, version, has_response: true, request: PhantomData })
+        self.post(request, version, CompletionSender::Response(sender), false)?;
+        Ok(PendingResponse { connection: self.clone(), receiver, version, has_response: true, request: PhantomData })
     }
 
     async fn exchange<R: Request>(&self, request: &R, version: i16, timeout: Duration) -> Result<Bytes> {
         let (sender, receiver) = oneshot::channel();
-        self.post(request, version, Awaited::Response(sender), false)?;
+        self.post(request, version, CompletionSender::Response(sender), false)?;
         self.reply(R::KEY, receiver, timeout).await
     }
 
     /// Sends a request of a login, which other requests wait for.
     async fn ask_login<R: Request>(&self, request: &R, version: i16) -> Result<R::Response> {
         let (sender, receiver) = oneshot::channel();
-        self.post(request, version, Awaited::Response(sender), true)?;
+        self.post(request, version, CompletionSender::Response(sender), true)?;
         let frame = self.reply(R::KEY, receiver, self.options.request_timeout).await?;
         self.decode::<R>(frame, version)
     }
@@ -429,7 +429,7 @@ impl Connection {
         Err(ClientError::timeout(format!("{api} to {}", self.shared.address), timeout))
     }
 
-    fn post<R: Request>(&self, request: &R, version: i16, reply: Awaited, is_login: bool) -> Result<()> {
+    fn post<R: Request>(&self, request: &R, version: i16, reply: CompletionSender, is_login: bool) -> Result<()> {
         self.post_any(R::KEY, request, version, reply, is_login)
     }
 
@@ -438,7 +438,7 @@ impl Connection {
         api_key: ApiKey,
         request: &dyn AnyMessage,
         api_version: i16,
-        reply: Awaited,
+        reply: CompletionSender,
         is_login: bool,
     ) -> Result<()> {
         if self.is_closed() {
@@ -449,7 +449,7 @@ impl Connection {
         let header = RequestHeader { api_key, api_version, correlation_id: correlation, client_id };
         let frame = encode_any_request(&header, request)?;
         self.shared.touch(&self.connector);
-        self.enqueue(Outgoing { frame, correlation, reply }, is_login)
+        self.enqueue(OutgoingRequest { frame, correlation, reply }, is_login)
     }
 
     fn decode<R: Request>(&self, frame: Bytes, version: i16) -> Result<R::Response> {
@@ -482,7 +482,7 @@ impl Connection {
 
 /// A response that has not arrived yet; see [`Connection::start`].
 #[derive(Debug)]
-pub struct Reply<R> {
+pub struct PendingResponse<R> {
     connection: Arc<Connection>,
     receiver: oneshot::Receiver<Bytes>,
     version: i16,
@@ -490,7 +490,7 @@ pub struct Reply<R> {
     request: PhantomData<fn() -> R>,
 }
 
-impl<R: Request> Reply<R> {
+impl<R: Request> PendingResponse<R> {
     /// Waits up to `timeout` for the response.
     ///
     /// # Errors
@@ -507,7 +507,7 @@ impl Drop for Connection {
     }
 }
 
-impl Shared {
+impl ConnectionState {
     fn fail(&self, cause: ClientError) {
         self.cause.lock().get_or_insert(cause);
         self.closed.store(true, Ordering::Release);
@@ -546,13 +546,13 @@ fn handshake_failed(address: &Arc<str>, host: &str, cause: &io::Error) -> Client
 }
 
 async fn run(
-    shared: Arc<Shared>,
+    shared: Arc<ConnectionState>,
     stream: BoxStream,
-    (queue, due): (mpsc::UnboundedReceiver<Outgoing>, mpsc::UnboundedReceiver<Renewal>),
+    (queue, due): (mpsc::UnboundedReceiver<OutgoingRequest>, mpsc::UnboundedReceiver<Reauthentication>),
     connector: Connector,
     options: ConnectionOptions,
 ) {
-    let _release = ReleaseCallers(&shared.waiting);
+    let _release = FailPendingOnDrop(&shared.waiting);
     let (reader, writer) = tokio::io::split(stream);
     let closed = |cause: &str| ClientError::disconnected(&shared.address, cause);
     let cause = tokio::select! {
@@ -578,9 +578,9 @@ async fn run(
 }
 
 /// Drops the senders of the waiting callers when the task of a connection ends, also if its runtime cancels it.
-struct ReleaseCallers<'a>(&'a Waiting);
+struct FailPendingOnDrop<'a>(&'a InFlightRequests);
 
-impl Drop for ReleaseCallers<'_> {
+impl Drop for FailPendingOnDrop<'_> {
     fn drop(&mut self) {
         self.0.lock().clear();
     }
@@ -588,17 +588,17 @@ impl Drop for ReleaseCallers<'_> {
 
 async fn write(
     mut writer: impl AsyncWriteExt + Unpin,
-    shared: &Shared,
-    mut queue: mpsc::UnboundedReceiver<Outgoing>,
+    shared: &ConnectionState,
+    mut queue: mpsc::UnboundedReceiver<OutgoingRequest>,
     connector: &Connector,
 ) -> io::Result<()> {
-    while let Some(Outgoing { mut frame, correlation, reply }) = queue.recv().await {
+    while let Some(OutgoingRequest { mut frame, correlation, reply }) = queue.recv().await {
         let muted_until = shared.muted_until.load(Ordering::Relaxed);
         if muted_until > 0 {
             connector.clock.sleep(Duration::from_millis(muted_until).saturating_sub(connector.clock.monotonic())).await;
         }
         let written = match reply {
-            Awaited::Response(reply) => {
+            CompletionSender::Response(reply) => {
                 shared.waiting.lock().push_back((correlation, reply));
                 if shared.in_flight.load(Ordering::Relaxed) == 0 {
                     shared.await_response();
@@ -606,7 +606,7 @@ async fn write(
                 shared.in_flight.fetch_add(1, Ordering::Release);
                 None
             }
-            Awaited::Write(written) => Some(written),
+            CompletionSender::Write(written) => Some(written),
         };
         writer.write_all_buf(&mut frame).await?;
         // TLS may keep the end of the data until it is flushed.
@@ -622,7 +622,7 @@ async fn write(
 }
 
 /// Returns when the connection was not used for `max_idle`.
-async fn idle(shared: &Shared, connector: &Connector, max_idle: Option<Duration>) {
+async fn idle(shared: &ConnectionState, connector: &Connector, max_idle: Option<Duration>) {
     let Some(max_idle) = max_idle else { return std::future::pending().await };
     loop {
         let used = Duration::from_millis(shared.last_used.load(Ordering::Relaxed));

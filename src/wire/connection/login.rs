@@ -12,7 +12,7 @@ use strandline_protocol::{ApiKey, ErrorCode, Str};
 use strandline_security::Login;
 use tokio::sync::mpsc;
 
-use super::{Connection, Outgoing};
+use super::{Connection, OutgoingRequest};
 use crate::{ClientError, Connector, Result};
 
 /// A broker refuses another login on a connection before this time.
@@ -20,14 +20,14 @@ const SOONEST: Duration = Duration::from_secs(1);
 
 /// A login that is due later.
 #[derive(Debug)]
-pub(super) struct Renewal {
+pub(super) struct Reauthentication {
     connection: Weak<Connection>,
     after: Duration,
 }
 
 /// Logs in again whenever that is due. Returns the error if it fails.
-pub(super) async fn renew(mut due: mpsc::UnboundedReceiver<Renewal>, connector: &Connector) -> ClientError {
-    while let Some(Renewal { connection, after }) = due.recv().await {
+pub(super) async fn renew(mut due: mpsc::UnboundedReceiver<Reauthentication>, connector: &Connector) -> ClientError {
+    while let Some(Reauthentication { connection, after }) = due.recv().await {
         connector.clock.sleep(after).await;
         let Some(connection) = connection.upgrade() else { break };
         let _held = connection.hold();
@@ -43,9 +43,9 @@ pub(super) async fn renew(mut due: mpsc::UnboundedReceiver<Renewal>, connector: 
 }
 
 /// Holds back new requests until it is dropped.
-struct Held<'a>(&'a Connection);
+struct RequestPauseGuard<'a>(&'a Connection);
 
-impl Drop for Held<'_> {
+impl Drop for RequestPauseGuard<'_> {
     fn drop(&mut self) {
         // The lock is held until all are queued, so that later requests stay behind them.
         let mut held = self.0.held.lock();
@@ -57,13 +57,13 @@ impl Drop for Held<'_> {
 }
 
 impl Connection {
-    fn hold(&self) -> Held<'_> {
+    fn hold(&self) -> RequestPauseGuard<'_> {
         self.held.lock().get_or_insert_default();
-        Held(self)
+        RequestPauseGuard(self)
     }
 
     /// Queues a request; during a login it waits for the end of the login.
-    pub(super) fn enqueue(&self, outgoing: Outgoing, is_login: bool) -> Result<()> {
+    pub(super) fn enqueue(&self, outgoing: OutgoingRequest, is_login: bool) -> Result<()> {
         if is_login {
             return self.outgoing.send(outgoing).map_err(|_| self.gone());
         }
@@ -83,7 +83,7 @@ impl Connection {
         if !lifetime.is_zero() {
             let after = lifetime.mul_f64(rand::random_range(0.85..0.95)).max(SOONEST);
             // The receiver exists as long as the connection is open.
-            let _ = self.renewals.send(Renewal { connection: Arc::downgrade(self), after });
+            let _ = self.renewals.send(Reauthentication { connection: Arc::downgrade(self), after });
         }
         Ok(())
     }

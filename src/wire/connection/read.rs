@@ -8,7 +8,7 @@ use strandline_common::buffer::BufferPool;
 use strandline_security::problem;
 use tokio::io::AsyncReadExt;
 
-use super::Shared;
+use super::ConnectionState;
 use crate::Connector;
 
 /// The largest response that is read: far more than any request here asks for.
@@ -25,15 +25,19 @@ const READ_AHEAD: usize = 64 << 10;
 /// The error of a port that belongs to another program.
 #[derive(Debug, thiserror::Error)]
 #[error("is an HTTP server, not a Kafka broker: check the port")]
-struct OtherServer;
+struct NonKafkaServer;
 
 /// Returns whether an error of the stream means that the port is that of another program.
 pub(super) fn is_other_server(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|inner| inner.is::<OtherServer>())
+    error.get_ref().is_some_and(|inner| inner.is::<NonKafkaServer>())
 }
 
 /// Reads responses until an error occurs, and returns the error.
-pub(super) async fn read(mut reader: impl AsyncReadExt + Unpin, shared: &Shared, connector: &Connector) -> io::Error {
+pub(super) async fn read(
+    mut reader: impl AsyncReadExt + Unpin,
+    shared: &ConnectionState,
+    connector: &Connector,
+) -> io::Error {
     let mut buffer = BytesMut::with_capacity(READ_AHEAD);
     let pool = BufferPool::new(POOL);
     let mut is_first = true;
@@ -73,10 +77,10 @@ async fn read_frame(
         read_some(reader, buffer).await?;
     };
     if is_first && buffer.starts_with(&problem::ALERT) {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, problem::AnswersInTls));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, problem::UnexpectedTlsResponse));
     }
     if is_first && buffer.starts_with(b"HTTP") {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, OtherServer));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, NonKafkaServer));
     }
     let size = usize::try_from(size).ok().filter(|size| *size <= MAX_RESPONSE).ok_or_else(|| {
         io::Error::new(io::ErrorKind::InvalidData, format!("the size of the response is invalid: {size} bytes"))

@@ -11,21 +11,21 @@ use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::Uuid;
-use strandline_common::transport::{BoxStream, Listener, Pending, Transport};
-use strandline_config::{Scope, Values};
+use strandline_common::transport::{BoxStream, IoFuture, Listener, Transport};
+use strandline_config::{ConfigScope, ConfigValues};
 use strandline_protocol::messages::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
 use strandline_protocol::messages::metadata::{
     MetadataRequest, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use strandline_protocol::{ApiKey, Decoder, ErrorCode, Frame, Request, decode_request_header, encode_response};
-use strandline_security::Security;
+use strandline_security::ClientSecurity;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::runtime::Handle;
 
 use super::Connector;
 
 /// The broker's reaction to a request.
-pub enum Answer<T> {
+pub enum ScriptedResponse<T> {
     /// Answer at once.
     Reply(T),
     /// Answer after this time on the broker's clock.
@@ -36,12 +36,12 @@ pub enum Answer<T> {
     HangUp,
 }
 
-type Script = Box<dyn FnMut(Decoder, i16, i32) -> Answer<Frame> + Send>;
+type ResponseScript = Box<dyn FnMut(Decoder, i16, i32) -> ScriptedResponse<Frame> + Send>;
 
 /// A cluster of one broker, id 1, at `fake:9092`, unless others are added.
 pub struct FakeBroker {
     clock: Arc<ManualClock>,
-    scripts: Mutex<HashMap<ApiKey, Script>>,
+    scripts: Mutex<HashMap<ApiKey, ResponseScript>>,
     /// The API and version of each request so far.
     pub requests: Mutex<Vec<(ApiKey, i16)>>,
     /// How many connections were opened.
@@ -70,20 +70,20 @@ impl FakeBroker {
             refuses: AtomicBool::new(false),
             others: Mutex::default(),
         });
-        broker.on(|_: ApiVersionsRequest, _| Answer::Reply(all_versions()));
-        broker.on(move |request: MetadataRequest, _| Answer::Reply(metadata(&request, partitions)));
+        broker.on(|_: ApiVersionsRequest, _| ScriptedResponse::Reply(all_versions()));
+        broker.on(move |request: MetadataRequest, _| ScriptedResponse::Reply(metadata(&request, partitions)));
         broker
     }
 
     /// Sets the script for requests of one API.
-    pub fn on<R: Request>(&self, mut script: impl FnMut(R, i16) -> Answer<R::Response> + Send + 'static) {
-        let script: Script = Box::new(move |mut decoder, version, correlation| {
+    pub fn on<R: Request>(&self, mut script: impl FnMut(R, i16) -> ScriptedResponse<R::Response> + Send + 'static) {
+        let script: ResponseScript = Box::new(move |mut decoder, version, correlation| {
             let encode = |response| encode_response::<R>(&response, version, correlation).unwrap();
             match script(R::decode(&mut decoder, version).unwrap(), version) {
-                Answer::Reply(response) => Answer::Reply(encode(response)),
-                Answer::Later(after, response) => Answer::Later(after, encode(response)),
-                Answer::Silence => Answer::Silence,
-                Answer::HangUp => Answer::HangUp,
+                ScriptedResponse::Reply(response) => ScriptedResponse::Reply(encode(response)),
+                ScriptedResponse::Later(after, response) => ScriptedResponse::Later(after, encode(response)),
+                ScriptedResponse::Silence => ScriptedResponse::Silence,
+                ScriptedResponse::HangUp => ScriptedResponse::HangUp,
             }
         });
         self.scripts.lock().insert(R::KEY, script);
@@ -91,7 +91,8 @@ impl FakeBroker {
 
     /// Sets a script that answers requests of one API with bytes, from the version and the correlation id.
     pub fn on_raw(&self, api: ApiKey, mut script: impl FnMut(i16, i32) -> Frame + Send + 'static) {
-        let script: Script = Box::new(move |_, version, correlation| Answer::Reply(script(version, correlation)));
+        let script: ResponseScript =
+            Box::new(move |_, version, correlation| ScriptedResponse::Reply(script(version, correlation)));
         self.scripts.lock().insert(api, script);
     }
 
@@ -122,10 +123,10 @@ impl FakeBroker {
                 None => panic!("the script has no answer to {}", header.api_key),
             };
             let (after, mut frame) = match answer {
-                Answer::Reply(frame) => (Duration::ZERO, frame),
-                Answer::Later(after, frame) => (after, frame),
-                Answer::Silence => continue,
-                Answer::HangUp => return,
+                ScriptedResponse::Reply(frame) => (Duration::ZERO, frame),
+                ScriptedResponse::Later(after, frame) => (after, frame),
+                ScriptedResponse::Silence => continue,
+                ScriptedResponse::HangUp => return,
             };
             self.clock.sleep(after).await;
             if stream.write_all_buf(&mut frame).await.is_err() {
@@ -137,14 +138,14 @@ impl FakeBroker {
 
 /// A wrapper with the `Arc`, which the broker needs to serve a connection on a task.
 #[derive(Debug)]
-struct Way(Arc<FakeBroker>);
+struct FakeTransport(Arc<FakeBroker>);
 
-impl Transport for Way {
-    fn bind<'a>(&'a self, _: &'a str, _: u16) -> Pending<'a, Box<dyn Listener>> {
+impl Transport for FakeTransport {
+    fn bind<'a>(&'a self, _: &'a str, _: u16) -> IoFuture<'a, Box<dyn Listener>> {
         Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
     }
 
-    fn connect<'a>(&'a self, host: &'a str, _: u16) -> Pending<'a, BoxStream> {
+    fn connect<'a>(&'a self, host: &'a str, _: u16) -> IoFuture<'a, BoxStream> {
         Box::pin(async move {
             let broker = self.0.others.lock().get(host).cloned().unwrap_or_else(|| self.0.clone());
             broker.connects.fetch_add(1, Ordering::SeqCst);
@@ -162,19 +163,19 @@ impl Transport for Way {
 pub fn connector(broker: &Arc<FakeBroker>) -> (Connector, Arc<ManualClock>) {
     let clock = broker.clock.clone();
     let connector = Connector {
-        transport: Arc::new(Way(broker.clone())),
+        transport: Arc::new(FakeTransport(broker.clone())),
         clock: clock.clone(),
         runtime: Handle::current(),
         tokens: None,
-        security: Security::default(),
+        security: ClientSecurity::default(),
     };
     (connector, clock)
 }
 
 /// Returns a client's configuration with the broker's address.
-pub fn values(scope: Scope, pairs: &[(&str, &str)]) -> Values {
+pub fn values(scope: ConfigScope, pairs: &[(&str, &str)]) -> ConfigValues {
     let pairs = [("bootstrap.servers", "fake:9092")].iter().chain(pairs);
-    Values::client(scope, pairs.copied()).unwrap().0
+    ConfigValues::client(scope, pairs.copied()).unwrap().0
 }
 
 /// Runs `work` to its end, and advances the clock whenever all tasks are idle.

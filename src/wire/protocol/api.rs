@@ -45,25 +45,25 @@ pub struct ApiSpec {
     /// Whether only brokers and controllers use it. It is then served only on a controller's listener.
     pub internal: bool,
     /// The permissions for a request.
-    pub needs: &'static [Need],
+    pub needs: &'static [RequiredPermission],
     /// Whether the handler checks the permissions.
     pub checked_by_handler: bool,
 }
 
 /// A permission that a request needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Need {
+pub struct RequiredPermission {
     /// The operation.
     pub operation: Operation,
     /// The resources on which it is needed.
-    pub on: NeedOn,
+    pub on: PermissionTarget,
     /// The operation on the cluster that is enough instead.
     pub or: Option<Operation>,
 }
 
 /// The resources on which a request needs a permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NeedOn {
+pub enum PermissionTarget {
     /// The cluster.
     Cluster,
     /// The groups that the request names.
@@ -80,7 +80,8 @@ pub enum NeedOn {
 const OWN: i16 = 10_000;
 
 /// The permission for requests between nodes.
-const CLUSTER_ACTION: &[Need] = &[Need { operation: Operation::ClusterAction, on: NeedOn::Cluster, or: None }];
+const CLUSTER_ACTION: &[RequiredPermission] =
+    &[RequiredPermission { operation: Operation::ClusterAction, on: PermissionTarget::Cluster, or: None }];
 
 /// Calls the macro `$then` with the table.
 #[macro_export]
@@ -234,7 +235,7 @@ macro_rules! apis {
                                 CLUSTER_ACTION
                             } else {
                                 &[$($(
-                                    Need { operation: Operation::$operation, on: NeedOn::$on, or: or!($($or)?) },
+                                    RequiredPermission { operation: Operation::$operation, on: PermissionTarget::$on, or: or!($($or)?) },
                                 )*)?]
                             },
                             checked_by_handler: is_given!($($handler)?),

@@ -13,7 +13,7 @@ use super::primitives::{DecodeError, Decoder, EncodeError, Encoder, Entropy, Ver
 pub struct ErrorCode(i16);
 
 /// One line of the table.
-struct Line {
+struct ErrorDef {
     code: i16,
     name: &'static str,
     retriable: bool,
@@ -39,8 +39,8 @@ macro_rules! errors {
         }
 
         /// The table, which begins at -1 and has no gaps.
-        const LINES: &[Line] = &[
-            $(Line {
+        const LINES: &[ErrorDef] = &[
+            $(ErrorDef {
                 code: $code,
                 name: stringify!($name),
                 retriable: retriable!($retriable),
@@ -206,11 +206,11 @@ impl ErrorCode {
         self.0
     }
 
-    fn known(self) -> Option<&'static Line> {
+    fn known(self) -> Option<&'static ErrorDef> {
         LINES.get(usize::try_from(i32::from(self.0) + 1).ok()?)
     }
 
-    fn line(self) -> &'static Line {
+    fn line(self) -> &'static ErrorDef {
         self.known().unwrap_or(&LINES[0])
     }
 

@@ -40,7 +40,7 @@ pub fn refuse_any(api: ApiKey, request: &mut dyn Fields, version: i16, code: Err
 fn refuse_in(response: &mut dyn Fields, api: ApiKey, request: &mut dyn Fields, version: i16, code: ErrorCode) -> bool {
     let named = read_struct(request, version);
     // The error of a whole Fetch is about its session: clients do not report it to the application.
-    let refusal = Refusal { version, code, items_first: api == ApiKey::Fetch };
+    let refusal = ErrorPlacement { version, code, items_first: api == ApiKey::Fetch };
     refusal.copy_names(response, &named);
     refusal.fill(response, &named)
 }
@@ -54,12 +54,12 @@ pub fn refuse_items(
 ) -> Option<Box<dyn AnyMessage>> {
     let mut response = new_response(api);
     let named = read_struct(request, version);
-    Refusal { version, code, items_first: true }.fill(&mut *response, &named).then_some(response)
+    ErrorPlacement { version, code, items_first: true }.fill(&mut *response, &named).then_some(response)
 }
 
 /// An item in a list of a request: what it names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Item {
+pub struct RequestItem {
     /// The name of a topic, group or resource.
     pub name: Option<Str>,
     /// The id of a topic.
@@ -68,19 +68,19 @@ pub struct Item {
     pub kind: Option<i64>,
 }
 
-impl Item {
-    fn of(value: Value<'_>, version: i16) -> Item {
-        let mut item = Item::default();
+impl RequestItem {
+    fn of(value: Value<'_>, version: i16) -> RequestItem {
+        let mut item = RequestItem::default();
         match value {
             Value::Text(name) => item.name = Some(name.clone()),
             Value::Struct(fields) => {
                 fields.each_field(version, &mut |field| match (meaning(field.name), read(field.value, version)) {
-                    (Some("group_id" | "transactional_id"), Some(Named::Text(name))) => item.name = Some(name),
-                    (Some("topic" | "resource_name"), Some(Named::Text(name))) => {
+                    (Some("group_id" | "transactional_id"), Some(EchoedValue::Text(name))) => item.name = Some(name),
+                    (Some("topic" | "resource_name"), Some(EchoedValue::Text(name))) => {
                         item.name = Some(name).filter(|name| !name.is_empty());
                     }
-                    (Some("topic_id"), Some(Named::Id(id))) => item.id = Some(id).filter(|id| *id != Uuid::ZERO),
-                    (Some("resource_type"), Some(Named::Int(kind))) => item.kind = Some(kind),
+                    (Some("topic_id"), Some(EchoedValue::Id(id))) => item.id = Some(id).filter(|id| *id != Uuid::ZERO),
+                    (Some("resource_type"), Some(EchoedValue::Int(kind))) => item.kind = Some(kind),
                     _ => {}
                 })
             }
@@ -96,12 +96,12 @@ pub fn remove(
     request: &mut dyn AnyMessage,
     version: i16,
     list: &str,
-    allows: &mut dyn FnMut(&Item) -> bool,
+    allows: &mut dyn FnMut(&RequestItem) -> bool,
 ) -> Option<(Box<dyn AnyMessage>, bool)> {
     let mut is_allowed = Vec::new();
     request.each_field(version, &mut |field| {
         if let (true, Value::List(items)) = (field.name.starts_with(list), field.value) {
-            items.each_item(&mut |item| is_allowed.push(allows(&Item::of(item, version))));
+            items.each_item(&mut |item| is_allowed.push(allows(&RequestItem::of(item, version))));
         }
     });
     if is_allowed.iter().all(|is_allowed| *is_allowed) {
@@ -137,10 +137,10 @@ pub fn has_topic_errors(api: ApiKey) -> bool {
 }
 
 /// The part of a request about a topic, and the rest, if there is any.
-pub type Parts = (Box<dyn AnyMessage>, Option<Box<dyn AnyMessage>>);
+pub type SplitRequest = (Box<dyn AnyMessage>, Option<Box<dyn AnyMessage>>);
 
 /// Splits `request` into the part about `topic` and the rest; `None` if it does not name the topic.
-pub fn split(request: &dyn AnyMessage, version: i16, topic: &NamedTopic) -> Option<Parts> {
+pub fn split(request: &dyn AnyMessage, version: i16, topic: &NamedTopic) -> Option<SplitRequest> {
     let keep = |is_wanted: bool| {
         let (mut part, mut count) = (request.clone_any(), 0);
         part.each_field(version, &mut |field| {
@@ -176,7 +176,7 @@ pub fn merge(response: &mut dyn Fields, version: i16, part: &mut dyn Fields) {
 /// Replaces the results of `topic` in `response` by the error `code`, or those of all topics if it is `None`. Returns
 /// whether there were any.
 pub fn refuse_topics(response: &mut dyn Fields, version: i16, topic: Option<&NamedTopic>, code: ErrorCode) -> bool {
-    let refusal = Refusal { version, code, items_first: false };
+    let refusal = ErrorPlacement { version, code, items_first: false };
     let mut is_refused = false;
     response.each_field(version, &mut |field| {
         let Value::List(list) = field.value else { return };
@@ -207,7 +207,7 @@ pub fn int(request: &mut dyn Fields, version: i16, name: &str) -> Option<i64> {
     request.each_field(version, &mut |field| match field.value {
         Value::Struct(inner) => found = found.or_else(|| int(inner, version, name)),
         value if field.name == name => {
-            if let Some(Named::Int(int)) = read(value, version) {
+            if let Some(EchoedValue::Int(int)) = read(value, version) {
                 found = Some(int);
             }
         }
@@ -220,7 +220,7 @@ pub fn int(request: &mut dyn Fields, version: i16, name: &str) -> Option<i64> {
 pub fn text(request: &mut dyn Fields, version: i16, name: &str) -> Option<Str> {
     let mut found = None;
     request.each_field(version, &mut |field| {
-        if let (true, Some(Named::Text(text))) = (field.name == name, read(field.value, version)) {
+        if let (true, Some(EchoedValue::Text(text))) = (field.name == name, read(field.value, version)) {
             found = Some(text);
         }
     });
@@ -228,34 +228,34 @@ pub fn text(request: &mut dyn Fields, version: i16, name: &str) -> Option<Str> {
 }
 
 /// A value of the request that the response may repeat.
-enum Named {
+enum EchoedValue {
     Text(Str),
     Id(Uuid),
     Int(i64),
-    List(Vec<Named>),
-    Struct(Vec<(&'static str, Named)>),
+    List(Vec<EchoedValue>),
+    Struct(Vec<(&'static str, EchoedValue)>),
 }
 
-fn read(value: Value<'_>, version: i16) -> Option<Named> {
+fn read(value: Value<'_>, version: i16) -> Option<EchoedValue> {
     Some(match value {
-        Value::Text(text) => Named::Text(text.clone()),
-        Value::NullableText(text) => Named::Text(text.clone()?),
-        Value::Id(id) => Named::Id(*id),
-        Value::I8(int) => Named::Int((*int).into()),
-        Value::I16(int) => Named::Int((*int).into()),
-        Value::I32(int) => Named::Int((*int).into()),
-        Value::I64(int) => Named::Int(*int),
+        Value::Text(text) => EchoedValue::Text(text.clone()),
+        Value::NullableText(text) => EchoedValue::Text(text.clone()?),
+        Value::Id(id) => EchoedValue::Id(*id),
+        Value::I8(int) => EchoedValue::Int((*int).into()),
+        Value::I16(int) => EchoedValue::Int((*int).into()),
+        Value::I32(int) => EchoedValue::Int((*int).into()),
+        Value::I64(int) => EchoedValue::Int(*int),
         Value::Struct(fields) => read_struct(fields, version),
         Value::List(list) => {
             let mut items = Vec::new();
             list.each_item(&mut |item| items.extend(read(item, version)));
-            Named::List(items)
+            EchoedValue::List(items)
         }
         Value::Error(_) | Value::Other => return None,
     })
 }
 
-fn read_struct(fields: &mut dyn Fields, version: i16) -> Named {
+fn read_struct(fields: &mut dyn Fields, version: i16) -> EchoedValue {
     let mut named = Vec::new();
     fields.each_field(version, &mut |field| {
         // These partitions are only removed from a fetch session.
@@ -263,7 +263,7 @@ fn read_struct(fields: &mut dyn Fields, version: i16) -> Named {
             named.extend(read(field.value, version).map(|value| (field.name, value)));
         }
     });
-    Named::Struct(named)
+    EchoedValue::Struct(named)
 }
 
 /// Returns what a field identifies, because requests and responses use different names for it; `None` if it does not
@@ -327,16 +327,16 @@ fn set_topic(item: &mut Value<'_>, version: i16, topic: &NamedTopic) -> bool {
 }
 
 /// The error to set, and where.
-struct Refusal {
+struct ErrorPlacement {
     version: i16,
     code: ErrorCode,
     /// Whether the items get the error even if the response has an error code of its own.
     items_first: bool,
 }
 
-impl Refusal {
+impl ErrorPlacement {
     /// Sets the error in a response's struct that has its default values. Returns whether it has a field for it.
-    fn fill(&self, response: &mut dyn Fields, named: &Named) -> bool {
+    fn fill(&self, response: &mut dyn Fields, named: &EchoedValue) -> bool {
         let (mut error, mut lists) = (None, Vec::new());
         response.each_field(self.version, &mut |field| match field {
             Field { name: "error_code" | "partition_error_code", value: Value::Error(code), .. } => error = Some(code),
@@ -358,19 +358,19 @@ impl Refusal {
     }
 
     /// Does the same for an item, which must repeat something that `named` names.
-    fn fill_item(&self, item: &mut dyn Fields, named: &Named) -> bool {
+    fn fill_item(&self, item: &mut dyn Fields, named: &EchoedValue) -> bool {
         self.fill(item, named) && self.copy_names(item, named).is_none_or(|is_named| is_named)
     }
 
     /// Copies the names into the fields that repeat them. Returns whether there was one; `None` if there is no such
     /// field.
-    fn copy_names(&self, response: &mut dyn Fields, named: &Named) -> Option<bool> {
+    fn copy_names(&self, response: &mut dyn Fields, named: &EchoedValue) -> Option<bool> {
         let mut is_named = None;
         response.each_field(self.version, &mut |mut field| {
             // The entity of a quota is a list of names.
-            if let (Named::Struct(fields), "entity", Value::List(list)) = (named, field.name, &mut field.value) {
+            if let (EchoedValue::Struct(fields), "entity", Value::List(list)) = (named, field.name, &mut field.value) {
                 let entity = fields.iter().find_map(|(name, value)| match value {
-                    Named::List(parts) if *name == "entity" => Some(parts),
+                    EchoedValue::List(parts) if *name == "entity" => Some(parts),
                     _ => None,
                 });
                 for part in entity.into_iter().flatten() {
@@ -381,7 +381,7 @@ impl Refusal {
                 }
             }
             let Some(meaning) = meaning(field.name) else { return };
-            let is_free = matches!(named, Named::Struct(_)) || is_named != Some(true);
+            let is_free = matches!(named, EchoedValue::Struct(_)) || is_named != Some(true);
             let is_copied = is_free && copy(named, meaning, &mut field.value);
             is_named = Some(is_copied || is_named == Some(true));
         });
@@ -389,13 +389,14 @@ impl Refusal {
     }
 
     /// Appends an item with the error for each item of the lists in `named`. Returns whether there are any.
-    fn fill_list(&self, list: &mut dyn List, named: &Named) -> bool {
-        let Named::Struct(fields) = named else { return false };
-        let lists =
-            fields.iter().filter_map(|(_, value)| if let Named::List(items) = value { Some(items) } else { None });
+    fn fill_list(&self, list: &mut dyn List, named: &EchoedValue) -> bool {
+        let EchoedValue::Struct(fields) = named else { return false };
+        let lists = fields
+            .iter()
+            .filter_map(|(_, value)| if let EchoedValue::List(items) = value { Some(items) } else { None });
         let mut has_items = false;
         for item in lists.flatten() {
-            let refusal = Refusal { items_first: false, ..*self };
+            let refusal = ErrorPlacement { items_first: false, ..*self };
             let is_filled = list.push(&mut |value| match value {
                 Value::Struct(fields) => refusal.fill_item(fields, item),
                 _ => false,
@@ -408,27 +409,27 @@ impl Refusal {
 }
 
 /// Copies what the request names into the field of the response that has the same meaning, and type.
-fn copy(named: &Named, wanted: &str, to: &mut Value<'_>) -> bool {
+fn copy(named: &EchoedValue, wanted: &str, to: &mut Value<'_>) -> bool {
     match (named, to) {
-        (Named::Struct(fields), to) => {
+        (EchoedValue::Struct(fields), to) => {
             let same = fields.iter().find(|(name, _)| meaning(name) == Some(wanted));
-            same.is_some_and(|(_, value)| !matches!(value, Named::Struct(_)) && copy(value, wanted, to))
+            same.is_some_and(|(_, value)| !matches!(value, EchoedValue::Struct(_)) && copy(value, wanted, to))
         }
-        (Named::Text(text), Value::Text(to)) => {
+        (EchoedValue::Text(text), Value::Text(to)) => {
             **to = text.clone();
             true
         }
-        (Named::Text(text), Value::NullableText(to)) => {
+        (EchoedValue::Text(text), Value::NullableText(to)) => {
             **to = Some(text.clone());
             true
         }
-        (Named::Id(id), Value::Id(to)) => {
+        (EchoedValue::Id(id), Value::Id(to)) => {
             **to = *id;
             true
         }
-        (Named::Int(int), Value::I8(to)) => i8::try_from(*int).map(|int| **to = int).is_ok(),
-        (Named::Int(int), Value::I32(to)) => i32::try_from(*int).map(|int| **to = int).is_ok(),
-        (Named::Int(int), Value::I64(to)) => {
+        (EchoedValue::Int(int), Value::I8(to)) => i8::try_from(*int).map(|int| **to = int).is_ok(),
+        (EchoedValue::Int(int), Value::I32(to)) => i32::try_from(*int).map(|int| **to = int).is_ok(),
+        (EchoedValue::Int(int), Value::I64(to)) => {
             **to = *int;
             true
         }

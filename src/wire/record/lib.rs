@@ -35,5 +35,5 @@ pub use builder::{BatchBuilder, BatchOptions, ProducerState};
 pub use compression::{Codec, Compression};
 pub use control::{ControlType, EndTxnMarker};
 pub use error::BatchError;
-pub use filter::Content;
-pub use records::{Body, Header, Headers, RecordView, Survey};
+pub use filter::RecordContent;
+pub use records::{BatchBody, Header, Headers, RecordView, ValidationSummary};

@@ -29,7 +29,7 @@ static LARGE: Mutex<()> = Mutex::new(());
 
 /// A batch and its records, decompressed if necessary.
 #[derive(Debug, Clone)]
-pub struct Body<'a> {
+pub struct BatchBody<'a> {
     batch: Batch<'a>,
     bytes: Cow<'a, [u8]>,
 }
@@ -67,7 +67,7 @@ pub struct Headers<'a> {
 
 /// The results of validating a produced batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Survey {
+pub struct ValidationSummary {
     /// The number of records.
     pub record_count: i32,
     /// The index of the first record without a key. A compacted topic rejects such a record.
@@ -76,7 +76,7 @@ pub struct Survey {
     pub max_timestamp: Timestamp,
     /// The smallest timestamp of the records.
     pub min_timestamp: Timestamp,
-    /// The index of the first record with [`Survey::max_timestamp`].
+    /// The index of the first record with [`ValidationSummary::max_timestamp`].
     pub index_of_max_timestamp: i32,
 }
 
@@ -86,7 +86,7 @@ impl<'a> Batch<'a> {
     /// # Errors
     /// [`BatchError::UnknownCodec`], or [`BatchError::Compression`] if the body cannot be decompressed or has more than
     /// `limit` bytes.
-    pub fn body(&self, limit: usize) -> Result<Body<'a>, BatchError> {
+    pub fn body(&self, limit: usize) -> Result<BatchBody<'a>, BatchError> {
         let bytes = if self.is_compressed() {
             let mut out = Vec::new();
             self.decompress_into(limit, &mut out)?;
@@ -94,7 +94,7 @@ impl<'a> Batch<'a> {
         } else {
             Cow::Borrowed(self.body_bytes())
         };
-        Ok(Body { batch: *self, bytes })
+        Ok(BatchBody { batch: *self, bytes })
     }
 
     /// Decompresses the batch's records and appends them to `out`, at most `limit` bytes.
@@ -139,7 +139,7 @@ impl<'a> Batch<'a> {
     ///
     /// # Errors
     /// Any [`BatchError`] except `Incomplete`, `Length`, `Magic` and `Crc`.
-    pub fn validate(&self, limit: usize, scratch: &mut Vec<u8>) -> Result<Survey, BatchError> {
+    pub fn validate(&self, limit: usize, scratch: &mut Vec<u8>) -> Result<ValidationSummary, BatchError> {
         let count = self.record_count();
         if count <= 0 {
             return Err(self.contradiction("record count", i64::from(count), 1));
@@ -164,7 +164,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    fn survey(&self, body: &[u8]) -> Result<Survey, BatchError> {
+    fn survey(&self, body: &[u8]) -> Result<ValidationSummary, BatchError> {
         let count = self.record_count();
         let base = self.base_timestamp();
         let (mut at, mut first_null_key) = (0, None);
@@ -189,7 +189,7 @@ impl<'a> Batch<'a> {
             TimestampType::CreateTime => (base.saturating_add(max), base.saturating_add(min), index_of_max),
             TimestampType::LogAppendTime => (self.max_timestamp(), self.max_timestamp(), 0),
         };
-        Ok(Survey {
+        Ok(ValidationSummary {
             record_count: count,
             first_null_key,
             max_timestamp: max,
@@ -207,7 +207,7 @@ impl<'a> Batch<'a> {
     }
 }
 
-impl<'a> Body<'a> {
+impl<'a> BatchBody<'a> {
     /// The batch.
     pub fn batch(&self) -> Batch<'a> {
         self.batch

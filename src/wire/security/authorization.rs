@@ -11,15 +11,20 @@ use base64::engine::general_purpose::STANDARD;
 use strandline_common::ids::Timestamp;
 
 use super::Secret;
-use super::listener::Logins;
+use super::listener::SaslSettings;
 use super::sasl::{Mechanism, oauthbearer, scram};
-use super::session::{Credentials, Progress, Session};
+use super::session::{Credentials, LoginProgress, SaslSession};
 
 /// Returns the user of an `Authorization` header. `wall` is the time by which tokens expire.
 ///
 /// # Errors
 /// The reason for the log.
-pub fn log_in(logins: &Arc<Logins>, header: &str, users: &dyn Credentials, wall: Timestamp) -> Result<String, String> {
+pub fn log_in(
+    logins: &Arc<SaslSettings>,
+    header: &str,
+    users: &dyn Credentials,
+    wall: Timestamp,
+) -> Result<String, String> {
     let (scheme, value) = header.split_once(' ').ok_or("the header has no scheme")?;
     let value = value.trim();
     if scheme.eq_ignore_ascii_case("bearer") {
@@ -61,24 +66,24 @@ pub fn log_in(logins: &Arc<Logins>, header: &str, users: &dyn Credentials, wall:
 
 /// Plays both sides of a login.
 fn exchange(
-    logins: &Arc<Logins>,
+    logins: &Arc<SaslSettings>,
     mechanism: Mechanism,
     users: &dyn Credentials,
     wall: Timestamp,
     first: Vec<u8>,
     mut next: impl FnMut(&[u8]) -> Option<Vec<u8>>,
 ) -> Result<String, String> {
-    let session = Session::new(logins.clone());
+    let session = SaslSession::new(logins.clone());
     session
         .handshake(mechanism.name(), 1, Duration::ZERO)
         .map_err(|_| format!("the listener does not offer {mechanism}"))?;
     let mut message = first;
     loop {
         match session.respond(&message, users, Duration::ZERO, wall) {
-            Progress::LoggedIn { user, .. } => return Ok(user),
-            Progress::Refused { cause, .. } => return Err(cause),
-            Progress::NoHandshake => return Err("the login has ended".to_owned()),
-            Progress::Continue(challenge) => {
+            LoginProgress::LoggedIn { user, .. } => return Ok(user),
+            LoginProgress::Refused { cause, .. } => return Err(cause),
+            LoginProgress::NoHandshake => return Err("the login has ended".to_owned()),
+            LoginProgress::Continue(challenge) => {
                 message = next(&challenge).ok_or("the login was not completed")?;
             }
         }
@@ -90,7 +95,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::delegation::Delegated;
+    use crate::delegation::TokenCredential;
     use crate::jaas;
     use crate::sasl::scram::{Credential, Hash};
     use crate::sasl::server::Passwords;
@@ -102,7 +107,7 @@ mod tests {
             None
         }
 
-        fn delegation_token(&self, _: Hash, _: &str, _: Timestamp) -> Option<Delegated> {
+        fn delegation_token(&self, _: Hash, _: &str, _: Timestamp) -> Option<TokenCredential> {
             None
         }
     }
@@ -115,7 +120,7 @@ mod tests {
     fn users_of_every_mechanism_log_in_with_their_password() {
         let module = jaas::parse("module required user_app=\"secret\";").unwrap();
         for mechanism in [Mechanism::Plain, Mechanism::ScramSha256, Mechanism::ScramSha512] {
-            let logins = Arc::new(Logins {
+            let logins = Arc::new(SaslSettings {
                 mechanisms: vec![mechanism],
                 passwords: Passwords::of(&module),
                 scram: Passwords::of(&module),

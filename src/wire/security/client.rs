@@ -13,21 +13,21 @@ use strandline_config::security::{self as key, SecurityKeys};
 use super::http::Url;
 use super::jaas::{self, LoginModule};
 use super::kerberos::Initiator;
-use super::sasl::{Exchange, Mechanism, oauthbearer, plain, scram};
+use super::sasl::{ClientExchange, Mechanism, oauthbearer, plain, scram};
 use super::tls::{TlsClient, TlsSettings};
-use super::token::{Endpoint, TokenError, TokenSource, Tokens, Unsigned};
+use super::token::{TokenCache, TokenEndpoint, TokenError, TokenSource, UnsignedTokenSource};
 use super::{Secret, SetupError};
 
 /// How the connections of a client are protected. The default is not at all.
 #[derive(Debug, Clone, Default)]
-pub struct Security {
+pub struct ClientSecurity {
     /// TLS.
     pub tls: Option<TlsClient>,
     /// The login.
     pub login: Option<Arc<Login>>,
 }
 
-impl Security {
+impl ClientSecurity {
     /// Reads the settings, with the certificates and keys that they name. `tokens` provides the tokens of OAUTHBEARER,
     /// if the program does so.
     ///
@@ -38,14 +38,14 @@ impl Security {
         mechanism: &str,
         keys: &SecurityKeys<'_>,
         tokens: Option<Arc<dyn TokenSource>>,
-    ) -> Result<Security, SetupError> {
+    ) -> Result<ClientSecurity, SetupError> {
         let verifies = keys.client_only(key::ENABLE_SSL_CERTIFICATE_VERIFICATION);
         let tls = match protocol.has_tls() {
             true => Some(TlsClient::new(&TlsSettings::of(keys)?, verifies)?),
             false => None,
         };
         let login = protocol.has_login().then(|| Login::of(mechanism, keys, tokens)).transpose()?;
-        Ok(Security { tls, login: login.map(Arc::new) })
+        Ok(ClientSecurity { tls, login: login.map(Arc::new) })
     }
 }
 
@@ -60,7 +60,7 @@ pub struct Login {
 #[derive(Debug)]
 enum Credentials {
     Password { user: String, password: Secret, is_token: bool },
-    Tokens { tokens: Tokens, extensions: Vec<(String, String)> },
+    Tokens { tokens: TokenCache, extensions: Vec<(String, String)> },
     Kerberos(Arc<Initiator>),
 }
 
@@ -75,7 +75,7 @@ impl Login {
         let module = module.map_err(|problem| SetupError(format!("sasl.jaas.config: {problem}")))?;
         let credentials = match mechanism {
             Mechanism::OauthBearer => Credentials::Tokens {
-                tokens: Tokens::new(match tokens {
+                tokens: TokenCache::new(match tokens {
                     Some(tokens) => tokens,
                     None => token_source(keys, module.as_ref())?,
                 }),
@@ -105,28 +105,28 @@ impl Login {
         host: &str,
         transport: &SharedTransport,
         clock: &SharedClock,
-    ) -> Result<(Exchange, Vec<u8>), TokenError> {
+    ) -> Result<(ClientExchange, Vec<u8>), TokenError> {
         match &self.credentials {
             Credentials::Tokens { tokens, extensions } => {
                 let token = tokens.current(transport, clock).await?;
                 let first = oauthbearer::Client::first(&token.value, extensions);
-                Ok((Exchange::OauthBearer(oauthbearer::Client::default()), first))
+                Ok((ClientExchange::OauthBearer(oauthbearer::Client::default()), first))
             }
             Credentials::Kerberos(initiator) => {
                 let (client, first) = initiator.begin(host).await?;
-                Ok((Exchange::Kerberos(Box::new(client)), first))
+                Ok((ClientExchange::Kerberos(Box::new(client)), first))
             }
             Credentials::Password { user, password, is_token } => {
                 let hash = match self.mechanism {
                     Mechanism::ScramSha256 => scram::Hash::Sha256,
                     Mechanism::ScramSha512 => scram::Hash::Sha512,
-                    _ => return Ok((Exchange::Plain, plain::first(user, password))),
+                    _ => return Ok((ClientExchange::Plain, plain::first(user, password))),
                 };
                 let nonce = STANDARD_NO_PAD.encode(rand::random::<[u8; 24]>());
                 let extensions = [("tokenauth", "true")];
                 let extensions = if *is_token { &extensions[..] } else { &[] };
                 let (client, first) = scram::Client::first(hash, user, password.clone(), nonce, extensions);
-                Ok((Exchange::Scram(Box::new(client)), first))
+                Ok((ClientExchange::Scram(Box::new(client)), first))
             }
         }
     }
@@ -182,7 +182,7 @@ fn password(
 fn token_source(keys: &SecurityKeys<'_>, module: Option<&LoginModule>) -> Result<Arc<dyn TokenSource>, SetupError> {
     let option = |name: &str| module.and_then(|module| module.option(name)).cloned();
     if let Some(subject) = option("unsecuredLoginStringClaim_sub") {
-        return Ok(Arc::new(Unsigned { subject: subject.reveal().to_owned() }));
+        return Ok(Arc::new(UnsignedTokenSource { subject: subject.reveal().to_owned() }));
     }
     let url = keys.get(key::SASL_OAUTHBEARER_TOKEN_ENDPOINT_URL).ok_or_else(|| {
         let sentence = "OAUTHBEARER needs tokens: set sasl.oauthbearer.token.endpoint.url, or in Python \
@@ -202,7 +202,7 @@ fn token_source(keys: &SecurityKeys<'_>, module: Option<&LoginModule>) -> Result
     };
     let scope = keys.get(key::SASL_OAUTHBEARER_SCOPE).or_else(|| Some(option("scope")?.reveal().to_owned()));
     let millis = keys.get(key::SASL_LOGIN_READ_TIMEOUT_MS).and_then(|millis| u64::try_from(millis).ok());
-    Ok(Arc::new(Endpoint {
+    Ok(Arc::new(TokenEndpoint {
         tls: parsed.is_secure.then(|| TlsClient::new(&TlsSettings::of(keys)?, true)).transpose()?,
         url: parsed,
         client: (id, secret),

@@ -14,14 +14,14 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 const MAX_PRESENTED: usize = 16;
 
 /// The CAs from which the chain of a certificate is built.
-pub(crate) struct Authorities<'a> {
+pub(crate) struct CertificateAuthorities<'a> {
     pub(crate) provider: &'a CryptoProvider,
     pub(crate) presented: &'a [CertificateDer<'a>],
     pub(crate) trusted: &'a [CertificateDer<'a>],
     pub(crate) now: UnixTime,
 }
 
-impl Authorities<'_> {
+impl CertificateAuthorities<'_> {
     /// Returns whether a certificate has a chain in which every CA may sign for this host.
     pub(crate) fn allow(&self, certificate: &X509Certificate<'_>, host: &ServerName<'_>) -> bool {
         self.has_chain(certificate, |ca, _| may_sign(ca, host))

@@ -63,7 +63,7 @@ pub fn hmac_of(password: &Secret) -> Option<Vec<u8>> {
 
 /// A token that can log in.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Delegated {
+pub struct TokenCredential {
     /// The user that the token acts for.
     pub owner: String,
     /// Its credential for SCRAM.

@@ -247,7 +247,7 @@ mod tests {
     /// One key in each form. The text before a block is the command that wrote it, with the password `hush`.
     const KEYS: &str = include_str!("testdata/encrypted_keys.pem");
 
-    fn decrypted(block: &pem::Block, password: &str) -> Result<Vec<u8>, String> {
+    fn decrypted(block: &pem::PemBlock, password: &str) -> Result<Vec<u8>, String> {
         match &block.cipher {
             Some(cipher) => traditional(cipher, &block.bytes, password),
             None => pkcs8(&block.bytes, password),

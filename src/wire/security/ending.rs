@@ -11,9 +11,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A TLS stream that ends when its connection does.
 #[derive(Debug)]
-pub(super) struct Ending<S>(pub(super) S);
+pub(super) struct EofTolerantStream<S>(pub(super) S);
 
-impl<S: AsyncRead + Unpin> AsyncRead for Ending<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for EofTolerantStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match ready!(Pin::new(&mut self.0).poll_read(context, to)) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
@@ -22,7 +22,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Ending<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Ending<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for EofTolerantStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(context, bytes)
     }

@@ -26,9 +26,9 @@ pub fn read(key: &str, path: &str) -> Result<Vec<u8>, SetupError> {
 
 /// When a file was last changed, to compare with a later look.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Changed(SystemTime);
+pub struct ModificationTime(SystemTime);
 
 /// Returns when a file was last changed; `None` if it cannot be read.
-pub fn changed(path: &str) -> Option<Changed> {
-    std::fs::metadata(path).and_then(|file| file.modified()).map(Changed).ok()
+pub fn changed(path: &str) -> Option<ModificationTime> {
+    std::fs::metadata(path).and_then(|file| file.modified()).map(ModificationTime).ok()
 }

@@ -80,7 +80,7 @@ pub struct Response {
 
 /// The method, type and content of a request, and the largest response that is read.
 #[derive(Debug, Clone, Copy)]
-pub struct Content<'a> {
+pub struct RequestBody<'a> {
     /// The method, such as `POST`.
     pub method: &'a str,
     /// The media type and the bytes; `None` for a request without content.
@@ -103,7 +103,7 @@ pub fn send<'a>(
     Box::pin(async move {
         let body = form.map(|form| ("application/x-www-form-urlencoded", form.as_bytes()));
         let method = if form.is_some() { "POST" } else { "GET" };
-        exchange(transport, tls, url, headers, Content { method, body, largest: LARGEST }).await
+        exchange(transport, tls, url, headers, RequestBody { method, body, largest: LARGEST }).await
     })
 }
 
@@ -116,7 +116,7 @@ pub async fn exchange(
     tls: Option<&TlsClient>,
     url: &Url,
     headers: &[(&str, String)],
-    content: Content<'_>,
+    content: RequestBody<'_>,
 ) -> Result<Response, String> {
     exchange_through(None, transport, tls, url, headers, content).await.map(|(response, _)| response)
 }
@@ -132,7 +132,7 @@ pub fn exchange_through<'a>(
     tls: Option<&'a TlsClient>,
     url: &'a Url,
     headers: &'a [(&'a str, String)],
-    content: Content<'a>,
+    content: RequestBody<'a>,
 ) -> BoxFuture<'a, Result<(Response, HeaderMap), String>> {
     Box::pin(async move {
         let at = url.authority();
@@ -175,7 +175,7 @@ async fn secured(stream: BoxStream, tls: Option<&TlsClient>, url: &Url) -> Resul
 }
 
 /// A pending result. Unless it is boxed for any type of stream, the compiler cannot prove that it is `Send`.
-type Pending<T> = BoxFuture<'static, Result<T, String>>;
+type HttpFuture<T> = BoxFuture<'static, Result<T, String>>;
 
 /// Returns the settings that read what old servers and gateways send: many headers, folded ones, and spaces before colons.
 fn lenient() -> http1::Builder {
@@ -188,7 +188,7 @@ fn lenient() -> http1::Builder {
 }
 
 /// Returns the response to a request, with at most `largest` bytes.
-fn round_trip(stream: impl Stream, request: Request<Full<Bytes>>, largest: usize) -> Pending<(Response, HeaderMap)> {
+fn round_trip(stream: impl Stream, request: Request<Full<Bytes>>, largest: usize) -> HttpFuture<(Response, HeaderMap)> {
     Box::pin(async move {
         let (mut sender, connection) =
             lenient().handshake(TokioIo::new(stream)).await.map_err(|error| explained(&error))?;
@@ -209,7 +209,7 @@ fn round_trip(stream: impl Stream, request: Request<Full<Bytes>>, largest: usize
 }
 
 /// Returns a connection to `at` through the proxy at the other end of `stream`.
-fn tunnel(stream: impl Stream, at: &str, authorization: Option<&Secret>) -> Pending<BoxStream> {
+fn tunnel(stream: impl Stream, at: &str, authorization: Option<&Secret>) -> HttpFuture<BoxStream> {
     let request = Request::connect(at).header("host", at);
     let request = authorization.iter().fold(request, |request, it| request.header(PROXY_AUTHORIZATION, it.reveal()));
     let request = request.body(Full::new(Bytes::new())).map_err(|error| explained(&error));

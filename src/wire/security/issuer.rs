@@ -15,7 +15,7 @@ use strandline_config::security::{self as key, SecurityKeys};
 use tokio::sync::Notify;
 
 use super::http::{self, Url};
-use super::jwt::{self, Expected, Key, Refused};
+use super::jwt::{self, ExpectedClaims, Key, TokenRejection};
 use super::tls::{TlsClient, TlsSettings};
 use super::{SetupError, files};
 
@@ -39,7 +39,7 @@ enum KeySource {
 #[derive(Debug)]
 pub struct Issuer {
     place: KeySource,
-    expected: Expected,
+    expected: ExpectedClaims,
     keys: RwLock<Vec<Key>>,
     refresh: Duration,
     wanted: Notify,
@@ -51,7 +51,7 @@ impl Issuer {
     /// # Errors
     /// A sentence with the config key.
     pub fn of(keys: &SecurityKeys<'_>) -> Result<Issuer, SetupError> {
-        let expected = Expected {
+        let expected = ExpectedClaims {
             audiences: keys.get(key::SASL_OAUTHBEARER_EXPECTED_AUDIENCE),
             issuer: keys.get(key::SASL_OAUTHBEARER_EXPECTED_ISSUER),
             subject_claim: keys.get(key::SASL_OAUTHBEARER_SUB_CLAIM_NAME),
@@ -105,7 +105,7 @@ impl Issuer {
             _ => jwt::check(token, &self.keys.read(), &self.expected, now),
         };
         checked.map_err(|refused| {
-            if matches!(refused, Refused::UnknownKey(_)) {
+            if matches!(refused, TokenRejection::UnknownKey(_)) {
                 self.wanted.notify_one();
             }
             refused.to_string()
@@ -115,7 +115,7 @@ impl Issuer {
     /// Keeps the keys current. Never returns.
     pub fn keep_current(self: Arc<Self>, transport: SharedTransport, clock: SharedClock) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut changed: Option<files::Changed> = None;
+            let mut changed: Option<files::ModificationTime> = None;
             loop {
                 let next = match &self.place {
                     KeySource::Nowhere => return,

@@ -21,7 +21,7 @@ const DIGEST: usize = 20;
 
 /// The entries of a keystore.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Entries {
+pub struct KeystoreEntries {
     /// The keys in PKCS#8, each with its certificates.
     pub keys: Vec<(Vec<u8>, Vec<Vec<u8>>)>,
     /// The trusted certificates.
@@ -38,7 +38,7 @@ pub fn read(
     password: Option<&str>,
     key_password: Option<&str>,
     decrypts_keys: bool,
-) -> Result<Entries, String> {
+) -> Result<KeystoreEntries, String> {
     let body = bytes.len().checked_sub(DIGEST).filter(|body| *body >= 12).ok_or("it is truncated")?;
     if let Some(password) = password {
         let digest = sha1(&[&utf16(password), WHITENER, &bytes[..body]]);
@@ -49,7 +49,7 @@ pub fn read(
     let mut rest = &bytes[4..body];
     let version = number(&mut rest)?;
     let count = number(&mut rest)?;
-    let mut entries = Entries::default();
+    let mut entries = KeystoreEntries::default();
     for _ in 0..count {
         let kind = number(&mut rest)?;
         text(&mut rest)?;
@@ -167,13 +167,14 @@ mod tests {
     fn keys_and_certificates_are_read_with_the_right_password() {
         let key: Vec<u8> = (0..45).collect();
         let file = store("hush", &key);
-        let expected = Entries { keys: vec![(key, vec![b"leaf".to_vec()])], certificates: vec![b"root".to_vec()] };
+        let expected =
+            KeystoreEntries { keys: vec![(key, vec![b"leaf".to_vec()])], certificates: vec![b"root".to_vec()] };
         assert_eq!(read(&file, Some("hush"), None, true), Ok(expected));
         assert!(read(&file, Some("hash"), None, true).unwrap_err().contains("password is wrong"));
         assert!(read(&file, Some("hush"), Some("hash"), true).unwrap_err().contains("ssl.key.password"));
         assert!(read(&file, None, None, true).unwrap_err().contains("needs a password"));
         let certificates = vec![b"leaf".to_vec(), b"root".to_vec()];
-        assert_eq!(read(&file, None, None, false), Ok(Entries { keys: Vec::new(), certificates }));
+        assert_eq!(read(&file, None, None, false), Ok(KeystoreEntries { keys: Vec::new(), certificates }));
     }
 
     proptest::proptest! {

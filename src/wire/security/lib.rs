@@ -60,7 +60,7 @@ mod trust;
 
 use std::fmt;
 
-pub use client::{Login, Security};
+pub use client::{ClientSecurity, Login};
 
 /// A text that is never shown.
 #[derive(Clone, PartialEq, Eq, Default)]

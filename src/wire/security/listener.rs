@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_common::transport::BoxStream;
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_config::listener::ListenerSpec;
 use strandline_config::security::{self as key, SecurityKeys};
 use tokio_rustls::TlsAcceptor;
@@ -19,13 +19,13 @@ use tokio_rustls::rustls::sign::SingleCertAndKey;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::SetupError;
-use super::ending::Ending;
+use super::ending::EofTolerantStream;
 use super::expiry::{Certificate, first_to_expire};
 use super::issuer::Issuer;
 use super::jaas;
 use super::kerberos::Acceptor;
 use super::names::{MappingRules, subject};
-use super::renewed::Renewed;
+use super::renewed::ReloadingConfig;
 use super::sasl::Mechanism;
 use super::sasl::server::Passwords;
 use super::store;
@@ -41,7 +41,7 @@ pub struct ListenerSecurity {
     /// TLS.
     pub tls: Option<TlsServer>,
     /// The logins.
-    pub logins: Option<Arc<Logins>>,
+    pub logins: Option<Arc<SaslSettings>>,
 }
 
 impl ListenerSecurity {
@@ -49,11 +49,11 @@ impl ListenerSecurity {
     ///
     /// # Errors
     /// A sentence with the config key.
-    pub fn of(values: &Values, spec: &ListenerSpec) -> Result<ListenerSecurity, SetupError> {
+    pub fn of(values: &ConfigValues, spec: &ListenerSpec) -> Result<ListenerSecurity, SetupError> {
         let keys = SecurityKeys::of_listener(values, &spec.endpoint.name);
         let named = named(spec);
         let tls = spec.protocol.has_tls().then(|| TlsServer::new(&keys, spec.protocol.has_login())).transpose();
-        let logins = spec.protocol.has_login().then(|| Logins::new(values, &keys)).transpose();
+        let logins = spec.protocol.has_login().then(|| SaslSettings::new(values, &keys)).transpose();
         Ok(ListenerSecurity { tls: tls.map_err(&named)?, logins: logins.map_err(&named)?.map(Arc::new) })
     }
 
@@ -70,7 +70,7 @@ impl ListenerSecurity {
     ///
     /// # Errors
     /// They cannot be read. The old ones stay in use.
-    pub fn follow(&self, values: &Values, spec: &ListenerSpec) -> Result<bool, SetupError> {
+    pub fn follow(&self, values: &ConfigValues, spec: &ListenerSpec) -> Result<bool, SetupError> {
         let Some(tls) = &self.tls else { return Ok(false) };
         let settings = TlsSettings::of(&SecurityKeys::of_listener(values, &spec.endpoint.name));
         settings.and_then(|settings| tls.config.set(settings)).map_err(named(spec))
@@ -85,7 +85,7 @@ fn named(spec: &ListenerSpec) -> impl Fn(SetupError) -> SetupError {
 
 /// The certificates that a listener presents.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Presented {
+pub struct ServerCertificates {
     /// A number that differs each time that the certificates are read.
     pub reading: u64,
     /// The certificate of the chain that expires first, with the CA in the truststore.
@@ -96,7 +96,7 @@ pub struct Presented {
     own: Option<CertificateDer<'static>>,
 }
 
-impl Presented {
+impl ServerCertificates {
     /// Returns whether the listener's own certificate has the name of `host`; `None` if `host` is no name.
     pub(super) fn names_host(&self, host: &str) -> Option<bool> {
         let (_, certificate) = X509Certificate::from_der(self.own.as_ref()?).ok()?;
@@ -105,7 +105,7 @@ impl Presented {
 }
 
 /// What was read from the settings of a listener.
-struct Loaded {
+struct LoadedTlsConfig {
     config: Arc<ServerConfig>,
     reading: u64,
     first_to_expire: Option<Certificate>,
@@ -115,7 +115,7 @@ struct Loaded {
 /// Accepts TLS connections.
 #[derive(Debug)]
 pub struct TlsServer {
-    config: Renewed<Loaded>,
+    config: ReloadingConfig<LoadedTlsConfig>,
     rules: MappingRules,
     /// When the files were last looked at, on the monotonic clock.
     looked: Mutex<Duration>,
@@ -129,7 +129,7 @@ impl TlsServer {
         let client_auth = client_auth.unwrap_or_else(|| "none".to_owned());
         let rules = MappingRules::parse(&keys.get(key::SSL_PRINCIPAL_MAPPING_RULES))?;
         let readings = AtomicU64::new(0);
-        let config = Renewed::new(settings, move |settings| {
+        let config = ReloadingConfig::new(settings, move |settings| {
             load(settings, &client_auth, readings.fetch_add(1, Ordering::Relaxed))
         });
         Ok(TlsServer { config, rules, looked: Mutex::default() })
@@ -137,10 +137,10 @@ impl TlsServer {
 
     /// Reads the files again if they have changed, and returns what the next connection gets; `None` if they could never be
     /// read.
-    pub fn presented(&self) -> Option<Presented> {
+    pub fn presented(&self) -> Option<ServerCertificates> {
         self.config.look();
         let loaded = self.config.get().ok()?;
-        Some(Presented {
+        Some(ServerCertificates {
             reading: loaded.reading,
             first_to_expire: loaded.first_to_expire.clone(),
             unreadable: self.config.unreadable(),
@@ -174,11 +174,11 @@ impl TlsServer {
                 io::Error::other(format!("no rule of ssl.principal.mapping.rules matches the certificate of {subject}"))
             })
         });
-        Ok((Box::new(Ending(stream)), user.transpose()?))
+        Ok((Box::new(EofTolerantStream(stream)), user.transpose()?))
     }
 }
 
-fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<Loaded>, SetupError> {
+fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<LoadedTlsConfig>, SetupError> {
     let provider = settings.provider()?;
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&settings.versions()?)
@@ -202,12 +202,12 @@ fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<L
     let first_to_expire = first_to_expire(&identity.cert, &trusted.unwrap_or_default());
     let own = identity.cert.first().cloned();
     let config = Arc::new(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity))));
-    Ok(Arc::new(Loaded { config, reading, first_to_expire, own }))
+    Ok(Arc::new(LoadedTlsConfig { config, reading, first_to_expire, own }))
 }
 
 /// The logins of a listener.
 #[derive(Debug)]
-pub struct Logins {
+pub struct SaslSettings {
     /// The mechanisms that it offers.
     pub mechanisms: Vec<Mechanism>,
     /// The users of PLAIN.
@@ -226,8 +226,8 @@ pub struct Logins {
     pub largest_message: usize,
 }
 
-impl Logins {
-    fn new(values: &Values, keys: &SecurityKeys<'_>) -> Result<Logins, SetupError> {
+impl SaslSettings {
+    fn new(values: &ConfigValues, keys: &SecurityKeys<'_>) -> Result<SaslSettings, SetupError> {
         let names = keys.get(key::SASL_ENABLED_MECHANISMS);
         let known = Mechanism::ALL.map(Mechanism::name).join(", ");
         let mechanism = |name: &String| {
@@ -241,7 +241,7 @@ impl Logins {
         if mechanisms.is_empty() {
             return Err(SetupError(format!("sasl.enabled.mechanisms is empty: expected one or more of {known}")));
         }
-        let mut logins = Logins {
+        let mut logins = SaslSettings {
             passwords: Passwords::default(),
             scram: Passwords::default(),
             issuer: None,

@@ -8,26 +8,26 @@ use std::sync::Arc;
 
 use strandline_common::ids::Timestamp;
 use strandline_common::principal::Principal;
-use strandline_config::listener::{self, ListenerSpec, Role, SecurityProtocol};
+use strandline_config::listener::{self, ListenerRole, ListenerSpec, SecurityProtocol};
 use strandline_config::security::{self as key, SecurityKeys};
-use strandline_config::{Values, broker, rules};
+use strandline_config::{ConfigValues, broker, rules};
 
 use super::client::Login;
 use super::jaas::{self, LoginModule};
-use super::listener::Presented;
+use super::listener::ServerCertificates;
 use super::sasl::Mechanism;
 use super::tls::{TlsClient, TlsSettings};
-use super::{Security, SetupError};
+use super::{ClientSecurity, SetupError};
 
 /// Returns the protection of connections to controllers, and of those to other brokers. [`check`] reports certificates and
 /// keys for other brokers that cannot be read.
 ///
 /// # Errors
 /// A sentence with the listener and the config key.
-pub fn between(values: &Values) -> Result<(Security, Security), SetupError> {
+pub fn between(values: &ConfigValues) -> Result<(ClientSecurity, ClientSecurity), SetupError> {
     let to_controllers = match controllers(values) {
         Some(name) => to(values, &name, &values.get(key::SASL_MECHANISM_CONTROLLER_PROTOCOL))?,
-        None => Security::default(),
+        None => ClientSecurity::default(),
     };
     check(&to_controllers)?;
     let brokers = listener::inter_broker(values)?;
@@ -35,10 +35,10 @@ pub fn between(values: &Values) -> Result<(Security, Security), SetupError> {
     Ok((to_controllers, to_brokers))
 }
 
-fn to(values: &Values, name: &str, mechanism: &str) -> Result<Security, SetupError> {
+fn to(values: &ConfigValues, name: &str, mechanism: &str) -> Result<ClientSecurity, SetupError> {
     let protocol = listener::protocol_of(values, name)?;
     if protocol == SecurityProtocol::Plaintext {
-        return Ok(Security::default());
+        return Ok(ClientSecurity::default());
     }
     let named = |error| SetupError(format!("connections to other nodes on listener {name}: {error}"));
     let keys = SecurityKeys::of_listener(values, name).of_mechanism(mechanism);
@@ -52,14 +52,14 @@ fn to(values: &Values, name: &str, mechanism: &str) -> Result<Security, SetupErr
     }
     let tls = protocol.has_tls().then(|| TlsSettings::of(&keys)).transpose().map_err(named)?;
     let login = protocol.has_login().then(|| Login::of(mechanism, &keys, None)).transpose().map_err(named)?;
-    Ok(Security { tls: tls.map(|settings| TlsClient::unchecked(settings, true)), login: login.map(Arc::new) })
+    Ok(ClientSecurity { tls: tls.map(|settings| TlsClient::unchecked(settings, true)), login: login.map(Arc::new) })
 }
 
 /// Checks that the certificates and keys for connections to other nodes could be read.
 ///
 /// # Errors
 /// A sentence with the config key.
-pub fn check(security: &Security) -> Result<(), SetupError> {
+pub fn check(security: &ClientSecurity) -> Result<(), SetupError> {
     security.tls.as_ref().map_or(Ok(()), TlsClient::check).map_err(named)
 }
 
@@ -67,7 +67,7 @@ pub fn check(security: &Security) -> Result<(), SetupError> {
 ///
 /// # Errors
 /// They cannot be read. The old ones stay in use.
-pub fn follow(to_brokers: &Security, values: &Values) -> Result<(), SetupError> {
+pub fn follow(to_brokers: &ClientSecurity, values: &ConfigValues) -> Result<(), SetupError> {
     let Some(tls) = &to_brokers.tls else { return Ok(()) };
     let keys = SecurityKeys::of_listener(values, &listener::inter_broker(values)?);
     let keys = keys.of_mechanism(&values.get(key::SASL_MECHANISM_INTER_BROKER_PROTOCOL));
@@ -79,19 +79,19 @@ fn named(error: SetupError) -> SetupError {
 }
 
 /// Returns the name of the listener for controllers.
-fn controllers(values: &Values) -> Option<String> {
+fn controllers(values: &ConfigValues) -> Option<String> {
     values.get(broker::CONTROLLER_LISTENER_NAMES).into_iter().next()
 }
 
 /// Returns the principal that this node is for the controllers, and their listener; `None` for the principal if only they
 /// know it.
-pub fn controller_login(values: &Values) -> (Option<Principal>, String) {
+pub fn controller_login(values: &ConfigValues) -> (Option<Principal>, String) {
     let name = controllers(values).unwrap_or_else(|| "CONTROLLER".to_owned());
     let mechanism = values.get(key::SASL_MECHANISM_CONTROLLER_PROTOCOL);
     (principal(values, &name, &mechanism), name)
 }
 
-fn principal(values: &Values, name: &str, mechanism: &str) -> Option<Principal> {
+fn principal(values: &ConfigValues, name: &str, mechanism: &str) -> Option<Principal> {
     let keys = SecurityKeys::of_listener(values, name);
     match listener::protocol_of(values, name).ok()? {
         protocol if protocol.has_login() => {
@@ -112,13 +112,13 @@ fn login_module(keys: &SecurityKeys<'_>, mechanism: &str) -> Option<LoginModule>
 ///
 /// # Errors
 /// A sentence about a setting that cannot work.
-pub fn review(values: &Values, now: Timestamp) -> Result<Vec<String>, SetupError> {
+pub fn review(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, SetupError> {
     let mut warnings = open_listeners(values)?;
     for (name, (chooses, mechanism), role) in links(values)? {
         let protocol = listener::protocol_of(values, &name)?;
         let keys = SecurityKeys::of_listener(values, &name);
         // Nodes without the role have no such listener themselves.
-        let accepts = role == Role::Client || listener::has_role(values, "controller");
+        let accepts = role == ListenerRole::Client || listener::has_role(values, "controller");
         if protocol.has_login() && accepts {
             check_login(&keys, (&name, role), (chooses, &mechanism))?;
         }
@@ -134,7 +134,7 @@ pub fn review(values: &Values, now: Timestamp) -> Result<Vec<String>, SetupError
 ///
 /// # Errors
 /// A sentence about a setting that cannot work.
-pub fn review_certificates(values: &Values, now: Timestamp) -> Result<Vec<String>, SetupError> {
+pub fn review_certificates(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, SetupError> {
     let mut warnings = Vec::new();
     for (name, _, role) in links(values)? {
         if listener::protocol_of(values, &name)?.has_tls() {
@@ -155,7 +155,7 @@ pub struct NamedHosts {
 
 impl NamedHosts {
     /// Returns a warning if the certificate of the listener `name` has lost its advertised host.
-    pub fn review(&mut self, values: &Values, name: &str, presented: &Presented) -> Option<String> {
+    pub fn review(&mut self, values: &ConfigValues, name: &str, presented: &ServerCertificates) -> Option<String> {
         // The start of a node checks its listeners.
         let advertised = listener::advertised(values).ok()?;
         let host = advertised.into_iter().find(|endpoint| endpoint.name == name)?.host;
@@ -174,27 +174,27 @@ impl NamedHosts {
 }
 
 /// The name of a listener, the key that chooses its mechanism with that mechanism, and its role.
-type Link = (String, (&'static str, String), Role);
+type InterNodeListener = (String, (&'static str, String), ListenerRole);
 
 /// Returns the listeners by which this node connects to others.
-fn links(values: &Values) -> Result<Vec<Link>, String> {
+fn links(values: &ConfigValues) -> Result<Vec<InterNodeListener>, String> {
     let mut links = Vec::new();
     if !has_others(values)? {
         return Ok(links);
     }
     if let Some(name) = controllers(values) {
         let chooses = key::SASL_MECHANISM_CONTROLLER_PROTOCOL;
-        links.push((name, (chooses.name(), values.get(chooses)), Role::Controller));
+        links.push((name, (chooses.name(), values.get(chooses)), ListenerRole::Controller));
     }
     if listener::has_role(values, "broker") {
         let chooses = key::SASL_MECHANISM_INTER_BROKER_PROTOCOL;
-        links.push((listener::inter_broker(values)?, (chooses.name(), values.get(chooses)), Role::Client));
+        links.push((listener::inter_broker(values)?, (chooses.name(), values.get(chooses)), ListenerRole::Client));
     }
     Ok(links)
 }
 
 /// Returns whether the cluster may have other nodes.
-fn has_others(values: &Values) -> Result<bool, String> {
+fn has_others(values: &ConfigValues) -> Result<bool, String> {
     let itself = rules::node_id(values);
     let voters = listener::voters(values)?;
     let is_alone = listener::names_itself_alone(values)?.is_some();
@@ -202,8 +202,8 @@ fn has_others(values: &Values) -> Result<bool, String> {
 }
 
 /// Returns the host at which other nodes reach a listener of this node; empty if that is not known.
-fn host(values: &Values, name: &str, role: Role) -> Result<String, String> {
-    if role == Role::Controller {
+fn host(values: &ConfigValues, name: &str, role: ListenerRole) -> Result<String, String> {
+    if role == ListenerRole::Controller {
         let own = listener::bound(values, role)?;
         let Some(ListenerSpec { endpoint, .. }) = own.first() else { return Ok(String::new()) };
         return Ok(listener::advertised_controller(values, &endpoint.host, endpoint.port)?.0);
@@ -215,7 +215,7 @@ fn host(values: &Values, name: &str, role: Role) -> Result<String, String> {
 /// Checks that a listener accepts the login of the nodes themselves.
 fn check_login(
     keys: &SecurityKeys<'_>,
-    (name, role): (&str, Role),
+    (name, role): (&str, ListenerRole),
     (chooses, mechanism): (&str, &str),
 ) -> Result<(), SetupError> {
     let enabled = keys.get(key::SASL_ENABLED_MECHANISMS);
@@ -233,7 +233,7 @@ fn check_login(
         Some(Mechanism::Plain) if !is_known => Err(SetupError(format!(
             "{jaas} logs in as {user}, and has no user_{user}: other nodes could not log in; add user_{user}=\"PASSWORD\""
         ))),
-        Some(Mechanism::ScramSha256 | Mechanism::ScramSha512) if role == Role::Controller && !is_known => {
+        Some(Mechanism::ScramSha256 | Mechanism::ScramSha512) if role == ListenerRole::Controller && !is_known => {
             Err(SetupError(format!(
                 "{chooses} is {mechanism}: controllers cannot log in to each other by it, because they read its passwords from \
                  the log that they must first join. Use PLAIN, with username=\"{user}\" and user_{user}=\"PASSWORD\" in \
@@ -255,7 +255,7 @@ fn own_certificate(keys: &SecurityKeys<'_>, name: &str, host: &str, now: Timesta
 }
 
 /// Returns a warning if the authorizer may refuse the requests of other nodes.
-fn missing_right(values: &Values, name: &str, mechanism: &str) -> Option<String> {
+fn missing_right(values: &ConfigValues, name: &str, mechanism: &str) -> Option<String> {
     if values.get(broker::AUTHORIZER_CLASS_NAME).is_empty() {
         return None;
     }
@@ -274,8 +274,8 @@ fn missing_right(values: &Values, name: &str, mechanism: &str) -> Option<String>
 }
 
 /// Returns a warning for each listener that is open to everyone, if another one is protected.
-fn open_listeners(values: &Values) -> Result<Vec<String>, String> {
-    let clients = listener::bound(values, Role::Client)?;
+fn open_listeners(values: &ConfigValues) -> Result<Vec<String>, String> {
+    let clients = listener::bound(values, ListenerRole::Client)?;
     let is_open = |spec: &ListenerSpec| match spec.protocol {
         SecurityProtocol::Plaintext => true,
         SecurityProtocol::Ssl => {
@@ -288,11 +288,14 @@ fn open_listeners(values: &Values) -> Result<Vec<String>, String> {
         return Ok(Vec::new());
     }
     let is_local = |host: &str| matches!(host, "localhost" | "127.0.0.1" | "::1");
-    let specs = clients.into_iter().chain(listener::bound(values, Role::Controller)?);
+    let specs = clients.into_iter().chain(listener::bound(values, ListenerRole::Controller)?);
     let open = specs.filter(|spec| is_open(spec) && !is_local(&spec.endpoint.host));
     let sentence = |spec: ListenerSpec| {
-        let does =
-            if spec.role == Role::Controller { "act as a node of this cluster" } else { "read and write every topic" };
+        let does = if spec.role == ListenerRole::Controller {
+            "act as a node of this cluster"
+        } else {
+            "read and write every topic"
+        };
         let name = &spec.endpoint.name;
         format!(
             "listener {} has no authentication: anyone who can reach it can {does}. Add {name}:SASL_SSL to \
@@ -322,7 +325,7 @@ mod tests {
     ];
 
     fn reviewed(more: &[(&str, &str)]) -> Result<Vec<String>, String> {
-        let (values, _) = Values::broker(COMMON.iter().chain(more).copied()).unwrap();
+        let (values, _) = ConfigValues::broker(COMMON.iter().chain(more).copied()).unwrap();
         review(&values, 0).map_err(|error| error.0)
     }
 

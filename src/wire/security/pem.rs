@@ -29,7 +29,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 
 /// A block.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Block {
+pub struct PemBlock {
     /// What it contains, such as `CERTIFICATE`.
     pub label: String,
     /// The value of `DEK-Info`, if the content is encrypted.
@@ -51,7 +51,7 @@ pub fn text(bytes: &[u8]) -> Option<Cow<'_, str>> {
 ///
 /// # Errors
 /// What is wrong with a block, as the end of a sentence.
-pub fn blocks(text: &str) -> Result<Vec<Block>, String> {
+pub fn blocks(text: &str) -> Result<Vec<PemBlock>, String> {
     let mut blocks = Vec::new();
     let mut rest = text;
     while let Some((_, after)) = rest.split_once(BEGIN) {
@@ -65,7 +65,7 @@ pub fn blocks(text: &str) -> Result<Vec<Block>, String> {
     Ok(blocks)
 }
 
-fn block(label: &str, body: &str) -> Result<Block, String> {
+fn block(label: &str, body: &str) -> Result<PemBlock, String> {
     let body = body.replace("\\r", " ").replace("\\n", " ");
     let mut words = body.split_whitespace().peekable();
     let mut cipher = None;
@@ -77,15 +77,15 @@ fn block(label: &str, body: &str) -> Result<Block, String> {
     }
     let bytes = BASE64.decode(words.collect::<String>());
     let bytes = bytes.map_err(|_| format!("its {label} is damaged: it is not valid base64"))?;
-    Ok(Block { label: label.to_owned(), cipher, bytes })
+    Ok(PemBlock { label: label.to_owned(), cipher, bytes })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn certificate() -> Block {
-        Block { label: "CERTIFICATE".to_owned(), cipher: None, bytes: vec![0x30, 0] }
+    fn certificate() -> PemBlock {
+        PemBlock { label: "CERTIFICATE".to_owned(), cipher: None, bytes: vec![0x30, 0] }
     }
 
     #[test]
@@ -103,7 +103,8 @@ mod tests {
     #[test]
     fn an_encrypted_block_has_its_cipher() {
         let text = "-----BEGIN X-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: DES-CBC,D656\n\nMAA=\n-----END X-----";
-        let expected = Block { label: "X".to_owned(), cipher: Some("DES-CBC,D656".to_owned()), bytes: vec![0x30, 0] };
+        let expected =
+            PemBlock { label: "X".to_owned(), cipher: Some("DES-CBC,D656".to_owned()), bytes: vec![0x30, 0] };
         assert_eq!(blocks(text).unwrap(), [expected]);
     }
 

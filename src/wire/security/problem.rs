@@ -5,7 +5,7 @@ use std::io;
 
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, OtherError};
 
-use super::trust::Weak;
+use super::trust::WeakCertificate;
 
 /// Returns the error of TLS in an error of a stream.
 fn of_tls(error: &io::Error) -> Option<&Error> {
@@ -142,7 +142,9 @@ fn certificate(problem: &CertificateError, host: &str) -> String {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             format!("its certificate is not for {host}: {switch}")
         }
-        CertificateError::Other(weak) if weak.0.is::<Weak>() => format!("its certificate is refused: {}", weak.0),
+        CertificateError::Other(weak) if weak.0.is::<WeakCertificate>() => {
+            format!("its certificate is refused: {}", weak.0)
+        }
         other => format!("its certificate {}", fault(other)),
     }
 }
@@ -180,7 +182,7 @@ pub const ALERT: [u8; 2] = [0x15, 0x03];
 /// The error of a client that sent a request without TLS, and got an answer in TLS.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("it responded with TLS: set security.protocol to SSL or SASL_SSL")]
-pub struct AnswersInTls;
+pub struct UnexpectedTlsResponse;
 
 /// Returns whether a failed handshake will fail again, because something must be changed. A broker that stops also
 /// closes connections during their handshakes.
@@ -191,7 +193,7 @@ pub fn is_lasting(error: &io::Error) -> bool {
 /// Returns the lasting problem with TLS in an error after the handshake. With TLS 1.3 the client completes its handshake
 /// before the broker has checked the client's certificate, so a refusal arrives with the first read.
 pub fn after_handshake(error: &io::Error) -> Option<String> {
-    if let Some(plain) = error.get_ref().and_then(|inner| inner.downcast_ref::<AnswersInTls>()) {
+    if let Some(plain) = error.get_ref().and_then(|inner| inner.downcast_ref::<UnexpectedTlsResponse>()) {
         return Some(plain.to_string());
     }
     match of_tls(error)? {
@@ -246,7 +248,7 @@ mod tests {
     fn only_an_alert_or_an_answer_in_tls_lasts() {
         let alert = Error::AlertReceived(AlertDescription::CertificateRequired);
         assert!(after_handshake(&io::Error::other(alert)).is_some());
-        assert!(after_handshake(&io::Error::other(AnswersInTls)).unwrap().contains("security.protocol"));
+        assert!(after_handshake(&io::Error::other(UnexpectedTlsResponse)).unwrap().contains("security.protocol"));
         assert!(after_handshake(&io::Error::from(io::ErrorKind::UnexpectedEof)).is_none());
     }
 }

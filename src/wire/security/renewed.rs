@@ -8,42 +8,45 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::SetupError;
-use super::files::{self, Changed};
+use super::files::{self, ModificationTime};
 use super::tls::TlsSettings;
 
 /// Makes the configuration from the settings.
-type Read<C> = Box<dyn Fn(&TlsSettings) -> Result<Arc<C>, SetupError> + Send + Sync>;
+type ConfigLoader<C> = Box<dyn Fn(&TlsSettings) -> Result<Arc<C>, SetupError> + Send + Sync>;
 
 /// A configuration for servers or clients.
-pub(super) struct Renewed<C> {
-    read: Read<C>,
-    last: Mutex<Last<C>>,
+pub(super) struct ReloadingConfig<C> {
+    read: ConfigLoader<C>,
+    last: Mutex<LastLoaded<C>>,
 }
 
 /// What was read last.
-struct Last<C> {
+struct LastLoaded<C> {
     settings: TlsSettings,
     /// When each file was changed, as far as it is known.
-    files: Vec<(String, Option<Changed>)>,
+    files: Vec<(String, Option<ModificationTime>)>,
     /// The configuration, or why there has been none yet.
     config: Result<Arc<C>, SetupError>,
     /// Why the files could not be read after their last change.
     unreadable: Option<SetupError>,
 }
 
-impl<C> fmt::Debug for Renewed<C> {
+impl<C> fmt::Debug for ReloadingConfig<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Renewed").field("settings", &self.last.lock().settings).finish_non_exhaustive()
     }
 }
 
-impl<C> Renewed<C> {
+impl<C> ReloadingConfig<C> {
     pub(super) fn new(
         settings: TlsSettings,
         read: impl Fn(&TlsSettings) -> Result<Arc<C>, SetupError> + Send + Sync + 'static,
-    ) -> Renewed<C> {
+    ) -> ReloadingConfig<C> {
         let (files, config) = (stamps(&settings), read(&settings));
-        Renewed { read: Box::new(read), last: Mutex::new(Last { settings, files, config, unreadable: None }) }
+        ReloadingConfig {
+            read: Box::new(read),
+            last: Mutex::new(LastLoaded { settings, files, config, unreadable: None }),
+        }
     }
 
     /// Returns the configuration.
@@ -90,11 +93,11 @@ impl<C> Renewed<C> {
             return Ok(false);
         }
         let (files, config) = (stamps(&settings), (self.read)(&settings)?);
-        *last = Last { settings, files, config: Ok(config), unreadable: None };
+        *last = LastLoaded { settings, files, config: Ok(config), unreadable: None };
         Ok(true)
     }
 }
 
-fn stamps(settings: &TlsSettings) -> Vec<(String, Option<Changed>)> {
+fn stamps(settings: &TlsSettings) -> Vec<(String, Option<ModificationTime>)> {
     settings.files().map(|path| (path.to_owned(), files::changed(path))).collect()
 }

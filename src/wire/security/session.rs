@@ -13,27 +13,27 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_common::ids::Timestamp;
 
-use super::delegation::Delegated;
+use super::delegation::TokenCredential;
 use super::kerberos::Acceptor;
-use super::listener::Logins;
+use super::listener::SaslSettings;
 use super::sasl::Mechanism;
 use super::sasl::scram::{Credential, Hash};
-use super::sasl::server::{Accounts, Answer, Exchange};
+use super::sasl::server::{Accounts, SaslResponse, ServerExchange};
 
 /// The time before which a client may not log in again.
 const SOONEST: Duration = Duration::from_secs(1);
 
 /// The login of one connection.
 #[derive(Debug)]
-pub struct Session {
-    logins: Arc<Logins>,
+pub struct SaslSession {
+    logins: Arc<SaslSettings>,
     state: Mutex<SessionState>,
 }
 
 #[derive(Debug)]
 struct SessionState {
     user: Option<LoggedIn>,
-    exchange: Option<(Mechanism, Exchange)>,
+    exchange: Option<(Mechanism, ServerExchange)>,
     /// Whether the messages of the login come without request headers (SaslHandshake 0).
     is_bare: bool,
 }
@@ -49,7 +49,7 @@ struct LoggedIn {
 
 /// What a frame from the client is.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Frame {
+pub enum FrameKind {
     /// A request that is allowed now.
     Request,
     /// A message of the login without a request header.
@@ -71,7 +71,7 @@ pub enum HandshakeError {
 
 /// The result of a message.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum LoginProgress {
     /// The login continues with this message.
     Continue(Vec<u8>),
     /// The client is logged in.
@@ -96,14 +96,14 @@ pub enum Progress {
     NoHandshake,
 }
 
-impl Session {
+impl SaslSession {
     /// Begins without a user.
-    pub fn new(logins: Arc<Logins>) -> Session {
-        Session { logins, state: Mutex::new(SessionState { user: None, exchange: None, is_bare: false }) }
+    pub fn new(logins: Arc<SaslSettings>) -> SaslSession {
+        SaslSession { logins, state: Mutex::new(SessionState { user: None, exchange: None, is_bare: false }) }
     }
 
     /// Returns the settings of the listener.
-    pub fn logins(&self) -> &Logins {
+    pub fn logins(&self) -> &SaslSettings {
         &self.logins
     }
 
@@ -113,24 +113,26 @@ impl Session {
     }
 
     /// Judges a frame by its first bytes, the API key. `is_of_login` says whether an API may be used before the login.
-    pub fn judge(&self, frame: &[u8], is_of_login: impl Fn(i16) -> bool, now: Duration) -> Frame {
+    pub fn judge(&self, frame: &[u8], is_of_login: impl Fn(i16) -> bool, now: Duration) -> FrameKind {
         let state = self.state.lock();
         if state.is_bare && state.exchange.is_some() {
-            return Frame::Message;
+            return FrameKind::Message;
         }
         let key = frame.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
         if is_of_login(key) {
-            return Frame::Request;
+            return FrameKind::Request;
         }
         match &state.user {
-            _ if state.exchange.is_some() => Frame::Forbidden(format!("API {key} was requested during authentication")),
+            _ if state.exchange.is_some() => {
+                FrameKind::Forbidden(format!("API {key} was requested during authentication"))
+            }
             Some(LoggedIn { until: Some(until), .. }) if now > *until => {
-                Frame::Forbidden("its session expired without re-authentication".to_owned())
+                FrameKind::Forbidden("its session expired without re-authentication".to_owned())
             }
-            Some(_) => Frame::Request,
-            None => {
-                Frame::Forbidden(format!("API {key} was requested before authentication, which this listener requires"))
-            }
+            Some(_) => FrameKind::Request,
+            None => FrameKind::Forbidden(format!(
+                "API {key} was requested before authentication, which this listener requires"
+            )),
         }
     }
 
@@ -151,29 +153,29 @@ impl Session {
             }
         }
         state.is_bare = version == 0;
-        state.exchange = Some((mechanism, Exchange::new(mechanism)));
+        state.exchange = Some((mechanism, ServerExchange::new(mechanism)));
         Ok(())
     }
 
     /// Handles a message of the login. `wall` is the time by which tokens expire.
-    pub fn respond(&self, message: &[u8], users: &dyn Credentials, now: Duration, wall: Timestamp) -> Progress {
+    pub fn respond(&self, message: &[u8], users: &dyn Credentials, now: Duration, wall: Timestamp) -> LoginProgress {
         let mut state = self.state.lock();
-        let Some((mechanism, exchange)) = &mut state.exchange else { return Progress::NoHandshake };
+        let Some((mechanism, exchange)) = &mut state.exchange else { return LoginProgress::NoHandshake };
         let mechanism = *mechanism;
         let nonce = format!("{:032x}", rand::random::<u128>());
-        let known = Known { logins: &self.logins, users };
+        let known = KnownAccounts { logins: &self.logins, users };
         let (message, user, expires, is_delegated) = match exchange.respond(message, &known, &nonce, wall) {
-            Answer::Continue(message) => return Progress::Continue(message),
-            Answer::Refused { sentence, cause } => {
+            SaslResponse::Continue(message) => return LoginProgress::Continue(message),
+            SaslResponse::Refused { sentence, cause } => {
                 state.exchange = None;
-                return Progress::Refused { sentence, cause };
+                return LoginProgress::Refused { sentence, cause };
             }
-            Answer::Accepted { message, user, expires, is_delegated } => (message, user, expires, is_delegated),
+            SaslResponse::Accepted { message, user, expires, is_delegated } => (message, user, expires, is_delegated),
         };
         state.exchange = None;
         if let Some(before) = state.user.as_ref().filter(|before| before.user != user) {
             let cause = format!("{} logged in again as {user}", before.user);
-            return Progress::Refused {
+            return LoginProgress::Refused {
                 sentence: "Cannot change principals during re-authentication".to_owned(),
                 cause,
             };
@@ -182,7 +184,7 @@ impl Session {
         let lifetime = self.logins.max_sessions.get(&mechanism).copied().into_iter().chain(expires.map(left)).min();
         let until = lifetime.map(|lifetime| now + lifetime);
         state.user = Some(LoggedIn { user: user.clone(), mechanism, since: now, until });
-        Progress::LoggedIn { message, user, is_delegated, lifetime: lifetime.unwrap_or_default() }
+        LoginProgress::LoggedIn { message, user, is_delegated, lifetime: lifetime.unwrap_or_default() }
     }
 }
 
@@ -192,16 +194,16 @@ pub trait Credentials {
     fn credential(&self, hash: Hash, user: &str) -> Option<Credential>;
 
     /// Returns a delegation token by its id, unless it is unknown or expired.
-    fn delegation_token(&self, hash: Hash, id: &str, now: Timestamp) -> Option<Delegated>;
+    fn delegation_token(&self, hash: Hash, id: &str, now: Timestamp) -> Option<TokenCredential>;
 }
 
 /// The users of the listener and of the cluster.
-struct Known<'a> {
-    logins: &'a Logins,
+struct KnownAccounts<'a> {
+    logins: &'a SaslSettings,
     users: &'a dyn Credentials,
 }
 
-impl Accounts for Known<'_> {
+impl Accounts for KnownAccounts<'_> {
     fn is_password(&self, user: &str, password: &str) -> bool {
         self.logins.passwords.is(user, password)
     }
@@ -210,7 +212,7 @@ impl Accounts for Known<'_> {
         self.users.credential(hash, user).or_else(|| self.logins.scram.credential(hash, user))
     }
 
-    fn delegation_token(&self, hash: Hash, id: &str, now: Timestamp) -> Option<Delegated> {
+    fn delegation_token(&self, hash: Hash, id: &str, now: Timestamp) -> Option<TokenCredential> {
         self.users.delegation_token(hash, id, now)
     }
 
@@ -238,7 +240,7 @@ mod tests {
             None
         }
 
-        fn delegation_token(&self, _: Hash, _: &str, _: Timestamp) -> Option<Delegated> {
+        fn delegation_token(&self, _: Hash, _: &str, _: Timestamp) -> Option<TokenCredential> {
             None
         }
     }
@@ -251,22 +253,26 @@ mod tests {
             None
         }
 
-        fn delegation_token(&self, hash: Hash, id: &str, now: Timestamp) -> Option<Delegated> {
+        fn delegation_token(&self, hash: Hash, id: &str, now: Timestamp) -> Option<TokenCredential> {
             let credential = server::credential(hash, id, &Secret::new("hmac"))?;
-            (id == "id" && now <= 30_000).then(|| Delegated { owner: "app".to_owned(), credential, expires: 30_000 })
+            (id == "id" && now <= 30_000).then(|| TokenCredential {
+                owner: "app".to_owned(),
+                credential,
+                expires: 30_000,
+            })
         }
     }
 
     const METADATA: [u8; 2] = [0, 3];
     const HANDSHAKE: [u8; 2] = [0, 17];
 
-    fn session(max_session: Option<Duration>) -> Session {
+    fn session(max_session: Option<Duration>) -> SaslSession {
         session_by(Mechanism::Plain, max_session)
     }
 
-    fn session_by(mechanism: Mechanism, max_session: Option<Duration>) -> Session {
+    fn session_by(mechanism: Mechanism, max_session: Option<Duration>) -> SaslSession {
         let module = crate::jaas::parse("P required user_app=\"secret\" user_other=\"secret\";").unwrap();
-        Session::new(Arc::new(Logins {
+        SaslSession::new(Arc::new(SaslSettings {
             mechanisms: vec![mechanism],
             passwords: Passwords::of(&module),
             scram: Passwords::of(&module),
@@ -278,11 +284,11 @@ mod tests {
         }))
     }
 
-    fn judge(session: &Session, frame: &[u8], now: u64) -> Frame {
+    fn judge(session: &SaslSession, frame: &[u8], now: u64) -> FrameKind {
         session.judge(frame, |key| matches!(key, 17 | 18 | 36), Duration::from_secs(now))
     }
 
-    fn log_in(session: &Session, user: &str, now: u64) -> Progress {
+    fn log_in(session: &SaslSession, user: &str, now: u64) -> LoginProgress {
         session.respond(format!("\0{user}\0secret").as_bytes(), &NoUsers, Duration::from_secs(now), 0)
     }
 
@@ -290,16 +296,16 @@ mod tests {
     fn only_a_login_is_allowed_before_a_login() {
         let session = session(None);
         let now = Duration::ZERO;
-        assert!(matches!(judge(&session, &METADATA, 0), Frame::Forbidden(_)));
-        assert_eq!(judge(&session, &HANDSHAKE, 0), Frame::Request);
-        assert_eq!(log_in(&session, "app", 0), Progress::NoHandshake);
+        assert!(matches!(judge(&session, &METADATA, 0), FrameKind::Forbidden(_)));
+        assert_eq!(judge(&session, &HANDSHAKE, 0), FrameKind::Request);
+        assert_eq!(log_in(&session, "app", 0), LoginProgress::NoHandshake);
         assert_eq!(session.handshake("SCRAM-SHA-256", 1, now), Err(HandshakeError::Unsupported));
         session.handshake("PLAIN", 1, now).unwrap();
-        assert!(matches!(judge(&session, &METADATA, 0), Frame::Forbidden(_)));
+        assert!(matches!(judge(&session, &METADATA, 0), FrameKind::Forbidden(_)));
         assert_eq!(session.largest_frame(), Some(100));
-        assert!(matches!(log_in(&session, "app", 0), Progress::LoggedIn { lifetime: Duration::ZERO, .. }));
+        assert!(matches!(log_in(&session, "app", 0), LoginProgress::LoggedIn { lifetime: Duration::ZERO, .. }));
         assert_eq!(session.largest_frame(), None);
-        assert_eq!(judge(&session, &METADATA, 1_000_000), Frame::Request);
+        assert_eq!(judge(&session, &METADATA, 1_000_000), FrameKind::Request);
         assert_eq!(session.handshake("PLAIN", 1, now), Err(HandshakeError::AlreadyLoggedIn));
     }
 
@@ -308,14 +314,14 @@ mod tests {
         let session = session(Some(Duration::from_secs(60)));
         let handshake = |now| session.handshake("PLAIN", 1, Duration::from_secs(now));
         handshake(0).unwrap();
-        assert!(matches!(log_in(&session, "app", 0), Progress::LoggedIn { .. }));
-        assert_eq!(judge(&session, &METADATA, 60), Frame::Request);
-        assert!(matches!(judge(&session, &METADATA, 61), Frame::Forbidden(_)));
+        assert!(matches!(log_in(&session, "app", 0), LoginProgress::LoggedIn { .. }));
+        assert_eq!(judge(&session, &METADATA, 60), FrameKind::Request);
+        assert!(matches!(judge(&session, &METADATA, 61), FrameKind::Forbidden(_)));
         handshake(50).unwrap();
-        assert!(matches!(log_in(&session, "app", 50), Progress::LoggedIn { .. }));
-        assert_eq!(judge(&session, &METADATA, 110), Frame::Request);
+        assert!(matches!(log_in(&session, "app", 50), LoginProgress::LoggedIn { .. }));
+        assert_eq!(judge(&session, &METADATA, 110), FrameKind::Request);
         handshake(100).unwrap();
-        assert!(matches!(log_in(&session, "other", 100), Progress::Refused { .. }));
+        assert!(matches!(log_in(&session, "other", 100), LoginProgress::Refused { .. }));
     }
 
     #[test]
@@ -326,12 +332,14 @@ mod tests {
             let (extensions, nonce) = ([("tokenauth", "true")], "nonce".to_owned());
             let (mut client, first) = scram::Client::first(Hash::Sha256, "id", Secret::new("hmac"), nonce, &extensions);
             let respond = |message: &[u8]| session.respond(message, &Token, Duration::ZERO, wall);
-            let Progress::Continue(challenge) = respond(&first) else { panic!("no challenge") };
+            let LoginProgress::Continue(challenge) = respond(&first) else { panic!("no challenge") };
             let proof = client.next(&challenge).unwrap().unwrap();
-            let Progress::LoggedIn { user, is_delegated, lifetime, .. } = respond(&proof) else { panic!("refused") };
+            let LoginProgress::LoggedIn { user, is_delegated, lifetime, .. } = respond(&proof) else {
+                panic!("refused")
+            };
             assert_eq!((user.as_str(), is_delegated, lifetime), ("app", true, Duration::from_secs(expected)));
-            assert_eq!(judge(&session, &METADATA, expected), Frame::Request);
-            assert!(matches!(judge(&session, &METADATA, expected + 1), Frame::Forbidden(_)));
+            assert_eq!(judge(&session, &METADATA, expected), FrameKind::Request);
+            assert!(matches!(judge(&session, &METADATA, expected + 1), FrameKind::Forbidden(_)));
         }
     }
 
@@ -339,8 +347,8 @@ mod tests {
     fn an_old_client_sends_messages_without_headers() {
         let session = session(None);
         session.handshake("PLAIN", 0, Duration::ZERO).unwrap();
-        assert_eq!(judge(&session, b"\0app\0secret", 0), Frame::Message);
-        assert!(matches!(log_in(&session, "app", 0), Progress::LoggedIn { .. }));
-        assert_eq!(judge(&session, &METADATA, 0), Frame::Request);
+        assert_eq!(judge(&session, b"\0app\0secret", 0), FrameKind::Message);
+        assert!(matches!(log_in(&session, "app", 0), LoginProgress::LoggedIn { .. }));
+        assert_eq!(judge(&session, &METADATA, 0), FrameKind::Request);
     }
 }

@@ -14,51 +14,51 @@ use super::{Secret, SetupError, encrypted_key, files, identity, jks, pem};
 
 /// The content of a store, in its order.
 #[derive(Debug, Default)]
-struct Content {
+struct KeystoreContent {
     certificates: Vec<CertificateDer<'static>>,
     keys: Vec<PrivateKeyDer<'static>>,
 }
 
-impl Clone for Content {
-    fn clone(&self) -> Content {
-        Content {
+impl Clone for KeystoreContent {
+    fn clone(&self) -> KeystoreContent {
+        KeystoreContent {
             certificates: self.certificates.clone(),
             keys: self.keys.iter().map(PrivateKeyDer::clone_key).collect(),
         }
     }
 }
 
-static DECRYPTED: StoreCache<Content> = StoreCache::new();
+static DECRYPTED: StoreCache<KeystoreContent> = StoreCache::new();
 
 /// The source of certificates or keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Source {
+pub enum KeystoreSource {
     /// A file: the config key that names it, and its path.
     File(&'static str, String),
     /// PEM in the configuration itself: the config key, and the text.
     Inline(&'static str, Secret),
 }
 
-impl Source {
+impl KeystoreSource {
     /// Returns the config key.
     pub fn key(&self) -> &'static str {
         match self {
-            Source::File(key, _) | Source::Inline(key, _) => key,
+            KeystoreSource::File(key, _) | KeystoreSource::Inline(key, _) => key,
         }
     }
 
     fn read(&self) -> Result<Vec<u8>, SetupError> {
         match self {
-            Source::File(key, path) => files::read(key, path),
-            Source::Inline(_, text) => Ok(text.reveal().as_bytes().to_vec()),
+            KeystoreSource::File(key, path) => files::read(key, path),
+            KeystoreSource::Inline(_, text) => Ok(text.reveal().as_bytes().to_vec()),
         }
     }
 
     /// Returns how the source is named in an error: an inline text is not shown.
     fn fail(&self, problem: impl std::fmt::Display) -> SetupError {
         match self {
-            Source::File(key, path) => SetupError(format!("{key} is {path}: {problem}")),
-            Source::Inline(key, _) => SetupError(format!("{key}: {problem}")),
+            KeystoreSource::File(key, path) => SetupError(format!("{key} is {path}: {problem}")),
+            KeystoreSource::Inline(key, _) => SetupError(format!("{key}: {problem}")),
         }
     }
 }
@@ -67,9 +67,12 @@ impl Source {
 ///
 /// # Errors
 /// A sentence with the config key.
-pub(crate) fn trusted(source: &Source, password: Option<&Secret>) -> Result<Vec<CertificateDer<'static>>, SetupError> {
+pub(crate) fn trusted(
+    source: &KeystoreSource,
+    password: Option<&Secret>,
+) -> Result<Vec<CertificateDer<'static>>, SetupError> {
     // A file that people made for both purposes also has a key, which does not matter here.
-    let Content { certificates, .. } = read(source, (password, None), Purpose::Trust)?;
+    let KeystoreContent { certificates, .. } = read(source, (password, None), KeystorePurpose::Trust)?;
     if certificates.is_empty() {
         return Err(source.fail("it has no certificate"));
     }
@@ -81,14 +84,14 @@ pub(crate) fn trusted(source: &Source, password: Option<&Secret>) -> Result<Vec<
 /// # Errors
 /// A sentence with the config key.
 pub(crate) fn identity(
-    store: &Source,
-    apart: Option<&Source>,
+    store: &KeystoreSource,
+    apart: Option<&KeystoreSource>,
     passwords: (Option<&Secret>, Option<&Secret>),
     provider: &CryptoProvider,
 ) -> Result<Arc<CertifiedKey>, SetupError> {
-    let Content { mut certificates, mut keys } = read(store, passwords, Purpose::Identity)?;
+    let KeystoreContent { mut certificates, mut keys } = read(store, passwords, KeystorePurpose::Identity)?;
     if let Some(source) = apart {
-        let other = read(source, passwords, Purpose::Identity)?;
+        let other = read(source, passwords, KeystorePurpose::Identity)?;
         if other.keys.is_empty() {
             return Err(source.fail("it has no private key"));
         }
@@ -100,7 +103,7 @@ pub(crate) fn identity(
 
 /// What a store is read for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Purpose {
+enum KeystorePurpose {
     /// The certificates to trust. Private keys are not decrypted.
     Trust,
     /// An own key and its certificates.
@@ -111,10 +114,10 @@ enum Purpose {
 type Passwords<'a> = (Option<&'a str>, Option<&'a str>);
 
 fn read(
-    source: &Source,
+    source: &KeystoreSource,
     passwords: (Option<&Secret>, Option<&Secret>),
-    purpose: Purpose,
-) -> Result<Content, SetupError> {
+    purpose: KeystorePurpose,
+) -> Result<KeystoreContent, SetupError> {
     let bytes = source.read()?;
     let passwords = (passwords.0.map(Secret::reveal), passwords.1.map(Secret::reveal));
     let text = pem::text(&bytes);
@@ -131,10 +134,14 @@ fn read(
     content.map_err(|problem| source.fail(problem))
 }
 
-fn from_jks(bytes: &[u8], (password, key_password): Passwords<'_>, purpose: Purpose) -> Result<Content, String> {
-    let decrypts_keys = purpose == Purpose::Identity;
-    let jks::Entries { keys, certificates } = jks::read(bytes, password, key_password, decrypts_keys)?;
-    let mut content = Content::default();
+fn from_jks(
+    bytes: &[u8],
+    (password, key_password): Passwords<'_>,
+    purpose: KeystorePurpose,
+) -> Result<KeystoreContent, String> {
+    let decrypts_keys = purpose == KeystorePurpose::Identity;
+    let jks::KeystoreEntries { keys, certificates } = jks::read(bytes, password, key_password, decrypts_keys)?;
+    let mut content = KeystoreContent::default();
     for (key, chain) in keys {
         content.keys.push(PrivatePkcs8KeyDer::from(key).into());
         content.certificates.extend(chain.into_iter().map(CertificateDer::from));
@@ -143,30 +150,30 @@ fn from_jks(bytes: &[u8], (password, key_password): Passwords<'_>, purpose: Purp
     Ok(content)
 }
 
-fn from_pkcs12(bytes: &[u8], password: Option<&str>) -> Result<Content, String> {
+fn from_pkcs12(bytes: &[u8], password: Option<&str>) -> Result<KeystoreContent, String> {
     let archive = Pkcs12Archive::from_pkcs12(bytes, password.unwrap_or_default()).map_err(|cause| {
         let hint = if password.is_none() { "it needs a password" } else { "the password is wrong, or it is damaged" };
         format!("{hint} (PKCS12: {cause})")
     })?;
     let key = |key: p12_keystore::PrivateKeyBag| PrivatePkcs8KeyDer::from(key.key.as_der().to_vec()).into();
     let certificate = |bag: p12_keystore::CertificateBag| CertificateDer::from(bag.cert.as_der().to_vec());
-    Ok(Content {
+    Ok(KeystoreContent {
         certificates: archive.certs.into_iter().map(certificate).collect(),
         keys: archive.keys.into_iter().map(key).collect(),
     })
 }
 
-fn from_pem(text: &str, passwords: Passwords<'_>, purpose: Purpose) -> Result<Content, String> {
-    let mut content = Content::default();
+fn from_pem(text: &str, passwords: Passwords<'_>, purpose: KeystorePurpose) -> Result<KeystoreContent, String> {
+    let mut content = KeystoreContent::default();
     let mut others = Vec::new();
-    for pem::Block { label, cipher, bytes } in pem::blocks(text)? {
+    for pem::PemBlock { label, cipher, bytes } in pem::blocks(text)? {
         match label.as_str() {
             // After a trusted certificate its uses follow.
             "CERTIFICATE" | "X509 CERTIFICATE" | "TRUSTED CERTIFICATE" => {
                 let certificate = whole(&bytes).map(|(certificate, _)| certificate.to_vec());
                 content.certificates.push(certificate.ok_or("its CERTIFICATE is damaged")?.into());
             }
-            label if label.ends_with("PRIVATE KEY") && purpose == Purpose::Identity => {
+            label if label.ends_with("PRIVATE KEY") && purpose == KeystorePurpose::Identity => {
                 content.keys.push(private_key(label, cipher.as_deref(), bytes, passwords)?);
             }
             _ => others.push(label),
@@ -220,7 +227,7 @@ fn private_key(
 /// SEQUENCE { INTEGER, INTEGER ... }                an RSA key
 /// SEQUENCE { OBJECT IDENTIFIER ... }               PKCS#7
 /// ```
-fn from_der(bytes: &[u8], passwords: Passwords<'_>, purpose: Purpose) -> Result<Content, String> {
+fn from_der(bytes: &[u8], passwords: Passwords<'_>, purpose: KeystorePurpose) -> Result<KeystoreContent, String> {
     let unknown = || match bytes {
         [] => "it is empty".to_owned(),
         [0xCE, 0xCE, 0xCE, 0xCE, ..] => {
@@ -229,7 +236,7 @@ fn from_der(bytes: &[u8], passwords: Passwords<'_>, purpose: Purpose) -> Result<
         }
         _ => "it is not in PEM, DER, PKCS12 or JKS format".to_owned(),
     };
-    let mut content = Content::default();
+    let mut content = KeystoreContent::default();
     let mut rest = bytes;
     while !rest.is_empty() {
         let (one, after) = whole(rest).ok_or_else(unknown)?;
@@ -254,7 +261,7 @@ fn from_der(bytes: &[u8], passwords: Passwords<'_>, purpose: Purpose) -> Result<
         };
         if label == "CERTIFICATE" {
             content.certificates.push(one.to_vec().into());
-        } else if purpose == Purpose::Identity {
+        } else if purpose == KeystorePurpose::Identity {
             content.keys.push(private_key(label, None, one.to_vec(), passwords)?);
         }
         rest = after;
@@ -268,18 +275,19 @@ mod tests {
 
     #[test]
     fn errors_name_the_key_and_never_the_text() {
-        let inline = Source::Inline("ssl.keystore.key", Secret::new("hush"));
+        let inline = KeystoreSource::Inline("ssl.keystore.key", Secret::new("hush"));
         assert_eq!(
             trusted(&inline, None).unwrap_err().to_string(),
             "ssl.keystore.key: it is not in PEM, DER, PKCS12 or JKS format"
         );
-        let file = Source::File("ssl.ca.location", "/no/such/file".to_owned());
+        let file = KeystoreSource::File("ssl.ca.location", "/no/such/file".to_owned());
         assert!(trusted(&file, None).unwrap_err().to_string().starts_with("ssl.ca.location is /no/such/file: "));
     }
 
     #[test]
     fn another_file_than_a_certificate_is_named_with_what_to_do() {
-        let error = |text: &str| trusted(&Source::Inline("x", Secret::new(text)), None).unwrap_err().to_string();
+        let error =
+            |text: &str| trusted(&KeystoreSource::Inline("x", Secret::new(text)), None).unwrap_err().to_string();
         let request = error("-----BEGIN CERTIFICATE REQUEST-----\nMAA=\n-----END CERTIFICATE REQUEST-----");
         assert!(request.contains("the CA returns a certificate"), "{request}");
         assert!(error("-----BEGIN PKCS7-----\nMAA=\n-----END PKCS7-----").contains("openssl pkcs7"));

@@ -14,11 +14,11 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion, version};
 
-use super::ending::Ending;
+use super::ending::EofTolerantStream;
 use super::problem::explain;
-use super::renewed::Renewed;
-use super::store::{self, Source};
-use super::trust::Trust;
+use super::renewed::ReloadingConfig;
+use super::store::{self, KeystoreSource};
+use super::trust::ServerTrust;
 use super::{Secret, SetupError};
 
 /// Cipher suites by Java's name, which is also rustls's, and by OpenSSL's.
@@ -37,9 +37,9 @@ const SUITES: [(&str, &str); 9] = [
 /// Where the own key is, and its passwords.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdentitySource {
-    store: Source,
+    store: KeystoreSource,
     /// The source of the key, if it is not in the store.
-    key: Option<Source>,
+    key: Option<KeystoreSource>,
     password: Option<Secret>,
     key_password: Option<Secret>,
 }
@@ -56,10 +56,10 @@ impl IdentitySource {
 }
 
 /// The path of a source that is a file.
-fn file(source: &Source) -> Option<&str> {
+fn file(source: &KeystoreSource) -> Option<&str> {
     match source {
-        Source::File(_, path) => Some(path),
-        Source::Inline(..) => None,
+        KeystoreSource::File(_, path) => Some(path),
+        KeystoreSource::Inline(..) => None,
     }
 }
 
@@ -69,7 +69,7 @@ pub struct TlsSettings {
     /// The own key.
     pub identity: Option<IdentitySource>,
     /// The certificates to trust; `None`: the system's.
-    pub trust: Option<(Source, Option<Secret>)>,
+    pub trust: Option<(KeystoreSource, Option<Secret>)>,
     /// Whether the name in the broker's certificate is compared with the name that was connected to.
     pub checks_name: bool,
     versions: Vec<String>,
@@ -83,9 +83,9 @@ impl TlsSettings {
     /// A sentence with the config key.
     pub fn of(keys: &SecurityKeys<'_>) -> Result<TlsSettings, SetupError> {
         let secret = |text: Option<String>| text.filter(|text| !text.is_empty()).map(Secret::new);
-        let inline = |key: &'static str, text| secret(text).map(|text| Source::Inline(key, text));
+        let inline = |key: &'static str, text| secret(text).map(|text| KeystoreSource::Inline(key, text));
         let path = |key: &'static str, text: Option<String>| {
-            text.filter(|text| !text.is_empty()).map(|path| Source::File(key, path))
+            text.filter(|text| !text.is_empty()).map(|path| KeystoreSource::File(key, path))
         };
         let store = inline(key::SSL_KEYSTORE_CERTIFICATE_CHAIN.name(), keys.get(key::SSL_KEYSTORE_CERTIFICATE_CHAIN))
             .or_else(|| path(key::SSL_KEYSTORE_LOCATION.name(), keys.get(key::SSL_KEYSTORE_LOCATION)))
@@ -156,13 +156,13 @@ impl TlsSettings {
     }
 
     /// Returns the check of servers' certificates. `verifies` is false if any certificate is accepted.
-    fn trust(&self, provider: &Arc<CryptoProvider>, verifies: bool) -> Result<Trust, SetupError> {
+    fn trust(&self, provider: &Arc<CryptoProvider>, verifies: bool) -> Result<ServerTrust, SetupError> {
         let trusted = match &self.trust {
             _ if !verifies => None,
             Some((source, password)) => Some(store::trusted(source, password.as_ref())?),
             None => Some(system()?.to_vec()),
         };
-        Trust::new(provider.clone(), trusted, self.checks_name)
+        ServerTrust::new(provider.clone(), trusted, self.checks_name)
     }
 
     /// Returns why a client with these settings refuses the own certificate, if a server at `host` presents it; `None` if it
@@ -200,7 +200,7 @@ impl TlsSettings {
 /// Connects by TLS. Clones share the certificates and keys, which are read again when their files change.
 #[derive(Debug, Clone)]
 pub struct TlsClient {
-    config: Arc<Renewed<ClientConfig>>,
+    config: Arc<ReloadingConfig<ClientConfig>>,
 }
 
 impl TlsClient {
@@ -216,7 +216,7 @@ impl TlsClient {
 
     /// Does the same for a node, whose settings may change before it connects ([`TlsClient::follow`]).
     pub(super) fn unchecked(settings: TlsSettings, verifies: bool) -> TlsClient {
-        TlsClient { config: Arc::new(Renewed::new(settings, move |settings| load(settings, verifies))) }
+        TlsClient { config: Arc::new(ReloadingConfig::new(settings, move |settings| load(settings, verifies))) }
     }
 
     /// Checks that the certificates and keys could be read.
@@ -245,7 +245,7 @@ impl TlsClient {
         self.config.look();
         let config = self.config.get().map_err(io::Error::other)?;
         let stream = TlsConnector::from(config).connect(name, stream).await?;
-        Ok(Box::new(Ending(stream)))
+        Ok(Box::new(EofTolerantStream(stream)))
     }
 }
 

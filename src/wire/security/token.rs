@@ -68,26 +68,26 @@ impl TokenError {
 }
 
 /// A pending token.
-pub type Fetching<'a> = Pin<Box<dyn Future<Output = Result<Token, TokenError>> + Send + 'a>>;
+pub type TokenFuture<'a> = Pin<Box<dyn Future<Output = Result<Token, TokenError>> + Send + 'a>>;
 
 /// Provides tokens.
 pub trait TokenSource: Send + Sync + fmt::Debug {
     /// Returns a new token.
-    fn fetch<'a>(&'a self, transport: &'a SharedTransport, clock: &'a SharedClock) -> Fetching<'a>;
+    fn fetch<'a>(&'a self, transport: &'a SharedTransport, clock: &'a SharedClock) -> TokenFuture<'a>;
 }
 
 /// The tokens of a client: each is used for several connections, and replaced before it expires.
 #[derive(Debug)]
-pub struct Tokens {
+pub struct TokenCache {
     source: Arc<dyn TokenSource>,
     /// The last token, and when it is replaced.
     kept: tokio::sync::Mutex<Option<(Token, Timestamp)>>,
 }
 
-impl Tokens {
+impl TokenCache {
     /// Creates an empty store of tokens from `source`.
-    pub fn new(source: Arc<dyn TokenSource>) -> Tokens {
-        Tokens { source, kept: tokio::sync::Mutex::default() }
+    pub fn new(source: Arc<dyn TokenSource>) -> TokenCache {
+        TokenCache { source, kept: tokio::sync::Mutex::default() }
     }
 
     /// Returns a valid token.
@@ -124,7 +124,7 @@ impl Tokens {
 
 /// A token endpoint (`sasl.oauthbearer.token.endpoint.url`) that is asked with client credentials.
 #[derive(Debug)]
-pub struct Endpoint {
+pub struct TokenEndpoint {
     /// Its URL.
     pub url: Url,
     /// For https.
@@ -139,8 +139,8 @@ pub struct Endpoint {
     pub timeout: Duration,
 }
 
-impl TokenSource for Endpoint {
-    fn fetch<'a>(&'a self, transport: &'a SharedTransport, clock: &'a SharedClock) -> Fetching<'a> {
+impl TokenSource for TokenEndpoint {
+    fn fetch<'a>(&'a self, transport: &'a SharedTransport, clock: &'a SharedClock) -> TokenFuture<'a> {
         Box::pin(async move {
             let encode = |text: &str| if self.encodes { form_encoded(text) } else { text.to_owned() };
             let client = format!("{}:{}", encode(&self.client.0), encode(self.client.1.reveal()));
@@ -194,13 +194,13 @@ fn is_temporary(status: u16) -> bool {
 
 /// Creates unsigned tokens, which brokers accept only for development (`unsecuredLoginStringClaim_sub`).
 #[derive(Debug)]
-pub struct Unsigned {
+pub struct UnsignedTokenSource {
     /// The subject.
     pub subject: String,
 }
 
-impl TokenSource for Unsigned {
-    fn fetch<'a>(&'a self, _: &'a SharedTransport, clock: &'a SharedClock) -> Fetching<'a> {
+impl TokenSource for UnsignedTokenSource {
+    fn fetch<'a>(&'a self, _: &'a SharedTransport, clock: &'a SharedClock) -> TokenFuture<'a> {
         let now = clock.now() / 1000;
         let claims = serde_json::json!({"sub": self.subject, "iat": now, "exp": now + 3600});
         let part = |json: &Value| URL_SAFE_NO_PAD.encode(json.to_string());
@@ -223,7 +223,7 @@ mod tests {
     struct Counting(AtomicI64);
 
     impl TokenSource for Counting {
-        fn fetch<'a>(&'a self, _: &'a SharedTransport, clock: &'a SharedClock) -> Fetching<'a> {
+        fn fetch<'a>(&'a self, _: &'a SharedTransport, clock: &'a SharedClock) -> TokenFuture<'a> {
             let number = self.0.fetch_add(1, Ordering::SeqCst) + 1;
             let token = Token::new(number.to_string(), Some(clock.now() + 100_000));
             let result = if number < 3 { Ok(token) } else { Err(TokenError::lasting("no more")) };
@@ -235,7 +235,7 @@ mod tests {
     async fn a_token_is_replaced_before_it_expires_and_used_until_then() {
         let manual = ManualClock::new(1_000_000);
         let (transport, clock): (SharedTransport, SharedClock) = (Tcp::shared(), manual.clone());
-        let tokens = Tokens::new(Arc::new(Counting::default()));
+        let tokens = TokenCache::new(Arc::new(Counting::default()));
         let mut seen = Vec::new();
         for _ in 0..5 {
             seen.push(tokens.current(&transport, &clock).await.map(|token| token.value.reveal().to_owned()).ok());
@@ -280,7 +280,7 @@ mod tests {
     #[tokio::test]
     async fn an_unsigned_token_has_its_expiry_in_its_claims() {
         let (transport, clock): (SharedTransport, SharedClock) = (Tcp::shared(), ManualClock::new(5_000));
-        let token = Unsigned { subject: "app".to_owned() }.fetch(&transport, &clock).await.unwrap();
+        let token = UnsignedTokenSource { subject: "app".to_owned() }.fetch(&transport, &clock).await.unwrap();
         assert_eq!(token.expires, Some(3_605_000));
         assert_eq!(claims(token.value.reveal()).unwrap()["sub"], "app");
     }

@@ -22,9 +22,9 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
 use super::SetupError;
-use super::constraints::Authorities;
+use super::constraints::CertificateAuthorities;
 use super::identity::bits;
-use super::rewritten::{Owner, Rewritten, in_version_3};
+use super::rewritten::{CertificateOwner, RewrittenCertificate, in_version_3};
 use super::tls::roots;
 
 /// The algorithms of signatures that are not accepted, by their numbers.
@@ -36,11 +36,11 @@ const CURVES: [&str; 2] = ["1.2.840.10045.3.1.7", "1.3.132.0.34"];
 /// Why a certificate is not accepted: the end of a sentence about a certificate.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Weak(String);
+pub(crate) struct WeakCertificate(String);
 
 /// Decides about the certificates of brokers.
 #[derive(Debug)]
-pub(crate) struct Trust {
+pub(crate) struct ServerTrust {
     provider: Arc<CryptoProvider>,
     /// `None`: any certificate is accepted.
     authorities: Option<(Arc<WebPkiServerVerifier>, Arc<RootCertStore>)>,
@@ -48,7 +48,7 @@ pub(crate) struct Trust {
     checks_name: bool,
 }
 
-impl Trust {
+impl ServerTrust {
     /// Trusts these certificates, and those that they signed; `None`: all.
     ///
     /// # Errors
@@ -57,7 +57,7 @@ impl Trust {
         provider: Arc<CryptoProvider>,
         trusted: Option<Vec<CertificateDer<'static>>>,
         checks_name: bool,
-    ) -> Result<Trust, SetupError> {
+    ) -> Result<ServerTrust, SetupError> {
         let verifier = |trusted: &Vec<CertificateDer<'static>>| -> Result<_, SetupError> {
             let roots = roots(trusted);
             let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
@@ -65,7 +65,7 @@ impl Trust {
             Ok((verifier.map_err(refused)?, roots))
         };
         let authorities = trusted.as_ref().map(verifier).transpose()?;
-        Ok(Trust { provider, authorities, trusted: trusted.unwrap_or_default(), checks_name })
+        Ok(ServerTrust { provider, authorities, trusted: trusted.unwrap_or_default(), checks_name })
     }
 
     /// Returns whether a certificate without alternative names has this host as its common name, and the CAs above it may
@@ -80,7 +80,7 @@ impl Trust {
         let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
         certificate.subject_alternative_name().is_ok_and(|names| names.is_none())
             && is_for(&certificate, name)
-            && Authorities { provider: &self.provider, presented, trusted: &self.trusted, now }
+            && CertificateAuthorities { provider: &self.provider, presented, trusted: &self.trusted, now }
                 .allow(&certificate, name)
     }
 
@@ -94,7 +94,7 @@ impl Trust {
     }
 }
 
-impl ServerCertVerifier for Trust {
+impl ServerCertVerifier for ServerTrust {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -107,13 +107,21 @@ impl ServerCertVerifier for Trust {
         let intermediates = &issuers(intermediates);
         let verified = authorities.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         let verified = match verified {
-            Err(Error::InvalidCertificate(CertificateError::Other(cause))) => match Rewritten::of(end_entity) {
-                Some(rewritten) => rewritten
-                    .verify(Owner::Server, roots, intermediates, now, &self.provider.signature_verification_algorithms)
-                    .and_then(|()| rewritten.verify_name(server_name))
-                    .map(|()| ServerCertVerified::assertion()),
-                None => Err(CertificateError::Other(cause).into()),
-            },
+            Err(Error::InvalidCertificate(CertificateError::Other(cause))) => {
+                match RewrittenCertificate::of(end_entity) {
+                    Some(rewritten) => rewritten
+                        .verify(
+                            CertificateOwner::Server,
+                            roots,
+                            intermediates,
+                            now,
+                            &self.provider.signature_verification_algorithms,
+                        )
+                        .and_then(|()| rewritten.verify_name(server_name))
+                        .map(|()| ServerCertVerified::assertion()),
+                    None => Err(CertificateError::Other(cause).into()),
+                }
+            }
             verified => verified,
         };
         match verified {
@@ -190,7 +198,7 @@ fn with_reason(
     let weak = presented.iter().find_map(weak_signature);
     let weak = weak.or_else(|| presented.iter().skip(1).find_map(weak_key));
     let weak = weak.or_else(|| issuers.into_iter().find_map(|issuer| weak_key(&issuer)));
-    weak.map_or(error, |reason| CertificateError::Other(OtherError(Arc::new(Weak(reason)))).into())
+    weak.map_or(error, |reason| CertificateError::Other(OtherError(Arc::new(WeakCertificate(reason)))).into())
 }
 
 /// Returns the weak algorithm with which a certificate was signed.
@@ -279,9 +287,9 @@ impl ClientCertVerifier for ClientTrust {
         let verified = match self.authorities.verify_client_cert(end_entity, intermediates, now) {
             Err(Error::InvalidCertificate(CertificateError::Other(cause))) => {
                 let algorithms = &self.provider.signature_verification_algorithms;
-                match Rewritten::of(end_entity) {
+                match RewrittenCertificate::of(end_entity) {
                     Some(rewritten) => rewritten
-                        .verify(Owner::Client, &self.roots, intermediates, now, algorithms)
+                        .verify(CertificateOwner::Client, &self.roots, intermediates, now, algorithms)
                         .map(|()| ClientCertVerified::assertion()),
                     None => Err(CertificateError::Other(cause).into()),
                 }
@@ -289,7 +297,7 @@ impl ClientCertVerifier for ClientTrust {
             verified => verified,
         };
         let authorities =
-            Authorities { provider: &self.provider, presented: intermediates, trusted: &self.trusted, now };
+            CertificateAuthorities { provider: &self.provider, presented: intermediates, trusted: &self.trusted, now };
         match verified {
             Err(Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer))
                 if self.trusted.iter().any(|trusted| trusted == end_entity) =>
@@ -298,7 +306,7 @@ impl ClientCertVerifier for ClientTrust {
             }
             Ok(_) if !authorities.allow_client(end_entity) => {
                 let reason = "its key usage, that of a CA, or a CA's name constraints do not allow this client";
-                Err(CertificateError::Other(OtherError(Arc::new(Weak(reason.to_owned())))).into())
+                Err(CertificateError::Other(OtherError(Arc::new(WeakCertificate(reason.to_owned())))).into())
             }
             verified => verified.map_err(|error| with_reason(error, end_entity, intermediates, &self.trusted)),
         }
@@ -378,7 +386,7 @@ mod tests {
 
     fn verify(trusted: usize, index: usize, host: &str, now: u64) -> Result<(), String> {
         let all = certificates();
-        let trust = Trust::new(provider(), Some(vec![all[trusted].clone()]), true).unwrap();
+        let trust = ServerTrust::new(provider(), Some(vec![all[trusted].clone()]), true).unwrap();
         let (name, now) = (ServerName::try_from(host).unwrap(), UnixTime::since_unix_epoch(Duration::from_secs(now)));
         let verified = trust.verify_server_cert(&all[index], &all[1..2], &name, &[], now);
         verified.map(drop).map_err(|error| problem::explain(&std::io::Error::other(error), host))
@@ -430,7 +438,7 @@ mod tests {
                     all[ca].name_constraints = Some(constraints.clone());
                     all[2].is_ca = rcgen::IsCa::NoCa;
                 });
-                let trust = Trust::new(provider(), Some(vec![root]), true).unwrap();
+                let trust = ServerTrust::new(provider(), Some(vec![root]), true).unwrap();
                 trust.verify_server_cert(&leaf, &[intermediate], &host.try_into().unwrap(), &[], now).is_ok()
             });
             assert_eq!(accepted, [true, true, true, false, false, false, false], "constraints in CA {ca}");

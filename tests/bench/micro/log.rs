@@ -7,7 +7,7 @@ use divan::counter::{BytesCount, ItemsCount};
 use divan::{Bencher, black_box};
 use strandline_common::ids::TopicPartition;
 use strandline_log::fs::RealFs;
-use strandline_log::{Handles, Log, LogConfig, LogOptions, Origin};
+use strandline_log::{AppendOrigin, FileCache, Log, LogConfig, LogOptions};
 use strandline_record::Codec;
 use tempfile::TempDir;
 
@@ -23,7 +23,7 @@ pub(crate) fn open(dir: &Path) -> Log {
         partition: TopicPartition::new("flights", 0),
         dir: dir.join("flights-0"),
         config: LogConfig { max_message_bytes: 2 * LARGE, ..LogConfig::default() },
-        handles: Handles::new(Arc::new(RealFs), 64),
+        handles: FileCache::new(Arc::new(RealFs), 64),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
@@ -39,7 +39,7 @@ fn filled() -> (TempDir, Log) {
     let mut log = open(dir.path());
     let batch = batch(SMALL, Codec::None);
     for _ in 0..BATCHES {
-        log.append(batch.clone(), 0, Origin::Client, NOW).unwrap();
+        log.append(batch.clone(), 0, AppendOrigin::Client, NOW).unwrap();
     }
     (dir, log)
 }
@@ -51,7 +51,7 @@ fn append(bencher: Bencher, size: usize) {
     let batch = batch(size, Codec::None);
     bencher
         .counter(BytesCount::new(batch.len()))
-        .bench_local(|| log.append(batch.clone(), 0, Origin::Client, NOW).unwrap());
+        .bench_local(|| log.append(batch.clone(), 0, AppendOrigin::Client, NOW).unwrap());
 }
 
 /// Reads 1 MiB from an offset in the middle, as for a consumer: an index lookup and a slice of the map.

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use divan::Bencher;
 use divan::counter::BytesCount;
 use strandline_common::buffer::BufferPool;
-use strandline_server::frame::{FrameReader, Intake};
+use strandline_server::frame::{FrameReader, RequestMemoryPool};
 use tokio::net::TcpStream;
 
 use crate::{LARGE, SMALL};
@@ -27,7 +27,7 @@ fn read_requests(bencher: Bencher, size: usize) {
         while stream.write_all(&frame).is_ok() {}
     });
     let mut stream = runtime.block_on(TcpStream::connect(address)).unwrap();
-    let mut reader = FrameReader::new(Intake::new(BufferPool::new(16 << 20), LARGE, None));
+    let mut reader = FrameReader::new(RequestMemoryPool::new(BufferPool::new(16 << 20), LARGE, None));
     bencher.counter(BytesCount::new(READ)).bench_local(|| {
         runtime.block_on(async {
             for _ in 0..READ / size {

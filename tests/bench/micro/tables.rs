@@ -10,9 +10,9 @@ use strandline_iceberg::data::DataWriter;
 use strandline_iceberg::metadata::Partitioning;
 use strandline_iceberg::schema::{Field, Ids, Schema, Type};
 use strandline_record::{BatchBuilder, BatchOptions};
-use strandline_scan::plan::Made;
+use strandline_scan::plan::FieldSource;
 use strandline_scan::source::LocalPartition;
-use strandline_scan::{Binary, LogSource, Scan, ScanOptions, Shape, TableOptions, TablePlan};
+use strandline_scan::{Binary, LogSource, Scan, ScanOptions, ScanSchema, TableOptions, TablePlan};
 use tempfile::TempDir;
 
 use crate::log::{NOW, open};
@@ -60,7 +60,7 @@ fn scan_to_views(bencher: Bencher) {
 fn scan_of_fields(source: Arc<LogSource>) -> Scan {
     let scan = Scan::new(source, ScanOptions::default()).unwrap();
     let json = Some(Arc::new(scan.infer_json(1000).unwrap()));
-    scan.with_shape(Shape { json, binary: Binary::Small, ..Shape::default() }.choose(None).unwrap()).unwrap()
+    scan.with_shape(ScanSchema { json, binary: Binary::Small, ..ScanSchema::default() }.choose(None).unwrap()).unwrap()
 }
 
 #[divan::bench]
@@ -105,7 +105,7 @@ fn table() -> RecordBatch {
 #[divan::bench(args = ["bytes", "json"])]
 fn rows_to_records(bencher: Bencher, kind: &str) {
     let batch = table();
-    let value = if kind == "json" { Made::Rest } else { Made::Column("carrier".to_owned()) };
+    let value = if kind == "json" { FieldSource::Rest } else { FieldSource::Column("carrier".to_owned()) };
     let plan = TablePlan::new(&batch.schema(), &TableOptions { value, ..TableOptions::default() }).unwrap();
     bencher.counter(ItemsCount::new(batch.num_rows())).bench_local(|| {
         let mut bytes = 0;

@@ -2,7 +2,7 @@
 
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_metadata::records::{PartitionRecord, TopicRecord};
-use strandline_metadata::{Image, MetadataRecord, plan};
+use strandline_metadata::{MetadataImage, MetadataRecord, plan};
 use strandline_protocol::Str;
 
 const BROKERS: i32 = 30;
@@ -11,8 +11,8 @@ const TOPICS: i32 = 1_000;
 const PARTITIONS: i32 = 100;
 
 /// Returns the image after all its records were applied.
-pub(crate) fn image() -> Image {
-    let mut image = Image::default();
+pub(crate) fn image() -> MetadataImage {
+    let mut image = MetadataImage::default();
     let mut records: Vec<MetadataRecord> = Vec::new();
     for id in 0..BROKERS {
         let registration = plan::Registration::new(id, ("localhost", 9092), Uuid::random());

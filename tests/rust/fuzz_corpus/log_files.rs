@@ -9,7 +9,7 @@ use strandline_log::fs::memory::MemoryFs;
 use strandline_log::fs::{FileSystem, read_file};
 use strandline_log::leader_epoch::LeaderEpochs;
 use strandline_log::meta_properties::MetaProperties;
-use strandline_log::{Handles, Log, LogConfig, LogOptions, Origin};
+use strandline_log::{AppendOrigin, FileCache, Log, LogConfig, LogOptions};
 use strandline_log::{checkpoint, partition_metadata, producer_snapshot, transaction_index};
 use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression, EndTxnMarker, ProducerState};
 
@@ -58,7 +58,7 @@ fn written(compression: Compression) -> BTreeMap<String, Vec<u8>> {
         partition: TopicPartition::new("t", 0),
         dir: DIR.into(),
         config: LogConfig { segment_bytes: 4096, index_interval_bytes: 64, ..LogConfig::default() },
-        handles: Handles::new(Arc::new(fs.clone()), 16),
+        handles: FileCache::new(Arc::new(fs.clone()), 16),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
@@ -69,15 +69,15 @@ fn written(compression: Compression) -> BTreeMap<String, Vec<u8>> {
     log.set_topic_id(Uuid([7; 16])).unwrap();
     let producer = |id, base_sequence| ProducerState { id, epoch: 0, base_sequence };
     let append = |log: &mut Log, bytes, epoch, origin| log.append(bytes, epoch, origin, NOW).unwrap().last_offset;
-    append(&mut log, batch(compression, producer(1, 0), false, 3), 0, Origin::Client);
-    append(&mut log, batch(compression, producer(2, 0), true, 1), 0, Origin::Client);
+    append(&mut log, batch(compression, producer(1, 0), false, 3), 0, AppendOrigin::Client);
+    append(&mut log, batch(compression, producer(2, 0), true, 1), 0, AppendOrigin::Client);
     let marker = EndTxnMarker { committed: false, coordinator_epoch: 1 }.build(NOW, 2, 0).unwrap();
-    assert_eq!(append(&mut log, marker, 0, Origin::Coordinator), 4);
+    assert_eq!(append(&mut log, marker, 0, AppendOrigin::Coordinator), 4);
     log.roll(NOW).unwrap();
-    append(&mut log, batch(compression, producer(1, 3), false, 2), 1, Origin::Client);
-    append(&mut log, batch(compression, ProducerState::NONE, false, 2), 1, Origin::Client);
+    append(&mut log, batch(compression, producer(1, 3), false, 2), 1, AppendOrigin::Client);
+    append(&mut log, batch(compression, ProducerState::NONE, false, 2), 1, AppendOrigin::Client);
     log.roll(NOW).unwrap();
-    append(&mut log, batch(compression, producer(1, 5), false, 2), 2, Origin::Client);
+    append(&mut log, batch(compression, producer(1, 5), false, 2), 2, AppendOrigin::Client);
     log.close(NOW).unwrap();
     let names = fs.list(Path::new(DIR)).unwrap().into_iter().map(|entry| entry.name);
     names.map(|name| (name.clone(), read_file(&fs, &Path::new(DIR).join(name), 1 << 20).unwrap().unwrap())).collect()

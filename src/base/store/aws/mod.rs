@@ -17,15 +17,15 @@ use crate::http::Connector;
 use crate::settings::{S3, Settings};
 use crate::{Options, StoreError};
 use profile::SharedFiles;
-pub(crate) use refresh::Refreshing;
-use refresh::{Loaded, Reload};
-use source::Source;
+pub(crate) use refresh::RefreshingProvider;
+use refresh::{LoadedCredentials, ReloadPolicy};
+use source::CredentialSource;
 
 /// An S3 client, with the settings that it was built from.
 pub(crate) struct S3Client {
     pub(crate) objects: Arc<AmazonS3>,
     settings: Settings<Key>,
-    source: Source,
+    source: CredentialSource,
 }
 
 impl S3Client {
@@ -45,13 +45,18 @@ impl S3Client {
             }
         };
         let provider = match source.clone() {
-            Source::AccessKey => Some(access_key_provider(url, options).map_err(no_keys)?),
-            Source::Profile => Some(profile_provider(files, name.to_owned())),
-            Source::Process(command) => {
-                Some(Refreshing::new(Reload::WhenRejected, SystemClock::shared(), move || process::run(&command)))
+            CredentialSource::AccessKey => Some(access_key_provider(url, options).map_err(no_keys)?),
+            CredentialSource::Profile => Some(profile_provider(files, name.to_owned())),
+            CredentialSource::Process(command) => {
+                Some(RefreshingProvider::new(ReloadPolicy::WhenRejected, SystemClock::shared(), move || {
+                    process::run(&command)
+                }))
             }
             // `object_store` implements these.
-            Source::Anonymous | Source::WebIdentity | Source::Container | Source::InstanceMetadata => None,
+            CredentialSource::Anonymous
+            | CredentialSource::WebIdentity
+            | CredentialSource::Container
+            | CredentialSource::InstanceMetadata => None,
         };
         if let Some(endpoint) = settings.get(Key::S3Endpoint).map(str::to_owned) {
             settings.set(Key::Endpoint, &endpoint);
@@ -79,7 +84,7 @@ impl S3Client {
 
     /// Runs the `credential_process`, if there is one and its credentials are not cached.
     pub(crate) async fn log_in(&self) -> object_store::Result<()> {
-        if let Source::Process(_) = self.source {
+        if let CredentialSource::Process(_) = self.source {
             self.objects.credentials().get_credential().await?;
         }
         Ok(())
@@ -88,7 +93,7 @@ impl S3Client {
     /// Returns the settings, including the current access key unless it comes from instance metadata.
     pub(crate) async fn resolved_options(&self) -> object_store::Result<BTreeMap<String, String>> {
         let mut settings = self.settings.clone();
-        if !matches!(self.source, Source::Anonymous | Source::InstanceMetadata) {
+        if !matches!(self.source, CredentialSource::Anonymous | CredentialSource::InstanceMetadata) {
             let credential = self.objects.credentials().get_credential().await?;
             settings.set(Key::AccessKeyId, &credential.key_id);
             settings.set(Key::SecretAccessKey, &credential.secret_key);
@@ -106,7 +111,7 @@ impl fmt::Debug for S3Client {
 
 /// Returns a provider for the access key in the options or the environment. The environment is only read again after a
 /// rejection, because a program may change it to open another store.
-fn access_key_provider(url: &str, options: &Options) -> Result<Refreshing, String> {
+fn access_key_provider(url: &str, options: &Options) -> Result<RefreshingProvider, String> {
     let (url, options) = (url.to_owned(), options.clone());
     let load = move || {
         let settings = S3.settings(&url, &options).map_err(|error| error.to_string())?;
@@ -116,20 +121,20 @@ fn access_key_provider(url: &str, options: &Options) -> Result<Refreshing, Strin
             secret_key: required(Key::SecretAccessKey)?.to_owned(),
             token: settings.get(Key::Token).map(str::to_owned),
         };
-        Ok(Loaded { credential, expires_at: None })
+        Ok(LoadedCredentials { credential, expires_at: None })
     };
-    let provider = Refreshing::new(Reload::WhenRejected, SystemClock::shared(), load);
+    let provider = RefreshingProvider::new(ReloadPolicy::WhenRejected, SystemClock::shared(), load);
     provider.refresh()?;
     Ok(provider)
 }
 
 /// Returns a provider for the access key in a profile. The files do not say when a key expires, so each request reads
 /// them again.
-fn profile_provider(files: SharedFiles, name: String) -> Refreshing {
+fn profile_provider(files: SharedFiles, name: String) -> RefreshingProvider {
     let load = move || {
         let credential = files.read(&name)?.and_then(|profile| profile.access_key());
         let credential = credential.ok_or_else(|| format!("AWS profile {name:?} has no access key"))?;
-        Ok(Loaded { credential, expires_at: None })
+        Ok(LoadedCredentials { credential, expires_at: None })
     };
-    Refreshing::new(Reload::ForEachRequest, SystemClock::shared(), load)
+    RefreshingProvider::new(ReloadPolicy::ForEachRequest, SystemClock::shared(), load)
 }

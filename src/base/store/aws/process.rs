@@ -9,7 +9,7 @@ use object_store::aws::AwsCredential;
 use serde_json::Value;
 use strandline_common::datetime;
 
-use super::refresh::Loaded;
+use super::refresh::LoadedCredentials;
 
 /// How long the process may run. It may have to wait for an interactive login.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -18,7 +18,7 @@ const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;
 
 /// Runs a command line without a shell, and returns the credentials that it prints.
-pub(super) fn run(command_line: &str) -> Result<Loaded, String> {
+pub(super) fn run(command_line: &str) -> Result<LoadedCredentials, String> {
     let words = split(command_line, !cfg!(windows)).ok_or("credential_process has an unclosed quote")?;
     let (program, arguments) = words.split_first().ok_or("credential_process is empty")?;
     let mut command = Command::new(program);
@@ -83,7 +83,7 @@ fn split(command_line: &str, is_posix: bool) -> Option<Vec<String>> {
     quote.is_none().then_some(words)
 }
 
-fn parse(output: &[u8]) -> Result<Loaded, String> {
+fn parse(output: &[u8]) -> Result<LoadedCredentials, String> {
     let document: Value = serde_json::from_slice(output).map_err(|_| "its output is not JSON")?;
     if document["Version"] != 1 {
         return Err("its output must contain \"Version\": 1".to_owned());
@@ -97,7 +97,7 @@ fn parse(output: &[u8]) -> Result<Loaded, String> {
     };
     let parse_time = |text: String| datetime::parse(&text).ok_or("its Expiration is not an ISO 8601 timestamp");
     let expires_at = optional("Expiration").map(parse_time).transpose()?;
-    Ok(Loaded { credential, expires_at })
+    Ok(LoadedCredentials { credential, expires_at })
 }
 
 #[cfg(test)]

@@ -17,30 +17,30 @@ const MARGIN_MS: i64 = 5 * 60_000;
 const BACKOFF_MS: i64 = 1_000;
 
 /// Credentials as their source returns them.
-pub(super) struct Loaded {
+pub(super) struct LoadedCredentials {
     pub(super) credential: AwsCredential,
     pub(super) expires_at: Option<Timestamp>,
 }
 
 /// When credentials without an expiry time are reloaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reload {
+pub(super) enum ReloadPolicy {
     ForEachRequest,
     WhenRejected,
 }
 
 /// A credential provider for `object_store`. Clones share the cache.
 #[derive(Clone)]
-pub(crate) struct Refreshing {
+pub(crate) struct RefreshingProvider {
     /// Locked during a load, which may block.
-    load: Arc<Mutex<dyn FnMut() -> Result<Loaded, String> + Send>>,
-    cache: Arc<Mutex<Cache>>,
-    reload: Reload,
+    load: Arc<Mutex<dyn FnMut() -> Result<LoadedCredentials, String> + Send>>,
+    cache: Arc<Mutex<CredentialCache>>,
+    reload: ReloadPolicy,
     clock: SharedClock,
 }
 
 #[derive(Default)]
-struct Cache {
+struct CredentialCache {
     credential: Option<Arc<AwsCredential>>,
     expires_at: Option<Timestamp>,
     /// Why the last load failed.
@@ -49,7 +49,7 @@ struct Cache {
     reload_at: Timestamp,
 }
 
-impl Cache {
+impl CredentialCache {
     fn current(&self, now: Timestamp) -> Result<Arc<AwsCredential>, String> {
         let expires_at = self.expires_at.unwrap_or(Timestamp::MAX);
         match (&self.credential, &self.error) {
@@ -59,16 +59,18 @@ impl Cache {
         }
     }
 
-    fn update(&mut self, loaded: Result<Loaded, String>, reload: Reload, now: Timestamp) {
+    fn update(&mut self, loaded: Result<LoadedCredentials, String>, reload: ReloadPolicy, now: Timestamp) {
         self.loaded_at = now;
         self.reload_at = match &loaded {
-            Ok(Loaded { expires_at: Some(expiry), .. }) if *expiry > now => expiry - MARGIN_MS.min((expiry - now) / 2),
-            Ok(Loaded { expires_at: None, .. }) if reload == Reload::ForEachRequest => Timestamp::MIN,
-            Ok(Loaded { expires_at: None, .. }) => Timestamp::MAX,
+            Ok(LoadedCredentials { expires_at: Some(expiry), .. }) if *expiry > now => {
+                expiry - MARGIN_MS.min((expiry - now) / 2)
+            }
+            Ok(LoadedCredentials { expires_at: None, .. }) if reload == ReloadPolicy::ForEachRequest => Timestamp::MIN,
+            Ok(LoadedCredentials { expires_at: None, .. }) => Timestamp::MAX,
             _ => now + BACKOFF_MS,
         };
         match loaded {
-            Ok(Loaded { credential, expires_at }) => {
+            Ok(LoadedCredentials { credential, expires_at }) => {
                 self.credential = Some(Arc::new(credential));
                 self.expires_at = expires_at;
                 self.error = None;
@@ -78,13 +80,13 @@ impl Cache {
     }
 }
 
-impl Refreshing {
+impl RefreshingProvider {
     pub(super) fn new(
-        reload: Reload,
+        reload: ReloadPolicy,
         clock: SharedClock,
-        load: impl FnMut() -> Result<Loaded, String> + Send + 'static,
-    ) -> Refreshing {
-        Refreshing { load: Arc::new(Mutex::new(load)), cache: Arc::default(), reload, clock }
+        load: impl FnMut() -> Result<LoadedCredentials, String> + Send + 'static,
+    ) -> RefreshingProvider {
+        RefreshingProvider { load: Arc::new(Mutex::new(load)), cache: Arc::default(), reload, clock }
     }
 
     /// Records that the store has rejected a request, possibly because of its credentials.
@@ -119,13 +121,13 @@ impl Refreshing {
     }
 }
 
-impl fmt::Debug for Refreshing {
+impl fmt::Debug for RefreshingProvider {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Refreshing").finish_non_exhaustive()
     }
 }
 
-impl CredentialProvider for Refreshing {
+impl CredentialProvider for RefreshingProvider {
     type Credential = AwsCredential;
 
     fn get_credential<'a, 'b>(&'a self) -> BoxFuture<'b, object_store::Result<Arc<AwsCredential>>>
@@ -158,15 +160,15 @@ mod tests {
     const HOUR_MS: i64 = 3_600_000;
 
     /// Returns a provider whose loads return the keys "0", "1", ... with these expiry times, and then fail.
-    fn provider(expiries: Vec<Option<Timestamp>>) -> (Refreshing, Arc<ManualClock>) {
+    fn provider(expiries: Vec<Option<Timestamp>>) -> (RefreshingProvider, Arc<ManualClock>) {
         let clock = ManualClock::new(0);
         let mut loads = expiries.into_iter().enumerate();
         let load = move || {
             let (number, expires_at) = loads.next().ok_or("logged out")?;
             let credential = AwsCredential { key_id: number.to_string(), secret_key: String::new(), token: None };
-            Ok(Loaded { credential, expires_at })
+            Ok(LoadedCredentials { credential, expires_at })
         };
-        (Refreshing::new(Reload::WhenRejected, clock.clone(), load), clock)
+        (RefreshingProvider::new(ReloadPolicy::WhenRejected, clock.clone(), load), clock)
     }
 
     #[test]

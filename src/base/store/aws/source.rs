@@ -10,7 +10,7 @@ use crate::settings::Settings;
 
 /// Where credentials come from, in order of precedence.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum CredentialSource {
     /// Requests are not signed.
     Anonymous,
     /// An access key in the options or the environment.
@@ -25,18 +25,18 @@ pub(super) enum Source {
 }
 
 /// Returns the source that the options and the environment select; `None` if it is up to the profile.
-pub(super) fn from_settings(settings: &Settings<Key>, machine_identity: bool) -> Option<Source> {
+pub(super) fn from_settings(settings: &Settings<Key>, machine_identity: bool) -> Option<CredentialSource> {
     let has_pod_identity = settings.has_all(&[Key::ContainerCredentialsFullUri, Key::ContainerAuthorizationTokenFile]);
     if settings.is_true(Key::SkipSignature) {
-        Some(Source::Anonymous)
+        Some(CredentialSource::Anonymous)
     } else if settings.has(Key::AccessKeyId) || settings.has(Key::SecretAccessKey) {
-        Some(Source::AccessKey)
+        Some(CredentialSource::AccessKey)
     } else if settings.has_all(&[Key::WebIdentityTokenFile, Key::RoleArn]) {
-        Some(Source::WebIdentity)
+        Some(CredentialSource::WebIdentity)
     } else if settings.has(Key::ContainerCredentialsRelativeUri) || has_pod_identity {
-        Some(Source::Container)
+        Some(CredentialSource::Container)
     } else {
-        machine_identity.then_some(Source::InstanceMetadata)
+        machine_identity.then_some(CredentialSource::InstanceMetadata)
     }
 }
 
@@ -48,7 +48,7 @@ pub(super) fn from_profile(
     settings: &mut Settings<Key>,
     name: Option<&str>,
     profile: Option<&Profile>,
-) -> Result<Source, String> {
+) -> Result<CredentialSource, String> {
     let Some(profile) = profile else {
         return Err(match name {
             Some(name) => format!(
@@ -66,7 +66,7 @@ pub(super) fn from_profile(
         settings.set(Key::RoleArn, role);
         settings.set(Key::WebIdentityTokenFile, token_file);
         settings.set_default(Key::RoleSessionName, profile.get("role_session_name"));
-        return Ok(Source::WebIdentity);
+        return Ok(CredentialSource::WebIdentity);
     }
     let unsupported = |feature: &str| {
         let name = name.unwrap_or("default");
@@ -80,10 +80,10 @@ pub(super) fn from_profile(
         return Err(unsupported("role_arn"));
     }
     if let Some(command) = profile.process() {
-        return Ok(Source::Process(command.to_owned()));
+        return Ok(CredentialSource::Process(command.to_owned()));
     }
     if profile.access_key().is_some() {
-        return Ok(Source::Profile);
+        return Ok(CredentialSource::Profile);
     }
     if profile.get("sso_session").or(profile.get("sso_start_url")).is_some() {
         return Err(unsupported("SSO"));
@@ -120,11 +120,11 @@ mod tests {
     fn complete_sources_keep_their_precedence_over_instance_metadata() {
         let web = "web_identity_token_file=f,role_arn=r,container_credentials_relative_uri=u";
         for (options, expected) in [
-            ("skip_signature=True,access_key_id=a", Source::Anonymous),
-            (&format!("access_key_id=a,secret_access_key=s,{web}"), Source::AccessKey),
-            (web, Source::WebIdentity),
-            ("container_credentials_relative_uri=u", Source::Container),
-            ("container_credentials_full_uri=u,container_authorization_token_file=f", Source::Container),
+            ("skip_signature=True,access_key_id=a", CredentialSource::Anonymous),
+            (&format!("access_key_id=a,secret_access_key=s,{web}"), CredentialSource::AccessKey),
+            (web, CredentialSource::WebIdentity),
+            ("container_credentials_relative_uri=u", CredentialSource::Container),
+            ("container_credentials_full_uri=u,container_authorization_token_file=f", CredentialSource::Container),
         ] {
             assert_eq!(from_settings(&Settings::parse(options), true), Some(expected), "{options}");
         }
@@ -141,22 +141,25 @@ mod tests {
         ] {
             let mut settings = Settings::parse(options);
             assert_eq!(from_settings(&settings, false), None, "{options}");
-            assert_eq!(from_settings(&settings, true), Some(Source::InstanceMetadata), "{options}");
+            assert_eq!(from_settings(&settings, true), Some(CredentialSource::InstanceMetadata), "{options}");
             assert!(from_profile(&mut settings, None, None).unwrap_err().contains(advice), "{options}");
         }
     }
 
-    fn choose(credentials: &str, config: &str) -> Result<Source, String> {
+    fn choose(credentials: &str, config: &str) -> Result<CredentialSource, String> {
         let profile = Profile::parse("work", &format!("[work]\n{credentials}"), &format!("[profile work]\n{config}"));
         from_profile(&mut Settings::parse(""), Some("work"), profile.as_ref())
     }
 
     #[test]
     fn sources_within_a_profile_have_the_precedence_of_the_aws_cli() {
-        assert_eq!(choose(KEY, "role_arn=r\nweb_identity_token_file=f"), Ok(Source::WebIdentity));
-        assert_eq!(choose(KEY, "credential_process=run"), Ok(Source::Profile));
-        assert_eq!(choose("", &format!("{KEY}credential_process=run")), Ok(Source::Process("run".to_owned())));
-        assert_eq!(choose("", KEY), Ok(Source::Profile));
+        assert_eq!(choose(KEY, "role_arn=r\nweb_identity_token_file=f"), Ok(CredentialSource::WebIdentity));
+        assert_eq!(choose(KEY, "credential_process=run"), Ok(CredentialSource::Profile));
+        assert_eq!(
+            choose("", &format!("{KEY}credential_process=run")),
+            Ok(CredentialSource::Process("run".to_owned()))
+        );
+        assert_eq!(choose("", KEY), Ok(CredentialSource::Profile));
     }
 
     #[test]

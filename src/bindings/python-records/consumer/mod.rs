@@ -31,8 +31,8 @@ use pyo3::types::{PyDict, PyList, PyTuple};
 use strandline_client::consumer::Consumer as Reader;
 use strandline_client::{self as client, ClientError};
 use strandline_common::ids::TopicPartition;
-use strandline_config::Scope;
-use strandline_network::offsets::{CommittedOffset, Committer, EARLIEST, LATEST, of_current_topics};
+use strandline_config::ConfigScope;
+use strandline_network::offsets::{CommitIdentity, CommittedOffset, EARLIEST, LATEST, of_current_topics};
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::closing::{Ending, Taker};
 use strandline_python_runtime::coroutine::Coroutine;
@@ -165,7 +165,7 @@ pub struct ConsumerSpec<'a, 'py> {
 impl ConsumerSpec<'_, '_> {
     fn make(self, py: Python<'_>, source: &Arc<Source>, shared: bool) -> PyResult<Shared> {
         let own: Vec<_> = self.group_id.map(|group| ("group.id", group)).into_iter().collect();
-        let values = source.values(py, Scope::Consumer, self.config, self.keywords, &own)?;
+        let values = source.values(py, ConfigScope::Consumer, self.config, self.keywords, &own)?;
         let reader = Reader::new(source.connector()?, &values).map_err(errors::client)?;
         let inner = Arc::new(Inner {
             api_timeout: reader.config().api_timeout,
@@ -214,7 +214,8 @@ impl AsyncConsumer {
 pub fn group_offsets(
     consumer: &Bound<'_, PyAny>,
     offsets: Option<&Bound<'_, PyAny>>,
-) -> PyResult<impl Future<Output = client::Result<(Committer, HashMap<TopicPartition, CommittedOffset>)>> + use<>> {
+) -> PyResult<impl Future<Output = client::Result<(CommitIdentity, HashMap<TopicPartition, CommittedOffset>)>> + use<>>
+{
     let inner = if let Ok(consumer) = consumer.cast::<Consumer>() {
         consumer.get().0.inner()?.clone()
     } else if let Ok(consumer) = consumer.cast::<AsyncConsumer>() {
@@ -547,7 +548,7 @@ faces! {
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<Consumer> {
             let configs = with_start(py, start, configs)?;
-            let source = Source::with_configs(py, Scope::Consumer, bootstrap_servers, config.as_deref(), Some(&configs))?;
+            let source = Source::with_configs(py, ConfigScope::Consumer, bootstrap_servers, config.as_deref(), Some(&configs))?;
             let wanted = ConsumerSpec { topics: topics.0, group_id, stop_at_end, config: None, keywords: None };
             Consumer::make(py, &source, wanted)
         }
@@ -629,7 +630,7 @@ faces! {
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<AsyncConsumer> {
             let configs = with_start(py, start, configs)?;
-            let source = Source::with_configs(py, Scope::Consumer, bootstrap_servers, config.as_deref(), Some(&configs))?;
+            let source = Source::with_configs(py, ConfigScope::Consumer, bootstrap_servers, config.as_deref(), Some(&configs))?;
             let wanted = ConsumerSpec { topics: topics.0, group_id, stop_at_end, config: None, keywords: None };
             AsyncConsumer::make(py, &source, wanted)
         }

@@ -15,8 +15,8 @@ use pyo3::exceptions::{PyStopAsyncIteration, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use strandline_client as client;
-use strandline_client::queue::{self, Arrival, Decision, JobId, Queue, QueueConfig};
-use strandline_config::Scope;
+use strandline_client::queue::{self, JobId, JobOutcome, Queue, QueueConfig, ReceiveResult};
+use strandline_config::ConfigScope;
 use strandline_python_names as names;
 use tokio::sync::watch;
 
@@ -67,7 +67,7 @@ pub fn make<'py>(
             return Err(PyValueError::new_err(sentence));
         }
     };
-    let values = source.values(py, Scope::Client, wanted.config, wanted.keywords, &[])?;
+    let values = source.values(py, ConfigScope::Client, wanted.config, wanted.keywords, &[])?;
     let mut config = QueueConfig::new(wanted.group_id, wanted.topics);
     config.start = wanted.start;
     let queue = Queue::new(source.connector()?, &values, config).map_err(errors::client)?;
@@ -102,7 +102,7 @@ impl Opened {
     /// Releases the undecided last jobs of loops: the program goes on, so no interrupt has ended these loops.
     fn release_unfinished(&self) {
         for id in std::mem::take(&mut *self.unfinished.lock()) {
-            self.queue.decide(id, Decision::Release);
+            self.queue.decide(id, JobOutcome::Release);
         }
     }
 
@@ -175,7 +175,7 @@ impl NativeQueue {
                 return Ok(Some(job));
             }
             let arrival = arrival(slf.get().queue()?.clone(), slf.get().idle, deadline);
-            if runtime::wait(slf.py(), arrival)?.map_err(errors::client)? != Arrival::Job {
+            if runtime::wait(slf.py(), arrival)?.map_err(errors::client)? != ReceiveResult::Job {
                 return Ok(None);
             }
         }
@@ -190,11 +190,11 @@ impl NativeQueue {
     ) -> PyResult<Coroutine> {
         let (queue, idle) = (slf.get().queue()?.clone(), slf.get().idle);
         let native = slf.clone().unbind();
-        let mut running: Option<Running<client::Result<Arrival>>> = None;
+        let mut running: Option<Running<client::Result<ReceiveResult>>> = None;
         let mut deadline = None;
         Ok(Coroutine::of(name, slf, move |py| {
             if let Some(waited) = running.take() {
-                if waited.output()?.map_err(errors::client)? != Arrival::Job {
+                if waited.output()?.map_err(errors::client)? != ReceiveResult::Job {
                     return match current {
                         Some(_) => Err(PyStopAsyncIteration::new_err(())),
                         None => Ok(Step::Done(py.None())),
@@ -216,12 +216,12 @@ impl NativeQueue {
 }
 
 /// Waits until a job has arrived, none has for the time `idle`, or the deadline is over.
-async fn arrival(queue: Queue, idle: Option<Duration>, deadline: Option<Instant>) -> client::Result<Arrival> {
+async fn arrival(queue: Queue, idle: Option<Duration>, deadline: Option<Instant>) -> client::Result<ReceiveResult> {
     match deadline {
         None => queue.wait(idle).await,
         Some(deadline) => {
             let waited = tokio::time::timeout_at(deadline.into(), queue.wait(idle)).await;
-            waited.unwrap_or(Ok(Arrival::Nothing))
+            waited.unwrap_or(Ok(ReceiveResult::Nothing))
         }
     }
 }

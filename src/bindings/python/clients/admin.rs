@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyTuple};
-use strandline_admin::configs::Alteration;
+use strandline_admin::configs::ConfigChange;
 use strandline_common::ids::NodeId;
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::coroutine::{Coroutine, Step};
@@ -403,14 +403,14 @@ faces! {
         ) -> Call {
             let dry_run = either!(dry_run, validate_only)?.unwrap_or(false);
             let resource = convert::config_resource(topic, either!(group_id, group)?, broker, all_brokers)?;
-            let with = |dict: Option<Config<'_>>, change: fn(String, String) -> Alteration| -> PyResult<Vec<_>> {
+            let with = |dict: Option<Config<'_>>, change: fn(String, String) -> ConfigChange| -> PyResult<Vec<_>> {
                 let pairs = convert::configs(dict.as_deref(), None)?;
                 Ok(pairs.into_iter().map(|(name, value)| change(name, value)).collect())
             };
-            let mut changes = with(set, Alteration::Set)?;
-            changes.extend(delete.unwrap_or_default().into_iter().map(Alteration::Delete));
-            changes.extend(with(append, Alteration::Append)?);
-            changes.extend(with(subtract, Alteration::Subtract)?);
+            let mut changes = with(set, ConfigChange::Set)?;
+            changes.extend(delete.unwrap_or_default().into_iter().map(ConfigChange::Delete));
+            changes.extend(with(append, ConfigChange::Append)?);
+            changes.extend(with(subtract, ConfigChange::Subtract)?);
             let admin = self.source()?.asker()?;
             let altering = async move { done(admin.alter_configs(&[(resource, changes)], dry_run).await) };
             Ok(Call::new(altering, nothing))
@@ -597,7 +597,7 @@ faces! {
             config: Option<Config<'_>>,
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<Admin> {
-            Ok(Admin::new(&Source::with_configs(py, Scope::Client, bootstrap_servers, config.as_deref(), configs)?))
+            Ok(Admin::new(&Source::with_configs(py, ConfigScope::Client, bootstrap_servers, config.as_deref(), configs)?))
         }
 
         fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Reduced<'py>> {
@@ -617,7 +617,7 @@ faces! {
             config: Option<Config<'_>>,
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<AsyncAdmin> {
-            Ok(AsyncAdmin::new(&Source::with_configs(py, Scope::Client, bootstrap_servers, config.as_deref(), configs)?))
+            Ok(AsyncAdmin::new(&Source::with_configs(py, ConfigScope::Client, bootstrap_servers, config.as_deref(), configs)?))
         }
 
         fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Reduced<'py>> {

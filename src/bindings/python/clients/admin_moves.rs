@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use strandline_admin::balance::{Load, MoveOptions, Progress, Report};
+use strandline_admin::balance::{BalanceReport, BrokerLoad, MoveOptions, MoveProgress};
 use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
@@ -50,13 +50,13 @@ impl Moving {
     /// Returns the call that runs the moves with these options.
     pub(crate) fn call<F>(self, moves: impl FnOnce(MoveOptions) -> F) -> Call
     where
-        F: Future<Output = PyResult<Report>> + Send + 'static,
+        F: Future<Output = PyResult<BalanceReport>> + Send + 'static,
     {
         let moves = Box::pin(moves(self.options.clone()));
         Call::raw(self.watch(moves), |py, report| plan(py, &report?))
     }
 
-    async fn watch(self, mut moves: impl Future<Output = PyResult<Report>> + Unpin) -> PyResult<Report> {
+    async fn watch(self, mut moves: impl Future<Output = PyResult<BalanceReport>> + Unpin) -> PyResult<BalanceReport> {
         let mut changes = self.options.progress.subscribe();
         let mut late = Box::pin(tokio::time::sleep(self.within.unwrap_or_default()));
         loop {
@@ -82,11 +82,11 @@ impl Moving {
     }
 
     /// Calls the user's function, which may take long and may itself wait for the cluster.
-    async fn report(&self, progress: Progress) -> PyResult<()> {
+    async fn report(&self, progress: MoveProgress) -> PyResult<()> {
         let Some(callback) = self.callback.clone() else { return Ok(()) };
         let calling = tokio::task::spawn_blocking(move || {
             Python::try_attach(move |py| {
-                let Progress { partitions_done, partitions, bytes_done, bytes, waiting_for } = progress;
+                let MoveProgress { partitions_done, partitions, bytes_done, bytes, waiting_for } = progress;
                 let fields = (partitions_done, partitions, bytes_done, bytes, waiting_for);
                 callback.call1(py, (names::types::MoveProgress.call(py, fields)?,)).map(drop)
             })
@@ -95,12 +95,12 @@ impl Moving {
     }
 }
 
-fn plan(py: Python<'_>, report: &Report) -> PyResult<Py<PyAny>> {
+fn plan(py: Python<'_>, report: &BalanceReport) -> PyResult<Py<PyAny>> {
     let moves = list(py, &report.moves, |one| {
         names::types::Move.call(py, (types::partition(py, &one.partition)?, &one.before, &one.after, one.bytes))
     })?;
     let (before, after) = (PyDict::new(py), PyDict::new(py));
-    let load = |load: &Load| names::types::BrokerLoad.call(py, (load.bytes, load.replicas, load.leaders));
+    let load = |load: &BrokerLoad| names::types::BrokerLoad.call(py, (load.bytes, load.replicas, load.leaders));
     for (id, old, new) in &report.brokers {
         before.set_item(id, load(old)?)?;
         after.set_item(id, load(new)?)?;

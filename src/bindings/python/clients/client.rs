@@ -9,7 +9,7 @@ use std::sync::Arc;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple, PyType};
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_python_names as names;
 use strandline_python_records::consumer::{AsyncConsumer, Consumer, ConsumerSpec};
 use strandline_python_records::producer::{AsyncProducer, Producer};
@@ -104,7 +104,8 @@ pub(crate) fn connect(
 ) -> PyResult<Client> {
     let mut services = schema_registry.map(registry_keys).transpose()?.unwrap_or_default();
     services.extend(store.map(store_keys).transpose()?.unwrap_or_default());
-    let source = Source::with_services(py, Scope::Client, bootstrap_servers, services, config.as_deref(), configs)?;
+    let source =
+        Source::with_services(py, ConfigScope::Client, bootstrap_servers, services, config.as_deref(), configs)?;
     Ok(Client { source: Home::new("client", source) })
 }
 

@@ -8,7 +8,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 use strandline_admin::Admin;
 use strandline_cluster::LocalControl;
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_console::clients::PushedMetrics;
 use strandline_console::control::Control;
 use strandline_console::{Options, serve};
@@ -45,7 +45,7 @@ impl Console {
         let (host, port) = listen.rsplit_once(':').ok_or_else(wrong)?;
         let port: u16 = port.parse().map_err(|_| wrong())?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        let values = source.values(py, Scope::Admin, None, None, &[TIMEOUT])?;
+        let values = source.values(py, ConfigScope::Admin, None, None, &[TIMEOUT])?;
         let admin = Admin::new(source.connector()?, &values).map_err(errors::client)?;
         let control = source.brokers().map(|brokers| {
             let clock = match brokers.time() {

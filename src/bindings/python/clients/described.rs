@@ -2,7 +2,7 @@
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList};
-use strandline_admin::Each;
+use strandline_admin::PerItemResults;
 use strandline_admin::cluster::{ClusterDescription, LogDir};
 use strandline_admin::configs::ConfigEntry;
 use strandline_admin::groups::GroupDescription;
@@ -14,12 +14,12 @@ use strandline_python_names as names;
 use strandline_python_runtime::types;
 
 /// Returns the result of each item, or the first error.
-pub(crate) fn all<K, T>(each: client::Result<Each<K, T>>) -> client::Result<Vec<(K, T)>> {
+pub(crate) fn all<K, T>(each: client::Result<PerItemResults<K, T>>) -> client::Result<Vec<(K, T)>> {
     each?.into_iter().map(|(name, result)| Ok((name, result?))).collect()
 }
 
 /// Returns the first error, if there is one.
-pub(crate) fn done<K>(each: client::Result<Each<K, ()>>) -> client::Result<()> {
+pub(crate) fn done<K>(each: client::Result<PerItemResults<K, ()>>) -> client::Result<()> {
     all(each).map(drop)
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pyo3::prelude::*;
-use strandline_admin::doctor::{Question, examine};
+use strandline_admin::doctor::{DiagnosisScope, examine};
 use strandline_python_names as names;
 use strandline_python_runtime::call::Call;
 use strandline_python_runtime::coroutine::Coroutine;
@@ -16,7 +16,7 @@ use crate::clients::described::list;
 /// Returns the examination of a cluster, and of this topic and group.
 pub(crate) fn examination(source: &Arc<Source>, topic: Option<String>, group: Option<String>) -> PyResult<Call> {
     let (connector, admin) = (source.connector()?, source.asker()?);
-    let question = Question { topics: topic.into_iter().collect(), group, reader: None };
+    let question = DiagnosisScope { topics: topic.into_iter().collect(), group, reader: None };
     let examining = async move { examine(&connector, admin.network().config(), &question).await };
     Ok(Call::raw(examining, |py, report| {
         let findings = list(py, &report.findings, |finding| {

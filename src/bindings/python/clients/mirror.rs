@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use strandline_admin::Admin;
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_mirror::{Mirror, MirrorError, Options, Run, Start, Status, failover};
 use strandline_network::Network;
 use strandline_python_names as names;
@@ -30,7 +30,7 @@ pub(crate) struct NativeMirror {
 }
 
 fn network(py: Python<'_>, handle: &SourceHandle) -> PyResult<Arc<Network>> {
-    let values = handle.0.values(py, Scope::Admin, None, None, &[])?;
+    let values = handle.0.values(py, ConfigScope::Admin, None, None, &[])?;
     Ok(Admin::new(handle.0.connector()?, &values).map_err(errors::client)?.network().clone())
 }
 

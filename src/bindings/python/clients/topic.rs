@@ -7,7 +7,7 @@ use std::time::Duration;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList};
-use strandline_admin::configs::Resource;
+use strandline_admin::configs::ConfigResource;
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_common::numbers::{bytes, grouped};
@@ -510,7 +510,7 @@ impl Topic {
     fn configs<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
-        let resource = [Resource::Topic(name.to_owned())];
+        let resource = [ConfigResource::Topic(name.to_owned())];
         let asking = async { only(admin.describe_configs(&resource, false).await) };
         described::configs(py, &runtime::wait(py, asking)?.map_err(errors::client)?)
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyList;
-use strandline_broker::{Interruption, LoggedRequest, Release, RequestPart, Selection};
+use strandline_broker::{KafkaRelease, LoggedRequest, RequestPart, RequestSelector, TransportFault};
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
@@ -90,11 +90,11 @@ impl Broker {
         min_offset: Option<i64>,
         skip: u64,
     ) -> PyResult<RequestFault> {
-        let selection = Selection { partition, min_offset, skip };
+        let selection = RequestSelector { partition, min_offset, skip };
         RequestFault::interrupting(
             py,
             self.open()?,
-            (api, Interruption::HoldRequest),
+            (api, TransportFault::HoldRequest),
             (times, topic, client_id),
             selection,
         )
@@ -144,11 +144,11 @@ impl Broker {
         let delay = Duration::try_from_secs_f64(seconds).ok().filter(|delay| *delay <= LONGEST_DELAY);
         let delay =
             delay.ok_or_else(|| PyValueError::new_err(format!("seconds is {seconds}: it must be from 0 to 86400")))?;
-        let selection = Selection { partition, min_offset, skip };
+        let selection = RequestSelector { partition, min_offset, skip };
         RequestFault::interrupting(
             py,
             self.open()?,
-            (api, Interruption::DelayRequest(delay)),
+            (api, TransportFault::DelayRequest(delay)),
             (times, topic, client_id),
             selection,
         )
@@ -190,11 +190,11 @@ impl Broker {
         min_offset: Option<i64>,
         skip: u64,
     ) -> PyResult<RequestFault> {
-        let selection = Selection { partition, min_offset, skip };
+        let selection = RequestSelector { partition, min_offset, skip };
         RequestFault::interrupting(
             py,
             self.open()?,
-            (api, Interruption::HoldResponse),
+            (api, TransportFault::HoldResponse),
             (times, topic, client_id),
             selection,
         )
@@ -239,11 +239,11 @@ impl Broker {
         min_offset: Option<i64>,
         skip: u64,
     ) -> PyResult<RequestFault> {
-        let selection = Selection { partition, min_offset, skip };
+        let selection = RequestSelector { partition, min_offset, skip };
         RequestFault::interrupting(
             py,
             self.open()?,
-            (api, Interruption::LoseResponse),
+            (api, TransportFault::LoseResponse),
             (times, topic, client_id),
             selection,
         )
@@ -307,8 +307,8 @@ impl Broker {
     ///     If the release is unknown.
     fn advertise_versions(&self, py: Python<'_>, release: Option<&str>) -> PyResult<()> {
         let named = |name: &str| {
-            Release::named(name).ok_or_else(|| {
-                let known: Vec<String> = Release::all().map(|release| release.to_string()).collect();
+            KafkaRelease::named(name).ok_or_else(|| {
+                let known: Vec<String> = KafkaRelease::all().map(|release| release.to_string()).collect();
                 PyValueError::new_err(format!("release is {name:?}: it must be one of {}", known.join(", ")))
             })
         };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
-use strandline_broker::{Interruption, Selection};
+use strandline_broker::{RequestSelector, TransportFault};
 use strandline_cluster::{InterruptedRequests, RefusedRequests};
 use strandline_common::ids::NodeId;
 use strandline_protocol::{ApiKey, ErrorCode};
@@ -97,9 +97,9 @@ impl RequestFault {
     pub(crate) fn interrupting(
         py: Python<'_>,
         (brokers, id): (&Arc<Brokers>, NodeId),
-        (name, interruption): (&str, Interruption),
+        (name, interruption): (&str, TransportFault),
         (times, topic, client_id): (Option<u64>, Option<String>, Option<String>),
-        selection: Selection,
+        selection: RequestSelector,
     ) -> PyResult<RequestFault> {
         let api = api(name)?;
         check_times(times)?;
@@ -109,10 +109,10 @@ impl RequestFault {
         let fault = runtime::wait(py, async move { local.interrupt(id, requests).await })?.map_err(errors::local)?;
         brokers.refusals.lock().push((id, fault));
         let action = match interruption {
-            Interruption::HoldRequest => "holds",
-            Interruption::DelayRequest(_) => "delays",
-            Interruption::HoldResponse => "holds the responses to",
-            Interruption::LoseResponse => "loses the responses to",
+            TransportFault::HoldRequest => "holds",
+            TransportFault::DelayRequest(_) => "delays",
+            TransportFault::HoldResponse => "holds the responses to",
+            TransportFault::LoseResponse => "loses the responses to",
         };
         let shown = format!("broker {id} {action} {api}{limits}");
         Ok(RequestFault { inner: Home::new("fault", (brokers.clone(), id, fault)), shown })

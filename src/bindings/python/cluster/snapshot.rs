@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict as _, PyBytes};
 use strandline_common::clock::SystemClock;
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_log::fs::RealFs;
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
@@ -13,7 +13,7 @@ use strandline_python_runtime::convert::header_pairs;
 use strandline_python_runtime::errors::local;
 use strandline_python_runtime::{arg, errors};
 use strandline_python_source as source;
-use strandline_record::Content;
+use strandline_record::RecordContent;
 use strandline_snapshot::{FetchedError, Mask, fetch_snapshot};
 
 use crate::clients::client::Client;
@@ -33,12 +33,12 @@ fn mask(given: Bound<'_, PyAny>) -> PyResult<Mask> {
     let takes_headers = takes_headers(&given);
     let function = given.unbind();
     Ok(Mask::with(Box::new(move |topic, content| {
-        let call = |py: Python<'_>| -> PyResult<Content> {
+        let call = |py: Python<'_>| -> PyResult<RecordContent> {
             let bytes = |bytes: &Option<Vec<u8>>| bytes.as_ref().map(|bytes| PyBytes::new(py, bytes));
             let (key, value) = (bytes(&content.key), bytes(&content.value));
             if !takes_headers {
                 let (key, value) = function.call1(py, (topic, key, value))?.extract(py)?;
-                return Ok(Content { key, value, headers: content.headers.clone() });
+                return Ok(RecordContent { key, value, headers: content.headers.clone() });
             }
             let headers = content.headers.iter();
             let headers = headers.map(|(name, value)| (String::from_utf8_lossy(name).into_owned(), bytes(value)));
@@ -46,7 +46,7 @@ fn mask(given: Bound<'_, PyAny>) -> PyResult<Mask> {
             let returned = function.bind(py).call((topic, key, value), Some(&named))?;
             let (key, value, headers): (_, _, Bound<'_, PyAny>) = returned.extract()?;
             let headers = header_pairs(&headers)?.into_iter().map(|(name, value)| (name.into_bytes(), value));
-            Ok(Content { key, value, headers: headers.collect() })
+            Ok(RecordContent { key, value, headers: headers.collect() })
         };
         match Python::try_attach(call) {
             Some(result) => result.map_err(|error| format!("mask failed: {error}")),
@@ -151,8 +151,8 @@ impl Client {
     ) -> PyResult<()> {
         let admin = self.source()?.asker()?;
         let mask = mask.map(self::mask).transpose()?;
-        let (values, _) =
-            Values::broker(std::iter::empty::<(&str, &str)>()).map_err(|error| errors::invalid(error.to_string()))?;
+        let (values, _) = ConfigValues::broker(std::iter::empty::<(&str, &str)>())
+            .map_err(|error| errors::invalid(error.to_string()))?;
         let mut work = runtime::apart(move || {
             let now = SystemClock::shared().now();
             fetch_snapshot(&RealFs::shared(), &admin, &path, topics.as_deref(), mask, &values, now)

@@ -9,10 +9,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use strandline_common::principal::Principal;
-use strandline_config::{Values, broker as key};
+use strandline_config::{ConfigValues, broker as key};
 use strandline_controller::Controller;
-use strandline_metadata::Image;
-use strandline_metadata::acls::Decision;
+use strandline_metadata::MetadataImage;
+use strandline_metadata::acls::AclDecision;
 use strandline_protocol::acl::{Operation, ResourceKind};
 
 /// A resource with its name.
@@ -44,7 +44,7 @@ impl<'a> Resource<'a> {
 }
 
 /// Parses `super.users`.
-pub(crate) fn super_users(properties: &Values) -> Result<Vec<Principal>, String> {
+pub(crate) fn super_users(properties: &ConfigValues) -> Result<Vec<Principal>, String> {
     let names = properties.get(key::SUPER_USERS);
     let names = names.split(';').map(str::trim).filter(|name| !name.is_empty());
     names.map(|name| name.parse::<Principal>().map_err(|error| format!("super.users: {error}"))).collect()
@@ -63,7 +63,10 @@ impl Authorizer {
     ///
     /// # Errors
     /// A name in `super.users` is not a principal.
-    pub(crate) fn of(properties: &Values, controller: &Arc<Controller>) -> Result<Option<Arc<Authorizer>>, String> {
+    pub(crate) fn of(
+        properties: &ConfigValues,
+        controller: &Arc<Controller>,
+    ) -> Result<Option<Arc<Authorizer>>, String> {
         if properties.get(key::AUTHORIZER_CLASS_NAME).is_empty() {
             return Ok(None);
         }
@@ -82,7 +85,7 @@ impl Authorizer {
     /// Does the same for a caller that reads the metadata already.
     pub(crate) fn allows_in(
         &self,
-        image: &Image,
+        image: &MetadataImage,
         client: (&Principal, IpAddr),
         operation: Operation,
         resource: Resource<'_>,
@@ -97,11 +100,11 @@ impl Authorizer {
         self.super_users.contains(client.0) || self.is_allowed(decide())
     }
 
-    fn is_allowed(&self, decision: Decision) -> bool {
+    fn is_allowed(&self, decision: AclDecision) -> bool {
         match decision {
-            Decision::Allowed => true,
-            Decision::Denied => false,
-            Decision::NoEntry => self.allows_without_entry,
+            AclDecision::Allowed => true,
+            AclDecision::Denied => false,
+            AclDecision::NoEntry => self.allows_without_entry,
         }
     }
 }

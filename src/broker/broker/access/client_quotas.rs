@@ -11,16 +11,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_common::token_bucket::TokenBucket;
-use strandline_config::{Values, broker as key};
-use strandline_metadata::Refusal;
+use strandline_config::{ConfigValues, broker as key};
+use strandline_metadata::ApiError;
 use strandline_metadata::quotas::{CLIENT_ID, CONTROLLER_MUTATION_RATE, USER};
 use strandline_protocol::ErrorCode;
 
-use crate::access::Access;
+use crate::access::AccessControl;
 use crate::{Connection, Listener};
 
 /// The clients that share a bucket: the key of the quota, and the user and client id if the entity has them.
-type Sharers = (&'static str, Option<String>, Option<String>);
+type QuotaBucketKey = (&'static str, Option<String>, Option<String>);
 
 /// The number of buckets from which the full ones are dropped.
 pub(crate) const MANY: usize = 1000;
@@ -28,17 +28,17 @@ pub(crate) const MANY: usize = 1000;
 /// How many seconds' worth of its limit a client may use at once after a quiet time: as long as Apache Kafka measures
 /// a rate.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Bursts {
+pub(crate) struct BurstWindows {
     /// For bytes, connections and thread time (`quota.window.*`).
     pub(crate) traffic: f64,
     /// For partitions that are created or deleted (`controller.quota.window.*`).
     mutations: f64,
 }
 
-impl Bursts {
-    pub(crate) fn of(values: &Values) -> Bursts {
+impl BurstWindows {
+    pub(crate) fn of(values: &ConfigValues) -> BurstWindows {
         let seconds = |number: i32, size: i32| f64::from(number.max(1)) * f64::from(size);
-        Bursts {
+        BurstWindows {
             // Kafka's window that is being filled does not count here.
             traffic: seconds(values.get(key::QUOTA_WINDOW_NUM) - 1, values.get(key::QUOTA_WINDOW_SIZE_SECONDS)),
             mutations: seconds(
@@ -55,7 +55,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// The limit of a client, in bytes, partitions or percent of a thread per second.
 #[derive(Debug, Clone)]
 pub(crate) struct ClientLimit {
-    sharers: Sharers,
+    sharers: QuotaBucketKey,
     rate: f64,
     /// How many seconds' worth may be used at once.
     burst: f64,
@@ -72,7 +72,7 @@ impl ClientLimit {
 /// What the clients with a quota have used.
 #[derive(Debug, Default)]
 pub(crate) struct ClientQuotas {
-    buckets: Mutex<HashMap<Sharers, TokenBucket>>,
+    buckets: Mutex<HashMap<QuotaBucketKey, TokenBucket>>,
 }
 
 impl ClientQuotas {
@@ -112,7 +112,7 @@ impl MutationQuota {
     ///
     /// # Errors
     /// THROTTLING_QUOTA_EXCEEDED if the quota is strict and was exceeded before.
-    pub(crate) fn take(&self, partitions: usize) -> Result<(), Refusal> {
+    pub(crate) fn take(&self, partitions: usize) -> Result<(), ApiError> {
         let Some(MutationLimit { quotas, client, now }) = &self.limit else { return Ok(()) };
         let counted = quotas.with(client, *now, |bucket| {
             let wait = bucket.wait(*now);
@@ -128,7 +128,7 @@ impl MutationQuota {
         counted.map(drop).map_err(|wait| {
             let rate = client.rate;
             let sentence = format!("{CONTROLLER_MUTATION_RATE} is {rate}, and is exceeded: retry in {wait:.1?}");
-            Refusal::new(ErrorCode::THROTTLING_QUOTA_EXCEEDED, sentence)
+            ApiError::new(ErrorCode::THROTTLING_QUOTA_EXCEEDED, sentence)
         })
     }
 
@@ -138,7 +138,7 @@ impl MutationQuota {
     }
 }
 
-impl Access {
+impl AccessControl {
     /// Returns whether any client has a quota.
     pub(crate) fn has_quotas(&self) -> bool {
         self.metadata.read(|image| !image.quotas().is_empty())
@@ -223,8 +223,8 @@ mod tests {
     #[test]
     fn bursts_are_as_long_as_kafkas_windows() {
         let bursts = |pairs: &[(&str, &str)]| {
-            let (values, _) = Values::broker(pairs.iter().copied()).unwrap();
-            let Bursts { traffic, mutations } = Bursts::of(&values);
+            let (values, _) = ConfigValues::broker(pairs.iter().copied()).unwrap();
+            let BurstWindows { traffic, mutations } = BurstWindows::of(&values);
             (traffic, mutations)
         };
         assert_eq!(bursts(&[]), (10.0, 11.0));

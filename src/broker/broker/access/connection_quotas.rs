@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use strandline_common::token_bucket::TokenBucket;
 use strandline_config::broker as key;
 
-use crate::access::Access;
+use crate::access::AccessControl;
 use crate::access::client_quotas::MANY;
 
 /// The longest pause because of a connection.
@@ -28,7 +28,7 @@ pub(crate) struct ConnectionQuotas {
     by_address: Mutex<HashMap<IpAddr, TokenBucket>>,
 }
 
-impl Access {
+impl AccessControl {
     /// Counts a new connection of a client. Returns for how long its listener must pause before it accepts the next one.
     pub fn count_connection(&self) -> Duration {
         let rate = self.node.values().get(key::MAX_CONNECTION_CREATION_RATE);

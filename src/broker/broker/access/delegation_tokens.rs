@@ -12,10 +12,10 @@ use strandline_common::principal::Principal;
 use strandline_config::security as key;
 use strandline_metadata::delegation_tokens::DelegationToken;
 use strandline_metadata::plan::{self, NewToken, TokenRules};
-use strandline_metadata::{Image, Refusal};
+use strandline_metadata::{ApiError, MetadataImage};
 use strandline_protocol::ErrorCode;
 use strandline_security::Secret;
-use strandline_security::delegation::{Delegated, TokenKey};
+use strandline_security::delegation::{TokenCredential, TokenKey};
 use strandline_security::sasl::scram::Hash;
 
 use crate::metadata::{ClusterMetadata, ForClient};
@@ -25,11 +25,11 @@ impl ClusterMetadata {
     ///
     /// # Errors
     /// DELEGATION_TOKEN_AUTH_DISABLED without `delegation.token.secret.key`.
-    pub(crate) fn token_rules(&self) -> Result<TokenRules, Refusal> {
+    pub(crate) fn token_rules(&self) -> Result<TokenRules, ApiError> {
         let values = self.node.values();
         let key = values.get(key::DELEGATION_TOKEN_SECRET_KEY).and_then(|secret| TokenKey::new(&Secret::new(secret)));
         let key = key.ok_or_else(|| {
-            Refusal::new(ErrorCode::DELEGATION_TOKEN_AUTH_DISABLED, "delegation.token.secret.key is not set")
+            ApiError::new(ErrorCode::DELEGATION_TOKEN_AUTH_DISABLED, "delegation.token.secret.key is not set")
         })?;
         Ok(TokenRules {
             key,
@@ -39,12 +39,12 @@ impl ClusterMetadata {
     }
 
     /// Returns a token for a login; `None` if there is no such token, or it has expired.
-    pub(crate) fn token_for_login(&self, hash: Hash, id: &str, now: Timestamp) -> Option<Delegated> {
+    pub(crate) fn token_for_login(&self, hash: Hash, id: &str, now: Timestamp) -> Option<TokenCredential> {
         let rules = self.token_rules().ok()?;
         let token = self.read(|image| image.delegation_tokens().get(id).cloned());
         let token = token.filter(|token| !token.is_expired(now))?;
         let credential = rules.key.credential(hash, id)?;
-        Some(Delegated { owner: token.owner.name, credential, expires: token.expires })
+        Some(TokenCredential { owner: token.owner.name, credential, expires: token.expires })
     }
 
     /// Creates a token, and returns it with its HMAC.
@@ -62,14 +62,14 @@ impl ClusterMetadata {
     /// Renews a token, and returns when it expires.
     pub(crate) async fn renew_token(&self, hmac: Bytes, client: Arc<Principal>, period: i64) -> ForClient<Timestamp> {
         let (rules, now) = (self.token_rules(), self.node.clock.now());
-        let decide = move |image: &Image| plan::renew_token(image, &rules?, &hmac, &client, period, now);
+        let decide = move |image: &MetadataImage| plan::renew_token(image, &rules?, &hmac, &client, period, now);
         self.change_for_client(decide, false).await
     }
 
     /// Lets a token expire, or deletes it, and returns when it expires.
     pub(crate) async fn expire_token(&self, hmac: Bytes, client: Arc<Principal>, period: i64) -> ForClient<Timestamp> {
         let (rules, now) = (self.token_rules(), self.node.clock.now());
-        let decide = move |image: &Image| plan::expire_token(image, &rules?, &hmac, &client, period, now);
+        let decide = move |image: &MetadataImage| plan::expire_token(image, &rules?, &hmac, &client, period, now);
         self.change_for_client(decide, false).await
     }
 
@@ -90,7 +90,7 @@ impl ClusterMetadata {
             if self.read(|image| plan::remove_expired_tokens(image, now).is_empty()) {
                 continue;
             }
-            let decide = move |image: &Image| {
+            let decide = move |image: &MetadataImage| {
                 let records = plan::remove_expired_tokens(image, now);
                 Ok((records.len(), records))
             };

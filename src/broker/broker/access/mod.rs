@@ -11,27 +11,27 @@ use std::sync::Arc;
 use crate::metadata::ClusterMetadata;
 use crate::node::Node;
 use authorizer::Authorizer;
-use client_quotas::{Bursts, ClientQuotas};
+use client_quotas::{BurstWindows, ClientQuotas};
 use connection_quotas::ConnectionQuotas;
 
 /// The rules for clients. `authorizer` decides about operations, `logins` checks who a client is, `client_quotas`
 /// limits what clients use, and `connection_quotas` how fast they connect.
 #[derive(Debug)]
-pub struct Access {
+pub struct AccessControl {
     pub(super) node: Arc<Node>,
     pub(super) metadata: Arc<ClusterMetadata>,
     /// `None` allows everything.
     pub(super) authorizer: Option<Arc<Authorizer>>,
     pub(super) client_quotas: Arc<ClientQuotas>,
-    pub(super) bursts: Bursts,
+    pub(super) bursts: BurstWindows,
     pub(super) connection_quotas: ConnectionQuotas,
 }
 
-impl Access {
-    pub(super) fn new(metadata: Arc<ClusterMetadata>, authorizer: Option<Arc<Authorizer>>) -> Access {
-        Access {
+impl AccessControl {
+    pub(super) fn new(metadata: Arc<ClusterMetadata>, authorizer: Option<Arc<Authorizer>>) -> AccessControl {
+        AccessControl {
             node: metadata.node.clone(),
-            bursts: Bursts::of(&metadata.node.values()),
+            bursts: BurstWindows::of(&metadata.node.values()),
             metadata,
             authorizer,
             client_quotas: Arc::default(),

@@ -15,16 +15,16 @@ use std::time::Duration;
 
 use strandline_common::ids::TopicPartition;
 use strandline_config::broker as key;
-use strandline_coordinator::Producer;
-use strandline_coordinator::transactions::partitions::JoinRequest;
-use strandline_log::{FirstBatch, Guard};
+use strandline_coordinator::ProducerIdAndEpoch;
+use strandline_coordinator::transactions::partitions::AddPartitionsRequest;
+use strandline_log::{FirstTxnBatch, VerificationGuard};
 use strandline_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
 };
 use strandline_protocol::{ErrorCode, Str};
 use strandline_replica::Partition;
 
-use crate::coordinators::Transactions;
+use crate::coordinators::TransactionCoordinator;
 use crate::coordinators::topics::TRANSACTIONS;
 
 /// The first and the longest delay before a busy coordinator is asked again. It is busy while the markers of the last
@@ -35,7 +35,7 @@ const PATIENCE: Duration = Duration::from_millis(100);
 
 /// What a client's version of a request expects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Joining {
+pub enum TxnVerificationMode {
     /// The client has added the partitions. It does not know TRANSACTION_ABORTABLE.
     VerifiedInOldTerms,
     /// The client has added the partitions.
@@ -44,13 +44,15 @@ pub enum Joining {
     Added,
 }
 
-impl Joining {
+impl TxnVerificationMode {
     /// Returns the error for the client if the coordinator did not confirm a partition.
     pub fn refusal(self, code: ErrorCode) -> ErrorCode {
         match code {
             // A client may abort and go on after this error.
             ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH,
-            ErrorCode::TRANSACTION_ABORTABLE if self == Joining::VerifiedInOldTerms => ErrorCode::INVALID_TXN_STATE,
+            ErrorCode::TRANSACTION_ABORTABLE if self == TxnVerificationMode::VerifiedInOldTerms => {
+                ErrorCode::INVALID_TXN_STATE
+            }
             code => code,
         }
     }
@@ -63,30 +65,31 @@ impl Joining {
             | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
             | ErrorCode::COORDINATOR_NOT_AVAILABLE
             | ErrorCode::NOT_COORDINATOR => ErrorCode::NOT_ENOUGH_REPLICAS,
-            ErrorCode::CONCURRENT_TRANSACTIONS if self != Joining::Added => ErrorCode::NOT_ENOUGH_REPLICAS,
+            ErrorCode::CONCURRENT_TRANSACTIONS if self != TxnVerificationMode::Added => ErrorCode::NOT_ENOUGH_REPLICAS,
             code => code,
         }
     }
 }
 
 /// The guard for appending, or the error.
-pub(crate) type Guarded = Result<Guard, ErrorCode>;
+pub(crate) type VerificationResult = Result<VerificationGuard, ErrorCode>;
 
-impl Transactions {
+impl TransactionCoordinator {
     /// Verifies or adds the partitions of a produce request. While markers of the last transaction are under way, it waits
     /// for a moment, because a refused request would have to be sent again with all its records.
     pub(crate) async fn guard_batches(
         &self,
         transactional_id: &str,
-        joining: Joining,
-        batches: Vec<(Arc<Partition>, FirstBatch)>,
-    ) -> HashMap<TopicPartition, Guarded> {
+        joining: TxnVerificationMode,
+        batches: Vec<(Arc<Partition>, FirstTxnBatch)>,
+    ) -> HashMap<TopicPartition, VerificationResult> {
         let begun = self.metadata.node.socket_clock.monotonic();
         let mut rest = RESTS.0;
         loop {
             let mut guards = self.guard_once(transactional_id, joining, &batches).await;
             let is_busy = guards.values().any(|guard| *guard == Err(ErrorCode::CONCURRENT_TRANSACTIONS));
-            let waits = joining == Joining::Added && self.metadata.node.socket_clock.monotonic() < begun + PATIENCE;
+            let waits =
+                joining == TxnVerificationMode::Added && self.metadata.node.socket_clock.monotonic() < begun + PATIENCE;
             if is_busy && waits {
                 self.metadata.node.socket_clock.sleep(rest).await;
                 rest = RESTS.1.min(2 * rest);
@@ -103,14 +106,14 @@ impl Transactions {
     pub(crate) async fn guard_offsets(
         &self,
         transactional_id: &str,
-        joining: Joining,
+        joining: TxnVerificationMode,
         partition: Arc<Partition>,
-        producer: Producer,
-    ) -> Guarded {
-        let raises_epoch = joining == Joining::Added;
-        let batch = FirstBatch { producer_id: producer.id, epoch: producer.epoch, sequence: -1, raises_epoch };
+        producer: ProducerIdAndEpoch,
+    ) -> VerificationResult {
+        let raises_epoch = joining == TxnVerificationMode::Added;
+        let batch = FirstTxnBatch { producer_id: producer.id, epoch: producer.epoch, sequence: -1, raises_epoch };
         let guards = self.guard_once(transactional_id, joining, &[(partition, batch)]).await;
-        guards.into_values().next().unwrap_or(Ok(Guard::Open)).map_err(|code| match code {
+        guards.into_values().next().unwrap_or(Ok(VerificationGuard::Open)).map_err(|code| match code {
             ErrorCode::NETWORK_EXCEPTION => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
             code => code,
         })
@@ -119,29 +122,33 @@ impl Transactions {
     async fn guard_once(
         &self,
         transactional_id: &str,
-        joining: Joining,
-        batches: &[(Arc<Partition>, FirstBatch)],
-    ) -> HashMap<TopicPartition, Guarded> {
+        joining: TxnVerificationMode,
+        batches: &[(Arc<Partition>, FirstTxnBatch)],
+    ) -> HashMap<TopicPartition, VerificationResult> {
         let is_checked = self.metadata.node.values().get(key::TRANSACTION_PARTITION_VERIFICATION_ENABLE);
-        if joining != Joining::Added && !is_checked {
-            return batches.iter().map(|(partition, _)| (partition.id().clone(), Ok(Guard::Unchecked))).collect();
+        if joining != TxnVerificationMode::Added && !is_checked {
+            return batches
+                .iter()
+                .map(|(partition, _)| (partition.id().clone(), Ok(VerificationGuard::Unchecked)))
+                .collect();
         }
         let now = self.metadata.node.clock.now();
-        let begin = |(partition, batch): &(Arc<Partition>, FirstBatch)| {
+        let begin = |(partition, batch): &(Arc<Partition>, FirstTxnBatch)| {
             let guard = partition.begin_verification(*batch, now).map_err(|error| error.code());
             (partition.id().clone(), guard)
         };
-        let mut guards: HashMap<TopicPartition, Guarded> = batches.iter().map(begin).collect();
-        let is_new = |(_, guard): &(&TopicPartition, &Guarded)| matches!(guard, Ok(Guard::Noted(_)));
+        let mut guards: HashMap<TopicPartition, VerificationResult> = batches.iter().map(begin).collect();
+        let is_new =
+            |(_, guard): &(&TopicPartition, &VerificationResult)| matches!(guard, Ok(VerificationGuard::Noted(_)));
         let partitions: BTreeSet<TopicPartition> = guards.iter().filter(is_new).map(|(id, _)| id.clone()).collect();
         let Some((_, batch)) = batches.first().filter(|_| !partitions.is_empty()) else { return guards };
-        let request = JoinRequest {
+        let request = AddPartitionsRequest {
             transactional_id: transactional_id.to_owned(),
-            producer: Producer { id: batch.producer_id, epoch: batch.epoch },
+            producer: ProducerIdAndEpoch { id: batch.producer_id, epoch: batch.epoch },
             partitions,
-            version: if joining == Joining::Added { 2 } else { 0 },
+            version: if joining == TxnVerificationMode::Added { 2 } else { 0 },
         };
-        for (partition, code) in self.ask_coordinator(request, joining != Joining::Added).await {
+        for (partition, code) in self.ask_coordinator(request, joining != TxnVerificationMode::Added).await {
             if code != ErrorCode::NONE {
                 guards.insert(partition, Err(joining.refusal(code)));
             }
@@ -150,7 +157,11 @@ impl Transactions {
     }
 
     /// Asks the coordinator of a transaction, which is this broker or another one.
-    async fn ask_coordinator(&self, request: JoinRequest, verify_only: bool) -> Vec<(TopicPartition, ErrorCode)> {
+    async fn ask_coordinator(
+        &self,
+        request: AddPartitionsRequest,
+        verify_only: bool,
+    ) -> Vec<(TopicPartition, ErrorCode)> {
         let partitions = request.partitions.clone();
         let all = |code: ErrorCode| partitions.iter().map(|partition| (partition.clone(), code)).collect();
         let leader = self.partition_of(&request.transactional_id).ok().and_then(|index| {

@@ -4,52 +4,52 @@ use std::sync::Arc;
 
 use strandline_common::ids::Timestamp;
 use strandline_coordinator::groups::admin::{GroupProgress, ListedGroup};
-use strandline_coordinator::{GroupShard, Reply, Step, Token, partition_for};
+use strandline_coordinator::{GroupResult, GroupShard, Reply, TypedReplyToken, partition_for};
 use strandline_protocol::ErrorCode;
 
-use super::newcomers::Lookups;
-use super::program_topics::ProgramTopics;
-use super::runtime::Runtime;
+use super::newcomers::CoordinatorLookups;
+use super::program_topics::StreamsTopicCreator;
+use super::runtime::CoordinatorRuntime;
 use super::share::ShareStates;
 use super::share_groups::ShareGroupCalls;
 use super::topics::OFFSETS;
 use crate::metadata::ClusterMetadata;
-use crate::partitions::Partitions;
-use crate::peers::other_brokers::OtherBrokers;
-use crate::peers::to_controller::ToController;
+use crate::partitions::LocalPartitions;
+use crate::peers::other_brokers::InterBrokerChannel;
+use crate::peers::to_controller::ControllerChannel;
 
 /// The groups that this broker coordinates.
 #[derive(Debug)]
-pub(crate) struct Groups {
+pub(crate) struct GroupCoordinator {
     pub(crate) metadata: Arc<ClusterMetadata>,
-    to_controller: Arc<ToController>,
-    pub(super) runtime: Arc<Runtime<GroupShard>>,
+    to_controller: Arc<ControllerChannel>,
+    pub(super) runtime: Arc<CoordinatorRuntime<GroupShard>>,
     /// Finds offsets and the states of share groups.
     pub(crate) share_calls: Arc<ShareGroupCalls>,
-    pub(super) lookups: Lookups,
+    pub(super) lookups: CoordinatorLookups,
     /// Creates the internal topics of streams applications.
-    pub(crate) program_topics: Arc<ProgramTopics>,
+    pub(crate) program_topics: Arc<StreamsTopicCreator>,
 }
 
-impl Groups {
+impl GroupCoordinator {
     pub(super) fn new(
-        partitions: &Arc<Partitions>,
-        to_controller: &Arc<ToController>,
-        others: &Arc<OtherBrokers>,
+        partitions: &Arc<LocalPartitions>,
+        to_controller: &Arc<ControllerChannel>,
+        others: &Arc<InterBrokerChannel>,
         states: &Arc<ShareStates>,
-    ) -> Groups {
+    ) -> GroupCoordinator {
         let calls = Arc::new(ShareGroupCalls {
             states: states.clone(),
             partitions: partitions.clone(),
             others: others.clone(),
         });
-        Groups {
+        GroupCoordinator {
             metadata: partitions.metadata.clone(),
             to_controller: to_controller.clone(),
-            runtime: Runtime::over(&OFFSETS, partitions.clone(), calls.clone()),
+            runtime: CoordinatorRuntime::over(&OFFSETS, partitions.clone(), calls.clone()),
             share_calls: calls,
-            lookups: Lookups::default(),
-            program_topics: Arc::new(ProgramTopics::new(to_controller)),
+            lookups: CoordinatorLookups::default(),
+            program_topics: Arc::new(StreamsTopicCreator::new(to_controller)),
         }
     }
 
@@ -60,7 +60,7 @@ impl Groups {
     pub(crate) async fn ask<T: TryFrom<Reply>>(
         &self,
         group_id: &str,
-        ask: impl FnOnce(&mut GroupShard, Token<T>, Timestamp) -> Step,
+        ask: impl FnOnce(&mut GroupShard, TypedReplyToken<T>, Timestamp) -> GroupResult,
     ) -> Result<T, ErrorCode> {
         let partition = self.partition_of(group_id).await?;
         self.runtime.ask(partition, ask).await

@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Offset, TopicPartition};
-use strandline_coordinator::{Coordinator, Producer};
+use strandline_coordinator::{Coordinator, ProducerIdAndEpoch};
 use strandline_log::LogReader;
 use strandline_record::{Batch, BatchError, EndTxnMarker, batches};
 use strandline_replica::{FetchError, Partition};
@@ -87,6 +87,6 @@ pub(super) fn replay_log<C: Coordinator>(
 }
 
 /// Returns the producer of a batch that belongs to a transaction.
-fn producer(batch: &Batch<'_>) -> Option<Producer> {
-    batch.is_transactional().then(|| Producer { id: batch.producer_id(), epoch: batch.producer_epoch() })
+fn producer(batch: &Batch<'_>) -> Option<ProducerIdAndEpoch> {
+    batch.is_transactional().then(|| ProducerIdAndEpoch { id: batch.producer_id(), epoch: batch.producer_epoch() })
 }

@@ -16,51 +16,55 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_common::ids::{NodeId, TopicPartition};
-use strandline_coordinator::transactions::Marker;
+use strandline_coordinator::transactions::TxnMarker;
 use strandline_coordinator::{TransactionEnd, TransactionEnded};
-use strandline_log::{Admission, Guard, Origin};
+use strandline_log::{AppendOptions, AppendOrigin, VerificationGuard};
 use strandline_protocol::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 use strandline_protocol::{ErrorCode, Str};
 use tokio::sync::oneshot;
 
-use super::Groups;
+use super::GroupCoordinator;
 use super::shard::marker as marker_batch;
 use super::topics::OFFSETS;
 use crate::node::Node;
-use crate::partitions::Partitions;
-use crate::peers::other_brokers::OtherBrokers;
+use crate::partitions::LocalPartitions;
+use crate::peers::other_brokers::InterBrokerChannel;
 
 /// The delay before the leader of a partition is looked up again.
 const REST: Duration = Duration::from_millis(20);
 
 /// Writes markers, here and on other brokers.
 #[derive(Debug)]
-pub(crate) struct Markers {
+pub(crate) struct TxnMarkerWriter {
     pub(super) node: Arc<Node>,
-    partitions: Arc<Partitions>,
-    groups: Arc<Groups>,
-    others: Arc<OtherBrokers>,
+    partitions: Arc<LocalPartitions>,
+    groups: Arc<GroupCoordinator>,
+    others: Arc<InterBrokerChannel>,
     /// The markers that are due for other brokers.
-    by_leader: Mutex<HashMap<NodeId, Vec<Due>>>,
+    by_leader: Mutex<HashMap<NodeId, Vec<PendingMarker>>>,
 }
 
 #[derive(Debug)]
-struct Due {
+struct PendingMarker {
     end: TransactionEnd,
     partition: TopicPartition,
     written: oneshot::Sender<ErrorCode>,
 }
 
-impl Markers {
-    pub(super) fn new(partitions: Arc<Partitions>, groups: Arc<Groups>, others: Arc<OtherBrokers>) -> Markers {
-        Markers { node: partitions.node.clone(), partitions, groups, others, by_leader: Mutex::default() }
+impl TxnMarkerWriter {
+    pub(super) fn new(
+        partitions: Arc<LocalPartitions>,
+        groups: Arc<GroupCoordinator>,
+        others: Arc<InterBrokerChannel>,
+    ) -> TxnMarkerWriter {
+        TxnMarkerWriter { node: partitions.node.clone(), partitions, groups, others, by_leader: Mutex::default() }
     }
 
     /// Writes a marker to its partition, and repeats this until it is replicated or no longer needed.
-    pub(super) async fn deliver(self: &Arc<Self>, marker: &Marker) {
-        let Marker { partition, producer, committed, coordinator_epoch, version, .. } = marker.clone();
+    pub(super) async fn deliver(self: &Arc<Self>, marker: &TxnMarker) {
+        let TxnMarker { partition, producer, committed, coordinator_epoch, version, .. } = marker.clone();
         let end = TransactionEnd { producer, committed, coordinator_epoch, version };
         loop {
             let leader = self
@@ -107,7 +111,11 @@ impl Markers {
         let found = self.partitions.find(&partition.topic, partition.partition).await?;
         let now = self.node.clock.now();
         let batch = marker_batch(&end, now).map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?;
-        let admission = Admission { origin: Origin::Coordinator, guard: Guard::Open, transaction_version: end.version };
+        let admission = AppendOptions {
+            origin: AppendOrigin::Coordinator,
+            guard: VerificationGuard::Open,
+            transaction_version: end.version,
+        };
         let appended = found.append_as_leader(batch, admission, now, true);
         match appended.map_err(|error| error.code())? {
             (_, None) => Ok(()),
@@ -125,7 +133,7 @@ impl Markers {
         let is_first = {
             let mut by_leader = self.by_leader.lock();
             let due = by_leader.entry(leader).or_default();
-            due.push(Due { end, partition, written });
+            due.push(PendingMarker { end, partition, written });
             due.len() == 1
         };
         if is_first {
@@ -144,12 +152,12 @@ impl Markers {
         receiver.await.unwrap_or(ErrorCode::NETWORK_EXCEPTION)
     }
 
-    async fn send_all(&self, leader: NodeId, due: Vec<Due>) {
+    async fn send_all(&self, leader: NodeId, due: Vec<PendingMarker>) {
         let request = WriteTxnMarkersRequest { markers: due.iter().map(writable).collect() };
         match self.others.ask(leader, &request).await {
             Ok(response) => {
                 let mut codes = codes(response);
-                for Due { end, partition, written } in due {
+                for PendingMarker { end, partition, written } in due {
                     let code = codes.remove(&(end.producer.id, partition)).unwrap_or(ErrorCode::NETWORK_EXCEPTION);
                     // The receiver is dropped if the coordinator has ended.
                     let _ = written.send(code);
@@ -160,8 +168,8 @@ impl Markers {
     }
 }
 
-fn writable(due: &Due) -> WritableTxnMarker {
-    let Due { end, partition, .. } = due;
+fn writable(due: &PendingMarker) -> WritableTxnMarker {
+    let PendingMarker { end, partition, .. } = due;
     WritableTxnMarker {
         producer_id: end.producer.id,
         producer_epoch: end.producer.epoch,

@@ -15,8 +15,8 @@
 //! | [`newcomers`] | waits for members that are about to join a new group |
 //! | [`program_topics`] | creates the internal topics of streams applications |
 //!
-//! To add a coordinator, implement [`Coordinator`] and [`Calls`], add its topic to the table, and a type with its
-//! [`Runtime`](runtime::Runtime) to [`Coordinators`]. The coordinator contains the rules. Only the handlers know the
+//! To add a coordinator, implement [`Coordinator`] and [`CallDispatcher`], add its topic to the table, and a type with its
+//! [`CoordinatorRuntime`](runtime::CoordinatorRuntime) to [`Coordinators`]. The coordinator contains the rules. Only the handlers know the
 //! request formats.
 
 pub mod first_batches;
@@ -42,16 +42,16 @@ use strandline_coordinator::Coordinator;
 use strandline_metadata::image::TopicImage;
 
 use self::topics::InternalTopic;
-use super::partitions::Partitions;
-use super::peers::other_brokers::OtherBrokers;
-use super::peers::to_controller::ToController;
+use super::partitions::LocalPartitions;
+use super::peers::other_brokers::InterBrokerChannel;
+use super::peers::to_controller::ControllerChannel;
 
-pub(super) use self::groups::Groups;
+pub(super) use self::groups::GroupCoordinator;
 pub(super) use self::share::{LoadedState, ShareStates};
-pub(super) use self::transactions::Transactions;
+pub(super) use self::transactions::TransactionCoordinator;
 
 /// Sends the calls of a coordinator to the rest of the cluster.
-pub trait Calls: Coordinator {
+pub trait CallDispatcher: Coordinator {
     /// The parts of the broker that the calls need.
     type Caller: Debug + Send + Sync + 'static;
 
@@ -62,20 +62,20 @@ pub trait Calls: Coordinator {
 /// The coordinators of a broker.
 #[derive(Debug, Clone)]
 pub(super) struct Coordinators {
-    pub(super) groups: Arc<Groups>,
+    pub(super) groups: Arc<GroupCoordinator>,
     pub(super) share: Arc<ShareStates>,
-    pub(super) transactions: Arc<Transactions>,
+    pub(super) transactions: Arc<TransactionCoordinator>,
 }
 
 impl Coordinators {
     pub(super) fn new(
-        partitions: &Arc<Partitions>,
-        to_controller: &Arc<ToController>,
-        others: &Arc<OtherBrokers>,
+        partitions: &Arc<LocalPartitions>,
+        to_controller: &Arc<ControllerChannel>,
+        others: &Arc<InterBrokerChannel>,
     ) -> Coordinators {
         let share = Arc::new(ShareStates::new(partitions, to_controller, others));
-        let groups = Arc::new(Groups::new(partitions, to_controller, others, &share));
-        let transactions = Arc::new(Transactions::new(partitions, to_controller, others, &groups));
+        let groups = Arc::new(GroupCoordinator::new(partitions, to_controller, others, &share));
+        let transactions = Arc::new(TransactionCoordinator::new(partitions, to_controller, others, &groups));
         Coordinators { groups, share, transactions }
     }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_config::broker as key;
 
-use super::Groups;
+use super::GroupCoordinator;
 
 /// The delay of a first assignment if no other client is known.
 const QUIET: Duration = Duration::from_millis(5);
@@ -35,27 +35,27 @@ const MOST: usize = 1_000;
 
 /// The latest lookups of groups' coordinators.
 #[derive(Debug, Default)]
-pub(super) struct Lookups {
+pub(super) struct CoordinatorLookups {
     hasher: RandomState,
-    latest: Mutex<VecDeque<Lookup>>,
+    latest: Mutex<VecDeque<CoordinatorLookup>>,
 }
 
 #[derive(Debug)]
-struct Lookup {
+struct CoordinatorLookup {
     at: Duration,
     /// The hash of the group id. A rare collision only delays an assignment for a moment.
     group: u64,
     connection: u64,
 }
 
-impl Lookups {
+impl CoordinatorLookups {
     fn note(&self, group_id: &str, connection: u64, now: Duration) {
         let mut latest = self.latest.lock();
-        let is_old = |lookup: &Lookup| lookup.at + RECENT + EXPECTED < now;
+        let is_old = |lookup: &CoordinatorLookup| lookup.at + RECENT + EXPECTED < now;
         while latest.len() >= MOST || latest.front().is_some_and(is_old) {
             latest.pop_front();
         }
-        latest.push_back(Lookup { at: now, group: self.hasher.hash_one(group_id), connection });
+        latest.push_back(CoordinatorLookup { at: now, group: self.hasher.hash_one(group_id), connection });
     }
 
     /// Returns how many clients have looked up a group's coordinator since the given time.
@@ -67,7 +67,7 @@ impl Lookups {
     }
 }
 
-impl Groups {
+impl GroupCoordinator {
     /// Records that a client has looked up the coordinator of a group.
     pub(crate) fn note_lookup(&self, group_id: &str, connection: u64) {
         self.lookups.note(group_id, connection, self.metadata.node.socket_clock.monotonic());
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn clients_are_counted_once_and_expire() {
-        let (lookups, at) = (Lookups::default(), Duration::from_millis);
+        let (lookups, at) = (CoordinatorLookups::default(), Duration::from_millis);
         for (group, connection, now) in [("g", 1, 1), ("g", 2, 60), ("g", 2, 61), ("h", 3, 62), ("g", 4, 63)] {
             lookups.note(group, connection, at(now));
         }

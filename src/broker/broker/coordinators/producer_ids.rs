@@ -8,19 +8,19 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
 
 use crate::node::Node;
-use crate::peers::to_controller::ToController;
+use crate::peers::to_controller::ControllerChannel;
 
 /// The producer ids that the controller allocated to this broker.
 #[derive(Debug)]
 pub(crate) struct ProducerIds {
     node: Arc<Node>,
-    to_controller: Arc<ToController>,
+    to_controller: Arc<ControllerChannel>,
     /// The next id, and the end of the block (exclusive).
     block: Mutex<(ProducerId, ProducerId)>,
 }
 
 impl ProducerIds {
-    pub(crate) fn new(node: Arc<Node>, to_controller: Arc<ToController>) -> ProducerIds {
+    pub(crate) fn new(node: Arc<Node>, to_controller: Arc<ControllerChannel>) -> ProducerIds {
         ProducerIds { node, to_controller, block: Mutex::default() }
     }
 

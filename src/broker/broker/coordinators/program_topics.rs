@@ -11,24 +11,24 @@ use parking_lot::Mutex;
 use strandline_metadata::plan::CreateTopic;
 use strandline_protocol::ErrorCode;
 
-use crate::peers::to_controller::ToController;
+use crate::peers::to_controller::ControllerChannel;
 
 /// The topics that are being created, and those that could not be.
 #[derive(Debug)]
-pub(crate) struct ProgramTopics {
-    to_controller: Arc<ToController>,
-    attempts: Mutex<BTreeMap<String, Attempt>>,
+pub(crate) struct StreamsTopicCreator {
+    to_controller: Arc<ControllerChannel>,
+    attempts: Mutex<BTreeMap<String, CreationAttempt>>,
 }
 
 #[derive(Debug)]
-enum Attempt {
+enum CreationAttempt {
     Running,
     Failed { until: Duration, reason: String },
 }
 
-impl ProgramTopics {
-    pub(super) fn new(to_controller: &Arc<ToController>) -> ProgramTopics {
-        ProgramTopics { to_controller: to_controller.clone(), attempts: Mutex::default() }
+impl StreamsTopicCreator {
+    pub(super) fn new(to_controller: &Arc<ControllerChannel>) -> StreamsTopicCreator {
+        StreamsTopicCreator { to_controller: to_controller.clone(), attempts: Mutex::default() }
     }
 
     /// Creates topics, except those whose creation is under way, or has failed within the time `rest`. Returns these failures.
@@ -37,13 +37,13 @@ impl ProgramTopics {
         let (mut failures, mut wanted) = (Vec::new(), Vec::new());
         {
             let mut attempts = self.attempts.lock();
-            attempts.retain(|_, attempt| !matches!(attempt, Attempt::Failed { until, .. } if *until <= now));
+            attempts.retain(|_, attempt| !matches!(attempt, CreationAttempt::Failed { until, .. } if *until <= now));
             for topic in topics {
                 match attempts.get(&topic.name) {
-                    Some(Attempt::Running) => {}
-                    Some(Attempt::Failed { reason, .. }) => failures.push((topic.name, reason.clone())),
+                    Some(CreationAttempt::Running) => {}
+                    Some(CreationAttempt::Failed { reason, .. }) => failures.push((topic.name, reason.clone())),
                     None => {
-                        attempts.insert(topic.name.clone(), Attempt::Running);
+                        attempts.insert(topic.name.clone(), CreationAttempt::Running);
                         wanted.push(topic);
                     }
                 }
@@ -74,7 +74,7 @@ impl ProgramTopics {
             Some(reason) => {
                 tracing::warn!(topic = name, reason, "could not create an internal topic of a streams application");
                 let until = self.to_controller.node.socket_clock.monotonic() + rest;
-                attempts.insert(name, Attempt::Failed { until, reason });
+                attempts.insert(name, CreationAttempt::Failed { until, reason });
             }
         }
     }

@@ -7,7 +7,7 @@
 //! replaced   another broker leads, this one was elected again, or the topic was deleted: the coordinator ends, all
 //!            waiting requests get NOT_COORDINATOR, and it writes nothing more
 //! ```
-//! A coordinator belongs to one [`Election`]. Even if the image is outdated, a request never reaches the coordinator of
+//! A coordinator belongs to one [`LeaderElection`]. Even if the image is outdated, a request never reaches the coordinator of
 //! an earlier election.
 
 use std::collections::HashMap;
@@ -16,63 +16,63 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use strandline_common::ids::{LeaderEpoch, Timestamp, TopicPartition, Uuid};
-use strandline_coordinator::{Coordinator, ReplyToken, StepOf, Token};
+use strandline_coordinator::{Coordinator, CoordinatorResultOf, ReplyToken, TypedReplyToken};
 use strandline_protocol::ErrorCode;
 use strandline_replica::Partition;
 use tokio::sync::OnceCell;
 
-use super::Calls;
+use super::CallDispatcher;
 use super::loading::{LoadError, load};
-use super::shard::Shard;
+use super::shard::CoordinatorShard;
 use super::topics::InternalTopic;
-use crate::partitions::Partitions;
+use crate::partitions::LocalPartitions;
 
 /// The coordinators over one internal topic.
 #[derive(Debug)]
-pub(super) struct Runtime<C: Calls> {
+pub(super) struct CoordinatorRuntime<C: CallDispatcher> {
     /// The topic that stores the records.
     topic: &'static InternalTopic,
-    partitions: Arc<Partitions>,
+    partitions: Arc<LocalPartitions>,
     caller: Arc<C::Caller>,
-    slots: Mutex<HashMap<i32, Arc<Slot<C>>>>,
+    slots: Mutex<HashMap<i32, Arc<ShardEntry<C>>>>,
     tokens: AtomicU64,
 }
 
 /// The election that made this broker the leader of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Election {
+struct LeaderElection {
     topic_id: Uuid,
     epoch: LeaderEpoch,
 }
 
 /// A partition that this broker leads.
 #[derive(Debug)]
-struct Slot<C: Coordinator> {
-    election: Election,
+struct ShardEntry<C: Coordinator> {
+    election: LeaderElection,
     /// Set once requests may reach the coordinator.
     loaded: OnceCell<()>,
     /// Set a moment earlier, so that the coordinator learns of every deleted topic in between.
-    shard: OnceLock<Arc<Shard<C>>>,
+    shard: OnceLock<Arc<CoordinatorShard<C>>>,
 }
 
-impl<C: Calls> Runtime<C> {
+impl<C: CallDispatcher> CoordinatorRuntime<C> {
     /// Returns a runtime without any loaded coordinators.
     pub(super) fn over(
         topic: &'static InternalTopic,
-        partitions: Arc<Partitions>,
+        partitions: Arc<LocalPartitions>,
         caller: Arc<C::Caller>,
-    ) -> Arc<Runtime<C>> {
-        Arc::new(Runtime { topic, partitions, caller, slots: Mutex::default(), tokens: AtomicU64::new(0) })
+    ) -> Arc<CoordinatorRuntime<C>> {
+        Arc::new(CoordinatorRuntime { topic, partitions, caller, slots: Mutex::default(), tokens: AtomicU64::new(0) })
     }
 
     /// Sends a request to the coordinator of a partition, and waits for the reply.
     ///
     /// # Errors
-    /// As [`Runtime::shard`]; NOT_COORDINATOR if the coordinator ends before there is a reply.
+    /// As [`CoordinatorRuntime::shard`]; NOT_COORDINATOR if the coordinator ends before there is a reply.
     pub(super) async fn ask<T: TryFrom<C::Reply>>(
         &self,
         index: i32,
-        ask: impl FnOnce(&mut C, Token<T>, Timestamp) -> StepOf<C>,
+        ask: impl FnOnce(&mut C, TypedReplyToken<T>, Timestamp) -> CoordinatorResultOf<C>,
     ) -> Result<T, ErrorCode> {
         let shard = self.shard(index).await?;
         let token = ReplyToken(self.tokens.fetch_add(1, Ordering::Relaxed));
@@ -89,7 +89,7 @@ impl<C: Calls> Runtime<C> {
     ///
     /// # Errors
     /// NOT_COORDINATOR if this broker does not lead the partition, COORDINATOR_NOT_AVAILABLE if it cannot be read.
-    pub(super) async fn shard(&self, index: i32) -> Result<Arc<Shard<C>>, ErrorCode> {
+    pub(super) async fn shard(&self, index: i32) -> Result<Arc<CoordinatorShard<C>>, ErrorCode> {
         self.election(index).ok_or(ErrorCode::NOT_COORDINATOR)?;
         // Until the broker has joined, the image may be outdated.
         self.partitions.metadata.until_joined().await?;
@@ -99,7 +99,7 @@ impl<C: Calls> Runtime<C> {
             match slots.get(&index) {
                 Some(slot) if slot.election == election => slot.clone(),
                 _ => {
-                    let slot = Arc::new(Slot { election, loaded: OnceCell::new(), shard: OnceLock::new() });
+                    let slot = Arc::new(ShardEntry { election, loaded: OnceCell::new(), shard: OnceLock::new() });
                     if let Some(replaced) = slots.insert(index, slot.clone()) {
                         replaced.end();
                     }
@@ -120,7 +120,7 @@ impl<C: Calls> Runtime<C> {
     ///
     /// # Errors
     /// A partition cannot be read.
-    pub(super) async fn shards_in_use(&self) -> Result<Vec<Arc<Shard<C>>>, ErrorCode> {
+    pub(super) async fn shards_in_use(&self) -> Result<Vec<Arc<CoordinatorShard<C>>>, ErrorCode> {
         let mut shards = Vec::new();
         for index in self.in_use(self.partitions()).await {
             match self.shard(index).await {
@@ -173,7 +173,7 @@ impl<C: Calls> Runtime<C> {
 
     /// Lets the coordinator read the image. It writes only after the image is released, because an append may read the
     /// image too.
-    fn show_metadata(&self, shard: &Shard<C>, deleted: &[&str]) {
+    fn show_metadata(&self, shard: &CoordinatorShard<C>, deleted: &[&str]) {
         shard.step(self.partitions.node.clock.now(), |machine, now| {
             machine.on_configs(&self.partitions.node.values());
             self.partitions.metadata.read(|image| machine.on_metadata(image, deleted, now))
@@ -181,7 +181,7 @@ impl<C: Calls> Runtime<C> {
     }
 
     /// Returns the coordinators that are loaded now.
-    pub(super) fn loaded(&self) -> Vec<Arc<Shard<C>>> {
+    pub(super) fn loaded(&self) -> Vec<Arc<CoordinatorShard<C>>> {
         let slots = self.slots.lock();
         slots.values().filter(|slot| slot.loaded.initialized()).filter_map(|slot| slot.shard.get().cloned()).collect()
     }
@@ -209,16 +209,16 @@ impl<C: Calls> Runtime<C> {
     }
 
     /// Returns the election by which this broker currently leads a partition; `None` if it does not lead the partition.
-    fn election(&self, index: i32) -> Option<Election> {
+    fn election(&self, index: i32) -> Option<LeaderElection> {
         self.partitions.metadata.read(|image| {
             let topic_id = image.topic(self.topic.name)?.id;
             let partition = image.partition(self.topic.name, index)?;
             (partition.leader == self.partitions.node.id)
-                .then_some(Election { topic_id, epoch: partition.leader_epoch })
+                .then_some(LeaderElection { topic_id, epoch: partition.leader_epoch })
         })
     }
 
-    async fn load(&self, index: i32, slot: &Slot<C>) -> Result<(), ErrorCode> {
+    async fn load(&self, index: i32, slot: &ShardEntry<C>) -> Result<(), ErrorCode> {
         let now = self.partitions.node.clock.now();
         let partition = self.open(index, slot.election).await?;
         let values = self.partitions.node.values();
@@ -237,8 +237,13 @@ impl<C: Calls> Runtime<C> {
                 ErrorCode::COORDINATOR_NOT_AVAILABLE
             }
         })?;
-        let shard =
-            Shard::start(&self.partitions.node, &self.caller, machine, partition, (self.topic.write_timeout)(&values));
+        let shard = CoordinatorShard::start(
+            &self.partitions.node,
+            &self.caller,
+            machine,
+            partition,
+            (self.topic.write_timeout)(&values),
+        );
         let shard = slot.shard.get_or_init(|| shard);
         shard.step(now, |machine, now| machine.on_loaded(slot.election.epoch, now));
         self.show_metadata(shard, &[]);
@@ -246,7 +251,7 @@ impl<C: Calls> Runtime<C> {
     }
 
     /// Opens a partition that this broker was elected for.
-    async fn open(&self, index: i32, election: Election) -> Result<Arc<Partition>, ErrorCode> {
+    async fn open(&self, index: i32, election: LeaderElection) -> Result<Arc<Partition>, ErrorCode> {
         // If a topic of this name was just deleted, its files must be removed first.
         self.partitions.metadata.published().await;
         let partition = self.partitions.find(self.topic.name, index).await.inspect_err(|code| {
@@ -263,7 +268,7 @@ impl<C: Calls> Runtime<C> {
     }
 }
 
-impl<C: Coordinator> Slot<C> {
+impl<C: Coordinator> ShardEntry<C> {
     /// Ends the coordinator if it is loaded. Otherwise the task that loads it does so.
     fn end(&self) {
         if let Some(shard) = self.shard.get() {

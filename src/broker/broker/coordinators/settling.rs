@@ -17,16 +17,19 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
-use strandline_config::Values;
-use strandline_coordinator::records::Record;
-use strandline_coordinator::transactions::{Answer, Call, Marker};
-use strandline_coordinator::{Coordinator, GroupShard, Producer, TransactionEnd, TransactionShard, Transactional};
-use strandline_log::checkpoint::Offsets;
+use strandline_config::ConfigValues;
+use strandline_coordinator::records::GroupRecord;
+use strandline_coordinator::transactions::{ClusterCall, ClusterCallResult, TxnMarker};
+use strandline_coordinator::{
+    Coordinator, GroupShard, ProducerIdAndEpoch, TransactionEnd, TransactionShard, TransactionalWrite,
+};
+use strandline_log::checkpoint::CheckpointOffsets;
 use strandline_log::fs::SharedFs;
 use strandline_log::{
-    Admission, AppendError, Guard, Handles, Log, LogConfig, LogOptions, LogReader, Origin, StorageError,
+    AppendError, AppendOptions, AppendOrigin, FileCache, Log, LogConfig, LogOptions, LogReader, StorageError,
+    VerificationGuard,
 };
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_record::{Batch, BatchError, batches};
 use strandline_replica::FetchError;
 
@@ -43,7 +46,7 @@ const MAX_ROUNDS: usize = 1_000;
 
 /// Why a copy cannot be settled.
 #[derive(Debug, thiserror::Error)]
-pub enum SettleError {
+pub enum FinalizeCopyError {
     /// A log cannot be opened or closed.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -67,27 +70,27 @@ pub enum SettleError {
 
 /// The files of a copy, which no broker has opened.
 #[derive(Debug)]
-struct Settling<'a> {
-    handles: Handles,
+struct ClusterCopyFinalizer<'a> {
+    handles: FileCache,
     root: PathBuf,
-    image: &'a Image,
+    image: &'a MetadataImage,
     now: Timestamp,
     /// The logs that were opened.
     logs: BTreeMap<TopicPartition, Log>,
     next_producer_id: ProducerId,
-    aborted: Offsets,
+    aborted: CheckpointOffsets,
     notes: Vec<String>,
 }
 
 /// What is known of a copy whose logs were cut at a moment.
 #[derive(Debug, Default)]
-pub struct AsOf {
+pub struct PointInTime {
     /// The first offset that was written at the moment or later, of each log that has one.
-    pub cuts: Offsets,
+    pub cuts: CheckpointOffsets,
     /// The moment.
     pub moment: Timestamp,
     /// The offset from which a log lacks all records up to its cut or its end, because they were compacted or deleted.
-    pub unknown: Offsets,
+    pub unknown: CheckpointOffsets,
     /// The partitions of internal topics that may lack records of the moment.
     pub lossy: BTreeSet<TopicPartition>,
     /// The time and the producer epoch of the last commit marker of each producer.
@@ -101,7 +104,7 @@ pub struct AsOf {
     pub highest: BTreeMap<(String, TopicPartition), Offset>,
 }
 
-impl AsOf {
+impl PointInTime {
     /// Returns whether the log of a topic is truncated. That of share groups gets new records instead, because it may lack
     /// their earlier states.
     pub fn is_truncated(topic: &str) -> bool {
@@ -117,12 +120,12 @@ impl AsOf {
         partition: &TopicPartition,
         reader: &LogReader,
         cut: Offset,
-    ) -> Result<(), SettleError> {
+    ) -> Result<(), FinalizeCopyError> {
         if partition.topic != OFFSETS.name {
             return Ok(());
         }
         self.read_offsets(reader, cut)
-            .map_err(|error| SettleError::Load { partition: partition.clone(), problem: error.to_string() })
+            .map_err(|error| FinalizeCopyError::Load { partition: partition.clone(), problem: error.to_string() })
     }
 
     fn read_offsets(&mut self, reader: &LogReader, cut: Offset) -> Result<(), LoadError> {
@@ -139,8 +142,8 @@ impl AsOf {
                     let record = record?;
                     let (key, value) = (record.key.unwrap_or_default(), record.value.map(Bytes::copy_from_slice));
                     // Other records of groups are left out.
-                    if let Ok(Some(Record::Offset { group_id, topic, partition, value })) =
-                        Record::decode(Bytes::copy_from_slice(key), value)
+                    if let Ok(Some(GroupRecord::Offset { group_id, topic, partition, value })) =
+                        GroupRecord::decode(Bytes::copy_from_slice(key), value)
                     {
                         let (key, committed) =
                             ((group_id, TopicPartition::new(topic, partition)), value.map(|it| it.offset));
@@ -159,30 +162,30 @@ impl AsOf {
 
 /// A copy whose logs were closed cleanly.
 #[derive(Debug, Clone, Copy)]
-pub struct Unsettled<'a> {
+pub struct UnfinalizedCopy<'a> {
     /// Its log dir.
     pub root: &'a Path,
     /// Its metadata.
-    pub image: &'a Image,
+    pub image: &'a MetadataImage,
     /// The ends of its logs.
-    pub ends: &'a Offsets,
+    pub ends: &'a CheckpointOffsets,
     /// The partitions that may have an open transaction, or producer ids and leader epochs that the metadata lacks.
     pub unchecked: &'a [TopicPartition],
     /// Set if its logs were cut at a moment.
-    pub as_of: Option<&'a AsOf>,
+    pub as_of: Option<&'a PointInTime>,
 }
 
 /// What has changed in a settled copy.
 #[derive(Debug, Default)]
-pub struct Settled {
+pub struct FinalizationReport {
     /// The new ends of the logs that were opened.
-    pub ends: Offsets,
+    pub ends: CheckpointOffsets,
     /// Their latest leader epochs.
     pub epochs: BTreeMap<TopicPartition, LeaderEpoch>,
     /// The first producer id that was not assigned yet.
     pub next_producer_id: ProducerId,
     /// The first offset of the transactions that were aborted here, of each log that had any.
-    pub aborted: Offsets,
+    pub aborted: CheckpointOffsets,
     /// A sentence for each group that is not as it was at the moment.
     pub notes: Vec<String>,
 }
@@ -191,8 +194,13 @@ pub struct Settled {
 ///
 /// # Errors
 /// The copy is then incomplete.
-pub fn settle(fs: SharedFs, copy: &Unsettled<'_>, values: &Values, now: Timestamp) -> Result<Settled, SettleError> {
-    let mut settling = Settling::new(fs, copy.root, copy.image, now);
+pub fn settle(
+    fs: SharedFs,
+    copy: &UnfinalizedCopy<'_>,
+    values: &ConfigValues,
+    now: Timestamp,
+) -> Result<FinalizationReport, FinalizeCopyError> {
+    let mut settling = ClusterCopyFinalizer::new(fs, copy.root, copy.image, now);
     // A transaction may have committed offsets, so the groups come later.
     settling.settle_all::<TransactionShard>(&TRANSACTIONS, values, |copy, call| Ok(Some(copy.answer(call)?)))?;
     for partition in copy.unchecked {
@@ -206,30 +214,32 @@ pub fn settle(fs: SharedFs, copy: &Unsettled<'_>, values: &Values, now: Timestam
 }
 
 /// Answers a call of a coordinator, or leaves it unanswered.
-type Answering<C> =
-    fn(&mut Settling<'_>, <C as Coordinator>::Call) -> Result<Option<<C as Coordinator>::Answer>, SettleError>;
+type CallResponder<C> = fn(
+    &mut ClusterCopyFinalizer<'_>,
+    <C as Coordinator>::Call,
+) -> Result<Option<<C as Coordinator>::Answer>, FinalizeCopyError>;
 
-impl<'a> Settling<'a> {
-    fn new(fs: SharedFs, root: &Path, image: &'a Image, now: Timestamp) -> Settling<'a> {
-        Settling {
-            handles: Handles::new(fs, MAX_OPEN_FILES),
+impl<'a> ClusterCopyFinalizer<'a> {
+    fn new(fs: SharedFs, root: &Path, image: &'a MetadataImage, now: Timestamp) -> ClusterCopyFinalizer<'a> {
+        ClusterCopyFinalizer {
+            handles: FileCache::new(fs, MAX_OPEN_FILES),
             root: root.to_owned(),
             image,
             now,
             logs: BTreeMap::new(),
             next_producer_id: image.next_producer_id(),
-            aborted: Offsets::new(),
+            aborted: CheckpointOffsets::new(),
             notes: Vec::new(),
         }
     }
 
     /// Closes all logs.
-    fn close(self) -> Result<Settled, SettleError> {
-        let mut settled = Settled {
+    fn close(self) -> Result<FinalizationReport, FinalizeCopyError> {
+        let mut settled = FinalizationReport {
             next_producer_id: self.next_producer_id,
             aborted: self.aborted,
             notes: self.notes,
-            ..Settled::default()
+            ..FinalizationReport::default()
         };
         for (partition, mut log) in self.logs {
             log.close_unsynced(self.now)?;
@@ -282,9 +292,9 @@ impl<'a> Settling<'a> {
     fn settle_all<C: Coordinator>(
         &mut self,
         topic: &InternalTopic,
-        values: &Values,
-        answer: Answering<C>,
-    ) -> Result<(), SettleError> {
+        values: &ConfigValues,
+        answer: CallResponder<C>,
+    ) -> Result<(), FinalizeCopyError> {
         let epochs: Vec<LeaderEpoch> = self
             .image
             .topic(topic.name)
@@ -296,7 +306,7 @@ impl<'a> Settling<'a> {
             };
             let (reader, end) = (log.reader(), log.log_end_offset());
             let mut machine = C::configured(values);
-            replay_log(&partition, &reader, end, &mut machine).map_err(|error: LoadError| SettleError::Load {
+            replay_log(&partition, &reader, end, &mut machine).map_err(|error: LoadError| FinalizeCopyError::Load {
                 partition: partition.clone(),
                 problem: error.to_string(),
             })?;
@@ -310,8 +320,8 @@ impl<'a> Settling<'a> {
         partition: &TopicPartition,
         epoch: LeaderEpoch,
         mut machine: C,
-        answer: Answering<C>,
-    ) -> Result<(), SettleError> {
+        answer: CallResponder<C>,
+    ) -> Result<(), FinalizeCopyError> {
         let now = self.now;
         let mut steps = vec![machine.on_metadata(self.image, &[], now), machine.on_loaded(epoch, now)];
         for _ in 0..MAX_ROUNDS {
@@ -334,43 +344,47 @@ impl<'a> Settling<'a> {
             steps.push(machine.on_time(now));
         }
         let problem = "its clients cannot be removed".to_owned();
-        Err(SettleError::Load { partition: partition.clone(), problem })
+        Err(FinalizeCopyError::Load { partition: partition.clone(), problem })
     }
 
     fn append<C: Coordinator>(
         &mut self,
         partition: &TopicPartition,
         records: &[C::Record],
-        transactional: Option<Transactional>,
-    ) -> Result<(), SettleError> {
+        transactional: Option<TransactionalWrite>,
+    ) -> Result<(), FinalizeCopyError> {
         // Only clients write records of transactions, and markers go through `mark`.
         debug_assert!(transactional.is_none(), "a copy has no clients");
-        let fail = |problem: String| SettleError::Append { partition: partition.clone(), problem };
+        let fail = |problem: String| FinalizeCopyError::Append { partition: partition.clone(), problem };
         let batch = batch::<C>(records, self.now).map_err(|error: BuildError| fail(error.to_string()))?;
         let (now, epoch) = (self.now, self.epoch(partition));
         let Some(log) = self.log(partition)? else { return Ok(()) };
-        log.append(batch, epoch, Origin::Coordinator, now).map(drop).map_err(|error| fail(error.to_string()))
+        log.append(batch, epoch, AppendOrigin::Coordinator, now).map(drop).map_err(|error| fail(error.to_string()))
     }
 
     /// Answers a call of the coordinator of transactions.
-    fn answer(&mut self, call: Call) -> Result<Answer, SettleError> {
+    fn answer(&mut self, call: ClusterCall) -> Result<ClusterCallResult, FinalizeCopyError> {
         Ok(match call {
-            Call::AllocateProducerId => {
+            ClusterCall::AllocateProducerId => {
                 self.next_producer_id += 1;
-                Answer::ProducerId(Ok(self.next_producer_id - 1))
+                ClusterCallResult::ProducerId(Ok(self.next_producer_id - 1))
             }
-            Call::Rest(id) => Answer::Rested(id),
-            Call::WriteMarker(marker) => {
-                let Marker { partition, producer, committed, coordinator_epoch, version, .. } = marker.clone();
+            ClusterCall::Rest(id) => ClusterCallResult::Rested(id),
+            ClusterCall::WriteMarker(marker) => {
+                let TxnMarker { partition, producer, committed, coordinator_epoch, version, .. } = marker.clone();
                 self.mark(&partition, TransactionEnd { producer, committed, coordinator_epoch, version })?;
-                Answer::Marked(marker)
+                ClusterCallResult::Marked(marker)
             }
         })
     }
 
     /// Ends the transactions of a partition that no coordinator knows. One that is committed in another partition is
     /// committed here too, and the others are aborted.
-    fn end_unknown(&mut self, partition: &TopicPartition, as_of: Option<&AsOf>) -> Result<(), SettleError> {
+    fn end_unknown(
+        &mut self,
+        partition: &TopicPartition,
+        as_of: Option<&PointInTime>,
+    ) -> Result<(), FinalizeCopyError> {
         let Some(log) = self.log(partition)? else { return Ok(()) };
         let mut ends = Vec::new();
         for (id, entry) in log.producers().describe() {
@@ -389,7 +403,7 @@ impl<'a> Settling<'a> {
                 _ => false,
             };
             ends.push(TransactionEnd {
-                producer: Producer { id, epoch: entry.epoch },
+                producer: ProducerIdAndEpoch { id, epoch: entry.epoch },
                 committed,
                 coordinator_epoch: entry.coordinator_epoch.max(0),
                 version: 0,
@@ -399,8 +413,8 @@ impl<'a> Settling<'a> {
     }
 
     /// Writes the marker of a transaction to a partition, unless it has it.
-    fn mark(&mut self, partition: &TopicPartition, end: TransactionEnd) -> Result<(), SettleError> {
-        let fail = |problem: String| SettleError::Append { partition: partition.clone(), problem };
+    fn mark(&mut self, partition: &TopicPartition, end: TransactionEnd) -> Result<(), FinalizeCopyError> {
+        let fail = |problem: String| FinalizeCopyError::Append { partition: partition.clone(), problem };
         self.log(partition)?;
         let (now, epoch) = (self.now, self.epoch(partition));
         let Some(log) = self.log(partition)? else { return Ok(()) };
@@ -410,7 +424,11 @@ impl<'a> Settling<'a> {
         let newest = log.reader().max_timestamp_offset().map_err(|error| fail(error.to_string()))?;
         let now = newest.map_or(now, |newest| now.max(newest.timestamp));
         let batch = shard::marker(&end, now).map_err(|error: BatchError| fail(error.to_string()))?;
-        let admission = Admission { origin: Origin::Coordinator, guard: Guard::Open, transaction_version: end.version };
+        let admission = AppendOptions {
+            origin: AppendOrigin::Coordinator,
+            guard: VerificationGuard::Open,
+            transaction_version: end.version,
+        };
         log.append(batch, epoch, admission, now).map_err(|error: AppendError| fail(error.to_string()))?;
         if !end.committed {
             self.aborted.entry(partition.clone()).and_modify(|known| *known = first.min(*known)).or_insert(first);

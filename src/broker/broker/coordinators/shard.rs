@@ -21,28 +21,30 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use strandline_common::clock::{SharedClock, Turn};
+use strandline_common::clock::{SharedClock, WorkGuard};
 use strandline_common::ids::Timestamp;
 use strandline_common::shutdown::Shutdown;
-use strandline_coordinator::machine::Write;
-use strandline_coordinator::{Coordinator, Producer, ReplyToken, StepOf, TransactionEnd, Transactional, WriteId};
-use strandline_log::{Admission, Guard, Origin};
+use strandline_coordinator::machine::RecordWrite;
+use strandline_coordinator::{
+    Coordinator, CoordinatorResultOf, ProducerIdAndEpoch, ReplyToken, TransactionEnd, TransactionalWrite, WriteId,
+};
+use strandline_log::{AppendOptions, AppendOrigin, VerificationGuard};
 use strandline_protocol::{EncodeError, ErrorCode};
 use strandline_record::{BatchBuilder, BatchError, BatchOptions, EndTxnMarker, ProducerState};
-use strandline_replica::{Partition, Replication};
+use strandline_replica::{Partition, PendingAck};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::Calls;
+use super::CallDispatcher;
 use crate::node::Node;
 
 /// A partition and its coordinator.
-pub struct Shard<C: Coordinator> {
+pub struct CoordinatorShard<C: Coordinator> {
     state: Mutex<ShardState<C>>,
     partition: Arc<Partition>,
     /// Begins when the coordinator ends. Its tasks then end, and it writes nothing more.
     ended: Shutdown,
     /// Writes that wait for replicas, in order.
-    written: mpsc::UnboundedSender<(WriteId, Option<Replication>)>,
+    written: mpsc::UnboundedSender<(WriteId, Option<PendingAck>)>,
     /// Requests to other brokers.
     calls: mpsc::UnboundedSender<C::Call>,
     clock: SharedClock,
@@ -58,17 +60,17 @@ struct ShardState<C: Coordinator> {
     /// How many writes wait for replicas.
     unreplicated: usize,
     /// Held from a new first deadline until the timer task waits for it.
-    turn: Option<Turn>,
+    turn: Option<WorkGuard>,
 }
 
 /// What the tasks of a shard receive.
-pub struct Inbox<C: Coordinator> {
+pub struct ShardReceivers<C: Coordinator> {
     /// Writes that wait for replicas.
-    pub(super) writes: mpsc::UnboundedReceiver<(WriteId, Option<Replication>)>,
+    pub(super) writes: mpsc::UnboundedReceiver<(WriteId, Option<PendingAck>)>,
     pub calls: mpsc::UnboundedReceiver<C::Call>,
 }
 
-impl<C: Calls> Shard<C> {
+impl<C: CallDispatcher> CoordinatorShard<C> {
     /// Starts the tasks of a loaded coordinator. The request of a write fails if the write is not replicated within
     /// `timeout`.
     pub(super) fn start(
@@ -77,8 +79,8 @@ impl<C: Calls> Shard<C> {
         machine: C,
         partition: Arc<Partition>,
         timeout: Duration,
-    ) -> Arc<Shard<C>> {
-        let (shard, Inbox { writes, calls }) = Shard::new(machine, partition, node.clock.clone());
+    ) -> Arc<CoordinatorShard<C>> {
+        let (shard, ShardReceivers { writes, calls }) = CoordinatorShard::new(machine, partition, node.clock.clone());
         let (calling, shutdown) = (caller.clone(), &node.shutdown);
         shutdown.spawn(shard.clone().keep_time(shutdown.clone()));
         shutdown.spawn(shard.clone().report_writes(writes, timeout, node.socket_clock.clone(), shutdown.clone()));
@@ -88,28 +90,40 @@ impl<C: Calls> Shard<C> {
     }
 }
 
-impl<C: Coordinator> Shard<C> {
-    pub fn new(machine: C, partition: Arc<Partition>, clock: SharedClock) -> (Arc<Shard<C>>, Inbox<C>) {
+impl<C: Coordinator> CoordinatorShard<C> {
+    pub fn new(
+        machine: C,
+        partition: Arc<Partition>,
+        clock: SharedClock,
+    ) -> (Arc<CoordinatorShard<C>>, ShardReceivers<C>) {
         let (written, writes) = mpsc::unbounded_channel();
         let (calls, called) = mpsc::unbounded_channel();
         let state = Mutex::new(ShardState { machine, waiting: HashMap::new(), unreplicated: 0, turn: None });
         let (ended, deadline) = (Shutdown::new(), Notify::new());
-        let shard =
-            Shard { state, partition, ended, written, calls, clock, deadline, is_failing: AtomicBool::new(false) };
-        (Arc::new(shard), Inbox { writes, calls: called })
+        let shard = CoordinatorShard {
+            state,
+            partition,
+            ended,
+            written,
+            calls,
+            clock,
+            deadline,
+            is_failing: AtomicBool::new(false),
+        };
+        (Arc::new(shard), ShardReceivers { writes, calls: called })
     }
 
     /// Sends a request to the coordinator. The receiver fails if the coordinator ends first.
     pub fn ask(
         &self,
         token: ReplyToken,
-        ask: impl FnOnce(&mut C, ReplyToken, Timestamp) -> StepOf<C>,
+        ask: impl FnOnce(&mut C, ReplyToken, Timestamp) -> CoordinatorResultOf<C>,
     ) -> oneshot::Receiver<C::Reply> {
         let (sender, receiver) = oneshot::channel();
         self.run(self.clock.now(), |state, now| {
             // A coordinator without its state would reply that there is no such member.
             if self.ended.has_begun() {
-                return StepOf::<C>::default();
+                return CoordinatorResultOf::<C>::default();
             }
             state.waiting.insert(token, sender);
             ask(&mut state.machine, token, now)
@@ -127,7 +141,7 @@ impl<C: Coordinator> Shard<C> {
     }
 
     /// Runs a step and all that follow from it.
-    pub fn step(&self, now: Timestamp, work: impl FnOnce(&mut C, Timestamp) -> StepOf<C>) {
+    pub fn step(&self, now: Timestamp, work: impl FnOnce(&mut C, Timestamp) -> CoordinatorResultOf<C>) {
         self.run(now, |state, now| work(&mut state.machine, now));
     }
 
@@ -146,7 +160,7 @@ impl<C: Coordinator> Shard<C> {
         state.waiting.clear();
     }
 
-    fn run(&self, now: Timestamp, work: impl FnOnce(&mut ShardState<C>, Timestamp) -> StepOf<C>) {
+    fn run(&self, now: Timestamp, work: impl FnOnce(&mut ShardState<C>, Timestamp) -> CoordinatorResultOf<C>) {
         // This must happen before a reply is sent, because the receiver of a reply may advance the clock.
         let turn = self.clock.busy();
         let mut state = self.state.lock();
@@ -182,30 +196,37 @@ impl<C: Coordinator> Shard<C> {
     }
 
     /// Appends records, or the end of a transaction. Returns what to wait for until all in-sync replicas have them.
-    fn append(&self, machine: &C, write: Write<C::Record>, now: Timestamp) -> Result<Option<Replication>, ErrorCode> {
+    fn append(
+        &self,
+        machine: &C,
+        write: RecordWrite<C::Record>,
+        now: Timestamp,
+    ) -> Result<Option<PendingAck>, ErrorCode> {
         if self.ended.has_begun() {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         if write.is_empty() {
             return Ok(None);
         }
-        let Write { records, transactional, .. } = write;
+        let RecordWrite { records, transactional, .. } = write;
         let (guard, transaction_version) = match transactional {
-            Some(Transactional::Records { guard, .. }) => (guard, 0),
-            Some(Transactional::End(end)) => (Guard::Open, end.version),
-            None => (Guard::Open, 0),
+            Some(TransactionalWrite::Records { guard, .. }) => (guard, 0),
+            Some(TransactionalWrite::End(end)) => (VerificationGuard::Open, end.version),
+            None => (VerificationGuard::Open, 0),
         };
         let encode = |record| machine.encode_for_cluster(record);
         let batch = match transactional {
-            Some(Transactional::End(end)) => marker(&end, now).map_err(BuildError::from),
-            Some(Transactional::Records { producer, .. }) => batch_of(records.iter().map(encode), Some(producer), now),
+            Some(TransactionalWrite::End(end)) => marker(&end, now).map_err(BuildError::from),
+            Some(TransactionalWrite::Records { producer, .. }) => {
+                batch_of(records.iter().map(encode), Some(producer), now)
+            }
             None => batch_of(records.iter().map(encode), None, now),
         };
         let batch = batch.map_err(|error| {
             tracing::error!(partition = %self.partition.id(), %error, "could not encode coordinator records");
             ErrorCode::UNKNOWN_SERVER_ERROR
         })?;
-        let admission = Admission { origin: Origin::Coordinator, guard, transaction_version };
+        let admission = AppendOptions { origin: AppendOrigin::Coordinator, guard, transaction_version };
         let appended = self.partition.append_as_leader(batch, admission, now, true);
         let was_failing = transactional.is_none() && self.is_failing.swap(appended.is_err(), Ordering::Relaxed);
         appended.map(|(_, replication)| replication).map_err(|error| {
@@ -221,7 +242,7 @@ impl<C: Coordinator> Shard<C> {
     /// Reports the writes that wait for replicas until the coordinator ends.
     pub(super) async fn report_writes(
         self: Arc<Self>,
-        writes: mpsc::UnboundedReceiver<(WriteId, Option<Replication>)>,
+        writes: mpsc::UnboundedReceiver<(WriteId, Option<PendingAck>)>,
         timeout: Duration,
         clock: SharedClock,
         shutdown: Shutdown,
@@ -236,7 +257,7 @@ impl<C: Coordinator> Shard<C> {
     /// Reports the result of each write, in their order, and each write that takes longer than `timeout`.
     async fn report_each(
         &self,
-        mut writes: mpsc::UnboundedReceiver<(WriteId, Option<Replication>)>,
+        mut writes: mpsc::UnboundedReceiver<(WriteId, Option<PendingAck>)>,
         timeout: Duration,
         clock: &SharedClock,
     ) {
@@ -348,7 +369,7 @@ impl<C: Coordinator> Shard<C> {
     }
 }
 
-impl<C: Coordinator> fmt::Debug for Shard<C> {
+impl<C: Coordinator> fmt::Debug for CoordinatorShard<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Shard").field("partition", self.partition.id()).finish_non_exhaustive()
     }
@@ -369,12 +390,12 @@ pub fn batch<C: Coordinator>(records: &[C::Record], now: Timestamp) -> Result<By
 /// Returns records encoded as one batch, which belongs to the transaction of `producer` if there is one.
 fn batch_of(
     records: impl Iterator<Item = Result<(Bytes, Option<Bytes>), EncodeError>>,
-    producer: Option<Producer>,
+    producer: Option<ProducerIdAndEpoch>,
     now: Timestamp,
 ) -> Result<Bytes, BuildError> {
     let mut builder = BatchBuilder::new(BatchOptions {
         transactional: producer.is_some(),
-        producer: producer.map_or(ProducerState::NONE, |Producer { id, epoch }| ProducerState {
+        producer: producer.map_or(ProducerState::NONE, |ProducerIdAndEpoch { id, epoch }| ProducerState {
             id,
             epoch,
             base_sequence: -1,

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset};
-use strandline_common::runs::Run;
+use strandline_common::runs::OffsetRun;
 use strandline_coordinator::partition_for;
-use strandline_coordinator::share::records::Update;
-use strandline_coordinator::share::shard::{Answer, Call, Changed, ReadState};
-use strandline_coordinator::share::states::{Progress, RecordState, StateBatch};
+use strandline_coordinator::share::records::ShareUpdate;
+use strandline_coordinator::share::shard::{ChangeResult, LogCall, LogCallResult, ReadState};
+use strandline_coordinator::share::states::{DeliveryState, RecordState, StateBatch};
 use strandline_coordinator::share::{ShareKey, ShareShard};
 use strandline_protocol::messages::delete_share_group_state as delete;
 use strandline_protocol::messages::initialize_share_group_state as initialize;
@@ -21,13 +21,13 @@ use strandline_protocol::messages::read_share_group_state_summary as summary;
 use strandline_protocol::messages::write_share_group_state as write;
 use strandline_protocol::{ErrorCode, Request, Str};
 
-use super::Calls;
-use super::runtime::Runtime;
+use super::CallDispatcher;
+use super::runtime::CoordinatorRuntime;
 use super::topics::SHARE_STATE;
 use crate::metadata::ClusterMetadata;
-use crate::partitions::Partitions;
-use crate::peers::other_brokers::OtherBrokers;
-use crate::peers::to_controller::ToController;
+use crate::partitions::LocalPartitions;
+use crate::peers::other_brokers::InterBrokerChannel;
+use crate::peers::to_controller::ControllerChannel;
 
 /// The first and the longest delay between two attempts.
 const REST: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
@@ -53,31 +53,31 @@ pub(crate) struct StateSummary {
 }
 
 /// The parts of the broker that carry out the calls of the share coordinator.
-impl Calls for ShareShard {
-    type Caller = Partitions;
+impl CallDispatcher for ShareShard {
+    type Caller = LocalPartitions;
 
-    async fn call(partitions: Arc<Partitions>, call: Call) -> Answer {
+    async fn call(partitions: Arc<LocalPartitions>, call: LogCall) -> LogCallResult {
         let (key, cut) = match &call {
-            Call::End(key) => (key, None),
-            Call::Cut(key, offset) => (key, Some(*offset)),
+            LogCall::End(key) => (key, None),
+            LogCall::Cut(key, offset) => (key, Some(*offset)),
         };
-        let Ok(index) = index_of(&partitions.metadata, key) else { return Answer::End(None) };
+        let Ok(index) = index_of(&partitions.metadata, key) else { return LogCallResult::End(None) };
         let found = partitions.find(SHARE_STATE.name, index).await;
         match (found, cut) {
-            (Ok(partition), None) => Answer::End(Some(partition.log_end_offset())),
+            (Ok(partition), None) => LogCallResult::End(Some(partition.log_end_offset())),
             (Ok(partition), Some(offset)) => {
                 if let Err(code) = partition.delete_records(offset) {
                     tracing::warn!(%code, partition = index, "could not shorten {}", SHARE_STATE.name);
                 }
-                Answer::Cut
+                LogCallResult::Cut
             }
-            (Err(_), _) => Answer::End(None),
+            (Err(_), _) => LogCallResult::End(None),
         }
     }
 }
 
 /// Where the coordinator of a share partition is.
-enum Location {
+enum CoordinatorLocation {
     Here,
     There(NodeId),
 }
@@ -86,24 +86,24 @@ enum Location {
 #[derive(Debug)]
 pub(crate) struct ShareStates {
     pub(crate) metadata: Arc<ClusterMetadata>,
-    to_controller: Arc<ToController>,
-    others: Arc<OtherBrokers>,
-    pub(super) runtime: Arc<Runtime<ShareShard>>,
+    to_controller: Arc<ControllerChannel>,
+    others: Arc<InterBrokerChannel>,
+    pub(super) runtime: Arc<CoordinatorRuntime<ShareShard>>,
     /// Increases when configs of groups change.
     configs: AtomicU64,
 }
 
 impl ShareStates {
     pub(super) fn new(
-        partitions: &Arc<Partitions>,
-        to_controller: &Arc<ToController>,
-        others: &Arc<OtherBrokers>,
+        partitions: &Arc<LocalPartitions>,
+        to_controller: &Arc<ControllerChannel>,
+        others: &Arc<InterBrokerChannel>,
     ) -> ShareStates {
         ShareStates {
             metadata: partitions.metadata.clone(),
             to_controller: to_controller.clone(),
             others: others.clone(),
-            runtime: Runtime::over(&SHARE_STATE, partitions.clone(), partitions.clone()),
+            runtime: CoordinatorRuntime::over(&SHARE_STATE, partitions.clone(), partitions.clone()),
             configs: AtomicU64::new(0),
         }
     }
@@ -120,8 +120,8 @@ impl ShareStates {
     /// Creates a state that begins at `start`; -1 if the leader of the partition decides.
     pub(crate) async fn initialize(&self, key: &ShareKey, state_epoch: i32, start: Offset) -> Result<(), ErrorCode> {
         match self.place(key).await? {
-            Location::Here => self.initialize_here(key.clone(), state_epoch, start).await,
-            Location::There(node) => {
+            CoordinatorLocation::Here => self.initialize_here(key.clone(), state_epoch, start).await,
+            CoordinatorLocation::There(node) => {
                 let partition =
                     initialize::PartitionData { partition: key.partition, state_epoch, start_offset: start };
                 let topic = initialize::InitializeStateData { topic_id: key.topic_id, partitions: vec![partition] };
@@ -142,14 +142,14 @@ impl ShareStates {
     ) -> Result<(), ErrorCode> {
         let index = index_of(&self.metadata, &key)?;
         let ask = |shard: &mut ShareShard, token, now| shard.initialize(token, key, (state_epoch, start), now);
-        self.runtime.ask(index, ask).await.and_then(|Changed(result)| result)
+        self.runtime.ask(index, ask).await.and_then(|ChangeResult(result)| result)
     }
 
     /// Returns a state to the leader of the partition. Leaders of earlier epochs can no longer change it.
     pub(crate) async fn read(&self, key: &ShareKey, leader_epoch: LeaderEpoch) -> Result<LoadedState, ErrorCode> {
         match self.place(key).await? {
-            Location::Here => self.read_here(key.clone(), leader_epoch).await,
-            Location::There(node) => {
+            CoordinatorLocation::Here => self.read_here(key.clone(), leader_epoch).await,
+            CoordinatorLocation::There(node) => {
                 let partition = read::PartitionData { partition: key.partition, leader_epoch };
                 let topic = read::ReadStateData { topic_id: key.topic_id, partitions: vec![partition] };
                 let group_id = Str::from(key.group_id.as_str());
@@ -160,8 +160,8 @@ impl ShareStates {
                 done(Some(result.error_code))?;
                 let batches = result.state_batches.iter().filter_map(|batch| {
                     let state = RecordState::from_code(batch.delivery_state)?;
-                    let value = Progress { count: batch.delivery_count, state };
-                    Some(Run { first: batch.first_offset, last: batch.last_offset, value })
+                    let value = DeliveryState { count: batch.delivery_count, state };
+                    Some(OffsetRun { first: batch.first_offset, last: batch.last_offset, value })
                 });
                 let batches = batches.collect();
                 Ok(LoadedState { state_epoch: result.state_epoch, start: result.start_offset, batches })
@@ -177,10 +177,10 @@ impl ShareStates {
     }
 
     /// Adds changes to a state.
-    pub(crate) async fn write(&self, key: &ShareKey, state_epoch: i32, update: &Update) -> Result<(), ErrorCode> {
+    pub(crate) async fn write(&self, key: &ShareKey, state_epoch: i32, update: &ShareUpdate) -> Result<(), ErrorCode> {
         match self.place(key).await? {
-            Location::Here => self.write_here(key.clone(), state_epoch, update.clone()).await,
-            Location::There(node) => {
+            CoordinatorLocation::Here => self.write_here(key.clone(), state_epoch, update.clone()).await,
+            CoordinatorLocation::There(node) => {
                 let batch = |batch: &StateBatch| write::StateBatch {
                     first_offset: batch.first,
                     last_offset: batch.last,
@@ -205,17 +205,22 @@ impl ShareStates {
         }
     }
 
-    pub(crate) async fn write_here(&self, key: ShareKey, state_epoch: i32, update: Update) -> Result<(), ErrorCode> {
+    pub(crate) async fn write_here(
+        &self,
+        key: ShareKey,
+        state_epoch: i32,
+        update: ShareUpdate,
+    ) -> Result<(), ErrorCode> {
         let index = index_of(&self.metadata, &key)?;
         let ask = |shard: &mut ShareShard, token, now| shard.change(token, key, state_epoch, update, now);
-        self.runtime.ask(index, ask).await.and_then(|Changed(result)| result)
+        self.runtime.ask(index, ask).await.and_then(|ChangeResult(result)| result)
     }
 
     /// Deletes a state.
     pub(crate) async fn delete(&self, key: &ShareKey) -> Result<(), ErrorCode> {
         match self.place(key).await? {
-            Location::Here => self.delete_here(key.clone()).await,
-            Location::There(node) => {
+            CoordinatorLocation::Here => self.delete_here(key.clone()).await,
+            CoordinatorLocation::There(node) => {
                 let partitions = vec![delete::PartitionData { partition: key.partition }];
                 let topics = vec![delete::DeleteStateData { topic_id: key.topic_id, partitions }];
                 let group_id = Str::from(key.group_id.as_str());
@@ -228,15 +233,15 @@ impl ShareStates {
 
     pub(crate) async fn delete_here(&self, key: ShareKey) -> Result<(), ErrorCode> {
         let index = index_of(&self.metadata, &key)?;
-        let Changed(result) = self.runtime.ask(index, |shard, token, _| shard.delete(token, key)).await?;
+        let ChangeResult(result) = self.runtime.ask(index, |shard, token, _| shard.delete(token, key)).await?;
         result
     }
 
     /// Returns how far a share partition was read.
     pub(crate) async fn summary(&self, key: &ShareKey) -> Result<StateSummary, ErrorCode> {
         match self.place(key).await? {
-            Location::Here => self.summary_here(key).await,
-            Location::There(node) => {
+            CoordinatorLocation::Here => self.summary_here(key).await,
+            CoordinatorLocation::There(node) => {
                 let partitions = vec![summary::PartitionData { partition: key.partition, leader_epoch: -1 }];
                 let topics = vec![summary::ReadStateSummaryData { topic_id: key.topic_id, partitions }];
                 let group_id = Str::from(key.group_id.as_str());
@@ -293,13 +298,13 @@ impl ShareStates {
     }
 
     /// Finds the coordinator of a share partition. The first call creates the topic.
-    async fn place(&self, key: &ShareKey) -> Result<Location, ErrorCode> {
+    async fn place(&self, key: &ShareKey) -> Result<CoordinatorLocation, ErrorCode> {
         self.to_controller.ensure_internal_topic(&SHARE_STATE).await?;
         let index = index_of(&self.metadata, key)?;
         let leader = self.metadata.read(|image| image.partition(SHARE_STATE.name, index).map(|found| found.leader));
         match leader {
-            Some(leader) if leader == self.metadata.node.id => Ok(Location::Here),
-            Some(leader) if leader >= 0 => Ok(Location::There(leader)),
+            Some(leader) if leader == self.metadata.node.id => Ok(CoordinatorLocation::Here),
+            Some(leader) if leader >= 0 => Ok(CoordinatorLocation::There(leader)),
             _ => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         }
     }

@@ -6,17 +6,17 @@ use std::time::Duration;
 use strandline_common::ids::{Offset, Timestamp, Uuid};
 use strandline_config::share;
 use strandline_coordinator::GroupShard;
-use strandline_coordinator::groups::share::states::Beginning;
-use strandline_coordinator::groups::share::{ShareAnswer, ShareCall};
+use strandline_coordinator::groups::share::states::StartPosition;
+use strandline_coordinator::groups::share::{ShareCall, ShareCallResult};
 use strandline_coordinator::share::ShareKey;
 use strandline_metadata::plan;
 use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::Calls;
+use super::CallDispatcher;
 use super::share::ShareStates;
-use crate::partitions::Partitions;
-use crate::peers::other_brokers::OtherBrokers;
+use crate::partitions::LocalPartitions;
+use crate::peers::other_brokers::InterBrokerChannel;
 
 /// The timestamps that stand for the ends of a log.
 const LATEST: Timestamp = -1;
@@ -31,14 +31,14 @@ const ATTEMPTS: usize = 10;
 #[derive(Debug)]
 pub struct ShareGroupCalls {
     pub(super) states: Arc<ShareStates>,
-    pub(super) partitions: Arc<Partitions>,
-    pub(super) others: Arc<OtherBrokers>,
+    pub(super) partitions: Arc<LocalPartitions>,
+    pub(super) others: Arc<InterBrokerChannel>,
 }
 
-impl Calls for GroupShard {
+impl CallDispatcher for GroupShard {
     type Caller = ShareGroupCalls;
 
-    async fn call(caller: Arc<ShareGroupCalls>, call: ShareCall) -> ShareAnswer {
+    async fn call(caller: Arc<ShareGroupCalls>, call: ShareCall) -> ShareCallResult {
         match call {
             ShareCall::Create { group_id, epoch, partitions } => {
                 let created = partitions.into_iter().map(|((topic_id, partition), beginning)| {
@@ -61,7 +61,7 @@ impl Calls for GroupShard {
                     caller.partitions.node.socket_clock.sleep(REST).await;
                 }
                 let partitions = created.into_iter().flatten().collect();
-                ShareAnswer::Created { group_id, partitions }
+                ShareCallResult::Created { group_id, partitions }
             }
             ShareCall::Delete { group_id, partitions } => {
                 let topics = partitions.iter().map(|(topic, _)| *topic).collect();
@@ -72,7 +72,7 @@ impl Calls for GroupShard {
                         tracing::warn!(%code, group = group_id, partition, "could not delete the state of a share group");
                     }
                 }
-                ShareAnswer::Deleted { group_id, topics }
+                ShareCallResult::Deleted { group_id, topics }
             }
         }
     }
@@ -81,12 +81,12 @@ impl Calls for GroupShard {
 impl ShareGroupCalls {
     /// Creates the state of a share partition. The offset is decided here, so that the group gets every later record, even
     /// if it reads the partition only after a while.
-    async fn create(&self, key: &ShareKey, epoch: i32, beginning: Beginning) -> Result<(), ErrorCode> {
+    async fn create(&self, key: &ShareKey, epoch: i32, beginning: StartPosition) -> Result<(), ErrorCode> {
         let start = match beginning {
-            Beginning::Moved(offset) => return self.states.initialize(key, epoch, offset).await,
+            StartPosition::Moved(offset) => return self.states.initialize(key, epoch, offset).await,
             _ if self.states.summary(key).await?.start >= 0 => return Ok(()),
-            Beginning::Offset(offset) => offset,
-            Beginning::Reset => self.first_offset(key).await?,
+            StartPosition::Offset(offset) => offset,
+            StartPosition::Reset => self.first_offset(key).await?,
         };
         self.states.initialize(key, epoch, start).await
     }

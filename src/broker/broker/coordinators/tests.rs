@@ -8,21 +8,23 @@ use bytes::Bytes;
 use strandline_common::clock::ManualClock;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_common::shutdown::Shutdown;
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_coordinator::groups::classic::join::JoinRequest;
 use strandline_coordinator::groups::classic::member::Protocol;
 use strandline_coordinator::groups::offsets::{CommitPartition, CommitRequest, CommitTopic, FetchTopics};
 use strandline_coordinator::records::RecordError;
-use strandline_coordinator::{GroupConfig, GroupShard, Producer, Reply, ReplyToken, StepOf, Token, WriteId};
+use strandline_coordinator::{
+    CoordinatorResultOf, GroupConfig, GroupShard, ProducerIdAndEpoch, Reply, ReplyToken, TypedReplyToken, WriteId,
+};
 use strandline_log::fs::memory::MemoryFs;
-use strandline_log::{Handles, LogConfig, LogDir};
-use strandline_metadata::Image;
+use strandline_log::{FileCache, LogConfig, LogDir};
+use strandline_metadata::MetadataImage;
 use strandline_protocol::{EncodeError, ErrorCode};
-use strandline_replica::{Partition, PartitionSpec, ReplicaManager, Throttled};
+use strandline_replica::{Partition, PartitionSpec, ReplicaManager, ThrottledRoles};
 use tokio::sync::Notify;
 
 use super::loading::{LoadError, load};
-use super::shard::Shard;
+use super::shard::CoordinatorShard;
 use super::topics::OFFSETS;
 use super::*;
 
@@ -41,19 +43,19 @@ fn spec(leader: i32, epoch: LeaderEpoch) -> PartitionSpec {
         isr: vec![1, 2],
         config: LogConfig::default(),
         min_in_sync_replicas: 1,
-        throttled: Throttled::default(),
+        throttled: ThrottledRoles::default(),
     }
 }
 
 fn partition() -> Arc<Partition> {
-    let dir = LogDir::open(Handles::new(Arc::new(MemoryFs::new()), 8), Path::new("/data"), "test").unwrap();
+    let dir = LogDir::open(FileCache::new(Arc::new(MemoryFs::new()), 8), Path::new("/data"), "test").unwrap();
     let manager = ReplicaManager::new(dir, ManualClock::new(NOW)).unwrap();
     manager.open_blocking(spec(1, 0)).unwrap()
 }
 
 fn groups() -> GroupShard {
     let none: [(&str, &str); 0] = [];
-    GroupShard::new(GroupConfig::new(&strandline_config::Values::broker(none).unwrap().0))
+    GroupShard::new(GroupConfig::new(&strandline_config::ConfigValues::broker(none).unwrap().0))
 }
 
 fn commit(offset: Offset) -> CommitRequest {
@@ -93,8 +95,8 @@ fn committed(groups: &GroupShard) -> Option<Offset> {
     fetched.first().and_then(|(_, partitions)| partitions[0].1.as_ref()).map(|committed| committed.offset)
 }
 
-fn shard(partition: &Arc<Partition>) -> Arc<Shard<GroupShard>> {
-    Shard::new(groups(), partition.clone(), ManualClock::new(NOW)).0
+fn shard(partition: &Arc<Partition>) -> Arc<CoordinatorShard<GroupShard>> {
+    CoordinatorShard::new(groups(), partition.clone(), ManualClock::new(NOW)).0
 }
 
 #[test]
@@ -123,8 +125,8 @@ fn nothing_is_loaded_of_a_partition_that_is_not_led_in_that_epoch_yet() {
 fn a_shard_that_was_let_go_writes_nothing_behind_the_one_that_is_loaded_next() {
     let partition = partition();
     let shard = shard(&partition);
-    let mut waiting =
-        shard.ask(ReplyToken(1), |groups, token, now| groups.join(token.into(), join(), &Image::default(), now));
+    let mut waiting = shard
+        .ask(ReplyToken(1), |groups, token, now| groups.join(token.into(), join(), &MetadataImage::default(), now));
     shard.end();
     // The group had not been replicated yet.
     let Reply::Join(reply) = waiting.try_recv().unwrap() else { panic!("another reply") };
@@ -139,7 +141,7 @@ fn a_shard_that_was_let_go_writes_nothing_behind_the_one_that_is_loaded_next() {
 #[tokio::test]
 async fn each_commit_has_its_own_time_to_be_replicated() {
     let (partition, clock) = (partition(), ManualClock::new(NOW));
-    let (shard, inbox) = Shard::new(groups(), partition.clone(), clock.clone());
+    let (shard, inbox) = CoordinatorShard::new(groups(), partition.clone(), clock.clone());
     let reporting = shard.clone().report_writes(inbox.writes, Duration::from_secs(1), clock.clone(), Shutdown::new());
     let reporting = tokio::spawn(reporting);
     let send = |number| {
@@ -173,13 +175,13 @@ async fn each_commit_has_its_own_time_to_be_replicated() {
 /// A coordinator that calls another broker before it replies. It stores nothing.
 #[derive(Debug, Default)]
 struct Asking {
-    waiting: Vec<(u32, Token<u32>)>,
+    waiting: Vec<(u32, TypedReplyToken<u32>)>,
 }
 
 impl Asking {
-    fn ask(&mut self, token: Token<u32>, number: u32) -> StepOf<Asking> {
+    fn ask(&mut self, token: TypedReplyToken<u32>, number: u32) -> CoordinatorResultOf<Asking> {
         self.waiting.push((number, token));
-        StepOf::<Asking> { calls: vec![number], ..Default::default() }
+        CoordinatorResultOf::<Asking> { calls: vec![number], ..Default::default() }
     }
 }
 
@@ -189,7 +191,7 @@ impl Coordinator for Asking {
     type Call = u32;
     type Answer = (u32, u32);
 
-    fn configured(_: &Values) -> Asking {
+    fn configured(_: &ConfigValues) -> Asking {
         Asking::default()
     }
 
@@ -197,30 +199,30 @@ impl Coordinator for Asking {
         match *record {}
     }
 
-    fn replay(&mut self, _: Bytes, _: Option<Bytes>, _: Option<Producer>) -> Result<(), RecordError> {
+    fn replay(&mut self, _: Bytes, _: Option<Bytes>, _: Option<ProducerIdAndEpoch>) -> Result<(), RecordError> {
         Ok(())
     }
 
-    fn replay_marker(&mut self, _: Producer, _: bool) {}
+    fn replay_marker(&mut self, _: ProducerIdAndEpoch, _: bool) {}
 
-    fn on_loaded(&mut self, _: LeaderEpoch, _: Timestamp) -> StepOf<Asking> {
-        StepOf::<Asking>::default()
+    fn on_loaded(&mut self, _: LeaderEpoch, _: Timestamp) -> CoordinatorResultOf<Asking> {
+        CoordinatorResultOf::<Asking>::default()
     }
 
-    fn on_metadata(&mut self, _: &Image, _: &[&str], _: Timestamp) -> StepOf<Asking> {
-        StepOf::<Asking>::default()
+    fn on_metadata(&mut self, _: &MetadataImage, _: &[&str], _: Timestamp) -> CoordinatorResultOf<Asking> {
+        CoordinatorResultOf::<Asking>::default()
     }
 
-    fn on_late(&mut self, _: WriteId, _: ErrorCode, _: Timestamp) -> StepOf<Asking> {
-        StepOf::<Asking>::default()
+    fn on_late(&mut self, _: WriteId, _: ErrorCode, _: Timestamp) -> CoordinatorResultOf<Asking> {
+        CoordinatorResultOf::<Asking>::default()
     }
 
-    fn on_written(&mut self, _: WriteId, _: Result<(), ErrorCode>, _: Timestamp) -> StepOf<Asking> {
-        StepOf::<Asking>::default()
+    fn on_written(&mut self, _: WriteId, _: Result<(), ErrorCode>, _: Timestamp) -> CoordinatorResultOf<Asking> {
+        CoordinatorResultOf::<Asking>::default()
     }
 
-    fn on_answer(&mut self, (number, answer): (u32, u32), _: Timestamp) -> StepOf<Asking> {
-        let mut step = StepOf::<Asking>::default();
+    fn on_answer(&mut self, (number, answer): (u32, u32), _: Timestamp) -> CoordinatorResultOf<Asking> {
+        let mut step = CoordinatorResultOf::<Asking>::default();
         self.waiting.retain(|(called, token)| {
             if *called == number {
                 step.reply(*token, answer);
@@ -234,19 +236,19 @@ impl Coordinator for Asking {
         None
     }
 
-    fn on_time(&mut self, _: Timestamp) -> StepOf<Asking> {
-        StepOf::<Asking>::default()
+    fn on_time(&mut self, _: Timestamp) -> CoordinatorResultOf<Asking> {
+        CoordinatorResultOf::<Asking>::default()
     }
 
-    fn unload(&mut self, _: Timestamp) -> StepOf<Asking> {
+    fn unload(&mut self, _: Timestamp) -> CoordinatorResultOf<Asking> {
         std::mem::take(self);
-        StepOf::<Asking>::default()
+        CoordinatorResultOf::<Asking>::default()
     }
 }
 
 #[tokio::test]
 async fn a_coordinator_gets_the_answers_of_other_brokers() {
-    let (shard, inbox) = Shard::new(Asking::default(), partition(), ManualClock::new(NOW));
+    let (shard, inbox) = CoordinatorShard::new(Asking::default(), partition(), ManualClock::new(NOW));
     // The first call gets its response only after the second.
     let (second, answered) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let (may_answer, has_answered) = (second.clone(), answered.clone());

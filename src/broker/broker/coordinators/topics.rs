@@ -18,16 +18,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
-use strandline_config::alter::Alteration;
-use strandline_config::{Values, broker as key, share};
-use strandline_controller::Applied;
+use strandline_config::alter::AlterConfigOp;
+use strandline_config::{ConfigValues, broker as key, share};
+use strandline_controller::MetadataUpdate;
 use strandline_coordinator::partition_for;
 use strandline_metadata::plan::{self, CreateTopic};
-use strandline_metadata::{Image, MetadataRecord, Refusal, ResourceType};
+use strandline_metadata::{ApiError, MetadataImage, MetadataRecord, ResourceType};
 use strandline_protocol::{ErrorCode, Str};
 
 use crate::metadata::ClusterMetadata;
-use crate::peers::to_controller::ToController;
+use crate::peers::to_controller::ControllerChannel;
 use crate::schemas::SCHEMAS;
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
@@ -42,12 +42,12 @@ pub(crate) struct InternalTopic {
     pub(crate) name: &'static str,
     /// The key type of this topic's coordinators in FindCoordinator requests.
     pub(crate) key_type: i8,
-    pub(crate) partitions: fn(&Values) -> i32,
-    pub(crate) replication_factor: fn(&Values) -> i16,
-    pub(crate) min_in_sync: Option<fn(&Values) -> i32>,
-    pub(crate) configs: fn(&Values) -> Vec<(&'static str, String)>,
+    pub(crate) partitions: fn(&ConfigValues) -> i32,
+    pub(crate) replication_factor: fn(&ConfigValues) -> i16,
+    pub(crate) min_in_sync: Option<fn(&ConfigValues) -> i32>,
+    pub(crate) configs: fn(&ConfigValues) -> Vec<(&'static str, String)>,
     /// How long a write may wait until it is replicated.
-    pub(crate) write_timeout: fn(&Values) -> Duration,
+    pub(crate) write_timeout: fn(&ConfigValues) -> Duration,
 }
 
 /// Returns the `segment.bytes` of an internal topic. Its broker key allows smaller values than any topic may have.
@@ -131,7 +131,7 @@ impl InternalTopic {
 
     /// Fills in the settings that a request to create the topic leaves out. `brokers` is the number of brokers that may
     /// have replicas.
-    pub(crate) fn complete(&self, topic: &mut CreateTopic, values: &Values, brokers: usize) {
+    pub(crate) fn complete(&self, topic: &mut CreateTopic, values: &ConfigValues, brokers: usize) {
         if topic.assignments.is_empty() {
             if topic.partitions == -1 {
                 topic.partitions = (self.partitions)(values);
@@ -149,14 +149,18 @@ impl InternalTopic {
     }
 
     /// Returns the records that add missing replicas, and the number of their partitions.
-    fn add_replicas(&self, image: &Image, values: &Arc<Values>) -> Result<(usize, Vec<MetadataRecord>), Refusal> {
+    fn add_replicas(
+        &self,
+        image: &MetadataImage,
+        values: &Arc<ConfigValues>,
+    ) -> Result<(usize, Vec<MetadataRecord>), ApiError> {
         let factor = usize::try_from((self.replication_factor)(values)).unwrap_or(1);
         let mut records = plan::add_replicas(image, self.name, factor);
         let partitions = records.len();
         if partitions > 0
             && let Some(min_in_sync) = self.raised_min_in_sync(image, values)
         {
-            let change = (MIN_IN_SYNC.to_owned(), Alteration::Set(min_in_sync.to_string()));
+            let change = (MIN_IN_SYNC.to_owned(), AlterConfigOp::Set(min_in_sync.to_string()));
             records.extend(plan::alter_configs(image, values, (ResourceType::Topic, self.name), vec![change])?);
         }
         Ok((partitions, records))
@@ -164,7 +168,7 @@ impl InternalTopic {
 
     /// Returns the configured `min.insync.replicas` if the topic has the number of its replicas instead. Data dirs of
     /// other releases contain such topics.
-    fn raised_min_in_sync(&self, image: &Image, values: &Values) -> Option<i32> {
+    fn raised_min_in_sync(&self, image: &MetadataImage, values: &ConfigValues) -> Option<i32> {
         let configured = (self.min_in_sync?)(values);
         let stored: i32 = image.configs(ResourceType::Topic, self.name)?.get(MIN_IN_SYNC)?.parse().ok()?;
         let replicas = image.topic(self.name)?.partitions.iter().map(|partition| partition.replicas.len()).max()?;
@@ -173,11 +177,11 @@ impl InternalTopic {
 }
 
 /// Returns how many brokers can have replicas of a new topic, including those that are down.
-pub(crate) fn registered_brokers(image: &Image) -> usize {
+pub(crate) fn registered_brokers(image: &MetadataImage) -> usize {
     image.brokers().filter(|broker| !image.is_cordoned(broker.id)).count()
 }
 
-impl ToController {
+impl ControllerChannel {
     /// Creates an internal topic if it is missing.
     ///
     /// # Errors
@@ -226,7 +230,7 @@ impl ClusterMetadata {
         key: &str,
         listener: &str,
     ) -> Result<(NodeId, Str, i32), ErrorCode> {
-        let find = |image: &Image| {
+        let find = |image: &MetadataImage| {
             let count = i32::try_from(image.topic(topic.name)?.partitions.len()).ok()?;
             let partition = image.partition(topic.name, partition_for(key, count))?;
             let leader = image.broker(partition.leader).filter(|broker| !broker.fenced)?;
@@ -237,7 +241,7 @@ impl ClusterMetadata {
     }
 
     /// Returns how many brokers are registered, and for how many to wait.
-    fn brokers_for(&self, topic: &InternalTopic, values: &Values) -> (usize, usize) {
+    fn brokers_for(&self, topic: &InternalTopic, values: &ConfigValues) -> (usize, usize) {
         let registered = self.read(registered_brokers);
         let factor = usize::try_from((topic.replication_factor)(values)).unwrap_or(1);
         if registered >= factor || self.joined_since().is_some_and(|time| time > GATHERING) {
@@ -265,12 +269,12 @@ impl ClusterMetadata {
     async fn add_missing_replicas(&self) -> Result<(), ()> {
         let values = self.node.values();
         for topic in ALL.into_iter().chain([&SCHEMAS]) {
-            let is_complete = |image: &Image| matches!(topic.add_replicas(image, &values), Ok((0, _)));
+            let is_complete = |image: &MetadataImage| matches!(topic.add_replicas(image, &values), Ok((0, _)));
             if self.read(is_complete) {
                 continue;
             }
             let values = values.clone();
-            match self.change(move |image: &Image| topic.add_replicas(image, &values), false).await {
+            match self.change(move |image: &MetadataImage| topic.add_replicas(image, &values), false).await {
                 Ok(0) => {}
                 Ok(partitions) => {
                     tracing::info!(partitions, "adding replicas to {}, which was created with fewer", topic.name);
@@ -286,14 +290,14 @@ impl ClusterMetadata {
 }
 
 /// Returns whether these records make a broker available for replicas.
-fn brings_broker(applied: &Applied) -> bool {
+fn brings_broker(applied: &MetadataUpdate) -> bool {
     let brings = |record: &MetadataRecord| match record {
         MetadataRecord::BrokerRegistrationChange(change) => change.fenced == -1,
         MetadataRecord::RegisterBroker(broker) => !broker.fenced,
         _ => false,
     };
     match applied {
-        Applied::Snapshot => true,
-        Applied::Records { records, .. } => records.iter().any(brings),
+        MetadataUpdate::Snapshot => true,
+        MetadataUpdate::Records { records, .. } => records.iter().any(brings),
     }
 }

@@ -6,20 +6,22 @@ use std::time::Duration;
 
 use strandline_common::ids::{Timestamp, TopicPartition};
 use strandline_coordinator::transactions::admin::{ListedTransaction, TransactionFilter};
-use strandline_coordinator::transactions::partitions::{JoinReply, JoinRequest};
-use strandline_coordinator::transactions::{Answer, Call, Reply, Settled, Step};
-use strandline_coordinator::{Token, TransactionShard, partition_for};
+use strandline_coordinator::transactions::partitions::{AddPartitionsReply, AddPartitionsRequest};
+use strandline_coordinator::transactions::{
+    ClusterCall, ClusterCallResult, Reply, TransactionResult, TransactionSettled,
+};
+use strandline_coordinator::{TransactionShard, TypedReplyToken, partition_for};
 use strandline_protocol::ErrorCode;
 
-use super::markers::Markers;
-use super::runtime::Runtime;
+use super::markers::TxnMarkerWriter;
+use super::runtime::CoordinatorRuntime;
 use super::topics::TRANSACTIONS;
-use super::{Calls, Groups};
+use super::{CallDispatcher, GroupCoordinator};
 use crate::coordinators::producer_ids::ProducerIds;
 use crate::metadata::ClusterMetadata;
-use crate::partitions::Partitions;
-use crate::peers::other_brokers::OtherBrokers;
-use crate::peers::to_controller::ToController;
+use crate::partitions::LocalPartitions;
+use crate::peers::other_brokers::InterBrokerChannel;
+use crate::peers::to_controller::ControllerChannel;
 
 /// How long the coordinator waits before it writes the end of a transaction again.
 const REST: Duration = Duration::from_millis(100);
@@ -30,23 +32,23 @@ const LONGEST_WAIT_FOR_MARKERS: Duration = Duration::from_millis(500);
 /// The parts of the broker that carry out the calls of the coordinator.
 #[derive(Debug)]
 pub struct TransactionCalls {
-    markers: Arc<Markers>,
+    markers: Arc<TxnMarkerWriter>,
     producer_ids: Arc<ProducerIds>,
 }
 
-impl Calls for TransactionShard {
+impl CallDispatcher for TransactionShard {
     type Caller = TransactionCalls;
 
-    async fn call(caller: Arc<TransactionCalls>, call: Call) -> Answer {
+    async fn call(caller: Arc<TransactionCalls>, call: ClusterCall) -> ClusterCallResult {
         match call {
-            Call::AllocateProducerId => Answer::ProducerId(caller.producer_ids.next().await),
-            Call::WriteMarker(marker) => {
+            ClusterCall::AllocateProducerId => ClusterCallResult::ProducerId(caller.producer_ids.next().await),
+            ClusterCall::WriteMarker(marker) => {
                 caller.markers.deliver(&marker).await;
-                Answer::Marked(marker)
+                ClusterCallResult::Marked(marker)
             }
-            Call::Rest(id) => {
+            ClusterCall::Rest(id) => {
                 caller.markers.node.socket_clock.sleep(REST).await;
-                Answer::Rested(id)
+                ClusterCallResult::Rested(id)
             }
         }
     }
@@ -54,27 +56,27 @@ impl Calls for TransactionShard {
 
 /// The transactions that this broker coordinates, and its part in those of others.
 #[derive(Debug)]
-pub(crate) struct Transactions {
+pub(crate) struct TransactionCoordinator {
     pub(crate) metadata: Arc<ClusterMetadata>,
-    pub(super) runtime: Arc<Runtime<TransactionShard>>,
-    pub(crate) markers: Arc<Markers>,
+    pub(super) runtime: Arc<CoordinatorRuntime<TransactionShard>>,
+    pub(crate) markers: Arc<TxnMarkerWriter>,
     pub(crate) producer_ids: Arc<ProducerIds>,
-    pub(crate) others: Arc<OtherBrokers>,
+    pub(crate) others: Arc<InterBrokerChannel>,
 }
 
-impl Transactions {
+impl TransactionCoordinator {
     pub(super) fn new(
-        partitions: &Arc<Partitions>,
-        to_controller: &Arc<ToController>,
-        others: &Arc<OtherBrokers>,
-        groups: &Arc<Groups>,
-    ) -> Transactions {
-        let markers = Arc::new(Markers::new(partitions.clone(), groups.clone(), others.clone()));
+        partitions: &Arc<LocalPartitions>,
+        to_controller: &Arc<ControllerChannel>,
+        others: &Arc<InterBrokerChannel>,
+        groups: &Arc<GroupCoordinator>,
+    ) -> TransactionCoordinator {
+        let markers = Arc::new(TxnMarkerWriter::new(partitions.clone(), groups.clone(), others.clone()));
         let producer_ids = Arc::new(ProducerIds::new(partitions.node.clone(), to_controller.clone()));
         let calls = TransactionCalls { markers: markers.clone(), producer_ids: producer_ids.clone() };
-        Transactions {
+        TransactionCoordinator {
             metadata: partitions.metadata.clone(),
-            runtime: Runtime::over(&TRANSACTIONS, partitions.clone(), Arc::new(calls)),
+            runtime: CoordinatorRuntime::over(&TRANSACTIONS, partitions.clone(), Arc::new(calls)),
             markers,
             producer_ids,
             others: others.clone(),
@@ -88,7 +90,7 @@ impl Transactions {
     pub(crate) async fn ask<T: TryFrom<Reply>>(
         &self,
         transactional_id: &str,
-        ask: impl FnOnce(&mut TransactionShard, Token<T>, Timestamp) -> Step,
+        ask: impl FnOnce(&mut TransactionShard, TypedReplyToken<T>, Timestamp) -> TransactionResult,
     ) -> Result<T, ErrorCode> {
         let partition = self.partition_of(transactional_id)?;
         self.runtime.ask(partition, ask).await
@@ -100,7 +102,8 @@ impl Transactions {
     /// # Errors
     /// Such a broker has stopped before it had stored the markers.
     pub(crate) async fn wait_for_markers(&self, transactional_id: &str) -> Result<(), ErrorCode> {
-        let settled = self.ask::<Settled>(transactional_id, |shard, token, _| shard.settle(token, transactional_id));
+        let settled =
+            self.ask::<TransactionSettled>(transactional_id, |shard, token, _| shard.settle(token, transactional_id));
         if self.markers.node.bucket.is_some() {
             return settled.await.map(drop);
         }
@@ -140,7 +143,11 @@ impl Transactions {
 
     /// Adds partitions to a transaction that this broker coordinates, or verifies that they are in it. Returns a code for
     /// each partition. If one of them is unknown, none is added.
-    pub(crate) async fn join(&self, request: JoinRequest, verify_only: bool) -> Vec<(TopicPartition, ErrorCode)> {
+    pub(crate) async fn join(
+        &self,
+        request: AddPartitionsRequest,
+        verify_only: bool,
+    ) -> Vec<(TopicPartition, ErrorCode)> {
         let partitions = request.partitions.clone();
         let all = |code| partitions.iter().map(|partition| (partition.clone(), code)).collect();
         let is_known = |partition: &TopicPartition| self.metadata.has_partition(&partition.topic, partition.partition);
@@ -157,7 +164,7 @@ impl Transactions {
             return verified.and_then(|verified| verified).unwrap_or_else(all);
         }
         let joined = self.ask(&id, |shard, token, now| shard.join(token, &request, now)).await;
-        all(joined.map_or_else(|code| code, |JoinReply(code)| code))
+        all(joined.map_or_else(|code| code, |AddPartitionsReply(code)| code))
     }
 
     /// Returns the partition of `__transaction_state` for a transactional id.

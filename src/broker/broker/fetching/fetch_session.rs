@@ -58,7 +58,7 @@ impl TopicKey {
 
 /// A partition of a fetch request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Target {
+pub(crate) struct FetchTarget {
     pub(crate) topic: TopicKey,
     pub(crate) partition: i32,
     pub(crate) current_leader_epoch: LeaderEpoch,
@@ -73,7 +73,7 @@ pub(crate) struct Target {
     pub(crate) sent: Option<SentOffsets>,
 }
 
-impl Target {
+impl FetchTarget {
     /// Returns whether a follower's high watermark or log start offset is last `now`, the leader's.
     pub(crate) fn is_behind(&self, now: SentOffsets) -> bool {
         let own = SentOffsets { high_watermark: self.high_watermark, log_start_offset: self.log_start_offset };
@@ -90,56 +90,57 @@ pub(crate) struct SentOffsets {
 }
 
 #[derive(Debug)]
-struct Entry {
-    target: Target,
+struct CachedPartition {
+    target: FetchTarget,
     sent: Option<SentOffsets>,
 }
 
-impl Entry {
-    fn new(target: Target) -> Entry {
-        Entry { target: Target { topic: target.topic.owned(), ..target }, sent: None }
+impl CachedPartition {
+    fn new(target: FetchTarget) -> CachedPartition {
+        CachedPartition { target: FetchTarget { topic: target.topic.owned(), ..target }, sent: None }
     }
 
     /// Returns the partition with what is to be read from it.
-    fn wanted(&self) -> Target {
-        Target { sent: self.sent, ..self.target.clone() }
+    fn wanted(&self) -> FetchTarget {
+        FetchTarget { sent: self.sent, ..self.target.clone() }
     }
 
     /// Replaces the fetch position and limits of the same partition.
-    fn update(&mut self, target: Target) {
+    fn update(&mut self, target: FetchTarget) {
         let topic = std::mem::replace(&mut self.target.topic, TopicKey::Id(Uuid::ZERO));
-        self.target = Target { topic, ..target };
+        self.target = FetchTarget { topic, ..target };
     }
 }
 
 #[derive(Debug)]
-struct Session {
+struct FetchSession {
     epoch: i32,
     /// The partitions in the order in which they are read.
-    order: Vec<Entry>,
+    order: Vec<CachedPartition>,
     last_used: Duration,
     /// The waiter of the last request, if it still waits.
     waiter: Weak<Waiter>,
 }
 
-impl Session {
-    fn put(&mut self, target: Target) {
-        let same =
-            |entry: &&mut Entry| entry.target.topic == target.topic && entry.target.partition == target.partition;
+impl FetchSession {
+    fn put(&mut self, target: FetchTarget) {
+        let same = |entry: &&mut CachedPartition| {
+            entry.target.topic == target.topic && entry.target.partition == target.partition
+        };
         match self.order.iter_mut().find(same) {
             Some(entry) => entry.update(target),
-            None => self.order.push(Entry::new(target)),
+            None => self.order.push(CachedPartition::new(target)),
         }
     }
 
-    /// Does the same as [`Session::put`] for many partitions: for a large session it builds a map instead of searching
+    /// Does the same as [`FetchSession::put`] for many partitions: for a large session it builds a map instead of searching
     /// the list for each.
-    fn put_all(&mut self, targets: Vec<Target>) {
+    fn put_all(&mut self, targets: Vec<FetchTarget>) {
         if targets.len() < 8 || self.order.is_empty() {
             let fresh = self.order.is_empty();
             for target in targets {
                 if fresh {
-                    self.order.push(Entry::new(target));
+                    self.order.push(CachedPartition::new(target));
                 } else {
                     self.put(target);
                 }
@@ -155,7 +156,7 @@ impl Session {
                 Some(place) => self.order[*place].update(target),
                 None => {
                     places.insert((target.topic.clone(), target.partition), self.order.len());
-                    self.order.push(Entry::new(target));
+                    self.order.push(CachedPartition::new(target));
                 }
             }
         }
@@ -164,7 +165,7 @@ impl Session {
 
 /// The result of accepting a request.
 #[derive(Debug)]
-pub(crate) struct Step {
+pub(crate) struct FetchContext {
     /// The session's id, 0 for none.
     pub(crate) session_id: i32,
     /// The epoch of the next request.
@@ -172,15 +173,15 @@ pub(crate) struct Step {
     /// Whether the response contains only changed partitions.
     pub(crate) incremental: bool,
     /// The partitions to read, in this order.
-    pub(crate) targets: Vec<Target>,
+    pub(crate) targets: Vec<FetchTarget>,
 }
 
 #[derive(Debug, Default)]
-struct Cache {
-    sessions: HashMap<i32, Arc<Mutex<Session>>>,
+struct SessionCache {
+    sessions: HashMap<i32, Arc<Mutex<FetchSession>>>,
 }
 
-impl Cache {
+impl SessionCache {
     /// Returns how many partitions all sessions hold.
     fn partitions(&self) -> usize {
         self.sessions.values().map(|session| session.lock().order.len()).sum()
@@ -192,7 +193,7 @@ impl Cache {
 pub(crate) struct FetchSessions {
     slots: usize,
     most_partitions: usize,
-    cache: Mutex<Cache>,
+    cache: Mutex<SessionCache>,
 }
 
 impl FetchSessions {
@@ -207,16 +208,16 @@ impl FetchSessions {
     pub(crate) fn step(
         &self,
         (session_id, epoch): (i32, i32),
-        targets: Vec<Target>,
+        targets: Vec<FetchTarget>,
         forgotten: &[(TopicKey, i32)],
         now: Duration,
-    ) -> Result<Step, ErrorCode> {
+    ) -> Result<FetchContext, ErrorCode> {
         if epoch <= 0 {
             if session_id != 0 {
                 self.cache.lock().sessions.remove(&session_id);
             }
             let session_id = if epoch == 0 && !targets.is_empty() { self.open(&targets, now) } else { 0 };
-            return Ok(Step { session_id, next_epoch: 1, incremental: false, targets });
+            return Ok(FetchContext { session_id, next_epoch: 1, incremental: false, targets });
         }
         let mut cache = self.cache.lock();
         if !targets.is_empty() && cache.partitions() + targets.len() > self.most_partitions {
@@ -240,15 +241,17 @@ impl FetchSessions {
         if !forgotten.is_empty() {
             let forgotten: HashSet<(&TopicKey, i32)> =
                 forgotten.iter().map(|(topic, partition)| (topic, *partition)).collect();
-            session.order.retain(|Entry { target, .. }| !forgotten.contains(&(&target.topic, target.partition)));
+            session
+                .order
+                .retain(|CachedPartition { target, .. }| !forgotten.contains(&(&target.topic, target.partition)));
         }
-        let targets = session.order.iter().map(Entry::wanted).collect();
-        Ok(Step { session_id, next_epoch: session.epoch, incremental: true, targets })
+        let targets = session.order.iter().map(CachedPartition::wanted).collect();
+        Ok(FetchContext { session_id, next_epoch: session.epoch, incremental: true, targets })
     }
 
     /// Returns whether the client has already sent its next request, and so no longer waits for the response to this
     /// one. Otherwise `waiter` is woken when the client sends it.
-    pub(crate) fn is_overtaken(&self, step: &Step, waiter: &Arc<Waiter>) -> bool {
+    pub(crate) fn is_overtaken(&self, step: &FetchContext, waiter: &Arc<Waiter>) -> bool {
         if step.session_id == 0 {
             return false;
         }
@@ -259,9 +262,9 @@ impl FetchSessions {
         session.epoch != step.next_epoch
     }
 
-    /// Records the offsets of a response. Returns for each partition, in the order of [`Step::targets`], whether the
+    /// Records the offsets of a response. Returns for each partition, in the order of [`FetchContext::targets`], whether the
     /// response includes it. `sent` is `None` for an error; `data` is whether there are records.
-    pub(crate) fn reply(&self, step: &Step, replies: &[(Option<SentOffsets>, bool)]) -> Vec<bool> {
+    pub(crate) fn reply(&self, step: &FetchContext, replies: &[(Option<SentOffsets>, bool)]) -> Vec<bool> {
         let session = self.cache.lock().sessions.get(&step.session_id).cloned();
         let Some(session) = session else { return vec![true; replies.len()] };
         let mut session = session.lock();
@@ -277,7 +280,7 @@ impl FetchSessions {
         }
         // A stable partition of the order: entries with records move after those without.
         let mut with_data = replies.iter().map(|(_, data)| *data);
-        let (last, mut order): (Vec<Entry>, Vec<Entry>) =
+        let (last, mut order): (Vec<CachedPartition>, Vec<CachedPartition>) =
             std::mem::take(&mut session.order).into_iter().partition(|_| with_data.next().unwrap_or(false));
         order.extend(last);
         session.order = order;
@@ -287,7 +290,7 @@ impl FetchSessions {
     /// Returns the session id for a response without any partition, because the client is over its quota. A session
     /// stays as it was. One that this request has opened is closed: its client needs a response with all partitions
     /// first, and so sends the full request again.
-    pub(crate) fn withhold(&self, step: &Step) -> i32 {
+    pub(crate) fn withhold(&self, step: &FetchContext) -> i32 {
         if step.incremental {
             return step.session_id;
         }
@@ -295,7 +298,7 @@ impl FetchSessions {
         0
     }
 
-    fn open(&self, targets: &[Target], now: Duration) -> i32 {
+    fn open(&self, targets: &[FetchTarget], now: Duration) -> i32 {
         let mut cache = self.cache.lock();
         if cache.partitions() + targets.len() > self.most_partitions {
             return 0;
@@ -315,7 +318,7 @@ impl FetchSessions {
                 break id;
             }
         };
-        let mut session = Session { epoch: 1, order: Vec::new(), last_used: now, waiter: Weak::new() };
+        let mut session = FetchSession { epoch: 1, order: Vec::new(), last_used: now, waiter: Weak::new() };
         session.put_all(targets.to_vec());
         cache.sessions.insert(id, Arc::new(Mutex::new(session)));
         id
@@ -328,8 +331,8 @@ mod tests {
 
     use super::*;
 
-    fn target(partition: i32, fetch_offset: Offset) -> Target {
-        Target {
+    fn target(partition: i32, fetch_offset: Offset) -> FetchTarget {
+        FetchTarget {
             topic: TopicKey::Name(Str::from("t")),
             partition,
             current_leader_epoch: -1,
@@ -357,7 +360,7 @@ mod tests {
 
         // Partition 0 had records, so it is last now.
         let next = sessions.step((full.session_id, 1), vec![target(0, 5)], &[], NOW).unwrap();
-        let knowing = |target: Target, high_watermark| Target { sent: sent(high_watermark), ..target };
+        let knowing = |target: FetchTarget, high_watermark| FetchTarget { sent: sent(high_watermark), ..target };
         assert_eq!(next.targets, [knowing(target(1, 0), 0), knowing(target(0, 5), 5)]);
         assert!(next.targets[1].is_behind(sent(6).unwrap()) && !next.targets[1].is_behind(sent(5).unwrap()));
         assert_eq!(sessions.reply(&next, &[(sent(0), false), (sent(5), false)]), [false, false]);
@@ -414,9 +417,9 @@ mod tests {
         let sessions = FetchSessions::new(10);
         let frame = bytes::Bytes::from(b"tide and a long frame after it".to_vec());
         let topic = TopicKey::Name(Str::from_utf8_lossy(frame.slice(..4)));
-        let named = Target { topic, ..target(0, 0) };
+        let named = FetchTarget { topic, ..target(0, 0) };
         let id = sessions.step((0, 0), vec![named.clone()], &[], NOW).unwrap().session_id;
-        drop(sessions.step((id, 1), vec![Target { fetch_offset: 9, ..named }], &[], NOW).unwrap());
+        drop(sessions.step((id, 1), vec![FetchTarget { fetch_offset: 9, ..named }], &[], NOW).unwrap());
         assert!(frame.is_unique());
         assert_eq!(sessions.step((id, 2), vec![], &[], NOW).unwrap().targets[0].fetch_offset, 9);
     }

@@ -3,7 +3,7 @@
 //! A session works as a consumer's does (see [`fetch_session`](crate::fetching::fetch_session)), but it keeps its partitions open
 //! and watches them. The cost of a request therefore depends on what is new and not on the number of partitions. A
 //! request examines only the *due* partitions: those that it lists, those that have changed since they were last
-//! examined ([`Marks`]), those whose records were in the last response, and those whose follower is not in sync. The
+//! examined ([`ChangedPartitions`]), those whose records were in the last response, and those whose follower is not in sync. The
 //! position of the latter is recorded with each request until the follower is in sync.
 //!
 //! Sessions identify topics by id. A follower that does not send ids, or finds no space here, is served as a consumer
@@ -18,9 +18,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_common::ids::Uuid;
 use strandline_protocol::ErrorCode;
-use strandline_replica::{Marks, Partition, Watch};
+use strandline_replica::{ChangedPartitions, Partition, PartitionWatch};
 
-use crate::fetching::fetch_session::{SentOffsets, Target};
+use crate::fetching::fetch_session::{FetchTarget, SentOffsets};
 
 /// A session that was idle this long may be evicted.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(120);
@@ -28,21 +28,21 @@ const EVICTABLE_AFTER: Duration = Duration::from_secs(120);
 const MAX_PARTITIONS: usize = 1_000_000;
 
 /// The key of a partition in a session.
-pub(crate) type Key = (Uuid, i32);
+pub(crate) type PartitionKey = (Uuid, i32);
 
 /// One partition of a session.
 #[derive(Debug)]
-pub(crate) struct Entry {
-    pub(crate) key: Key,
-    pub(crate) target: Target,
+pub(crate) struct SessionPartition {
+    pub(crate) key: PartitionKey,
+    pub(crate) target: FetchTarget,
     /// The open partition, or the error that explains why it is not available.
     pub(crate) found: Result<Arc<Partition>, ErrorCode>,
-    watch: Arc<Watch>,
+    watch: Arc<PartitionWatch>,
     /// Whether it is in the session's list of due partitions.
     is_due: bool,
 }
 
-impl Entry {
+impl SessionPartition {
     /// Starts to watch for changes from now on.
     pub(crate) fn begin(&self) {
         self.watch.begin();
@@ -51,34 +51,34 @@ impl Entry {
 
 /// The partitions that one follower, or one of its fetchers, fetches from this broker.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct FollowerSession {
     /// The epoch of the next request.
     epoch: i32,
-    entries: Vec<Option<Entry>>,
+    entries: Vec<Option<SessionPartition>>,
     free: Vec<usize>,
-    places: HashMap<Key, usize>,
+    places: HashMap<PartitionKey, usize>,
     /// The entries to examine, in this order.
     due: Vec<usize>,
-    marks: Arc<Marks>,
+    marks: Arc<ChangedPartitions>,
     last_used: Duration,
 }
 
 /// A session and the epoch of one of its requests.
 #[derive(Debug, Clone)]
-pub(crate) struct Step {
+pub(crate) struct FollowerFetchContext {
     pub(crate) session_id: i32,
-    session: Arc<Mutex<Session>>,
+    session: Arc<Mutex<FollowerSession>>,
     /// Wakes the request when a partition changes.
-    pub(crate) marks: Arc<Marks>,
+    pub(crate) marks: Arc<ChangedPartitions>,
     next_epoch: i32,
 }
 
 /// The partitions that a request lists because they are new or changed, each with the result of finding it.
-pub(crate) type Named = Vec<(Key, Target, Result<Arc<Partition>, ErrorCode>)>;
+pub(crate) type RequestedPartitions = Vec<(PartitionKey, FetchTarget, Result<Arc<Partition>, ErrorCode>)>;
 
 /// When an entry is examined next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum NextCheck {
     /// When the partition changes.
     Idle,
     /// With the next request.
@@ -88,20 +88,20 @@ pub(crate) enum Next {
     DueLast,
 }
 
-impl Session {
-    fn new(now: Duration) -> Session {
-        Session {
+impl FollowerSession {
+    fn new(now: Duration) -> FollowerSession {
+        FollowerSession {
             epoch: 1,
             entries: Vec::new(),
             free: Vec::new(),
             places: HashMap::new(),
             due: Vec::new(),
-            marks: Marks::new(),
+            marks: ChangedPartitions::new(),
             last_used: now,
         }
     }
 
-    fn take(&mut self, named: Named, forgotten: &[Key]) {
+    fn take(&mut self, named: RequestedPartitions, forgotten: &[PartitionKey]) {
         for key in forgotten {
             if let Some(place) = self.places.remove(key) {
                 self.entries[place] = None;
@@ -114,7 +114,7 @@ impl Session {
                 Some(place) => {
                     if let Some(entry) = self.entries[place].as_mut() {
                         let sent = entry.target.sent;
-                        entry.target = Target { sent, ..target };
+                        entry.target = FetchTarget { sent, ..target };
                         if !same(&entry.found, &found) {
                             // The topic was deleted and created again, or the partition could not be opened before.
                             (entry.found, entry.target.sent) = (found, None);
@@ -129,7 +129,7 @@ impl Session {
                         self.entries.push(None);
                     }
                     let watch = watched(&self.marks, place, &found);
-                    self.entries[place] = Some(Entry { key, target, found, watch, is_due: false });
+                    self.entries[place] = Some(SessionPartition { key, target, found, watch, is_due: false });
                     self.places.insert(key, place);
                     self.put(place);
                 }
@@ -153,8 +153,12 @@ impl Session {
     }
 }
 
-fn watched(marks: &Arc<Marks>, place: usize, found: &Result<Arc<Partition>, ErrorCode>) -> Arc<Watch> {
-    let watch = Watch::new(marks, place);
+fn watched(
+    marks: &Arc<ChangedPartitions>,
+    place: usize,
+    found: &Result<Arc<Partition>, ErrorCode>,
+) -> Arc<PartitionWatch> {
+    let watch = PartitionWatch::new(marks, place);
     if let Ok(partition) = found {
         partition.watch_as_replica(&watch);
     }
@@ -165,14 +169,14 @@ fn same(a: &Result<Arc<Partition>, ErrorCode>, b: &Result<Arc<Partition>, ErrorC
     matches!((a, b), (Ok(a), Ok(b)) if Arc::ptr_eq(a, b))
 }
 
-impl Step {
+impl FollowerFetchContext {
     /// Returns whether the follower has already sent its next request, and so no longer waits for this one.
     pub(crate) fn is_overtaken(&self) -> bool {
         self.session.lock().epoch != self.next_epoch
     }
 
     /// Calls `look` for each due entry. Does nothing if the follower has already sent its next request.
-    pub(crate) fn look(&self, mut look: impl FnMut(&Entry)) {
+    pub(crate) fn look(&self, mut look: impl FnMut(&SessionPartition)) {
         let mut session = self.session.lock();
         if session.epoch != self.next_epoch {
             return;
@@ -187,7 +191,7 @@ impl Step {
 
     /// Records the content of the response, and which partitions are due with the next request. For each examined
     /// partition, `replies` contains the offsets that were sent (`None` for an error) and when it is due next.
-    pub(crate) fn replied(&self, replies: &HashMap<Key, (Option<SentOffsets>, Next)>) {
+    pub(crate) fn replied(&self, replies: &HashMap<PartitionKey, (Option<SentOffsets>, NextCheck)>) {
         let mut session = self.session.lock();
         if session.epoch != self.next_epoch {
             // The next request examines all of them again.
@@ -202,13 +206,13 @@ impl Step {
                     entry.target.sent = sent.or(entry.target.sent);
                     *next
                 }
-                None => Next::Due,
+                None => NextCheck::Due,
             };
-            entry.is_due = next != Next::Idle;
+            entry.is_due = next != NextCheck::Idle;
             match next {
-                Next::Idle => {}
-                Next::Due => session.due.push(place),
-                Next::DueLast => last.push(place),
+                NextCheck::Idle => {}
+                NextCheck::Due => session.due.push(place),
+                NextCheck::DueLast => last.push(place),
             }
         }
         session.due.append(&mut last);
@@ -219,7 +223,7 @@ impl Step {
 #[derive(Debug)]
 pub(crate) struct FollowerSessions {
     slots: usize,
-    sessions: Mutex<HashMap<i32, Arc<Mutex<Session>>>>,
+    sessions: Mutex<HashMap<i32, Arc<Mutex<FollowerSession>>>>,
 }
 
 impl FollowerSessions {
@@ -229,7 +233,7 @@ impl FollowerSessions {
     }
 
     /// Opens a session; `None` if there is no space.
-    pub(crate) fn open(&self, named: Named, now: Duration) -> Option<Step> {
+    pub(crate) fn open(&self, named: RequestedPartitions, now: Duration) -> Option<FollowerFetchContext> {
         let mut sessions = self.sessions.lock();
         let held: usize = sessions.values().map(|session| session.lock().places.len()).sum();
         if held + named.len() > MAX_PARTITIONS {
@@ -249,12 +253,12 @@ impl FollowerSessions {
                 break id;
             }
         };
-        let mut session = Session::new(now);
+        let mut session = FollowerSession::new(now);
         session.take(named, &[]);
         let marks = session.marks.clone();
         let session = Arc::new(Mutex::new(session));
         sessions.insert(session_id, session.clone());
-        Some(Step { session_id, session, marks, next_epoch: 1 })
+        Some(FollowerFetchContext { session_id, session, marks, next_epoch: 1 })
     }
 
     /// Returns whether there is a session with this id.
@@ -273,10 +277,10 @@ impl FollowerSessions {
     pub(crate) fn step(
         &self,
         (session_id, epoch): (i32, i32),
-        named: Named,
-        forgotten: &[Key],
+        named: RequestedPartitions,
+        forgotten: &[PartitionKey],
         now: Duration,
-    ) -> Result<Step, ErrorCode> {
+    ) -> Result<FollowerFetchContext, ErrorCode> {
         let held = self.sessions.lock().get(&session_id).cloned().ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?;
         let mut session = held.lock();
         if session.epoch != epoch {
@@ -289,7 +293,7 @@ impl FollowerSessions {
         session.take(named, forgotten);
         let (marks, next_epoch) = (session.marks.clone(), session.epoch);
         drop(session);
-        Ok(Step { session_id, session: held, marks, next_epoch })
+        Ok(FollowerFetchContext { session_id, session: held, marks, next_epoch })
     }
 }
 
@@ -301,9 +305,9 @@ mod tests {
     use strandline_common::clock::ManualClock;
     use strandline_common::ids::{Offset, TopicPartition};
     use strandline_log::fs::memory::MemoryFs;
-    use strandline_log::{Handles, LogConfig, LogDir};
+    use strandline_log::{FileCache, LogConfig, LogDir};
     use strandline_record::{BatchBuilder, BatchOptions};
-    use strandline_replica::{PartitionSpec, ReplicaManager, Throttled};
+    use strandline_replica::{PartitionSpec, ReplicaManager, ThrottledRoles};
 
     use super::*;
     use crate::fetching::fetch_session::TopicKey;
@@ -313,7 +317,7 @@ mod tests {
 
     /// Returns two partitions that broker 1 leads.
     fn partitions() -> Vec<Arc<Partition>> {
-        let dir = LogDir::open(Handles::new(Arc::new(MemoryFs::new()), 8), Path::new("/data"), "test").unwrap();
+        let dir = LogDir::open(FileCache::new(Arc::new(MemoryFs::new()), 8), Path::new("/data"), "test").unwrap();
         let manager = ReplicaManager::new(dir, ManualClock::new(0)).unwrap();
         let open = |index| {
             let spec = PartitionSpec {
@@ -327,16 +331,16 @@ mod tests {
                 isr: vec![1, 2],
                 config: LogConfig::default(),
                 min_in_sync_replicas: 1,
-                throttled: Throttled::default(),
+                throttled: ThrottledRoles::default(),
             };
             manager.open_blocking(spec).unwrap()
         };
         (0..2).map(open).collect()
     }
 
-    fn named(partitions: &[Arc<Partition>], offset: Offset) -> Named {
+    fn named(partitions: &[Arc<Partition>], offset: Offset) -> RequestedPartitions {
         let name = |partition: &Arc<Partition>| {
-            let target = Target {
+            let target = FetchTarget {
                 topic: TopicKey::Id(TOPIC),
                 partition: partition.id().partition,
                 current_leader_epoch: 0,
@@ -360,7 +364,7 @@ mod tests {
 
     /// Examines the due partitions, records the same response for all of them, and returns their indexes and fetch
     /// offsets.
-    fn look(step: &Step, next: Next) -> Vec<(i32, Offset)> {
+    fn look(step: &FollowerFetchContext, next: NextCheck) -> Vec<(i32, Offset)> {
         let (mut looked, mut replies) = (Vec::new(), HashMap::new());
         step.look(|entry| {
             entry.begin();
@@ -375,23 +379,23 @@ mod tests {
     fn a_step_returns_listed_partitions_and_later_only_changed_ones() {
         let (sessions, partitions) = (FollowerSessions::new(10), partitions());
         let first = sessions.open(named(&partitions, 0), NOW).unwrap();
-        assert_eq!(look(&first, Next::Idle), [(0, 0), (1, 0)]);
+        assert_eq!(look(&first, NextCheck::Idle), [(0, 0), (1, 0)]);
 
         let second = sessions.step((first.session_id, 1), Vec::new(), &[], NOW).unwrap();
-        assert_eq!(look(&second, Next::Idle), []);
+        assert_eq!(look(&second, NextCheck::Idle), []);
         assert!(second.marks.woken().now_or_never().is_some(), "the step before was woken");
         assert!(second.marks.woken().now_or_never().is_none());
         grow(&partitions[1]);
         assert!(second.marks.woken().now_or_never().is_some());
-        assert_eq!(look(&second, Next::Due), [(1, 0)]);
+        assert_eq!(look(&second, NextCheck::Due), [(1, 0)]);
 
         // A due partition is examined again, at the follower's new offset.
         let third = sessions.step((first.session_id, 2), named(&partitions[1..], 1), &[], NOW).unwrap();
-        assert_eq!(look(&third, Next::Due), [(1, 1)]);
+        assert_eq!(look(&third, NextCheck::Due), [(1, 1)]);
         let fourth = sessions.step((first.session_id, 3), Vec::new(), &[(TOPIC, 1)], NOW).unwrap();
-        assert_eq!(look(&fourth, Next::Idle), []);
+        assert_eq!(look(&fourth, NextCheck::Idle), []);
         grow(&partitions[1]);
-        assert_eq!(look(&fourth, Next::Idle), [], "it is forgotten");
+        assert_eq!(look(&fourth, NextCheck::Idle), [], "it is forgotten");
     }
 
     #[test]
@@ -401,12 +405,12 @@ mod tests {
         let mut replies = HashMap::new();
         first.look(|entry| {
             // There was space for one partition.
-            let next = if entry.key.1 == 0 { Next::DueLast } else { Next::Due };
+            let next = if entry.key.1 == 0 { NextCheck::DueLast } else { NextCheck::Due };
             replies.insert(entry.key, (None, next));
         });
         first.replied(&replies);
         let second = sessions.step((first.session_id, 1), named(&partitions[..1], 5), &[], NOW).unwrap();
-        assert_eq!(look(&second, Next::Idle), [(1, 0), (0, 5)]);
+        assert_eq!(look(&second, NextCheck::Idle), [(1, 0), (0, 5)]);
     }
 
     #[test]
@@ -415,8 +419,8 @@ mod tests {
         let first = sessions.open(named(&partitions[..1], 0), NOW).unwrap();
         let second = sessions.step((first.session_id, 1), named(&partitions[1..], 0), &[], NOW).unwrap();
         assert!(first.is_overtaken() && !second.is_overtaken());
-        assert_eq!(look(&first, Next::Idle), []);
-        assert_eq!(look(&second, Next::Idle), [(0, 0), (1, 0)]);
+        assert_eq!(look(&first, NextCheck::Idle), []);
+        assert_eq!(look(&second, NextCheck::Idle), [(0, 0), (1, 0)]);
     }
 
     #[test]
@@ -424,13 +428,13 @@ mod tests {
         let sessions = FollowerSessions::new(10);
         let (old, new) = (partitions(), partitions());
         let first = sessions.open(named(&old[..1], 7), NOW).unwrap();
-        look(&first, Next::Idle);
+        look(&first, NextCheck::Idle);
         let second = sessions.step((first.session_id, 1), named(&new[..1], 0), &[], NOW).unwrap();
-        assert_eq!(look(&second, Next::Idle), [(0, 0)]);
+        assert_eq!(look(&second, NextCheck::Idle), [(0, 0)]);
         grow(&new[0]);
-        assert_eq!(look(&second, Next::Idle), [(0, 0)]);
+        assert_eq!(look(&second, NextCheck::Idle), [(0, 0)]);
         grow(&old[0]);
-        assert_eq!(look(&second, Next::Idle), []);
+        assert_eq!(look(&second, NextCheck::Idle), []);
     }
 
     #[test]

@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use crate::fetching::throttling::Throttling;
-use crate::partitions::Partitions;
+use crate::fetching::throttling::FetchThrottle;
+use crate::partitions::LocalPartitions;
 
 /// How long a response waits if only the high watermark or the log start offset is new.
 const NEWS_WAIT: Duration = Duration::from_millis(5);
 
 /// What the last pass over the partitions of a fetch found.
-pub(crate) trait Found {
+pub(crate) trait FetchProgress {
     /// Returns the number of bytes of records.
     fn bytes(&self) -> usize;
     /// Returns whether the response must be sent now, however few records there are.
@@ -20,13 +20,13 @@ pub(crate) trait Found {
     /// Returns whether a follower needs a new high watermark or log start offset.
     fn has_news(&self) -> bool;
     /// Returns which records were left out because of a quota.
-    fn throttling(&self) -> &Throttling;
+    fn throttling(&self) -> &FetchThrottle;
 }
 
 /// A fetch that can wait.
 pub(crate) trait LongPoll {
     /// The result of a pass over the partitions.
-    type Found: Found;
+    type Found: FetchProgress;
 
     /// Returns what the last pass found.
     fn found(&self) -> &Self::Found;
@@ -41,10 +41,10 @@ pub(crate) trait LongPoll {
 }
 
 /// Waits until `poll` has found `min_bytes`, for `max_wait` at most.
-pub(crate) async fn wait(partitions: &Partitions, poll: &mut impl LongPoll, min_bytes: i32, max_wait: i32) {
+pub(crate) async fn wait(partitions: &LocalPartitions, poll: &mut impl LongPoll, min_bytes: i32, max_wait: i32) {
     let min_bytes = usize::try_from(min_bytes).unwrap_or(0);
     let max_wait = Duration::from_millis(u64::try_from(max_wait).unwrap_or(0));
-    let is_enough = |found: &dyn Found| found.is_due() || found.bytes() >= min_bytes;
+    let is_enough = |found: &dyn FetchProgress| found.is_due() || found.bytes() >= min_bytes;
     if is_enough(poll.found()) || max_wait.is_zero() {
         return;
     }

@@ -14,18 +14,18 @@ use strandline_protocol::messages::fetch::PartitionData;
 use strandline_replica::Partition;
 
 use crate::node::Node;
-use crate::partitions::Partitions;
+use crate::partitions::LocalPartitions;
 
 /// The throttling state of one pass over the partitions of a fetch.
 #[derive(Debug, Default)]
-pub(crate) struct Throttling {
+pub(crate) struct FetchThrottle {
     /// The bytes of throttled partitions in the response.
     bytes: usize,
     /// When the quota allows more records, even if no partition changes; `None` if no records were left out.
     free_at: Option<Duration>,
 }
 
-impl Throttling {
+impl FetchThrottle {
     /// Removes the records from a partition's response data if the quota does not allow them now. Returns whether it
     /// did.
     pub(crate) fn withhold(
@@ -61,7 +61,7 @@ impl Throttling {
     }
 
     /// Counts the bytes of the response when it is sent.
-    pub(crate) fn sent(&self, partitions: &Partitions) {
+    pub(crate) fn sent(&self, partitions: &LocalPartitions) {
         if self.bytes > 0 {
             partitions.replicas.gave_throttled(self.bytes, partitions.node.clock.monotonic());
         }

@@ -9,26 +9,26 @@
 use std::collections::BTreeSet;
 
 use strandline_common::ids::TopicPartition;
-use strandline_coordinator::Producer;
-use strandline_coordinator::transactions::partitions::JoinRequest;
+use strandline_coordinator::ProducerIdAndEpoch;
+use strandline_coordinator::transactions::partitions::AddPartitionsRequest;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::coordinators::topics::OFFSETS;
-use crate::coordinators::{Groups, Transactions};
+use crate::coordinators::{GroupCoordinator, TransactionCoordinator};
 
 pub(super) async fn handle(
-    transactions: &Transactions,
-    context: &Context,
+    transactions: &TransactionCoordinator,
+    context: &RequestContext,
     request: AddOffsetsToTxnRequest,
-) -> Outcome<AddOffsetsToTxnResponse> {
-    let code = match context.part::<Groups>().partition_of(&request.group_id).await {
+) -> HandlerOutcome<AddOffsetsToTxnResponse> {
+    let code = match context.part::<GroupCoordinator>().partition_of(&request.group_id).await {
         Err(code) => code,
         Ok(partition) => {
-            let join = JoinRequest {
+            let join = AddPartitionsRequest {
                 transactional_id: request.transactional_id.to_string(),
-                producer: Producer { id: request.producer_id, epoch: request.producer_epoch },
+                producer: ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch },
                 partitions: BTreeSet::from([TopicPartition::new(OFFSETS.name, partition)]),
                 version: 0,
             };
@@ -38,5 +38,5 @@ pub(super) async fn handle(
     };
     let old = context.version < 2 && code == ErrorCode::PRODUCER_FENCED;
     let error_code = if old { ErrorCode::INVALID_PRODUCER_EPOCH } else { code };
-    Outcome::Reply(AddOffsetsToTxnResponse { error_code, ..Default::default() })
+    HandlerOutcome::Reply(AddOffsetsToTxnResponse { error_code, ..Default::default() })
 }

@@ -9,8 +9,8 @@
 //!   the rest               in the coordinator: `coordinator/transactions/partitions.rs`
 
 use strandline_common::ids::TopicPartition;
-use strandline_coordinator::Producer;
-use strandline_coordinator::transactions::partitions::JoinRequest;
+use strandline_coordinator::ProducerIdAndEpoch;
+use strandline_coordinator::transactions::partitions::AddPartitionsRequest;
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult,
@@ -18,15 +18,15 @@ use strandline_protocol::messages::add_partitions_to_txn::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
-use crate::coordinators::Transactions;
+use crate::coordinators::TransactionCoordinator;
 
 pub(super) async fn handle(
-    transactions: &Transactions,
-    context: &Context,
+    transactions: &TransactionCoordinator,
+    context: &RequestContext,
     request: AddPartitionsToTxnRequest,
-) -> Outcome<AddPartitionsToTxnResponse> {
+) -> HandlerOutcome<AddPartitionsToTxnResponse> {
     if context.version < 4 {
         let transaction = AddPartitionsToTxnTransaction {
             transactional_id: request.v3_and_below_transactional_id,
@@ -39,11 +39,14 @@ pub(super) async fn handle(
             Some(results) => results,
             None => join(transactions, context, transaction).await,
         };
-        return Outcome::Reply(AddPartitionsToTxnResponse { results_by_topic_v3_and_below, ..Default::default() });
+        return HandlerOutcome::Reply(AddPartitionsToTxnResponse {
+            results_by_topic_v3_and_below,
+            ..Default::default()
+        });
     }
     if !context.authorize(Operation::ClusterAction, Resource::CLUSTER) {
         let error_code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
-        return Outcome::Reply(AddPartitionsToTxnResponse { error_code, ..Default::default() });
+        return HandlerOutcome::Reply(AddPartitionsToTxnResponse { error_code, ..Default::default() });
     }
     let mut results_by_transaction = Vec::with_capacity(request.transactions.len());
     for transaction in request.transactions {
@@ -51,12 +54,12 @@ pub(super) async fn handle(
         let topic_results = join(transactions, context, transaction).await;
         results_by_transaction.push(AddPartitionsToTxnResult { transactional_id, topic_results });
     }
-    Outcome::Reply(AddPartitionsToTxnResponse { results_by_transaction, ..Default::default() })
+    HandlerOutcome::Reply(AddPartitionsToTxnResponse { results_by_transaction, ..Default::default() })
 }
 
 /// Returns the results if the client may not write with this transactional id, or to all of the topics.
 fn refused(
-    context: &Context,
+    context: &RequestContext,
     transaction: &AddPartitionsToTxnTransaction,
 ) -> Option<Vec<AddPartitionsToTxnTopicResult>> {
     let id = Resource::transactional_id(&transaction.transactional_id);
@@ -85,17 +88,17 @@ fn refused(
 }
 
 async fn join(
-    transactions: &Transactions,
-    context: &Context,
+    transactions: &TransactionCoordinator,
+    context: &RequestContext,
     transaction: AddPartitionsToTxnTransaction,
 ) -> Vec<AddPartitionsToTxnTopicResult> {
     let topics = transaction.topics.iter();
     let partitions = topics.flat_map(|topic| {
         topic.partitions.iter().map(|partition| TopicPartition::new(topic.name.as_str(), *partition))
     });
-    let join = JoinRequest {
+    let join = AddPartitionsRequest {
         transactional_id: transaction.transactional_id.to_string(),
-        producer: Producer { id: transaction.producer_id, epoch: transaction.producer_epoch },
+        producer: ProducerIdAndEpoch { id: transaction.producer_id, epoch: transaction.producer_epoch },
         partitions: partitions.collect(),
         version: if context.version >= 4 { 2 } else { 0 },
     };

@@ -9,38 +9,38 @@
 
 use std::time::Duration;
 
-use strandline_controller::Voter;
-use strandline_metadata::Refusal;
+use strandline_controller::QuorumNode;
+use strandline_metadata::ApiError;
 use strandline_protocol::messages::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome, check_cluster};
+use super::{HandlerOutcome, RequestContext, check_cluster};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    _: &Context,
+    _: &RequestContext,
     request: AddRaftVoterRequest,
-) -> Outcome<AddRaftVoterResponse> {
+) -> HandlerOutcome<AddRaftVoterResponse> {
     let (error_code, error_message) = match add(metadata, request).await {
         Ok(()) => (ErrorCode::NONE, None),
         Err(refusal) => (refusal.code, Some(Str::from(refusal.message))),
     };
-    Outcome::Reply(AddRaftVoterResponse { error_code, error_message, ..Default::default() })
+    HandlerOutcome::Reply(AddRaftVoterResponse { error_code, error_message, ..Default::default() })
 }
 
-async fn add(metadata: &ClusterMetadata, request: AddRaftVoterRequest) -> Result<(), Refusal> {
+async fn add(metadata: &ClusterMetadata, request: AddRaftVoterRequest) -> Result<(), ApiError> {
     check_cluster(&metadata.node, request.cluster_id.as_ref())?;
     let Some(listener) = request.listeners.first().filter(|listener| !listener.host.is_empty() && listener.port > 0)
     else {
         let sentence = format!("voter {} has no listener: the other voters need its address", request.voter_id);
-        return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+        return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
     };
     if request.voter_id < 0 {
         let sentence = format!("the voter's id is {}: it must be at least 0", request.voter_id);
-        return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+        return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
     }
-    let voter = Voter {
+    let voter = QuorumNode {
         id: request.voter_id,
         directory_id: request.voter_directory_id,
         host: listener.host.to_string(),

@@ -5,33 +5,33 @@
 //! Rules
 //!   STALE_BROKER_EPOCH   if the broker has registered again since
 
-use strandline_metadata::{Image, Refusal, plan};
+use strandline_metadata::{ApiError, MetadataImage, plan};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    _context: &Context,
+    _context: &RequestContext,
     request: AllocateProducerIdsRequest,
-) -> Outcome<AllocateProducerIdsResponse> {
-    let refuse = |code| Outcome::Reply(AllocateProducerIdsResponse { error_code: code, ..Default::default() });
+) -> HandlerOutcome<AllocateProducerIdsResponse> {
+    let refuse = |code| HandlerOutcome::Reply(AllocateProducerIdsResponse { error_code: code, ..Default::default() });
     if !metadata.is_active_controller() {
         return refuse(ErrorCode::NOT_CONTROLLER);
     }
     let (id, epoch) = (request.broker_id, request.broker_epoch);
-    let decide = move |image: &Image| {
+    let decide = move |image: &MetadataImage| {
         if image.broker(id).is_none_or(|broker| broker.epoch != epoch) {
             let sentence = format!("broker {id} is not registered at epoch {epoch}");
-            return Err(Refusal::new(ErrorCode::STALE_BROKER_EPOCH, sentence));
+            return Err(ApiError::new(ErrorCode::STALE_BROKER_EPOCH, sentence));
         }
         let (first, count, record) = plan::allocate_producer_ids(image, id, epoch);
         Ok(((first, count), vec![record]))
     };
     match metadata.change(decide, false).await {
-        Ok((first, count)) => Outcome::Reply(AllocateProducerIdsResponse {
+        Ok((first, count)) => HandlerOutcome::Reply(AllocateProducerIdsResponse {
             producer_id_start: first,
             producer_id_len: i32::try_from(count).unwrap_or(i32::MAX),
             ..Default::default()

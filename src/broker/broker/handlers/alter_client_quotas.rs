@@ -7,26 +7,26 @@
 //!   the rest      in `metadata/quotas.rs`
 
 use strandline_metadata::quotas::{QuotaChange, alter_quotas};
-use strandline_metadata::{Image, MetadataRecord, Refusal};
+use strandline_metadata::{ApiError, MetadataImage, MetadataRecord};
 use strandline_protocol::Str;
 use strandline_protocol::messages::alter_client_quotas::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, EntryData, EntryResult,
 };
 
-use super::{Context, OnController, Outcome};
+use super::{HandlerOutcome, OnController, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    _context: &Context,
+    _context: &RequestContext,
     request: AlterClientQuotasRequest,
 ) -> OnController<AlterClientQuotasResponse> {
-    let planned: Vec<Result<Vec<MetadataRecord>, Refusal>> =
+    let planned: Vec<Result<Vec<MetadataRecord>, ApiError>> =
         request.entries.iter().map(|entry| alter_quotas(&change(entry))).collect();
     let records: Vec<MetadataRecord> = planned.iter().flatten().flatten().cloned().collect();
     let changed = match records.is_empty() {
         true => Ok(()),
-        false => metadata.change_for_client(move |_: &Image| Ok(((), records)), request.validate_only).await?,
+        false => metadata.change_for_client(move |_: &MetadataImage| Ok(((), records)), request.validate_only).await?,
     };
     let results = request.entries.into_iter().zip(planned).map(|(entry, planned)| {
         let refusal = planned.map(drop).and(changed.clone()).err();
@@ -36,7 +36,7 @@ pub(super) async fn handle(
             entity: entry.entity,
         }
     });
-    Ok(Outcome::Reply(AlterClientQuotasResponse { entries: results.collect(), ..Default::default() }))
+    Ok(HandlerOutcome::Reply(AlterClientQuotasResponse { entries: results.collect(), ..Default::default() }))
 }
 
 fn change(entry: &EntryData) -> QuotaChange {

@@ -3,19 +3,19 @@
 //!
 //! Versions 0-2 are served; 2 is flexible. Deprecated: IncrementalAlterConfigs (key 44) changes single keys instead.
 
-use strandline_metadata::Refusal;
+use strandline_metadata::ApiError;
 use strandline_metadata::image::Configs;
 use strandline_protocol::messages::alter_configs::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, OnController, Outcome};
+use super::{HandlerOutcome, OnController, RequestContext};
 use crate::metadata::{ClusterMetadata, ForClient};
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    _context: &Context,
+    _context: &RequestContext,
     request: AlterConfigsRequest,
 ) -> OnController<AlterConfigsResponse> {
     let mut responses = Vec::with_capacity(request.resources.len());
@@ -31,7 +31,7 @@ pub(super) async fn handle(
             resource_name: resource.resource_name,
         });
     }
-    Ok(Outcome::Reply(AlterConfigsResponse { responses, ..Default::default() }))
+    Ok(HandlerOutcome::Reply(AlterConfigsResponse { responses, ..Default::default() }))
 }
 
 async fn replace(metadata: &ClusterMetadata, resource: &AlterConfigsResource, validate_only: bool) -> ForClient<()> {
@@ -43,12 +43,12 @@ async fn replace(metadata: &ClusterMetadata, resource: &AlterConfigsResource, va
     }
 }
 
-fn wanted(resource: &AlterConfigsResource) -> Result<Configs, Refusal> {
+fn wanted(resource: &AlterConfigsResource) -> Result<Configs, ApiError> {
     let mut wanted = Configs::new();
     for config in &resource.configs {
         let Some(value) = &config.value else {
             let sentence = format!("{} of '{}' has no value", config.name, resource.resource_name);
-            return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+            return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
         };
         wanted.insert(config.name.to_string(), value.to_string());
     }

@@ -10,21 +10,21 @@
 
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_metadata::plan::{self, AlterIsr};
-use strandline_metadata::{Image, MetadataRecord, Refusal};
+use strandline_metadata::{ApiError, MetadataImage, MetadataRecord};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::alter_partition::{
     AlterPartitionRequest, AlterPartitionResponse, PartitionData, PartitionResult, TopicResult,
 };
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    context: &Context,
+    context: &RequestContext,
     request: AlterPartitionRequest,
-) -> Outcome<AlterPartitionResponse> {
-    let refuse = |code| Outcome::Reply(AlterPartitionResponse { error_code: code, ..Default::default() });
+) -> HandlerOutcome<AlterPartitionResponse> {
+    let refuse = |code| HandlerOutcome::Reply(AlterPartitionResponse { error_code: code, ..Default::default() });
     if !metadata.is_active_controller() {
         return refuse(ErrorCode::NOT_CONTROLLER);
     }
@@ -39,7 +39,7 @@ pub(super) async fn handle(
         .iter()
         .map(|(id, partitions)| (*id, partitions.iter().map(|partition| partition.partition_index).collect()))
         .collect();
-    let decide = move |image: &Image| {
+    let decide = move |image: &MetadataImage| {
         let mut records: Vec<MetadataRecord> = Vec::new();
         let mut codes = Vec::new();
         for (topic_id, partitions) in requested {
@@ -74,12 +74,12 @@ pub(super) async fn handle(
         });
         answered.collect()
     });
-    Outcome::Reply(AlterPartitionResponse { topics, ..Default::default() })
+    HandlerOutcome::Reply(AlterPartitionResponse { topics, ..Default::default() })
 }
 
 /// Refuses a request of a leader that still recovers, unless its ISR is the leader alone. Leaders of this
 /// implementation send no request in that state.
-fn check_recovery(partition: &PartitionData, alteration: &AlterIsr) -> Result<(), Refusal> {
+fn check_recovery(partition: &PartitionData, alteration: &AlterIsr) -> Result<(), ApiError> {
     if partition.leader_recovery_state == 0 || alteration.isr.len() == 1 {
         return Ok(());
     }
@@ -88,7 +88,7 @@ fn check_recovery(partition: &PartitionData, alteration: &AlterIsr) -> Result<()
                             leader",
         alteration.isr
     );
-    Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence))
+    Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
 }
 
 fn alteration(leader: (i32, i64), topic_id: Uuid, partition: &PartitionData, with_epochs: bool) -> AlterIsr {
@@ -107,7 +107,7 @@ fn alteration(leader: (i32, i64), topic_id: Uuid, partition: &PartitionData, wit
     }
 }
 
-fn result(image: &Image, topic_id: Uuid, index: i32, code: ErrorCode, leader: NodeId) -> PartitionResult {
+fn result(image: &MetadataImage, topic_id: Uuid, index: i32, code: ErrorCode, leader: NodeId) -> PartitionResult {
     let topic = image.topic_by_id(topic_id);
     let partition = topic.and_then(|topic| topic.partitions.get(usize::try_from(index).ok()?));
     let mut result = PartitionResult { partition_index: index, error_code: code, leader_id: -1, ..Default::default() };

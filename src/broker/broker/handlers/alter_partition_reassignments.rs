@@ -11,25 +11,25 @@
 
 use std::collections::HashSet;
 
-use strandline_metadata::plan::{self, Reassign};
-use strandline_metadata::{Image, MetadataRecord, Refusal};
+use strandline_metadata::plan::{self, ReassignmentTarget};
+use strandline_metadata::{ApiError, MetadataImage, MetadataRecord};
 use strandline_protocol::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignablePartitionResponse,
     ReassignableTopicResponse,
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, OnController, Outcome};
+use super::{HandlerOutcome, OnController, RequestContext};
 use crate::metadata::{ClusterMetadata, for_client};
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    _context: &Context,
+    _context: &RequestContext,
     request: AlterPartitionReassignmentsRequest,
 ) -> OnController<AlterPartitionReassignmentsResponse> {
     let may_change_factor = request.allow_replication_factor_change;
     let requested = request.topics;
-    let decide = move |image: &Image| {
+    let decide = move |image: &MetadataImage| {
         let mut records: Vec<MetadataRecord> = Vec::new();
         let mut named = HashSet::new();
         let mut responses = Vec::new();
@@ -37,7 +37,7 @@ pub(super) async fn handle(
             let mut partitions = Vec::new();
             for partition in topic.partitions {
                 let index = partition.partition_index;
-                let reassignment = Reassign {
+                let reassignment = ReassignmentTarget {
                     topic: topic.name.to_string(),
                     partition: index,
                     target: partition.replicas,
@@ -47,7 +47,7 @@ pub(super) async fn handle(
                     plan::reassign(image, &reassignment).map(|granted| records.extend(granted))
                 } else {
                     let sentence = format!("{}-{index} is named more than once in the request", topic.name);
-                    Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence))
+                    Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
                 };
                 partitions.push(match done {
                     Ok(()) => ReassignablePartitionResponse { partition_index: index, ..Default::default() },
@@ -66,7 +66,7 @@ pub(super) async fn handle(
         allow_replication_factor_change: may_change_factor,
         ..Default::default()
     };
-    Ok(Outcome::Reply(match for_client(metadata.change(decide, false).await)? {
+    Ok(HandlerOutcome::Reply(match for_client(metadata.change(decide, false).await)? {
         Ok(responses) => AlterPartitionReassignmentsResponse { responses, ..response },
         Err(refusal) => AlterPartitionReassignmentsResponse {
             error_code: refusal.code,

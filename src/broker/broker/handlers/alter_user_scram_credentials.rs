@@ -10,12 +10,12 @@ use strandline_protocol::messages::alter_user_scram_credentials::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, OnController, Outcome};
+use super::{HandlerOutcome, OnController, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    _context: &Context,
+    _context: &RequestContext,
     request: AlterUserScramCredentialsRequest,
 ) -> OnController<AlterUserScramCredentialsResponse> {
     let deletions = request.deletions.into_iter().map(|deletion| ScramChange {
@@ -45,5 +45,5 @@ pub(super) async fn handle(
         };
         AlterUserScramCredentialsResult { user: Str::from(user), error_code, error_message: message }
     });
-    Ok(Outcome::Reply(AlterUserScramCredentialsResponse { results: results.collect(), ..Default::default() }))
+    Ok(HandlerOutcome::Reply(AlterUserScramCredentialsResponse { results: results.collect(), ..Default::default() }))
 }

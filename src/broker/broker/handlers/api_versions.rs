@@ -19,7 +19,7 @@ use strandline_protocol::messages::api_versions::{
 };
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::Listener;
 use crate::metadata::ClusterMetadata;
 
@@ -28,10 +28,10 @@ const TELEMETRY: [ApiKey; 2] = [ApiKey::GetTelemetrySubscriptions, ApiKey::PushT
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    context: &Context,
+    context: &RequestContext,
     request: ApiVersionsRequest,
-) -> Outcome<ApiVersionsResponse> {
-    let refuse = |error_code| Outcome::Reply(ApiVersionsResponse { error_code, ..Default::default() });
+) -> HandlerOutcome<ApiVersionsResponse> {
+    let refuse = |error_code| HandlerOutcome::Reply(ApiVersionsResponse { error_code, ..Default::default() });
     if context.version >= 3
         && !(is_software_name(&request.client_software_name) && is_software_name(&request.client_software_version))
     {
@@ -68,7 +68,7 @@ pub(super) async fn handle(
     if metadata.read(|image| image.configured(ResourceType::ClientMetrics).next().is_none()) {
         api_keys.retain(|api| !TELEMETRY.iter().any(|key| key.spec().key == api.api_key));
     }
-    Outcome::Reply(ApiVersionsResponse {
+    HandlerOutcome::Reply(ApiVersionsResponse {
         api_keys,
         supported_features: supported,
         finalized_features: finalized,

@@ -8,20 +8,20 @@
 //!   log ends   of partitions without a leader may elect one (`metadata/plan/recovery.rs`)
 //!   full       its partitions go to replicas that have room (`metadata/plan/full_disks.rs`)
 
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_metadata::plan::{self, Heartbeat, LogEnd};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, ReplicaLogEnd};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::active_controller::ActiveController;
 
 pub(super) async fn handle(
     active_controller: &ActiveController,
-    context: &Context,
+    context: &RequestContext,
     request: BrokerHeartbeatRequest,
-) -> Outcome<BrokerHeartbeatResponse> {
-    let refuse = |code| Outcome::Reply(BrokerHeartbeatResponse { error_code: code, ..Default::default() });
+) -> HandlerOutcome<BrokerHeartbeatResponse> {
+    let refuse = |code| HandlerOutcome::Reply(BrokerHeartbeatResponse { error_code: code, ..Default::default() });
     if !active_controller.metadata.is_active_controller() {
         return refuse(ErrorCode::NOT_CONTROLLER);
     }
@@ -38,7 +38,7 @@ pub(super) async fn handle(
     let changes = matches!(&planned, Ok((_, records)) if !records.is_empty());
     let answered = match planned {
         Ok(_) if changes => {
-            active_controller.metadata.change(move |image: &Image| plan::heartbeat(image, &beat), false).await
+            active_controller.metadata.change(move |image: &MetadataImage| plan::heartbeat(image, &beat), false).await
         }
         planned => planned.map(|(standing, _)| standing),
     };
@@ -76,8 +76,8 @@ fn log_end(end: &ReplicaLogEnd) -> LogEnd {
     }
 }
 
-fn respond(standing: plan::Standing) -> Outcome<BrokerHeartbeatResponse> {
-    Outcome::Reply(BrokerHeartbeatResponse {
+fn respond(standing: plan::BrokerStatus) -> HandlerOutcome<BrokerHeartbeatResponse> {
+    HandlerOutcome::Reply(BrokerHeartbeatResponse {
         is_caught_up: !standing.is_fenced,
         is_fenced: standing.is_fenced,
         should_shut_down: standing.may_stop,

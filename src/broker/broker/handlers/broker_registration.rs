@@ -11,21 +11,21 @@
 //!   the rest          in `metadata/plan/brokers.rs`
 
 use strandline_config::bucket;
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_metadata::plan::{self, Registration};
 use strandline_metadata::records::{BrokerEndpoint, BrokerFeature};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::broker_registration::{BrokerRegistrationRequest, BrokerRegistrationResponse};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::active_controller::ActiveController;
 
 pub(super) async fn handle(
     active_controller: &ActiveController,
-    context: &Context,
+    context: &RequestContext,
     request: BrokerRegistrationRequest,
-) -> Outcome<BrokerRegistrationResponse> {
-    let refuse = |code| Outcome::Reply(BrokerRegistrationResponse { error_code: code, ..Default::default() });
+) -> HandlerOutcome<BrokerRegistrationResponse> {
+    let refuse = |code| HandlerOutcome::Reply(BrokerRegistrationResponse { error_code: code, ..Default::default() });
     if !active_controller.metadata.is_active_controller() {
         return refuse(ErrorCode::NOT_CONTROLLER);
     }
@@ -71,7 +71,7 @@ pub(super) async fn handle(
             .collect(),
     };
     let is_alive = active_controller.holds_session(id);
-    let decide = move |image: &Image| {
+    let decide = move |image: &MetadataImage| {
         let records = plan::register_broker(image, &registration, is_alive)?;
         let registers =
             records.iter().any(|record| matches!(record, strandline_metadata::MetadataRecord::RegisterBroker(_)));
@@ -85,7 +85,7 @@ pub(super) async fn handle(
         Ok(epoch) => {
             active_controller.note_heartbeat(id, &context.connection);
             tracing::info!(broker = id, epoch, "registered a broker");
-            Outcome::Reply(BrokerRegistrationResponse { broker_epoch: epoch, ..Default::default() })
+            HandlerOutcome::Reply(BrokerRegistrationResponse { broker_epoch: epoch, ..Default::default() })
         }
         // The broker repeats its request until the session has ended, and logs that once.
         Err(refusal) if is_alive && refusal.code == ErrorCode::DUPLICATE_BROKER_REGISTRATION => {

@@ -12,7 +12,7 @@ use strandline_common::clock::SharedClock;
 use strandline_metadata::quotas::REQUEST_PERCENTAGE;
 use strandline_protocol::ApiKey;
 
-use crate::access::Access;
+use crate::access::AccessControl;
 use crate::access::client_quotas::ClientLimit;
 use crate::{Connection, Listener, ReplyFuture};
 
@@ -25,11 +25,11 @@ pub(super) struct BusyTime {
     clock: SharedClock,
     /// `None` if the request turns out to be exempt.
     limit: Mutex<Option<ClientLimit>>,
-    times: Mutex<Times>,
+    times: Mutex<BusyTimeState>,
 }
 
 #[derive(Debug, Default)]
-struct Times {
+struct BusyTimeState {
     /// The length of all earlier polls.
     before: Duration,
     /// When the current poll began.
@@ -39,7 +39,7 @@ struct Times {
 impl BusyTime {
     /// Returns the measurement of a request that begins now; `None` if its client has no such quota.
     pub(super) fn new(
-        access: &Access,
+        access: &AccessControl,
         connection: &Connection,
         api: ApiKey,
         client_id: Option<&str>,
@@ -73,7 +73,7 @@ impl BusyTime {
 
     /// Counts the time until now against the quota. Returns for how long the client must pause. Call it in the request's
     /// own future.
-    pub(super) fn count(&self, access: &Access) -> Duration {
+    pub(super) fn count(&self, access: &AccessControl) -> Duration {
         let limit = self.limit.lock().take();
         limit.map(|limit| access.count_time(&limit, self.elapsed())).unwrap_or_default()
     }

@@ -14,17 +14,17 @@ use strandline_common::ids::Uuid;
 use strandline_config::broker as key;
 use strandline_coordinator::GroupShard;
 use strandline_coordinator::groups::consumer::assignor::Assignor;
-use strandline_coordinator::groups::consumer::{ConsumerGroup, Partitions, target};
-use strandline_metadata::Image;
+use strandline_coordinator::groups::consumer::{ConsumerGroup, PartitionsByTopic, target};
+use strandline_metadata::MetadataImage;
 use strandline_protocol::Str;
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::consumer_group_describe::{
     Assignment, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedGroup, Member, TopicPartitions,
 };
 
-use super::{Context, Outcome, found_groups};
+use super::{HandlerOutcome, RequestContext, found_groups};
 use crate::access::authorizer::Resource;
-use crate::coordinators::Groups;
+use crate::coordinators::GroupCoordinator;
 
 /// The number for members that use the classic protocol.
 const CLASSIC: i8 = 0;
@@ -32,10 +32,10 @@ const CLASSIC: i8 = 0;
 const CONSUMER: i8 = 1;
 
 pub(super) async fn handle(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     request: ConsumerGroupDescribeRequest,
-) -> Outcome<ConsumerGroupDescribeResponse> {
+) -> HandlerOutcome<ConsumerGroupDescribeResponse> {
     let values = groups.metadata.node.values();
     let assignors: Vec<Assignor> =
         values.get(key::GROUP_CONSUMER_ASSIGNORS).iter().filter_map(|name| Assignor::named(name)).collect();
@@ -52,17 +52,17 @@ pub(super) async fn handle(
             ..groups.metadata.read(|image| describe(&group, image, &assignors))
         },
     });
-    Outcome::Reply(ConsumerGroupDescribeResponse { groups: described.collect(), ..Default::default() })
+    HandlerOutcome::Reply(ConsumerGroupDescribeResponse { groups: described.collect(), ..Default::default() })
 }
 
-fn may_describe_topics(context: &Context, group: &ConsumerGroup) -> bool {
+fn may_describe_topics(context: &RequestContext, group: &ConsumerGroup) -> bool {
     group.all_subscribed().into_iter().all(|name| context.may(Operation::Describe, Resource::topic(name)))
 }
 
-fn describe(group: &ConsumerGroup, image: &Image, assignors: &[Assignor]) -> DescribedGroup {
+fn describe(group: &ConsumerGroup, image: &MetadataImage, assignors: &[Assignor]) -> DescribedGroup {
     let member = |(id, member): (&String, &Arc<strandline_coordinator::groups::consumer::group::Member>)| {
         let (subscription, current) = (&member.subscription, &member.current);
-        let mut held = Partitions::new();
+        let mut held = PartitionsByTopic::new();
         for (topic, partition) in current.assigned.keys().chain(current.revoked.keys()) {
             held.entry(*topic).or_default().insert(*partition);
         }
@@ -93,7 +93,7 @@ fn describe(group: &ConsumerGroup, image: &Image, assignors: &[Assignor]) -> Des
 }
 
 /// Returns partitions with the names of their topics. Deleted topics are left out.
-fn assignment(partitions: &BTreeMap<Uuid, BTreeSet<i32>>, image: &Image) -> Assignment {
+fn assignment(partitions: &BTreeMap<Uuid, BTreeSet<i32>>, image: &MetadataImage) -> Assignment {
     let topics = partitions.iter().filter_map(|(topic_id, partitions)| {
         Some(TopicPartitions {
             topic_id: *topic_id,

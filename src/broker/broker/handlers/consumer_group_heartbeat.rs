@@ -12,7 +12,7 @@
 use strandline_common::ids::Uuid;
 use strandline_config::broker as key;
 use strandline_coordinator::groups::consumer::heartbeat::{
-    ConsumerHeartbeat, HeartbeatResult, Refused, Topics, not_written,
+    ConsumerHeartbeat, HeartbeatError, HeartbeatResult, TopicResolver, not_written,
 };
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::consumer_group_heartbeat::{
@@ -20,15 +20,15 @@ use strandline_protocol::messages::consumer_group_heartbeat::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
-use crate::coordinators::Groups;
+use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     request: ConsumerGroupHeartbeatRequest,
-) -> Outcome<ConsumerGroupHeartbeatResponse> {
+) -> HandlerOutcome<ConsumerGroupHeartbeatResponse> {
     if !groups
         .metadata
         .node
@@ -38,12 +38,12 @@ pub(super) async fn handle(
         .any(|name| name == "consumer")
     {
         let reason = "group.coordinator.rebalance.protocols lacks consumer: set group.protocol=classic";
-        return Outcome::Reply(refused(Refused::new(ErrorCode::UNSUPPORTED_VERSION, reason)));
+        return HandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::UNSUPPORTED_VERSION, reason)));
     }
     let names = request.subscribed_topic_names.iter().flatten();
     if !names.map(|name| Resource::topic(name)).all(|topic| context.authorize(Operation::Describe, topic)) {
         let reason = "The client is not authorized to describe all topics that it subscribes to.";
-        return Outcome::Reply(refused(Refused::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)));
+        return HandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)));
     }
     let client = (context.client_id(), context.client_host());
     let heartbeat = to_coordinator(request, context.version, client, Uuid::random());
@@ -51,10 +51,10 @@ pub(super) async fn handle(
     let ask = groups.ask(&group_id, |shard, token, now| {
         groups.metadata.read(|image| {
             let may_describe = |name: &str| context.may_in(image, Operation::Describe, Resource::topic(name));
-            shard.consumer_heartbeat(token, &heartbeat, Topics { image, may_describe: &may_describe }, now)
+            shard.consumer_heartbeat(token, &heartbeat, TopicResolver { image, may_describe: &may_describe }, now)
         })
     });
-    Outcome::Reply(to_client(ask.await.unwrap_or_else(|code| Err(not_written(code))), member_id))
+    HandlerOutcome::Reply(to_client(ask.await.unwrap_or_else(|code| Err(not_written(code))), member_id))
 }
 
 /// Returns the heartbeat for the coordinator. `client` is the client's id and address, `fresh_id` a random id.
@@ -108,6 +108,6 @@ pub fn to_client(result: HeartbeatResult, member_id: Str) -> ConsumerGroupHeartb
     }
 }
 
-fn refused(Refused { code, reason }: Refused) -> ConsumerGroupHeartbeatResponse {
+fn refused(HeartbeatError { code, reason }: HeartbeatError) -> ConsumerGroupHeartbeatResponse {
     ConsumerGroupHeartbeatResponse { error_code: code, error_message: Some(Str::from(reason)), ..Default::default() }
 }

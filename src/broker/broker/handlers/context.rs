@@ -5,36 +5,36 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use strandline_controller::Controller;
-use strandline_metadata::{Image, Refusal, plan};
+use strandline_metadata::{ApiError, MetadataImage, plan};
 use strandline_protocol::acl::{Operation, ResourceKind};
 use strandline_protocol::{ErrorCode, RequestHeader, Str};
 
 use super::busy_time::BusyTime;
-use super::{AnyOutcome, Outcome};
-use crate::access::Access;
+use super::{ErasedOutcome, HandlerOutcome};
+use crate::access::AccessControl;
 use crate::access::authorizer::{Authorizer, Resource};
 use crate::access::client_quotas::{ClientLimit, MutationQuota};
 use crate::active_controller::ActiveController;
-use crate::coordinators::{Groups, ShareStates, Transactions};
+use crate::coordinators::{GroupCoordinator, ShareStates, TransactionCoordinator};
 use crate::fetching::fetch_session::FetchSessions;
 use crate::fetching::follower_sessions::FollowerSessions;
 use crate::metadata::ClusterMetadata;
-use crate::metrics::Meter;
-use crate::partitions::Partitions;
-use crate::peers::to_controller::ToController;
+use crate::metrics::RequestMeter;
+use crate::partitions::LocalPartitions;
+use crate::peers::to_controller::ControllerChannel;
 use crate::schemas::SchemaRegistry;
 use crate::shares::SharePartitions;
 use crate::telemetry::Telemetry;
 use crate::{Broker, Connection, Node};
 
 /// A part of the broker. A handler gets the part that its signature names.
-pub(super) trait Part {
+pub(super) trait BrokerComponent {
     fn of(broker: &Arc<Broker>) -> &Self;
 }
 
 macro_rules! parts {
     ($broker:ident: $($part:ty => $field:expr,)+) => {
-        $(impl Part for $part {
+        $(impl BrokerComponent for $part {
             fn of($broker: &Arc<Broker>) -> &$part {
                 $field
             }
@@ -44,26 +44,26 @@ macro_rules! parts {
 
 parts! { broker:
     Arc<Broker> => broker,
-    Access => &broker.access,
+    AccessControl => &broker.access,
     ActiveController => &broker.active_controller,
     ClusterMetadata => &broker.metadata,
     SchemaRegistry => &broker.schemas,
     Controller => &broker.metadata.controller,
     FetchSessions => &broker.fetch_sessions,
     FollowerSessions => &broker.follower_sessions,
-    Groups => &broker.coordinators.groups,
+    GroupCoordinator => &broker.coordinators.groups,
     Node => &broker.node,
-    Partitions => &broker.partitions,
+    LocalPartitions => &broker.partitions,
     Telemetry => &broker.telemetry,
     Arc<SharePartitions> => &broker.shares,
     ShareStates => &broker.coordinators.share,
-    ToController => &broker.to_controller,
-    Transactions => &broker.coordinators.transactions,
+    ControllerChannel => &broker.to_controller,
+    TransactionCoordinator => &broker.coordinators.transactions,
 }
 
 /// The version and sender of a request.
 #[derive(Debug)]
-pub(super) struct Context {
+pub(super) struct RequestContext {
     broker: Arc<Broker>,
     /// The version of the request and of its response.
     pub(super) version: i16,
@@ -74,20 +74,20 @@ pub(super) struct Context {
     /// For how many milliseconds the connection is muted after the response.
     mute_ms: AtomicU32,
     /// Measures the request, if the broker has metrics.
-    pub(super) meter: Option<Arc<Meter>>,
+    pub(super) meter: Option<Arc<RequestMeter>>,
     /// Measures how long it keeps threads busy, if the client has a quota for that.
     busy: Option<Arc<BusyTime>>,
 }
 
-impl Context {
+impl RequestContext {
     pub(super) fn new(
         broker: &Arc<Broker>,
         connection: &Arc<Connection>,
         header: &RequestHeader,
-        meter: Option<Arc<Meter>>,
+        meter: Option<Arc<RequestMeter>>,
         busy: Option<Arc<BusyTime>>,
-    ) -> Context {
-        Context {
+    ) -> RequestContext {
+        RequestContext {
             broker: broker.clone(),
             version: header.api_version,
             client_id: header.client_id.clone(),
@@ -99,7 +99,7 @@ impl Context {
     }
 
     /// Returns the part of the broker that the caller names.
-    pub(super) fn part<P: Part>(&self) -> &P {
+    pub(super) fn part<P: BrokerComponent>(&self) -> &P {
         P::of(&self.broker)
     }
 
@@ -134,7 +134,7 @@ impl Context {
     }
 
     /// Returns the quota for the partitions that this request creates or deletes. From version `strict` on, topics are
-    /// refused while the client is over it. Call [`Context::mute`] with its pause at the end.
+    /// refused while the client is over it. Call [`RequestContext::mute`] with its pause at the end.
     pub(super) fn mutation_quota(&self, strict: i16) -> Arc<MutationQuota> {
         let client_id = self.client_id.as_deref().unwrap_or_default();
         self.broker.access.mutation_quota(&self.connection, client_id, self.version >= strict)
@@ -152,12 +152,12 @@ impl Context {
 
     /// Counts the errors of the response, and the time for which the request kept a thread busy. Call it in the
     /// request's own future.
-    pub(super) fn count(&self, outcome: &mut AnyOutcome) {
+    pub(super) fn count(&self, outcome: &mut ErasedOutcome) {
         if let (Some(meter), Some(response)) = (&self.meter, outcome.response()) {
             meter.count_errors(response);
         }
         // A request without a response (acks=0) is exempt.
-        if let (Some(busy), false) = (&self.busy, matches!(outcome, Outcome::Nothing)) {
+        if let (Some(busy), false) = (&self.busy, matches!(outcome, HandlerOutcome::Nothing)) {
             self.mute(busy.count(&self.broker.access));
         }
     }
@@ -199,7 +199,7 @@ impl Context {
     }
 
     /// Does the same for a caller that reads the metadata already.
-    pub(super) fn may_in(&self, image: &Image, operation: Operation, resource: Resource<'_>) -> bool {
+    pub(super) fn may_in(&self, image: &MetadataImage, operation: Operation, resource: Resource<'_>) -> bool {
         self.authorizer().is_none_or(|authorizer| {
             let principal = self.connection.principal();
             authorizer.allows_in(image, (&principal, self.connection.peer.ip().to_canonical()), operation, resource)
@@ -215,13 +215,13 @@ impl Context {
     }
 
     /// Checks that the client may manage delegation tokens on this connection.
-    pub(super) fn may_use_tokens(&self) -> Result<(), Refusal> {
+    pub(super) fn may_use_tokens(&self) -> Result<(), ApiError> {
         plan::may_use_tokens(&self.connection.principal(), self.connection.is_delegated())
     }
 
     /// Logs why a request about delegation tokens is refused, because the response has no message. Returns the error code
     /// for the response.
-    pub(super) fn token_refused(&self, refusal: &Refusal) -> ErrorCode {
+    pub(super) fn token_refused(&self, refusal: &ApiError) -> ErrorCode {
         let principal = self.connection.principal();
         tracing::info!(%principal, reason = %refusal, "rejected a delegation token request");
         refusal.code

@@ -9,7 +9,7 @@
 //!   a duplicate             succeeds, and changes nothing
 //!   the rest                in `metadata/plan/acls.rs`
 
-use strandline_metadata::{Image, Refusal, plan};
+use strandline_metadata::{ApiError, MetadataImage, plan};
 use strandline_protocol::acl::{Acl, Operation, PatternType, Permission, ResourceKind};
 use strandline_protocol::messages::create_acls::{
     AclCreation, AclCreationResult, CreateAclsRequest, CreateAclsResponse,
@@ -17,24 +17,24 @@ use strandline_protocol::messages::create_acls::{
 use strandline_protocol::{ErrorCode, Str};
 
 use super::describe_acls::check_enabled;
-use super::{Context, OnController, Outcome};
-use crate::access::Access;
+use super::{HandlerOutcome, OnController, RequestContext};
+use crate::access::AccessControl;
 
 pub(super) async fn handle(
-    access: &Access,
-    _context: &Context,
+    access: &AccessControl,
+    _context: &RequestContext,
     request: CreateAclsRequest,
 ) -> OnController<CreateAclsResponse> {
     let read = |creation: &AclCreation| {
         let acl = check_enabled(access).and_then(|()| read(creation))?;
         plan::check_acl(&acl).map(|()| acl)
     };
-    let acls: Vec<Result<Acl, Refusal>> = request.creations.iter().map(read).collect();
+    let acls: Vec<Result<Acl, ApiError>> = request.creations.iter().map(read).collect();
     let new: Vec<Acl> = acls.iter().flatten().cloned().collect();
     let created = match new.is_empty() {
         true => Ok(()),
         false => {
-            let decide = move |image: &Image| Ok(((), plan::create_acls(image, &new)));
+            let decide = move |image: &MetadataImage| Ok(((), plan::create_acls(image, &new)));
             access.metadata.change_for_client(decide, false).await?
         }
     };
@@ -42,14 +42,14 @@ pub(super) async fn handle(
         Ok(()) => AclCreationResult::default(),
         Err(refusal) => AclCreationResult { error_code: refusal.code, error_message: Some(Str::from(refusal.message)) },
     });
-    Ok(Outcome::Reply(CreateAclsResponse { results: results.collect(), ..Default::default() }))
+    Ok(HandlerOutcome::Reply(CreateAclsResponse { results: results.collect(), ..Default::default() }))
 }
 
-fn read(creation: &AclCreation) -> Result<Acl, Refusal> {
-    fn known<T>(value: Option<T>, code: i8, what: &str) -> Result<T, Refusal> {
+fn read(creation: &AclCreation) -> Result<Acl, ApiError> {
+    fn known<T>(value: Option<T>, code: i8, what: &str) -> Result<T, ApiError> {
         value.ok_or_else(|| {
             let sentence = format!("{what} of the new entry is {code}: it must be a single known value");
-            Refusal::new(ErrorCode::INVALID_REQUEST, sentence)
+            ApiError::new(ErrorCode::INVALID_REQUEST, sentence)
         })
     }
     let AclCreation { resource_type, resource_pattern_type, operation, permission_type, .. } = *creation;
@@ -58,7 +58,7 @@ fn read(creation: &AclCreation) -> Result<Acl, Refusal> {
         name: creation.resource_name.to_string(),
         pattern: known(PatternType::from_code(resource_pattern_type), resource_pattern_type, "the pattern type")?,
         principal: creation.principal.parse().map_err(|error: strandline_common::principal::InvalidPrincipal| {
-            Refusal::new(ErrorCode::INVALID_REQUEST, error.to_string())
+            ApiError::new(ErrorCode::INVALID_REQUEST, error.to_string())
         })?,
         host: creation.host.to_string(),
         operation: known(Operation::from_code(operation), operation, "the operation")?,

@@ -9,7 +9,7 @@
 //!   the rest      in `metadata/plan/delegation_tokens.rs`
 
 use strandline_common::principal::Principal;
-use strandline_metadata::Refusal;
+use strandline_metadata::ApiError;
 use strandline_metadata::plan::NewToken;
 use strandline_protocol::acl::{Operation, ResourceKind};
 use strandline_protocol::messages::create_delegation_token::{
@@ -17,13 +17,13 @@ use strandline_protocol::messages::create_delegation_token::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, OnController, Outcome};
+use super::{HandlerOutcome, OnController, RequestContext};
 use crate::access::authorizer::Resource;
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    context: &Context,
+    context: &RequestContext,
     request: CreateDelegationTokenRequest,
 ) -> OnController<CreateDelegationTokenResponse> {
     let requester = Principal::clone(&context.connection.principal());
@@ -68,16 +68,16 @@ pub(super) async fn handle(
             (response.issue_timestamp_ms, response.expiry_timestamp_ms, response.max_timestamp_ms) = (-1, -1, -1);
         }
     }
-    Ok(Outcome::Reply(response))
+    Ok(HandlerOutcome::Reply(response))
 }
 
 /// Checks whether the client may create a token for this owner.
-fn may_own(context: &Context, new_token: &NewToken) -> Result<(), Refusal> {
+fn may_own(context: &RequestContext, new_token: &NewToken) -> Result<(), ApiError> {
     let owner = new_token.owner.to_string();
     let user = Resource { kind: ResourceKind::User, name: &owner };
     if new_token.owner == new_token.requester || context.authorize(Operation::CreateTokens, user) {
         return Ok(());
     }
     let sentence = format!("{} may not create delegation tokens for {owner}", new_token.requester);
-    Err(Refusal::new(ErrorCode::DELEGATION_TOKEN_AUTHORIZATION_FAILED, sentence))
+    Err(ApiError::new(ErrorCode::DELEGATION_TOKEN_AUTHORIZATION_FAILED, sentence))
 }

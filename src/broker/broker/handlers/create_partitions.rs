@@ -15,12 +15,12 @@ use strandline_protocol::messages::create_partitions::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, OnController, Outcome};
+use super::{HandlerOutcome, OnController, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    context: &Context,
+    context: &RequestContext,
     request: CreatePartitionsRequest,
 ) -> OnController<CreatePartitionsResponse> {
     let quota = context.mutation_quota(3);
@@ -34,7 +34,7 @@ pub(super) async fn handle(
             topic.assignments.as_ref().map(|list| list.iter().map(|one| one.broker_ids.clone()).collect());
         let done = if times > 1 {
             let sentence = format!("topic '{}' is named more than once in the request", topic.name);
-            Err(strandline_metadata::Refusal::new(ErrorCode::INVALID_REQUEST, sentence))
+            Err(strandline_metadata::ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
         } else {
             metadata
                 .create_partitions(&topic.name, topic.count, assignments, quota.clone(), request.validate_only)
@@ -50,5 +50,5 @@ pub(super) async fn handle(
         });
     }
     context.mute(quota.pause());
-    Ok(Outcome::Reply(CreatePartitionsResponse { results, ..Default::default() }))
+    Ok(HandlerOutcome::Reply(CreatePartitionsResponse { results, ..Default::default() }))
 }

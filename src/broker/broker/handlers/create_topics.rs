@@ -12,8 +12,8 @@
 
 use std::collections::BTreeMap;
 
-use strandline_config::{Owner, Values};
-use strandline_metadata::Refusal;
+use strandline_config::{ConfigOwner, ConfigValues};
+use strandline_metadata::ApiError;
 use strandline_metadata::image::Configs;
 use strandline_metadata::plan::CreateTopic;
 use strandline_protocol::acl::Operation;
@@ -22,13 +22,13 @@ use strandline_protocol::messages::create_topics::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, OnController, Outcome, describe_configs};
+use super::{HandlerOutcome, OnController, RequestContext, describe_configs};
 use crate::access::authorizer::Resource;
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    context: &Context,
+    context: &RequestContext,
     request: CreateTopicsRequest,
 ) -> OnController<CreateTopicsResponse> {
     let mut counts: BTreeMap<Str, usize> = BTreeMap::new();
@@ -41,7 +41,7 @@ pub(super) async fn handle(
         if counts.get(&topic.name).is_some_and(|count| *count > 1) {
             if counts.remove(&topic.name).is_some() {
                 let sentence = format!("topic '{}' is named more than once in the request", topic.name);
-                results.push(refuse(topic.name, Refusal::new(ErrorCode::INVALID_REQUEST, sentence)));
+                results.push(refuse(topic.name, ApiError::new(ErrorCode::INVALID_REQUEST, sentence)));
             }
             continue;
         }
@@ -84,22 +84,22 @@ pub(super) async fn handle(
             },
         });
     }
-    Ok(Outcome::Reply(CreateTopicsResponse { topics: results, ..Default::default() }))
+    Ok(HandlerOutcome::Reply(CreateTopicsResponse { topics: results, ..Default::default() }))
 }
 
-fn new_topic(topic: &CreatableTopic) -> Result<CreateTopic, Refusal> {
+fn new_topic(topic: &CreatableTopic) -> Result<CreateTopic, ApiError> {
     let mut assignments = BTreeMap::new();
     for assignment in &topic.assignments {
         if assignments.insert(assignment.partition_index, assignment.broker_ids.clone()).is_some() {
             let sentence = format!("partition {} of '{}' is assigned twice", assignment.partition_index, topic.name);
-            return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
+            return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
         }
     }
     let mut configs = BTreeMap::new();
     for config in &topic.configs {
         let Some(value) = &config.value else {
             let sentence = format!("{} of topic '{}' has no value", config.name, topic.name);
-            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, sentence));
+            return Err(ApiError::new(ErrorCode::INVALID_CONFIG, sentence));
         };
         configs.insert(config.name.to_string(), value.to_string());
     }
@@ -114,7 +114,7 @@ fn new_topic(topic: &CreatableTopic) -> Result<CreateTopic, Refusal> {
 
 /// Returns the configs of a new topic.
 fn response_configs(metadata: &ClusterMetadata, topic: &str, explicit: &Configs) -> Vec<CreatableTopicConfigs> {
-    let (values, _) = Values::stored(Owner::topic(topic), metadata.node.values(), explicit);
+    let (values, _) = ConfigValues::stored(ConfigOwner::topic(topic), metadata.node.values(), explicit);
     let described = describe_configs::of_topic(&values).into_iter().map(|config| CreatableTopicConfigs {
         name: config.name,
         value: config.value,
@@ -125,7 +125,7 @@ fn response_configs(metadata: &ClusterMetadata, topic: &str, explicit: &Configs)
     described.collect()
 }
 
-fn refuse(name: Str, refusal: Refusal) -> CreatableTopicResult {
+fn refuse(name: Str, refusal: ApiError) -> CreatableTopicResult {
     CreatableTopicResult {
         name,
         error_code: refusal.code,

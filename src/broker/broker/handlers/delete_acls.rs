@@ -7,7 +7,7 @@
 //!   without an authorizer   SECURITY_DISABLED for each filter
 //!   independent             a refused filter does not affect the others; all deletions are one write
 
-use strandline_metadata::{Image, Refusal, plan};
+use strandline_metadata::{ApiError, MetadataImage, plan};
 use strandline_protocol::Str;
 use strandline_protocol::acl::{Acl, AclFilter};
 use strandline_protocol::messages::delete_acls::{
@@ -15,12 +15,12 @@ use strandline_protocol::messages::delete_acls::{
 };
 
 use super::describe_acls::{check_enabled, filter};
-use super::{Context, OnController, Outcome};
-use crate::access::Access;
+use super::{HandlerOutcome, OnController, RequestContext};
+use crate::access::AccessControl;
 
 pub(super) async fn handle(
-    access: &Access,
-    _context: &Context,
+    access: &AccessControl,
+    _context: &RequestContext,
     request: DeleteAclsRequest,
 ) -> OnController<DeleteAclsResponse> {
     let read = |given: DeleteAclsFilter| {
@@ -28,12 +28,12 @@ pub(super) async fn handle(
         let texts = [given.resource_name_filter, given.principal_filter, given.host_filter];
         check_enabled(access).and_then(|()| filter(codes, texts))
     };
-    let filters: Vec<Result<AclFilter, Refusal>> = request.filters.into_iter().map(read).collect();
+    let filters: Vec<Result<AclFilter, ApiError>> = request.filters.into_iter().map(read).collect();
     let valid: Vec<AclFilter> = filters.iter().flatten().cloned().collect();
     let deleted = match valid.is_empty() {
         true => Ok(Vec::new()),
         false => {
-            let decide = move |image: &Image| Ok(plan::delete_acls(image, &valid));
+            let decide = move |image: &MetadataImage| Ok(plan::delete_acls(image, &valid));
             access.metadata.change_for_client(decide, false).await?
         }
     };
@@ -54,7 +54,7 @@ pub(super) async fn handle(
             },
         }
     });
-    Ok(Outcome::Reply(DeleteAclsResponse { filter_results: results.collect(), ..Default::default() }))
+    Ok(HandlerOutcome::Reply(DeleteAclsResponse { filter_results: results.collect(), ..Default::default() }))
 }
 
 fn describe(acl: &Acl) -> DeleteAclsMatchingAcl {

@@ -8,14 +8,14 @@
 use strandline_protocol::messages::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
-use crate::coordinators::Groups;
+use super::{HandlerOutcome, RequestContext};
+use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
-    groups: &Groups,
-    _context: &Context,
+    groups: &GroupCoordinator,
+    _context: &RequestContext,
     request: DeleteGroupsRequest,
-) -> Outcome<DeleteGroupsResponse> {
+) -> HandlerOutcome<DeleteGroupsResponse> {
     let mut results = Vec::with_capacity(request.groups_names.len());
     for group_id in request.groups_names {
         let ids = [group_id.to_string()];
@@ -30,5 +30,5 @@ pub(super) async fn handle(
         let error_message = (error_code != ErrorCode::NONE).then(|| Str::from(error_code.message()));
         results.push(DeletableGroupResult { group_id, error_code, error_message });
     }
-    Outcome::Reply(DeleteGroupsResponse { results, ..Default::default() })
+    HandlerOutcome::Reply(DeleteGroupsResponse { results, ..Default::default() })
 }

@@ -22,30 +22,30 @@ use strandline_protocol::messages::delete_records::{
 };
 use strandline_replica::{Partition, Waiter};
 
-use super::{Context, Outcome};
-use crate::partitions::Partitions;
+use super::{HandlerOutcome, RequestContext};
+use crate::partitions::LocalPartitions;
 
 /// The result for a partition, or what it waits for.
-enum Done {
+enum DeletionOutcome {
     Known(Result<Offset, ErrorCode>),
     Waits(Arc<Partition>, Offset),
 }
 
 pub(super) async fn handle(
-    partitions: &Partitions,
-    _context: &Context,
+    partitions: &LocalPartitions,
+    _context: &RequestContext,
     request: DeleteRecordsRequest,
-) -> Outcome<DeleteRecordsResponse> {
+) -> HandlerOutcome<DeleteRecordsResponse> {
     // All deletions start first. Then the handler waits for all of them.
     let mut begun = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut results = Vec::with_capacity(topic.partitions.len());
         for requested in topic.partitions {
             let done = match partitions.find(&topic.name, requested.partition_index).await {
-                Err(code) => Done::Known(Err(code)),
+                Err(code) => DeletionOutcome::Known(Err(code)),
                 Ok(found) => match found.delete_records(requested.offset) {
-                    Err(code) => Done::Known(Err(code)),
-                    Ok(start) => Done::Waits(found, start),
+                    Err(code) => DeletionOutcome::Known(Err(code)),
+                    Ok(start) => DeletionOutcome::Waits(found, start),
                 },
             };
             results.push((requested.partition_index, done));
@@ -65,9 +65,9 @@ pub(super) async fn handle(
         let mut results = Vec::with_capacity(begun.len());
         for (partition_index, done) in begun {
             let done = match done {
-                Done::Known(done) => done,
-                Done::Waits(_, start) if stored.is_err() => stored.map(|()| start),
-                Done::Waits(partition, start) => loop {
+                DeletionOutcome::Known(done) => done,
+                DeletionOutcome::Waits(_, start) if stored.is_err() => stored.map(|()| start),
+                DeletionOutcome::Waits(partition, start) => loop {
                     let waiter = Waiter::new();
                     partition.wait_for_low_watermark(&waiter);
                     match partition.low_watermark() {
@@ -87,5 +87,5 @@ pub(super) async fn handle(
         }
         topics.push(DeleteRecordsTopicResult { name, partitions: results });
     }
-    Outcome::Reply(DeleteRecordsResponse { topics, ..Default::default() })
+    HandlerOutcome::Reply(DeleteRecordsResponse { topics, ..Default::default() })
 }

@@ -14,14 +14,14 @@ use strandline_protocol::messages::delete_share_group_offsets::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
-use crate::coordinators::Groups;
+use super::{HandlerOutcome, RequestContext};
+use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
-    groups: &Groups,
-    _context: &Context,
+    groups: &GroupCoordinator,
+    _context: &RequestContext,
     request: DeleteShareGroupOffsetsRequest,
-) -> Outcome<DeleteShareGroupOffsetsResponse> {
+) -> HandlerOutcome<DeleteShareGroupOffsetsResponse> {
     let group_id = request.group_id;
     let id_of = |name: &str| groups.metadata.read(|image| image.topic(name).map(|topic| topic.id));
     let topics: Vec<_> = request.topics.into_iter().map(|topic| (id_of(&topic.topic_name), topic.topic_name)).collect();
@@ -29,7 +29,11 @@ pub(super) async fn handle(
     let ask = groups.ask(&group_id, |shard, token, now| shard.forget_share_topics(token, &group_id, known, now));
     if let Err(error_code) = ask.await.and_then(|ShareOffsetsChanged(result)| result) {
         let error_message = Some(Str::from(error_code.message()));
-        return Outcome::Reply(DeleteShareGroupOffsetsResponse { error_code, error_message, ..Default::default() });
+        return HandlerOutcome::Reply(DeleteShareGroupOffsetsResponse {
+            error_code,
+            error_message,
+            ..Default::default()
+        });
     }
     let topic = |(id, topic_name): (Option<_>, Str)| {
         let error_code = if id.is_some() { ErrorCode::NONE } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION };
@@ -37,5 +41,5 @@ pub(super) async fn handle(
         DeleteShareGroupOffsetsResponseTopic { topic_name, topic_id: id.unwrap_or_default(), error_code, error_message }
     };
     let responses = topics.into_iter().map(topic).collect();
-    Outcome::Reply(DeleteShareGroupOffsetsResponse { responses, ..Default::default() })
+    HandlerOutcome::Reply(DeleteShareGroupOffsetsResponse { responses, ..Default::default() })
 }

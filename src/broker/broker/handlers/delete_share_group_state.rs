@@ -10,16 +10,16 @@ use strandline_protocol::messages::delete_share_group_state::{
 };
 
 use super::share_states::each_partition;
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::coordinators::ShareStates;
 
 pub(super) async fn handle(
     states: &ShareStates,
-    _context: &Context,
+    _context: &RequestContext,
     request: DeleteShareGroupStateRequest,
-) -> Outcome<DeleteShareGroupStateResponse> {
+) -> HandlerOutcome<DeleteShareGroupStateResponse> {
     let results = each_partition!(request, DeleteStateResult, |key, data| {
         states.delete_here(key).await.map(|()| PartitionResult::default())
     });
-    Outcome::Reply(DeleteShareGroupStateResponse { results })
+    HandlerOutcome::Reply(DeleteShareGroupStateResponse { results })
 }

@@ -10,18 +10,18 @@
 //!   the files                   stay in a folder named `-delete` until file.delete.delay.ms has passed
 //!   a bucket                    the response waits until the store has that name, because readers without a broker go by it
 
-use strandline_log::fs::Remote;
+use strandline_log::fs::RemoteFs;
 use strandline_protocol::messages::delete_topics::{
     DeletableTopicResult, DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse,
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, OnController, Outcome};
+use super::{HandlerOutcome, OnController, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    context: &Context,
+    context: &RequestContext,
     request: DeleteTopicsRequest,
 ) -> OnController<DeleteTopicsResponse> {
     let by_name = |name: Str| DeleteTopicState { name: Some(name), ..Default::default() };
@@ -47,11 +47,11 @@ pub(super) async fn handle(
         let _ = bucket.stored().await;
     }
     context.mute(quota.pause());
-    Ok(Outcome::Reply(DeleteTopicsResponse { responses, ..Default::default() }))
+    Ok(HandlerOutcome::Reply(DeleteTopicsResponse { responses, ..Default::default() }))
 }
 
 /// Looks up a topic, and returns the result that it gets unless the deletion itself fails.
-fn resolve(metadata: &ClusterMetadata, context: &Context, requested: &DeleteTopicState) -> DeletableTopicResult {
+fn resolve(metadata: &ClusterMetadata, context: &RequestContext, requested: &DeleteTopicState) -> DeletableTopicResult {
     if !metadata.deletes_topics() {
         let code = if context.version < 3 { ErrorCode::INVALID_REQUEST } else { ErrorCode::TOPIC_DELETION_DISABLED };
         return failure(requested, code);

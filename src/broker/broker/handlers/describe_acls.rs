@@ -10,27 +10,27 @@
 
 use std::collections::BTreeMap;
 
-use strandline_metadata::Refusal;
+use strandline_metadata::ApiError;
 use strandline_protocol::acl::{ANY, Acl, AclFilter, NameFilter, Operation, Permission, ResourceKind};
 use strandline_protocol::messages::describe_acls::{
     AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
-use crate::access::Access;
+use super::{HandlerOutcome, RequestContext};
+use crate::access::AccessControl;
 
 pub(super) async fn handle(
-    access: &Access,
-    _context: &Context,
+    access: &AccessControl,
+    _context: &RequestContext,
     request: DescribeAclsRequest,
-) -> Outcome<DescribeAclsResponse> {
+) -> HandlerOutcome<DescribeAclsResponse> {
     let codes = (request.resource_type_filter, request.pattern_type_filter, request.operation, request.permission_type);
     let texts = [request.resource_name_filter, request.principal_filter, request.host_filter];
     let filter = match check_enabled(access).and_then(|()| filter(codes, texts)) {
         Ok(filter) => filter,
         Err(refusal) => {
-            return Outcome::Reply(DescribeAclsResponse {
+            return HandlerOutcome::Reply(DescribeAclsResponse {
                 error_code: refusal.code,
                 error_message: Some(Str::from(refusal.message)),
                 ..Default::default()
@@ -50,7 +50,7 @@ pub(super) async fn handle(
         pattern_type,
         acls,
     });
-    Outcome::Reply(DescribeAclsResponse { resources: resources.collect(), ..Default::default() })
+    HandlerOutcome::Reply(DescribeAclsResponse { resources: resources.collect(), ..Default::default() })
 }
 
 fn describe(acl: &Acl) -> AclDescription {
@@ -63,10 +63,10 @@ fn describe(acl: &Acl) -> AclDescription {
 }
 
 /// Checks that the broker has an authorizer.
-pub(super) fn check_enabled(access: &Access) -> Result<(), Refusal> {
+pub(super) fn check_enabled(access: &AccessControl) -> Result<(), ApiError> {
     match access.authorizer {
         Some(_) => Ok(()),
-        None => Err(Refusal::new(ErrorCode::SECURITY_DISABLED, "No Authorizer is configured.")),
+        None => Err(ApiError::new(ErrorCode::SECURITY_DISABLED, "No Authorizer is configured.")),
     }
 }
 
@@ -75,12 +75,12 @@ pub(super) fn check_enabled(access: &Access) -> Result<(), Refusal> {
 pub(super) fn filter(
     (kind, pattern, operation, permission): (i8, i8, i8, i8),
     [name, principal, host]: [Option<Str>; 3],
-) -> Result<AclFilter, Refusal> {
-    fn code<T>(code: i8, known: Option<T>, what: &str) -> Result<Option<T>, Refusal> {
+) -> Result<AclFilter, ApiError> {
+    fn code<T>(code: i8, known: Option<T>, what: &str) -> Result<Option<T>, ApiError> {
         match known {
             None if code != ANY => {
                 let sentence = format!("{what} of the filter is {code}: it must be a known number, or {ANY} for any");
-                Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence))
+                Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
             }
             known => Ok(known),
         }

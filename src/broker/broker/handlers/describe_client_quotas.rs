@@ -10,23 +10,23 @@
 
 use std::collections::BTreeSet;
 
-use strandline_metadata::Refusal;
-use strandline_metadata::quotas::{CLIENT_ID, Entity, IP, USER};
+use strandline_metadata::ApiError;
+use strandline_metadata::quotas::{CLIENT_ID, IP, QuotaEntity, USER};
 use strandline_protocol::messages::describe_client_quotas::{
     ComponentData, DescribeClientQuotasRequest, DescribeClientQuotasResponse, EntityData, EntryData, ValueData,
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    _context: &Context,
+    _context: &RequestContext,
     request: DescribeClientQuotasRequest,
-) -> Outcome<DescribeClientQuotasResponse> {
+) -> HandlerOutcome<DescribeClientQuotasResponse> {
     if let Err(refusal) = check(&request.components) {
-        return Outcome::Reply(DescribeClientQuotasResponse {
+        return HandlerOutcome::Reply(DescribeClientQuotasResponse {
             error_code: refusal.code,
             error_message: Some(Str::from(refusal.message)),
             ..Default::default()
@@ -34,18 +34,18 @@ pub(super) async fn handle(
     }
     let entries = metadata.read(|image| {
         let selected = image.quotas().entities().filter(|(entity, _)| selects(&request, entity));
-        let entry = |(entity, values): (&Entity, _)| EntryData { entity: describe(entity), values };
+        let entry = |(entity, values): (&QuotaEntity, _)| EntryData { entity: describe(entity), values };
         let selected = selected.map(|(entity, values)| {
             let values = values.map(|(key, value)| ValueData { key: Str::from(key), value }).collect();
             entry((entity, values))
         });
         selected.collect()
     });
-    Outcome::Reply(DescribeClientQuotasResponse { entries: Some(entries), ..Default::default() })
+    HandlerOutcome::Reply(DescribeClientQuotasResponse { entries: Some(entries), ..Default::default() })
 }
 
-fn check(components: &[ComponentData]) -> Result<(), Refusal> {
-    let invalid = |sentence| Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+fn check(components: &[ComponentData]) -> Result<(), ApiError> {
+    let invalid = |sentence| Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
     let mut kinds = BTreeSet::new();
     for ComponentData { entity_type: kind, match_type, match_name } in components {
         if kind.is_empty() || !kinds.insert(kind.as_str()) {
@@ -53,7 +53,7 @@ fn check(components: &[ComponentData]) -> Result<(), Refusal> {
         }
         if ![USER, CLIENT_ID, IP].contains(&kind.as_str()) {
             let sentence = format!("the filter has the entity type {kind:?}: it must be {USER}, {CLIENT_ID} or {IP}");
-            return Err(Refusal::new(ErrorCode::UNSUPPORTED_VERSION, sentence));
+            return Err(ApiError::new(ErrorCode::UNSUPPORTED_VERSION, sentence));
         }
         match (match_type, match_name) {
             (0, Some(_)) | (1 | 2, None) => {}
@@ -70,7 +70,7 @@ fn check(components: &[ComponentData]) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn selects(request: &DescribeClientQuotasRequest, entity: &Entity) -> bool {
+fn selects(request: &DescribeClientQuotasRequest, entity: &QuotaEntity) -> bool {
     let is_matched = |component: &ComponentData| match entity.get(component.entity_type.as_str()) {
         None => false,
         Some(name) => match component.match_type {
@@ -82,7 +82,7 @@ fn selects(request: &DescribeClientQuotasRequest, entity: &Entity) -> bool {
     request.components.iter().all(is_matched) && (!request.strict || entity.len() == request.components.len())
 }
 
-fn describe(entity: &Entity) -> Vec<EntityData> {
+fn describe(entity: &QuotaEntity) -> Vec<EntityData> {
     let part = |(kind, name): (&String, &Option<String>)| EntityData {
         entity_type: Str::from(kind.as_str()),
         entity_name: name.as_deref().map(Str::from),

@@ -19,9 +19,9 @@ use strandline_protocol::messages::describe_cluster::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
-use crate::partitions::Partitions;
+use crate::partitions::LocalPartitions;
 use crate::{Broker, Listener};
 
 /// The endpoint types.
@@ -29,10 +29,10 @@ const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 
 pub(super) async fn handle(
-    partitions: &Partitions,
-    context: &Context,
+    partitions: &LocalPartitions,
+    context: &RequestContext,
     request: DescribeClusterRequest,
-) -> Outcome<DescribeClusterResponse> {
+) -> HandlerOutcome<DescribeClusterResponse> {
     let node = &partitions.node;
     let served = match context.connection.listener {
         Listener::Client => BROKERS,
@@ -43,7 +43,7 @@ pub(super) async fn handle(
             BROKERS | CONTROLLERS => ErrorCode::MISMATCHED_ENDPOINT_TYPE,
             _ => ErrorCode::UNSUPPORTED_ENDPOINT_TYPE,
         };
-        return Outcome::Reply(DescribeClusterResponse {
+        return HandlerOutcome::Reply(DescribeClusterResponse {
             error_code: code,
             error_message: Some(Str::from(code.message())),
             endpoint_type: request.endpoint_type,
@@ -52,10 +52,10 @@ pub(super) async fn handle(
     }
     if served == CONTROLLERS && !context.authorize(Operation::Alter, Resource::CLUSTER) {
         let error_code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
-        return Outcome::Reply(DescribeClusterResponse { error_code, ..Default::default() });
+        return HandlerOutcome::Reply(DescribeClusterResponse { error_code, ..Default::default() });
     }
     if served == CONTROLLERS {
-        return Outcome::Reply(controllers(partitions));
+        return HandlerOutcome::Reply(controllers(partitions));
     }
     let with_fenced = context.version >= 2 && request.include_fenced_brokers;
     let (brokers, controller_id) = partitions.metadata.read(|image| {
@@ -73,7 +73,7 @@ pub(super) async fn handle(
         (brokers.collect(), partitions.controller_for_clients(image))
     });
     let has_health = request.include_health && context.may(Operation::Describe, Resource::CLUSTER);
-    Outcome::Reply(DescribeClusterResponse {
+    HandlerOutcome::Reply(DescribeClusterResponse {
         health: has_health.then(|| context.part::<Arc<Broker>>().health()).into_iter().collect(),
         cluster_id: node.cluster_id.clone(),
         controller_id,
@@ -85,7 +85,7 @@ pub(super) async fn handle(
 }
 
 /// Returns the voters and their leader.
-fn controllers(partitions: &Partitions) -> DescribeClusterResponse {
+fn controllers(partitions: &LocalPartitions) -> DescribeClusterResponse {
     let leadership = partitions.metadata.controller.leader().borrow().clone();
     let leader = if leadership.is_us { Some(partitions.node.id) } else { leadership.leader.map(|leader| leader.id) };
     let voters = partitions.metadata.controller.quorum().voters.into_iter().map(|replica| DescribeClusterBroker {

@@ -17,15 +17,15 @@
 use std::collections::HashSet;
 
 use strandline_common::log_levels::{self, Level};
-use strandline_config::{Described, Source, Values};
-use strandline_metadata::{Refusal, ResourceType};
+use strandline_config::{ConfigSource, ConfigValues, DescribedConfig};
+use strandline_metadata::{ApiError, ResourceType};
 use strandline_protocol::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse,
     DescribeConfigsResult, DescribeConfigsSynonym,
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 use crate::metadata::configs::unknown_type;
 
@@ -36,9 +36,9 @@ const LOGGER_SOURCE: i8 = 6;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    _context: &Context,
+    _context: &RequestContext,
     request: DescribeConfigsRequest,
-) -> Outcome<DescribeConfigsResponse> {
+) -> HandlerOutcome<DescribeConfigsResponse> {
     let with = (request.include_synonyms, request.include_documentation);
     let mut seen = HashSet::with_capacity(request.resources.len());
     let fresh = request.resources.iter().filter(|resource| {
@@ -64,10 +64,10 @@ pub(super) async fn handle(
         }
         result
     });
-    Outcome::Reply(DescribeConfigsResponse { results: results.collect(), ..Default::default() })
+    HandlerOutcome::Reply(DescribeConfigsResponse { results: results.collect(), ..Default::default() })
 }
 
-fn describe(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> Result<Vec<Described>, Refusal> {
+fn describe(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> Result<Vec<DescribedConfig>, ApiError> {
     let name = &resource.resource_name;
     let mut described = match ResourceType::from_code(resource.resource_type) {
         Some(ResourceType::Topic) => metadata.topic_values(name)?.describe_all(),
@@ -84,7 +84,7 @@ fn describe(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> R
             metadata.check_node_id(name)?;
             Vec::new()
         }
-        None => return Err(Refusal::new(ErrorCode::INVALID_REQUEST, unknown_type(resource.resource_type))),
+        None => return Err(ApiError::new(ErrorCode::INVALID_REQUEST, unknown_type(resource.resource_type))),
     };
     if let Some(keys) = &resource.configuration_keys {
         described.retain(|config| keys.iter().any(|key| *key == *config.def.name));
@@ -133,10 +133,10 @@ fn foreign(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> Ve
     if ResourceType::from_code(resource.resource_type) != Some(ResourceType::Broker) {
         return Vec::new();
     }
-    let shown = |source| !resource.resource_name.is_empty() || source == Source::DynamicDefaultBroker;
+    let shown = |source| !resource.resource_name.is_empty() || source == ConfigSource::DynamicDefaultBroker;
     let values = metadata.node.values();
     let foreign = values.foreign().filter(|(name, source)| is_requested(resource, name) && shown(*source));
-    let result = |(name, source): (&str, Source)| DescribeConfigsResourceResult {
+    let result = |(name, source): (&str, ConfigSource)| DescribeConfigsResourceResult {
         name: Str::from(name),
         read_only: true,
         config_source: source.code(),
@@ -147,19 +147,19 @@ fn foreign(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> Ve
 }
 
 /// Returns a broker's config with the dynamic default of all brokers, without this broker's own value.
-fn for_all(mut config: Described) -> Option<Described> {
-    config.synonyms.retain(|synonym| synonym.source == Source::DynamicDefaultBroker);
+fn for_all(mut config: DescribedConfig) -> Option<DescribedConfig> {
+    config.synonyms.retain(|synonym| synonym.source == ConfigSource::DynamicDefaultBroker);
     let set = config.synonyms.first()?;
     (config.value, config.source) = (set.value.clone(), set.source);
     Some(config)
 }
 
 /// Returns a topic's configs for the response of CreateTopics.
-pub(super) fn of_topic(values: &Values) -> Vec<DescribeConfigsResourceResult> {
+pub(super) fn of_topic(values: &ConfigValues) -> Vec<DescribeConfigsResourceResult> {
     values.describe_all().into_iter().map(|config| response(config, (false, false))).collect()
 }
 
-fn response(config: Described, (synonyms, documentation): (bool, bool)) -> DescribeConfigsResourceResult {
+fn response(config: DescribedConfig, (synonyms, documentation): (bool, bool)) -> DescribeConfigsResourceResult {
     let synonym = |synonym: strandline_config::DescribedSynonym| DescribeConfigsSynonym {
         name: Str::from(synonym.name),
         value: synonym.value.map(Str::from),

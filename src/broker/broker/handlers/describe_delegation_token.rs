@@ -11,7 +11,7 @@
 //!   a new token   may be missing for a moment: the response comes from this broker's own metadata
 
 use strandline_common::principal::Principal;
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_metadata::delegation_tokens::DelegationToken;
 use strandline_protocol::acl::{Operation, ResourceKind};
 use strandline_protocol::messages::describe_delegation_token::{
@@ -21,20 +21,20 @@ use strandline_protocol::messages::describe_delegation_token::{
 use strandline_protocol::{ErrorCode, Str};
 use strandline_security::delegation::TokenKey;
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    context: &Context,
+    context: &RequestContext,
     request: DescribeDelegationTokenRequest,
-) -> Outcome<DescribeDelegationTokenResponse> {
+) -> HandlerOutcome<DescribeDelegationTokenResponse> {
     let rules = match context.may_use_tokens().and_then(|()| metadata.token_rules()) {
         Ok(rules) => rules,
         Err(refusal) => {
             let error_code = context.token_refused(&refusal);
-            return Outcome::Reply(DescribeDelegationTokenResponse { error_code, ..Default::default() });
+            return HandlerOutcome::Reply(DescribeDelegationTokenResponse { error_code, ..Default::default() });
         }
     };
     let owners = request.owners.map(|owners| {
@@ -49,10 +49,10 @@ pub(super) async fn handle(
         let tokens = tokens.filter(|token| is_requested(token) && may_describe(context, image, token));
         tokens.map(|token| describe(token, &rules.key)).collect()
     });
-    Outcome::Reply(DescribeDelegationTokenResponse { error_code: ErrorCode::NONE, tokens, ..Default::default() })
+    HandlerOutcome::Reply(DescribeDelegationTokenResponse { error_code: ErrorCode::NONE, tokens, ..Default::default() })
 }
 
-fn may_describe(context: &Context, image: &Image, token: &DelegationToken) -> bool {
+fn may_describe(context: &RequestContext, image: &MetadataImage, token: &DelegationToken) -> bool {
     let owner = token.owner.to_string();
     token.is_of(&context.connection.principal())
         || context.may_in(image, Operation::Describe, Resource { kind: ResourceKind::DelegationToken, name: &token.id })

@@ -15,15 +15,15 @@ use strandline_protocol::messages::describe_groups::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
-use crate::coordinators::Groups;
+use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     request: DescribeGroupsRequest,
-) -> Outcome<DescribeGroupsResponse> {
+) -> HandlerOutcome<DescribeGroupsResponse> {
     let mut results = Vec::with_capacity(request.groups.len());
     let mut seen = HashSet::with_capacity(request.groups.len());
     for group_id in request.groups {
@@ -40,7 +40,7 @@ pub(super) async fn handle(
             },
         });
     }
-    Outcome::Reply(DescribeGroupsResponse { groups: results, ..Default::default() })
+    HandlerOutcome::Reply(DescribeGroupsResponse { groups: results, ..Default::default() })
 }
 
 fn describe(group: Group, version: i16) -> DescribedGroup {

@@ -17,16 +17,16 @@ use strandline_protocol::messages::describe_quorum::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 
 /// The name of the controllers' listener if the configs give no other.
 const LISTENER: &str = "CONTROLLER";
 
 pub(super) async fn handle(
     controller: &Controller,
-    _: &Context,
+    _: &RequestContext,
     request: DescribeQuorumRequest,
-) -> Outcome<DescribeQuorumResponse> {
+) -> HandlerOutcome<DescribeQuorumResponse> {
     let leads = controller.leader().borrow().is_us;
     let view = controller.quorum();
     let topics = request.topics.into_iter().map(|topic| {
@@ -46,7 +46,11 @@ pub(super) async fn handle(
             port: replica.voter.port,
         }],
     });
-    Outcome::Reply(DescribeQuorumResponse { topics: topics.collect(), nodes: nodes.collect(), ..Default::default() })
+    HandlerOutcome::Reply(DescribeQuorumResponse {
+        topics: topics.collect(),
+        nodes: nodes.collect(),
+        ..Default::default()
+    })
 }
 
 fn describe(view: &QuorumView) -> PartitionQuorum {

@@ -25,9 +25,9 @@ use strandline_protocol::messages::describe_share_group_offsets::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
-use crate::coordinators::{Groups, ShareStates};
+use crate::coordinators::{GroupCoordinator, ShareStates};
 use crate::shares::SharePartitions;
 
 /// The timestamp for the end of a log.
@@ -36,17 +36,17 @@ const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 
 pub(super) async fn handle(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     request: DescribeShareGroupOffsetsRequest,
-) -> Outcome<DescribeShareGroupOffsetsResponse> {
+) -> HandlerOutcome<DescribeShareGroupOffsetsResponse> {
     let results = request.groups.into_iter().map(|group| describe(groups, context, group));
-    Outcome::Reply(DescribeShareGroupOffsetsResponse { groups: join_all(results).await, ..Default::default() })
+    HandlerOutcome::Reply(DescribeShareGroupOffsetsResponse { groups: join_all(results).await, ..Default::default() })
 }
 
 async fn describe(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     group: DescribeShareGroupOffsetsRequestGroup,
 ) -> DescribeShareGroupOffsetsResponseGroup {
     if group.is_for_leader {
@@ -123,7 +123,7 @@ async fn describe(
 /// Returns the numbers that only the leader of a partition has.
 fn count(
     shares: &Arc<SharePartitions>,
-    context: &Context,
+    context: &RequestContext,
     group: DescribeShareGroupOffsetsRequestGroup,
 ) -> DescribeShareGroupOffsetsResponseGroup {
     let (group_id, metadata) = (group.group_id, &shares.partitions.metadata);
@@ -151,7 +151,11 @@ fn count(
 }
 
 /// Returns the start offset of a share partition, the epoch of its leader, and its lag.
-async fn progress(groups: &Groups, states: &ShareStates, key: &ShareKey) -> Result<(i64, i32, i64), ErrorCode> {
+async fn progress(
+    groups: &GroupCoordinator,
+    states: &ShareStates,
+    key: &ShareKey,
+) -> Result<(i64, i32, i64), ErrorCode> {
     let summary = states.until_done(5, || states.summary(key)).await?;
     let end = groups.share_calls.offset_at(key.topic_id, key.partition, LATEST).await;
     let log_start = groups.share_calls.offset_at(key.topic_id, key.partition, EARLIEST).await.unwrap_or(0);

@@ -10,7 +10,7 @@
 
 use strandline_common::ids::NodeId;
 use strandline_config::broker as key;
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_metadata::image::TopicImage;
 use strandline_metadata::topic_name;
 use strandline_protocol::acl::Operation;
@@ -20,15 +20,15 @@ use strandline_protocol::messages::describe_topic_partitions::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    context: &Context,
+    context: &RequestContext,
     request: DescribeTopicPartitionsRequest,
-) -> Outcome<DescribeTopicPartitionsResponse> {
+) -> HandlerOutcome<DescribeTopicPartitionsResponse> {
     let is_for_all = request.topics.is_empty();
     let mut names: Vec<Str> = match is_for_all {
         true => metadata.read(|image| image.topics().map(|topic| Str::from(topic.name.as_str())).collect()),
@@ -82,11 +82,16 @@ pub(super) async fn handle(
         }
         left -= count;
     }
-    Outcome::Reply(DescribeTopicPartitionsResponse { topics, next_cursor, ..Default::default() })
+    HandlerOutcome::Reply(DescribeTopicPartitionsResponse { topics, next_cursor, ..Default::default() })
 }
 
 /// Returns at most `limit` partitions of a topic, beginning with `from`, and whether there are more.
-fn describe(image: &Image, topic: &TopicImage, from: i32, limit: i32) -> (DescribeTopicPartitionsResponseTopic, bool) {
+fn describe(
+    image: &MetadataImage,
+    topic: &TopicImage,
+    from: i32,
+    limit: i32,
+) -> (DescribeTopicPartitionsResponseTopic, bool) {
     let is_live = |id: NodeId| image.broker(id).is_some_and(|broker| !broker.fenced);
     let partitions = (0..).zip(&topic.partitions).skip(from as usize).take(limit as usize);
     let partitions: Vec<_> = partitions

@@ -14,15 +14,15 @@ use strandline_protocol::messages::describe_transactions::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
-use crate::coordinators::Transactions;
+use crate::coordinators::TransactionCoordinator;
 
 pub(super) async fn handle(
-    transactions: &Transactions,
-    context: &Context,
+    transactions: &TransactionCoordinator,
+    context: &RequestContext,
     request: DescribeTransactionsRequest,
-) -> Outcome<DescribeTransactionsResponse> {
+) -> HandlerOutcome<DescribeTransactionsResponse> {
     let mut states = Vec::with_capacity(request.transactional_ids.len());
     for transactional_id in request.transactional_ids {
         let described = match () {
@@ -51,7 +51,7 @@ pub(super) async fn handle(
             },
         });
     }
-    Outcome::Reply(DescribeTransactionsResponse { transaction_states: states, ..Default::default() })
+    HandlerOutcome::Reply(DescribeTransactionsResponse { transaction_states: states, ..Default::default() })
 }
 
 fn topics(partitions: impl IntoIterator<Item = TopicPartition>) -> Vec<TopicData> {

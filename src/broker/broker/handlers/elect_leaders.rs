@@ -8,27 +8,27 @@
 //!   independent      a refused partition does not affect the others; all elections are one write
 //!   the rest         in `metadata/plan/failover.rs`
 
-use strandline_metadata::plan::{self, Election};
-use strandline_metadata::{Image, MetadataRecord, Refusal};
+use strandline_metadata::plan::{self, ElectionType};
+use strandline_metadata::{ApiError, MetadataImage, MetadataRecord};
 use strandline_protocol::messages::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, OnController, Outcome};
+use super::{HandlerOutcome, OnController, RequestContext};
 use crate::active_controller::ActiveController;
 use crate::metadata::for_client;
 
 pub(super) async fn handle(
     active_controller: &ActiveController,
-    _context: &Context,
+    _context: &RequestContext,
     request: ElectLeadersRequest,
 ) -> OnController<ElectLeadersResponse> {
     let how = match request.election_type {
-        0 => Election::Preferred,
-        1 => Election::Unclean,
+        0 => ElectionType::Preferred,
+        1 => ElectionType::Unclean,
         _ => {
-            return Ok(Outcome::Reply(ElectLeadersResponse {
+            return Ok(HandlerOutcome::Reply(ElectLeadersResponse {
                 error_code: ErrorCode::INVALID_REQUEST,
                 ..Default::default()
             }));
@@ -36,7 +36,7 @@ pub(super) async fn handle(
     };
     let requested = request.topic_partitions;
     let (metadata, ends) = (&active_controller.metadata, active_controller.log_ends.clone());
-    let decide = move |image: &Image| {
+    let decide = move |image: &MetadataImage| {
         let ends = ends.lock();
         let mut records: Vec<MetadataRecord> = Vec::new();
         let mut results = Vec::new();
@@ -65,17 +65,17 @@ pub(super) async fn handle(
         }
         Ok((results, records))
     };
-    Ok(Outcome::Reply(match for_client(metadata.change(decide, false).await)? {
+    Ok(HandlerOutcome::Reply(match for_client(metadata.change(decide, false).await)? {
         Ok(replica_election_results) => ElectLeadersResponse { replica_election_results, ..Default::default() },
         Err(refusal) => ElectLeadersResponse { error_code: refusal.code, ..Default::default() },
     }))
 }
 
-fn not_needed(elected: &Result<(), Refusal>) -> bool {
+fn not_needed(elected: &Result<(), ApiError>) -> bool {
     matches!(elected, Err(refusal) if refusal.code == ErrorCode::ELECTION_NOT_NEEDED)
 }
 
-fn result(partition_id: i32, elected: Result<(), Refusal>) -> PartitionResult {
+fn result(partition_id: i32, elected: Result<(), ApiError>) -> PartitionResult {
     match elected {
         Ok(()) => PartitionResult { partition_id, ..Default::default() },
         Err(refusal) => {

@@ -6,22 +6,22 @@
 //!
 //! The rules are in the coordinator: `coordinator/transactions/end.rs`.
 
-use strandline_coordinator::Producer;
+use strandline_coordinator::ProducerIdAndEpoch;
 use strandline_coordinator::transactions::end::EndRequest;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 
-use super::{Context, Outcome};
-use crate::coordinators::Transactions;
+use super::{HandlerOutcome, RequestContext};
+use crate::coordinators::TransactionCoordinator;
 
 pub(super) async fn handle(
-    transactions: &Transactions,
-    context: &Context,
+    transactions: &TransactionCoordinator,
+    context: &RequestContext,
     request: EndTxnRequest,
-) -> Outcome<EndTxnResponse> {
+) -> HandlerOutcome<EndTxnResponse> {
     let end = EndRequest {
         transactional_id: request.transactional_id.to_string(),
-        producer: Producer { id: request.producer_id, epoch: request.producer_epoch },
+        producer: ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch },
         committed: request.committed,
         version: if context.version >= 5 { 2 } else { 0 },
     };
@@ -31,7 +31,7 @@ pub(super) async fn handle(
         refused => refused,
     };
     let response = match reply {
-        Ok(Some(Producer { id, epoch })) => {
+        Ok(Some(ProducerIdAndEpoch { id, epoch })) => {
             EndTxnResponse { producer_id: id, producer_epoch: epoch, ..Default::default() }
         }
         Ok(None) => EndTxnResponse::default(),
@@ -41,5 +41,5 @@ pub(super) async fn handle(
             EndTxnResponse { error_code, ..Default::default() }
         }
     };
-    Outcome::Reply(response)
+    HandlerOutcome::Reply(response)
 }

@@ -14,7 +14,7 @@ use strandline_common::principal::Principal;
 use strandline_protocol::messages::envelope::{EnvelopeRequest, EnvelopeResponse, PrincipalData};
 use strandline_protocol::{ErrorCode, Message, Str};
 
-use super::{Context, Outcome, forwarding};
+use super::{HandlerOutcome, RequestContext, forwarding};
 use crate::{Broker, Reply};
 
 /// The length of the size field before a frame, in bytes.
@@ -22,10 +22,10 @@ const SIZE: usize = 4;
 
 pub(super) async fn handle(
     broker: &Arc<Broker>,
-    _context: &Context,
+    _context: &RequestContext,
     request: EnvelopeRequest,
-) -> Outcome<EnvelopeResponse> {
-    let refuse = |code| Outcome::Reply(EnvelopeResponse { response_data: None, error_code: code });
+) -> HandlerOutcome<EnvelopeResponse> {
+    let refuse = |code| HandlerOutcome::Reply(EnvelopeResponse { response_data: None, error_code: code });
     if !super::is_forwarded_frame(&request.request_data) {
         return refuse(ErrorCode::INVALID_REQUEST);
     }
@@ -52,7 +52,7 @@ pub(super) async fn handle(
     match reply {
         Reply::Send(frame) | Reply::Mute(Some(frame), _) => {
             let response_data = Some(frame.into_bytes().slice(SIZE..));
-            Outcome::Reply(EnvelopeResponse { response_data, error_code: ErrorCode::NONE })
+            HandlerOutcome::Reply(EnvelopeResponse { response_data, error_code: ErrorCode::NONE })
         }
         Reply::NotController => refuse(ErrorCode::NOT_CONTROLLER),
         // For these, the client's own broker would close the connection.

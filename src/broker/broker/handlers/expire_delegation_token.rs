@@ -12,12 +12,12 @@ use strandline_protocol::messages::expire_delegation_token::{
     ExpireDelegationTokenRequest, ExpireDelegationTokenResponse,
 };
 
-use super::{Context, OnController, Outcome};
+use super::{HandlerOutcome, OnController, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    context: &Context,
+    context: &RequestContext,
     request: ExpireDelegationTokenRequest,
 ) -> OnController<ExpireDelegationTokenResponse> {
     let client = context.connection.principal();
@@ -29,5 +29,5 @@ pub(super) async fn handle(
         Ok(expires) => (ErrorCode::NONE, expires),
         Err(refusal) => (context.token_refused(&refusal), -1),
     };
-    Ok(Outcome::Reply(ExpireDelegationTokenResponse { error_code, expiry_timestamp_ms, ..Default::default() }))
+    Ok(HandlerOutcome::Reply(ExpireDelegationTokenResponse { error_code, expiry_timestamp_ms, ..Default::default() }))
 }

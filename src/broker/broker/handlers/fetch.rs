@@ -41,28 +41,28 @@ use futures_util::future::{maybe_done, poll_immediate};
 use strandline_common::ids::{NodeId, Offset};
 use strandline_log::AbortedTxn;
 use strandline_metadata::quotas::CONSUMER_BYTE_RATE;
-use strandline_metrics::traffic::Flow;
+use strandline_metrics::traffic::TrafficKind;
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::fetch::{
     AbortedTransaction, EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,
     NodeEndpoint, PartitionData,
 };
 use strandline_protocol::{ErrorCode, Records};
-use strandline_replica::{FetchError, FetchFrom, Fetched, LeaderHint, Partition, ReplicaFetch, Waiter};
+use strandline_replica::{FetchError, FetchFrom, FetchResult, LeaderHint, Partition, ReplicaFetch, Waiter};
 
-use super::{Context, Outcome, fetch_replica};
+use super::{HandlerOutcome, RequestContext, fetch_replica};
 use crate::access::authorizer::Resource;
 use crate::access::client_quotas::ClientLimit;
-use crate::fetching::fetch_session::{FetchSessions, SentOffsets, Step, Target, TopicKey};
-use crate::fetching::long_poll::{self, Found, LongPoll};
-use crate::fetching::throttling::Throttling;
+use crate::fetching::fetch_session::{FetchContext, FetchSessions, FetchTarget, SentOffsets, TopicKey};
+use crate::fetching::long_poll::{self, FetchProgress, LongPoll};
+use crate::fetching::throttling::FetchThrottle;
 use crate::metadata::{ClusterMetadata, TopicRef};
-use crate::partitions::Partitions;
+use crate::partitions::LocalPartitions;
 use crate::tiered::RemoteFetch;
 
 /// The sender of the fetch.
 #[derive(Clone, Copy)]
-enum Reader {
+enum FetchClient {
     /// A consumer, and whether it may read from a follower.
     Consumer { nearby: bool },
     /// A follower with its broker epoch, and whether its position has been recorded for this request.
@@ -70,10 +70,10 @@ enum Reader {
 }
 
 pub(super) async fn handle(
-    partitions: &Partitions,
-    context: &Context,
+    partitions: &LocalPartitions,
+    context: &RequestContext,
     request: FetchRequest,
-) -> Outcome<FetchResponse> {
+) -> HandlerOutcome<FetchResponse> {
     let (clock, metadata) = (&partitions.node.clock, &partitions.metadata);
     // It takes its place in the line at once, and waits for its turn after its session has woken the fetch before it.
     let mut turn = pin!(maybe_done(tokio::task::unconstrained(context.connection.reading.lock())));
@@ -98,7 +98,7 @@ pub(super) async fn handle(
     }
     let key = |name: &strandline_protocol::Str, id| if by_id { TopicKey::Id(id) } else { TopicKey::Name(name.clone()) };
     let targets = request.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(|partition| Target {
+        topic.partitions.iter().map(|partition| FetchTarget {
             topic: key(&topic.topic, topic.topic_id),
             partition: partition.partition,
             current_leader_epoch: partition.current_leader_epoch,
@@ -110,7 +110,7 @@ pub(super) async fn handle(
             sent: None,
         })
     });
-    let targets: Vec<Target> = targets.collect();
+    let targets: Vec<FetchTarget> = targets.collect();
     let forgotten: Vec<(TopicKey, i32)> = request
         .forgotten_topics_data
         .iter()
@@ -119,7 +119,7 @@ pub(super) async fn handle(
     let session = (request.session_id, request.session_epoch);
     let step = match sessions.step(session, targets, &forgotten, clock.monotonic()) {
         Ok(step) => step,
-        Err(code) => return Outcome::Reply(FetchResponse { error_code: code, ..Default::default() }),
+        Err(code) => return HandlerOutcome::Reply(FetchResponse { error_code: code, ..Default::default() }),
     };
 
     let mut found = Vec::with_capacity(step.targets.len());
@@ -139,10 +139,10 @@ pub(super) async fn handle(
     turn.as_mut().await;
     let quota = if node < 0 { context.limit(CONSUMER_BYTE_RATE) } else { None };
     let reader = match node {
-        0.. => Reader::Replica { node, broker_epoch, noted: false },
-        _ => Reader::Consumer { nearby: context.version >= 11 },
+        0.. => FetchClient::Replica { node, broker_epoch, noted: false },
+        _ => FetchClient::Consumer { nearby: context.version >= 11 },
     };
-    let pass = Pass {
+    let pass = ReadParams {
         partitions,
         sessions,
         reader,
@@ -155,7 +155,7 @@ pub(super) async fn handle(
         skips_remote: false,
     };
     let read = pass.read_all(&step.targets, &found);
-    let mut fetch = Fetch { pass, step: &step, found, waiter: Waiter::new(), read };
+    let mut fetch = ConsumerFetch { pass, step: &step, found, waiter: Waiter::new(), read };
     if !step.targets.is_empty() {
         long_poll::wait(partitions, &mut fetch, request.min_bytes, request.max_wait_ms).await;
     }
@@ -167,13 +167,13 @@ pub(super) async fn handle(
     {
         context.mute(pause);
         let session_id = sessions.withhold(&step);
-        return Outcome::Reply(FetchResponse { session_id, ..Default::default() });
+        return HandlerOutcome::Reply(FetchResponse { session_id, ..Default::default() });
     }
     fetch.read.throttling.sent(partitions);
     if context.meter.is_some() {
         count(&fetch);
     }
-    Outcome::Reply(respond(&fetch.pass, context, &step, fetch.read))
+    HandlerOutcome::Reply(respond(&fetch.pass, context, &step, fetch.read))
 }
 
 /// The errors of a fetch while another broker becomes the leader. They do not count as failures.
@@ -181,24 +181,24 @@ const MOVES: [ErrorCode; 3] =
     [ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::FENCED_LEADER_EPOCH, ErrorCode::UNKNOWN_LEADER_EPOCH];
 
 /// Counts the fetch for the topic of each partition.
-fn count(fetch: &Fetch<'_>) {
+fn count(fetch: &ConsumerFetch<'_>) {
     for (found, data) in fetch.found.iter().zip(&fetch.read.partitions) {
         let Some(traffic) = found.as_ref().ok().and_then(|partition| partition.traffic()) else { continue };
         let bytes = data.records.as_ref().map_or(0, |records| records.len()) as u64;
-        if let Reader::Replica { .. } = fetch.pass.reader {
-            traffic.add(Flow::ReplicationOut, bytes);
+        if let FetchClient::Replica { .. } = fetch.pass.reader {
+            traffic.add(TrafficKind::ReplicationOut, bytes);
             continue;
         }
-        traffic.add(Flow::Fetches, 1);
-        traffic.add(Flow::BytesOut, bytes);
+        traffic.add(TrafficKind::Fetches, 1);
+        traffic.add(TrafficKind::BytesOut, bytes);
         if !data.error_code.is_none() && !MOVES.contains(&data.error_code) {
-            traffic.add(Flow::FailedFetches, 1);
+            traffic.add(TrafficKind::FailedFetches, 1);
         }
     }
 }
 
 /// Returns whether a consumer may read a topic. If its id is unknown, the response says so.
-fn may_read(metadata: &ClusterMetadata, context: &Context, topic: &TopicKey) -> bool {
+fn may_read(metadata: &ClusterMetadata, context: &RequestContext, topic: &TopicKey) -> bool {
     let name = match topic {
         TopicKey::Name(name) => Some(name.to_string()),
         TopicKey::Id(id) => metadata.read(|image| image.topic_by_id(*id).map(|topic| topic.name.clone())),
@@ -207,18 +207,18 @@ fn may_read(metadata: &ClusterMetadata, context: &Context, topic: &TopicKey) -> 
 }
 
 /// A fetch of all partitions of its session.
-struct Fetch<'a> {
-    pass: Pass<'a>,
-    step: &'a Step,
+struct ConsumerFetch<'a> {
+    pass: ReadParams<'a>,
+    step: &'a FetchContext,
     found: Vec<Result<Arc<Partition>, ErrorCode>>,
     waiter: Arc<Waiter>,
-    read: Read,
+    read: ReadResults,
 }
 
-impl LongPoll for Fetch<'_> {
-    type Found = Read;
+impl LongPoll for ConsumerFetch<'_> {
+    type Found = ReadResults;
 
-    fn found(&self) -> &Read {
+    fn found(&self) -> &ReadResults {
         &self.read
     }
 
@@ -230,8 +230,8 @@ impl LongPoll for Fetch<'_> {
     fn look_again(&mut self) {
         for partition in self.found.iter().flatten() {
             match self.pass.reader {
-                Reader::Consumer { .. } => partition.wait_with(&self.waiter),
-                Reader::Replica { .. } => partition.wait_as_replica(&self.waiter),
+                FetchClient::Consumer { .. } => partition.wait_with(&self.waiter),
+                FetchClient::Replica { .. } => partition.wait_as_replica(&self.waiter),
             }
         }
         // Read after the waiter was registered, so that no record is missed.
@@ -248,10 +248,10 @@ impl LongPoll for Fetch<'_> {
 }
 
 /// The parameters for reading all partitions.
-struct Pass<'a> {
-    partitions: &'a Partitions,
+struct ReadParams<'a> {
+    partitions: &'a LocalPartitions,
     sessions: &'a FetchSessions,
-    reader: Reader,
+    reader: FetchClient,
     /// The consumer's rack, if it may be directed to a replica there.
     near: Option<&'a str>,
     limit: usize,
@@ -262,19 +262,19 @@ struct Pass<'a> {
 }
 
 /// The result of one pass over all partitions.
-struct Read {
+struct ReadResults {
     partitions: Vec<PartitionData>,
     bytes: usize,
     /// Whether the response must be sent now, however few records there are.
     due: bool,
     /// Whether a follower needs a new high watermark or log start offset.
     news: bool,
-    throttling: Throttling,
+    throttling: FetchThrottle,
     /// The partitions whose records are in the object store, by index.
     remote: Vec<(usize, RemoteFetch)>,
 }
 
-impl Found for Read {
+impl FetchProgress for ReadResults {
     fn bytes(&self) -> usize {
         self.bytes
     }
@@ -287,27 +287,27 @@ impl Found for Read {
         self.news
     }
 
-    fn throttling(&self) -> &Throttling {
+    fn throttling(&self) -> &FetchThrottle {
         &self.throttling
     }
 }
 
-impl Pass<'_> {
+impl ReadParams<'_> {
     /// Marks the follower's position as recorded. This happens once per request, as of the arrival of the request.
     fn has_noted(&mut self) {
-        if let Reader::Replica { noted, .. } = &mut self.reader {
+        if let FetchClient::Replica { noted, .. } = &mut self.reader {
             *noted = true;
         }
     }
 
-    fn read_all(&self, targets: &[Target], found: &[Result<Arc<Partition>, ErrorCode>]) -> Read {
+    fn read_all(&self, targets: &[FetchTarget], found: &[Result<Arc<Partition>, ErrorCode>]) -> ReadResults {
         let partitions = Vec::with_capacity(targets.len());
-        let mut read = Read {
+        let mut read = ReadResults {
             partitions,
             bytes: 0,
             due: false,
             news: false,
-            throttling: Throttling::default(),
+            throttling: FetchThrottle::default(),
             remote: Vec::new(),
         };
         for (target, found) in targets.iter().zip(found) {
@@ -324,7 +324,7 @@ impl Pass<'_> {
         read
     }
 
-    fn read_one(&self, target: &Target, partition: &Partition, read: &mut Read) -> PartitionData {
+    fn read_one(&self, target: &FetchTarget, partition: &Partition, read: &mut ReadResults) -> PartitionData {
         let from = FetchFrom {
             offset: target.fetch_offset,
             current_leader_epoch: target.current_leader_epoch,
@@ -334,7 +334,7 @@ impl Pass<'_> {
             read_committed: self.read_committed,
         };
         let elsewhere = match (self.reader, self.near) {
-            (Reader::Consumer { nearby: true }, Some(rack)) => {
+            (FetchClient::Consumer { nearby: true }, Some(rack)) => {
                 self.partitions.nearest_replica(partition, rack, target.fetch_offset)
             }
             _ => None,
@@ -342,10 +342,10 @@ impl Pass<'_> {
         // A consumer that is directed to another replica gets no records.
         let from = if elsewhere.is_some() { FetchFrom { max_bytes: 0, min_one: false, ..from } } else { from };
         let fetched = match self.reader {
-            Reader::Consumer { nearby: false } => partition.fetch(from),
-            Reader::Consumer { nearby: true } => partition.fetch_nearby(from),
-            Reader::Replica { node, noted: true, .. } => partition.fetch_again_as_replica(node, from),
-            Reader::Replica { node, broker_epoch, .. } => {
+            FetchClient::Consumer { nearby: false } => partition.fetch(from),
+            FetchClient::Consumer { nearby: true } => partition.fetch_nearby(from),
+            FetchClient::Replica { node, noted: true, .. } => partition.fetch_again_as_replica(node, from),
+            FetchClient::Replica { node, broker_epoch, .. } => {
                 let replica = ReplicaFetch { node, broker_epoch, log_start_offset: target.log_start_offset };
                 partition.fetch_as_replica(replica, from, self.now)
             }
@@ -365,15 +365,15 @@ impl Pass<'_> {
         let mut data = partition_data(target, fetched);
         data.aborted_transactions = aborted;
         let withheld = match self.reader {
-            Reader::Replica { node, .. } => {
+            FetchClient::Replica { node, .. } => {
                 read.throttling.withhold(partition, node, &mut data, self.partitions.node.clock.monotonic())
             }
-            Reader::Consumer { .. } => false,
+            FetchClient::Consumer { .. } => false,
         };
         read.bytes += data.records.as_ref().map_or(0, |records| records.len());
         read.due |= has_more && !withheld;
         if data.error_code == ErrorCode::NONE {
-            if matches!(self.reader, Reader::Replica { .. }) && !withheld {
+            if matches!(self.reader, FetchClient::Replica { .. }) && !withheld {
                 read.news |= target.is_behind(sent(data.high_watermark, data.log_start_offset));
             }
             data.preferred_read_replica = elsewhere.unwrap_or(-1);
@@ -388,7 +388,7 @@ fn aborted(transactions: &[AbortedTxn]) -> Vec<AbortedTransaction> {
 }
 
 /// Returns the response data for a partition that was read.
-pub(super) fn partition_data(target: &Target, fetched: Result<Fetched, FetchError>) -> PartitionData {
+pub(super) fn partition_data(target: &FetchTarget, fetched: Result<FetchResult, FetchError>) -> PartitionData {
     let fetched = match fetched {
         Ok(fetched) => fetched,
         Err(error) => {
@@ -417,7 +417,7 @@ pub(super) fn sent(high_watermark: Offset, log_start_offset: Offset) -> SentOffs
     SentOffsets { high_watermark, log_start_offset }
 }
 
-pub(super) fn refuse(target: &Target, code: ErrorCode) -> PartitionData {
+pub(super) fn refuse(target: &FetchTarget, code: ErrorCode) -> PartitionData {
     PartitionData {
         partition_index: target.partition,
         error_code: code,
@@ -429,7 +429,7 @@ pub(super) fn refuse(target: &Target, code: ErrorCode) -> PartitionData {
     }
 }
 
-fn respond(pass: &Pass<'_>, context: &Context, step: &Step, read: Read) -> FetchResponse {
+fn respond(pass: &ReadParams<'_>, context: &RequestContext, step: &FetchContext, read: ReadResults) -> FetchResponse {
     let result = |data: &PartitionData| {
         let offsets = data.error_code == ErrorCode::NONE && data.diverging_epoch.end_offset < 0;
         let offsets = offsets.then(|| sent(data.high_watermark, data.log_start_offset));
@@ -471,8 +471,8 @@ fn respond(pass: &Pass<'_>, context: &Context, step: &Step, read: Read) -> Fetch
 /// Adds the leader of a partition that another broker leads, and that broker's address.
 pub(super) fn name_leader(
     metadata: &ClusterMetadata,
-    context: &Context,
-    target: &Target,
+    context: &RequestContext,
+    target: &FetchTarget,
     data: &mut PartitionData,
     endpoints: &mut Vec<NodeEndpoint>,
 ) {

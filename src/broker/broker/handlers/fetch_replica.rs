@@ -11,28 +11,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
-use strandline_metrics::traffic::{Flow, Traffic};
+use strandline_metrics::traffic::{TopicTraffic, TrafficKind};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
 use strandline_replica::{FetchFrom, ReplicaFetch};
 
 use super::fetch::{name_leader, partition_data, refuse, sent};
-use super::{Context, Outcome};
-use crate::fetching::fetch_session::{SentOffsets, Target, TopicKey};
-use crate::fetching::follower_sessions::{Entry, FollowerSessions, Key, Named, Next, Step};
+use super::{HandlerOutcome, RequestContext};
+use crate::fetching::fetch_session::{FetchTarget, SentOffsets, TopicKey};
+use crate::fetching::follower_sessions::{
+    FollowerFetchContext, FollowerSessions, NextCheck, PartitionKey, RequestedPartitions, SessionPartition,
+};
 use crate::fetching::long_poll::{self, LongPoll};
-use crate::fetching::throttling::Throttling;
-use crate::partitions::Partitions;
+use crate::fetching::throttling::FetchThrottle;
+use crate::partitions::LocalPartitions;
 
 /// Handles a follower's fetch if it has a session or may open one; `None` if the request must be handled without one. It
 /// reads after `turn` has ended.
 pub(super) async fn handle(
-    partitions: &Partitions,
-    context: &Context,
+    partitions: &LocalPartitions,
+    context: &RequestContext,
     request: &FetchRequest,
     (node, broker_epoch): (NodeId, i64),
     turn: impl Future<Output = ()>,
-) -> Option<Outcome<FetchResponse>> {
+) -> Option<HandlerOutcome<FetchResponse>> {
     let sessions: &FollowerSessions = context.part();
     let (session_id, epoch) = (request.session_id, request.session_epoch);
     let known = session_id != 0 && sessions.has(session_id);
@@ -49,15 +51,15 @@ pub(super) async fn handle(
         sessions.open(named, now)?
     } else {
         let forgotten = request.forgotten_topics_data.iter();
-        let forgotten: Vec<Key> =
+        let forgotten: Vec<PartitionKey> =
             forgotten.flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index))).collect();
         match sessions.step((session_id, epoch), named, &forgotten, now) {
             Ok(step) => step,
-            Err(error_code) => return Some(Outcome::Reply(FetchResponse { error_code, ..Default::default() })),
+            Err(error_code) => return Some(HandlerOutcome::Reply(FetchResponse { error_code, ..Default::default() })),
         }
     };
     turn.await;
-    let mut pass = Pass {
+    let mut pass = ReadParams {
         partitions,
         step: &step,
         node,
@@ -65,20 +67,20 @@ pub(super) async fn handle(
         now,
         limit: request.max_bytes.clamp(0, partitions.fetch_max_bytes()) as usize,
         noted: HashSet::new(),
-        found: Found::default(),
+        found: ReadResults::default(),
     };
     pass.look();
     long_poll::wait(partitions, &mut pass, request.min_bytes, request.max_wait_ms).await;
     let found = pass.found;
-    Some(Outcome::Reply(respond(partitions, context, &step, found)))
+    Some(HandlerOutcome::Reply(respond(partitions, context, &step, found)))
 }
 
 /// Returns the partitions that a request lists, each with the result of finding it.
-async fn name(partitions: &Partitions, request: &FetchRequest) -> Named {
+async fn name(partitions: &LocalPartitions, request: &FetchRequest) -> RequestedPartitions {
     let mut named = Vec::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
-            let target = Target {
+            let target = FetchTarget {
                 topic: TopicKey::Id(topic.topic_id),
                 partition: partition.partition,
                 current_leader_epoch: partition.current_leader_epoch,
@@ -98,21 +100,21 @@ async fn name(partitions: &Partitions, request: &FetchRequest) -> Named {
 
 /// The result of examining the due partitions.
 #[derive(Default)]
-struct Found {
+struct ReadResults {
     /// The partitions of the response.
-    replies: Vec<(Target, PartitionData)>,
-    examined: HashMap<Key, (Option<SentOffsets>, Next)>,
+    replies: Vec<(FetchTarget, PartitionData)>,
+    examined: HashMap<PartitionKey, (Option<SentOffsets>, NextCheck)>,
     bytes: usize,
     /// Whether the response must be sent now, however few records there are.
     is_due: bool,
     /// Whether there is a new high watermark or log start offset.
     news: bool,
-    throttling: Throttling,
+    throttling: FetchThrottle,
     /// The bytes of each partition, if the broker has metrics.
-    traffic: Vec<(Arc<Traffic>, usize)>,
+    traffic: Vec<(Arc<TopicTraffic>, usize)>,
 }
 
-impl long_poll::Found for Found {
+impl long_poll::FetchProgress for ReadResults {
     fn bytes(&self) -> usize {
         self.bytes
     }
@@ -125,27 +127,27 @@ impl long_poll::Found for Found {
         self.news
     }
 
-    fn throttling(&self) -> &Throttling {
+    fn throttling(&self) -> &FetchThrottle {
         &self.throttling
     }
 }
 
 /// The parameters for examining the due partitions.
-struct Pass<'a> {
-    partitions: &'a Partitions,
-    step: &'a Step,
+struct ReadParams<'a> {
+    partitions: &'a LocalPartitions,
+    step: &'a FollowerFetchContext,
     node: NodeId,
     broker_epoch: i64,
     now: Duration,
     limit: usize,
     /// The partitions for which the position was recorded.
-    noted: HashSet<Key>,
-    found: Found,
+    noted: HashSet<PartitionKey>,
+    found: ReadResults,
 }
 
-impl Pass<'_> {
+impl ReadParams<'_> {
     fn look(&mut self) {
-        let mut found = Found::default();
+        let mut found = ReadResults::default();
         let noted = &mut self.noted;
         let fetch = ReplicaFetch { node: self.node, broker_epoch: self.broker_epoch, log_start_offset: -1 };
         let times = (self.now, self.partitions.node.clock.monotonic());
@@ -154,10 +156,10 @@ impl Pass<'_> {
     }
 }
 
-impl LongPoll for Pass<'_> {
-    type Found = Found;
+impl LongPoll for ReadParams<'_> {
+    type Found = ReadResults;
 
-    fn found(&self) -> &Found {
+    fn found(&self) -> &ReadResults {
         &self.found
     }
 
@@ -184,12 +186,12 @@ impl LongPoll for Pass<'_> {
 }
 
 fn look_at(
-    entry: &Entry,
+    entry: &SessionPartition,
     replica: ReplicaFetch,
     (requested_at, now): (Duration, Duration),
     limit: usize,
-    noted: &mut HashSet<Key>,
-    found: &mut Found,
+    noted: &mut HashSet<PartitionKey>,
+    found: &mut ReadResults,
 ) {
     entry.begin();
     let target = &entry.target;
@@ -197,7 +199,7 @@ fn look_at(
         Ok(partition) => partition,
         Err(code) => {
             found.is_due = true;
-            found.examined.insert(entry.key, (None, Next::Due));
+            found.examined.insert(entry.key, (None, NextCheck::Due));
             let data = PartitionData { aborted_transactions: Some(Vec::new()), ..refuse(target, *code) };
             return found.replies.push((target.clone(), data));
         }
@@ -233,9 +235,9 @@ fn look_at(
     // A partition whose records were sent is examined again, in case the response gets lost. So is one that did not
     // fit.
     let next = match bytes {
-        0 if failed || has_more || left == 0 || !is_in_sync || withheld => Next::Due,
-        0 => Next::Idle,
-        _ => Next::DueLast,
+        0 if failed || has_more || left == 0 || !is_in_sync || withheld => NextCheck::Due,
+        0 => NextCheck::Idle,
+        _ => NextCheck::DueLast,
     };
     found.examined.insert(entry.key, ((!failed).then_some(sent_now), next));
     if failed || bytes > 0 || target.sent != Some(sent_now) {
@@ -243,11 +245,16 @@ fn look_at(
     }
 }
 
-fn respond(partitions: &Partitions, context: &Context, step: &Step, found: Found) -> FetchResponse {
+fn respond(
+    partitions: &LocalPartitions,
+    context: &RequestContext,
+    step: &FollowerFetchContext,
+    found: ReadResults,
+) -> FetchResponse {
     step.replied(&found.examined);
     found.throttling.sent(partitions);
     for (traffic, bytes) in &found.traffic {
-        traffic.add(Flow::ReplicationOut, *bytes as u64);
+        traffic.add(TrafficKind::ReplicationOut, *bytes as u64);
     }
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
     let mut node_endpoints = Vec::new();

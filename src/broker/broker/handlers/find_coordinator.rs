@@ -16,17 +16,17 @@ use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
-use crate::coordinators::Groups;
+use crate::coordinators::GroupCoordinator;
 use crate::coordinators::topics::{InternalTopic, OFFSETS, SHARE_STATE};
-use crate::peers::to_controller::ToController;
+use crate::peers::to_controller::ControllerChannel;
 
 pub(super) async fn handle(
-    to_controller: &ToController,
-    context: &Context,
+    to_controller: &ControllerChannel,
+    context: &RequestContext,
     request: FindCoordinatorRequest,
-) -> Outcome<FindCoordinatorResponse> {
+) -> HandlerOutcome<FindCoordinatorResponse> {
     let keys = if context.version >= 4 { request.coordinator_keys } else { vec![request.key] };
     let keys: Vec<_> = keys.into_iter().map(|key| (authorize(context, request.key_type, &key).err(), key)).collect();
     let is_denied = keys.iter().all(|(refusal, _)| refusal.is_some());
@@ -55,7 +55,7 @@ pub(super) async fn handle(
             };
         }
         if request.key_type == OFFSETS.key_type {
-            context.part::<Groups>().note_lookup(&key, context.connection.id);
+            context.part::<GroupCoordinator>().note_lookup(&key, context.connection.id);
         }
         let find = |topic| to_controller.metadata.coordinator_of(topic, &key, context.listener()).map_err(explained);
         match topic.clone().and_then(find) {
@@ -74,11 +74,11 @@ pub(super) async fn handle(
         let error_message = error_message.filter(|_| context.version >= 1);
         FindCoordinatorResponse { error_code, error_message, node_id, host, port, ..Default::default() }
     };
-    Outcome::Reply(response)
+    HandlerOutcome::Reply(response)
 }
 
 /// Checks that the client may ask for the coordinator of `key`.
-fn authorize(context: &Context, key_type: i8, key: &str) -> Result<(), (ErrorCode, Str)> {
+fn authorize(context: &RequestContext, key_type: i8, key: &str) -> Result<(), (ErrorCode, Str)> {
     let (operation, resource, code) = match key_type {
         0 => (Operation::Describe, Resource::group(key), ErrorCode::GROUP_AUTHORIZATION_FAILED),
         1 => {

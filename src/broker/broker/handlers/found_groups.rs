@@ -5,14 +5,14 @@ use std::collections::HashSet;
 use strandline_coordinator::GroupShard;
 use strandline_protocol::{ErrorCode, Str};
 
-use crate::coordinators::Groups;
+use crate::coordinators::GroupCoordinator;
 
 /// An error, with a sentence for the user.
 pub(super) type GroupError = (ErrorCode, Option<Str>);
 
 /// Returns each requested group once, as for DescribeGroups. `kind` is for the message if a group is of another kind.
 pub(super) async fn find<G>(
-    groups: &Groups,
+    groups: &GroupCoordinator,
     group_ids: Vec<Str>,
     kind: &str,
     look: impl Fn(&GroupShard, &str) -> Option<G>,

@@ -15,23 +15,23 @@ use strandline_protocol::messages::get_telemetry_subscriptions::{
 };
 use strandline_record::Codec;
 
-use super::{Context, Outcome};
-use crate::telemetry::{Sender, Telemetry};
+use super::{HandlerOutcome, RequestContext};
+use crate::telemetry::{ClientAttributes, Telemetry};
 
 /// The codecs in the order of preference.
 const CODECS: [Codec; 4] = [Codec::Zstd, Codec::Lz4, Codec::Gzip, Codec::Snappy];
 
 pub(super) async fn handle(
     telemetry: &Telemetry,
-    context: &Context,
+    context: &RequestContext,
     request: GetTelemetrySubscriptionsRequest,
-) -> Outcome<GetTelemetrySubscriptionsResponse> {
-    let sender = Sender::of(&context.connection, context.client_id());
+) -> HandlerOutcome<GetTelemetrySubscriptionsResponse> {
+    let sender = ClientAttributes::of(&context.connection, context.client_id());
     let client_instance_id = match request.client_instance_id {
         Uuid::ZERO => Uuid::random(),
         known => known,
     };
-    Outcome::Reply(match telemetry.requested(client_instance_id, &sender) {
+    HandlerOutcome::Reply(match telemetry.requested(client_instance_id, &sender) {
         Err(error_code) => GetTelemetrySubscriptionsResponse { error_code, ..Default::default() },
         Ok(requested) => GetTelemetrySubscriptionsResponse {
             client_instance_id,

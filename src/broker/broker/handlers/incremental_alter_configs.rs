@@ -11,14 +11,14 @@
 use std::collections::HashMap;
 
 use strandline_common::log_levels::{self, Level};
-use strandline_config::alter::Alteration;
-use strandline_metadata::Refusal;
+use strandline_config::alter::AlterConfigOp;
+use strandline_metadata::ApiError;
 use strandline_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterConfigsResourceResponse, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, OnController, Outcome};
+use super::{HandlerOutcome, OnController, RequestContext};
 use crate::metadata::{ClusterMetadata, ForClient};
 
 /// The type of a node's loggers.
@@ -26,7 +26,7 @@ const LOGGERS: i8 = 8;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    _context: &Context,
+    _context: &RequestContext,
     request: IncrementalAlterConfigsRequest,
 ) -> OnController<IncrementalAlterConfigsResponse> {
     let mut responses = Vec::with_capacity(request.resources.len());
@@ -38,7 +38,7 @@ pub(super) async fn handle(
         let times = named.get(&(resource.resource_type, resource.resource_name.as_str()));
         let done = if times.is_some_and(|times| *times > 1) {
             let sentence = format!("'{}' is named more than once in the request", resource.resource_name);
-            Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence))
+            Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
         } else {
             alter(metadata, resource, request.validate_only).await?
         };
@@ -53,7 +53,7 @@ pub(super) async fn handle(
             resource_name: resource.resource_name.clone(),
         });
     }
-    Ok(Outcome::Reply(IncrementalAlterConfigsResponse { responses, ..Default::default() }))
+    Ok(HandlerOutcome::Reply(IncrementalAlterConfigsResponse { responses, ..Default::default() }))
 }
 
 async fn alter(metadata: &ClusterMetadata, resource: &AlterConfigsResource, validate_only: bool) -> ForClient<()> {
@@ -74,15 +74,15 @@ async fn alter(metadata: &ClusterMetadata, resource: &AlterConfigsResource, vali
 }
 
 /// Returns the levels that a request sets, or deletes.
-fn levels(changes: Vec<(String, Alteration)>) -> Result<Vec<(String, Option<Level>)>, Refusal> {
+fn levels(changes: Vec<(String, AlterConfigOp)>) -> Result<Vec<(String, Option<Level>)>, ApiError> {
     let known = log_levels::all();
     let mut levels: Vec<(String, Option<Level>)> = Vec::with_capacity(changes.len());
     for (logger, change) in changes {
-        let refuse = |code, sentence: String| Err(Refusal::new(code, sentence));
+        let refuse = |code, sentence: String| Err(ApiError::new(code, sentence));
         if levels.iter().any(|(other, _)| *other == logger) {
             return refuse(ErrorCode::INVALID_REQUEST, format!("logger {logger} is altered twice in one request"));
         }
-        if matches!(change, Alteration::Append(_) | Alteration::Subtract(_)) {
+        if matches!(change, AlterConfigOp::Append(_) | AlterConfigOp::Subtract(_)) {
             let sentence = format!("the level of logger {logger} is not a list: it can only be set or deleted");
             return refuse(ErrorCode::INVALID_REQUEST, sentence);
         }
@@ -96,7 +96,7 @@ fn levels(changes: Vec<(String, Alteration)>) -> Result<Vec<(String, Option<Leve
             return refuse(ErrorCode::INVALID_CONFIG, sentence);
         }
         let level = match change {
-            Alteration::Set(level) => match Level::named(&level) {
+            AlterConfigOp::Set(level) => match Level::named(&level) {
                 Ok(level) => Some(level),
                 Err(names) => {
                     let sentence = format!("the level of logger {logger} is {level}: it must be one of {names}");
@@ -116,7 +116,7 @@ fn levels(changes: Vec<(String, Alteration)>) -> Result<Vec<(String, Option<Leve
     Ok(levels)
 }
 
-fn changes(resource: &AlterConfigsResource) -> Result<Vec<(String, Alteration)>, Refusal> {
+fn changes(resource: &AlterConfigsResource) -> Result<Vec<(String, AlterConfigOp)>, ApiError> {
     let mut changes = Vec::with_capacity(resource.configs.len());
     for config in &resource.configs {
         let value = || {
@@ -125,16 +125,16 @@ fn changes(resource: &AlterConfigsResource) -> Result<Vec<(String, Alteration)>,
                 .value
                 .as_ref()
                 .map(Str::to_string)
-                .ok_or_else(|| Refusal::new(ErrorCode::INVALID_REQUEST, sentence()))
+                .ok_or_else(|| ApiError::new(ErrorCode::INVALID_REQUEST, sentence()))
         };
         let change = match config.config_operation {
-            0 => Alteration::Set(value()?),
-            1 => Alteration::Delete,
-            2 => Alteration::Append(value()?),
-            3 => Alteration::Subtract(value()?),
+            0 => AlterConfigOp::Set(value()?),
+            1 => AlterConfigOp::Delete,
+            2 => AlterConfigOp::Append(value()?),
+            3 => AlterConfigOp::Subtract(value()?),
             other => {
                 let sentence = format!("operation {other} on {}: it must be from 0 to 3", config.name);
-                return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+                return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
             }
         };
         changes.push((config.name.to_string(), change));

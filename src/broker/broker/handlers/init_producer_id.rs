@@ -11,23 +11,23 @@
 //!   permissions           Write on the transactional id. Without one, IdempotentWrite on the cluster or Write on any
 //!                         topic
 
-use strandline_coordinator::Producer;
+use strandline_coordinator::ProducerIdAndEpoch;
 use strandline_coordinator::transactions::init::InitRequest;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::acl::{Operation, ResourceKind};
 use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
-use crate::coordinators::Transactions;
+use crate::coordinators::TransactionCoordinator;
 
 pub(super) async fn handle(
-    transactions: &Transactions,
-    context: &Context,
+    transactions: &TransactionCoordinator,
+    context: &RequestContext,
     request: InitProducerIdRequest,
-) -> Outcome<InitProducerIdResponse> {
+) -> HandlerOutcome<InitProducerIdResponse> {
     let refuse = |code: ErrorCode| {
-        Outcome::Reply(InitProducerIdResponse { error_code: code, producer_epoch: -1, ..Default::default() })
+        HandlerOutcome::Reply(InitProducerIdResponse { error_code: code, producer_epoch: -1, ..Default::default() })
     };
     match &request.transactional_id {
         Some(id) if !context.authorize(Operation::Write, Resource::transactional_id(id)) => {
@@ -44,19 +44,19 @@ pub(super) async fn handle(
     let producer = match (request.transactional_id, request.producer_id, request.producer_epoch) {
         (_, -1, epoch) if epoch != -1 => Err(ErrorCode::INVALID_REQUEST),
         (_, id, -1) if id != -1 => Err(ErrorCode::INVALID_REQUEST),
-        (None, ..) => transactions.producer_ids.next().await.map(|id| Producer { id, epoch: 0 }),
+        (None, ..) => transactions.producer_ids.next().await.map(|id| ProducerIdAndEpoch { id, epoch: 0 }),
         (Some(transactional_id), id, epoch) => {
             let init = InitRequest {
                 transactional_id: transactional_id.to_string(),
                 timeout_ms: request.transaction_timeout_ms,
-                current: (id != -1).then_some(Producer { id, epoch }),
+                current: (id != -1).then_some(ProducerIdAndEpoch { id, epoch }),
             };
             let answer = transactions.ask(&transactional_id, |shard, token, now| shard.init(token, init, now));
             answer.await.and_then(|reply| reply)
         }
     };
     let response = match producer {
-        Ok(Producer { id, epoch }) => {
+        Ok(ProducerIdAndEpoch { id, epoch }) => {
             InitProducerIdResponse { producer_id: id, producer_epoch: epoch, ..Default::default() }
         }
         Err(code) => {
@@ -64,5 +64,5 @@ pub(super) async fn handle(
             return refuse(if old { ErrorCode::INVALID_PRODUCER_EPOCH } else { code });
         }
     };
-    Outcome::Reply(response)
+    HandlerOutcome::Reply(response)
 }

@@ -10,16 +10,16 @@ use strandline_protocol::messages::initialize_share_group_state::{
 };
 
 use super::share_states::each_partition;
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::coordinators::ShareStates;
 
 pub(super) async fn handle(
     states: &ShareStates,
-    _context: &Context,
+    _context: &RequestContext,
     request: InitializeShareGroupStateRequest,
-) -> Outcome<InitializeShareGroupStateResponse> {
+) -> HandlerOutcome<InitializeShareGroupStateResponse> {
     let results = each_partition!(request, InitializeStateResult, |key, data| {
         states.initialize_here(key, data.state_epoch, data.start_offset).await.map(|()| PartitionResult::default())
     });
-    Outcome::Reply(InitializeShareGroupStateResponse { results })
+    HandlerOutcome::Reply(InitializeShareGroupStateResponse { results })
 }

@@ -18,8 +18,8 @@ use strandline_protocol::{
 
 use super::parts::without_size;
 use super::{api_versions, decode_any, execute, sent};
-use crate::request_log::Entry;
-use crate::{Broker, Connection, Interruption, Listener, LoggedRequest, Release, Reply, ReplyFuture};
+use crate::request_log::LoggedRequestId;
+use crate::{Broker, Connection, KafkaRelease, Listener, LoggedRequest, Reply, ReplyFuture, TransportFault};
 
 /// Returns the response to a client's request if a test records or changes requests.
 #[inline]
@@ -48,12 +48,12 @@ fn intercept(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) 
         fault: fault.map(|(_, interruption)| interruption.name().to_owned()),
         ..named
     });
-    if let Some((id, Interruption::HoldRequest | Interruption::DelayRequest(_))) = fault {
+    if let Some((id, TransportFault::HoldRequest | TransportFault::DelayRequest(_))) = fault {
         connection.was_held.store(true, Ordering::Relaxed);
         broker.request_faults().applied(id);
     }
     let (broker, connection) = (broker.clone(), connection.clone());
-    let request = Intercepted { broker, connection, header, entry, fault };
+    let request = InterceptedRequest { broker, connection, header, entry, fault };
     Some(Box::pin(request.answer(frame.clone())))
 }
 
@@ -69,16 +69,16 @@ fn content(broker: &Broker, message: &mut dyn AnyMessage, version: i16) -> Logge
 }
 
 /// A request on its way to the handlers.
-struct Intercepted {
+struct InterceptedRequest {
     broker: Arc<Broker>,
     connection: Arc<Connection>,
     header: RequestHeader,
-    entry: Option<Entry>,
+    entry: Option<LoggedRequestId>,
     /// Its fault, until the request is executed.
-    fault: Option<(u64, Interruption)>,
+    fault: Option<(u64, TransportFault)>,
 }
 
-impl Intercepted {
+impl InterceptedRequest {
     async fn answer(mut self, frame: Bytes) -> Reply {
         let (broker, connection) = (self.broker.clone(), self.connection.clone());
         let stopping = || Reply::Close("the broker stops while a fault holds a request".to_owned());
@@ -99,10 +99,10 @@ impl Intercepted {
         };
         self.record(&reply);
         match self.executed() {
-            Some((_, Interruption::LoseResponse)) => {
+            Some((_, TransportFault::LoseResponse)) => {
                 Reply::Close(format!("an injected fault loses the response to {}", self.header.api_key))
             }
-            Some((id, Interruption::HoldResponse)) => {
+            Some((id, TransportFault::HoldResponse)) => {
                 let ended = broker.node.shutdown.unless_begun(broker.request_faults().until_ended(id)).await;
                 ended.map_or_else(stopping, |()| reply)
             }
@@ -114,8 +114,8 @@ impl Intercepted {
     async fn until_released(&self) {
         let faults = self.broker.request_faults();
         match self.fault {
-            Some((id, Interruption::HoldRequest)) => faults.until_ended(id).await,
-            Some((id, Interruption::DelayRequest(delay))) => tokio::select! {
+            Some((id, TransportFault::HoldRequest)) => faults.until_ended(id).await,
+            Some((id, TransportFault::DelayRequest(delay))) => tokio::select! {
                 () = faults.until_ended(id) => {}
                 () = self.broker.node.socket_clock.sleep(delay) => {}
             },
@@ -161,23 +161,23 @@ impl Intercepted {
     }
 
     /// Returns the fault. If it takes the response, it has taken effect with this call.
-    fn executed(&mut self) -> Option<(u64, Interruption)> {
+    fn executed(&mut self) -> Option<(u64, TransportFault)> {
         let fault = self.fault.take();
-        if let Some((id, Interruption::HoldResponse | Interruption::LoseResponse)) = fault {
+        if let Some((id, TransportFault::HoldResponse | TransportFault::LoseResponse)) = fault {
             self.broker.request_faults().applied(id);
         }
         fault
     }
 }
 
-impl Drop for Intercepted {
+impl Drop for InterceptedRequest {
     fn drop(&mut self) {
         self.executed();
     }
 }
 
 /// Returns the response to ApiVersions without what a release lacks.
-fn limited(reply: Reply, version: i16, release: Release) -> Reply {
+fn limited(reply: Reply, version: i16, release: KafkaRelease) -> Reply {
     let Reply::Send(frame) = reply else { return reply };
     match decode_response::<ApiVersionsRequest>(without_size(frame), version) {
         Ok((correlation_id, mut response)) => {

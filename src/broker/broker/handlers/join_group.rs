@@ -13,20 +13,20 @@ use strandline_coordinator::groups::classic::member::Protocol;
 use strandline_protocol::Str;
 use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
 
-use super::{Context, Outcome};
-use crate::coordinators::Groups;
+use super::{HandlerOutcome, RequestContext};
+use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     request: JoinGroupRequest,
-) -> Outcome<JoinGroupResponse> {
+) -> HandlerOutcome<JoinGroupResponse> {
     let (group_id, member_id) = (request.group_id.to_string(), request.member_id.to_string());
     let join = to_coordinator(request, context.version, (context.client_id(), context.client_host()), Uuid::random());
     let ask =
         groups.ask(&group_id, |shard, token, now| groups.metadata.read(|image| shard.join(token, join, image, now)));
     let reply = ask.await;
-    Outcome::Reply(to_client(reply.unwrap_or_else(|code| JoinReply::error(&member_id, code)), context.version))
+    HandlerOutcome::Reply(to_client(reply.unwrap_or_else(|code| JoinReply::error(&member_id, code)), context.version))
 }
 
 /// Returns the request for the coordinator. `client` is the client's id and address, `fresh_id` a random id.

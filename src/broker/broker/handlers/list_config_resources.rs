@@ -6,13 +6,13 @@
 //!   types   2 topics, 4 brokers, 8 broker loggers, 16 client metrics, 32 groups; an empty list means all
 //!   others  UNSUPPORTED_VERSION
 
-use strandline_metadata::{Image, ResourceType};
+use strandline_metadata::{MetadataImage, ResourceType};
 use strandline_protocol::messages::list_config_resources::{
     ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 const TOPIC: i8 = 2;
@@ -24,9 +24,9 @@ const KNOWN: [i8; 5] = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    context: &Context,
+    context: &RequestContext,
     request: ListConfigResourcesRequest,
-) -> Outcome<ListConfigResourcesResponse> {
+) -> HandlerOutcome<ListConfigResourcesResponse> {
     let requested = match (context.version, request.resource_types.is_empty()) {
         (0, _) => vec![CLIENT_METRICS],
         (_, true) => KNOWN.to_vec(),
@@ -34,7 +34,7 @@ pub(super) async fn handle(
     };
     if requested.iter().any(|kind| !KNOWN.contains(kind)) {
         let error_code = ErrorCode::UNSUPPORTED_VERSION;
-        return Outcome::Reply(ListConfigResourcesResponse { error_code, ..Default::default() });
+        return HandlerOutcome::Reply(ListConfigResourcesResponse { error_code, ..Default::default() });
     }
     let mut config_resources = Vec::new();
     let mut list = |kind: i8, names: Vec<Str>| {
@@ -46,15 +46,16 @@ pub(super) async fn handle(
     }
     for kind in [ResourceType::Group, ResourceType::ClientMetrics] {
         if requested.contains(&(kind as i8)) {
-            let names = |image: &Image| image.configured(kind).map(Str::from).collect();
+            let names = |image: &MetadataImage| image.configured(kind).map(Str::from).collect();
             list(kind as i8, metadata.read(names));
         }
     }
     for kind in [BROKER, BROKER_LOGGER] {
         if requested.contains(&kind) {
-            let ids = |image: &Image| image.live_brokers().map(|broker| Str::from(broker.id.to_string())).collect();
+            let ids =
+                |image: &MetadataImage| image.live_brokers().map(|broker| Str::from(broker.id.to_string())).collect();
             list(kind, metadata.read(ids));
         }
     }
-    Outcome::Reply(ListConfigResourcesResponse { config_resources, ..Default::default() })
+    HandlerOutcome::Reply(ListConfigResourcesResponse { config_resources, ..Default::default() })
 }

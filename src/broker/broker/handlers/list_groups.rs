@@ -11,20 +11,20 @@ use strandline_protocol::Str;
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
-use crate::coordinators::Groups;
+use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     request: ListGroupsRequest,
-) -> Outcome<ListGroupsResponse> {
+) -> HandlerOutcome<ListGroupsResponse> {
     let words = |words: Vec<Str>| words.into_iter().map(String::from).collect::<Vec<_>>();
     let (states, types) = (words(request.states_filter), words(request.types_filter));
     let listed = match groups.list(&states, &types).await {
         Ok(listed) => listed,
-        Err(error_code) => return Outcome::Reply(ListGroupsResponse { error_code, ..Default::default() }),
+        Err(error_code) => return HandlerOutcome::Reply(ListGroupsResponse { error_code, ..Default::default() }),
     };
     let sees_all = context.may(Operation::Describe, Resource::CLUSTER);
     let listed = listed
@@ -37,5 +37,5 @@ pub(super) async fn handle(
         group_type: Str::from(group.group_type),
     };
     let groups = listed.map(group).collect();
-    Outcome::Reply(ListGroupsResponse { groups, ..Default::default() })
+    HandlerOutcome::Reply(ListGroupsResponse { groups, ..Default::default() })
 }

@@ -33,8 +33,8 @@ use strandline_protocol::messages::list_offsets::{
 };
 use strandline_replica::Partition;
 
-use super::{Context, Outcome, read_error_code};
-use crate::partitions::Partitions;
+use super::{HandlerOutcome, RequestContext, read_error_code};
+use crate::partitions::LocalPartitions;
 use crate::tiered::RemoteSegments;
 
 /// The replica id of debugging requests, which any replica answers.
@@ -50,15 +50,15 @@ const LATEST_TIERED: i64 = -5;
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 pub(super) async fn handle(
-    partitions: &Partitions,
-    context: &Context,
+    partitions: &LocalPartitions,
+    context: &RequestContext,
     request: ListOffsetsRequest,
-) -> Outcome<ListOffsetsResponse> {
+) -> HandlerOutcome<ListOffsetsResponse> {
     let reader = match request.replica_id {
-        0.. => Reader::Replica,
-        DEBUGGING => Reader::Anyone,
-        _ if request.isolation_level == 1 => Reader::Committed,
-        _ => Reader::Uncommitted,
+        0.. => OffsetVisibility::Replica,
+        DEBUGGING => OffsetVisibility::Anyone,
+        _ if request.isolation_level == 1 => OffsetVisibility::Committed,
+        _ => OffsetVisibility::Uncommitted,
     };
     let timeout = match request.timeout_ms {
         1.. => request.timeout_ms.into(),
@@ -91,12 +91,12 @@ pub(super) async fn handle(
         }
         topics.push(ListOffsetsTopicResponse { name: topic.name, partitions: results });
     }
-    Outcome::Reply(ListOffsetsResponse { topics, ..Default::default() })
+    HandlerOutcome::Reply(ListOffsetsResponse { topics, ..Default::default() })
 }
 
 /// The limit up to which a client sees offsets.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Reader {
+enum OffsetVisibility {
     /// The log end offset, on any replica.
     Anyone,
     /// The log end offset.
@@ -108,11 +108,11 @@ enum Reader {
 }
 
 async fn look_up(
-    partitions: &Partitions,
-    context: &Context,
+    partitions: &LocalPartitions,
+    context: &RequestContext,
     topic: &str,
     requested: &ListOffsetsPartition,
-    reader: Reader,
+    reader: OffsetVisibility,
     deadline: Duration,
 ) -> Result<TimestampOffset, ErrorCode> {
     let none = TimestampOffset { timestamp: -1, offset: -1, leader_epoch: -1 };
@@ -130,19 +130,20 @@ async fn look_up(
     }
     let partition = partitions.find(topic, requested.partition_index).await?;
     partition.check_leader_epoch(requested.current_leader_epoch).map_err(|error| error.code())?;
-    if reader != Reader::Anyone {
+    if reader != OffsetVisibility::Anyone {
         partition.check_leader().map_err(|error| error.code())?;
     }
     let last = match reader {
-        Reader::Anyone | Reader::Replica => partition.log_end_offset(),
-        Reader::Uncommitted => partition.high_watermark(),
-        Reader::Committed => partition.last_stable_offset(),
+        OffsetVisibility::Anyone | OffsetVisibility::Replica => partition.log_end_offset(),
+        OffsetVisibility::Uncommitted => partition.high_watermark(),
+        OffsetVisibility::Committed => partition.last_stable_offset(),
     };
     let unknown = match context.version {
         5.. => ErrorCode::OFFSET_NOT_AVAILABLE,
         _ => ErrorCode::LEADER_NOT_AVAILABLE,
     };
-    let catches_up = matches!(reader, Reader::Uncommitted | Reader::Committed) && partition.is_catching_up();
+    let catches_up =
+        matches!(reader, OffsetVisibility::Uncommitted | OffsetVisibility::Committed) && partition.is_catching_up();
     let at = |offset| TimestampOffset { timestamp: -1, offset, leader_epoch: partition.epoch_of(offset) };
     // Records that are not committed yet are treated as missing.
     let safe = |found: Option<TimestampOffset>| match found {
@@ -194,6 +195,6 @@ async fn look_up(
 }
 
 /// Returns the access to the object store if only that has the partition's first records.
-fn remote<'a>(partitions: &'a Partitions, partition: &Partition) -> Option<&'a RemoteSegments> {
+fn remote<'a>(partitions: &'a LocalPartitions, partition: &Partition) -> Option<&'a RemoteSegments> {
     partitions.remote_segments.as_deref().filter(|_| partition.is_remote(partition.log_start_offset()))
 }

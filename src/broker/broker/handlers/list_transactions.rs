@@ -16,16 +16,16 @@ use strandline_protocol::messages::list_transactions::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
-use crate::coordinators::Transactions;
+use crate::coordinators::TransactionCoordinator;
 
 pub(super) async fn handle(
-    transactions: &Transactions,
-    context: &Context,
+    transactions: &TransactionCoordinator,
+    context: &RequestContext,
     request: ListTransactionsRequest,
-) -> Outcome<ListTransactionsResponse> {
-    let refuse = |error_code| Outcome::Reply(ListTransactionsResponse { error_code, ..Default::default() });
+) -> HandlerOutcome<ListTransactionsResponse> {
+    let refuse = |error_code| HandlerOutcome::Reply(ListTransactionsResponse { error_code, ..Default::default() });
     let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
     let pattern = match pattern.map(|pattern| Regex::new(&format!("^(?:{pattern})$"))).transpose() {
         Ok(pattern) => pattern,
@@ -48,7 +48,7 @@ pub(super) async fn handle(
         producer_id: listed.producer_id,
         transaction_state: Str::from_static(listed.state.name()),
     });
-    Outcome::Reply(ListTransactionsResponse {
+    HandlerOutcome::Reply(ListTransactionsResponse {
         unknown_state_filters: filter.unknown_states().into_iter().map(Str::from).collect(),
         transaction_states: states.collect(),
         ..Default::default()

@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_config::broker::AUTO_CREATE_TOPICS_WAIT;
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_metadata::image::{BrokerImage, PartitionImage, TopicImage};
 use strandline_metadata::plan::CreateTopic;
 use strandline_metadata::topic_name;
@@ -48,12 +48,12 @@ use strandline_protocol::messages::metadata::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
 use crate::coordinators::topics::InternalTopic;
 use crate::metadata::ClusterMetadata;
-use crate::partitions::Partitions;
-use crate::peers::to_controller::ToController;
+use crate::partitions::LocalPartitions;
+use crate::peers::to_controller::ControllerChannel;
 
 /// How much later than a client this broker may notice that another broker has ended.
 const HOLD: Duration = Duration::from_millis(10);
@@ -66,13 +66,13 @@ const VERDICT: Duration = Duration::from_millis(600);
 const HIDDEN: Duration = Duration::from_millis(200);
 
 pub(super) async fn handle(
-    to_controller: &ToController,
-    context: &Context,
+    to_controller: &ControllerChannel,
+    context: &RequestContext,
     request: MetadataRequest,
-) -> Outcome<MetadataResponse> {
-    let partitions: &Partitions = context.part();
+) -> HandlerOutcome<MetadataResponse> {
+    let partitions: &LocalPartitions = context.part();
     if partitions.node.disk_hangs.load(Ordering::Relaxed) {
-        return Outcome::Close("the disk is stalled, so this broker's metadata is stale".to_owned());
+        return HandlerOutcome::Close("the disk is stalled, so this broker's metadata is stale".to_owned());
     }
     hold(partitions, context).await;
     let mut topics = match request.topics {
@@ -100,13 +100,16 @@ pub(super) async fn handle(
         (brokers, partitions.controller_for_clients(image))
     });
     if brokers.is_empty() {
-        return Outcome::Close(format!("no broker with the listener {} has joined the cluster", context.listener()));
+        return HandlerOutcome::Close(format!(
+            "no broker with the listener {} has joined the cluster",
+            context.listener()
+        ));
     }
     for topic in topics.iter_mut().filter(|topic| topic.error_code != ErrorCode::UNKNOWN_TOPIC_ID) {
         let resource = Resource::topic(topic.name.as_deref().unwrap_or_default());
         topic.topic_authorized_operations = context.operations(resource, request.include_topic_authorized_operations);
     }
-    Outcome::Reply(MetadataResponse {
+    HandlerOutcome::Reply(MetadataResponse {
         cluster_authorized_operations: context
             .operations(Resource::CLUSTER, request.include_cluster_authorized_operations),
         brokers,
@@ -118,7 +121,7 @@ pub(super) async fn handle(
 }
 
 /// Delays the response while the metadata may be about to change. See the module documentation.
-async fn hold(partitions: &Partitions, context: &Context) {
+async fn hold(partitions: &LocalPartitions, context: &RequestContext) {
     let clock = &partitions.node.socket_clock;
     let among_several = partitions.metadata.read(|image| image.live_brokers().nth(1).is_some());
     let is_ours = context.connection.software.get().is_some_and(|(name, _)| &**name == "strandline");
@@ -142,7 +145,7 @@ fn address_of(broker: &BrokerImage, listener: &str) -> Option<MetadataResponseBr
     })
 }
 
-fn all(metadata: &ClusterMetadata, context: &Context) -> Vec<MetadataResponseTopic> {
+fn all(metadata: &ClusterMetadata, context: &RequestContext) -> Vec<MetadataResponseTopic> {
     let mut topics: Vec<MetadataResponseTopic> =
         metadata.read(|image| image.topics().map(|topic| describe(image, topic, context)).collect());
     topics.retain(|topic| context.may(Operation::Describe, Resource::topic(topic.name.as_deref().unwrap_or_default())));
@@ -151,10 +154,10 @@ fn all(metadata: &ClusterMetadata, context: &Context) -> Vec<MetadataResponseTop
 }
 
 async fn one(
-    to_controller: &ToController,
+    to_controller: &ControllerChannel,
     requested: MetadataRequestTopic,
     may_create: bool,
-    context: &Context,
+    context: &RequestContext,
 ) -> MetadataResponseTopic {
     let refuse = |requested: MetadataRequestTopic, code: ErrorCode| MetadataResponseTopic {
         error_code: code,
@@ -224,11 +227,11 @@ async fn one(
     made.unwrap_or_else(|| refuse(requested, ErrorCode::LEADER_NOT_AVAILABLE))
 }
 
-fn find(metadata: &ClusterMetadata, name: &str, context: &Context) -> Option<MetadataResponseTopic> {
+fn find(metadata: &ClusterMetadata, name: &str, context: &RequestContext) -> Option<MetadataResponseTopic> {
     metadata.read(|image| image.topic(name).map(|topic| describe(image, topic, context)))
 }
 
-fn describe(image: &Image, topic: &TopicImage, context: &Context) -> MetadataResponseTopic {
+fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext) -> MetadataResponseTopic {
     let live = |id: NodeId| image.broker(id).filter(|broker| !broker.fenced);
     let is_live = |id: NodeId| live(id).is_some();
     let code = |leader: NodeId| match live(leader) {

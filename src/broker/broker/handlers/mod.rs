@@ -2,7 +2,7 @@
 //!
 //! The API table ([`api`](strandline_protocol::api)) declares the modules and the dispatch of requests to their `handle`
 //! functions. Each handler gets the part of the broker that its signature names ([`context`]) with its own decoded
-//! request, and returns an [`Outcome`]. No handler uses frames, sockets or other handlers.
+//! request, and returns an [`HandlerOutcome`]. No handler uses frames, sockets or other handlers.
 
 mod busy_time;
 mod context;
@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strandline_log::ReadError;
-use strandline_metadata::Refusal;
+use strandline_metadata::ApiError;
 use strandline_protocol::each_api;
 use strandline_protocol::fields::Fields;
 use strandline_protocol::messages::api_versions::ApiVersionsRequest;
@@ -34,11 +34,11 @@ use strandline_protocol::{
 };
 
 use super::metadata::NotController;
-use super::metrics::Meter;
+use super::metrics::RequestMeter;
 use super::node::Node;
 use super::{Broker, Connection, Listener, Reply, ReplyFuture};
 use busy_time::BusyTime;
-use context::Context;
+use context::RequestContext;
 
 pub use refusals::{can_be_refused, can_be_refused_for_a_topic};
 
@@ -46,7 +46,7 @@ macro_rules! handlers {
     ($($key:literal $api:ident $file:ident $spec:tt;)+) => {
         $(pub mod $file;)+
 
-        fn dispatch(context: Context, header: RequestHeader, body: Decoder) -> ReplyFuture {
+        fn dispatch(context: RequestContext, header: RequestHeader, body: Decoder) -> ReplyFuture {
             match header.api_key {
                 $(ApiKey::$api => Box::pin(async move {
                     let mut request = match decode::<messages::$file::ApiRequest>(&header, body) {
@@ -68,17 +68,17 @@ each_api!(handlers);
 
 /// Checks the feature and the permissions that a request needs. Returns the response to its denied part, if any.
 fn admit(
-    context: &Context,
+    context: &RequestContext,
     api: ApiKey,
     request: &mut dyn AnyMessage,
-) -> Result<Option<Box<dyn AnyMessage>>, AnyOutcome> {
+) -> Result<Option<Box<dyn AnyMessage>>, ErasedOutcome> {
     features::check(context, api, request)?;
     permissions::check(context, api, request)
 }
 
 /// What a handler returns.
 #[derive(Debug)]
-enum Outcome<R> {
+enum HandlerOutcome<R> {
     /// Sends this response.
     Reply(R),
     /// Sends no response (a produce request with acks=0).
@@ -92,35 +92,35 @@ enum Outcome<R> {
 }
 
 /// An outcome for code that treats all APIs alike.
-type AnyOutcome = Outcome<Box<dyn AnyMessage>>;
+type ErasedOutcome = HandlerOutcome<Box<dyn AnyMessage>>;
 
 /// What a handler returns that changes the metadata for a client.
-type OnController<R> = Result<Outcome<R>, NotController>;
+type OnController<R> = Result<HandlerOutcome<R>, NotController>;
 
-impl<R> From<OnController<R>> for Outcome<R> {
-    fn from(led: OnController<R>) -> Outcome<R> {
-        led.unwrap_or(Outcome::NotController)
+impl<R> From<OnController<R>> for HandlerOutcome<R> {
+    fn from(led: OnController<R>) -> HandlerOutcome<R> {
+        led.unwrap_or(HandlerOutcome::NotController)
     }
 }
 
-impl AnyOutcome {
+impl ErasedOutcome {
     /// Returns the response, if there is one.
     fn response(&mut self) -> Option<&mut dyn Fields> {
         match self {
-            Outcome::Reply(response) | Outcome::Last(response, _) => Some(&mut **response),
-            Outcome::Nothing | Outcome::Close(_) | Outcome::NotController => None,
+            HandlerOutcome::Reply(response) | HandlerOutcome::Last(response, _) => Some(&mut **response),
+            HandlerOutcome::Nothing | HandlerOutcome::Close(_) | HandlerOutcome::NotController => None,
         }
     }
 }
 
 /// Returns the outcome of a handler for code that treats all APIs alike.
-fn any_outcome<M: Message>(outcome: impl Into<Outcome<M>>) -> AnyOutcome {
+fn any_outcome<M: Message>(outcome: impl Into<HandlerOutcome<M>>) -> ErasedOutcome {
     match outcome.into() {
-        Outcome::Reply(response) => Outcome::Reply(Box::new(response)),
-        Outcome::Last(response, reason) => Outcome::Last(Box::new(response), reason),
-        Outcome::Nothing => Outcome::Nothing,
-        Outcome::Close(reason) => Outcome::Close(reason),
-        Outcome::NotController => Outcome::NotController,
+        HandlerOutcome::Reply(response) => HandlerOutcome::Reply(Box::new(response)),
+        HandlerOutcome::Last(response, reason) => HandlerOutcome::Last(Box::new(response), reason),
+        HandlerOutcome::Nothing => HandlerOutcome::Nothing,
+        HandlerOutcome::Close(reason) => HandlerOutcome::Close(reason),
+        HandlerOutcome::NotController => HandlerOutcome::NotController,
     }
 }
 
@@ -187,9 +187,9 @@ pub(super) fn answer_here(broker: &Arc<Broker>, connection: &Arc<Connection>, fr
     if connection.listener == Listener::Controller && !is_for_controllers(key) {
         return close(format!("{key} must be sent to a broker: this is a controller's listener"));
     }
-    let meter = Meter::new(&broker.node, connection, key, version);
+    let meter = RequestMeter::new(&broker.node, connection, key, version);
     let busy = BusyTime::new(&broker.access, connection, key, header.client_id.as_deref());
-    let context = Context::new(broker, connection, &header, meter.clone(), busy.clone());
+    let context = RequestContext::new(broker, connection, &header, meter.clone(), busy.clone());
     let answer = dispatch(context, header, body);
     let answer = match busy {
         Some(busy) => busy.measure(answer),
@@ -234,9 +234,9 @@ fn decode_any(header: &RequestHeader, mut body: Decoder) -> Result<Box<dyn AnyMe
 
 /// Returns the reply to a request, after the response to its denied part was added.
 fn reply(
-    context: &Context,
+    context: &RequestContext,
     header: &RequestHeader,
-    mut outcome: AnyOutcome,
+    mut outcome: ErasedOutcome,
     denied: Option<Box<dyn AnyMessage>>,
 ) -> Reply {
     if let Some(denied) = denied {
@@ -249,13 +249,13 @@ fn reply(
     }
 }
 
-fn encode(header: &RequestHeader, outcome: AnyOutcome) -> Reply {
+fn encode(header: &RequestHeader, outcome: ErasedOutcome) -> Reply {
     match outcome {
-        Outcome::Reply(response) => encode_reply(header, &*response),
-        Outcome::Nothing => Reply::Nothing,
-        Outcome::Close(reason) => Reply::Close(reason),
-        Outcome::NotController => Reply::NotController,
-        Outcome::Last(response, reason) => match encode_reply(header, &*response) {
+        HandlerOutcome::Reply(response) => encode_reply(header, &*response),
+        HandlerOutcome::Nothing => Reply::Nothing,
+        HandlerOutcome::Close(reason) => Reply::Close(reason),
+        HandlerOutcome::NotController => Reply::NotController,
+        HandlerOutcome::Last(response, reason) => match encode_reply(header, &*response) {
             Reply::Send(frame) => Reply::Last(frame, reason),
             other => other,
         },
@@ -263,8 +263,8 @@ fn encode(header: &RequestHeader, outcome: AnyOutcome) -> Reply {
 }
 
 /// Does the same for a client over its quota: the response says for how long the connection is muted.
-fn encode_muted(header: &RequestHeader, mut outcome: AnyOutcome, mute_ms: u32) -> Reply {
-    if let Outcome::Reply(response) = &mut outcome {
+fn encode_muted(header: &RequestHeader, mut outcome: ErasedOutcome, mute_ms: u32) -> Reply {
+    if let HandlerOutcome::Reply(response) = &mut outcome {
         throttled::set(&mut **response, header.api_version, mute_ms);
     }
     let mute = Duration::from_millis(mute_ms.into());
@@ -294,12 +294,12 @@ fn read_error_code(error: ReadError) -> ErrorCode {
 }
 
 /// Refuses a request that is meant for another cluster.
-fn check_cluster(node: &Node, cluster_id: Option<&Str>) -> Result<(), Refusal> {
+fn check_cluster(node: &Node, cluster_id: Option<&Str>) -> Result<(), ApiError> {
     let ours = &node.cluster_id;
     match cluster_id.filter(|cluster_id| *cluster_id != ours) {
         Some(other) => {
             let sentence = format!("the request is for cluster {other}, and this is cluster {ours}");
-            Err(Refusal::new(ErrorCode::INCONSISTENT_CLUSTER_ID, sentence))
+            Err(ApiError::new(ErrorCode::INCONSISTENT_CLUSTER_ID, sentence))
         }
         None => Ok(()),
     }

@@ -18,14 +18,14 @@ use strandline_protocol::messages::offset_commit::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
-use crate::coordinators::Groups;
+use super::{HandlerOutcome, RequestContext};
+use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     request: OffsetCommitRequest,
-) -> Outcome<OffsetCommitResponse> {
+) -> HandlerOutcome<OffsetCommitResponse> {
     let turn = context.connection.append_lock.lock().await;
     let by_id = context.version >= 10;
     // The topics of the response in the order of the request. The results of the coordinator are filled in later.
@@ -98,11 +98,15 @@ pub(super) async fn handle(
             }
         }
     }
-    Outcome::Reply(OffsetCommitResponse { topics: answers, ..Default::default() })
+    HandlerOutcome::Reply(OffsetCommitResponse { topics: answers, ..Default::default() })
 }
 
 /// Returns the name and id of a topic, and the error if there is no such topic.
-fn resolve(groups: &Groups, topic: &OffsetCommitRequestTopic, by_id: bool) -> (String, Uuid, Option<ErrorCode>) {
+fn resolve(
+    groups: &GroupCoordinator,
+    topic: &OffsetCommitRequestTopic,
+    by_id: bool,
+) -> (String, Uuid, Option<ErrorCode>) {
     groups.metadata.read(|image| {
         if by_id {
             return match image.topic_by_id(topic.topic_id) {

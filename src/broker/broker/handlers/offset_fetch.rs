@@ -23,27 +23,31 @@ use strandline_protocol::messages::offset_fetch::{
 };
 use strandline_protocol::{ErrorCode, Str, refusal};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
-use crate::coordinators::Groups;
+use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     request: OffsetFetchRequest,
-) -> Outcome<OffsetFetchResponse> {
+) -> HandlerOutcome<OffsetFetchResponse> {
     if context.version < 8 {
-        return Outcome::Reply(one_group(groups, context, request).await);
+        return HandlerOutcome::Reply(one_group(groups, context, request).await);
     }
     let mut results = Vec::with_capacity(request.groups.len());
     for group in request.groups {
         results.push(fetch_group(groups, context, group, request.require_stable).await);
     }
-    Outcome::Reply(OffsetFetchResponse { groups: results, ..Default::default() })
+    HandlerOutcome::Reply(OffsetFetchResponse { groups: results, ..Default::default() })
 }
 
 /// Handles versions 0-7, with one group and topics by name.
-async fn one_group(groups: &Groups, context: &Context, mut request: OffsetFetchRequest) -> OffsetFetchResponse {
+async fn one_group(
+    groups: &GroupCoordinator,
+    context: &RequestContext,
+    mut request: OffsetFetchRequest,
+) -> OffsetFetchResponse {
     if !context.authorize(Operation::Describe, Resource::group(&request.group_id)) {
         let code = ErrorCode::GROUP_AUTHORIZATION_FAILED;
         return refusal::refuse(&mut request, context.version, code).unwrap_or_default();
@@ -99,8 +103,8 @@ async fn one_group(groups: &Groups, context: &Context, mut request: OffsetFetchR
 }
 
 async fn fetch_group(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     group: OffsetFetchRequestGroup,
     require_stable: bool,
 ) -> OffsetFetchResponseGroup {
@@ -169,13 +173,17 @@ async fn fetch_group(
 }
 
 /// Returns a topic for the response; `None` if it must have an id but the topic was deleted.
-fn response_topic(groups: &Groups, (name, partitions): StableTopic, by_id: bool) -> Option<OffsetFetchResponseTopics> {
+fn response_topic(
+    groups: &GroupCoordinator,
+    (name, partitions): StableTopic,
+    by_id: bool,
+) -> Option<OffsetFetchResponseTopics> {
     let id = groups.metadata.read(|image| image.topic(&name).map(|topic| topic.id));
     let topic_id = match (by_id, id) {
         (true, None) => return None,
         (_, id) => id.unwrap_or(Uuid::ZERO),
     };
-    let partition = |(index, offset): (i32, Stable)| {
+    let partition = |(index, offset): (i32, StableOffset)| {
         let (committed_offset, committed_leader_epoch, metadata, error_code) = response_fields(offset);
         OffsetFetchResponsePartitions {
             partition_index: index,
@@ -190,10 +198,10 @@ fn response_topic(groups: &Groups, (name, partitions): StableTopic, by_id: bool)
 }
 
 /// A committed offset, or the error if it is part of an open transaction.
-type Stable = Result<Option<CommittedOffset>, ErrorCode>;
+type StableOffset = Result<Option<CommittedOffset>, ErrorCode>;
 
 /// The offsets of a topic by partition.
-type StableTopic = (String, Vec<(i32, Stable)>);
+type StableTopic = (String, Vec<(i32, StableOffset)>);
 
 fn fetch(shard: &GroupShard, group_id: &str, topics: &FetchTopics, require_stable: bool) -> Vec<StableTopic> {
     let stable = |(name, partitions): FetchedTopic| {
@@ -208,7 +216,7 @@ fn fetch(shard: &GroupShard, group_id: &str, topics: &FetchTopics, require_stabl
 }
 
 /// Returns the offset, leader epoch, metadata and error code for the response.
-fn response_fields(offset: Stable) -> (i64, i32, Option<Str>, ErrorCode) {
+fn response_fields(offset: StableOffset) -> (i64, i32, Option<Str>, ErrorCode) {
     match offset {
         Ok(Some(offset)) => (offset.offset, offset.leader_epoch, Some(Str::from(offset.metadata)), ErrorCode::NONE),
         Ok(None) => (-1, -1, Some(Str::default()), ErrorCode::NONE),

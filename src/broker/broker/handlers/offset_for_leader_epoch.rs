@@ -12,14 +12,14 @@ use strandline_protocol::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
 };
 
-use super::{Context, Outcome};
-use crate::partitions::Partitions;
+use super::{HandlerOutcome, RequestContext};
+use crate::partitions::LocalPartitions;
 
 pub(super) async fn handle(
-    partitions: &Partitions,
-    _context: &Context,
+    partitions: &LocalPartitions,
+    _context: &RequestContext,
     request: OffsetForLeaderEpochRequest,
-) -> Outcome<OffsetForLeaderEpochResponse> {
+) -> HandlerOutcome<OffsetForLeaderEpochResponse> {
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut results = Vec::with_capacity(topic.partitions.len());
@@ -40,5 +40,5 @@ pub(super) async fn handle(
         }
         topics.push(OffsetForLeaderTopicResult { topic: topic.topic, partitions: results });
     }
-    Outcome::Reply(OffsetForLeaderEpochResponse { topics, ..Default::default() })
+    HandlerOutcome::Reply(OffsetForLeaderEpochResponse { topics, ..Default::default() })
 }

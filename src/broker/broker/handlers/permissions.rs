@@ -8,16 +8,16 @@
 //! on groups or topics in a list, on configs      these items are refused; their responses follow those of the others
 //! ```
 //! A produce request with acks=0 has no response: the allowed part is written, and then the connection is closed.
-//! Handlers check what depends on more than the request, with [`Context::authorize`]. Without an authorizer nothing is
+//! Handlers check what depends on more than the request, with [`RequestContext::authorize`]. Without an authorizer nothing is
 //! checked, and the request is not looked at.
 
 use strandline_protocol::acl::ResourceKind;
-use strandline_protocol::api::{Need, NeedOn};
+use strandline_protocol::api::{PermissionTarget, RequiredPermission};
 use strandline_protocol::messages::new_response;
-use strandline_protocol::refusal::{self, Item};
+use strandline_protocol::refusal::{self, RequestItem};
 use strandline_protocol::{AnyMessage, ApiKey, ErrorCode};
 
-use super::{AnyOutcome, Context, Outcome};
+use super::{ErasedOutcome, HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
 use crate::metadata::ClusterMetadata;
 
@@ -29,10 +29,10 @@ const UNAUTHORIZED: &str = "a produce request with acks=0 is not authorized";
 /// # Errors
 /// The whole response, if nothing of the request is left.
 pub(super) fn check(
-    context: &Context,
+    context: &RequestContext,
     api: ApiKey,
     request: &mut dyn AnyMessage,
-) -> Result<Option<Box<dyn AnyMessage>>, AnyOutcome> {
+) -> Result<Option<Box<dyn AnyMessage>>, ErasedOutcome> {
     let mut denied: Option<Box<dyn AnyMessage>> = None;
     if context.allows_all() {
         return Ok(None);
@@ -42,13 +42,13 @@ pub(super) fn check(
             continue;
         }
         let part = match need.on {
-            NeedOn::Cluster if context.authorize(need.operation, Resource::CLUSTER) => continue,
-            NeedOn::Cluster => {
+            PermissionTarget::Cluster if context.authorize(need.operation, Resource::CLUSTER) => continue,
+            PermissionTarget::Cluster => {
                 return Err(refuse(context, api, request, ErrorCode::CLUSTER_AUTHORIZATION_FAILED));
             }
-            NeedOn::Group | NeedOn::TransactionalId => {
+            PermissionTarget::Group | PermissionTarget::TransactionalId => {
                 let (field, list, kind) = match need.on {
-                    NeedOn::Group => ("group_id", "group", ResourceKind::Group),
+                    PermissionTarget::Group => ("group_id", "group", ResourceKind::Group),
                     _ => ("transactional_id", "transactional_id", ResourceKind::TransactionalId),
                 };
                 let code = refusal_code(kind);
@@ -61,27 +61,29 @@ pub(super) fn check(
                     item.name.as_ref().is_none_or(|name| context.authorize(need.operation, Resource { kind, name }))
                 })
             }
-            NeedOn::Topic => deny(context, api, request, "topic", ErrorCode::TOPIC_AUTHORIZATION_FAILED, &mut |item| {
-                let by_id = || {
-                    context
-                        .part::<ClusterMetadata>()
-                        .read(|image| image.topic_by_id(item.id?).map(|topic| topic.name.clone()))
-                };
-                // The handler reports an unknown id.
-                let name = item.name.as_ref().map(ToString::to_string).or_else(by_id);
-                name.is_none_or(|name| context.authorize(need.operation, Resource::topic(&name)))
-            }),
-            NeedOn::Config => deny_configs(context, api, request, *need),
+            PermissionTarget::Topic => {
+                deny(context, api, request, "topic", ErrorCode::TOPIC_AUTHORIZATION_FAILED, &mut |item| {
+                    let by_id = || {
+                        context
+                            .part::<ClusterMetadata>()
+                            .read(|image| image.topic_by_id(item.id?).map(|topic| topic.name.clone()))
+                    };
+                    // The handler reports an unknown id.
+                    let name = item.name.as_ref().map(ToString::to_string).or_else(by_id);
+                    name.is_none_or(|name| context.authorize(need.operation, Resource::topic(&name)))
+                })
+            }
+            PermissionTarget::Config => deny_configs(context, api, request, *need),
         };
-        let Some(Part { mut response, is_all }) = part else { continue };
+        let Some(DeniedResponse { mut response, is_all }) = part else { continue };
         match &mut denied {
             Some(denied) => refusal::merge(&mut **denied, context.version, &mut *response),
             None => denied = Some(response),
         }
         if is_all {
             return Err(match denied {
-                Some(response) if !has_no_response(api, request, context.version) => Outcome::Reply(response),
-                _ => Outcome::Close(UNAUTHORIZED.to_owned()),
+                Some(response) if !has_no_response(api, request, context.version) => HandlerOutcome::Reply(response),
+                _ => HandlerOutcome::Close(UNAUTHORIZED.to_owned()),
             });
         }
     }
@@ -89,20 +91,20 @@ pub(super) fn check(
 }
 
 /// Adds the response to the removed part to that of the rest.
-pub(super) fn add(outcome: AnyOutcome, version: i16, mut denied: Box<dyn AnyMessage>) -> AnyOutcome {
+pub(super) fn add(outcome: ErasedOutcome, version: i16, mut denied: Box<dyn AnyMessage>) -> ErasedOutcome {
     match outcome {
-        Outcome::Reply(mut response) => {
+        HandlerOutcome::Reply(mut response) => {
             refusal::merge(&mut *response, version, &mut *denied);
-            Outcome::Reply(response)
+            HandlerOutcome::Reply(response)
         }
         // The rest was written. The client learns of the removed part only by the end of its connection.
-        Outcome::Nothing => Outcome::Close(UNAUTHORIZED.to_owned()),
+        HandlerOutcome::Nothing => HandlerOutcome::Close(UNAUTHORIZED.to_owned()),
         outcome => outcome,
     }
 }
 
 /// The response to the part of a request that was removed.
-struct Part {
+struct DeniedResponse {
     response: Box<dyn AnyMessage>,
     /// Whether nothing is left of the request.
     is_all: bool,
@@ -110,24 +112,29 @@ struct Part {
 
 /// Removes the items that `allows` refuses from the lists whose names begin with `list`.
 fn deny(
-    context: &Context,
+    context: &RequestContext,
     api: ApiKey,
     request: &mut dyn AnyMessage,
     list: &str,
     code: ErrorCode,
-    allows: &mut dyn FnMut(&Item) -> bool,
-) -> Option<Part> {
+    allows: &mut dyn FnMut(&RequestItem) -> bool,
+) -> Option<DeniedResponse> {
     let (mut removed, is_all) = refusal::remove(request, context.version, list, allows)?;
     let response = refusal::refuse_items(api, &mut *removed, context.version, code);
     let response = response.unwrap_or_else(|| new_response(api));
-    Some(Part { response, is_all })
+    Some(DeniedResponse { response, is_all })
 }
 
 /// Does the same for the resources of a request about configs, whose type decides about the permission.
-fn deny_configs(context: &Context, api: ApiKey, request: &mut dyn AnyMessage, need: Need) -> Option<Part> {
+fn deny_configs(
+    context: &RequestContext,
+    api: ApiKey,
+    request: &mut dyn AnyMessage,
+    need: RequiredPermission,
+) -> Option<DeniedResponse> {
     const TOPIC: i64 = 2;
     const GROUP: i64 = 32;
-    let mut denied: Option<Part> = None;
+    let mut denied: Option<DeniedResponse> = None;
     for kind in [ResourceKind::Topic, ResourceKind::Group, ResourceKind::Cluster] {
         let part = deny(context, api, request, "resources", refusal_code(kind), &mut |item| {
             let name = item.name.as_deref().unwrap_or_default();
@@ -151,13 +158,18 @@ fn deny_configs(context: &Context, api: ApiKey, request: &mut dyn AnyMessage, ne
 }
 
 /// Returns the outcome that refuses a whole request.
-pub(super) fn refuse(context: &Context, api: ApiKey, request: &mut dyn AnyMessage, code: ErrorCode) -> AnyOutcome {
+pub(super) fn refuse(
+    context: &RequestContext,
+    api: ApiKey,
+    request: &mut dyn AnyMessage,
+    code: ErrorCode,
+) -> ErasedOutcome {
     if has_no_response(api, request, context.version) {
-        return Outcome::Close(format!("a Produce request with acks=0 was rejected: {code}"));
+        return HandlerOutcome::Close(format!("a Produce request with acks=0 was rejected: {code}"));
     }
     // Without a field for the error the response is merely empty (DescribeLogDirs before version 3).
     let refused = refusal::refuse_any(api, request, context.version, code);
-    Outcome::Reply(refused.unwrap_or_else(|| new_response(api)))
+    HandlerOutcome::Reply(refused.unwrap_or_else(|| new_response(api)))
 }
 
 /// Returns whether a request has no response: a produce request with acks=0.

@@ -29,26 +29,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use strandline_common::ids::{Timestamp, TopicPartition, Uuid};
-use strandline_log::{Admission, AppendError, AppendInfo, FirstBatch, Guard, Origin};
+use strandline_log::{AppendError, AppendInfo, AppendOptions, AppendOrigin, FirstTxnBatch, VerificationGuard};
 use strandline_metadata::quotas::PRODUCER_BYTE_RATE;
 use strandline_metadata::topic_name;
-use strandline_metrics::traffic::Flow;
+use strandline_metrics::traffic::TrafficKind;
 use strandline_protocol::messages::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData, PartitionProduceResponse,
     ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse,
 };
 use strandline_protocol::{ErrorCode, Records, Str};
 use strandline_record::{BatchError, batches};
-use strandline_replica::{LeaderHint, Partition, Replication, Waiter, WriteError};
+use strandline_replica::{LeaderHint, Partition, PendingAck, Waiter, WriteError};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::Node;
-use crate::burst::{Appended, Burst, Offer, Step};
-use crate::coordinators::Transactions;
-use crate::coordinators::first_batches::{Guarded, Joining};
+use crate::burst::{AppendAction, AppendOutcome, CoalescibleBatches, ProduceCoalescer};
+use crate::coordinators::TransactionCoordinator;
+use crate::coordinators::first_batches::{TxnVerificationMode, VerificationResult};
 use crate::metadata::{ClusterMetadata, TopicRef};
-use crate::partitions::Partitions;
-use crate::refused_batches::{RefusedBatches, RequestedPartition, Sequence};
+use crate::partitions::LocalPartitions;
+use crate::refused_batches::{BatchSequence, RejectedBatches, RequestedPartition};
 
 /// The client id with which Kafka's own tools may write to internal topics.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
@@ -63,17 +63,17 @@ const ERRORS_WITHOUT_LOG_START: [ErrorCode; 6] = [
 ];
 
 /// The verification result for each partition of a transactional request.
-type TransactionGuards = HashMap<TopicPartition, Guarded>;
+type TransactionGuards = HashMap<TopicPartition, VerificationResult>;
 
 /// An appended batch that awaits replication, and the position of its result in the response.
-struct Pending {
+struct PendingResponse {
     topic_position: usize,
     partition_position: usize,
     partition: Arc<Partition>,
-    replication: Replication,
+    replication: PendingAck,
 }
 
-impl Pending {
+impl PendingResponse {
     /// Replaces the batch's successful response with an error.
     fn fail(&self, code: ErrorCode, responses: &mut [TopicProduceResponse]) {
         let response = &mut responses[self.topic_position].partition_responses[self.partition_position];
@@ -83,10 +83,10 @@ impl Pending {
 }
 
 pub(super) async fn handle(
-    partitions: &Partitions,
-    context: &Context,
+    partitions: &LocalPartitions,
+    context: &RequestContext,
     request: ProduceRequest,
-) -> Outcome<ProduceResponse> {
+) -> HandlerOutcome<ProduceResponse> {
     let acks = request.acks;
     let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
     context.count_bytes(PRODUCER_BYTE_RATE, record_bytes(&request));
@@ -109,10 +109,10 @@ fn record_bytes(request: &ProduceRequest) -> usize {
 
 /// Appends all batches under the connection's append lock. Returns the responses and the appends to await.
 async fn append_request(
-    partitions: &Partitions,
-    context: &Context,
+    partitions: &LocalPartitions,
+    context: &RequestContext,
     request: ProduceRequest,
-) -> (Vec<TopicProduceResponse>, Vec<Pending>) {
+) -> (Vec<TopicProduceResponse>, Vec<PendingResponse>) {
     let burst = context.connection.join_burst(|| coalescible_batches(context, &request)).await;
     let mut refused_batches = context.connection.append_lock.lock().await;
 
@@ -143,7 +143,7 @@ async fn append_request(
             let (response, awaited) = appender.append(&topic.name, topic.topic_id, data).await;
             partition_responses.push(response);
             if let Some((partition, replication)) = awaited {
-                pending.push(Pending { topic_position, partition_position, partition, replication });
+                pending.push(PendingResponse { topic_position, partition_position, partition, replication });
             }
         }
         responses.push(TopicProduceResponse { name: topic.name, topic_id: topic.topic_id, partition_responses });
@@ -154,23 +154,23 @@ async fn append_request(
 
 /// The state shared by the appends of one request.
 struct RequestAppender<'a> {
-    partitions: &'a Partitions,
-    context: &'a Context,
+    partitions: &'a LocalPartitions,
+    context: &'a RequestContext,
     acks: i16,
     /// An error that rejects every batch in the request.
     request_error: Option<ErrorCode>,
     guards: Option<&'a TransactionGuards>,
-    burst: Option<&'a Mutex<Burst>>,
-    refused_batches: &'a mut RefusedBatches,
+    burst: Option<&'a Mutex<ProduceCoalescer>>,
+    refused_batches: &'a mut RejectedBatches,
 }
 
 impl RequestAppender<'_> {
     /// Appends or rejects one partition's batch, and records the result for the batch's successors.
-    async fn append(&mut self, topic_name: &Str, topic_id: Uuid, data: PartitionProduceData) -> Appended {
+    async fn append(&mut self, topic_name: &Str, topic_id: Uuid, data: PartitionProduceData) -> AppendOutcome {
         let topic = resolve_topic(self.context, topic_name, topic_id);
         let requested = (topic_name.clone(), topic_id, data.index);
         let first_batch = data.records.as_ref().and_then(|records| batches(records).next()?.ok());
-        let sequence = first_batch.and_then(|batch| Sequence::from_batch(&batch));
+        let sequence = first_batch.and_then(|batch| BatchSequence::from_batch(&batch));
 
         let (response, awaited) = if let Some(appended) = self.append_in_burst(topic, &requested).await {
             appended
@@ -187,25 +187,25 @@ impl RequestAppender<'_> {
     }
 
     /// Returns the batch's result from a coalesced write, or `None` if the batch must be handled separately.
-    async fn append_in_burst(&self, topic: TopicRef<'_>, requested: &RequestedPartition) -> Option<Appended> {
+    async fn append_in_burst(&self, topic: TopicRef<'_>, requested: &RequestedPartition) -> Option<AppendOutcome> {
         let burst = self.burst?;
         debug_assert!(self.request_error.is_none(), "transactional requests and invalid acks never join a burst");
 
         let step = burst.lock().next_step(requested);
         match step {
-            Step::AlreadyAppended(appended) => Some(appended),
+            AppendAction::AlreadyAppended(appended) => Some(appended),
             // After a rejection, each batch must be checked for an inherited error.
-            Step::AppendCoalesced(batches) if !self.refused_batches.contains(requested) => {
+            AppendAction::AppendCoalesced(batches) if !self.refused_batches.contains(requested) => {
                 let (_, _, index) = requested;
                 let results = append_coalesced(self.partitions, topic, *index, self.acks, &batches).await;
                 burst.lock().store_results(requested, results)
             }
-            Step::AppendCoalesced(_) | Step::AppendAlone => None,
+            AppendAction::AppendCoalesced(_) | AppendAction::AppendAlone => None,
         }
     }
 
     /// Returns the error that a batch inherits from its request or from a rejected predecessor.
-    fn take_error(&mut self, requested: &RequestedPartition, sequence: Option<Sequence>) -> Option<ErrorCode> {
+    fn take_error(&mut self, requested: &RequestedPartition, sequence: Option<BatchSequence>) -> Option<ErrorCode> {
         self.request_error.or_else(|| self.refused_batches.take_inherited_error(requested, sequence?))
     }
 }
@@ -213,26 +213,26 @@ impl RequestAppender<'_> {
 /// Builds the response. With acks=0 there is none, so closing the connection is the only way to report an error.
 fn build_outcome(
     metadata: &ClusterMetadata,
-    context: &Context,
+    context: &RequestContext,
     acks: i16,
     mut responses: Vec<TopicProduceResponse>,
-) -> Outcome<ProduceResponse> {
+) -> HandlerOutcome<ProduceResponse> {
     let codes = responses.iter().flat_map(|topic| &topic.partition_responses).map(|partition| partition.error_code);
     let last_error = codes.filter(|code| !code.is_none()).last();
 
     match (acks, last_error) {
-        (0, None) => Outcome::Nothing,
-        (0, Some(code)) => Outcome::Close(format!("a Produce request with acks=0 failed: {code}")),
-        (_, None) => Outcome::Reply(ProduceResponse { responses, ..Default::default() }),
+        (0, None) => HandlerOutcome::Nothing,
+        (0, Some(code)) => HandlerOutcome::Close(format!("a Produce request with acks=0 failed: {code}")),
+        (_, None) => HandlerOutcome::Reply(ProduceResponse { responses, ..Default::default() }),
         (_, Some(_)) => {
             let node_endpoints = add_leader_hints(metadata, context, &mut responses);
-            Outcome::Reply(ProduceResponse { responses, node_endpoints, ..Default::default() })
+            HandlerOutcome::Reply(ProduceResponse { responses, node_endpoints, ..Default::default() })
         }
     }
 }
 
 /// Returns a request's batches if all of them can be coalesced with those of other requests.
-fn coalescible_batches(context: &Context, request: &ProduceRequest) -> Option<Offer> {
+fn coalescible_batches(context: &RequestContext, request: &ProduceRequest) -> Option<CoalescibleBatches> {
     if request.transactional_id.is_some() || !(-1..=1).contains(&request.acks) {
         return None;
     }
@@ -245,7 +245,7 @@ fn coalescible_batches(context: &Context, request: &ProduceRequest) -> Option<Of
         }
     }
 
-    Some(Offer { version_and_acks: (context.version, request.acks), batches })
+    Some(CoalescibleBatches { version_and_acks: (context.version, request.acks), batches })
 }
 
 /// Verifies the batches of a transaction, or adds their partitions to it. Returns the guards to append them with.
@@ -253,15 +253,15 @@ fn coalescible_batches(context: &Context, request: &ProduceRequest) -> Option<Of
 /// # Errors
 /// INVALID_PRODUCER_ID_MAPPING for all batches if they come from several producers.
 async fn verify_transaction(
-    partitions: &Partitions,
-    context: &Context,
+    partitions: &LocalPartitions,
+    context: &RequestContext,
     transactional_id: &str,
     topics: &[TopicProduceData],
 ) -> Result<TransactionGuards, ErrorCode> {
     let mode = match context.version {
-        12.. => Joining::Added,
-        11 => Joining::Verified,
-        _ => Joining::VerifiedInOldTerms,
+        12.. => TxnVerificationMode::Added,
+        11 => TxnVerificationMode::Verified,
+        _ => TxnVerificationMode::VerifiedInOldTerms,
     };
 
     let mut first_batches = Vec::new();
@@ -280,8 +280,8 @@ async fn verify_transaction(
                 return Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING);
             }
 
-            let raises_epoch = mode == Joining::Added;
-            let first = FirstBatch { producer_id, epoch, sequence: batch.base_sequence(), raises_epoch };
+            let raises_epoch = mode == TxnVerificationMode::Added;
+            let first = FirstTxnBatch { producer_id, epoch, sequence: batch.base_sequence(), raises_epoch };
             if let Ok(partition) =
                 find_partition(partitions, resolve_topic(context, &topic.name, topic.topic_id), data.index).await
             {
@@ -290,24 +290,28 @@ async fn verify_transaction(
         }
     }
 
-    Ok(context.part::<Transactions>().guard_batches(transactional_id, mode, first_batches).await)
+    Ok(context.part::<TransactionCoordinator>().guard_batches(transactional_id, mode, first_batches).await)
 }
 
-async fn find_partition(partitions: &Partitions, topic: TopicRef<'_>, index: i32) -> Result<Arc<Partition>, ErrorCode> {
+async fn find_partition(
+    partitions: &LocalPartitions,
+    topic: TopicRef<'_>,
+    index: i32,
+) -> Result<Arc<Partition>, ErrorCode> {
     match topic {
         TopicRef::Id(id) => partitions.find_by_id(id, index).await,
         TopicRef::Name(name) => partitions.find(name, index).await,
     }
 }
 
-fn resolve_topic<'a>(context: &Context, name: &'a Str, id: Uuid) -> TopicRef<'a> {
+fn resolve_topic<'a>(context: &RequestContext, name: &'a Str, id: Uuid) -> TopicRef<'a> {
     if context.version >= 13 { TopicRef::Id(id) } else { TopicRef::Name(name) }
 }
 
 /// Waits until all in-sync replicas have the appended batches. Failures are written into the responses.
 async fn wait_for_replicas(
     node: &Node,
-    pending: Vec<Pending>,
+    pending: Vec<PendingResponse>,
     timeout: Duration,
     responses: &mut [TopicProduceResponse],
 ) {
@@ -354,7 +358,7 @@ async fn wait_for_replicas(
 /// Adds the leaders of partitions that other brokers lead, and returns the addresses of those brokers.
 fn add_leader_hints(
     metadata: &ClusterMetadata,
-    context: &Context,
+    context: &RequestContext,
     responses: &mut [TopicProduceResponse],
 ) -> Vec<NodeEndpoint> {
     let mut endpoints: Vec<NodeEndpoint> = Vec::new();
@@ -381,19 +385,19 @@ fn add_leader_hints(
 
 /// Appends one partition's batch with its own write.
 async fn append_single(
-    partitions: &Partitions,
-    context: &Context,
+    partitions: &LocalPartitions,
+    context: &RequestContext,
     topic: TopicRef<'_>,
     guards: Option<&TransactionGuards>,
     acks: i16,
     data: PartitionProduceData,
-) -> Appended {
+) -> AppendOutcome {
     let partition = match find_partition(partitions, topic, data.index).await {
         Ok(partition) => partition,
         Err(code) => return (error_response(data.index, code, None), None),
     };
     if let Some(traffic) = partition.traffic() {
-        traffic.add(Flow::Produces, 1);
+        traffic.add(TrafficKind::Produces, 1);
     }
 
     if topic_name::is_internal(&partition.id().topic) && context.client_id.as_deref() != Some(ADMIN_CLIENT_ID) {
@@ -406,7 +410,7 @@ async fn append_single(
     let guard = match guards.and_then(|guards| guards.get(partition.id())) {
         Some(Ok(guard)) => *guard,
         Some(Err(code)) => return (error_response(data.index, *code, Some(code.message().to_owned())), None),
-        None => Guard::Open,
+        None => VerificationGuard::Open,
     };
     let batch = match single_batch(data.records.unwrap_or_default(), guards.is_some()) {
         Ok(batch) => batch,
@@ -414,7 +418,7 @@ async fn append_single(
     };
 
     let now = partitions.node.clock.now();
-    let options = Admission { origin: Origin::Client, guard, transaction_version: 0 };
+    let options = AppendOptions { origin: AppendOrigin::Client, guard, transaction_version: 0 };
     match partition.append_as_leader(batch, options, now, acks == -1) {
         Ok(appended) => success_response(partition, acks, appended),
         Err(error) => (append_error_response(&partition, &error), None),
@@ -423,25 +427,26 @@ async fn append_single(
 
 /// Appends the batches of several requests in one write. Returns no results if they must be appended separately.
 async fn append_coalesced(
-    partitions: &Partitions,
+    partitions: &LocalPartitions,
     topic: TopicRef<'_>,
     index: i32,
     acks: i16,
     batches: &[Bytes],
-) -> Vec<Appended> {
+) -> Vec<AppendOutcome> {
     let partition = find_partition(partitions, topic, index).await.ok();
     let Some(partition) = partition.filter(|partition| !topic_name::is_internal(&partition.id().topic)) else {
         return Vec::new();
     };
 
-    let appended: Vec<Appended> = match partition.append_joined(batches, partitions.node.clock.now(), acks == -1) {
-        Ok(results) => {
-            results.into_iter().map(|appended| success_response(partition.clone(), acks, appended)).collect()
-        }
-        Err(error) => batches.iter().map(|_| (append_error_response(&partition, &error), None)).collect(),
-    };
+    let appended: Vec<AppendOutcome> =
+        match partition.append_coalesced(batches, partitions.node.clock.now(), acks == -1) {
+            Ok(results) => {
+                results.into_iter().map(|appended| success_response(partition.clone(), acks, appended)).collect()
+            }
+            Err(error) => batches.iter().map(|_| (append_error_response(&partition, &error), None)).collect(),
+        };
     if let Some(traffic) = partition.traffic() {
-        traffic.add(Flow::Produces, appended.len() as u64);
+        traffic.add(TrafficKind::Produces, appended.len() as u64);
     }
     appended
 }
@@ -449,8 +454,8 @@ async fn append_coalesced(
 fn success_response(
     partition: Arc<Partition>,
     acks: i16,
-    (appended, replication): (AppendInfo, Option<Replication>),
-) -> Appended {
+    (appended, replication): (AppendInfo, Option<PendingAck>),
+) -> AppendOutcome {
     let response = PartitionProduceResponse {
         index: partition.id().partition,
         base_offset: appended.first_offset,
@@ -459,14 +464,14 @@ fn success_response(
         ..Default::default()
     };
 
-    let must_wait = |_: &Replication| acks == -1 || acks == 1 && partition.is_in_bucket();
+    let must_wait = |_: &PendingAck| acks == -1 || acks == 1 && partition.is_in_bucket();
     (response, replication.filter(must_wait).map(|replication| (partition, replication)))
 }
 
 fn append_error_response(partition: &Partition, error: &WriteError) -> PartitionProduceResponse {
     let code = error.code();
     if let Some(traffic) = partition.traffic().filter(|_| code != ErrorCode::NOT_LEADER_OR_FOLLOWER) {
-        traffic.add(Flow::FailedProduces, 1);
+        traffic.add(TrafficKind::FailedProduces, 1);
     }
 
     let mut response = error_response(partition.id().partition, code, Some(error.to_string()));
@@ -489,7 +494,7 @@ fn append_error_response(partition: &Partition, error: &WriteError) -> Partition
 }
 
 /// Appends the batches of a mirror. Returns the response, and what to wait for before it is sent.
-fn append_mirrored(partition: Arc<Partition>, data: PartitionProduceData, now: Timestamp) -> Appended {
+fn append_mirrored(partition: Arc<Partition>, data: PartitionProduceData, now: Timestamp) -> AppendOutcome {
     let offsets = (data.mirror.expected_end, data.mirror.log_start);
     let appended = partition.append_mirrored(&data.records.unwrap_or_default().0, offsets, now);
     let response = error_response(data.index, ErrorCode::NONE, None);

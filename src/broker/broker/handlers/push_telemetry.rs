@@ -5,15 +5,15 @@
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::push_telemetry::{PushTelemetryRequest, PushTelemetryResponse};
 
-use super::{Context, Outcome};
-use crate::telemetry::{Sender, Telemetry};
+use super::{HandlerOutcome, RequestContext};
+use crate::telemetry::{ClientAttributes, Telemetry};
 
 pub(super) async fn handle(
     telemetry: &Telemetry,
-    context: &Context,
+    context: &RequestContext,
     request: PushTelemetryRequest,
-) -> Outcome<PushTelemetryResponse> {
-    let sender = Sender::of(&context.connection, context.client_id());
+) -> HandlerOutcome<PushTelemetryResponse> {
+    let sender = ClientAttributes::of(&context.connection, context.client_id());
     let error_code = telemetry.take(&sender, &request).err().unwrap_or(ErrorCode::NONE);
-    Outcome::Reply(PushTelemetryResponse { error_code, ..Default::default() })
+    HandlerOutcome::Reply(PushTelemetryResponse { error_code, ..Default::default() })
 }

@@ -8,12 +8,12 @@
 use strandline_controller::Controller;
 use strandline_protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 
 pub(super) async fn handle(
     controller: &Controller,
-    _: &Context,
+    _: &RequestContext,
     request: QuorumAppendRequest,
-) -> Outcome<QuorumAppendResponse> {
-    Outcome::Reply(controller.handle_append(request).await)
+) -> HandlerOutcome<QuorumAppendResponse> {
+    HandlerOutcome::Reply(controller.handle_append(request).await)
 }

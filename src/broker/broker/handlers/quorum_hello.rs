@@ -9,12 +9,12 @@
 use strandline_controller::Controller;
 use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 
 pub(super) async fn handle(
     controller: &Controller,
-    _: &Context,
+    _: &RequestContext,
     request: QuorumHelloRequest,
-) -> Outcome<QuorumHelloResponse> {
-    Outcome::Reply(controller.handle_hello(request).await)
+) -> HandlerOutcome<QuorumHelloResponse> {
+    HandlerOutcome::Reply(controller.handle_hello(request).await)
 }

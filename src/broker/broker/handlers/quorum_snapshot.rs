@@ -8,12 +8,12 @@
 use strandline_controller::Controller;
 use strandline_protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, QuorumSnapshotResponse};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 
 pub(super) async fn handle(
     controller: &Controller,
-    _: &Context,
+    _: &RequestContext,
     request: QuorumSnapshotRequest,
-) -> Outcome<QuorumSnapshotResponse> {
-    Outcome::Reply(controller.handle_snapshot(request).await)
+) -> HandlerOutcome<QuorumSnapshotResponse> {
+    HandlerOutcome::Reply(controller.handle_snapshot(request).await)
 }

@@ -8,12 +8,12 @@
 use strandline_controller::Controller;
 use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 
 pub(super) async fn handle(
     controller: &Controller,
-    _: &Context,
+    _: &RequestContext,
     request: QuorumVoteRequest,
-) -> Outcome<QuorumVoteResponse> {
-    Outcome::Reply(controller.handle_vote(request).await)
+) -> HandlerOutcome<QuorumVoteResponse> {
+    HandlerOutcome::Reply(controller.handle_vote(request).await)
 }

@@ -10,14 +10,14 @@ use strandline_protocol::messages::read_share_group_state::{
 };
 
 use super::share_states::each_partition;
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::coordinators::ShareStates;
 
 pub(super) async fn handle(
     states: &ShareStates,
-    _context: &Context,
+    _context: &RequestContext,
     request: ReadShareGroupStateRequest,
-) -> Outcome<ReadShareGroupStateResponse> {
+) -> HandlerOutcome<ReadShareGroupStateResponse> {
     let results = each_partition!(request, ReadStateResult, |key, data| {
         let state = states.read_here(key, data.leader_epoch).await?;
         let batch = |batch: &strandline_coordinator::share::states::StateBatch| StateBatch {
@@ -34,5 +34,5 @@ pub(super) async fn handle(
             ..Default::default()
         })
     });
-    Outcome::Reply(ReadShareGroupStateResponse { results })
+    HandlerOutcome::Reply(ReadShareGroupStateResponse { results })
 }

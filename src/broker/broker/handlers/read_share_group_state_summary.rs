@@ -10,14 +10,14 @@ use strandline_protocol::messages::read_share_group_state_summary::{
 };
 
 use super::share_states::each_partition;
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::coordinators::ShareStates;
 
 pub(super) async fn handle(
     states: &ShareStates,
-    _context: &Context,
+    _context: &RequestContext,
     request: ReadShareGroupStateSummaryRequest,
-) -> Outcome<ReadShareGroupStateSummaryResponse> {
+) -> HandlerOutcome<ReadShareGroupStateSummaryResponse> {
     let results = each_partition!(request, ReadStateSummaryResult, |key, data| {
         let state = states.summary_here(&key).await?;
         Ok(PartitionResult {
@@ -28,5 +28,5 @@ pub(super) async fn handle(
             ..Default::default()
         })
     });
-    Outcome::Reply(ReadShareGroupStateSummaryResponse { results })
+    HandlerOutcome::Reply(ReadShareGroupStateSummaryResponse { results })
 }

@@ -6,26 +6,26 @@
 //!   the node stays an observer; VOTER_NOT_FOUND if it is not a voter, or has another directory id
 //!   the last voter cannot be removed (INVALID_REQUEST); INCONSISTENT_CLUSTER_ID for a voter of another cluster
 
-use strandline_metadata::Refusal;
+use strandline_metadata::ApiError;
 use strandline_protocol::messages::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome, check_cluster};
+use super::{HandlerOutcome, RequestContext, check_cluster};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    _: &Context,
+    _: &RequestContext,
     request: RemoveRaftVoterRequest,
-) -> Outcome<RemoveRaftVoterResponse> {
+) -> HandlerOutcome<RemoveRaftVoterResponse> {
     let (error_code, error_message) = match remove(metadata, request).await {
         Ok(()) => (ErrorCode::NONE, None),
         Err(refusal) => (refusal.code, Some(Str::from(refusal.message))),
     };
-    Outcome::Reply(RemoveRaftVoterResponse { error_code, error_message, ..Default::default() })
+    HandlerOutcome::Reply(RemoveRaftVoterResponse { error_code, error_message, ..Default::default() })
 }
 
-async fn remove(metadata: &ClusterMetadata, request: RemoveRaftVoterRequest) -> Result<(), Refusal> {
+async fn remove(metadata: &ClusterMetadata, request: RemoveRaftVoterRequest) -> Result<(), ApiError> {
     check_cluster(&metadata.node, request.cluster_id.as_ref())?;
     metadata.controller.remove_voter(request.voter_id, request.voter_directory_id).await
 }

@@ -12,12 +12,12 @@ use strandline_protocol::messages::renew_delegation_token::{
     RenewDelegationTokenRequest, RenewDelegationTokenResponse,
 };
 
-use super::{Context, OnController, Outcome};
+use super::{HandlerOutcome, OnController, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    context: &Context,
+    context: &RequestContext,
     request: RenewDelegationTokenRequest,
 ) -> OnController<RenewDelegationTokenResponse> {
     let client = context.connection.principal();
@@ -29,5 +29,5 @@ pub(super) async fn handle(
         Ok(expires) => (ErrorCode::NONE, expires),
         Err(refusal) => (context.token_refused(&refusal), -1),
     };
-    Ok(Outcome::Reply(RenewDelegationTokenResponse { error_code, expiry_timestamp_ms, ..Default::default() }))
+    Ok(HandlerOutcome::Reply(RenewDelegationTokenResponse { error_code, expiry_timestamp_ms, ..Default::default() }))
 }

@@ -10,37 +10,37 @@
 
 use strandline_protocol::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use strandline_protocol::{ErrorCode, Str};
-use strandline_security::session::Progress;
+use strandline_security::session::LoginProgress;
 
-use super::{Context, Outcome};
-use crate::access::Access;
+use super::{HandlerOutcome, RequestContext};
+use crate::access::AccessControl;
 
 pub(super) async fn handle(
-    access: &Access,
-    context: &Context,
+    access: &AccessControl,
+    context: &RequestContext,
     request: SaslAuthenticateRequest,
-) -> Outcome<SaslAuthenticateResponse> {
+) -> HandlerOutcome<SaslAuthenticateResponse> {
     let progress = match &context.connection.login {
         Some(login) => access.log_in(login, &context.connection, &request.auth_bytes).await,
-        None => Progress::NoHandshake,
+        None => LoginProgress::NoHandshake,
     };
     let refused = |error_code, sentence: String, reason: String| {
         let error_message = Some(Str::from(sentence));
-        Outcome::Last(SaslAuthenticateResponse { error_code, error_message, ..Default::default() }, reason)
+        HandlerOutcome::Last(SaslAuthenticateResponse { error_code, error_message, ..Default::default() }, reason)
     };
     match progress {
-        Progress::Continue(message) => {
-            Outcome::Reply(SaslAuthenticateResponse { auth_bytes: message.into(), ..Default::default() })
+        LoginProgress::Continue(message) => {
+            HandlerOutcome::Reply(SaslAuthenticateResponse { auth_bytes: message.into(), ..Default::default() })
         }
-        Progress::LoggedIn { message, lifetime, .. } => Outcome::Reply(SaslAuthenticateResponse {
+        LoginProgress::LoggedIn { message, lifetime, .. } => HandlerOutcome::Reply(SaslAuthenticateResponse {
             auth_bytes: message.into(),
             session_lifetime_ms: i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX),
             ..Default::default()
         }),
-        Progress::Refused { sentence, cause } => {
+        LoginProgress::Refused { sentence, cause } => {
             refused(ErrorCode::SASL_AUTHENTICATION_FAILED, sentence, format!("authentication failed: {cause}"))
         }
-        Progress::NoHandshake => {
+        LoginProgress::NoHandshake => {
             let sentence = "SaslAuthenticate request received without a SaslHandshake before it".to_owned();
             refused(ErrorCode::ILLEGAL_SASL_STATE, sentence.clone(), sentence)
         }

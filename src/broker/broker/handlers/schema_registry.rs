@@ -8,14 +8,14 @@
 
 use strandline_protocol::messages::schema_registry::{SchemaRegistryRequest, SchemaRegistryResponse};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::schemas::{RegistryRequest, SchemaRegistry};
 
 pub(super) async fn handle(
     registry: &SchemaRegistry,
-    _context: &Context,
+    _context: &RequestContext,
     request: SchemaRegistryRequest,
-) -> Outcome<SchemaRegistryResponse> {
+) -> HandlerOutcome<SchemaRegistryResponse> {
     let SchemaRegistryRequest { method, path, query, body, .. } = request;
     let request =
         RegistryRequest { method: method.to_string(), path: path.to_string(), query: query.to_string(), body };
@@ -24,5 +24,5 @@ pub(super) async fn handle(
         status: i16::try_from(response.status).unwrap_or(500),
         body: response.body,
     });
-    Outcome::Reply(response.unwrap_or_default())
+    HandlerOutcome::Reply(response.unwrap_or_default())
 }

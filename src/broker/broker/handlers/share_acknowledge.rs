@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use strandline_common::ids::Uuid;
-use strandline_coordinator::share::partition::acknowledge::Decision;
+use strandline_coordinator::share::partition::acknowledge::AcknowledgeType;
 use strandline_protocol::messages::share_acknowledge::{
     AcknowledgementBatch, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeRequest,
     ShareAcknowledgeResponse, ShareAcknowledgeTopicResponse,
@@ -23,15 +23,15 @@ use strandline_protocol::messages::share_acknowledge::{
 use strandline_protocol::{ErrorCode, Str};
 use strandline_replica::LeaderHint;
 
-use super::share_requests::{Acknowledged, acknowledge, check, leader};
-use super::{Context, Outcome};
+use super::share_requests::{AcknowledgeResult, acknowledge, check, leader};
+use super::{HandlerOutcome, RequestContext};
 use crate::shares::SharePartitions;
 
 pub(super) async fn handle(
     shares: &Arc<SharePartitions>,
-    context: &Context,
+    context: &RequestContext,
     request: ShareAcknowledgeRequest,
-) -> Outcome<ShareAcknowledgeResponse> {
+) -> HandlerOutcome<ShareAcknowledgeResponse> {
     let (group_id, member_id) = match check(context, request.group_id.as_ref(), request.member_id.as_ref()) {
         Ok(ids) => ids,
         Err((code, reason)) => return refuse(code, reason),
@@ -52,7 +52,7 @@ pub(super) async fn handle(
     shares.close(&group_id, &member_id, epoch);
 
     let (mut topics, mut endpoints): (BTreeMap<Uuid, Vec<PartitionData>>, Vec<NodeEndpoint>) = Default::default();
-    for Acknowledged { partition, result } in results {
+    for AcknowledgeResult { partition, result } in results {
         let mut data = PartitionData { partition_index: partition.1, ..Default::default() };
         if let Err(code) = result {
             data.error_code = code;
@@ -69,7 +69,7 @@ pub(super) async fn handle(
         topics.entry(partition.0).or_default().push(data);
     }
     let topic = |(topic_id, partitions)| ShareAcknowledgeTopicResponse { topic_id, partitions };
-    Outcome::Reply(ShareAcknowledgeResponse {
+    HandlerOutcome::Reply(ShareAcknowledgeResponse {
         acquisition_lock_timeout_ms: i32::try_from(shares.lock_ms(&group_id)).unwrap_or(i32::MAX),
         responses: topics.into_iter().map(topic).collect(),
         node_endpoints: endpoints,
@@ -78,17 +78,17 @@ pub(super) async fn handle(
 }
 
 /// Returns the decisions of a batch; `None` for an unknown type.
-fn decisions(batch: &AcknowledgementBatch) -> Vec<Option<Decision>> {
-    let decision = |code: &i8| match Decision::from_code(*code)? {
-        Decision::Release if batch.is_handed_back => Some(Decision::HandBack),
-        Decision::Accept if batch.is_dead_letter => Some(Decision::DeadLetter),
+fn decisions(batch: &AcknowledgementBatch) -> Vec<Option<AcknowledgeType>> {
+    let decision = |code: &i8| match AcknowledgeType::from_code(*code)? {
+        AcknowledgeType::Release if batch.is_handed_back => Some(AcknowledgeType::HandBack),
+        AcknowledgeType::Accept if batch.is_dead_letter => Some(AcknowledgeType::DeadLetter),
         decision => Some(decision),
     };
     batch.acknowledge_types.iter().map(decision).collect()
 }
 
-fn refuse(error_code: ErrorCode, reason: impl Into<String>) -> Outcome<ShareAcknowledgeResponse> {
-    Outcome::Reply(ShareAcknowledgeResponse {
+fn refuse(error_code: ErrorCode, reason: impl Into<String>) -> HandlerOutcome<ShareAcknowledgeResponse> {
+    HandlerOutcome::Reply(ShareAcknowledgeResponse {
         error_code,
         error_message: Some(Str::from(reason.into())),
         ..Default::default()

@@ -19,26 +19,26 @@ use std::time::Duration;
 
 use strandline_common::ids::Uuid;
 use strandline_coordinator::share::ShareKey;
-use strandline_coordinator::share::partition::acknowledge::Decision;
-use strandline_coordinator::share::partition::acquire::{AcquireLimit, Acquired};
+use strandline_coordinator::share::partition::acknowledge::AcknowledgeType;
+use strandline_coordinator::share::partition::acquire::{AcquireLimit, AcquiredRange};
 use strandline_metadata::quotas::CONSUMER_BYTE_RATE;
-use strandline_metrics::traffic::Flow;
+use strandline_metrics::traffic::TrafficKind;
 use strandline_protocol::messages::share_fetch::{
     AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchRequest, ShareFetchResponse,
     ShareFetchableTopicResponse,
 };
 use strandline_protocol::{ErrorCode, Records, Str};
 
-use super::share_requests::{self as shared, Acknowledged};
-use super::{Context, Outcome};
-use crate::shares::sessions::Changes;
-use crate::shares::{Delivery, ShareFetch, SharePartitions};
+use super::share_requests::{self as shared, AcknowledgeResult};
+use super::{HandlerOutcome, RequestContext};
+use crate::shares::sessions::SessionChanges;
+use crate::shares::{PartitionDelivery, ShareFetch, SharePartitions};
 
 pub(super) async fn handle(
     shares: &Arc<SharePartitions>,
-    context: &Context,
+    context: &RequestContext,
     request: ShareFetchRequest,
-) -> Outcome<ShareFetchResponse> {
+) -> HandlerOutcome<ShareFetchResponse> {
     let (group_id, member_id) = match shared::check(context, request.group_id.as_ref(), request.member_id.as_ref()) {
         Ok(ids) => ids,
         Err((code, reason)) => return refuse(code, reason),
@@ -51,7 +51,7 @@ pub(super) async fn handle(
     let epoch = request.share_session_epoch;
     let partitions =
         || request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|partition| (topic.topic_id, partition)));
-    let changes = Changes {
+    let changes = SessionChanges {
         added: partitions().map(|(topic, partition)| (topic, partition.partition_index)).collect(),
         forgotten: request
             .forgotten_topics_data
@@ -75,7 +75,7 @@ pub(super) async fn handle(
     let acknowledgements = acknowledgements.map(|(topic, partition)| {
         let batches = partition.acknowledgement_batches.iter();
         let batches = batches.map(|batch| {
-            let decisions = batch.acknowledge_types.iter().copied().map(Decision::from_code);
+            let decisions = batch.acknowledge_types.iter().copied().map(AcknowledgeType::from_code);
             (batch.first_offset, batch.last_offset, decisions.collect())
         });
         ((topic, partition.partition_index), batches.collect())
@@ -107,7 +107,9 @@ pub(super) async fn handle(
     let acknowledged = acknowledge.await;
     let mut deliveries = shares.fetch(&fetch).await;
     deliveries.extend(
-        denied.into_iter().map(|partition| Delivery { partition, found: Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED) }),
+        denied
+            .into_iter()
+            .map(|partition| PartitionDelivery { partition, found: Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED) }),
     );
     shares.close(&group_id, &member_id, epoch);
     if let Some(pause) = pause {
@@ -118,11 +120,11 @@ pub(super) async fn handle(
         context.count_bytes(CONSUMER_BYTE_RATE, bytes);
     }
     let opened = if epoch == 0 { accepted.partitions.as_slice() } else { &[] };
-    Outcome::Reply(respond(shares, context, (&group_id, opened), deliveries, acknowledged))
+    HandlerOutcome::Reply(respond(shares, context, (&group_id, opened), deliveries, acknowledged))
 }
 
-fn refuse(error_code: ErrorCode, reason: impl Into<String>) -> Outcome<ShareFetchResponse> {
-    Outcome::Reply(ShareFetchResponse {
+fn refuse(error_code: ErrorCode, reason: impl Into<String>) -> HandlerOutcome<ShareFetchResponse> {
+    HandlerOutcome::Reply(ShareFetchResponse {
         error_code,
         error_message: Some(Str::from(reason.into())),
         ..Default::default()
@@ -132,10 +134,10 @@ fn refuse(error_code: ErrorCode, reason: impl Into<String>) -> Outcome<ShareFetc
 /// Returns the response: a partition is in it if it has records, an error or acknowledgements, or was just `opened`.
 fn respond(
     shares: &SharePartitions,
-    context: &Context,
+    context: &RequestContext,
     (group_id, opened): (&str, &[(Uuid, i32)]),
-    deliveries: Vec<Delivery>,
-    acknowledged: Vec<Acknowledged>,
+    deliveries: Vec<PartitionDelivery>,
+    acknowledged: Vec<AcknowledgeResult>,
 ) -> ShareFetchResponse {
     let mut topics: BTreeMap<Uuid, BTreeMap<i32, PartitionData>> = BTreeMap::new();
     let mut endpoints: Vec<NodeEndpoint> = Vec::new();
@@ -152,7 +154,7 @@ fn respond(
         topics.entry(*topic).or_default().entry(*index).or_default().partition_index = *index;
     }
     let mut lock_ms = None;
-    for Delivery { partition, found } in deliveries {
+    for PartitionDelivery { partition, found } in deliveries {
         let data = topics.entry(partition.0).or_default().entry(partition.1).or_default();
         data.partition_index = partition.1;
         match found {
@@ -161,11 +163,11 @@ fn respond(
                 if let Some(led) = shares.loaded(&key) {
                     lock_ms = Some(led.lock_ms());
                     if let Some(traffic) = led.partition.traffic().filter(|_| context.meter.is_some()) {
-                        traffic.add(Flow::Fetches, 1);
-                        traffic.add(Flow::BytesOut, haul.records.len() as u64);
+                        traffic.add(TrafficKind::Fetches, 1);
+                        traffic.add(TrafficKind::BytesOut, haul.records.len() as u64);
                     }
                 }
-                let range = |range: &Acquired| AcquiredRecords {
+                let range = |range: &AcquiredRange| AcquiredRecords {
                     first_offset: range.first,
                     last_offset: range.last,
                     delivery_count: range.count,
@@ -180,7 +182,7 @@ fn respond(
             }
         }
     }
-    for Acknowledged { partition, result } in acknowledged {
+    for AcknowledgeResult { partition, result } in acknowledged {
         let data = topics.entry(partition.0).or_default().entry(partition.1).or_default();
         data.partition_index = partition.1;
         if let Err(code) = result {

@@ -11,22 +11,22 @@ use std::sync::Arc;
 use strandline_coordinator::GroupShard;
 use strandline_coordinator::groups::share::group::ShareMember;
 use strandline_coordinator::groups::share::{ShareGroup, assignor};
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_protocol::Str;
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::share_group_describe::{
     Assignment, DescribedGroup, Member, ShareGroupDescribeRequest, ShareGroupDescribeResponse, TopicPartitions,
 };
 
-use super::{Context, Outcome, found_groups};
+use super::{HandlerOutcome, RequestContext, found_groups};
 use crate::access::authorizer::Resource;
-use crate::coordinators::Groups;
+use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     request: ShareGroupDescribeRequest,
-) -> Outcome<ShareGroupDescribeResponse> {
+) -> HandlerOutcome<ShareGroupDescribeResponse> {
     let look = |shard: &GroupShard, group_id: &str| shard.share_group(group_id).cloned();
     let may_describe_topics = |group: &_| may_describe_topics(context, group);
     let found = found_groups::find(groups, request.group_ids, "share", look, may_describe_topics).await;
@@ -40,17 +40,17 @@ pub(super) async fn handle(
             ..groups.metadata.read(|image| describe(&group, image))
         },
     });
-    Outcome::Reply(ShareGroupDescribeResponse { groups: described.collect(), ..Default::default() })
+    HandlerOutcome::Reply(ShareGroupDescribeResponse { groups: described.collect(), ..Default::default() })
 }
 
-fn may_describe_topics(context: &Context, group: &ShareGroup) -> bool {
+fn may_describe_topics(context: &RequestContext, group: &ShareGroup) -> bool {
     let may = |operation, resource| context.may(operation, resource);
     // The leaders of partitions ask who is in the group.
     may(Operation::ClusterAction, Resource::CLUSTER)
         || group.subscribed().into_iter().all(|name| may(Operation::Describe, Resource::topic(name)))
 }
 
-fn describe(group: &ShareGroup, image: &Image) -> DescribedGroup {
+fn describe(group: &ShareGroup, image: &MetadataImage) -> DescribedGroup {
     let member = |(id, member): (&String, &Arc<ShareMember>)| {
         let (subscriber, current) = (&member.subscriber, &member.current);
         // Deleted topics are left out.

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use strandline_common::ids::Uuid;
-use strandline_coordinator::groups::consumer::heartbeat::{Refused, not_written};
+use strandline_coordinator::groups::consumer::heartbeat::{HeartbeatError, not_written};
 use strandline_coordinator::groups::share::heartbeat::{ShareHeartbeat, ShareHeartbeatResult};
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::share_group_heartbeat::{
@@ -17,19 +17,19 @@ use strandline_protocol::messages::share_group_heartbeat::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
-use crate::coordinators::Groups;
+use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     request: ShareGroupHeartbeatRequest,
-) -> Outcome<ShareGroupHeartbeatResponse> {
+) -> HandlerOutcome<ShareGroupHeartbeatResponse> {
     let names = request.subscribed_topic_names.iter().flatten();
     if !names.map(|name| Resource::topic(name)).all(|topic| context.authorize(Operation::Describe, topic)) {
         let reason = "The client is not authorized to describe all topics that it subscribes to.";
-        return Outcome::Reply(refused(Refused::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)));
+        return HandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)));
     }
     let heartbeat = ShareHeartbeat {
         group_id: request.group_id.to_string(),
@@ -46,13 +46,13 @@ pub(super) async fn handle(
     let ShareHeartbeatResult(result) = ask.await.unwrap_or_else(|code| ShareHeartbeatResult(Err(not_written(code))));
     let reply = match result {
         Ok(reply) => reply,
-        Err(reason) => return Outcome::Reply(refused(reason)),
+        Err(reason) => return HandlerOutcome::Reply(refused(reason)),
     };
     let topic = |(topic_id, partitions): (Uuid, BTreeSet<i32>)| TopicPartitions {
         topic_id,
         partitions: partitions.into_iter().collect(),
     };
-    Outcome::Reply(ShareGroupHeartbeatResponse {
+    HandlerOutcome::Reply(ShareGroupHeartbeatResponse {
         member_id: Some(request.member_id),
         member_epoch: reply.epoch,
         heartbeat_interval_ms: i32::try_from(reply.interval_ms).unwrap_or(i32::MAX),
@@ -63,6 +63,6 @@ pub(super) async fn handle(
     })
 }
 
-fn refused(Refused { code, reason }: Refused) -> ShareGroupHeartbeatResponse {
+fn refused(HeartbeatError { code, reason }: HeartbeatError) -> ShareGroupHeartbeatResponse {
     ShareGroupHeartbeatResponse { error_code: code, error_message: Some(Str::from(reason)), ..Default::default() }
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use strandline_common::ids::{Offset, Uuid};
 use strandline_coordinator::share::ShareKey;
-use strandline_coordinator::share::partition::acknowledge::{Acknowledgement, Decision, is_well_formed};
+use strandline_coordinator::share::partition::acknowledge::{AcknowledgeType, Acknowledgement, is_well_formed};
 use strandline_protocol::acl::Operation;
 use strandline_protocol::{ErrorCode, Str};
 use strandline_replica::LeaderHint;
 
-use super::Context;
+use super::RequestContext;
 use crate::access::authorizer::Resource;
 use crate::metadata::TopicRef;
 use crate::shares::SharePartitions;
@@ -19,11 +19,11 @@ use crate::shares::SharePartitions;
 const LONGEST_ID: usize = 36;
 
 /// Ranges of offsets with what became of their records; `None` is an unknown type.
-type Batches = Vec<(Offset, Offset, Vec<Option<Decision>>)>;
+type AcknowledgedRanges = Vec<(Offset, Offset, Vec<Option<AcknowledgeType>>)>;
 
 /// The result of the acknowledgements for one partition.
 #[derive(Debug)]
-pub(super) struct Acknowledged {
+pub(super) struct AcknowledgeResult {
     pub(super) partition: (Uuid, i32),
     pub(super) result: Result<(), ErrorCode>,
 }
@@ -33,7 +33,7 @@ pub(super) struct Acknowledged {
 /// # Errors
 /// One of them is missing, or the client may not read the group.
 pub(super) fn check(
-    context: &Context,
+    context: &RequestContext,
     group_id: Option<&Str>,
     member_id: Option<&Str>,
 ) -> Result<(String, String), (ErrorCode, &'static str)> {
@@ -48,7 +48,7 @@ pub(super) fn check(
 }
 
 /// Returns whether the client may read a topic. If its id is unknown, the response says so.
-pub(super) fn may_read(shares: &SharePartitions, context: &Context, topic_id: Uuid) -> bool {
+pub(super) fn may_read(shares: &SharePartitions, context: &RequestContext, topic_id: Uuid) -> bool {
     if context.allows_all() {
         return true;
     }
@@ -59,11 +59,11 @@ pub(super) fn may_read(shares: &SharePartitions, context: &Context, topic_id: Uu
 /// Handles the acknowledgements of a request, all partitions at once.
 pub(super) async fn acknowledge(
     shares: &Arc<SharePartitions>,
-    context: &Context,
+    context: &RequestContext,
     (group_id, member_id): (&str, &str),
     may_renew: bool,
-    partitions: Vec<((Uuid, i32), Batches)>,
-) -> Vec<Acknowledged> {
+    partitions: Vec<((Uuid, i32), AcknowledgedRanges)>,
+) -> Vec<AcknowledgeResult> {
     let results = partitions.into_iter().map(|(partition, batches)| async move {
         let result = async {
             let key = ShareKey { group_id: group_id.to_owned(), topic_id: partition.0, partition: partition.1 };
@@ -79,16 +79,18 @@ pub(super) async fn acknowledge(
                 Some(led) => led.acknowledge(member_id, &batches).await,
             }
         };
-        Acknowledged { partition, result: result.await }
+        AcknowledgeResult { partition, result: result.await }
     });
     join_all(results).await
 }
 
 /// Returns the acknowledgements of a partition; `None` if they are malformed.
-fn decisions(batches: Batches, may_renew: bool) -> Option<Vec<Acknowledgement>> {
-    let allowed = |decision: Option<Decision>| decision.filter(|decision| may_renew || *decision != Decision::Renew);
-    let batch = |(first, last, decisions): (Offset, Offset, Vec<Option<Decision>>)| {
-        let decisions = decisions.into_iter().map(allowed).collect::<Option<Vec<Decision>>>()?;
+fn decisions(batches: AcknowledgedRanges, may_renew: bool) -> Option<Vec<Acknowledgement>> {
+    let allowed = |decision: Option<AcknowledgeType>| {
+        decision.filter(|decision| may_renew || *decision != AcknowledgeType::Renew)
+    };
+    let batch = |(first, last, decisions): (Offset, Offset, Vec<Option<AcknowledgeType>>)| {
+        let decisions = decisions.into_iter().map(allowed).collect::<Option<Vec<AcknowledgeType>>>()?;
         Some(Acknowledgement { first, last, decisions })
     };
     let batches: Vec<Acknowledgement> = batches.into_iter().map(batch).collect::<Option<_>>()?;
@@ -101,7 +103,7 @@ type Endpoint = (Str, i32, Option<Str>);
 /// Returns the leader of a partition that another broker leads, with its address.
 pub(super) fn leader(
     shares: &SharePartitions,
-    context: &Context,
+    context: &RequestContext,
     (topic, index): (Uuid, i32),
     code: ErrorCode,
 ) -> Option<(LeaderHint, Option<Endpoint>)> {

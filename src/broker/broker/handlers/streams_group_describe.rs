@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use strandline_coordinator::GroupShard;
-use strandline_coordinator::groups::streams::group::{Restored, StreamsMember};
+use strandline_coordinator::groups::streams::group::{RestoreProgress, StreamsMember};
 use strandline_coordinator::groups::streams::tasks::{TaskId, TaskSets, ids};
 use strandline_coordinator::groups::streams::{StreamsGroup, records, topology};
 use strandline_protocol::Str;
@@ -22,9 +22,9 @@ use strandline_protocol::messages::streams_group_describe::{
 };
 use strandline_protocol::messages::streams_group_heartbeat::{Subtopology, TaskOffset, TopicInfo};
 
-use super::{Context, Outcome, found_groups};
+use super::{HandlerOutcome, RequestContext, found_groups};
 use crate::access::authorizer::Resource;
-use crate::coordinators::Groups;
+use crate::coordinators::GroupCoordinator;
 
 /// The name of the assignor.
 const ASSIGNOR: &str = "sticky";
@@ -32,10 +32,10 @@ const ASSIGNOR: &str = "sticky";
 const NOT_STORED: i8 = 1;
 
 pub(super) async fn handle(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     request: StreamsGroupDescribeRequest,
-) -> Outcome<StreamsGroupDescribeResponse> {
+) -> HandlerOutcome<StreamsGroupDescribeResponse> {
     let look = |shard: &GroupShard, group_id: &str| shard.streams_group(group_id).cloned();
     let may_describe_topics = |group: &_| may_describe_topics(context, group);
     let found = found_groups::find(groups, request.group_ids, "streams", look, may_describe_topics).await;
@@ -50,10 +50,10 @@ pub(super) async fn handle(
             ..describe(&group)
         },
     });
-    Outcome::Reply(StreamsGroupDescribeResponse { groups: described.collect(), ..Default::default() })
+    HandlerOutcome::Reply(StreamsGroupDescribeResponse { groups: described.collect(), ..Default::default() })
 }
 
-fn may_describe_topics(context: &Context, group: &StreamsGroup) -> bool {
+fn may_describe_topics(context: &RequestContext, group: &StreamsGroup) -> bool {
     let topics = group.topology.as_deref().map(topology::topics).into_iter().flatten();
     topics.into_iter().all(|name| context.may(Operation::Describe, Resource::topic(name)))
 }
@@ -69,7 +69,7 @@ fn describe(group: &StreamsGroup) -> DescribedGroup {
             tasks.dedup();
             ids(tasks.into_iter())
         };
-        let restored = group.soft.restored.get(id).map(|restored| Restored::clone(restored)).unwrap_or_default();
+        let restored = group.soft.restored.get(id).map(|restored| RestoreProgress::clone(restored)).unwrap_or_default();
         Member {
             member_id: Str::from(id.as_str()),
             member_epoch: current.epoch,

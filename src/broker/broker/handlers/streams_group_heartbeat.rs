@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_config::broker as key;
-use strandline_coordinator::groups::consumer::heartbeat::{Refused, not_written};
+use strandline_coordinator::groups::consumer::heartbeat::{HeartbeatError, not_written};
 use strandline_coordinator::groups::streams::heartbeat::{StreamsHeartbeat, StreamsHeartbeatResult, StreamsReply};
 use strandline_coordinator::groups::streams::tasks::{TaskId, TaskSets, Tasks};
 use strandline_coordinator::groups::streams::{records, topology};
@@ -27,27 +27,27 @@ use strandline_protocol::messages::streams_group_heartbeat::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
-use crate::coordinators::Groups;
+use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     request: StreamsGroupHeartbeatRequest,
-) -> Outcome<StreamsGroupHeartbeatResponse> {
+) -> HandlerOutcome<StreamsGroupHeartbeatResponse> {
     let protocols = groups.metadata.node.values().get(key::GROUP_COORDINATOR_REBALANCE_PROTOCOLS);
     if !protocols.iter().any(|name| name == "streams") {
         let reason = "group.coordinator.rebalance.protocols does not name streams: set group.protocol=classic";
-        return Outcome::Reply(refused(Refused::new(ErrorCode::UNSUPPORTED_VERSION, reason)));
+        return HandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::UNSUPPORTED_VERSION, reason)));
     }
     if let Some(refusal) = request.topology.as_ref().and_then(|topology| check_names(topology, context)) {
-        return Outcome::Reply(refused(refusal));
+        return HandlerOutcome::Reply(refused(refusal));
     }
     let (group_id, member_id) = (request.group_id.clone(), request.member_id.clone());
     let heartbeat = match read(request, context) {
         Ok(heartbeat) => heartbeat,
-        Err(refusal) => return Outcome::Reply(refused(refusal)),
+        Err(refusal) => return HandlerOutcome::Reply(refused(refusal)),
     };
     let ask = groups.ask(&group_id, |shard, token, now| {
         groups.metadata.read(|image| shard.streams_heartbeat(token, &heartbeat, image, now))
@@ -56,7 +56,7 @@ pub(super) async fn handle(
         ask.await.unwrap_or_else(|code| StreamsHeartbeatResult(Err(not_written(code))));
     let mut reply = match result {
         Ok(reply) => reply,
-        Err(refusal) => return Outcome::Reply(refused(refusal)),
+        Err(refusal) => return HandlerOutcome::Reply(refused(refusal)),
     };
     create_missing(groups, context, &mut reply);
     let number = |number: i64| i32::try_from(number).unwrap_or(i32::MAX);
@@ -64,11 +64,11 @@ pub(super) async fn handle(
         Some(tasks) => (Some(tasks.active.ids()), Some(tasks.standby.ids()), Some(tasks.warmup.ids())),
         None => (None, None, None),
     };
-    let status = |condition: topology::Condition| Status {
+    let status = |condition: topology::TopologyStatus| Status {
         status_code: condition.code,
         status_detail: Str::from(condition.text),
     };
-    Outcome::Reply(StreamsGroupHeartbeatResponse {
+    HandlerOutcome::Reply(StreamsGroupHeartbeatResponse {
         member_id,
         member_epoch: reply.epoch,
         heartbeat_interval_ms: number(reply.interval_ms),
@@ -85,7 +85,7 @@ pub(super) async fn handle(
     })
 }
 
-fn refused(Refused { code, reason }: Refused) -> StreamsGroupHeartbeatResponse {
+fn refused(HeartbeatError { code, reason }: HeartbeatError) -> StreamsGroupHeartbeatResponse {
     StreamsGroupHeartbeatResponse {
         error_code: code,
         error_message: Some(Str::from(reason)),
@@ -95,9 +95,9 @@ fn refused(Refused { code, reason }: Refused) -> StreamsGroupHeartbeatResponse {
 }
 
 /// Checks the topics of a program.
-fn check_names(program: &Topology, context: &Context) -> Option<Refused> {
+fn check_names(program: &Topology, context: &RequestContext) -> Option<HeartbeatError> {
     let names = topology::topics(program);
-    let invalid = |reason: String| Some(Refused::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, reason));
+    let invalid = |reason: String| Some(HeartbeatError::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, reason));
     let internal: Vec<&str> = names.iter().copied().filter(|name| topic_name::is_internal(name)).collect();
     if !internal.is_empty() {
         return invalid(format!(
@@ -112,11 +112,11 @@ fn check_names(program: &Topology, context: &Context) -> Option<Refused> {
     let may_describe = |name: &&str| context.authorize(Operation::Describe, Resource::topic(name));
     (!names.iter().all(may_describe)).then(|| {
         let reason = "The client is not authorized to describe all topics of its topology.";
-        Refused::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)
+        HeartbeatError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)
     })
 }
 
-fn read(request: StreamsGroupHeartbeatRequest, context: &Context) -> Result<StreamsHeartbeat, Refused> {
+fn read(request: StreamsGroupHeartbeatRequest, context: &RequestContext) -> Result<StreamsHeartbeat, HeartbeatError> {
     let owned = match (&request.active_tasks, &request.standby_tasks, &request.warmup_tasks) {
         (None, None, None) => None,
         (Some(active), Some(standby), Some(warmup)) => {
@@ -124,7 +124,7 @@ fn read(request: StreamsGroupHeartbeatRequest, context: &Context) -> Result<Stre
         }
         _ => {
             let reason = "If one task-type is non-null, all must be non-null.";
-            return Err(Refused::new(ErrorCode::INVALID_REQUEST, reason));
+            return Err(HeartbeatError::new(ErrorCode::INVALID_REQUEST, reason));
         }
     };
     let offsets = |offsets: Vec<TaskOffset>| -> BTreeMap<TaskId, i64> {
@@ -157,7 +157,7 @@ fn read(request: StreamsGroupHeartbeatRequest, context: &Context) -> Result<Stre
 }
 
 /// Creates the topics that a program lacks, or adds to the response why they are not created.
-fn create_missing(groups: &Groups, context: &Context, reply: &mut StreamsReply) {
+fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &mut StreamsReply) {
     if reply.missing.is_empty() {
         return;
     }

@@ -11,25 +11,25 @@ use strandline_coordinator::groups::classic::sync::{SyncReply, SyncRequest};
 use strandline_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
-use crate::coordinators::Groups;
+use super::{HandlerOutcome, RequestContext};
+use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     request: SyncGroupRequest,
-) -> Outcome<SyncGroupResponse> {
+) -> HandlerOutcome<SyncGroupResponse> {
     let group_id = request.group_id.to_string();
     let sync = match to_coordinator(request, context.version) {
         Ok(sync) => sync,
-        Err(code) => return Outcome::Reply(to_client(SyncReply::error(code))),
+        Err(code) => return HandlerOutcome::Reply(to_client(SyncReply::error(code))),
     };
     if !sync.assignments.is_empty() {
         groups.gather_members(&group_id).await;
     }
     let ask =
         groups.ask(&group_id, |shard, token, now| groups.metadata.read(|image| shard.sync(token, sync, image, now)));
-    Outcome::Reply(to_client(ask.await.unwrap_or_else(SyncReply::error)))
+    HandlerOutcome::Reply(to_client(ask.await.unwrap_or_else(SyncReply::error)))
 }
 
 /// Returns the request for the coordinator.

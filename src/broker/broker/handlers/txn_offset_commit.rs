@@ -14,7 +14,7 @@
 use std::collections::HashMap;
 
 use strandline_common::ids::Uuid;
-use strandline_coordinator::Producer;
+use strandline_coordinator::ProducerIdAndEpoch;
 use strandline_coordinator::groups::offsets::{CommitPartition, CommitReply, CommitRequest, CommitTopic};
 use strandline_protocol::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition,
@@ -22,18 +22,18 @@ use strandline_protocol::messages::txn_offset_commit::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, Outcome};
-use crate::coordinators::first_batches::Joining;
+use super::{HandlerOutcome, RequestContext};
+use crate::coordinators::first_batches::TxnVerificationMode;
 use crate::coordinators::topics::OFFSETS;
-use crate::coordinators::{Groups, Transactions};
+use crate::coordinators::{GroupCoordinator, TransactionCoordinator};
 use crate::metadata::ClusterMetadata;
-use crate::partitions::Partitions;
+use crate::partitions::LocalPartitions;
 
 pub(super) async fn handle(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     mut request: TxnOffsetCommitRequest,
-) -> Outcome<TxnOffsetCommitResponse> {
+) -> HandlerOutcome<TxnOffsetCommitResponse> {
     let _turn = context.connection.append_lock.lock().await;
     let requested = std::mem::take(&mut request.topics);
     let mut topics = Vec::with_capacity(requested.len());
@@ -63,29 +63,31 @@ pub(super) async fn handle(
             }
         }
     }
-    Outcome::Reply(TxnOffsetCommitResponse { topics: answers, ..Default::default() })
+    HandlerOutcome::Reply(TxnOffsetCommitResponse { topics: answers, ..Default::default() })
 }
 
 async fn commit(
-    groups: &Groups,
-    context: &Context,
+    groups: &GroupCoordinator,
+    context: &RequestContext,
     request: TxnOffsetCommitRequest,
     topics: Vec<CommitTopic>,
 ) -> Result<CommitReply, ErrorCode> {
-    let producer = Producer { id: request.producer_id, epoch: request.producer_epoch };
+    let producer = ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch };
     let joining = match context.version {
-        5.. => Joining::Added,
-        4 => Joining::Verified,
-        _ => Joining::VerifiedInOldTerms,
+        5.. => TxnVerificationMode::Added,
+        4 => TxnVerificationMode::Verified,
+        _ => TxnVerificationMode::VerifiedInOldTerms,
     };
     let index = groups.partition_of(&request.group_id).await?;
     let partition =
-        context.part::<Partitions>().find(OFFSETS.name, index).await.map_err(|_| ErrorCode::NOT_COORDINATOR)?;
+        context.part::<LocalPartitions>().find(OFFSETS.name, index).await.map_err(|_| ErrorCode::NOT_COORDINATOR)?;
     if !partition.is_leader() {
         return Err(ErrorCode::NOT_COORDINATOR);
     }
-    let guard =
-        context.part::<Transactions>().guard_offsets(&request.transactional_id, joining, partition, producer).await?;
+    let guard = context
+        .part::<TransactionCoordinator>()
+        .guard_offsets(&request.transactional_id, joining, partition, producer)
+        .await?;
     let group_id = request.group_id.to_string();
     let commit = CommitRequest {
         group_id: group_id.clone(),

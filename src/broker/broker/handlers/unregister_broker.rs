@@ -6,22 +6,22 @@
 //!   BROKER_ID_NOT_REGISTERED   if there is no such broker
 //!   a live broker              registers again with its next heartbeat
 
-use strandline_metadata::{Image, plan};
+use strandline_metadata::{MetadataImage, plan};
 use strandline_protocol::Str;
 use strandline_protocol::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
-use super::{Context, OnController, Outcome};
+use super::{HandlerOutcome, OnController, RequestContext};
 use crate::active_controller::ActiveController;
 use crate::metadata::for_client;
 
 pub(super) async fn handle(
     active_controller: &ActiveController,
-    _context: &Context,
+    _context: &RequestContext,
     request: UnregisterBrokerRequest,
 ) -> OnController<UnregisterBrokerResponse> {
     let id = request.broker_id;
-    let decide = move |image: &Image| plan::unregister_broker(image, id).map(|records| ((), records));
-    Ok(Outcome::Reply(match for_client(active_controller.metadata.change(decide, false).await)? {
+    let decide = move |image: &MetadataImage| plan::unregister_broker(image, id).map(|records| ((), records));
+    Ok(HandlerOutcome::Reply(match for_client(active_controller.metadata.change(decide, false).await)? {
         Ok(()) => {
             active_controller.end_session(id);
             UnregisterBrokerResponse::default()

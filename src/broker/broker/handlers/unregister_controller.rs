@@ -11,15 +11,15 @@
 use strandline_protocol::Str;
 use strandline_protocol::messages::unregister_controller::{UnregisterControllerRequest, UnregisterControllerResponse};
 
-use super::{Context, OnController, Outcome};
+use super::{HandlerOutcome, OnController, RequestContext};
 use crate::metadata::{ClusterMetadata, for_client};
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    _context: &Context,
+    _context: &RequestContext,
     request: UnregisterControllerRequest,
 ) -> OnController<UnregisterControllerResponse> {
-    Ok(Outcome::Reply(match for_client(metadata.controller.remove_observer(request.controller_id).await)? {
+    Ok(HandlerOutcome::Reply(match for_client(metadata.controller.remove_observer(request.controller_id).await)? {
         Ok(()) => UnregisterControllerResponse::default(),
         Err(refusal) => UnregisterControllerResponse {
             error_code: refusal.code,

@@ -15,12 +15,12 @@ use strandline_protocol::messages::update_features::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{Context, OnController, Outcome};
+use super::{HandlerOutcome, OnController, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    context: &Context,
+    context: &RequestContext,
     request: UpdateFeaturesRequest,
 ) -> OnController<UpdateFeaturesResponse> {
     let update = |update: &FeatureUpdateKey| FeatureUpdate {
@@ -29,7 +29,7 @@ pub(super) async fn handle(
         upgrade_type: UpgradeType::from_code(update.upgrade_type),
     };
     let updates: Vec<FeatureUpdate> = request.feature_updates.iter().map(update).collect();
-    Ok(Outcome::Reply(match metadata.update_features(updates, request.validate_only).await? {
+    Ok(HandlerOutcome::Reply(match metadata.update_features(updates, request.validate_only).await? {
         Ok(()) => {
             let result = |update: &FeatureUpdateKey| UpdatableFeatureResult {
                 feature: update.feature.clone(),

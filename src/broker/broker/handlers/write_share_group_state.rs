@@ -6,34 +6,34 @@
 //!
 //! The coordinator has the rules: `coordinator/share/shard.rs`. The response follows when the changes are in the log.
 
-use strandline_common::runs::Run;
-use strandline_coordinator::share::records::Update;
-use strandline_coordinator::share::states::{Progress, RecordState};
+use strandline_common::runs::OffsetRun;
+use strandline_coordinator::share::records::ShareUpdate;
+use strandline_coordinator::share::states::{DeliveryState, RecordState};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::write_share_group_state::{
     PartitionResult, StateBatch, WriteShareGroupStateRequest, WriteShareGroupStateResponse, WriteStateResult,
 };
 
 use super::share_states::each_partition;
-use super::{Context, Outcome};
+use super::{HandlerOutcome, RequestContext};
 use crate::coordinators::ShareStates;
 
 pub(super) async fn handle(
     states: &ShareStates,
-    _context: &Context,
+    _context: &RequestContext,
     request: WriteShareGroupStateRequest,
-) -> Outcome<WriteShareGroupStateResponse> {
+) -> HandlerOutcome<WriteShareGroupStateResponse> {
     let results = each_partition!(request, WriteStateResult, |key, data| {
         let batch = |batch: &StateBatch| {
             let state = RecordState::from_code(batch.delivery_state)?;
-            let value = Progress { count: batch.delivery_count, state };
+            let value = DeliveryState { count: batch.delivery_count, state };
             let is_range = 0 <= batch.first_offset && batch.first_offset <= batch.last_offset;
-            is_range.then_some(Run { first: batch.first_offset, last: batch.last_offset, value })
+            is_range.then_some(OffsetRun { first: batch.first_offset, last: batch.last_offset, value })
         };
         let batches = data.state_batches.iter().map(batch).collect::<Option<_>>().ok_or(ErrorCode::INVALID_REQUEST)?;
         let (start, done) = (data.start_offset, data.delivery_complete_count);
-        let update = Update { leader_epoch: data.leader_epoch, start, done, batches };
+        let update = ShareUpdate { leader_epoch: data.leader_epoch, start, done, batches };
         states.write_here(key, data.state_epoch, update).await.map(|()| PartitionResult::default())
     });
-    Outcome::Reply(WriteShareGroupStateResponse { results })
+    HandlerOutcome::Reply(WriteShareGroupStateResponse { results })
 }

@@ -10,20 +10,20 @@
 
 use futures_util::future::join_all;
 use strandline_common::ids::TopicPartition;
-use strandline_coordinator::{Producer, TransactionEnd};
+use strandline_coordinator::{ProducerIdAndEpoch, TransactionEnd};
 use strandline_protocol::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopic,
     WritableTxnMarkerTopicResult, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 
-use super::{Context, Outcome};
-use crate::coordinators::Transactions;
+use super::{HandlerOutcome, RequestContext};
+use crate::coordinators::TransactionCoordinator;
 
 pub(super) async fn handle(
-    transactions: &Transactions,
-    _context: &Context,
+    transactions: &TransactionCoordinator,
+    _context: &RequestContext,
     request: WriteTxnMarkersRequest,
-) -> Outcome<WriteTxnMarkersResponse> {
+) -> HandlerOutcome<WriteTxnMarkersResponse> {
     // A partition that waits for its replicas must not delay the others.
     let results = join_all(request.markers.into_iter().map(|marker| write(transactions, marker))).await;
     let mut markers: Vec<WritableTxnMarkerResult> = Vec::new();
@@ -33,12 +33,12 @@ pub(super) async fn handle(
             None => markers.push(result),
         }
     }
-    Outcome::Reply(WriteTxnMarkersResponse { markers })
+    HandlerOutcome::Reply(WriteTxnMarkersResponse { markers })
 }
 
-async fn write(transactions: &Transactions, marker: WritableTxnMarker) -> WritableTxnMarkerResult {
+async fn write(transactions: &TransactionCoordinator, marker: WritableTxnMarker) -> WritableTxnMarkerResult {
     let end = TransactionEnd {
-        producer: Producer { id: marker.producer_id, epoch: marker.producer_epoch },
+        producer: ProducerIdAndEpoch { id: marker.producer_id, epoch: marker.producer_epoch },
         committed: marker.transaction_result,
         coordinator_epoch: marker.coordinator_epoch,
         version: i16::from(marker.transaction_version),
@@ -59,7 +59,7 @@ async fn write(transactions: &Transactions, marker: WritableTxnMarker) -> Writab
 }
 
 async fn write_one(
-    transactions: &Transactions,
+    transactions: &TransactionCoordinator,
     partition: TopicPartition,
     end: TransactionEnd,
 ) -> WritableTxnMarkerPartitionResult {

@@ -15,19 +15,19 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
-use strandline_config::listener::{self, Role};
-use strandline_config::{Values, broker as key};
+use strandline_config::listener::{self, ListenerRole};
+use strandline_config::{ConfigValues, broker as key};
 use strandline_metadata::image::BrokerImage;
 use strandline_metrics::samples::Samples;
 use strandline_metrics::table::Metric;
 use strandline_protocol::Str;
 use strandline_protocol::messages::describe_cluster::{CertificateHealth, NodeHealth, VoterHealth};
-use strandline_security::listener::{ListenerSecurity, Presented};
+use strandline_security::listener::{ListenerSecurity, ServerCertificates};
 use strandline_security::nodes::{self, NamedHosts};
 
 use crate::Broker;
-use crate::partitions::Partitions;
-use problems::{Cause, Circumstances, Standing};
+use crate::partitions::LocalPartitions;
+use problems::{HealthContext, MembershipStatus, ProblemCause};
 
 /// The pause between two looks at the files.
 const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
@@ -38,15 +38,15 @@ const LEAST_MAX_AGE: Duration = Duration::from_secs(3);
 
 /// Returns the age at which facts about the quorum are outdated: half of a session, so that a node says so before the others
 /// fence it.
-pub(crate) fn max_age(values: &Values) -> Duration {
+pub(crate) fn max_age(values: &ConfigValues) -> Duration {
     let session = Duration::from_millis(u64::try_from(values.get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0));
     LEAST_MAX_AGE.max(session / 2)
 }
 
 /// Collects the facts of this node.
 #[derive(Debug)]
-pub(crate) struct Health {
-    partitions: Arc<Partitions>,
+pub(crate) struct HealthMonitor {
+    partitions: Arc<LocalPartitions>,
     /// The listeners with TLS, by name.
     listeners: Mutex<Vec<(Str, Arc<ListenerSecurity>)>>,
     certificates: Mutex<Certificates>,
@@ -56,7 +56,7 @@ pub(crate) struct Health {
 /// The certificates at the last look.
 #[derive(Debug, Clone, Default)]
 struct Certificates {
-    presented: Vec<(Str, Presented)>,
+    presented: Vec<(Str, ServerCertificates)>,
     /// Why clients or other nodes may refuse them.
     refusals: Vec<String>,
     hosts: NamedHosts,
@@ -77,15 +77,15 @@ impl Broker {
     }
 }
 
-impl Health {
-    pub(crate) fn new(partitions: Arc<Partitions>) -> Health {
+impl HealthMonitor {
+    pub(crate) fn new(partitions: Arc<LocalPartitions>) -> HealthMonitor {
         let (listeners, certificates, strays) = Default::default();
-        Health { partitions, listeners, certificates, strays }
+        HealthMonitor { partitions, listeners, certificates, strays }
     }
 
     /// Returns the facts and the problems.
     pub(crate) fn current(&self) -> NodeHealth {
-        let Partitions { node, metadata, room, .. } = &*self.partitions;
+        let LocalPartitions { node, metadata, room, .. } = &*self.partitions;
         let (contact, max_age) = (metadata.controller.contact(), max_age(&node.values()));
         let leadership = metadata.controller.leader().borrow().clone();
         let controller = if leadership.is_us { Some(node.id) } else { leadership.leader.map(|leader| leader.id) };
@@ -115,7 +115,7 @@ impl Health {
             problems: Vec::new(),
         };
         let unreadable = presented.iter().filter_map(|(_, presented)| presented.unreadable.as_ref());
-        let circumstances = Circumstances {
+        let circumstances = HealthContext {
             standing: self.standing(controller.is_some()),
             max_age_ms: millis(max_age),
             is_full: room.was_full(),
@@ -130,7 +130,7 @@ impl Health {
 
     /// Returns the leaders that have not answered this broker for longer than a session, and that the controller still hears.
     fn silent_leaders(&self) -> Vec<(NodeId, i64)> {
-        let Partitions { node, metadata, replicas, .. } = &*self.partitions;
+        let LocalPartitions { node, metadata, replicas, .. } = &*self.partitions;
         let values = node.values();
         let patience_ms = millis(2 * max_age(&values)) + values.get(key::REPLICA_FETCH_WAIT_MAX_MS);
         let mut silent = Vec::new();
@@ -144,18 +144,18 @@ impl Health {
         silent
     }
 
-    fn standing(&self, knows_leader: bool) -> Standing {
-        let Partitions { node, metadata, .. } = &*self.partitions;
+    fn standing(&self, knows_leader: bool) -> MembershipStatus {
+        let LocalPartitions { node, metadata, .. } = &*self.partitions;
         if node.shutdown.has_begun() {
-            Standing::Stopping
-        } else if listener::bound(&node.properties, Role::Client).is_ok_and(|listeners| listeners.is_empty()) {
-            if knows_leader { Standing::Active } else { Standing::WithoutLeader }
+            MembershipStatus::Stopping
+        } else if listener::bound(&node.properties, ListenerRole::Client).is_ok_and(|listeners| listeners.is_empty()) {
+            if knows_leader { MembershipStatus::Active } else { MembershipStatus::WithoutLeader }
         } else if !metadata.has_joined() {
-            Standing::Joining
+            MembershipStatus::Joining
         } else if metadata.read(|image| image.broker(node.id).is_some_and(BrokerImage::is_active)) {
-            Standing::Active
+            MembershipStatus::Active
         } else {
-            Standing::Fenced
+            MembershipStatus::Fenced
         }
     }
 
@@ -175,7 +175,7 @@ impl Health {
             }
             let mut problems = self.current().problems;
             // The broker's joining, fencing and stopping have lines of their own.
-            problems.retain(|problem| *problem.cause != *Cause::NotServing.name());
+            problems.retain(|problem| *problem.cause != *ProblemCause::NotServing.name());
             for problem in problems.iter().filter(|problem| !logged.contains(&problem.cause)) {
                 tracing::warn!(cause = &*problem.cause, "{}", problem.text);
             }
@@ -200,7 +200,7 @@ impl Health {
     fn look_at_certificates(&self) {
         let (node, listeners) = (&self.partitions.node, self.listeners.lock().clone());
         let presented = listeners.into_iter().filter_map(|(name, it)| Some((name, it.tls.as_ref()?.presented()?)));
-        let presented: Vec<(Str, Presented)> = presented.collect();
+        let presented: Vec<(Str, ServerCertificates)> = presented.collect();
         if presented != self.certificates.lock().presented {
             let of_nodes = nodes::review_certificates(&node.values(), node.socket_clock.now());
             let mut refusals = of_nodes.unwrap_or_else(|error| vec![error.0]);
@@ -217,7 +217,7 @@ impl Health {
 pub(crate) fn add_metrics(health: &NodeHealth, samples: &mut Samples) {
     let seconds = |millis: i64| millis as f64 / 1e3;
     samples.add(Metric::Ready, &[], !health.problems.iter().any(|problem| problem.is_severe));
-    for cause in Cause::ALL.map(Cause::name) {
+    for cause in ProblemCause::ALL.map(ProblemCause::name) {
         samples.add(Metric::Problem, &[cause], health.problems.iter().any(|problem| *problem.cause == *cause));
     }
     samples.add(Metric::QuorumContactAge, &[], seconds(health.contact_age_ms));

@@ -13,7 +13,7 @@ const SOON: i64 = 30 * DAY;
 
 /// The cause of a problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cause {
+pub(super) enum ProblemCause {
     StoreUnreachable,
     NoQuorum,
     MetadataBehind,
@@ -29,44 +29,46 @@ pub(super) enum Cause {
     CertificateUnusable,
 }
 
-impl Cause {
-    pub(super) const ALL: [Cause; 13] = [
-        Cause::StoreUnreachable,
-        Cause::NoQuorum,
-        Cause::MetadataBehind,
-        Cause::DiskFull,
-        Cause::DiskHangs,
-        Cause::CertificateExpired,
-        Cause::NotServing,
-        Cause::VoterSilent,
-        Cause::LinkCut,
-        Cause::TwoVoters,
-        Cause::StrayFolders,
-        Cause::CertificateExpires,
-        Cause::CertificateUnusable,
+impl ProblemCause {
+    pub(super) const ALL: [ProblemCause; 13] = [
+        ProblemCause::StoreUnreachable,
+        ProblemCause::NoQuorum,
+        ProblemCause::MetadataBehind,
+        ProblemCause::DiskFull,
+        ProblemCause::DiskHangs,
+        ProblemCause::CertificateExpired,
+        ProblemCause::NotServing,
+        ProblemCause::VoterSilent,
+        ProblemCause::LinkCut,
+        ProblemCause::TwoVoters,
+        ProblemCause::StrayFolders,
+        ProblemCause::CertificateExpires,
+        ProblemCause::CertificateUnusable,
     ];
 
     /// Returns its name, which does not change between releases.
     pub(super) fn name(self) -> &'static str {
         match self {
-            Cause::StoreUnreachable => "store-unreachable",
-            Cause::NoQuorum => "no-quorum",
-            Cause::MetadataBehind => "metadata-behind",
-            Cause::DiskFull => "disk-full",
-            Cause::DiskHangs => "disk-hangs",
-            Cause::CertificateExpired => "certificate-expired",
-            Cause::NotServing => "not-serving",
-            Cause::VoterSilent => "voter-silent",
-            Cause::LinkCut => "link-cut",
-            Cause::TwoVoters => "two-voters",
-            Cause::StrayFolders => "stray-folders",
-            Cause::CertificateExpires => "certificate-expires",
-            Cause::CertificateUnusable => "certificate-unusable",
+            ProblemCause::StoreUnreachable => "store-unreachable",
+            ProblemCause::NoQuorum => "no-quorum",
+            ProblemCause::MetadataBehind => "metadata-behind",
+            ProblemCause::DiskFull => "disk-full",
+            ProblemCause::DiskHangs => "disk-hangs",
+            ProblemCause::CertificateExpired => "certificate-expired",
+            ProblemCause::NotServing => "not-serving",
+            ProblemCause::VoterSilent => "voter-silent",
+            ProblemCause::LinkCut => "link-cut",
+            ProblemCause::TwoVoters => "two-voters",
+            ProblemCause::StrayFolders => "stray-folders",
+            ProblemCause::CertificateExpires => "certificate-expires",
+            ProblemCause::CertificateUnusable => "certificate-unusable",
         }
     }
 
     fn is_severe(self) -> bool {
-        use Cause::{CertificateExpired, DiskFull, DiskHangs, MetadataBehind, NoQuorum, NotServing, StoreUnreachable};
+        use ProblemCause::{
+            CertificateExpired, DiskFull, DiskHangs, MetadataBehind, NoQuorum, NotServing, StoreUnreachable,
+        };
         matches!(
             self,
             StoreUnreachable | NoQuorum | MetadataBehind | DiskFull | DiskHangs | CertificateExpired | NotServing
@@ -76,7 +78,7 @@ impl Cause {
 
 /// The part that a node has in its cluster, according to its own metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum MembershipStatus {
     Joining,
     Active,
     Fenced,
@@ -87,8 +89,8 @@ pub(super) enum Standing {
 
 /// What the judgement needs besides the facts that clients get.
 #[derive(Debug)]
-pub(super) struct Circumstances {
-    pub(super) standing: Standing,
+pub(super) struct HealthContext {
+    pub(super) standing: MembershipStatus,
     /// The age at which facts are outdated.
     pub(super) max_age_ms: i64,
     pub(super) is_full: bool,
@@ -104,55 +106,55 @@ pub(super) struct Circumstances {
 }
 
 /// Returns the problems of a node. Causes come before their effects, and severe problems before warnings.
-pub(super) fn of(facts: &NodeHealth, circumstances: &Circumstances) -> Vec<HealthProblem> {
-    let problem = |cause: Cause| {
+pub(super) fn of(facts: &NodeHealth, circumstances: &HealthContext) -> Vec<HealthProblem> {
+    let problem = |cause: ProblemCause| {
         let text = Str::from(describe(cause, facts, circumstances)?);
         Some(HealthProblem { cause: Str::from_static(cause.name()), is_severe: cause.is_severe(), text })
     };
-    Cause::ALL.into_iter().filter_map(problem).collect()
+    ProblemCause::ALL.into_iter().filter_map(problem).collect()
 }
 
 /// Returns what is wrong and what to do, if the node has a problem with this cause.
-fn describe(cause: Cause, facts: &NodeHealth, circumstances: &Circumstances) -> Option<String> {
+fn describe(cause: ProblemCause, facts: &NodeHealth, circumstances: &HealthContext) -> Option<String> {
     let (id, dir, max_age) = (facts.node_id, &facts.log_dir, circumstances.max_age_ms);
     let (has_contact, is_controller) = (facts.contact_age_ms <= max_age, facts.controller_id == id);
     let certificate = facts.certificates.iter().min_by_key(|certificate| certificate.left_ms);
     match cause {
-        Cause::StoreUnreachable => circumstances.store_error.as_ref().map(|error| {
+        ProblemCause::StoreUnreachable => circumstances.store_error.as_ref().map(|error| {
             format!("node {id} cannot write to {dir}, so it acknowledges nothing: check the network and credentials. \
                      {error}")
         }),
-        Cause::NoQuorum => (!has_contact).then(|| no_quorum(facts, max_age)),
-        Cause::MetadataBehind => (has_contact && !facts.is_current).then(|| {
+        ProblemCause::NoQuorum => (!has_contact).then(|| no_quorum(facts, max_age)),
+        ProblemCause::MetadataBehind => (has_contact && !facts.is_current).then(|| {
             let (age, lag) = (facts.metadata_age_ms / 1000, facts.metadata_lag);
             format!("the metadata of node {id} is {age} s old, and {lag} committed entries behind: check its disk and \
                      its log")
         }),
-        Cause::DiskFull if strandline_config::bucket::is_url(dir) => circumstances.is_full.then(|| {
+        ProblemCause::DiskFull if strandline_config::bucket::is_url(dir) => circumstances.is_full.then(|| {
             format!("the cache disk of node {id} is full, so it rejects records: free up space, or change bucket.cache.dir")
         }),
-        Cause::DiskFull => circumstances.is_full.then(|| {
+        ProblemCause::DiskFull => circumstances.is_full.then(|| {
             let (free, reserve) = (facts.usable_bytes.max(0), facts.reserve_bytes);
             format!(
                 "the disk of node {id} is full, so it rejects writes ({dir} has {free} bytes free, with a reserve of \
                  {reserve}): delete topics, shorten their retention.ms, or enlarge the disk"
             )
         }),
-        Cause::DiskHangs => circumstances.disk_hangs.then(|| format!("a write to {dir} on node {id} has stalled: check the disk")),
-        Cause::CertificateExpired => certificate.filter(|it| it.left_ms <= 0).map(|it| {
+        ProblemCause::DiskHangs => circumstances.disk_hangs.then(|| format!("a write to {dir} on node {id} has stalled: check the disk")),
+        ProblemCause::CertificateExpired => certificate.filter(|it| it.left_ms <= 0).map(|it| {
             format!(
                 "the certificate {} of node {id} has expired, so clients reject listener {}: renew it",
                 it.subject, it.listener
             )
         }),
-        Cause::NotServing => match circumstances.standing {
-            Standing::Active => None,
-            Standing::Joining => Some(format!("broker {id} has not joined its cluster yet")),
-            Standing::Fenced => Some(format!("broker {id} cannot lead partitions, because it is fenced or stopping")),
-            Standing::WithoutLeader => Some(format!("controller {id} does not know the quorum's leader")),
-            Standing::Stopping => Some(format!("node {id} is stopping")),
+        ProblemCause::NotServing => match circumstances.standing {
+            MembershipStatus::Active => None,
+            MembershipStatus::Joining => Some(format!("broker {id} has not joined its cluster yet")),
+            MembershipStatus::Fenced => Some(format!("broker {id} cannot lead partitions, because it is fenced or stopping")),
+            MembershipStatus::WithoutLeader => Some(format!("controller {id} does not know the quorum's leader")),
+            MembershipStatus::Stopping => Some(format!("node {id} is stopping")),
         },
-        Cause::VoterSilent => {
+        ProblemCause::VoterSilent => {
             let silent: Vec<_> = facts.voters.iter().filter(|voter| voter.silence_ms > max_age).collect();
             let least = silent.iter().map(|voter| voter.silence_ms / 1000).min().filter(|_| is_controller)?;
             let (all, names) = (facts.voters.len(), voters(silent.iter().map(|voter| voter.id)));
@@ -163,24 +165,24 @@ fn describe(cause: Cause, facts: &NodeHealth, circumstances: &Circumstances) -> 
             ))
         }
         // With old metadata, a node cannot know whether the leaders are still active.
-        Cause::LinkCut => (facts.is_current && !circumstances.silent_leaders.is_empty()).then(|| {
+        ProblemCause::LinkCut => (facts.is_current && !circumstances.silent_leaders.is_empty()).then(|| {
             let link = |(leader, silence_ms): &(NodeId, i64)| {
                 format!("broker {id} has had no response from broker {leader} for {} s", silence_ms / 1000)
             };
             let links: Vec<String> = circumstances.silent_leaders.iter().map(link).collect();
             format!("{}, although both are active: check the network between them", links.join(", and "))
         }),
-        Cause::TwoVoters => (is_controller && facts.voters.len() == 2).then(|| {
+        ProblemCause::TwoVoters => (is_controller && facts.voters.len() == 2).then(|| {
             "the metadata quorum has 2 voters, and stops if either fails: add a third (`strandline cluster add-voter`)".to_owned()
         }),
-        Cause::StrayFolders => (facts.stray_folders > 0).then(|| {
+        ProblemCause::StrayFolders => (facts.stray_folders > 0).then(|| {
             format!(
                 "node {id} keeps records that belong to no partition in {dir}/*-stray ({} in all): remove these \
                  directories if they are not needed",
                 facts.stray_folders
             )
         }),
-        Cause::CertificateExpires => certificate.filter(|it| (1..SOON).contains(&it.left_ms)).map(|it| {
+        ProblemCause::CertificateExpires => certificate.filter(|it| (1..SOON).contains(&it.left_ms)).map(|it| {
             let left = match it.left_ms / DAY {
                 0 => "less than a day".to_owned(),
                 1 => "1 day".to_owned(),
@@ -188,7 +190,7 @@ fn describe(cause: Cause, facts: &NodeHealth, circumstances: &Circumstances) -> 
             };
             format!("the certificate {} of node {id} expires in {left}: renew it", it.subject)
         }),
-        Cause::CertificateUnusable => match (&circumstances.unreadable_certificate, &circumstances.refused_certificate) {
+        ProblemCause::CertificateUnusable => match (&circumstances.unreadable_certificate, &circumstances.refused_certificate) {
             (Some(reason), _) => Some(format!("node {id} is still using its old certificates and would fail to restart: {reason}")),
             (None, Some(reason)) => Some(format!("node {id}: {reason}")),
             (None, None) => None,

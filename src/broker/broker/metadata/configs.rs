@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use strandline_common::ids::NodeId;
 use strandline_config::ThrottledReplicas;
-use strandline_config::alter::Alteration;
+use strandline_config::alter::AlterConfigOp;
 use strandline_config::is_of_listener;
-use strandline_config::listener::{self, Role};
-use strandline_config::{ConfigError, Scope, Source, Values, broker, rules, topic};
-use strandline_log::{LogConfig, Tiering};
+use strandline_config::listener::{self, ListenerRole};
+use strandline_config::{ConfigError, ConfigScope, ConfigSource, ConfigValues, broker, rules, topic};
+use strandline_log::{LogConfig, TieringConfig};
 use strandline_metadata::image::Configs;
-use strandline_metadata::{Image, Refusal, ResourceType, plan, topic_name};
+use strandline_metadata::{ApiError, MetadataImage, ResourceType, plan, topic_name};
 use strandline_protocol::ErrorCode;
 use strandline_record::{Codec, Compression, TimestampType};
-use strandline_replica::{ThrottleRates, Throttled};
+use strandline_replica::{ThrottleRates, ThrottledRoles};
 use strandline_security::listener::ListenerSecurity;
 
 use crate::metadata::{ClusterMetadata, ForClient, for_client};
@@ -24,11 +24,14 @@ impl ClusterMetadata {
     ///
     /// # Errors
     /// INVALID_TOPIC_EXCEPTION if the topic name is invalid, UNKNOWN_TOPIC_OR_PARTITION if there is no such topic.
-    pub(crate) fn topic_values(&self, name: &str) -> Result<Values, Refusal> {
-        topic_name::validate(name).map_err(|sentence| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, sentence))?;
+    pub(crate) fn topic_values(&self, name: &str) -> Result<ConfigValues, ApiError> {
+        topic_name::validate(name).map_err(|sentence| ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, sentence))?;
         self.read(|image| {
             if image.topic(name).is_none() {
-                return Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no topic '{name}'")));
+                return Err(ApiError::new(
+                    ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+                    format!("there is no topic '{name}'"),
+                ));
             }
             Ok(plan::topic_values(image, &self.node.values(), name).0)
         })
@@ -38,7 +41,7 @@ impl ClusterMetadata {
     ///
     /// # Errors
     /// INVALID_REQUEST without a name.
-    pub(crate) fn group_values(&self, name: &str) -> Result<Values, Refusal> {
+    pub(crate) fn group_values(&self, name: &str) -> Result<ConfigValues, ApiError> {
         check_name(name, "group")?;
         Ok(self.read(|image| plan::group_values(image, &self.node.values(), name)))
     }
@@ -47,7 +50,7 @@ impl ClusterMetadata {
     ///
     /// # Errors
     /// INVALID_REQUEST without a name.
-    pub(crate) fn client_metrics_values(&self, name: &str) -> Result<Values, Refusal> {
+    pub(crate) fn client_metrics_values(&self, name: &str) -> Result<ConfigValues, ApiError> {
         check_name(name, "subscription")?;
         Ok(self.read(|image| plan::client_metrics_values(image, &self.node.values(), name)))
     }
@@ -56,7 +59,7 @@ impl ClusterMetadata {
     pub(crate) async fn alter_configs(
         &self,
         resource: (i8, &str),
-        changes: Vec<(String, Alteration)>,
+        changes: Vec<(String, AlterConfigOp)>,
         validate_only: bool,
     ) -> ForClient<()> {
         let (kind, name) = match self.resource(resource) {
@@ -71,7 +74,7 @@ impl ClusterMetadata {
         {
             return Ok(Err(refusal));
         }
-        let decide = move |image: &Image| {
+        let decide = move |image: &MetadataImage| {
             plan::alter_configs(image, &under, (kind, &name), changes).map(|records| ((), records))
         };
         self.change_for_client(decide, validate_only).await
@@ -94,7 +97,7 @@ impl ClusterMetadata {
             return Ok(Err(refusal));
         }
         let under = self.under(kind);
-        let decide = move |image: &Image| {
+        let decide = move |image: &MetadataImage| {
             plan::replace_configs(image, &under, (kind, &name), wanted).map(|records| ((), records))
         };
         self.change_for_client(decide, validate_only).await
@@ -106,7 +109,7 @@ impl ClusterMetadata {
     }
 
     /// Checks new configs against the files and the environment of this machine.
-    fn check_here(&self, name: &str, wanted: &Configs) -> Result<(), Refusal> {
+    fn check_here(&self, name: &str, wanted: &Configs) -> Result<(), ApiError> {
         if !name.is_empty() {
             self.check_certificates(name, wanted)?;
             self.check_cordoned(name, wanted)?;
@@ -115,16 +118,16 @@ impl ClusterMetadata {
     }
 
     /// Checks that a changed `cordoned.log.dirs` names this broker's data dir.
-    fn check_cordoned(&self, name: &str, wanted: &Configs) -> Result<(), Refusal> {
+    fn check_cordoned(&self, name: &str, wanted: &Configs) -> Result<(), ApiError> {
         let key = broker::CORDONED_LOG_DIRS.name();
         let current = self.read(|image| image.configs(ResourceType::Broker, name)?.get(key).cloned());
         let Some(changed) = wanted.get(key).filter(|value| current.as_ref() != Some(value)) else { return Ok(()) };
         rules::check_cordoned(changed, &self.node.properties)
-            .map_err(|sentence| Refusal::new(ErrorCode::INVALID_REQUEST, sentence))
+            .map_err(|sentence| ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
     }
 
     /// Checks the changed options of the object store and of catalogs. Wrong ones would replace keys that work.
-    fn check_store_options(&self, name: &str, wanted: &Configs) -> Result<(), Refusal> {
+    fn check_store_options(&self, name: &str, wanted: &Configs) -> Result<(), ApiError> {
         let current = self.read(|image| image.configs(ResourceType::Broker, name).cloned().unwrap_or_default());
         let keys = [
             broker::OBJECT_STORE_OPTIONS,
@@ -136,22 +139,23 @@ impl ClusterMetadata {
         if changed.is_empty() {
             return Ok(());
         }
-        let values = self.node.values().with_dynamic(Source::DynamicBroker, changed).map_err(|error| error.to_string());
-        let check_tables = |values: &Values| self.node.tables.map_or(Ok(()), |tables| (tables.check)(values));
+        let values =
+            self.node.values().with_dynamic(ConfigSource::DynamicBroker, changed).map_err(|error| error.to_string());
+        let check_tables = |values: &ConfigValues| self.node.tables.map_or(Ok(()), |tables| (tables.check)(values));
         let checked = values.and_then(|values| {
             remote_store::check(&values).and(check_tables(&values))?;
             // If the current credentials have already expired, this change can only be stored with the new ones.
             remote_store::offer_credentials(&self.node, &values);
             Ok(())
         });
-        checked.map_err(|sentence| Refusal::new(ErrorCode::INVALID_REQUEST, sentence))
+        checked.map_err(|sentence| ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
     }
 
     /// Checks the certificates and keys that new configs of this broker name for its listeners. They are files on this
     /// machine.
-    fn check_certificates(&self, name: &str, wanted: &Configs) -> Result<(), Refusal> {
+    fn check_certificates(&self, name: &str, wanted: &Configs) -> Result<(), ApiError> {
         let of_listeners = |configs: &Configs| {
-            let pairs = configs.iter().filter(|(key, _)| is_of_listener(Scope::Broker, key));
+            let pairs = configs.iter().filter(|(key, _)| is_of_listener(ConfigScope::Broker, key));
             pairs.map(|(key, value)| (key.clone(), value.clone())).collect::<Vec<_>>()
         };
         let wanted = of_listeners(wanted);
@@ -159,10 +163,10 @@ impl ClusterMetadata {
         {
             return Ok(());
         }
-        let refuse = |sentence: String| Refusal::new(ErrorCode::INVALID_REQUEST, sentence);
-        let values = self.node.properties.with_dynamic(Source::DynamicBroker, wanted);
+        let refuse = |sentence: String| ApiError::new(ErrorCode::INVALID_REQUEST, sentence);
+        let values = self.node.properties.with_dynamic(ConfigSource::DynamicBroker, wanted);
         let values = values.map_err(|error| refuse(error.to_string()))?;
-        for role in [Role::Client, Role::Controller] {
+        for role in [ListenerRole::Client, ListenerRole::Controller] {
             for spec in listener::bound(&values, role).map_err(refuse)? {
                 let checked = ListenerSecurity::of(&values, &spec).and_then(|security| security.check(&spec));
                 checked.map_err(|error| refuse(error.0))?;
@@ -178,23 +182,24 @@ impl ClusterMetadata {
         validate_only: bool,
     ) -> ForClient<()> {
         let (node, min_isr) = (self.node.id, self.node.properties.get(broker::MIN_INSYNC_REPLICAS));
-        let decide =
-            move |image: &Image| plan::update_features(image, node, &updates, min_isr).map(|records| ((), records));
+        let decide = move |image: &MetadataImage| {
+            plan::update_features(image, node, &updates, min_isr).map(|records| ((), records))
+        };
         for_client(self.change(decide, validate_only).await)
     }
 
     /// Fails unless `name` is this broker's node id.
-    pub(crate) fn check_node_id(&self, name: &str) -> Result<(), Refusal> {
+    pub(crate) fn check_node_id(&self, name: &str) -> Result<(), ApiError> {
         if name.parse() == Ok(self.node.id) {
             return Ok(());
         }
         let sentence = format!("'{name}' is not this broker: its node.id is {}", self.node.id);
-        Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence))
+        Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
     }
 
-    fn resource(&self, (kind, name): (i8, &str)) -> Result<(ResourceType, String), Refusal> {
+    fn resource(&self, (kind, name): (i8, &str)) -> Result<(ResourceType, String), ApiError> {
         let kind = ResourceType::from_code(kind)
-            .ok_or_else(|| Refusal::new(ErrorCode::INVALID_REQUEST, unknown_type(kind)))?;
+            .ok_or_else(|| ApiError::new(ErrorCode::INVALID_REQUEST, unknown_type(kind)))?;
         // The controller changes the configs of any broker, but each broker describes only its own.
         if kind == ResourceType::Broker && !name.is_empty() {
             let is_controller = |id| {
@@ -204,7 +209,7 @@ impl ClusterMetadata {
             let is_known = |id| self.read(|image| image.broker(id).is_some()) || is_controller(id);
             if !name.parse().is_ok_and(is_known) {
                 let sentence = format!("there is no broker or controller '{name}' in this cluster");
-                return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+                return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
             }
         }
         match kind {
@@ -217,7 +222,7 @@ impl ClusterMetadata {
     }
 
     /// Returns the values that apply if the resource has no config of its own.
-    fn under(&self, kind: ResourceType) -> Arc<Values> {
+    fn under(&self, kind: ResourceType) -> Arc<ConfigValues> {
         match kind {
             ResourceType::Topic | ResourceType::Group | ResourceType::ClientMetrics => self.node.values(),
             ResourceType::Broker => self.node.properties.clone(),
@@ -236,9 +241,9 @@ pub(crate) fn unknown_type(kind: i8) -> String {
     )
 }
 
-fn check_name(name: &str, what: &str) -> Result<(), Refusal> {
+fn check_name(name: &str, what: &str) -> Result<(), ApiError> {
     match name.is_empty() {
-        true => Err(Refusal::new(ErrorCode::INVALID_REQUEST, format!("the name of the {what} is missing"))),
+        true => Err(ApiError::new(ErrorCode::INVALID_REQUEST, format!("the name of the {what} is missing"))),
         false => Ok(()),
     }
 }
@@ -258,7 +263,7 @@ pub(crate) struct ThrottledLists {
 
 impl ThrottledLists {
     /// Reads the lists from the topic's configs.
-    pub(crate) fn of(values: &Values) -> ThrottledLists {
+    pub(crate) fn of(values: &ConfigValues) -> ThrottledLists {
         ThrottledLists {
             leader: ThrottledReplicas::of(&values.get(topic::LEADER_REPLICATION_THROTTLED_REPLICAS)),
             follower: ThrottledReplicas::of(&values.get(topic::FOLLOWER_REPLICATION_THROTTLED_REPLICAS)),
@@ -266,13 +271,16 @@ impl ThrottledLists {
     }
 
     /// Returns whether the replica of `partition` on `node` is throttled as a leader and as a follower.
-    pub(crate) fn at(&self, node: NodeId, partition: i32) -> Throttled {
-        Throttled { as_leader: self.leader.holds(partition, node), as_follower: self.follower.holds(partition, node) }
+    pub(crate) fn at(&self, node: NodeId, partition: i32) -> ThrottledRoles {
+        ThrottledRoles {
+            as_leader: self.leader.holds(partition, node),
+            as_follower: self.follower.holds(partition, node),
+        }
     }
 }
 
 /// Returns the limits for throttled replication.
-pub(crate) fn throttle_rates(values: &Values) -> ThrottleRates {
+pub(crate) fn throttle_rates(values: &ConfigValues) -> ThrottleRates {
     // The table of keys allows no values below 0.
     let rate = |rate: i64| u64::try_from(rate).unwrap_or(0);
     ThrottleRates {
@@ -282,7 +290,7 @@ pub(crate) fn throttle_rates(values: &Values) -> ThrottleRates {
 }
 
 /// Returns the log settings that follow from the configs of a topic and its broker.
-pub(crate) fn log_config(values: &Values, broker: &Values) -> LogConfig {
+pub(crate) fn log_config(values: &ConfigValues, broker: &ConfigValues) -> LogConfig {
     let bytes = |value: i64| u64::try_from(value).ok();
     let policy = values.get(topic::CLEANUP_POLICY);
     LogConfig {
@@ -318,11 +326,11 @@ pub(crate) fn log_config(values: &Values, broker: &Values) -> LogConfig {
 }
 
 /// Returns the settings of a log whose remote segments are in the object store.
-fn tiering(values: &Values) -> Tiering {
+fn tiering(values: &ConfigValues) -> TieringConfig {
     let (local_bytes, local_ms) = strandline_config::tiered::local_retention(values);
     let limit = |value: i64| (value >= 0).then_some(value);
     let bytes = |value: i64| u64::try_from(value).ok();
-    Tiering {
+    TieringConfig {
         local_bytes: bytes(local_bytes),
         local_ms: limit(local_ms),
         copy_lag_bytes: bytes(values.get(topic::REMOTE_COPY_LAG_BYTES)),
@@ -332,7 +340,7 @@ fn tiering(values: &Values) -> Tiering {
 }
 
 /// Returns the codec with which the broker compresses batches again; `None` if they stay as the producer sent them.
-fn compression(values: &Values) -> Option<Compression> {
+fn compression(values: &ConfigValues) -> Option<Compression> {
     let codec = match values.get(topic::COMPRESSION_TYPE).as_str() {
         "producer" => return None,
         "uncompressed" => Codec::None,

@@ -14,7 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_common::ids::{NodeId, Offset, Uuid};
 use strandline_controller::Controller;
-use strandline_metadata::{Image, MetadataRecord, Refusal};
+use strandline_metadata::{ApiError, MetadataImage, MetadataRecord};
 use strandline_protocol::{ErrorCode, Str};
 use strandline_replica::LeaderHint;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -36,18 +36,18 @@ pub(super) enum TopicRef<'a> {
 
 /// The result of a change for a client: the refusals that the client gets, or the reason why another node must make the
 /// change.
-pub(super) type ForClient<T> = Result<Result<T, Refusal>, NotController>;
+pub(super) type ForClient<T> = Result<Result<T, ApiError>, NotController>;
 
 /// A change was refused because this node is not the active controller. The client must not notice, because librdkafka
 /// would give up: its request goes to the active controller.
 #[derive(Debug)]
-pub(super) struct NotController(pub(super) Refusal);
+pub(super) struct NotController(pub(super) ApiError);
 
 /// Returns the result of a change for the client that requested it.
 ///
 /// # Errors
 /// This node is not the active controller.
-pub(super) fn for_client<T>(changed: Result<T, Refusal>) -> ForClient<T> {
+pub(super) fn for_client<T>(changed: Result<T, ApiError>) -> ForClient<T> {
     match changed {
         Err(refusal) if refusal.code == ErrorCode::NOT_CONTROLLER => Err(NotController(refusal)),
         changed => Ok(changed),
@@ -59,13 +59,13 @@ pub(super) fn for_client<T>(changed: Result<T, Refusal>) -> ForClient<T> {
 pub(super) struct ClusterMetadata {
     pub(super) node: Arc<Node>,
     pub(super) controller: Arc<Controller>,
-    pub(super) published: Published,
+    pub(super) published: PublishProgress,
     pub(super) applied: AppliedOffsets,
 }
 
 /// How far this broker has carried out the metadata changes.
 #[derive(Debug, Default)]
-pub(super) struct Published {
+pub(super) struct PublishProgress {
     pub(super) offset: AtomicI64,
     /// Whether the image is as new as this start of the broker. An older image may lack replicas that this broker has
     /// received since, so it must not remove partitions.
@@ -78,11 +78,11 @@ pub(super) struct Published {
 
 impl ClusterMetadata {
     pub(super) fn new(node: Arc<Node>, controller: Arc<Controller>) -> ClusterMetadata {
-        ClusterMetadata { node, controller, published: Published::default(), applied: AppliedOffsets::default() }
+        ClusterMetadata { node, controller, published: PublishProgress::default(), applied: AppliedOffsets::default() }
     }
 
     /// Returns what `look` reads from the current image.
-    pub(super) fn read<R>(&self, look: impl FnOnce(&Image) -> R) -> R {
+    pub(super) fn read<R>(&self, look: impl FnOnce(&MetadataImage) -> R) -> R {
         self.controller.read(look)
     }
 
@@ -98,9 +98,9 @@ impl ClusterMetadata {
     /// The refusal of `decide`; NOT_CONTROLLER if this node is not the active controller.
     pub(super) async fn change<T: Send + 'static>(
         &self,
-        decide: impl FnOnce(&Image) -> Result<(T, Vec<MetadataRecord>), Refusal> + Send + 'static,
+        decide: impl FnOnce(&MetadataImage) -> Result<(T, Vec<MetadataRecord>), ApiError> + Send + 'static,
         validate_only: bool,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, ApiError> {
         if validate_only {
             return self.read(decide).map(|(answer, _)| answer);
         }
@@ -111,7 +111,7 @@ impl ClusterMetadata {
         let proposed = tokio::select! {
             proposed = self.controller.propose(decide) => proposed,
             // The other controllers may have stopped as well. Then there is no majority to commit a change.
-            () = stopped => Err(Refusal::new(ErrorCode::NOT_CONTROLLER, "the broker is stopping")),
+            () = stopped => Err(ApiError::new(ErrorCode::NOT_CONTROLLER, "the broker is stopping")),
         };
         let answer = proposed?;
         self.published().await;
@@ -122,7 +122,7 @@ impl ClusterMetadata {
     /// client may then send its next request to any broker.
     pub(super) async fn change_for_client<T: Send + 'static>(
         &self,
-        decide: impl FnOnce(&Image) -> Result<(T, Vec<MetadataRecord>), Refusal> + Send + 'static,
+        decide: impl FnOnce(&MetadataImage) -> Result<(T, Vec<MetadataRecord>), ApiError> + Send + 'static,
         validate_only: bool,
     ) -> ForClient<T> {
         let changed = for_client(self.change(decide, validate_only).await)?;

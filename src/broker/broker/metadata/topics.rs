@@ -13,7 +13,7 @@ use strandline_config::broker as key;
 use strandline_metadata::image::Configs;
 use strandline_metadata::plan::{self, CreateTopic};
 use strandline_metadata::topic_name::{INTERNAL_TOPICS, METADATA_TOPIC};
-use strandline_metadata::{Image, MetadataRecord, Refusal};
+use strandline_metadata::{ApiError, MetadataImage, MetadataRecord};
 use strandline_protocol::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
 };
@@ -23,14 +23,14 @@ use crate::Broker;
 use crate::access::client_quotas::MutationQuota;
 use crate::coordinators::topics::{InternalTopic, registered_brokers};
 use crate::metadata::{ClusterMetadata, ForClient, NotController};
-use crate::peers::to_controller::ToController;
+use crate::peers::to_controller::ControllerChannel;
 
 /// How long to wait for a new topic to reach this broker's metadata before the client is asked to retry.
 const HEARING: Duration = Duration::from_millis(500);
 
 /// A created topic.
 #[derive(Debug)]
-pub(crate) struct MadeTopic {
+pub(crate) struct CreatedTopic {
     pub(crate) id: Uuid,
     pub(crate) partitions: i32,
     pub(crate) replication_factor: i16,
@@ -44,9 +44,9 @@ impl ClusterMetadata {
         new_topics: Vec<CreateTopic>,
         quota: Arc<MutationQuota>,
         validate_only: bool,
-    ) -> ForClient<Vec<Result<MadeTopic, Refusal>>> {
+    ) -> ForClient<Vec<Result<CreatedTopic, ApiError>>> {
         let (values, name_rules) = (self.node.values(), self.node.name_rules);
-        let decide = move |image: &Image| {
+        let decide = move |image: &MetadataImage| {
             let mut all = Vec::new();
             // Names that the image may lack: internal topics, and earlier topics of this request.
             let mut taken: Vec<String> = INTERNAL_TOPICS.into_iter().chain([METADATA_TOPIC]).map(Into::into).collect();
@@ -56,7 +56,7 @@ impl ClusterMetadata {
                         "'{METADATA_TOPIC}' is reserved for the metadata of the cluster: choose \
                                             another name"
                     );
-                    return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+                    return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
                 }
                 if let Some(internal) = InternalTopic::named(&new_topic.name) {
                     internal.complete(&mut new_topic, &values, registered_brokers(image));
@@ -64,9 +64,9 @@ impl ClusterMetadata {
                 let records = plan::create_topic(image, &new_topic, &values)?;
                 let others = image.topics().map(|topic| topic.name.as_str()).chain(taken.iter().map(String::as_str));
                 if let Some(sentence) = name_rules.refusal(&new_topic.name, others) {
-                    return Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, sentence));
+                    return Err(ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, sentence));
                 }
-                let made = MadeTopic::of(&records, new_topic.configs, validate_only);
+                let made = CreatedTopic::of(&records, new_topic.configs, validate_only);
                 quota.take(usize::try_from(made.partitions).unwrap_or(0))?;
                 all.extend(records);
                 taken.push(new_topic.name);
@@ -83,7 +83,7 @@ impl ClusterMetadata {
         if ids.is_empty() {
             return Ok(Ok(Vec::new()));
         }
-        let decide = move |image: &Image| {
+        let decide = move |image: &MetadataImage| {
             let mut records = Vec::new();
             let mut deleted = HashSet::new();
             let codes = ids.into_iter().map(|id| {
@@ -112,7 +112,7 @@ impl ClusterMetadata {
         validate_only: bool,
     ) -> ForClient<()> {
         let name = name.to_owned();
-        let decide = move |image: &Image| {
+        let decide = move |image: &MetadataImage| {
             let records = plan::create_partitions(image, &name, count, assignments.as_deref())?;
             // Each record is a new partition.
             quota.take(records.len())?;
@@ -158,7 +158,7 @@ impl Broker {
     }
 }
 
-impl ToController {
+impl ControllerChannel {
     /// Creates the topics that do not exist, and returns those that cannot be created yet.
     async fn create_missing(&self, topics: Vec<CreateTopic>) -> Vec<CreateTopic> {
         let mut waiting = Vec::new();
@@ -179,7 +179,7 @@ impl ToController {
     ///
     /// The request goes to the active controller, as a client's would. This broker may learn of the topic a moment
     /// later.
-    pub(crate) async fn create_topic(&self, new_topic: CreateTopic) -> Result<(), Refusal> {
+    pub(crate) async fn create_topic(&self, new_topic: CreateTopic) -> Result<(), ApiError> {
         if self.metadata.is_active_controller() {
             let made = self.metadata.create_topics(vec![new_topic], Arc::default(), false).await;
             let made = made.unwrap_or_else(|NotController(refusal)| Err(refusal))?;
@@ -201,7 +201,7 @@ impl ToController {
             response.topics.iter().any(|topic| topic.error_code == ErrorCode::NOT_CONTROLLER)
         };
         let answered = self.ask(&request, refused).await;
-        let response = answered.map_err(|code| Refusal::new(code, "no controller responded"))?;
+        let response = answered.map_err(|code| ApiError::new(code, "no controller responded"))?;
         match response.topics.into_iter().next() {
             Some(topic) if topic.error_code == ErrorCode::NONE => {
                 self.until_known(&topic.name).await;
@@ -209,9 +209,9 @@ impl ToController {
             }
             Some(topic) => {
                 let sentence = topic.error_message.map(|message| message.to_string()).unwrap_or_default();
-                Err(Refusal::new(topic.error_code, sentence))
+                Err(ApiError::new(topic.error_code, sentence))
             }
-            None => Err(Refusal::new(ErrorCode::UNKNOWN_SERVER_ERROR, "the controller's response lacks the topic")),
+            None => Err(ApiError::new(ErrorCode::UNKNOWN_SERVER_ERROR, "the controller's response lacks the topic")),
         }
     }
 
@@ -231,10 +231,10 @@ impl ToController {
     }
 }
 
-impl MadeTopic {
+impl CreatedTopic {
     /// Reads a new topic from its records. With `validate_only` it has no id.
-    fn of(records: &[MetadataRecord], configs: Configs, validate_only: bool) -> MadeTopic {
-        let mut made = MadeTopic { id: Uuid::ZERO, partitions: 0, replication_factor: 0, configs };
+    fn of(records: &[MetadataRecord], configs: Configs, validate_only: bool) -> CreatedTopic {
+        let mut made = CreatedTopic { id: Uuid::ZERO, partitions: 0, replication_factor: 0, configs };
         for record in records {
             match record {
                 MetadataRecord::Topic(topic) if !validate_only => made.id = topic.topic_id,

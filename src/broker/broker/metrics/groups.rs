@@ -11,7 +11,7 @@ use strandline_metrics::groups::add_progress;
 use strandline_metrics::samples::Samples;
 use strandline_metrics::table::Metric;
 
-use super::Lags;
+use super::GroupLags;
 use crate::Broker;
 
 /// How long the share coordinators may take to answer.
@@ -20,11 +20,11 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const AT_ONCE: usize = 16;
 
 /// The number of records after the start offset that are done, by share group and partition.
-pub(super) type Done = HashMap<String, HashMap<TopicPartition, i64>>;
+pub(super) type CompletedRecordCounts = HashMap<String, HashMap<TopicPartition, i64>>;
 
 impl Broker {
     /// Adds the start offsets of share groups to `groups`, as far as their share coordinators answer in time.
-    pub(super) async fn add_share_offsets(&self, groups: &mut [GroupProgress]) -> Done {
+    pub(super) async fn add_share_offsets(&self, groups: &mut [GroupProgress]) -> CompletedRecordCounts {
         let mut wanted = Vec::new();
         // A share group commits no offsets.
         for (index, group) in groups.iter().enumerate().filter(|(_, group)| group.offsets.is_empty()) {
@@ -43,7 +43,7 @@ impl Broker {
         }
         let late = self.node.socket_clock.sleep(PATIENCE);
         let summaries: Vec<_> = stream::iter(requests).buffered(AT_ONCE).take_until(late).collect().await;
-        let mut done = Done::new();
+        let mut done = CompletedRecordCounts::new();
         for (index, name, summary) in summaries {
             if let Some(summary) = summary.ok().filter(|summary| summary.start >= 0) {
                 let group = &mut groups[index];
@@ -55,7 +55,7 @@ impl Broker {
     }
 }
 
-pub(super) fn add(groups: &[GroupProgress], lags: &Lags, done: &Done, samples: &mut Samples) {
+pub(super) fn add(groups: &[GroupProgress], lags: &GroupLags, done: &CompletedRecordCounts, samples: &mut Samples) {
     samples.add(Metric::Groups, &[], groups.len());
     let committing = groups.iter().filter(|group| !done.contains_key(&group.group_id));
     samples.add(Metric::GroupOffsets, &[], committing.map(|group| group.offsets.len()).sum::<usize>());

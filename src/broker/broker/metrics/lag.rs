@@ -18,9 +18,9 @@ use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTo
 use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use strandline_protocol::{Request, Str};
 
-use super::unread::{Unread, first_unread};
-use crate::partitions::Partitions;
-use crate::peers::other_brokers::OtherBrokers;
+use super::unread::{FirstUnreadRecord, first_unread};
+use crate::partitions::LocalPartitions;
+use crate::peers::other_brokers::InterBrokerChannel;
 
 /// For how long one call reads batches from this broker's disk.
 const READING: Duration = Duration::from_millis(250);
@@ -37,14 +37,14 @@ const LATEST: i64 = -1;
 
 /// How far groups are behind.
 #[derive(Debug, Default)]
-pub(crate) struct Lags {
-    partitions: HashMap<TopicPartition, Progress>,
+pub(crate) struct GroupLags {
+    partitions: HashMap<TopicPartition, PartitionCommits>,
     now: Timestamp,
 }
 
 /// A partition with committed offsets.
 #[derive(Debug)]
-struct Progress {
+struct PartitionCommits {
     topic_id: Uuid,
     leader: NodeId,
     /// Whether this broker has a replica.
@@ -52,10 +52,10 @@ struct Progress {
     /// The high watermark, if the leader is known and has answered.
     end: Option<Offset>,
     /// What follows each committed offset, as far as it has been searched.
-    unread: BTreeMap<Offset, Unread>,
+    unread: BTreeMap<Offset, FirstUnreadRecord>,
 }
 
-impl Lags {
+impl GroupLags {
     /// Returns the number of records after a committed offset; `None` if the end of the partition is unknown.
     pub(super) fn records(&self, id: &TopicPartition, committed: Offset) -> Option<Offset> {
         Some((self.partitions.get(id)?.end? - committed).max(0))
@@ -67,27 +67,29 @@ impl Lags {
         let end = progress.end?;
         match *progress.unread.get(&committed)? {
             _ if committed >= end => Some(0.0),
-            Unread::NothingBefore(offset) => (offset >= end).then_some(0.0),
-            Unread::Record(time) | Unread::Undecided(time) => Some(self.now.saturating_sub(time).max(0) as f64 / 1e3),
+            FirstUnreadRecord::NothingBefore(offset) => (offset >= end).then_some(0.0),
+            FirstUnreadRecord::Record(time) | FirstUnreadRecord::Undecided(time) => {
+                Some(self.now.saturating_sub(time).max(0) as f64 / 1e3)
+            }
         }
     }
 
     /// Returns the part of a search result that stays true for the next call.
-    fn lasting(&self, id: &TopicPartition, topic_id: Uuid, committed: Offset) -> Unread {
+    fn lasting(&self, id: &TopicPartition, topic_id: Uuid, committed: Offset) -> FirstUnreadRecord {
         let progress = self.partitions.get(id).filter(|progress| progress.topic_id == topic_id);
         match progress.and_then(|progress| progress.unread.get(&committed)) {
-            None | Some(Unread::Undecided(_)) => Unread::NothingBefore(committed),
+            None | Some(FirstUnreadRecord::Undecided(_)) => FirstUnreadRecord::NothingBefore(committed),
             Some(known) => *known,
         }
     }
 }
 
-impl Progress {
+impl PartitionCommits {
     /// Returns each committed offset whose search is incomplete, with the offset at which the search resumes.
     fn missing(&self) -> Vec<(Offset, Offset)> {
         let end = self.end.unwrap_or(0);
         let missing = self.unread.iter().filter_map(|(committed, unread)| match unread {
-            Unread::NothingBefore(offset) if *offset < end => Some((*committed, *offset)),
+            FirstUnreadRecord::NothingBefore(offset) if *offset < end => Some((*committed, *offset)),
             _ => None,
         });
         missing.collect()
@@ -96,14 +98,14 @@ impl Progress {
 
 /// Finds out how far groups are behind.
 pub(super) struct LagFinder<'a> {
-    pub(super) partitions: &'a Partitions,
-    pub(super) others: &'a OtherBrokers,
+    pub(super) partitions: &'a LocalPartitions,
+    pub(super) others: &'a InterBrokerChannel,
 }
 
 impl LagFinder<'_> {
     /// Returns how far `groups` are behind. `before` is the result of the previous call.
-    pub(super) async fn find(&self, groups: &[GroupProgress], before: &Lags) -> Lags {
-        let mut lags = Lags { partitions: self.progress(groups, before), now: self.partitions.node.clock.now() };
+    pub(super) async fn find(&self, groups: &[GroupProgress], before: &GroupLags) -> GroupLags {
+        let mut lags = GroupLags { partitions: self.progress(groups, before), now: self.partitions.node.clock.now() };
         self.find_ends(&mut lags.partitions).await;
         self.read_times(&mut lags.partitions).await;
         self.fetch_times(&mut lags.partitions).await;
@@ -111,7 +113,7 @@ impl LagFinder<'_> {
     }
 
     /// Returns the partitions with committed offsets, with the times that are known already.
-    fn progress(&self, groups: &[GroupProgress], before: &Lags) -> HashMap<TopicPartition, Progress> {
+    fn progress(&self, groups: &[GroupProgress], before: &GroupLags) -> HashMap<TopicPartition, PartitionCommits> {
         let mut partitions = HashMap::new();
         self.partitions.metadata.read(|image| {
             for (id, committed) in groups.iter().flat_map(|group| &group.offsets) {
@@ -120,7 +122,7 @@ impl LagFinder<'_> {
                     let Some(partition) = image.partition(&id.topic, id.partition) else { continue };
                     let is_here = partition.replicas.contains(&self.partitions.node.id);
                     let (topic_id, leader) = (topic.id, partition.leader);
-                    let progress = Progress { topic_id, leader, is_here, end: None, unread: BTreeMap::new() };
+                    let progress = PartitionCommits { topic_id, leader, is_here, end: None, unread: BTreeMap::new() };
                     partitions.insert(id.clone(), progress);
                 }
                 if let Some(progress) = partitions.get_mut(id) {
@@ -131,7 +133,7 @@ impl LagFinder<'_> {
         partitions
     }
 
-    async fn find_ends(&self, partitions: &mut HashMap<TopicPartition, Progress>) {
+    async fn find_ends(&self, partitions: &mut HashMap<TopicPartition, PartitionCommits>) {
         let mut elsewhere: BTreeMap<NodeId, BTreeMap<&str, Vec<ListOffsetsPartition>>> = BTreeMap::new();
         let mut ends = Vec::new();
         for (id, progress) in &*partitions {
@@ -161,12 +163,15 @@ impl LagFinder<'_> {
     }
 
     /// Reads missing times from the replicas on this broker.
-    async fn read_times(&self, partitions: &mut HashMap<TopicPartition, Progress>) {
+    async fn read_times(&self, partitions: &mut HashMap<TopicPartition, PartitionCommits>) {
         let begun = self.partitions.node.socket_clock.monotonic();
         for (id, progress) in partitions.iter_mut().filter(|(_, progress)| progress.is_here) {
             // Retention may have removed a record whose time is known.
             let start = self.partitions.replicas.offsets(id).0;
-            progress.unread.range_mut(..start).for_each(|(_, unread)| *unread = Unread::NothingBefore(start));
+            progress
+                .unread
+                .range_mut(..start)
+                .for_each(|(_, unread)| *unread = FirstUnreadRecord::NothingBefore(start));
             let missing = progress.missing();
             if missing.is_empty() {
                 continue;
@@ -188,7 +193,7 @@ impl LagFinder<'_> {
                     }
                     let unread = first_unread(&read.records, offset);
                     progress.unread.insert(committed, unread);
-                    if matches!(unread, Unread::Record(_)) {
+                    if matches!(unread, FirstUnreadRecord::Record(_)) {
                         break;
                     }
                 }
@@ -199,7 +204,7 @@ impl LagFinder<'_> {
     }
 
     /// Fetches missing times from the leaders of partitions that have no replica on this broker.
-    async fn fetch_times(&self, partitions: &mut HashMap<TopicPartition, Progress>) {
+    async fn fetch_times(&self, partitions: &mut HashMap<TopicPartition, PartitionCommits>) {
         let mut wanted: BTreeMap<NodeId, Vec<(&TopicPartition, Uuid, Offset)>> = BTreeMap::new();
         for (id, progress) in partitions.iter().filter(|(_, progress)| !progress.is_here) {
             let of_leader = wanted.entry(progress.leader).or_default();
@@ -213,7 +218,8 @@ impl LagFinder<'_> {
         let found: Vec<_> = join_all(asking).await.into_iter().flatten().collect();
         for (id, offset, unread) in found {
             if let Some(progress) = partitions.get_mut(&id) {
-                let searches = progress.unread.values_mut().filter(|known| **known == Unread::NothingBefore(offset));
+                let searches =
+                    progress.unread.values_mut().filter(|known| **known == FirstUnreadRecord::NothingBefore(offset));
                 searches.for_each(|known| *known = unread);
             }
         }
@@ -224,7 +230,7 @@ impl LagFinder<'_> {
         &self,
         leader: NodeId,
         wanted: Vec<(&TopicPartition, Uuid, Offset)>,
-    ) -> Vec<(TopicPartition, Offset, Unread)> {
+    ) -> Vec<(TopicPartition, Offset, FirstUnreadRecord)> {
         let topic = |(id, topic_id, offset): &(&TopicPartition, Uuid, Offset)| {
             let partition = FetchPartition {
                 partition: id.partition,

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use strandline_common::clock::SharedClock;
-use strandline_metrics::requests::{Durations, Requests};
+use strandline_metrics::requests::{RequestDurations, RequestMetrics};
 use strandline_metrics::{Counters, Metrics, STALL};
 use strandline_protocol::ApiKey;
 use strandline_protocol::fields::{Fields, Value};
@@ -18,7 +18,7 @@ pub(super) const FOLLOWER_FETCH: usize = ApiKey::ALL.len();
 
 /// Measures one request.
 #[derive(Debug)]
-pub(crate) struct Meter {
+pub(crate) struct RequestMeter {
     metrics: Metrics,
     clock: SharedClock,
     api: ApiKey,
@@ -27,14 +27,14 @@ pub(crate) struct Meter {
     is_of_follower: AtomicBool,
 }
 
-impl Meter {
+impl RequestMeter {
     /// Returns the meter of a request that begins now; `None` if the broker has no metrics, or sends the request to
     /// itself.
-    pub(crate) fn new(node: &Node, connection: &Connection, api: ApiKey, version: i16) -> Option<Arc<Meter>> {
+    pub(crate) fn new(node: &Node, connection: &Connection, api: ApiKey, version: i16) -> Option<Arc<RequestMeter>> {
         if node.metrics.counters().is_none() || connection.is_own {
             return None;
         }
-        Some(Arc::new(Meter {
+        Some(Arc::new(RequestMeter {
             metrics: node.metrics.clone(),
             clock: node.socket_clock.clone(),
             api,
@@ -56,7 +56,7 @@ impl Meter {
         }
     }
 
-    fn look_at(&self, value: Value<'_>, requests: &Requests) {
+    fn look_at(&self, value: Value<'_>, requests: &RequestMetrics) {
         match value {
             Value::Error(code) if !code.is_none() => requests.record_error(self.kind(), code.code()),
             Value::Struct(inner) => {
@@ -68,7 +68,7 @@ impl Meter {
     }
 
     /// Counts the request when its reply is ready. The time in which `reply` works is the broker's own.
-    pub(crate) fn measure(self: Arc<Meter>, mut reply: ReplyFuture) -> ReplyFuture {
+    pub(crate) fn measure(self: Arc<RequestMeter>, mut reply: ReplyFuture) -> ReplyFuture {
         Box::pin(async move {
             let (mut begun, mut ended, mut local) = (None, Duration::ZERO, Duration::ZERO);
             let reply = poll_fn(|context| {
@@ -91,7 +91,7 @@ impl Meter {
             let throttled = if let Reply::Mute(_, time) = &reply { *time } else { Duration::ZERO };
             let remote = ended.saturating_sub(begun.unwrap_or(ended) + local);
             if let Some(Counters { requests, .. }) = self.metrics.counters() {
-                let durations = Durations { queued: self.queued, local, remote, throttled };
+                let durations = RequestDurations { queued: self.queued, local, remote, throttled };
                 requests.record(self.kind(), self.version, durations);
             }
             reply
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn a_long_poll_of_a_request_is_a_stall_and_a_long_wait_is_none() {
         let (clock, metrics) = (ManualClock::new(0), Metrics::counting());
-        let meter = Meter {
+        let meter = RequestMeter {
             metrics: metrics.clone(),
             clock: clock.clone(),
             api: ApiKey::Produce,

@@ -31,25 +31,25 @@ use strandline_metrics::Counters;
 use strandline_metrics::requests::RequestCounts;
 use strandline_metrics::samples::{Samples, Value};
 use strandline_metrics::table::Metric;
-use strandline_metrics::traffic::{Flow, Traffic};
+use strandline_metrics::traffic::{TopicTraffic, TrafficKind};
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::Broker;
+pub(crate) use lag::GroupLags;
 use lag::LagFinder;
-pub(crate) use lag::Lags;
-pub(crate) use meter::Meter;
+pub(crate) use meter::RequestMeter;
 
 /// The metric of each count of a topic.
-const FLOWS: [(Flow, Metric); Flow::ALL.len()] = [
-    (Flow::RecordsIn, Metric::MessagesIn),
-    (Flow::BytesIn, Metric::BytesIn),
-    (Flow::BytesOut, Metric::BytesOut),
-    (Flow::ReplicationIn, Metric::ReplicationBytesIn),
-    (Flow::ReplicationOut, Metric::ReplicationBytesOut),
-    (Flow::Produces, Metric::ProduceRequests),
-    (Flow::FailedProduces, Metric::FailedProduceRequests),
-    (Flow::Fetches, Metric::FetchRequests),
-    (Flow::FailedFetches, Metric::FailedFetchRequests),
+const FLOWS: [(TrafficKind, Metric); TrafficKind::ALL.len()] = [
+    (TrafficKind::RecordsIn, Metric::MessagesIn),
+    (TrafficKind::BytesIn, Metric::BytesIn),
+    (TrafficKind::BytesOut, Metric::BytesOut),
+    (TrafficKind::ReplicationIn, Metric::ReplicationBytesIn),
+    (TrafficKind::ReplicationOut, Metric::ReplicationBytesOut),
+    (TrafficKind::Produces, Metric::ProduceRequests),
+    (TrafficKind::FailedProduces, Metric::FailedProduceRequests),
+    (TrafficKind::Fetches, Metric::FetchRequests),
+    (TrafficKind::FailedFetches, Metric::FailedFetchRequests),
 ];
 
 impl Broker {
@@ -135,7 +135,8 @@ fn add_requests_of(name: &str, counts: &RequestCounts, samples: &mut Samples) {
 
 fn add_counters(counters: &Counters, samples: &mut Samples) {
     let (topics, sum) = counters.topics.all();
-    let topics: BTreeMap<&str, &Traffic> = topics.iter().map(|(topic, traffic)| (topic.as_str(), &**traffic)).collect();
+    let topics: BTreeMap<&str, &TopicTraffic> =
+        topics.iter().map(|(topic, traffic)| (topic.as_str(), &**traffic)).collect();
     for (flow, metric) in FLOWS {
         // The sum has no topic.
         samples.add(metric, &[""], sum.get(flow));

@@ -5,11 +5,11 @@ use strandline_config::mirror;
 use strandline_config::topic::{MIRROR_SOURCE, MIRROR_STATE};
 use strandline_config::{broker as key, topic as topic_key};
 use strandline_metadata::image::{PartitionImage, TopicImage};
-use strandline_metadata::{Image, ResourceType};
+use strandline_metadata::{MetadataImage, ResourceType};
 use strandline_metrics::samples::Samples;
 use strandline_metrics::table::Metric;
 
-use crate::partitions::Partitions;
+use crate::partitions::LocalPartitions;
 
 /// A topic in the metadata.
 struct Topic {
@@ -33,7 +33,7 @@ struct PartitionState {
 }
 
 impl Topic {
-    fn of(image: &Image, topic: &TopicImage, default_min_isr: i32, node: NodeId) -> Topic {
+    fn of(image: &MetadataImage, topic: &TopicImage, default_min_isr: i32, node: NodeId) -> Topic {
         let configs = image.configs(ResourceType::Topic, &topic.name);
         let min_isr = configs.and_then(|configs| configs.get(topic_key::MIN_INSYNC_REPLICAS.name())?.parse().ok());
         let state = |partition: &PartitionImage| PartitionState {
@@ -57,7 +57,7 @@ impl Topic {
 
 /// Numbers of partitions.
 #[derive(Default)]
-struct Counts {
+struct PartitionCounts {
     here: usize,
     led: usize,
     under_replicated: usize,
@@ -68,7 +68,7 @@ struct Counts {
     imbalanced: usize,
 }
 
-impl Partitions {
+impl LocalPartitions {
     pub(super) fn add_metrics(&self, is_current: bool, samples: &mut Samples) {
         let (node, default_min_isr) = (self.node.id, self.node.values().get(key::MIN_INSYNC_REPLICAS));
         let is_controller = self.metadata.is_active_controller();
@@ -76,7 +76,7 @@ impl Partitions {
             .metadata
             .read(|image| image.topics().map(|topic| Topic::of(image, topic, default_min_isr, node)).collect());
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        let mut counts = Counts::default();
+        let mut counts = PartitionCounts::default();
         for topic in &topics {
             for (index, state) in (0..).zip(&topic.partitions) {
                 let id = TopicPartition::new(topic.name.as_str(), index);

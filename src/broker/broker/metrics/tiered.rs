@@ -3,22 +3,22 @@
 use strandline_metrics::samples::Samples;
 use strandline_metrics::table::Metric;
 
-use crate::partitions::Partitions;
-use crate::tiered::{Counts, Direction};
+use crate::partitions::LocalPartitions;
+use crate::tiered::{TransferCounts, TransferDirection};
 
 /// The metrics of what is transferred: requests, errors and bytes.
-const TRANSFERS: [(Direction, Metric, Metric, Option<Metric>); 3] = [
-    (Direction::Copy, Metric::RemoteCopies, Metric::RemoteCopyErrors, Some(Metric::RemoteCopyBytes)),
-    (Direction::Read, Metric::RemoteFetches, Metric::RemoteFetchErrors, Some(Metric::RemoteFetchBytes)),
-    (Direction::Delete, Metric::RemoteDeletes, Metric::RemoteDeleteErrors, None),
+const TRANSFERS: [(TransferDirection, Metric, Metric, Option<Metric>); 3] = [
+    (TransferDirection::Copy, Metric::RemoteCopies, Metric::RemoteCopyErrors, Some(Metric::RemoteCopyBytes)),
+    (TransferDirection::Read, Metric::RemoteFetches, Metric::RemoteFetchErrors, Some(Metric::RemoteFetchBytes)),
+    (TransferDirection::Delete, Metric::RemoteDeletes, Metric::RemoteDeleteErrors, None),
 ];
 
 /// Adds the metrics, if there is an object store.
-pub(super) fn add(partitions: &Partitions, samples: &mut Samples) {
+pub(super) fn add(partitions: &LocalPartitions, samples: &mut Samples) {
     let Some(remote_segments) = &partitions.remote_segments else { return };
     let mut counts = remote_segments.traffic().counts();
     // The sum has no topic.
-    let mut sum = [Counts::default(); TRANSFERS.len()];
+    let mut sum = [TransferCounts::default(); TRANSFERS.len()];
     for counts in counts.values() {
         sum.iter_mut().zip(counts).for_each(|(sum, counts)| sum.add(counts));
     }

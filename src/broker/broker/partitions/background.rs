@@ -10,25 +10,26 @@ use std::time::Duration;
 use strandline_common::ids::TopicPartition;
 use strandline_config::broker as key;
 
-use crate::partitions::Partitions;
+use crate::partitions::LocalPartitions;
 
 /// How often the trash of removed files is emptied, and log start offsets that have moved are saved.
 const TIDY_INTERVAL_MS: i64 = 1_000;
 
 /// Starts all jobs.
-pub(crate) fn start(partitions: &Arc<Partitions>) {
+pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
     start_initial_pass(partitions);
-    every(partitions, |values| values.get(key::LOG_RETENTION_CHECK_INTERVAL_MS), Partitions::enforce_retention);
-    every(partitions, |values| values.get(key::LOG_FLUSH_SCHEDULER_INTERVAL_MS), Partitions::flush_what_is_due);
-    every(partitions, |values| values.get(key::LOG_FLUSH_OFFSET_CHECKPOINT_INTERVAL_MS), Partitions::checkpoint);
-    every(partitions, |values| values.get(key::LOG_CLEANER_BACKOFF_MS), Partitions::clean_logs);
-    every(partitions, |_| TIDY_INTERVAL_MS, Partitions::tidy);
-    every(partitions, |values| values.get(key::REPLICA_LAG_TIME_MAX_MS) / 2, Partitions::shrink_isrs);
+    every(partitions, |values| values.get(key::LOG_RETENTION_CHECK_INTERVAL_MS), LocalPartitions::enforce_retention);
+    every(partitions, |values| values.get(key::LOG_FLUSH_SCHEDULER_INTERVAL_MS), LocalPartitions::flush_what_is_due);
+    every(partitions, |values| values.get(key::LOG_FLUSH_OFFSET_CHECKPOINT_INTERVAL_MS), LocalPartitions::checkpoint);
+    every(partitions, |values| values.get(key::LOG_CLEANER_BACKOFF_MS), LocalPartitions::clean_logs);
+    every(partitions, |_| TIDY_INTERVAL_MS, LocalPartitions::tidy);
+    every(partitions, |values| values.get(key::REPLICA_LAG_TIME_MAX_MS) / 2, LocalPartitions::shrink_isrs);
     // 0 means never.
-    let snapshots = |values: &strandline_config::Values| match values.get(key::METADATA_LOG_MAX_SNAPSHOT_INTERVAL_MS) {
-        0 => i64::MAX,
-        interval => interval,
-    };
+    let snapshots =
+        |values: &strandline_config::ConfigValues| match values.get(key::METADATA_LOG_MAX_SNAPSHOT_INTERVAL_MS) {
+            0 => i64::MAX,
+            interval => interval,
+        };
     every(partitions, snapshots, |partitions| partitions.metadata.controller.snapshot_if_due());
     let recovering = partitions.clone();
     partitions.node.shutdown.spawn(async move {
@@ -39,7 +40,7 @@ pub(crate) fn start(partitions: &Arc<Partitions>) {
 
 /// Applies retention once after `log.initial.task.delay.ms`, because a short-lived broker never reaches its
 /// first regular check.
-fn start_initial_pass(partitions: &Arc<Partitions>) {
+fn start_initial_pass(partitions: &Arc<LocalPartitions>) {
     let node = &partitions.node;
     // A restored or forked directory gets a full interval, in which its owner can raise the retention.
     let dir = partitions.replicas.dir();
@@ -61,7 +62,11 @@ fn start_initial_pass(partitions: &Arc<Partitions>) {
 }
 
 /// Runs `job` each time the interval has passed. The interval may change between runs.
-fn every(partitions: &Arc<Partitions>, interval_ms: fn(&strandline_config::Values) -> i64, job: fn(&Partitions)) {
+fn every(
+    partitions: &Arc<LocalPartitions>,
+    interval_ms: fn(&strandline_config::ConfigValues) -> i64,
+    job: fn(&LocalPartitions),
+) {
     let partitions = partitions.clone();
     let shutdown = partitions.node.shutdown.clone();
     // Keeps the clock busy until the first wait.
@@ -83,7 +88,7 @@ fn every(partitions: &Arc<Partitions>, interval_ms: fn(&strandline_config::Value
     });
 }
 
-impl Partitions {
+impl LocalPartitions {
     /// Compacts the logs that are due (`log.cleaner.enable`).
     fn clean_logs(&self) {
         let values = self.node.values();

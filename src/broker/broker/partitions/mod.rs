@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use strandline_common::ids::{NodeId, Offset, TopicPartition, Uuid};
 use strandline_config::{broker as broker_key, topic as topic_key};
-use strandline_log::room::Room;
+use strandline_log::room::DiskSpace;
 use strandline_log::{LogConfig, LogStart};
 use strandline_metadata::image::BrokerImage;
-use strandline_metadata::{Image, plan};
+use strandline_metadata::{MetadataImage, plan};
 use strandline_protocol::ErrorCode;
-use strandline_replica::{Partition, PartitionSpec, ReplicaManager, Throttled};
+use strandline_replica::{Partition, PartitionSpec, ReplicaManager, ThrottledRoles};
 
 use crate::metadata::ClusterMetadata;
 use crate::metadata::configs::{ThrottledLists, log_config};
@@ -25,19 +25,19 @@ use crate::tiered::RemoteSegments;
 
 /// The partitions of which this broker has a replica.
 #[derive(Debug, Clone)]
-pub struct Partitions {
+pub struct LocalPartitions {
     pub(super) node: Arc<Node>,
     pub(super) metadata: Arc<ClusterMetadata>,
     pub(super) replicas: Arc<ReplicaManager>,
     /// The free space of the log dir.
-    pub(super) room: Arc<Room>,
+    pub(super) room: Arc<DiskSpace>,
     /// The remote segments in the object store, if there is one (`remote.log.storage.system.enable`).
     pub(super) remote_segments: Option<Arc<RemoteSegments>>,
     /// What this broker has seen in the object store, if there is one (`object.store.url`).
     pub(super) store_checkpoint: Option<Arc<crate::StoreCheckpoint>>,
 }
 
-impl Partitions {
+impl LocalPartitions {
     /// Returns the partition `index` of `topic`, and opens it if needed. This broker may be its leader or a follower.
     ///
     /// Fails with UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER if this broker does not hold it, or
@@ -48,7 +48,8 @@ impl Partitions {
                 Some(partition) => partition,
                 None => self.open(topic, index).await?,
             };
-            let is_current = |image: &Image| image.topic(topic).is_none_or(|known| known.id == partition.topic_id());
+            let is_current =
+                |image: &MetadataImage| image.topic(topic).is_none_or(|known| known.id == partition.topic_id());
             if self.metadata.read(is_current) {
                 return self.filled(partition).await;
             }
@@ -111,7 +112,7 @@ impl Partitions {
         remote_segments.start_of(spec).await
     }
 
-    /// Does the same as [`Partitions::find`] by topic id; fails with UNKNOWN_TOPIC_ID if there is no such topic.
+    /// Does the same as [`LocalPartitions::find`] by topic id; fails with UNKNOWN_TOPIC_ID if there is no such topic.
     pub(super) async fn find_by_id(&self, id: Uuid, index: i32) -> Result<Arc<Partition>, ErrorCode> {
         let found = self.metadata.read(|image| {
             let topic = image.topic_by_id(id)?;
@@ -148,7 +149,7 @@ impl Partitions {
     }
 
     /// Returns what is needed to open a partition; `None` if there is no such partition.
-    pub(super) fn spec(&self, image: &Image, topic: &str, index: i32) -> Option<PartitionSpec> {
+    pub(super) fn spec(&self, image: &MetadataImage, topic: &str, index: i32) -> Option<PartitionSpec> {
         let partition = image.partition(topic, index)?;
         let (values, _) = plan::topic_values(image, &self.node.values(), topic);
         Some(PartitionSpec {
@@ -178,7 +179,7 @@ impl Partitions {
             replicas: Vec::new(),
             isr: Vec::new(),
             min_in_sync_replicas: 1,
-            throttled: Throttled::default(),
+            throttled: ThrottledRoles::default(),
             config: LogConfig::default(),
         }
     }

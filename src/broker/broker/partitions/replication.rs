@@ -10,32 +10,36 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, TopicPartition, Uuid};
-use strandline_common::quota::Windows;
+use strandline_common::quota::QuotaWindows;
 use strandline_config::broker as key;
-use strandline_metadata::{Image, plan};
+use strandline_metadata::{MetadataImage, plan};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::alter_partition::{
     AlterPartitionRequest, AlterPartitionResponse, BrokerState, PartitionData, TopicData,
 };
-use strandline_replica::{FetchLimits, FetcherOptions, IsrRequest, IsrState, OldRecords, ReplicaManager};
+use strandline_replica::{FetchLimits, FetcherOptions, IsrRequest, IsrState, RemoteLogSource, ReplicaManager};
 use tokio::sync::mpsc;
 
 use crate::metadata::ClusterMetadata;
 use crate::metadata::configs::throttle_rates;
-use crate::partitions::Partitions;
-use crate::peers::other_brokers::OtherBrokers;
-use crate::peers::to_controller::ToController;
+use crate::partitions::LocalPartitions;
+use crate::peers::other_brokers::InterBrokerChannel;
+use crate::peers::to_controller::ControllerChannel;
 
 /// How many ISR changes one request contains at most.
 const TOGETHER: usize = 10_000;
 
 /// Starts the fetchers, and the task that sends ISR changes.
-pub(crate) fn start(partitions: &Arc<Partitions>, to_controller: &Arc<ToController>, others: &Arc<OtherBrokers>) {
-    let Partitions { node, metadata, replicas, .. } = &**partitions;
+pub(crate) fn start(
+    partitions: &Arc<LocalPartitions>,
+    to_controller: &Arc<ControllerChannel>,
+    others: &Arc<InterBrokerChannel>,
+) {
+    let LocalPartitions { node, metadata, replicas, .. } = &**partitions;
     let values = node.values();
     let millis = |number: i64| Duration::from_millis(u64::try_from(number).unwrap_or(0));
     let seconds = u64::try_from(values.get(key::REPLICATION_QUOTA_WINDOW_SIZE_SECONDS)).unwrap_or(1);
-    replicas.set_quota_windows(Windows {
+    replicas.set_quota_windows(QuotaWindows {
         number: u32::try_from(values.get(key::REPLICATION_QUOTA_WINDOW_NUM)).unwrap_or(1),
         length: Duration::from_secs(seconds),
     });
@@ -51,7 +55,7 @@ pub(crate) fn start(partitions: &Arc<Partitions>, to_controller: &Arc<ToControll
         fetchers: values.get(key::NUM_REPLICA_FETCHERS),
         limits: FetchLimits::of(&values),
         socket_timeout: millis(values.get(key::REPLICA_SOCKET_TIMEOUT_MS)),
-        old_records: partitions.remote_segments.clone().map(|old| OldRecords {
+        old_records: partitions.remote_segments.clone().map(|old| RemoteLogSource {
             start_behind: Arc::new(move |partition, offset| {
                 let (old, partition) = (old.clone(), partition.clone());
                 Box::pin(async move { old.start_behind(&partition, offset).await })
@@ -76,7 +80,7 @@ fn is_active(metadata: &ClusterMetadata, id: NodeId, epoch: i64) -> bool {
     })
 }
 
-impl Partitions {
+impl LocalPartitions {
     /// Returns whether the last attempts to fetch from a leader failed.
     pub(crate) fn has_lost(&self, leader: NodeId) -> bool {
         self.replicas.has_lost(leader, self.node.socket_clock.monotonic())
@@ -85,7 +89,7 @@ impl Partitions {
     /// Returns whether responses to the clients of `listener` include the fenced brokers. They do if every broker is
     /// fenced, stopping or unreachable, because a client forgets the brokers that are not listed, and any of them may be
     /// the first to return.
-    pub(crate) fn lists_fenced_brokers(&self, image: &Image, listener: &str) -> bool {
+    pub(crate) fn lists_fenced_brokers(&self, image: &MetadataImage, listener: &str) -> bool {
         let mut active = image.brokers().filter(|broker| broker.is_active() && broker.endpoint(listener).is_some());
         self.metadata.has_joined() && active.all(|broker| self.has_lost(broker.id))
     }
@@ -94,7 +98,7 @@ impl Partitions {
     /// broker forwards requests for the controller. Apache Kafka reports any unfenced broker, which may just have
     /// failed. librdkafka then waits for that broker, whereas this one is certainly up. If this broker is fenced,
     /// another one is reported.
-    pub(crate) fn controller_for_clients(&self, image: &Image) -> NodeId {
+    pub(crate) fn controller_for_clients(&self, image: &MetadataImage) -> NodeId {
         let live = || image.live_brokers().map(|broker| broker.id);
         if live().any(|id| id == self.node.id) {
             return self.node.id;
@@ -111,7 +115,7 @@ impl Partitions {
 /// Sends the ISR changes that leaders on this broker request to the active controller.
 struct IsrChanges {
     replicas: Arc<ReplicaManager>,
-    to_controller: Arc<ToController>,
+    to_controller: Arc<ControllerChannel>,
 }
 
 impl IsrChanges {

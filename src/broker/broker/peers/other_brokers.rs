@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_connection::{ClientError, Connector};
 use strandline_connection::{Connection, ConnectionOptions};
 use strandline_protocol::{ApiKey, Request, Str};
@@ -23,20 +23,20 @@ use crate::node::Node;
 const CONNECT: Duration = Duration::from_secs(2);
 
 /// A connection that is locked while it is opened, so that requests share it.
-type Slot = Arc<tokio::sync::Mutex<Option<Arc<Connection>>>>;
+type ConnectionSlot = Arc<tokio::sync::Mutex<Option<Arc<Connection>>>>;
 
 /// The connections to other brokers.
 #[derive(Debug)]
-pub(crate) struct OtherBrokers {
+pub(crate) struct InterBrokerChannel {
     node: Arc<Node>,
     metadata: Arc<ClusterMetadata>,
     connector: Connector,
-    connections: Mutex<HashMap<(NodeId, ApiKey), Slot>>,
+    connections: Mutex<HashMap<(NodeId, ApiKey), ConnectionSlot>>,
 }
 
 /// The reason why another broker did not answer.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NoAnswer {
+pub(crate) enum InterBrokerError {
     /// It is not registered, or has no listener for brokers.
     #[error("broker {0} has no known address")]
     NoAddress(NodeId),
@@ -45,9 +45,9 @@ pub(crate) enum NoAnswer {
     Connection(#[from] ClientError),
 }
 
-impl OtherBrokers {
-    pub(crate) fn new(node: Arc<Node>, metadata: Arc<ClusterMetadata>, connector: Connector) -> OtherBrokers {
-        OtherBrokers { node, metadata, connector, connections: Mutex::default() }
+impl InterBrokerChannel {
+    pub(crate) fn new(node: Arc<Node>, metadata: Arc<ClusterMetadata>, connector: Connector) -> InterBrokerChannel {
+        InterBrokerChannel { node, metadata, connector, connections: Mutex::default() }
     }
 
     /// Returns the way to other brokers.
@@ -56,7 +56,7 @@ impl OtherBrokers {
     }
 
     /// Connects with the certificates and keys of changed configs from now on.
-    pub(crate) fn follow(&self, values: &Values) {
+    pub(crate) fn follow(&self, values: &ConfigValues) {
         if let Err(error) = nodes::follow(&self.connector.security, values) {
             tracing::warn!(%error, "could not reload the certificates: the old ones stay in use");
         }
@@ -72,7 +72,7 @@ impl OtherBrokers {
     }
 
     /// Sends a request to another broker, once.
-    pub(crate) async fn ask<R: Request>(&self, id: NodeId, request: &R) -> Result<R::Response, NoAnswer> {
+    pub(crate) async fn ask<R: Request>(&self, id: NodeId, request: &R) -> Result<R::Response, InterBrokerError> {
         let connection = self.connection_to(id, R::KEY).await?;
         // The other broker may itself wait for as long as a request may take.
         let within = 2 * self.node.request_timeout();
@@ -81,10 +81,10 @@ impl OtherBrokers {
         Ok(connection.call_at(request, version, within).await?)
     }
 
-    async fn connection_to(&self, id: NodeId, api: ApiKey) -> Result<Arc<Connection>, NoAnswer> {
+    async fn connection_to(&self, id: NodeId, api: ApiKey) -> Result<Arc<Connection>, InterBrokerError> {
         let slot = self.connections.lock().entry((id, api)).or_default().clone();
         let mut known = slot.lock().await;
-        let (host, port) = self.address_of(id).ok_or(NoAnswer::NoAddress(id))?;
+        let (host, port) = self.address_of(id).ok_or(InterBrokerError::NoAddress(id))?;
         let address: Arc<str> = format!("{host}:{port}").into();
         // A restarted broker may have another address.
         if let Some(connection) = known.as_ref().filter(|connection| {

@@ -55,8 +55,8 @@ mod tests {
 
     use parking_lot::Mutex;
     use strandline_common::clock::ManualClock;
-    use strandline_common::transport::{BoxStream, Listener, Pending, Transport};
-    use strandline_security::Security;
+    use strandline_common::transport::{BoxStream, IoFuture, Listener, Transport};
+    use strandline_security::ClientSecurity;
 
     use super::*;
 
@@ -78,11 +78,11 @@ mod tests {
     }
 
     impl Transport for Machine {
-        fn bind<'a>(&'a self, _: &'a str, _: u16) -> Pending<'a, Box<dyn Listener>> {
+        fn bind<'a>(&'a self, _: &'a str, _: u16) -> IoFuture<'a, Box<dyn Listener>> {
             Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
         }
 
-        fn connect<'a>(&'a self, _: &'a str, _: u16) -> Pending<'a, BoxStream> {
+        fn connect<'a>(&'a self, _: &'a str, _: u16) -> IoFuture<'a, BoxStream> {
             let mut left = self.left.lock();
             let found = if left.len() > 1 { left.remove(0) } else { left[0] };
             let (near, far) = tokio::io::duplex(1 << 10);
@@ -108,7 +108,7 @@ mod tests {
             clock: clock.clone(),
             runtime: tokio::runtime::Handle::current(),
             tokens: None,
-            security: Security::default(),
+            security: ClientSecurity::default(),
         };
         let mut looking = std::pin::pin!(is_gone(&connector, "fake", 9092));
         loop {

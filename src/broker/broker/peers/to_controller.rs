@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 use strandline_connection::{ClientError, Connector};
 use strandline_connection::{Connection, ConnectionOptions};
-use strandline_controller::{Leadership, Voter};
+use strandline_controller::{Leadership, QuorumNode};
 use strandline_protocol::{ErrorCode, Request, Str, decode_response, encode_request};
 
 use crate::metadata::ClusterMetadata;
@@ -41,7 +41,7 @@ pub(crate) trait LocalController: std::fmt::Debug + Send + Sync {
 
 /// The way to the active controller.
 #[derive(Debug)]
-pub(crate) struct ToController {
+pub(crate) struct ControllerChannel {
     pub(crate) node: Arc<Node>,
     pub(crate) metadata: Arc<ClusterMetadata>,
     /// Answers the requests if this node is the active controller.
@@ -60,12 +60,12 @@ pub(crate) struct ControllerConnection {
     /// connection that carried a heartbeat as a hint that the broker is gone.
     opening: tokio::sync::Mutex<()>,
     /// The controllers to ask in turn while no leader is known.
-    others: Vec<Voter>,
+    others: Vec<QuorumNode>,
     turn: AtomicUsize,
 }
 
 impl ControllerConnection {
-    pub(crate) fn new(connector: Connector, others: Vec<Voter>) -> ControllerConnection {
+    pub(crate) fn new(connector: Connector, others: Vec<QuorumNode>) -> ControllerConnection {
         ControllerConnection {
             connector,
             connection: Mutex::default(),
@@ -76,7 +76,11 @@ impl ControllerConnection {
     }
 
     /// Returns the connection to this controller, and opens it if there is none.
-    async fn connection_to(&self, leader: &Voter, options: ConnectionOptions) -> Result<Arc<Connection>, Unanswered> {
+    async fn connection_to(
+        &self,
+        leader: &QuorumNode,
+        options: ConnectionOptions,
+    ) -> Result<Arc<Connection>, ControllerRequestError> {
         let known = || {
             let known = self.connection.lock().clone();
             known
@@ -95,7 +99,7 @@ impl ControllerConnection {
         Ok(connection)
     }
 
-    fn next(&self) -> Option<Voter> {
+    fn next(&self) -> Option<QuorumNode> {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         self.others.get(turn % self.others.len().max(1)).cloned()
     }
@@ -103,7 +107,7 @@ impl ControllerConnection {
 
 /// The reason why the active controller did not answer.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unanswered {
+pub(crate) enum ControllerRequestError {
     /// This node knows of no leader.
     #[error("the quorum has no leader")]
     NoController,
@@ -115,23 +119,28 @@ pub(crate) enum Unanswered {
     Reply(String),
 }
 
-impl ToController {
+impl ControllerChannel {
     pub(crate) fn new(
         local: impl LocalController + 'static,
         node: Arc<Node>,
         metadata: Arc<ClusterMetadata>,
         connection: ControllerConnection,
-    ) -> ToController {
-        ToController { node, metadata, local: Box::new(local), connection, hidden_topics: Mutex::default() }
+    ) -> ControllerChannel {
+        ControllerChannel { node, metadata, local: Box::new(local), connection, hidden_topics: Mutex::default() }
     }
 
     /// Sends a request to the current active controller, once.
-    pub(crate) async fn try_once<R: Request>(&self, request: &R, within: Duration) -> Result<R::Response, Unanswered> {
+    pub(crate) async fn try_once<R: Request>(
+        &self,
+        request: &R,
+        within: Duration,
+    ) -> Result<R::Response, ControllerRequestError> {
         let leadership = self.metadata.controller.leader().borrow().clone();
         if leadership.is_us {
             return self.ask_self(request).await;
         }
-        let leader = leadership.leader.or_else(|| self.connection.next()).ok_or(Unanswered::NoController)?;
+        let leader =
+            leadership.leader.or_else(|| self.connection.next()).ok_or(ControllerRequestError::NoController)?;
         let asking = async {
             let connection = self.connection_to(&leader).await?;
             Ok(connection.call_at(request, connection.version(R::KEY)?, within).await?)
@@ -140,7 +149,7 @@ impl ToController {
             answered = asking => answered,
             // Otherwise a request to a suspended or unreachable leader would wait long after another node has been
             // elected.
-            () = self.until_led_by_another(leader.id) => Err(Unanswered::NoController),
+            () = self.until_led_by_another(leader.id) => Err(ControllerRequestError::NoController),
         }
     }
 
@@ -192,23 +201,25 @@ impl ToController {
     }
 
     /// Sends a request to this node.
-    async fn ask_self<R: Request>(&self, request: &R) -> Result<R::Response, Unanswered> {
+    async fn ask_self<R: Request>(&self, request: &R) -> Result<R::Response, ControllerRequestError> {
         let version = R::KEY.spec().served.max;
         let frame = encode_request(request, version, 0, Some(&Str::from_static("broker")));
-        let frame = frame.map_err(|error| Unanswered::Reply(error.to_string()))?.into_bytes();
-        match self.local.answer(frame.slice(SIZE..)).ok_or(Unanswered::NoController)?.await {
+        let frame = frame.map_err(|error| ControllerRequestError::Reply(error.to_string()))?.into_bytes();
+        match self.local.answer(frame.slice(SIZE..)).ok_or(ControllerRequestError::NoController)?.await {
             Reply::Send(frame) | Reply::Mute(Some(frame), _) => {
                 decode_response::<R>(frame.into_bytes().slice(SIZE..), version)
                     .map(|(_, response)| response)
-                    .map_err(|error| Unanswered::Reply(error.to_string()))
+                    .map_err(|error| ControllerRequestError::Reply(error.to_string()))
             }
-            Reply::Nothing | Reply::Mute(None, _) => Err(Unanswered::Reply(format!("{} has no reply", R::KEY))),
-            Reply::Close(reason) | Reply::Last(_, reason) => Err(Unanswered::Reply(reason)),
-            Reply::NotController => Err(Unanswered::NoController),
+            Reply::Nothing | Reply::Mute(None, _) => {
+                Err(ControllerRequestError::Reply(format!("{} has no reply", R::KEY)))
+            }
+            Reply::Close(reason) | Reply::Last(_, reason) => Err(ControllerRequestError::Reply(reason)),
+            Reply::NotController => Err(ControllerRequestError::NoController),
         }
     }
 
-    async fn connection_to(&self, leader: &Voter) -> Result<Arc<Connection>, Unanswered> {
+    async fn connection_to(&self, leader: &QuorumNode) -> Result<Arc<Connection>, ControllerRequestError> {
         let options = ConnectionOptions {
             client_id: Str::from(format!("broker-{}", self.node.id)),
             connect_timeout: CONNECT,
@@ -244,7 +255,7 @@ mod tests {
     async fn requests_at_once_share_one_connection() {
         let controller = FakeBroker::new(1);
         let connection = ControllerConnection::new(connector(&controller).0, Vec::new());
-        let leader = Voter { id: 1, directory_id: Uuid::ZERO, host: "fake".to_owned(), port: 9093 };
+        let leader = QuorumNode { id: 1, directory_id: Uuid::ZERO, host: "fake".to_owned(), port: 9093 };
         let open = || {
             let options = ConnectionOptions {
                 client_id: "broker-2".into(),

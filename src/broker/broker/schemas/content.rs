@@ -18,7 +18,7 @@ const MAX_BATCH: usize = 64 << 20;
 
 /// The content, and the records that it results from.
 #[derive(Debug, Default)]
-pub(super) struct Content(RwLock<AppliedSchemas>);
+pub(super) struct RegistryState(RwLock<AppliedSchemas>);
 
 #[derive(Debug, Default)]
 struct AppliedSchemas {
@@ -37,7 +37,7 @@ enum ReplayError {
     Batch(#[from] BatchError),
 }
 
-impl Content {
+impl RegistryState {
     /// Reads from the content.
     pub(super) fn read<T>(&self, read: impl FnOnce(&Image) -> T) -> T {
         read(&self.0.read().image)

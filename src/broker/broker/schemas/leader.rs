@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use strandline_config::{Values, broker as key};
+use strandline_config::{ConfigValues, broker as key};
 use strandline_protocol::ErrorCode;
 use strandline_record::{BatchBuilder, BatchOptions};
 use strandline_registry::{Answer, Operation, Problem};
@@ -31,14 +31,14 @@ pub(crate) const SCHEMAS: InternalTopic = InternalTopic {
     write_timeout: |values| Duration::from_millis(u64::try_from(values.get(key::REQUEST_TIMEOUT_MS)).unwrap_or(0)),
 };
 
-fn has_registry(values: &Values) -> bool {
+fn has_registry(values: &ConfigValues) -> bool {
     values.get(key::SCHEMA_REGISTRY_LISTENER).is_some()
 }
 
 /// A mark that a new leader writes, as Confluent's registry does: once it is committed, so is everything before it.
 const MARK: &[u8] = br#"{"keytype":"NOOP","magic":0}"#;
 
-type Pairs = Vec<(Vec<u8>, Option<Vec<u8>>)>;
+type KeyValuePairs = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
 impl SchemaRegistry {
     /// Decides about an operation and stores its records.
@@ -88,7 +88,7 @@ impl SchemaRegistry {
     }
 
     /// Appends records as one batch, and waits until all in-sync replicas have it.
-    async fn append(&self, partition: &Partition, pairs: Pairs) -> Result<(), ErrorCode> {
+    async fn append(&self, partition: &Partition, pairs: KeyValuePairs) -> Result<(), ErrorCode> {
         let now = self.node.clock.now();
         let batch = batch(&pairs, now)?;
         let appended = partition.append_acks_all(batch, now).map_err(|error| error.code())?;
@@ -101,7 +101,7 @@ impl SchemaRegistry {
     }
 }
 
-fn batch(pairs: &Pairs, now: i64) -> Result<Bytes, ErrorCode> {
+fn batch(pairs: &KeyValuePairs, now: i64) -> Result<Bytes, ErrorCode> {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     for (key, value) in pairs {
         builder.append(now, Some(key), value.as_deref(), std::iter::empty());

@@ -25,12 +25,12 @@ use strandline_protocol::messages::schema_registry::SchemaRegistryRequest;
 use strandline_protocol::{ErrorCode, Str};
 use strandline_registry::{Answer, Operation, Problem, Surroundings, routes};
 
-use super::access::Access;
+use super::access::AccessControl;
 use super::node::Node;
-use super::partitions::Partitions;
-use super::peers::other_brokers::OtherBrokers;
-use super::peers::to_controller::ToController;
-use content::Content;
+use super::partitions::LocalPartitions;
+use super::peers::other_brokers::InterBrokerChannel;
+use super::peers::to_controller::ControllerChannel;
+use content::RegistryState;
 
 pub(super) use leader::SCHEMAS;
 
@@ -72,21 +72,21 @@ impl From<Result<Answer, Problem>> for RegistryResponse {
 #[derive(Debug)]
 pub struct SchemaRegistry {
     node: Arc<Node>,
-    partitions: Arc<Partitions>,
-    to_controller: Arc<ToController>,
-    others: Arc<OtherBrokers>,
-    access: Arc<Access>,
-    content: Arc<Content>,
+    partitions: Arc<LocalPartitions>,
+    to_controller: Arc<ControllerChannel>,
+    others: Arc<InterBrokerChannel>,
+    access: Arc<AccessControl>,
+    content: Arc<RegistryState>,
     /// Held by the request that may write now.
     turn: tokio::sync::Mutex<()>,
 }
 
 impl SchemaRegistry {
     pub(super) fn new(
-        partitions: &Arc<Partitions>,
-        to_controller: &Arc<ToController>,
-        others: &Arc<OtherBrokers>,
-        access: &Arc<Access>,
+        partitions: &Arc<LocalPartitions>,
+        to_controller: &Arc<ControllerChannel>,
+        others: &Arc<InterBrokerChannel>,
+        access: &Arc<AccessControl>,
     ) -> SchemaRegistry {
         SchemaRegistry {
             node: partitions.node.clone(),

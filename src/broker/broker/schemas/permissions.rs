@@ -24,7 +24,7 @@ use super::{RegistryRequest, RegistryResponse, SchemaRegistry};
 use crate::access::authorizer::Resource;
 
 /// The permission that an operation needs.
-enum Needed<'a> {
+enum RequiredPermission<'a> {
     Nothing,
     /// On the topic of a subject, or on the cluster for a whole context.
     On(Permission, &'a Subject),
@@ -34,7 +34,7 @@ enum Needed<'a> {
     OfGuid(String),
 }
 
-fn needed(operation: &Operation) -> Needed<'_> {
+fn needed(operation: &Operation) -> RequiredPermission<'_> {
     match operation {
         Operation::Lookup(subject, _)
         | Operation::Check(subject, ..)
@@ -42,23 +42,23 @@ fn needed(operation: &Operation) -> Needed<'_> {
         | Operation::Versions(subject, ..)
         | Operation::Version(subject, ..)
         | Operation::VersionText(subject, ..)
-        | Operation::ReferencedBy(subject, ..) => Needed::On(Permission::Describe, subject),
+        | Operation::ReferencedBy(subject, ..) => RequiredPermission::On(Permission::Describe, subject),
         Operation::Config(scope, _) | Operation::Mode(scope, _) if !scope.is_context() => {
-            Needed::On(Permission::Describe, scope)
+            RequiredPermission::On(Permission::Describe, scope)
         }
         Operation::Register(subject, _)
         | Operation::DeleteSubject(subject, _)
-        | Operation::DeleteVersion(subject, ..) => Needed::On(Permission::Write, subject),
+        | Operation::DeleteVersion(subject, ..) => RequiredPermission::On(Permission::Write, subject),
         Operation::PutConfig(scope, _)
         | Operation::DeleteConfig(scope)
         | Operation::PutMode(scope, ..)
-        | Operation::DeleteMode(scope) => Needed::On(Permission::AlterConfigs, scope),
+        | Operation::DeleteMode(scope) => RequiredPermission::On(Permission::AlterConfigs, scope),
         Operation::ById(id, hint)
         | Operation::TextById(id, hint)
         | Operation::SubjectsById(id, hint)
-        | Operation::VersionsById(id, hint) => Needed::OfSchema(&hint.subject, *id),
-        Operation::ByGuid(hash, _) | Operation::IdsByGuid(hash) => Needed::OfGuid(definition::guid(hash)),
-        _ => Needed::Nothing,
+        | Operation::VersionsById(id, hint) => RequiredPermission::OfSchema(&hint.subject, *id),
+        Operation::ByGuid(hash, _) | Operation::IdsByGuid(hash) => RequiredPermission::OfGuid(definition::guid(hash)),
+        _ => RequiredPermission::Nothing,
     }
 }
 
@@ -75,10 +75,10 @@ impl SchemaRegistry {
             return Ok(());
         }
         let (permission, name) = match needed(operation) {
-            Needed::Nothing => return Ok(()),
-            Needed::On(permission, subject) if self.may(client, permission, subject) => return Ok(()),
-            Needed::On(permission, subject) => (permission, subject.to_string()),
-            Needed::OfSchema(hint, id) => {
+            RequiredPermission::Nothing => return Ok(()),
+            RequiredPermission::On(permission, subject) if self.may(client, permission, subject) => return Ok(()),
+            RequiredPermission::On(permission, subject) => (permission, subject.to_string()),
+            RequiredPermission::OfSchema(hint, id) => {
                 let query = format!("deleted=true&subject={}", percent::encode(&hint.to_string()));
                 let named = self.ask_with(format!("/schemas/ids/{id}/subjects"), query).await?;
                 let named = named.first().and_then(Value::as_str).map(|name| Subject::parse(name, "."));
@@ -87,7 +87,7 @@ impl SchemaRegistry {
                 }
                 (Permission::Describe, format!("the subjects of schema {id}"))
             }
-            Needed::OfGuid(guid) => {
+            RequiredPermission::OfGuid(guid) => {
                 let ids = self.ask(format!("/schemas/guids/{guid}/ids")).await?;
                 for one in &ids {
                     let context = one.get("context").and_then(Value::as_str).unwrap_or_default();

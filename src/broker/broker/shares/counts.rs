@@ -13,9 +13,9 @@ use super::SharePartitions;
 
 /// The records that groups have given up on this broker. The counts remain while no member reads.
 #[derive(Debug, Default)]
-pub(super) struct GivenUp(Mutex<BTreeMap<ShareKey, i64>>);
+pub(super) struct ArchivedRecordCounts(Mutex<BTreeMap<ShareKey, i64>>);
 
-impl GivenUp {
+impl ArchivedRecordCounts {
     pub(super) fn add(&self, key: &ShareKey, records: i64) {
         if records > 0 {
             *self.0.lock().entry(key.clone()).or_default() += records;

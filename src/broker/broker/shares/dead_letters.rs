@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strandline_common::ids::{NodeId, Offset};
-use strandline_config::{Values, share, topic as topic_key};
+use strandline_config::{ConfigValues, share, topic as topic_key};
 use strandline_coordinator::share::partition::DeadLetters;
 use strandline_log::DECOMPRESSED_LIMIT;
 use strandline_log::ReadError;
@@ -23,7 +23,7 @@ use strandline_protocol::{ErrorCode, Records, Str};
 use strandline_record::{BatchBuilder, BatchOptions, Header, batches};
 
 use super::SharePartitions;
-use super::led::LedShare;
+use super::led::SharePartitionLeader;
 use crate::tiered::RemoteFetch;
 
 /// The first and the longest delay between two attempts.
@@ -34,7 +34,7 @@ const FULL: usize = 256 << 10;
 
 /// The reason why a dead letter cannot be written now.
 #[derive(Debug, PartialEq, thiserror::Error)]
-enum Obstacle {
+enum DeadLetterError {
     #[error("its name must begin with {0} (errors.deadletterqueue.topic.name.prefix)")]
     Prefix(String),
     #[error("there is no such topic: create it, or set errors.deadletterqueue.auto.create.topics.enable")]
@@ -46,7 +46,7 @@ enum Obstacle {
 }
 
 /// A partition of the dead-letter topic.
-struct Grave {
+struct DeadLetterPartition {
     topic: String,
     topic_id: strandline_common::ids::Uuid,
     partition: i32,
@@ -55,7 +55,7 @@ struct Grave {
 
 impl SharePartitions {
     /// Writes the dead letters of records, and repeats this until they are replicated or no longer wanted.
-    pub(super) async fn bury(&self, led: &LedShare, letters: DeadLetters) {
+    pub(super) async fn bury(&self, led: &SharePartitionLeader, letters: DeadLetters) {
         let (mut rest, most) = REST;
         let (mut next, mut reported) = (letters.first, None);
         // How many dead letters a batch has at most, and whether the next one is too large with its copy.
@@ -71,7 +71,7 @@ impl SharePartitions {
                 let originals = if copies { Some(self.originals(led, next).await?) } else { None };
                 let batch;
                 (batch, after) = self.letters(led, letters, originals)?;
-                self.produce(&grave, batch).await.map_err(Obstacle::Failed)
+                self.produce(&grave, batch).await.map_err(DeadLetterError::Failed)
             };
             match buried.await {
                 Ok(()) => {
@@ -79,7 +79,7 @@ impl SharePartitions {
                     continue;
                 }
                 // Only the topic's leader knows what fits, because it may compress the batch.
-                Err(Obstacle::Failed(ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE))
+                Err(DeadLetterError::Failed(ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE))
                     if after > next + 1 || copies =>
                 {
                     is_too_large = after == next + 1;
@@ -104,16 +104,16 @@ impl SharePartitions {
     }
 
     /// Returns the partition for the dead letters of a partition. Creates the topic if the broker may do so.
-    async fn grave(&self, name: &str, partition: i32) -> Result<Grave, Obstacle> {
+    async fn grave(&self, name: &str, partition: i32) -> Result<DeadLetterPartition, DeadLetterError> {
         let broker = self.node.values();
         let prefix = broker.get(share::DEAD_LETTER_PREFIX);
         if !name.starts_with(&prefix) {
-            return Err(Obstacle::Prefix(prefix));
+            return Err(DeadLetterError::Prefix(prefix));
         }
         let is_missing = self.partitions.metadata.read(|image| image.topic(name).is_none());
         if is_missing {
             if !broker.get(share::DEAD_LETTER_AUTO_CREATE) {
-                return Err(Obstacle::Missing);
+                return Err(DeadLetterError::Missing);
             }
             let configs = [
                 (topic_key::ERRORS_DEADLETTERQUEUE_GROUP_ENABLE.name(), "true"),
@@ -123,49 +123,51 @@ impl SharePartitions {
             let wanted = CreateTopic { configs, ..CreateTopic::by_use(name, &broker) };
             match self.to_controller.create_topic(wanted).await {
                 Err(refusal) if refusal.code != ErrorCode::TOPIC_ALREADY_EXISTS => {
-                    return Err(Obstacle::Failed(refusal.code));
+                    return Err(DeadLetterError::Failed(refusal.code));
                 }
                 _ => {}
             }
         }
         self.partitions.metadata.read(|image| {
-            let topic = image.topic(name).ok_or(Obstacle::Missing)?;
-            let (values, _): (Values, _) = plan::topic_values(image, &broker, name);
+            let topic = image.topic(name).ok_or(DeadLetterError::Missing)?;
+            let (values, _): (ConfigValues, _) = plan::topic_values(image, &broker, name);
             if !values.get(topic_key::ERRORS_DEADLETTERQUEUE_GROUP_ENABLE) {
-                return Err(Obstacle::NotAllowed);
+                return Err(DeadLetterError::NotAllowed);
             }
             let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX).max(1);
             let partition = partition % count;
             let leader = image.partition(name, partition).map_or(-1, |found| found.leader);
-            Ok(Grave { topic: name.to_owned(), topic_id: topic.id, partition, leader })
+            Ok(DeadLetterPartition { topic: name.to_owned(), topic_id: topic.id, partition, leader })
         })
     }
 
     /// Returns batches from the record `first` on, from the log or from the object store; none if it was deleted.
-    async fn originals(&self, led: &LedShare, first: Offset) -> Result<Bytes, Obstacle> {
+    async fn originals(&self, led: &SharePartitionLeader, first: Offset) -> Result<Bytes, DeadLetterError> {
         let Some(remote_segments) = self.partitions.remote_segments.as_ref().filter(|_| led.partition.is_remote(first))
         else {
             // The batch of the last record may continue after it.
             return match led.partition.log_reader().read(first, FULL, Offset::MAX, true) {
                 Ok(read) => Ok(read.records),
                 Err(ReadError::OffsetOutOfRange { .. }) if first < led.partition.log_start_offset() => Ok(Bytes::new()),
-                Err(_) => Err(Obstacle::Failed(ErrorCode::KAFKA_STORAGE_ERROR)),
+                Err(_) => Err(DeadLetterError::Failed(ErrorCode::KAFKA_STORAGE_ERROR)),
             };
         };
         let wanted = RemoteFetch { offset: first, max_bytes: FULL, read_committed: false };
-        let found = remote_segments.fetch(&led.partition, wanted).await.map_err(Obstacle::Failed)?;
+        let found = remote_segments.fetch(&led.partition, wanted).await.map_err(DeadLetterError::Failed)?;
         // There are none if the store is slow.
-        Some(found.records).filter(|records| !records.is_empty()).ok_or(Obstacle::Failed(ErrorCode::REQUEST_TIMED_OUT))
+        Some(found.records)
+            .filter(|records| !records.is_empty())
+            .ok_or(DeadLetterError::Failed(ErrorCode::REQUEST_TIMED_OUT))
     }
 
     /// Returns a batch with the first of these dead letters, and the offset of the next record. Keys and values are copied
     /// from the `originals`.
     fn letters(
         &self,
-        led: &LedShare,
+        led: &SharePartitionLeader,
         letters: DeadLetters,
         originals: Option<Bytes>,
-    ) -> Result<(Bytes, Offset), Obstacle> {
+    ) -> Result<(Bytes, Offset), DeadLetterError> {
         let DeadLetters { first, last, count, is_rejected } = letters;
         let message = match is_rejected {
             true => "Offset rejected by client.",
@@ -212,12 +214,12 @@ impl SharePartitions {
                 break;
             }
         }
-        let batch = builder.build().map_err(|_| Obstacle::Failed(ErrorCode::UNKNOWN_SERVER_ERROR))?;
+        let batch = builder.build().map_err(|_| DeadLetterError::Failed(ErrorCode::UNKNOWN_SERVER_ERROR))?;
         Ok((batch, next))
     }
 
     /// Writes a batch to the leader of a partition, and waits until all in-sync replicas have it.
-    async fn produce(&self, grave: &Grave, batch: Bytes) -> Result<(), ErrorCode> {
+    async fn produce(&self, grave: &DeadLetterPartition, batch: Bytes) -> Result<(), ErrorCode> {
         if grave.leader == self.node.id {
             let partition = self.partitions.find(&grave.topic, grave.partition).await?;
             let appended = partition.append_acks_all(batch, self.node.clock.now());

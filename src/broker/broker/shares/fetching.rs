@@ -10,7 +10,7 @@ use strandline_coordinator::share::partition::acquire::AcquireLimit;
 use strandline_protocol::ErrorCode;
 use strandline_replica::Waiter;
 
-use super::led::{Haul, LedShare};
+use super::led::{AcquiredBatches, SharePartitionLeader};
 use super::{SharePartitions, sessions};
 use crate::tiered::WAIT_WITH_OTHERS;
 
@@ -31,15 +31,15 @@ pub(crate) struct ShareFetch<'a> {
 
 /// What a partition has for the member.
 #[derive(Debug)]
-pub(crate) struct Delivery {
+pub(crate) struct PartitionDelivery {
     pub(crate) partition: (Uuid, i32),
-    pub(crate) found: Result<Haul, ErrorCode>,
+    pub(crate) found: Result<AcquiredBatches, ErrorCode>,
 }
 
 /// A place in the queues of several partitions. It is given up when this value is dropped.
 struct QueuedFetch {
     waiter: Arc<Waiter>,
-    queues: Vec<Arc<LedShare>>,
+    queues: Vec<Arc<SharePartitionLeader>>,
 }
 
 impl Drop for QueuedFetch {
@@ -50,7 +50,7 @@ impl Drop for QueuedFetch {
 
 impl SharePartitions {
     /// Locks records for a member. If there are none, it waits. The result has the partitions with records or an error.
-    pub(crate) async fn fetch(self: &Arc<Self>, fetch: &ShareFetch<'_>) -> Vec<Delivery> {
+    pub(crate) async fn fetch(self: &Arc<Self>, fetch: &ShareFetch<'_>) -> Vec<PartitionDelivery> {
         let mut timeout = self.node.socket_clock.sleep(fetch.max_wait);
         if fetch.partitions.is_empty() || fetch.wanted.records <= 0 || fetch.max_bytes == 0 {
             return Vec::new();
@@ -98,7 +98,11 @@ impl SharePartitions {
     }
 
     /// Looks into each partition once. Also returns the partitions that can be waited for.
-    async fn look(self: &Arc<Self>, fetch: &ShareFetch<'_>, min_bytes: usize) -> (Vec<Delivery>, Vec<Arc<LedShare>>) {
+    async fn look(
+        self: &Arc<Self>,
+        fetch: &ShareFetch<'_>,
+        min_bytes: usize,
+    ) -> (Vec<PartitionDelivery>, Vec<Arc<SharePartitionLeader>>) {
         let (mut deliveries, mut led) = (Vec::new(), Vec::with_capacity(fetch.partitions.len()));
         let (mut records, mut bytes) = (fetch.wanted.records, fetch.max_bytes);
         let clock = &self.node.socket_clock;
@@ -128,7 +132,7 @@ impl SharePartitions {
                     Ok(Some(haul)) => {
                         records -= haul.ranges.iter().map(|range| range.last - range.first + 1).sum::<i64>();
                         bytes = bytes.saturating_sub(haul.records.len());
-                        deliveries.push(Delivery { partition: *partition, found: Ok(haul) });
+                        deliveries.push(PartitionDelivery { partition: *partition, found: Ok(haul) });
                     }
                     Err(code) => deliveries.extend(failed(*partition, code)),
                 }
@@ -149,7 +153,7 @@ impl SharePartitions {
 
 /// Returns the delivery for a partition with an error; `None` if the client need not know, because the next attempt may
 /// succeed. Java's client ends with an exception if it gets an error that it does not expect.
-fn failed(partition: (Uuid, i32), code: ErrorCode) -> Option<Delivery> {
+fn failed(partition: (Uuid, i32), code: ErrorCode) -> Option<PartitionDelivery> {
     let is_known = matches!(
         code,
         ErrorCode::NOT_LEADER_OR_FOLLOWER
@@ -159,5 +163,5 @@ fn failed(partition: (Uuid, i32), code: ErrorCode) -> Option<Delivery> {
             | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
             | ErrorCode::TOPIC_AUTHORIZATION_FAILED
     );
-    is_known.then_some(Delivery { partition, found: Err(code) })
+    is_known.then_some(PartitionDelivery { partition, found: Err(code) })
 }

@@ -16,15 +16,15 @@ use bytes::Bytes;
 use futures_util::task::noop_waker_ref;
 use parking_lot::Mutex;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
-use strandline_config::{Values, share};
+use strandline_config::{ConfigValues, share};
 use strandline_coordinator::ReplyToken;
 use strandline_coordinator::share::ShareKey;
 use strandline_coordinator::share::partition::acknowledge::Acknowledgement;
-use strandline_coordinator::share::partition::acquire::{AcquireLimit, Acquired, LogBatch};
+use strandline_coordinator::share::partition::acquire::{AcquireLimit, AcquiredRange, LogBatch};
 use strandline_coordinator::share::partition::{
-    DeadLetters, MemberId, SharePartition, ShareRules, ShareStep, StateChange,
+    DeadLetters, MemberId, SharePartition, SharePartitionConfig, SharePartitionEffects, StateChange,
 };
-use strandline_coordinator::share::records::Update;
+use strandline_coordinator::share::records::ShareUpdate;
 use strandline_log::AbortedTxn;
 use strandline_metadata::plan;
 use strandline_protocol::ErrorCode;
@@ -45,13 +45,13 @@ const READS: usize = 16;
 
 /// A share partition that this broker leads.
 #[derive(Debug)]
-pub(crate) struct LedShare {
+pub(crate) struct SharePartitionLeader {
     pub(crate) key: ShareKey,
     pub(crate) partition: Arc<Partition>,
     leader_epoch: LeaderEpoch,
     state_epoch: i32,
     shares: Weak<SharePartitions>,
-    state: Mutex<LedState>,
+    state: Mutex<ShareLeaderState>,
     /// The fetches that wait for records, in their order.
     queue: Mutex<VecDeque<Weak<Waiter>>>,
     tokens: AtomicU64,
@@ -65,7 +65,7 @@ pub(crate) struct LedShare {
 }
 
 #[derive(Debug)]
-struct LedState {
+struct ShareLeaderState {
     machine: SharePartition,
     waiting: HashMap<ReplyToken, oneshot::Sender<Result<(), ErrorCode>>>,
     read_committed: bool,
@@ -74,7 +74,7 @@ struct LedState {
 }
 
 /// Records that only the object store has.
-pub(crate) struct OldRecords {
+pub(crate) struct RemoteRecordReader {
     /// The offset from which they were read.
     offset: Offset,
     found: RemoteRecords,
@@ -82,20 +82,20 @@ pub(crate) struct OldRecords {
 
 /// Records that are locked for a member.
 #[derive(Debug)]
-pub(crate) struct Haul {
+pub(crate) struct AcquiredBatches {
     /// Whole batches of the log. They may have records for others.
     pub(crate) records: Bytes,
-    pub(crate) ranges: Vec<Acquired>,
+    pub(crate) ranges: Vec<AcquiredRange>,
 }
 
-impl LedShare {
+impl SharePartitionLeader {
     /// Loads the state of a share partition.
     pub(super) async fn load(
         shares: &Arc<SharePartitions>,
         key: &ShareKey,
         partition: Arc<Partition>,
         leader_epoch: LeaderEpoch,
-    ) -> Result<Arc<LedShare>, ErrorCode> {
+    ) -> Result<Arc<SharePartitionLeader>, ErrorCode> {
         let states = &shares.states;
         let LoadedState { state_epoch, start, batches } =
             states.until_done(ATTEMPTS, || states.read(key, leader_epoch)).await?;
@@ -109,8 +109,9 @@ impl LedShare {
         let values = shares.group_values(&key.group_id);
         let (machine, step) =
             SharePartition::load(shares.rules(&values), start.max(partition.log_start_offset()), is_decided, batches);
-        let state = LedState { machine, waiting: HashMap::new(), read_committed: reads_committed(&values), configs };
-        let led = Arc::new(LedShare {
+        let state =
+            ShareLeaderState { machine, waiting: HashMap::new(), read_committed: reads_committed(&values), configs };
+        let led = Arc::new(SharePartitionLeader {
             key: key.clone(),
             partition,
             leader_epoch,
@@ -195,14 +196,14 @@ impl LedShare {
         &self,
         remote_segments: &RemoteSegments,
         max_bytes: usize,
-    ) -> Result<Option<OldRecords>, ErrorCode> {
+    ) -> Result<Option<RemoteRecordReader>, ErrorCode> {
         let (offset, read_committed) = {
             let mut state = self.state.lock();
             (state.machine.next_offset(), state.read_committed)
         };
         let Some(offset) = offset.filter(|offset| self.partition.is_remote(*offset)) else { return Ok(None) };
         let found = remote_segments.fetch(&self.partition, RemoteFetch { offset, max_bytes, read_committed }).await?;
-        Ok(Some(OldRecords { offset, found }))
+        Ok(Some(RemoteRecordReader { offset, found }))
     }
 
     /// Locks records for a member: of `old` if they are next. `None` if there are none, or fewer than `min_bytes`.
@@ -211,8 +212,8 @@ impl LedShare {
         member: &MemberId,
         wanted: AcquireLimit,
         (min_bytes, max_bytes): (usize, usize),
-        old: Option<OldRecords>,
-    ) -> Result<Option<Haul>, ErrorCode> {
+        old: Option<RemoteRecordReader>,
+    ) -> Result<Option<AcquiredBatches>, ErrorCode> {
         self.partition.check_leader().map_err(|error| error.code())?;
         if self.has_ended() || self.partition.leader_epoch() != self.leader_epoch {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
@@ -247,10 +248,10 @@ impl LedShare {
             if records.is_empty() || (records.len() < min_bytes && !has_more) {
                 break;
             }
-            let mut reading = Reading::new(&records, aborted);
+            let mut reading = IndexedBatches::new(&records, aborted);
             let ranges = state.machine.acquire(member, wanted, offset, &mut reading, now);
             if let (Some(first), Some(last)) = (ranges.first(), ranges.last()) {
-                haul = Some(Haul { records: reading.slice(first.first, last.last), ranges });
+                haul = Some(AcquiredBatches { records: reading.slice(first.first, last.last), ranges });
                 break;
             }
         }
@@ -310,7 +311,7 @@ impl LedShare {
         }
     }
 
-    pub(super) fn run(self: &Arc<Self>, work: impl FnOnce(&mut SharePartition, Timestamp) -> ShareStep) {
+    pub(super) fn run(self: &Arc<Self>, work: impl FnOnce(&mut SharePartition, Timestamp) -> SharePartitionEffects) {
         let Some(shares) = self.shares.upgrade() else { return };
         let now = shares.node.clock.now();
         let step = {
@@ -327,7 +328,7 @@ impl LedShare {
     }
 
     /// Carries out a step, and all that follow from it.
-    fn follow(self: &Arc<Self>, mut step: ShareStep) {
+    fn follow(self: &Arc<Self>, mut step: SharePartitionEffects) {
         loop {
             if self.has_ended() {
                 return;
@@ -366,7 +367,7 @@ impl LedShare {
         self.end_if_retired();
     }
 
-    fn written(&self, result: Result<(), ErrorCode>) -> ShareStep {
+    fn written(&self, result: Result<(), ErrorCode>) -> SharePartitionEffects {
         let now = self.shares.upgrade().map_or(0, |shares| shares.node.clock.now());
         self.state.lock().machine.on_written(result, now)
     }
@@ -374,7 +375,7 @@ impl LedShare {
     async fn store(self: Arc<Self>, change: StateChange) -> Result<(), ErrorCode> {
         let Some(shares) = self.shares.upgrade() else { return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
         let StateChange { start, done, batches } = change;
-        let update = Update { leader_epoch: self.leader_epoch, start, done, batches };
+        let update = ShareUpdate { leader_epoch: self.leader_epoch, start, done, batches };
         let states = &shares.states;
         let written = states.until_done(ATTEMPTS, || states.write(&self.key, self.state_epoch, &update)).await;
         match written {
@@ -452,18 +453,18 @@ impl SharePartitions {
         share::time(&self.group_values(group_id), share::GROUP_RECORD_LOCK_DURATION_MS)
     }
 
-    pub(super) fn group_values(&self, group_id: &str) -> Values {
+    pub(super) fn group_values(&self, group_id: &str) -> ConfigValues {
         self.partitions.metadata.read(|image| plan::group_values(image, &self.node.values(), group_id))
     }
 
     /// Returns the dead-letter topic in a group's configs, if it has one and `share.version` allows it.
-    pub(super) fn dead_letter_topic(&self, values: &Values) -> Option<String> {
+    pub(super) fn dead_letter_topic(&self, values: &ConfigValues) -> Option<String> {
         let level = self.partitions.metadata.read(|image| plan::served_level(image, plan::SHARE_FEATURE));
         Some(values.get(share::DEAD_LETTER_TOPIC)).filter(|name| level >= 2 && !name.is_empty())
     }
 
-    fn rules(&self, values: &Values) -> ShareRules {
-        ShareRules {
+    fn rules(&self, values: &ConfigValues) -> SharePartitionConfig {
+        SharePartitionConfig {
             lock_ms: share::time(values, share::GROUP_RECORD_LOCK_DURATION_MS),
             delivery_limit: i16::try_from(share::count(values, share::GROUP_DELIVERY_COUNT_LIMIT)).unwrap_or(i16::MAX),
             max_locks: share::count(values, share::GROUP_PARTITION_MAX_RECORD_LOCKS).into(),
@@ -473,12 +474,12 @@ impl SharePartitions {
     }
 }
 
-fn reads_committed(values: &Values) -> bool {
+fn reads_committed(values: &ConfigValues) -> bool {
     values.get(share::ISOLATION_LEVEL) == "read_committed"
 }
 
 /// The batches of a read, with their places in it.
-struct Reading<'a> {
+struct IndexedBatches<'a> {
     records: &'a Bytes,
     batches: Batches<'a>,
     aborted: Vec<AbortedTxn>,
@@ -486,9 +487,9 @@ struct Reading<'a> {
     seen: Vec<(Offset, Offset, usize)>,
 }
 
-impl<'a> Reading<'a> {
-    fn new(records: &'a Bytes, aborted: Vec<AbortedTxn>) -> Reading<'a> {
-        Reading { records, batches: batches(records), aborted, seen: Vec::new() }
+impl<'a> IndexedBatches<'a> {
+    fn new(records: &'a Bytes, aborted: Vec<AbortedTxn>) -> IndexedBatches<'a> {
+        IndexedBatches { records, batches: batches(records), aborted, seen: Vec::new() }
     }
 
     /// Returns the batches with these records.
@@ -500,7 +501,7 @@ impl<'a> Reading<'a> {
     }
 }
 
-impl Iterator for &mut Reading<'_> {
+impl Iterator for &mut IndexedBatches<'_> {
     type Item = LogBatch;
 
     fn next(&mut self) -> Option<LogBatch> {

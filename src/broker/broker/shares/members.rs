@@ -22,7 +22,7 @@ const BRIEF: Duration = Duration::from_millis(100);
 
 /// The members of groups that other brokers coordinate, with the time of the answer.
 #[derive(Debug, Default)]
-pub(super) struct Members {
+pub(super) struct MembershipCache {
     known: Mutex<HashMap<String, (Duration, HashSet<String>)>>,
 }
 

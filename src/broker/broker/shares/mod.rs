@@ -30,46 +30,46 @@ use strandline_protocol::ErrorCode;
 use strandline_replica::Partition;
 use tokio::sync::OnceCell;
 
-use self::counts::GivenUp;
-use self::members::Members;
+use self::counts::ArchivedRecordCounts;
+use self::members::MembershipCache;
 use self::sessions::ShareSessions;
 use super::Node;
-use super::coordinators::{Coordinators, Groups, ShareStates};
-use super::partitions::Partitions;
-use super::peers::other_brokers::OtherBrokers;
-use super::peers::to_controller::ToController;
+use super::coordinators::{Coordinators, GroupCoordinator, ShareStates};
+use super::partitions::LocalPartitions;
+use super::peers::other_brokers::InterBrokerChannel;
+use super::peers::to_controller::ControllerChannel;
 
-pub(super) use self::fetching::{Delivery, ShareFetch};
-pub(super) use self::led::LedShare;
+pub(super) use self::fetching::{PartitionDelivery, ShareFetch};
+pub(super) use self::led::SharePartitionLeader;
 
 /// The share partitions of this broker, and the members that read them.
 #[derive(Debug)]
 pub(super) struct SharePartitions {
     pub(super) node: Arc<Node>,
-    pub(super) partitions: Arc<Partitions>,
+    pub(super) partitions: Arc<LocalPartitions>,
     states: Arc<ShareStates>,
-    groups: Arc<Groups>,
-    to_controller: Arc<ToController>,
-    others: Arc<OtherBrokers>,
+    groups: Arc<GroupCoordinator>,
+    to_controller: Arc<ControllerChannel>,
+    others: Arc<InterBrokerChannel>,
     pub(super) sessions: ShareSessions,
-    members: Members,
-    given_up: GivenUp,
-    led: Mutex<BTreeMap<ShareKey, Arc<Slot>>>,
+    members: MembershipCache,
+    given_up: ArchivedRecordCounts,
+    led: Mutex<BTreeMap<ShareKey, Arc<SharePartitionSlot>>>,
 }
 
 /// A share partition that is loaded, or being loaded.
 #[derive(Debug)]
-struct Slot {
+struct SharePartitionSlot {
     leader_epoch: LeaderEpoch,
-    led: OnceCell<Arc<LedShare>>,
+    led: OnceCell<Arc<SharePartitionLeader>>,
 }
 
 impl SharePartitions {
     pub(super) fn new(
-        partitions: &Arc<Partitions>,
+        partitions: &Arc<LocalPartitions>,
         coordinators: &Coordinators,
-        to_controller: &Arc<ToController>,
-        others: &Arc<OtherBrokers>,
+        to_controller: &Arc<ControllerChannel>,
+        others: &Arc<InterBrokerChannel>,
     ) -> Arc<SharePartitions> {
         Arc::new(SharePartitions {
             node: partitions.node.clone(),
@@ -79,8 +79,8 @@ impl SharePartitions {
             to_controller: to_controller.clone(),
             others: others.clone(),
             sessions: ShareSessions::default(),
-            members: Members::default(),
-            given_up: GivenUp::default(),
+            members: MembershipCache::default(),
+            given_up: ArchivedRecordCounts::default(),
             led: Mutex::default(),
         })
     }
@@ -94,28 +94,30 @@ impl SharePartitions {
     ///
     /// # Errors
     /// The partition is not led here, or its state cannot be loaded now.
-    pub(super) async fn led(self: &Arc<Self>, key: &ShareKey) -> Result<Arc<LedShare>, ErrorCode> {
+    pub(super) async fn led(self: &Arc<Self>, key: &ShareKey) -> Result<Arc<SharePartitionLeader>, ErrorCode> {
         let partition = self.partitions.find_by_id(key.topic_id, key.partition).await?;
         partition.check_leader().map_err(|error| error.code())?;
         let slot = self.slot(key, partition.leader_epoch());
-        let led = slot.led.get_or_try_init(|| LedShare::load(self, key, partition, slot.leader_epoch)).await;
+        let led =
+            slot.led.get_or_try_init(|| SharePartitionLeader::load(self, key, partition, slot.leader_epoch)).await;
         led.cloned().inspect_err(|_| self.forget(key, &slot))
     }
 
     /// Returns a share partition if it is loaded.
-    pub(super) fn loaded(&self, key: &ShareKey) -> Option<Arc<LedShare>> {
+    pub(super) fn loaded(&self, key: &ShareKey) -> Option<Arc<SharePartitionLeader>> {
         let slot = self.led.lock().get(key).cloned()?;
         slot.led.get().filter(|led| !led.has_ended()).cloned()
     }
 
-    fn slot(&self, key: &ShareKey, leader_epoch: LeaderEpoch) -> Arc<Slot> {
+    fn slot(&self, key: &ShareKey, leader_epoch: LeaderEpoch) -> Arc<SharePartitionSlot> {
         let mut slots = self.led.lock();
-        let is_current =
-            |slot: &&Arc<Slot>| slot.leader_epoch == leader_epoch && slot.led.get().is_none_or(|led| !led.has_ended());
+        let is_current = |slot: &&Arc<SharePartitionSlot>| {
+            slot.leader_epoch == leader_epoch && slot.led.get().is_none_or(|led| !led.has_ended())
+        };
         if let Some(slot) = slots.get(key).filter(is_current) {
             return slot.clone();
         }
-        let slot = Arc::new(Slot { leader_epoch, led: OnceCell::new() });
+        let slot = Arc::new(SharePartitionSlot { leader_epoch, led: OnceCell::new() });
         if let Some(led) = slots.insert(key.clone(), slot.clone()).and_then(|old| old.led.get().cloned()) {
             led.end();
         }
@@ -123,7 +125,7 @@ impl SharePartitions {
     }
 
     /// Removes a share partition that could not be loaded, or that has ended.
-    fn forget(&self, key: &ShareKey, slot: &Arc<Slot>) {
+    fn forget(&self, key: &ShareKey, slot: &Arc<SharePartitionSlot>) {
         let mut slots = self.led.lock();
         if slots.get(key).is_some_and(|known| Arc::ptr_eq(known, slot)) {
             slots.remove(key);
@@ -131,7 +133,7 @@ impl SharePartitions {
     }
 
     /// Returns the loaded share partitions of a group.
-    fn of_group(&self, group_id: &str) -> Vec<Arc<LedShare>> {
+    fn of_group(&self, group_id: &str) -> Vec<Arc<SharePartitionLeader>> {
         let first = ShareKey { group_id: group_id.to_owned(), topic_id: Uuid::ZERO, partition: i32::MIN };
         let slots = self.led.lock();
         let of_group = slots.range(first..).take_while(|(key, _)| key.group_id == group_id);

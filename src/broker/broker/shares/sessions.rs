@@ -23,11 +23,11 @@ pub(crate) const LAST: i32 = -1;
 /// The sessions of all members that read from this broker, by group and member.
 #[derive(Debug, Default)]
 pub(crate) struct ShareSessions {
-    sessions: Mutex<BTreeMap<String, HashMap<MemberId, Session>>>,
+    sessions: Mutex<BTreeMap<String, HashMap<MemberId, ShareSession>>>,
 }
 
 #[derive(Debug)]
-struct Session {
+struct ShareSession {
     /// The epoch of the next request.
     next_epoch: i32,
     connection: u64,
@@ -39,7 +39,7 @@ struct Session {
 
 /// A request that was accepted.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Accepted {
+pub(crate) struct ShareFetchContext {
     pub(crate) member: MemberId,
     /// The partitions to read, in this order.
     pub(crate) partitions: Vec<(Uuid, i32)>,
@@ -47,7 +47,7 @@ pub(crate) struct Accepted {
 
 /// The changes in a ShareFetch request.
 #[derive(Debug, Default)]
-pub(crate) struct Changes {
+pub(crate) struct SessionChanges {
     pub(crate) added: Vec<(Uuid, i32)>,
     pub(crate) forgotten: Vec<(Uuid, i32)>,
     pub(crate) has_acknowledgements: bool,
@@ -62,9 +62,9 @@ impl ShareSessions {
         &self,
         (group_id, member_id): (&str, &str),
         epoch: i32,
-        changes: Changes,
+        changes: SessionChanges,
         (connection, most): (u64, usize),
-    ) -> Result<Accepted, ErrorCode> {
+    ) -> Result<ShareFetchContext, ErrorCode> {
         let mut sessions = self.sessions.lock();
         if epoch == 0 {
             if changes.has_acknowledgements {
@@ -76,9 +76,10 @@ impl ShareSessions {
                 return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED);
             }
             let member = MemberId::from(member_id);
-            let session = Session { next_epoch: 1, connection, partitions: changes.added.clone(), waiter: Weak::new() };
+            let session =
+                ShareSession { next_epoch: 1, connection, partitions: changes.added.clone(), waiter: Weak::new() };
             sessions.entry(group_id.to_owned()).or_default().insert(member.clone(), session);
-            return Ok(Accepted { member, partitions: changes.added });
+            return Ok(ShareFetchContext { member, partitions: changes.added });
         }
         let session = sessions.get_mut(group_id).and_then(|members| members.get_key_value(member_id));
         let member = session.map(|(member, _)| member.clone()).ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?;
@@ -86,7 +87,7 @@ impl ShareSessions {
         let session = session.ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?;
         session.take(epoch)?;
         if epoch == LAST {
-            return Ok(Accepted { member, partitions: Vec::new() });
+            return Ok(ShareFetchContext { member, partitions: Vec::new() });
         }
         for partition in changes.added {
             if !session.partitions.contains(&partition) {
@@ -99,7 +100,7 @@ impl ShareSessions {
         if !session.partitions.is_empty() {
             session.partitions.rotate_left(1);
         }
-        Ok(Accepted { member, partitions: session.partitions.clone() })
+        Ok(ShareFetchContext { member, partitions: session.partitions.clone() })
     }
 
     /// Accepts a ShareAcknowledge request.
@@ -168,7 +169,7 @@ impl ShareSessions {
     }
 }
 
-impl Session {
+impl ShareSession {
     /// Accepts the request with this epoch. A fetch that still waits is answered.
     fn take(&mut self, epoch: i32) -> Result<(), ErrorCode> {
         if epoch != LAST && self.next_epoch != epoch {
@@ -195,8 +196,8 @@ mod tests {
 
     const TOPIC: Uuid = Uuid([1; 16]);
 
-    fn added(partitions: &[i32]) -> Changes {
-        Changes { added: partitions.iter().map(|index| (TOPIC, *index)).collect(), ..Changes::default() }
+    fn added(partitions: &[i32]) -> SessionChanges {
+        SessionChanges { added: partitions.iter().map(|index| (TOPIC, *index)).collect(), ..SessionChanges::default() }
     }
 
     #[test]
@@ -204,18 +205,18 @@ mod tests {
         let sessions = ShareSessions::default();
         let fetch =
             |epoch, changes| sessions.fetch(("g", "a"), epoch, changes, (7, 2)).map(|accepted| accepted.partitions);
-        assert_eq!(fetch(1, Changes::default()), Err(ErrorCode::SHARE_SESSION_NOT_FOUND));
+        assert_eq!(fetch(1, SessionChanges::default()), Err(ErrorCode::SHARE_SESSION_NOT_FOUND));
         assert_eq!(fetch(0, added(&[0, 1])), Ok(vec![(TOPIC, 0), (TOPIC, 1)]));
         assert_eq!(sessions.acknowledge("g", "a", 1), Ok(()));
-        assert_eq!(fetch(1, Changes::default()), Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH));
-        let forgotten = Changes { forgotten: vec![(TOPIC, 0)], ..added(&[0, 2, 3]) };
+        assert_eq!(fetch(1, SessionChanges::default()), Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH));
+        let forgotten = SessionChanges { forgotten: vec![(TOPIC, 0)], ..added(&[0, 2, 3]) };
         assert_eq!(fetch(2, forgotten), Ok(vec![(TOPIC, 2), (TOPIC, 3), (TOPIC, 1)]));
         let waiter = Waiter::new();
         assert!(!sessions.is_overtaken("g", "a", 2, &waiter) && waiter.woken().now_or_never().is_none());
-        assert_eq!(fetch(3, Changes::default()), Ok(vec![(TOPIC, 3), (TOPIC, 1), (TOPIC, 2)]));
+        assert_eq!(fetch(3, SessionChanges::default()), Ok(vec![(TOPIC, 3), (TOPIC, 1), (TOPIC, 2)]));
         assert!(waiter.woken().now_or_never().is_some() && sessions.is_overtaken("g", "a", 2, &waiter));
         assert_eq!(sessions.acknowledge("g", "a", 0), Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH));
-        assert_eq!(fetch(LAST, Changes::default()), Ok(Vec::new()));
+        assert_eq!(fetch(LAST, SessionChanges::default()), Ok(Vec::new()));
     }
 
     #[test]

@@ -16,8 +16,8 @@ use std::time::Duration;
 use strandline_common::ids::Uuid;
 use strandline_protocol::ErrorCode;
 
-use super::otlp::Point;
-use super::subscriptions::{Requested, Sender, Subscriptions};
+use super::otlp::DataPoint;
+use super::subscriptions::{ClientAttributes, RequestedMetrics, Subscriptions};
 
 /// The shortest time after which a client is forgotten.
 const LEAST_AGE: Duration = Duration::from_secs(60);
@@ -32,7 +32,7 @@ const LONGEST_NAME: usize = 500;
 
 /// A push without its metrics.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Push {
+pub(super) struct PushHeader {
     pub(super) instance: Uuid,
     pub(super) subscription_id: i32,
     /// Whether it is the last one of the client.
@@ -45,23 +45,23 @@ pub(super) struct Push {
 
 /// A value that a client has pushed.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct Value {
+pub(super) struct MetricValue {
     pub(super) number: f64,
     pub(super) is_counter: bool,
 }
 
 /// The values of a client, by the name of the metric and its attributes.
-pub(super) type Values = BTreeMap<(Box<str>, Box<str>), Value>;
+pub(super) type MetricValues = BTreeMap<(Box<str>, Box<str>), MetricValue>;
 
 /// A client.
 #[derive(Debug)]
-pub(super) struct Client {
-    pub(super) sender: Sender,
+pub(super) struct TelemetryClient {
+    pub(super) sender: ClientAttributes,
     /// The attributes that it has pushed, such as its group.
     pub(super) attributes: String,
-    pub(super) values: Values,
+    pub(super) values: MetricValues,
     /// What it must push, and the subscriptions from which this follows.
-    requested: Requested,
+    requested: RequestedMetrics,
     version: u64,
     last_get: Option<Duration>,
     last_push: Option<Duration>,
@@ -72,8 +72,8 @@ pub(super) struct Client {
 
 /// The clients of a broker.
 #[derive(Debug, Default)]
-pub(super) struct Clients {
-    clients: HashMap<Uuid, Client>,
+pub(super) struct TelemetryClients {
+    clients: HashMap<Uuid, TelemetryClient>,
     by_age: BTreeSet<(Duration, Uuid)>,
     /// The client of each connection.
     connections: HashMap<u64, Uuid>,
@@ -81,7 +81,7 @@ pub(super) struct Clients {
     values: usize,
 }
 
-impl Clients {
+impl TelemetryClients {
     /// Handles GetTelemetrySubscriptions.
     ///
     /// # Errors
@@ -89,10 +89,10 @@ impl Clients {
     pub(super) fn get(
         &mut self,
         instance: Uuid,
-        sender: &Sender,
+        sender: &ClientAttributes,
         subscriptions: &Subscriptions,
         now: Duration,
-    ) -> Result<Requested, ErrorCode> {
+    ) -> Result<RequestedMetrics, ErrorCode> {
         let client = self.client(instance, sender, subscriptions, now);
         let last = client.last_get.max(client.last_push);
         let is_early = last.is_some_and(|last| now.saturating_sub(last) < client.requested.interval());
@@ -114,8 +114,8 @@ impl Clients {
     /// TELEMETRY_TOO_LARGE.
     pub(super) fn push(
         &mut self,
-        push: Push,
-        sender: &Sender,
+        push: PushHeader,
+        sender: &ClientAttributes,
         subscriptions: &Subscriptions,
         now: Duration,
     ) -> Result<(), ErrorCode> {
@@ -134,12 +134,12 @@ impl Clients {
     }
 
     /// Stores the values of a push. Returns how many there was no room for.
-    pub(super) fn store(&mut self, instance: Uuid, attributes: String, points: Vec<Point<'_>>) -> usize {
+    pub(super) fn store(&mut self, instance: Uuid, attributes: String, points: Vec<DataPoint<'_>>) -> usize {
         let Some(client) = self.clients.get_mut(&instance) else { return 0 };
         client.attributes = attributes;
         let mut left_out = 0;
         for point in points {
-            let Point { metric, attributes, value, is_delta, is_counter } = point;
+            let DataPoint { metric, attributes, value, is_delta, is_counter } = point;
             let attributes = joined(attributes);
             // Java's clients push averages over no values.
             if !value.is_finite() {
@@ -150,10 +150,10 @@ impl Clients {
             match client.values.get_mut(&key) {
                 Some(known) => {
                     let number = if is_delta { known.number + value } else { value };
-                    *known = Value { number, is_counter };
+                    *known = MetricValue { number, is_counter };
                 }
                 None if has_room && key.0.len() + key.1.len() <= LONGEST_NAME => {
-                    client.values.insert(key, Value { number: value, is_counter });
+                    client.values.insert(key, MetricValue { number: value, is_counter });
                     self.values += 1;
                 }
                 None => left_out += 1,
@@ -170,24 +170,30 @@ impl Clients {
     }
 
     /// Returns all clients.
-    pub(super) fn all(&mut self, now: Duration) -> impl Iterator<Item = (&Uuid, &Client)> {
+    pub(super) fn all(&mut self, now: Duration) -> impl Iterator<Item = (&Uuid, &TelemetryClient)> {
         self.forget_old(now);
         self.clients.iter()
     }
 
     /// Returns the client that sends a request, a new one if it is not known. A change of the subscriptions resets its
     /// limits.
-    fn client(&mut self, instance: Uuid, sender: &Sender, subscriptions: &Subscriptions, now: Duration) -> &mut Client {
+    fn client(
+        &mut self,
+        instance: Uuid,
+        sender: &ClientAttributes,
+        subscriptions: &Subscriptions,
+        now: Duration,
+    ) -> &mut TelemetryClient {
         self.forget_old(now);
         while self.clients.len() >= MOST && !self.clients.contains_key(&instance) {
             let Some((_, oldest)) = self.by_age.first().copied() else { break };
             self.forget(oldest);
         }
-        let client = self.clients.entry(instance).or_insert_with(|| Client {
+        let client = self.clients.entry(instance).or_insert_with(|| TelemetryClient {
             sender: sender.clone(),
             attributes: String::new(),
-            values: Values::new(),
-            requested: Requested::default(),
+            values: MetricValues::new(),
+            requested: RequestedMetrics::default(),
             version: 0,
             last_get: None,
             last_push: None,
@@ -230,8 +236,8 @@ impl Clients {
     }
 }
 
-impl Client {
-    fn judge(&mut self, push: Push, now: Duration) -> Result<(), ErrorCode> {
+impl TelemetryClient {
+    fn judge(&mut self, push: PushHeader, now: Duration) -> Result<(), ErrorCode> {
         if self.has_ended {
             return Err(ErrorCode::INVALID_REQUEST);
         }
@@ -244,11 +250,11 @@ impl Client {
             return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         }
         match push {
-            Push { subscription_id, .. } if subscription_id != self.requested.subscription_id => {
+            PushHeader { subscription_id, .. } if subscription_id != self.requested.subscription_id => {
                 Err(ErrorCode::UNKNOWN_SUBSCRIPTION_ID)
             }
-            Push { is_readable: false, .. } => Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE),
-            Push { is_small: false, .. } => Err(ErrorCode::TELEMETRY_TOO_LARGE),
+            PushHeader { is_readable: false, .. } => Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE),
+            PushHeader { is_small: false, .. } => Err(ErrorCode::TELEMETRY_TOO_LARGE),
             _ => Ok(()),
         }
     }

@@ -26,9 +26,9 @@ use strandline_record::Codec;
 use strandline_record::compression::decompress;
 
 use super::metadata::ClusterMetadata;
-use clients::{Clients, Push, joined};
+use clients::{PushHeader, TelemetryClients, joined};
 use subscriptions::Subscriptions;
-pub(super) use subscriptions::{Requested, Sender};
+pub(super) use subscriptions::{ClientAttributes, RequestedMetrics};
 
 /// How many times larger than `telemetry.max.bytes` the metrics may be when they are decompressed.
 const EXPANSION: usize = 10;
@@ -38,7 +38,7 @@ const EXPANSION: usize = 10;
 pub(crate) struct Telemetry {
     metadata: Arc<ClusterMetadata>,
     subscriptions: RwLock<Arc<Subscriptions>>,
-    clients: Mutex<Clients>,
+    clients: Mutex<TelemetryClients>,
     /// The values for which there was no room.
     left_out: Count,
 }
@@ -71,7 +71,7 @@ impl Telemetry {
     ///
     /// # Errors
     /// THROTTLING_QUOTA_EXCEEDED if it has asked too early.
-    pub(super) fn requested(&self, instance: Uuid, sender: &Sender) -> Result<Requested, ErrorCode> {
+    pub(super) fn requested(&self, instance: Uuid, sender: &ClientAttributes) -> Result<RequestedMetrics, ErrorCode> {
         let subscriptions = self.subscriptions.read().clone();
         self.clients.lock().get(instance, sender, &subscriptions, self.metadata.node.socket_clock.monotonic())
     }
@@ -80,14 +80,14 @@ impl Telemetry {
     ///
     /// # Errors
     /// As `clients::Clients::push`; INVALID_RECORD if they cannot be read.
-    pub(super) fn take(&self, sender: &Sender, request: &PushTelemetryRequest) -> Result<(), ErrorCode> {
+    pub(super) fn take(&self, sender: &ClientAttributes, request: &PushTelemetryRequest) -> Result<(), ErrorCode> {
         let (instance, metrics) = (request.client_instance_id, &request.metrics);
         if instance.is_zero() || instance == Uuid::METADATA_TOPIC {
             return Err(ErrorCode::INVALID_REQUEST);
         }
         let limit = usize::try_from(self.max_bytes()).unwrap_or(0);
         let codec = u8::try_from(request.compression_type).ok().and_then(Codec::from_id);
-        let push = Push {
+        let push = PushHeader {
             instance,
             subscription_id: request.subscription_id,
             is_last: request.terminating,

@@ -19,14 +19,14 @@ const DELTA: u64 = 1;
 /// Why metrics cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the metrics are not in OpenTelemetry's format: {0}")]
-pub(super) struct Malformed(&'static str);
+pub(super) struct OtlpDecodeError(&'static str);
 
 /// Attributes, in the order of the message.
 pub(super) type Attributes<'a> = Vec<(&'a str, Cow<'a, str>)>;
 
 /// One value of a metric.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Point<'a> {
+pub(super) struct DataPoint<'a> {
     /// The metric, such as `org.apache.kafka.producer.record.send.total`.
     pub(super) metric: &'a str,
     /// What distinguishes it from other values of the metric, such as a node.
@@ -43,7 +43,10 @@ pub(super) struct Point<'a> {
 ///
 /// # Errors
 /// The bytes are not such a message. Some values may have been passed already.
-pub(super) fn read<'a>(bytes: &'a [u8], each: &mut dyn FnMut(Point<'a>)) -> Result<Attributes<'a>, Malformed> {
+pub(super) fn read<'a>(
+    bytes: &'a [u8],
+    each: &mut dyn FnMut(DataPoint<'a>),
+) -> Result<Attributes<'a>, OtlpDecodeError> {
     let mut client = Vec::new();
     for resource_metrics in submessages(bytes, 1) {
         for field in fields(resource_metrics?) {
@@ -61,7 +64,7 @@ pub(super) fn read<'a>(bytes: &'a [u8], each: &mut dyn FnMut(Point<'a>)) -> Resu
     Ok(client)
 }
 
-fn read_metric<'a>(metric: &'a [u8], each: &mut dyn FnMut(Point<'a>)) -> Result<(), Malformed> {
+fn read_metric<'a>(metric: &'a [u8], each: &mut dyn FnMut(DataPoint<'a>)) -> Result<(), OtlpDecodeError> {
     let (mut name, mut data) = ("", None);
     for field in fields(metric) {
         match field? {
@@ -90,13 +93,13 @@ fn read_metric<'a>(metric: &'a [u8], each: &mut dyn FnMut(Point<'a>)) -> Result<
         }
         if let Some(value) = value {
             let attributes = attributes(point, 7)?;
-            each(Point { metric: name, attributes, value, is_delta, is_counter: is_monotonic });
+            each(DataPoint { metric: name, attributes, value, is_delta, is_counter: is_monotonic });
         }
     }
     Ok(())
 }
 
-fn attributes<'a>(message: &'a [u8], number: u32) -> Result<Attributes<'a>, Malformed> {
+fn attributes<'a>(message: &'a [u8], number: u32) -> Result<Attributes<'a>, OtlpDecodeError> {
     let mut attributes = Vec::new();
     for pair in submessages(message, number) {
         let (mut key, mut value) = ("", Cow::Borrowed(""));
@@ -124,17 +127,17 @@ fn attributes<'a>(message: &'a [u8], number: u32) -> Result<Attributes<'a>, Malf
     Ok(attributes)
 }
 
-fn utf8(bytes: &[u8]) -> Result<&str, Malformed> {
-    std::str::from_utf8(bytes).map_err(|_| Malformed("a string is not UTF-8"))
+fn utf8(bytes: &[u8]) -> Result<&str, OtlpDecodeError> {
+    std::str::from_utf8(bytes).map_err(|_| OtlpDecodeError("a string is not UTF-8"))
 }
 
 /// Returns the fields of a message, each with its number.
-fn fields(message: &[u8]) -> impl Iterator<Item = Result<(u32, Field<'_>), Malformed>> {
-    wire::fields(message).map(|field| field.map_err(Malformed))
+fn fields(message: &[u8]) -> impl Iterator<Item = Result<(u32, Field<'_>), OtlpDecodeError>> {
+    wire::fields(message).map(|field| field.map_err(OtlpDecodeError))
 }
 
 /// Returns the messages in the fields with this number.
-fn submessages(message: &[u8], number: u32) -> impl Iterator<Item = Result<&[u8], Malformed>> {
+fn submessages(message: &[u8], number: u32) -> impl Iterator<Item = Result<&[u8], OtlpDecodeError>> {
     fields(message).filter_map(move |field| match field {
         Ok((found, Field::Bytes(bytes))) if found == number => Some(Ok(bytes)),
         Ok(_) => None,
@@ -180,7 +183,7 @@ pub(super) mod tests {
         let mut points = Vec::new();
         let client = read(&bytes, &mut |point| points.push(point)).unwrap();
         assert_eq!(client, [("group_id", "billing".into())]);
-        let point = |metric, node: &'static str, value, is_counter| Point {
+        let point = |metric, node: &'static str, value, is_counter| DataPoint {
             metric,
             attributes: vec![("node_id", node.into())],
             value,

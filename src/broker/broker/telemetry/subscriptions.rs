@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use regex::Regex;
 use strandline_common::ids::Uuid;
-use strandline_config::Values;
-use strandline_config::client_metrics::{self as key, Trait};
-use strandline_metadata::{Image, ResourceType, plan};
+use strandline_config::ConfigValues;
+use strandline_config::client_metrics::{self as key, MatchAttribute};
+use strandline_metadata::{MetadataImage, ResourceType, plan};
 
 use crate::Connection;
 
@@ -17,7 +17,7 @@ const ALL: &str = "*";
 
 /// What is known of a client from its connection.
 #[derive(Debug, Clone)]
-pub(crate) struct Sender {
+pub(crate) struct ClientAttributes {
     pub(super) client_id: String,
     /// The name and the version of its library; empty if unknown.
     pub(super) software: (String, String),
@@ -25,29 +25,29 @@ pub(crate) struct Sender {
     pub(super) connection: u64,
 }
 
-impl Sender {
+impl ClientAttributes {
     /// Returns the client of a connection.
-    pub(crate) fn of(connection: &Connection, client_id: String) -> Sender {
+    pub(crate) fn of(connection: &Connection, client_id: String) -> ClientAttributes {
         let software = connection.software.get().cloned().unwrap_or_default();
         let software = (software.0.to_string(), software.1.to_string());
-        Sender { client_id, software, address: connection.peer, connection: connection.id }
+        ClientAttributes { client_id, software, address: connection.peer, connection: connection.id }
     }
 
-    fn value(&self, of: Trait, instance: Uuid) -> String {
+    fn value(&self, of: MatchAttribute, instance: Uuid) -> String {
         match of {
-            Trait::InstanceId => instance.to_string(),
-            Trait::ClientId => self.client_id.clone(),
-            Trait::SoftwareName => self.software.0.clone(),
-            Trait::SoftwareVersion => self.software.1.clone(),
-            Trait::Address => self.address.ip().to_canonical().to_string(),
-            Trait::Port => self.address.port().to_string(),
+            MatchAttribute::InstanceId => instance.to_string(),
+            MatchAttribute::ClientId => self.client_id.clone(),
+            MatchAttribute::SoftwareName => self.software.0.clone(),
+            MatchAttribute::SoftwareVersion => self.software.1.clone(),
+            MatchAttribute::Address => self.address.ip().to_canonical().to_string(),
+            MatchAttribute::Port => self.address.port().to_string(),
         }
     }
 }
 
 /// What a client must push.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Requested {
+pub(crate) struct RequestedMetrics {
     /// Differs if anything else differs. The same on all brokers.
     pub(crate) subscription_id: i32,
     /// How often.
@@ -56,7 +56,7 @@ pub(crate) struct Requested {
     pub(crate) metrics: Vec<String>,
 }
 
-impl Requested {
+impl RequestedMetrics {
     pub(super) fn interval(&self) -> Duration {
         Duration::from_millis(u64::try_from(self.interval_ms).unwrap_or(0))
     }
@@ -66,7 +66,7 @@ impl Requested {
 struct Subscription {
     interval_ms: i32,
     metrics: Vec<String>,
-    patterns: Vec<(Trait, Regex)>,
+    patterns: Vec<(MatchAttribute, Regex)>,
 }
 
 /// The subscriptions of the cluster.
@@ -80,7 +80,7 @@ pub(super) struct Subscriptions {
 
 impl Subscriptions {
     /// Reads the subscriptions from the metadata. `version` differs from that of the ones before.
-    pub(super) fn read(image: &Image, broker: &Arc<Values>, version: u64) -> Subscriptions {
+    pub(super) fn read(image: &MetadataImage, broker: &Arc<ConfigValues>, version: u64) -> Subscriptions {
         let subscription = |name: &str| {
             let values = plan::client_metrics_values(image, broker, name);
             let patterns = key::patterns(&values);
@@ -105,7 +105,7 @@ impl Subscriptions {
     }
 
     /// Returns what a client must push.
-    pub(super) fn of(&self, instance: Uuid, sender: &Sender) -> Requested {
+    pub(super) fn of(&self, instance: Uuid, sender: &ClientAttributes) -> RequestedMetrics {
         let matches = |subscription: &&Subscription| {
             subscription.patterns.iter().all(|(of, pattern)| pattern.is_match(&sender.value(*of, instance)))
         };
@@ -122,7 +122,7 @@ impl Subscriptions {
         let crc = crc32c::crc32c(format!("{metrics:?}{interval_ms}").as_bytes());
         let id = u128::from_be_bytes(instance.0);
         let hash = (id ^ id >> 32 ^ id >> 64 ^ id >> 96) as u32;
-        Requested { subscription_id: (crc ^ hash) as i32, interval_ms, metrics }
+        RequestedMetrics { subscription_id: (crc ^ hash) as i32, interval_ms, metrics }
     }
 }
 

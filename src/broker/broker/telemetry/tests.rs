@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_metadata::records::ConfigRecord;
-use strandline_metadata::{Image, MetadataRecord, ResourceType};
+use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType};
 
-use super::clients::{MAX_VALUES_OF_ONE, Value};
+use super::clients::{MAX_VALUES_OF_ONE, MetricValue};
 use super::otlp::tests::message;
 use super::*;
 
 const ONE: Uuid = Uuid([1; 16]);
 
 fn subscriptions(version: u64, configs: &[(&str, &str, &str)]) -> Subscriptions {
-    let mut image = Image::default();
+    let mut image = MetadataImage::default();
     for (name, key, value) in configs {
         let record = ConfigRecord {
             resource_type: ResourceType::ClientMetrics as i8,
@@ -24,19 +24,19 @@ fn subscriptions(version: u64, configs: &[(&str, &str, &str)]) -> Subscriptions 
         image.apply(&MetadataRecord::Config(record)).unwrap();
     }
     let none: [(&str, &str); 0] = [];
-    Subscriptions::read(&image, &Arc::new(Values::broker(none).unwrap().0), version)
+    Subscriptions::read(&image, &Arc::new(ConfigValues::broker(none).unwrap().0), version)
 }
 
-fn sender(client_id: &str, connection: u64) -> Sender {
+fn sender(client_id: &str, connection: u64) -> ClientAttributes {
     let software = ("librdkafka".to_owned(), "2.6.1".to_owned());
-    Sender { client_id: client_id.to_owned(), software, address: ([192, 0, 2, 7], 4_000).into(), connection }
+    ClientAttributes { client_id: client_id.to_owned(), software, address: ([192, 0, 2, 7], 4_000).into(), connection }
 }
 
-fn push(subscription_id: i32) -> Push {
-    Push { instance: ONE, subscription_id, is_last: false, is_readable: true, is_small: true }
+fn push(subscription_id: i32) -> PushHeader {
+    PushHeader { instance: ONE, subscription_id, is_last: false, is_readable: true, is_small: true }
 }
 
-fn points(bytes: &[u8]) -> Vec<otlp::Point<'_>> {
+fn points(bytes: &[u8]) -> Vec<otlp::DataPoint<'_>> {
     let mut points = Vec::new();
     otlp::read(bytes, &mut |point| points.push(point)).unwrap();
     points
@@ -70,7 +70,7 @@ fn a_client_pushes_what_its_subscriptions_name() {
 fn a_client_pushes_once_in_each_interval() {
     let seconds = Duration::from_secs;
     let subscriptions = subscriptions(1, &[("all", "metrics", "*"), ("all", "interval.ms", "10000")]);
-    let (mut clients, sender) = (Clients::default(), sender("a", 1));
+    let (mut clients, sender) = (TelemetryClients::default(), sender("a", 1));
     let requested = clients.get(ONE, &sender, &subscriptions, seconds(1)).unwrap();
     let id = requested.subscription_id;
     let mut send = |push, at| clients.push(push, &sender, &subscriptions, seconds(at));
@@ -81,14 +81,14 @@ fn a_client_pushes_once_in_each_interval() {
     assert_eq!(clients.get(ONE, &sender, &subscriptions, seconds(22)), Ok(requested), "it asks again at once");
     assert_eq!(clients.get(ONE, &sender, &subscriptions, seconds(23)), Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED));
     let mut send = |push, at| clients.push(push, &sender, &subscriptions, seconds(at));
-    assert_eq!(send(Push { is_small: false, ..push(id) }, 32), Err(ErrorCode::TELEMETRY_TOO_LARGE));
-    assert_eq!(send(Push { is_last: true, ..push(id) }, 33), Ok(()), "the last one is never too early");
+    assert_eq!(send(PushHeader { is_small: false, ..push(id) }, 32), Err(ErrorCode::TELEMETRY_TOO_LARGE));
+    assert_eq!(send(PushHeader { is_last: true, ..push(id) }, 33), Ok(()), "the last one is never too early");
     assert_eq!(send(push(id), 60), Err(ErrorCode::INVALID_REQUEST));
 }
 
 #[test]
 fn new_subscriptions_apply_at_once() {
-    let (mut clients, sender, now) = (Clients::default(), sender("a", 1), Duration::from_secs(1));
+    let (mut clients, sender, now) = (TelemetryClients::default(), sender("a", 1), Duration::from_secs(1));
     let before = clients.get(ONE, &sender, &subscriptions(1, &[]), now).unwrap();
     assert_eq!((before.metrics.len(), before.interval_ms), (0, 300_000));
     let changed = subscriptions(2, &[("all", "metrics", "*")]);
@@ -101,7 +101,7 @@ fn new_subscriptions_apply_at_once() {
 
 #[test]
 fn changes_of_counters_are_added_until_the_client_is_gone() {
-    let (mut clients, now) = (Clients::default(), Duration::from_secs(1));
+    let (mut clients, now) = (TelemetryClients::default(), Duration::from_secs(1));
     let subscriptions = subscriptions(1, &[]);
     clients.get(ONE, &sender("a", 1), &subscriptions, now).unwrap();
     let bytes =
@@ -109,11 +109,11 @@ fn changes_of_counters_are_added_until_the_client_is_gone() {
     for _ in 0..2 {
         assert_eq!(clients.store(ONE, "group_id=billing".to_owned(), points(&bytes.concat())), 0);
     }
-    let values = |clients: &mut Clients, at| -> Vec<(String, Value)> {
+    let values = |clients: &mut TelemetryClients, at| -> Vec<(String, MetricValue)> {
         let all = clients.all(at).flat_map(|(_, client)| &client.values);
         all.map(|((metric, attributes), value)| (format!("{metric} {attributes}"), *value)).collect()
     };
-    let value = |number, is_counter| Value { number, is_counter };
+    let value = |number, is_counter| MetricValue { number, is_counter };
     let expected = [("sent node_id=1".to_owned(), value(6.0, true)), ("size node_id=1".to_owned(), value(3.0, false))];
     assert_eq!(values(&mut clients, now), expected);
     // It sends its next request on another connection, and the first one ends.
@@ -128,7 +128,7 @@ fn changes_of_counters_are_added_until_the_client_is_gone() {
 
 #[test]
 fn a_client_cannot_fill_the_memory() {
-    let (mut clients, now) = (Clients::default(), Duration::from_secs(1));
+    let (mut clients, now) = (TelemetryClients::default(), Duration::from_secs(1));
     clients.get(ONE, &sender("a", 1), &subscriptions(1, &[]), now).unwrap();
     let many: Vec<u8> =
         (0..MAX_VALUES_OF_ONE + 5).flat_map(|node| message("m", &node.to_string(), 1.0, true)).collect();

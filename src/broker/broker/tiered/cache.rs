@@ -24,16 +24,16 @@ use parking_lot::Mutex;
 use strandline_common::ids::Offset;
 use strandline_common::shutdown::Shutdown;
 use strandline_log::fs::SharedFs;
-use strandline_tiered::object::Tail;
-use strandline_tiered::{Files, RemoteSegment, SegmentReader, StoreError};
+use strandline_tiered::object::SegmentFooter;
+use strandline_tiered::{RemoteFiles, RemoteSegment, SegmentReader, StoreError};
 use tokio::sync::Semaphore;
 
-use super::loading::{self, Loading};
-use super::traffic::{Direction, Traffic};
-use ahead::ReadsAhead;
+use super::loading::{self, SharedLoad};
+use super::traffic::{StoreTraffic, TransferDirection};
+use ahead::Prefetcher;
 use chunk_files::{ChunkFiles, StoredChunk};
-use folder::Memory;
-use positions::Positions;
+use folder::ReadMemoryBudget;
+use positions::ReadPositions;
 
 /// The size of a chunk.
 const CHUNK: u64 = 8 << 20;
@@ -45,37 +45,37 @@ const READS_BEFORE: Offset = 8;
 /// The cache.
 #[derive(Clone)]
 pub(super) struct SegmentCache {
-    shared: Arc<Inner>,
+    shared: Arc<SegmentCacheInner>,
 }
 
-struct Inner {
-    files: Files,
+struct SegmentCacheInner {
+    files: RemoteFiles,
     on_disk: ChunkFiles,
     limit: u64,
     permits: Semaphore,
     shutdown: Shutdown,
-    traffic: Arc<Traffic>,
-    kept: Mutex<Kept>,
-    positions: Positions,
-    memory: Memory,
-    ahead: ReadsAhead,
+    traffic: Arc<StoreTraffic>,
+    kept: Mutex<CachedChunks>,
+    positions: ReadPositions,
+    memory: ReadMemoryBudget,
+    ahead: Prefetcher,
 }
 
 #[derive(Default)]
-struct Kept {
+struct CachedChunks {
     /// By object and position.
-    chunks: HashMap<(String, u64), Chunk>,
+    chunks: HashMap<(String, u64), CachedChunk>,
     bytes: u64,
     tick: u64,
 }
 
-struct Chunk {
-    loading: Loading<Arc<StoredChunk>>,
+struct CachedChunk {
+    loading: SharedLoad<Arc<StoredChunk>>,
     bytes: u64,
     used: u64,
 }
 
-impl Kept {
+impl CachedChunks {
     /// Drops the least recently used chunks until there is room. Readers can finish.
     fn make_room(&mut self, limit: u64) {
         while self.bytes > limit && self.chunks.len() > 1 {
@@ -89,14 +89,14 @@ impl Kept {
 impl SegmentCache {
     /// Creates an empty cache in a folder, and removes what a crash left.
     pub(super) fn new(
-        files: Files,
+        files: RemoteFiles,
         (fs, dir): (SharedFs, PathBuf),
         (limit, readers): (u64, usize),
         shutdown: Shutdown,
-        traffic: Arc<Traffic>,
+        traffic: Arc<StoreTraffic>,
     ) -> SegmentCache {
         SegmentCache {
-            shared: Arc::new(Inner {
+            shared: Arc::new(SegmentCacheInner {
                 files,
                 on_disk: ChunkFiles::new(fs, dir),
                 limit,
@@ -104,15 +104,15 @@ impl SegmentCache {
                 shutdown,
                 traffic,
                 kept: Mutex::default(),
-                positions: Positions::default(),
-                memory: Memory::default(),
-                ahead: ReadsAhead::default(),
+                positions: ReadPositions::default(),
+                memory: ReadMemoryBudget::default(),
+                ahead: Prefetcher::default(),
             }),
         }
     }
 
     /// Returns the bytes of an object, from the cache or from the store.
-    fn load(&self, object: &str, range: Range<u64>) -> Loading<Arc<StoredChunk>> {
+    fn load(&self, object: &str, range: Range<u64>) -> SharedLoad<Arc<StoredChunk>> {
         let key = (object.to_owned(), range.start);
         let mut kept = self.shared.kept.lock();
         kept.tick += 1;
@@ -132,7 +132,7 @@ impl SegmentCache {
             }
             loaded
         });
-        kept.chunks.insert(key, Chunk { loading: loading.clone(), bytes, used: now });
+        kept.chunks.insert(key, CachedChunk { loading: loading.clone(), bytes, used: now });
         kept.bytes += bytes;
         kept.make_room(self.shared.limit);
         loading
@@ -168,12 +168,12 @@ impl SegmentCache {
     }
 }
 
-impl Inner {
+impl SegmentCacheInner {
     async fn request(&self, object: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
         // The semaphore is never closed.
         let _permit = self.permits.acquire().await;
         let read = self.files.read(object, range).await;
-        self.traffic.count(object, Direction::Read, read.as_ref().map(Bytes::len).map_err(drop));
+        self.traffic.count(object, TransferDirection::Read, read.as_ref().map(Bytes::len).map_err(drop));
         read
     }
 
@@ -205,11 +205,11 @@ impl SegmentReader for SegmentCache {
         })
     }
 
-    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<Tail>, StoreError>> {
+    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<SegmentFooter>, StoreError>> {
         Box::pin(async move {
             let range = segment.bytes..segment.bytes + segment.tail;
             let bytes = self.load(&segment.object, range).await.map_err(StoreError::Shared)?.read(0..segment.tail)?;
-            Ok(Arc::new(Tail::parse(segment, &bytes)?))
+            Ok(Arc::new(SegmentFooter::parse(segment, &bytes)?))
         })
     }
 

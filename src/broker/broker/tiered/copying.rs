@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strandline_common::clock::Turn;
+use strandline_common::clock::WorkGuard;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_config::{broker as key, topic as topic_key};
 use strandline_log::{LogConfig, StorageError};
@@ -18,22 +18,22 @@ use strandline_replica::Partition;
 use strandline_tiered::object::SegmentObject;
 use strandline_tiered::state::TopicInfo;
 use strandline_tiered::{
-    Local, Outcome, PartitionName, RemoteLogManager, RemoteSegment, RemoteState, StoreError, Task,
+    LocalLogState, PartitionName, RemoteLogManager, RemoteSegment, RemoteState, StoreError, TaskOutcome, TieringTask,
 };
 
-use super::{Direction, RemoteSegments, is_tiered, key_of};
-use crate::partitions::Partitions;
+use super::{RemoteSegments, TransferDirection, is_tiered, key_of};
+use crate::partitions::LocalPartitions;
 
 /// Why a partition is examined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Pass {
+enum CheckReason {
     Periodic,
     /// The broker is shutting down. Retention does not apply, so that stopping a broker never deletes records.
     Final,
 }
 
 /// Starts the periodic work, if there is a store.
-pub(crate) fn start(partitions: &Arc<Partitions>) {
+pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
     let Some(old) = partitions.remote_segments.clone() else { return };
     let partitions = partitions.clone();
     let (clock, shutdown) = (old.node.clock.clone(), old.node.shutdown.clone());
@@ -73,7 +73,7 @@ pub fn examined(
     topic: TopicInfo,
     stored_end: Option<Offset>,
     now: Timestamp,
-) -> Result<Local, StorageError> {
+) -> Result<LocalLogState, StorageError> {
     let segments = partition.with_log(|log| log.segment_infos(now))?;
     let has_work = segments.iter().any(|segment| segment.is_closed && Some(segment.end) > stored_end);
     if !has_work && let Some(job) = partition.with_log(|log| log.flush_closed_job()) {
@@ -83,7 +83,7 @@ pub fn examined(
     let last_stable = partition.last_stable_offset();
     partition.with_log(|log| {
         let LogConfig { tiered: tiering, retention_ms, retention_bytes, delete, .. } = *log.config();
-        Ok(Local {
+        Ok(LocalLogState {
             log_start: log.log_start_offset(),
             local_start: partition.local_log_start_offset(),
             log_end: log.log_end_offset(),
@@ -113,7 +113,7 @@ pub fn apply_to_log(partition: &Partition, manager: &RemoteLogManager) {
 
 impl RemoteSegments {
     /// Uploads the segments that are due, and deletes the objects of deleted topics.
-    pub(crate) async fn drain(&self, partitions: &Partitions) {
+    pub(crate) async fn drain(&self, partitions: &LocalPartitions) {
         for id in self.unopened(partitions) {
             // The reason for a failure is logged.
             let _ = partitions.find(&id.topic, id.partition).await;
@@ -123,20 +123,20 @@ impl RemoteSegments {
         let turn = Mutex::new(None);
         let mut uploads = Vec::new();
         for partition in &led {
-            uploads.push(self.work_on(partitions, partition, &turn, Pass::Final));
+            uploads.push(self.work_on(partitions, partition, &turn, CheckReason::Final));
         }
         tokio::join!(futures_util::future::join_all(uploads), self.delete_topics());
     }
 
     /// Starts the work on all partitions that need it.
-    fn examine(self: &Arc<Self>, partitions: &Arc<Partitions>) {
+    fn examine(self: &Arc<Self>, partitions: &Arc<LocalPartitions>) {
         for id in self.unopened(partitions) {
             let (old, partitions, turn) = (self.clone(), partitions.clone(), Mutex::new(Some(self.node.clock.busy())));
             self.node.shutdown.spawn(async move {
                 let work = async {
                     // The reason of a failure is in the log, and the next round tries again.
                     if let Ok(partition) = partitions.find(&id.topic, id.partition).await {
-                        old.work_on(&partitions, &partition, &turn, Pass::Periodic).await;
+                        old.work_on(&partitions, &partition, &turn, CheckReason::Periodic).await;
                     }
                 };
                 old.node.shutdown.unless_begun(work).await;
@@ -151,7 +151,7 @@ impl RemoteSegments {
             let (old, partitions, turn) = (self.clone(), partitions.clone(), Mutex::new(Some(self.node.clock.busy())));
             self.node.shutdown.spawn(async move {
                 tokio::select! {
-                    () = old.work_on(&partitions, &partition, &turn, Pass::Periodic) => {}
+                    () = old.work_on(&partitions, &partition, &turn, CheckReason::Periodic) => {}
                     () = old.node.shutdown.begun() => {}
                 }
             });
@@ -159,7 +159,7 @@ impl RemoteSegments {
     }
 
     /// Returns the tiered partitions that this broker leads and no client has used since the start, if they may have records.
-    fn unopened(&self, partitions: &Partitions) -> Vec<TopicPartition> {
+    fn unopened(&self, partitions: &LocalPartitions) -> Vec<TopicPartition> {
         let led: Vec<(TopicPartition, bool)> = self.metadata.read(|image| {
             let tiered = image.configured(ResourceType::Topic).filter(|topic| is_tiered(image, topic));
             let of_topic = |topic: &TopicImage| {
@@ -177,17 +177,18 @@ impl RemoteSegments {
     /// Returns whether the topic is no longer tiered, and its objects must go.
     fn is_to_be_deleted(&self, partition: &Partition) -> bool {
         let (topic, key) = (&partition.id().topic, topic_key::REMOTE_LOG_DELETE_ON_DISABLE);
-        let configured = |image: &strandline_metadata::Image| image.configs(ResourceType::Topic, topic).is_some();
+        let configured =
+            |image: &strandline_metadata::MetadataImage| image.configs(ResourceType::Topic, topic).is_some();
         self.metadata
             .read(|image| configured(image) && plan::topic_values(image, &self.node.values(), topic).0.get(key))
     }
 
     async fn work_on(
         &self,
-        partitions: &Partitions,
+        partitions: &LocalPartitions,
         partition: &Arc<Partition>,
-        turn: &Mutex<Option<Turn>>,
-        pass: Pass,
+        turn: &Mutex<Option<WorkGuard>>,
+        pass: CheckReason,
     ) {
         if !partition.is_leader() {
             return self.learn_copied(partition).await;
@@ -199,7 +200,7 @@ impl RemoteSegments {
         };
         let mut manager = match manager.try_lock() {
             Ok(manager) => manager,
-            Err(_) if pass == Pass::Final => manager.lock().await,
+            Err(_) if pass == CheckReason::Final => manager.lock().await,
             // The last round is not done yet.
             Err(_) => return,
         };
@@ -209,8 +210,10 @@ impl RemoteSegments {
         while partition.is_leader() && manager.epoch() == partition.leader_epoch() {
             let now = self.node.clock.now();
             let local = match self.local(partition, manager.stored_end(), now).await {
-                Some(Ok(local)) if pass == Pass::Final => Local { retention_ms: None, retention_bytes: None, ..local },
-                Some(Ok(local)) => Local { expirable_to: partitions.replicas.removable(partition), ..local },
+                Some(Ok(local)) if pass == CheckReason::Final => {
+                    LocalLogState { retention_ms: None, retention_bytes: None, ..local }
+                }
+                Some(Ok(local)) => LocalLogState { expirable_to: partitions.replicas.removable(partition), ..local },
                 Some(Err(error)) => {
                     tracing::warn!(partition = %partition.id(), %error, "could not examine the segments of a partition");
                     return;
@@ -234,9 +237,9 @@ impl RemoteSegments {
             }
             let Some(task) = manager.next(&local, now) else { return };
             let outcome = self.carry_out(partition, &task, turn).await;
-            let has_failed = matches!(outcome, Outcome::Failed(_) | Outcome::Rejected);
+            let has_failed = matches!(outcome, TaskOutcome::Failed(_) | TaskOutcome::Rejected);
             manager.done(&task, outcome);
-            if task == Task::Load && !manager.check(&local) {
+            if task == TieringTask::Load && !manager.check(&local) {
                 tracing::error!(
                     partition = %partition.id(),
                     "the object store has diverged from this log, because the data directory is a copy and the \
@@ -283,7 +286,7 @@ impl RemoteSegments {
         partition: &Arc<Partition>,
         stored_end: Option<Offset>,
         now: Timestamp,
-    ) -> Option<Result<Local, StorageError>> {
+    ) -> Option<Result<LocalLogState, StorageError>> {
         let (retention_ms, retention_bytes, delete) =
             partition.with_log(|log| (log.config().retention_ms, log.config().retention_bytes, log.config().delete));
         let limits = [
@@ -313,49 +316,58 @@ impl RemoteSegments {
         self.node.shutdown.blocking(move || examined(&partition, topic, stored_end, now)).await
     }
 
-    async fn carry_out(&self, partition: &Arc<Partition>, task: &Task, turn: &Mutex<Option<Turn>>) -> Outcome {
+    async fn carry_out(
+        &self,
+        partition: &Arc<Partition>,
+        task: &TieringTask,
+        turn: &Mutex<Option<WorkGuard>>,
+    ) -> TaskOutcome {
         let id = partition.id();
         let name = self.states.name(id, partition.topic_id());
         let failed = |what: &str, error: &dyn std::fmt::Display| {
             tracing::warn!(partition = %id, %error, "could not {what} in the object store yet");
-            Outcome::Failed(None)
+            TaskOutcome::Failed(None)
         };
         // The semaphore is never closed.
         let _permit = self.copies.acquire().await;
         match task {
-            Task::Load => match self.load(&name).await {
-                Ok(found) => Outcome::Loaded(Some(found)),
+            TieringTask::Load => match self.load(&name).await {
+                Ok(found) => TaskOutcome::Loaded(Some(found)),
                 Err(error) => failed("read the state of a partition", &error),
             },
-            Task::Write { number, state } => match self.write(&name, *number, state).await {
-                Ok(true) => Outcome::Written,
+            TieringTask::Write { number, state } => match self.write(&name, *number, state).await {
+                Ok(true) => TaskOutcome::Written,
                 Ok(false) => {
                     failed("write the state of a partition", &"its newest state there is not the known one");
-                    Outcome::Rejected
+                    TaskOutcome::Rejected
                 }
                 Err(error) => failed("write the state of a partition", &error),
             },
-            Task::Sweep => match self.files.list(&name.to_string()).await {
-                Ok(objects) => Outcome::Swept(objects),
+            TieringTask::Sweep => match self.files.list(&name.to_string()).await {
+                Ok(objects) => TaskOutcome::Swept(objects),
                 Err(error) => failed("look for leftovers of a partition", &error),
             },
-            Task::Delete(objects) => {
+            TieringTask::Delete(objects) => {
                 let deleted = self.files.release(&name, objects).await;
-                self.traffic.count(&name.to_string(), Direction::Delete, deleted.as_ref().map(|_| 0).map_err(drop));
+                self.traffic.count(
+                    &name.to_string(),
+                    TransferDirection::Delete,
+                    deleted.as_ref().map(|_| 0).map_err(drop),
+                );
                 match deleted {
-                    Ok(_) => Outcome::Deleted,
+                    Ok(_) => TaskOutcome::Deleted,
                     Err(error) => failed("delete remote segments", &error),
                 }
             }
-            Task::Copy(from) => match self.copy(partition, *from, turn).await {
+            TieringTask::Copy(from) => match self.copy(partition, *from, turn).await {
                 Ok(segment) => {
                     let (start, end, bytes) = (segment.start, segment.end, segment.bytes);
                     tracing::debug!(partition = %id, start, end, bytes, "copied a segment to the object store");
-                    Outcome::Copied(segment)
+                    TaskOutcome::Copied(segment)
                 }
                 Err((object, error)) => {
                     tracing::warn!(partition = %id, from, %error, "could not copy a segment to the object store yet");
-                    Outcome::Failed(object)
+                    TaskOutcome::Failed(object)
                 }
             },
         }
@@ -388,7 +400,7 @@ impl RemoteSegments {
         &self,
         partition: &Arc<Partition>,
         from: Offset,
-        turn: &Mutex<Option<Turn>>,
+        turn: &Mutex<Option<WorkGuard>>,
     ) -> Result<RemoteSegment, (Option<String>, String)> {
         let Some(job) = partition.with_log(|log| log.copy_job(from)) else {
             return Err((None, "the segment is gone".to_owned()));
@@ -405,13 +417,13 @@ impl RemoteSegments {
         let object = reading.await.unwrap_or_else(stopping).map_err(|error| (None, error))?;
         let clock = &self.node.clock;
         let pace = |bytes: usize| async move {
-            while let Some(at) = self.traffic.free_at(Direction::Copy, clock.monotonic()) {
+            while let Some(at) = self.traffic.free_at(TransferDirection::Copy, clock.monotonic()) {
                 let next = clock.turn(at.saturating_sub(clock.monotonic()));
                 drop(turn.lock().take());
                 let next = next.await;
                 *turn.lock() = Some(next);
             }
-            self.traffic.record(Direction::Copy, bytes, clock.monotonic());
+            self.traffic.record(TransferDirection::Copy, bytes, clock.monotonic());
         };
         let copied = async {
             self.files.upload(&object, pace).await?;
@@ -420,7 +432,7 @@ impl RemoteSegments {
         let copied = copied.await;
         self.traffic.count(
             &object.segment.object,
-            Direction::Copy,
+            TransferDirection::Copy,
             copied.as_ref().map(|()| object.batches.len()).map_err(drop),
         );
         copied.map_err(|error| (Some(object.segment.object.clone()), error.to_string()))?;

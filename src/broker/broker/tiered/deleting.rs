@@ -13,7 +13,7 @@ use strandline_common::ids::Uuid;
 use strandline_log::fs::{Durability, SharedFs, read_file, replace_file};
 use strandline_tiered::{PartitionName, names};
 
-use super::{Direction, RemoteSegments};
+use super::{RemoteSegments, TransferDirection};
 
 /// The file with the folders of deleted topics, one a line.
 const FILE: &str = "deleted-tiered-topics";
@@ -73,7 +73,7 @@ impl RemoteSegments {
                 Err(error) => Err(error),
             };
             if !matches!(deleted, Ok(0)) {
-                self.traffic.count(&folder, Direction::Delete, deleted.as_ref().map(|_| 0).map_err(drop));
+                self.traffic.count(&folder, TransferDirection::Delete, deleted.as_ref().map(|_| 0).map_err(drop));
             }
             match deleted {
                 // An upload may have ended in between, so the folder is looked at once more.

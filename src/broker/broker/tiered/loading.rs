@@ -12,13 +12,13 @@ use strandline_tiered::StoreError;
 use tokio::sync::oneshot;
 
 /// The result of a read. Each clone gets it.
-pub(super) type Loading<T> = Shared<BoxFuture<'static, Result<T, Arc<StoreError>>>>;
+pub(super) type SharedLoad<T> = Shared<BoxFuture<'static, Result<T, Arc<StoreError>>>>;
 
 /// Runs a read in a task of its own, until the broker stops.
 pub(super) fn spawn<T: Clone + Send + 'static>(
     shutdown: &Shutdown,
     read: impl Future<Output = Result<T, StoreError>> + Send + 'static,
-) -> Loading<T> {
+) -> SharedLoad<T> {
     let ((sender, receiver), stop) = (oneshot::channel(), shutdown.clone());
     shutdown.spawn(async move {
         if let Some(read) = stop.unless_begun(read).await {

@@ -26,13 +26,13 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use strandline_common::ids::{Offset, TopicPartition, Uuid};
-use strandline_config::{Values, broker as key, topic as topic_key};
+use strandline_config::{ConfigValues, broker as key, topic as topic_key};
 use strandline_log::checkpoint;
 use strandline_log::fs::{FileSystem, SharedFs};
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_replica::Partition;
 use strandline_store::Store;
-use strandline_tiered::{Files, RemoteLogManager, RemoteState};
+use strandline_tiered::{RemoteFiles, RemoteLogManager, RemoteState};
 
 use super::metadata::ClusterMetadata;
 use super::node::Node;
@@ -42,16 +42,16 @@ pub(super) use copying::start;
 #[cfg(feature = "test-util")]
 pub use copying::{apply_to_log, examined};
 pub(super) use reading::{RemoteFetch, RemoteRecords, WAIT_WITH_OTHERS};
-pub(crate) use traffic::{Counts, Direction, Traffic};
+pub(crate) use traffic::{StoreTraffic, TransferCounts, TransferDirection};
 
 use cache::SegmentCache;
-use starting::Starts;
-use states::States;
+use starting::LogStartResolver;
+use states::RemoteStateCache;
 
 /// A partition by topic id and index.
-type Key = (Uuid, i32);
+type PartitionKey = (Uuid, i32);
 
-fn key_of(partition: &Partition) -> Key {
+fn key_of(partition: &Partition) -> PartitionKey {
     (partition.topic_id(), partition.id().partition)
 }
 
@@ -59,15 +59,15 @@ fn key_of(partition: &Partition) -> Key {
 pub(super) struct RemoteSegments {
     node: Arc<Node>,
     metadata: Arc<ClusterMetadata>,
-    files: Files,
+    files: RemoteFiles,
     checkpoint: Arc<StoreCheckpoint>,
     cache: SegmentCache,
-    traffic: Arc<Traffic>,
-    states: Arc<States>,
+    traffic: Arc<StoreTraffic>,
+    states: Arc<RemoteStateCache>,
     /// The partitions that this broker leads.
-    managers: Mutex<HashMap<Key, Arc<tokio::sync::Mutex<RemoteLogManager>>>>,
+    managers: Mutex<HashMap<PartitionKey, Arc<tokio::sync::Mutex<RemoteLogManager>>>>,
     /// How the logs of leaders without records begin.
-    starts: Mutex<Starts>,
+    starts: Mutex<LogStartResolver>,
     /// The topics that existed when this broker started.
     topics_at_start: HashSet<Uuid>,
     /// Limits how many segments are copied at the same time, and other requests for them.
@@ -77,7 +77,7 @@ pub(super) struct RemoteSegments {
 }
 
 /// Returns whether a topic has `remote.storage.enable`.
-pub fn is_tiered(image: &Image, topic: &str) -> bool {
+pub fn is_tiered(image: &MetadataImage, topic: &str) -> bool {
     image.topic_config(topic, topic_key::REMOTE_STORAGE_ENABLE.name()) == Some("true")
 }
 
@@ -86,7 +86,7 @@ pub fn is_tiered(image: &Image, topic: &str) -> bool {
 ///
 /// # Errors
 /// A sentence with such a topic.
-pub(super) fn check_topics(image: &Image, fs: &dyn FileSystem, root: &Path) -> Result<(), String> {
+pub(super) fn check_topics(image: &MetadataImage, fs: &dyn FileSystem, root: &Path) -> Result<(), String> {
     const NEEDED: &str = "set remote.log.storage.system.enable=true and object.store.url";
     let mut tiered = image.topics().filter(|topic| is_tiered(image, &topic.name)).peekable();
     if tiered.peek().is_none() {
@@ -128,10 +128,10 @@ impl RemoteSegments {
         (store, checkpoint): (Store, Arc<StoreCheckpoint>),
         (fs, dir): (SharedFs, std::path::PathBuf),
     ) -> RemoteSegments {
-        let (files, values) = (Files::new(store), node.values());
+        let (files, values) = (RemoteFiles::new(store), node.values());
         let size = |value: i64| u64::try_from(value).unwrap_or(0);
         let count = |value: i32| usize::try_from(value).unwrap_or(1);
-        let traffic = Arc::new(Traffic::default());
+        let traffic = Arc::new(StoreTraffic::default());
         traffic.configure(&values);
         // A data directory in an object store keeps this cache on its cache disk, and cannot evict it.
         let cache_disk = node.bucket.as_ref().and_then(|bucket| bucket.volume(&dir).ok());
@@ -145,7 +145,7 @@ impl RemoteSegments {
         RemoteSegments {
             cache,
             traffic,
-            states: States::new(node.clone(), metadata.clone(), files.clone(), checkpoint.clone()),
+            states: RemoteStateCache::new(node.clone(), metadata.clone(), files.clone(), checkpoint.clone()),
             checkpoint,
             managers: Mutex::default(),
             starts: Mutex::default(),
@@ -159,12 +159,12 @@ impl RemoteSegments {
     }
 
     /// Applies changed limits.
-    pub(super) fn configure(&self, values: &Values) {
+    pub(super) fn configure(&self, values: &ConfigValues) {
         self.traffic.configure(values);
     }
 
     /// Returns the counters of what was transferred.
-    pub(super) fn traffic(&self) -> &Traffic {
+    pub(super) fn traffic(&self) -> &StoreTraffic {
         &self.traffic
     }
 

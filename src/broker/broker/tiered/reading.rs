@@ -12,7 +12,7 @@ use strandline_record::batches;
 use strandline_replica::Partition;
 use strandline_tiered::{RemoteLog, RemoteSegment, RemoteState, StoreError};
 
-use super::{Direction, RemoteSegments};
+use super::{RemoteSegments, TransferDirection};
 
 /// How long a response waits for the store if it has records of other partitions. This is enough for the cache and for a
 /// folder. A read that takes longer goes on, and the next request gets its result.
@@ -45,7 +45,7 @@ impl RemoteSegments {
     /// # Errors
     /// OFFSET_OUT_OF_RANGE if the store does not have the offset any more, KAFKA_STORAGE_ERROR if it cannot be read.
     pub(crate) async fn fetch(&self, partition: &Partition, wanted: RemoteFetch) -> Result<RemoteRecords, ErrorCode> {
-        if self.traffic.free_at(Direction::Read, self.node.clock.monotonic()).is_some() {
+        if self.traffic.free_at(TransferDirection::Read, self.node.clock.monotonic()).is_some() {
             return Ok(RemoteRecords::default());
         }
         let read = tokio::select! {
@@ -55,7 +55,7 @@ impl RemoteSegments {
         };
         match read {
             Ok(Some(found)) => {
-                self.traffic.record(Direction::Read, found.records.len(), self.node.clock.monotonic());
+                self.traffic.record(TransferDirection::Read, found.records.len(), self.node.clock.monotonic());
                 Ok(found)
             }
             Ok(None) => Err(ErrorCode::OFFSET_OUT_OF_RANGE),

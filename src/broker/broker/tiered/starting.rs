@@ -14,21 +14,21 @@ use strandline_protocol::ErrorCode;
 use strandline_replica::{Partition, PartitionSpec};
 use strandline_tiered::{PartitionName, RemoteLog, RemoteState, StoreError};
 
-use super::loading::{self, Loading};
-use super::{Key, RemoteSegments};
+use super::loading::{self, SharedLoad};
+use super::{PartitionKey, RemoteSegments};
 
 /// How the logs of leaders without records begin. A start is `None` if the store has no records either.
 #[derive(Default)]
-pub(super) struct Starts {
+pub(super) struct LogStartResolver {
     /// The starts that were read, each for one leader epoch.
-    found: HashMap<Key, (LeaderEpoch, Option<LogStart>)>,
-    pending: HashMap<(Key, LeaderEpoch), Pending>,
+    found: HashMap<PartitionKey, (LeaderEpoch, Option<LogStart>)>,
+    pending: HashMap<(PartitionKey, LeaderEpoch), PendingStateRead>,
 }
 
 /// A read in progress, with the time until which requests wait for it.
-type Pending = (Duration, Loading<Option<LogStart>>);
+type PendingStateRead = (Duration, SharedLoad<Option<LogStart>>);
 
-impl Starts {
+impl LogStartResolver {
     /// Forgets the partitions of a deleted topic.
     pub(super) fn remove(&mut self, topic_id: Uuid) {
         self.found.retain(|(id, _), _| *id != topic_id);
@@ -108,7 +108,7 @@ impl RemoteSegments {
     }
 
     /// Begins to read how a log continues after the store.
-    fn load_start(self: &Arc<Self>, name: PartitionName, epoch: LeaderEpoch) -> Loading<Option<LogStart>> {
+    fn load_start(self: &Arc<Self>, name: PartitionName, epoch: LeaderEpoch) -> SharedLoad<Option<LogStart>> {
         let (this, key) = (self.clone(), (name.topic_id, name.partition));
         loading::spawn(&self.node.shutdown, async move {
             let start = this.read_start(&name, epoch).await;

@@ -8,41 +8,41 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use strandline_common::ids::{TopicPartition, Uuid};
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_replica::Partition;
-use strandline_tiered::{Files, PartitionName, RemoteState, StoreError};
+use strandline_tiered::{PartitionName, RemoteFiles, RemoteState, StoreError};
 
-use super::loading::{self, Loading};
-use super::{Key, key_of};
+use super::loading::{self, SharedLoad};
+use super::{PartitionKey, key_of};
 use crate::StoreCheckpoint;
 use crate::metadata::ClusterMetadata;
 use crate::node::Node;
 
 /// The states of all partitions.
-pub(super) struct States {
+pub(super) struct RemoteStateCache {
     node: Arc<Node>,
     metadata: Arc<ClusterMetadata>,
-    files: Files,
+    files: RemoteFiles,
     checkpoint: Arc<StoreCheckpoint>,
-    entries: Mutex<HashMap<Key, Entry>>,
+    entries: Mutex<HashMap<PartitionKey, CachedRemoteState>>,
 }
 
 #[derive(Default, Clone)]
-struct Entry {
+struct CachedRemoteState {
     /// The newest known state.
     known: Option<Arc<RemoteState>>,
     /// The read that is in progress.
-    loading: Option<Loading<Arc<RemoteState>>>,
+    loading: Option<SharedLoad<Arc<RemoteState>>>,
 }
 
-impl States {
+impl RemoteStateCache {
     pub(super) fn new(
         node: Arc<Node>,
         metadata: Arc<ClusterMetadata>,
-        files: Files,
+        files: RemoteFiles,
         checkpoint: Arc<StoreCheckpoint>,
-    ) -> Arc<States> {
-        Arc::new(States { node, metadata, files, checkpoint, entries: Mutex::default() })
+    ) -> Arc<RemoteStateCache> {
+        Arc::new(RemoteStateCache { node, metadata, files, checkpoint, entries: Mutex::default() })
     }
 
     /// Returns the folder of a partition in the store.
@@ -72,7 +72,8 @@ impl States {
         partition: &Partition,
         is_enough: impl Fn(&RemoteState) -> bool,
     ) -> Result<Arc<RemoteState>, StoreError> {
-        let Entry { known, loading } = self.entries.lock().get(&key_of(partition)).cloned().unwrap_or_default();
+        let CachedRemoteState { known, loading } =
+            self.entries.lock().get(&key_of(partition)).cloned().unwrap_or_default();
         if let Some(known) = known.filter(|known| is_enough(known)) {
             return Ok(known);
         }
@@ -87,7 +88,7 @@ impl States {
     }
 
     /// Begins to read the state of a partition, unless that is in progress.
-    fn load(self: &Arc<Self>, partition: &Partition) -> Loading<Arc<RemoteState>> {
+    fn load(self: &Arc<Self>, partition: &Partition) -> SharedLoad<Arc<RemoteState>> {
         let (key, mut entries) = (key_of(partition), self.entries.lock());
         let entry = entries.entry(key).or_default();
         let (this, name, before) = (self.clone(), self.name(partition.id(), partition.topic_id()), entry.known.clone());
@@ -114,7 +115,7 @@ impl States {
         if let Some(found) = self.checkpoint.checked(name.topic_id, &folder, self.files.newest_state(name)).await? {
             return Ok(Some(found));
         }
-        let origin = |image: &Image| image.origin_of(&image.topic_by_id(name.topic_id)?.name);
+        let origin = |image: &MetadataImage| image.origin_of(&image.topic_by_id(name.topic_id)?.name);
         let Some(origin) = self.metadata.read(origin) else { return Ok(None) };
         // A restored topic needs these records. If its first state lacked them, so would all later ones.
         let needed = origin.end_of(name.partition).filter(|end| *end > 0 && !origin.is_complete && !origin.is_fork);

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strandline_common::quota::{Quota, Windows};
-use strandline_config::{Values, broker as key};
+use strandline_common::quota::{Quota, QuotaWindows};
+use strandline_config::{ConfigValues, broker as key};
 use strandline_tiered::names;
 
 /// What is done with the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Direction {
+pub(crate) enum TransferDirection {
     /// Segments are copied to it.
     Copy,
     /// Records are read from it.
@@ -21,14 +21,14 @@ pub(crate) enum Direction {
 
 /// What was transferred for a topic in one direction.
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct Counts {
+pub(crate) struct TransferCounts {
     pub(crate) bytes: u64,
     pub(crate) requests: u64,
     pub(crate) errors: u64,
 }
 
-impl Counts {
-    pub(crate) fn add(&mut self, other: &Counts) {
+impl TransferCounts {
+    pub(crate) fn add(&mut self, other: &TransferCounts) {
         self.bytes += other.bytes;
         self.requests += other.requests;
         self.errors += other.errors;
@@ -37,26 +37,26 @@ impl Counts {
 
 /// The traffic between this broker and the store.
 #[derive(Debug, Default)]
-pub(crate) struct Traffic {
+pub(crate) struct StoreTraffic {
     quotas: [Mutex<Quota>; 3],
     /// By topic.
-    counts: Mutex<BTreeMap<String, [Counts; 3]>>,
+    counts: Mutex<BTreeMap<String, [TransferCounts; 3]>>,
 }
 
-impl Traffic {
-    fn quota(&self, direction: Direction) -> &Mutex<Quota> {
+impl StoreTraffic {
+    fn quota(&self, direction: TransferDirection) -> &Mutex<Quota> {
         &self.quotas[direction as usize]
     }
 
     /// Applies the configured limits.
-    pub(super) fn configure(&self, values: &Values) {
-        let windows = |number: i32, seconds: i32| Windows {
+    pub(super) fn configure(&self, values: &ConfigValues) {
+        let windows = |number: i32, seconds: i32| QuotaWindows {
             number: u32::try_from(number).unwrap_or(1),
             length: Duration::from_secs(u64::try_from(seconds).unwrap_or(1)),
         };
         let limits = [
             (
-                Direction::Copy,
+                TransferDirection::Copy,
                 values.get(key::REMOTE_LOG_MANAGER_COPY_MAX_BYTES_PER_SECOND),
                 windows(
                     values.get(key::REMOTE_LOG_MANAGER_COPY_QUOTA_WINDOW_NUM),
@@ -64,7 +64,7 @@ impl Traffic {
                 ),
             ),
             (
-                Direction::Read,
+                TransferDirection::Read,
                 values.get(key::REMOTE_LOG_MANAGER_FETCH_MAX_BYTES_PER_SECOND),
                 windows(
                     values.get(key::REMOTE_LOG_MANAGER_FETCH_QUOTA_WINDOW_NUM),
@@ -80,7 +80,7 @@ impl Traffic {
     }
 
     /// Counts a request with its bytes, or a failed one. The topic is that in the name of an object or a folder.
-    pub(super) fn count(&self, object: &str, direction: Direction, result: Result<usize, ()>) {
+    pub(super) fn count(&self, object: &str, direction: TransferDirection, result: Result<usize, ()>) {
         let topic = object.split('/').nth(1).and_then(names::topic_of).map_or("", |(topic, _)| topic);
         let mut counts = self.counts.lock();
         let counts = &mut counts.entry(topic.to_owned()).or_default()[direction as usize];
@@ -92,17 +92,17 @@ impl Traffic {
     }
 
     /// Adds bytes to the quota.
-    pub(super) fn record(&self, direction: Direction, bytes: usize, now: Duration) {
+    pub(super) fn record(&self, direction: TransferDirection, bytes: usize, now: Duration) {
         self.quota(direction).lock().record(bytes as u64, now);
     }
 
     /// Returns when the quota allows more, or `None` if it does now.
-    pub(super) fn free_at(&self, direction: Direction, now: Duration) -> Option<Duration> {
+    pub(super) fn free_at(&self, direction: TransferDirection, now: Duration) -> Option<Duration> {
         self.quota(direction).lock().free_at(now)
     }
 
     /// Returns what was transferred for each topic so far, by direction.
-    pub(crate) fn counts(&self) -> BTreeMap<String, [Counts; 3]> {
+    pub(crate) fn counts(&self) -> BTreeMap<String, [TransferCounts; 3]> {
         self.counts.lock().clone()
     }
 }

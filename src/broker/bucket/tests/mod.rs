@@ -23,7 +23,7 @@ use object_store::memory::InMemory;
 use object_store::{ObjectStore, ObjectStoreExt};
 use strandline_common::clock::SystemClock;
 use strandline_log::fs::memory::MemoryFs;
-use strandline_log::fs::{FileSystem, OpenMode, Remote, read_file};
+use strandline_log::fs::{FileSystem, OpenMode, RemoteFs, read_file};
 use strandline_store::Store;
 use strandline_store::faulty::FaultyStore;
 

@@ -19,15 +19,15 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::slow_store::{Line, Request, SlowStore};
-use crate::error::Cause;
-use crate::names::{CHUNKS, Object};
-use crate::plan::{Limits, Noted, NotedFile};
-use crate::protocol::{self, Claim, Objects, Reading, Reply};
-use crate::table::{Entry, FileId, Table};
-use crate::writer::Writer;
+use crate::error::BucketErrorKind;
+use crate::names::{CHUNKS, ObjectName};
+use crate::plan::{ChangeSet, ChangedFile, RoundLimits};
+use crate::protocol::{self, EpochClaim, ObjectOperations, ReadAttempt, StoreReply};
+use crate::table::{FileId, FileTable, FileTableEntry};
+use crate::writer::JournalWriter;
 
-const LIMITS: Limits =
-    Limits { chunk: 16, growth: 12, tail: 10, resting_tail: 4, journal_objects: 3, journal_bytes: 40 };
+const LIMITS: RoundLimits =
+    RoundLimits { chunk: 16, growth: 12, tail: 10, resting_tail: 4, journal_objects: 3, journal_bytes: 40 };
 const STEPS: usize = 1500;
 const SEEDS: u64 = 100;
 
@@ -79,8 +79,8 @@ impl History {
 }
 
 /// Returns the round of a table. Its file is too small for a chunk.
-fn round_of(table: &Table) -> usize {
-    let Some(Entry::File(id)) = table.names.get("round") else { return 0 };
+fn round_of(table: &FileTable) -> usize {
+    let Some(FileTableEntry::File(id)) = table.names.get("round") else { return 0 };
     let bytes = table.files[id].tail.concat();
     u16::from_be_bytes([bytes[0], bytes[1]]).into()
 }
@@ -95,28 +95,28 @@ struct Actor {
     has_claim: bool,
 }
 
-impl Objects for Actor {
-    fn get(&self, object: Object, len: u64) -> Reply<'_, Option<Bytes>> {
+impl ObjectOperations for Actor {
+    fn get(&self, object: ObjectName, len: u64) -> StoreReply<'_, Option<Bytes>> {
         match (self.flaw, object) {
-            (Some(Flaw::ConfirmsWithoutReadingTheNextClaim), Object::Claim(_)) if self.has_claim => {
+            (Some(Flaw::ConfirmsWithoutReadingTheNextClaim), ObjectName::Claim(_)) if self.has_claim => {
                 async { Ok(None) }.boxed()
             }
-            (Some(Flaw::SkipsAnEpochThatWasOnlyRefused), Object::Claim(_)) if !self.has_claim => {
+            (Some(Flaw::SkipsAnEpochThatWasOnlyRefused), ObjectName::Claim(_)) if !self.has_claim => {
                 self.line.get(object, len).map(|found| Ok(Some(found?.unwrap_or_default()))).boxed()
             }
             _ => self.line.get(object, len),
         }
     }
 
-    fn put(&self, object: Object, bytes: Bytes) -> Reply<'_, ()> {
+    fn put(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, ()> {
         match (self.flaw, object) {
-            (Some(Flaw::ReadsTheNextClaimBeforeTheJournalIsWritten), Object::Journal(name)) => async move {
-                let next = self.line.get(Object::Claim(name.epoch + 1), 0).await?;
+            (Some(Flaw::ReadsTheNextClaimBeforeTheJournalIsWritten), ObjectName::Journal(name)) => async move {
+                let next = self.line.get(ObjectName::Claim(name.epoch + 1), 0).await?;
                 self.line.put(object, bytes).await?;
-                next.map_or(Ok(()), |_| Err(Cause::TakenOver { host: String::new(), time: String::new() }))
+                next.map_or(Ok(()), |_| Err(BucketErrorKind::TakenOver { host: String::new(), time: String::new() }))
             }
             .boxed(),
-            (Some(Flaw::WritesTheJournalBeforeItsChunks), Object::Chunk(_)) => {
+            (Some(Flaw::WritesTheJournalBeforeItsChunks), ObjectName::Chunk(_)) => {
                 self.line.post(Request::Put(object, bytes));
                 async { Ok(()) }.boxed()
             }
@@ -124,19 +124,19 @@ impl Objects for Actor {
         }
     }
 
-    fn create(&self, object: Object, bytes: Bytes) -> Reply<'_, bool> {
+    fn create(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, bool> {
         self.line.create(object, bytes)
     }
 
-    fn list(&self, folder: &'static str) -> Reply<'_, Vec<(Object, u64)>> {
+    fn list(&self, folder: &'static str) -> StoreReply<'_, Vec<(ObjectName, u64)>> {
         self.line.list(folder)
     }
 
-    fn is_empty(&self) -> Reply<'_, bool> {
+    fn is_empty(&self) -> StoreReply<'_, bool> {
         self.line.is_empty()
     }
 
-    fn delete(&self, objects: Vec<Object>) -> Reply<'_, ()> {
+    fn delete(&self, objects: Vec<ObjectName>) -> StoreReply<'_, ()> {
         self.line.delete(objects)
     }
 }
@@ -152,7 +152,7 @@ impl Actor {
 
     async fn read(self) {
         let before = self.history.lock().certain;
-        if let Ok(Reading::Certain(table)) = protocol::read(&self).await {
+        if let Ok(ReadAttempt::Certain(table)) = protocol::read(&self).await {
             let mut history = self.history.lock();
             let is_current = history.continues(round_of(&table), before);
             history.require(is_current, "a reader lacks a confirmed round");
@@ -162,17 +162,17 @@ impl Actor {
 
     async fn write(mut self) {
         let Err(cause) = self.start().await else { return };
-        let is_fenced = matches!(cause, Cause::TakenOver { .. });
+        let is_fenced = matches!(cause, BucketErrorKind::TakenOver { .. });
         self.history.lock().require(is_fenced, &format!("a writer has ended: {cause}"));
     }
 
     /// Does what the start and the rounds of a data dir do.
-    async fn start(&mut self) -> Result<(), Cause> {
+    async fn start(&mut self) -> Result<(), BucketErrorKind> {
         let early = if self.has(Flaw::LoadsBeforeItClaims) { protocol::read(&self.line).await.ok() } else { None };
-        let claim = Claim::take(self, format!("{:?}", self.line.actor).into()).await?;
+        let claim = EpochClaim::take(self, format!("{:?}", self.line.actor).into()).await?;
         self.has_claim = true;
         let table = match early {
-            Some(Reading::Certain(table) | Reading::Uncertain(table, _)) => table,
+            Some(ReadAttempt::Certain(table) | ReadAttempt::Uncertain(table, _)) => table,
             _ => claim.load(&self.line).await?.unwrap_or_default().table,
         };
         let (mut round, chunks) = (round_of(&table), table.chunks());
@@ -182,10 +182,10 @@ impl Actor {
         // With this flaw, the only reading of the next claim is that before the write.
         let has_early_check = self.has(Flaw::ReadsTheNextClaimBeforeTheJournalIsWritten);
         let blind = Blind(self.clone());
-        let objects: &dyn Objects = if has_early_check { &blind } else { self };
+        let objects: &dyn ObjectOperations = if has_early_check { &blind } else { self };
         let table = Arc::new(Mutex::new(table));
-        let mut writer = Writer::new(claim.clone(), table.clone(), LIMITS);
-        writer.round(objects, Noted::default(), &|_, _| Ok(Bytes::new())).await?;
+        let mut writer = JournalWriter::new(claim.clone(), table.clone(), LIMITS);
+        writer.round(objects, ChangeSet::default(), &|_, _| Ok(Bytes::new())).await?;
         self.history.lock().confirm(round);
         let chunks = table.lock().chunks();
         let (garbage, deletions) = mpsc::unbounded_channel();
@@ -203,19 +203,20 @@ impl Actor {
                 round = next;
             }
         };
-        let (ended, deleted): (Result<(), Cause>, _) = join(rounds, self.collect(&claim, &chunks, deletions)).await;
+        let (ended, deleted): (Result<(), BucketErrorKind>, _) =
+            join(rounds, self.collect(&claim, &chunks, deletions)).await;
         deleted.and(ended)
     }
 
     async fn collect(
         &self,
-        claim: &Claim,
+        claim: &EpochClaim,
         chunks: &BTreeSet<crate::names::ChunkName>,
-        mut rounds: mpsc::UnboundedReceiver<Vec<Object>>,
-    ) -> Result<(), Cause> {
+        mut rounds: mpsc::UnboundedReceiver<Vec<ObjectName>>,
+    ) -> Result<(), BucketErrorKind> {
         let mut leftovers = claim.leftovers(self, chunks).await?;
         if self.has(Flaw::DeletesEarlierClaims) {
-            leftovers.extend((1..claim.epoch).map(Object::Claim));
+            leftovers.extend((1..claim.epoch).map(ObjectName::Claim));
         }
         if self.has(Flaw::DeletesLeftoversOfLaterEpochs) {
             let all = self.list(CHUNKS).await?.into_iter().map(|(object, _)| object);
@@ -234,11 +235,11 @@ impl Actor {
     }
 
     /// Makes the round after `parent`: a file grows or is created, and another may be removed.
-    fn change(&self, parent: usize) -> (usize, Noted, Files) {
+    fn change(&self, parent: usize) -> (usize, ChangeSet, Files) {
         let [grown, removed, len] = [self.below(3), self.below(9), 1 + self.below(14)];
         let mut history = self.history.lock();
         let (round, mut files) = (history.rounds.len(), history.rounds[parent].1.clone());
-        let mut noted = Noted::default();
+        let mut noted = ChangeSet::default();
         if removed != grown && files.remove(&removed.to_string()).is_some() {
             noted.names.push((removed.to_string(), None));
         }
@@ -247,8 +248,8 @@ impl Actor {
         bytes.extend(std::iter::repeat_n(round as u8, len));
         for name in ["round".to_owned(), grown.to_string()] {
             let (id, bytes) = &files[&name];
-            noted.files.push(NotedFile { id: *id, len: bytes.len() as u64, modified: 0 });
-            noted.names.push((name, Some(Entry::File(*id))));
+            noted.files.push(ChangedFile { id: *id, len: bytes.len() as u64, modified: 0 });
+            noted.names.push((name, Some(FileTableEntry::File(*id))));
         }
         history.rounds.push((parent, files.clone()));
         (round, noted, files)
@@ -257,13 +258,13 @@ impl Actor {
     /// Checks what a start would load at this moment.
     async fn inspect(&self) -> Result<(), String> {
         let table = match protocol::read(self).await {
-            Ok(Reading::Certain(table) | Reading::Uncertain(table, _)) => table,
+            Ok(ReadAttempt::Certain(table) | ReadAttempt::Uncertain(table, _)) => table,
             _ if self.history.lock().certain == 0 => return Ok(()),
             other => return Err(format!("a start would find {other:?}")),
         };
         let mut files = Files::new();
         for (name, entry) in &table.names {
-            let Entry::File(id) = entry else { continue };
+            let FileTableEntry::File(id) = entry else { continue };
             let mut bytes = Vec::new();
             for chunk in &table.files[id].chunks {
                 bytes.extend(protocol::read_chunk(self, *chunk, name).await.map_err(|cause| cause.to_string())?);
@@ -283,28 +284,28 @@ impl Actor {
 /// An actor that finds no claims.
 struct Blind(Actor);
 
-impl Objects for Blind {
-    fn get(&self, _: Object, _: u64) -> Reply<'_, Option<Bytes>> {
+impl ObjectOperations for Blind {
+    fn get(&self, _: ObjectName, _: u64) -> StoreReply<'_, Option<Bytes>> {
         async { Ok(None) }.boxed()
     }
 
-    fn put(&self, object: Object, bytes: Bytes) -> Reply<'_, ()> {
+    fn put(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, ()> {
         self.0.put(object, bytes)
     }
 
-    fn create(&self, object: Object, bytes: Bytes) -> Reply<'_, bool> {
+    fn create(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, bool> {
         self.0.create(object, bytes)
     }
 
-    fn list(&self, folder: &'static str) -> Reply<'_, Vec<(Object, u64)>> {
+    fn list(&self, folder: &'static str) -> StoreReply<'_, Vec<(ObjectName, u64)>> {
         self.0.list(folder)
     }
 
-    fn is_empty(&self) -> Reply<'_, bool> {
+    fn is_empty(&self) -> StoreReply<'_, bool> {
         self.0.is_empty()
     }
 
-    fn delete(&self, objects: Vec<Object>) -> Reply<'_, ()> {
+    fn delete(&self, objects: Vec<ObjectName>) -> StoreReply<'_, ()> {
         self.0.delete(objects)
     }
 }

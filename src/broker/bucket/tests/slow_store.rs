@@ -11,8 +11,8 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::names::Object;
-use crate::protocol::{Objects, Reply};
+use crate::names::ObjectName;
+use crate::protocol::{ObjectOperations, StoreReply};
 
 /// Random numbers by a seed.
 #[derive(Debug)]
@@ -31,21 +31,21 @@ impl Dice {
 
 #[derive(Debug, Clone)]
 pub(super) enum Request {
-    Get(Object),
-    Put(Object, Bytes),
-    Create(Object, Bytes),
-    Delete(Object),
+    Get(ObjectName),
+    Put(ObjectName, Bytes),
+    Create(ObjectName, Bytes),
+    Delete(ObjectName),
     /// The folder, the objects that it has looked for, and those that it has found.
-    List(&'static str, BTreeSet<Object>, Vec<(Object, u64)>),
+    List(&'static str, BTreeSet<ObjectName>, Vec<(ObjectName, u64)>),
     /// A list in no order may miss all objects but those that existed at its start.
-    ListOf(Vec<Object>, Vec<(Object, u64)>),
+    ListOf(Vec<ObjectName>, Vec<(ObjectName, u64)>),
 }
 
 #[derive(Debug)]
 enum Answer {
     Done(bool),
     Bytes(Option<Bytes>),
-    Listed(Vec<(Object, u64)>),
+    Listed(Vec<(ObjectName, u64)>),
 }
 
 /// A request on its way.
@@ -61,7 +61,7 @@ pub(super) struct Flight {
 
 #[derive(Debug)]
 pub(super) struct SlowStore {
-    pub(super) objects: BTreeMap<Object, Bytes>,
+    pub(super) objects: BTreeMap<ObjectName, Bytes>,
     pub(super) flights: Vec<Flight>,
     pub(super) dice: Dice,
     /// With lists in no order, a checkpoint is not written again late: see `protocol`.
@@ -131,14 +131,14 @@ impl SlowStore {
     }
 
     /// Returns the objects in a folder after one.
-    fn after(&self, folder: &'static str, last: Option<Object>) -> impl Iterator<Item = Object> {
+    fn after(&self, folder: &'static str, last: Option<ObjectName>) -> impl Iterator<Item = ObjectName> {
         let later = self.objects.range((last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
         later.map(|(object, _)| *object).filter(move |object| is_in(*object, folder))
     }
 }
 
-fn is_in(object: Object, folder: &str) -> bool {
-    matches!((object, folder), (Object::Journal(_), "journal") | (Object::Chunk(_), "chunks"))
+fn is_in(object: ObjectName, folder: &str) -> bool {
+    matches!((object, folder), (ObjectName::Journal(_), "journal") | (ObjectName::Chunk(_), "chunks"))
 }
 
 /// The requests of one actor.
@@ -171,35 +171,35 @@ impl Line {
         receiver
     }
 
-    fn ask<T: 'static>(&self, request: Request, read: fn(Answer) -> Option<T>) -> Reply<'_, T> {
+    fn ask<T: 'static>(&self, request: Request, read: fn(Answer) -> Option<T>) -> StoreReply<'_, T> {
         self.send(request).map(move |answer| Ok(read(answer.unwrap()).unwrap())).boxed()
     }
 }
 
-impl Objects for Line {
-    fn get(&self, object: Object, _len: u64) -> Reply<'_, Option<Bytes>> {
+impl ObjectOperations for Line {
+    fn get(&self, object: ObjectName, _len: u64) -> StoreReply<'_, Option<Bytes>> {
         self.ask(Request::Get(object), |answer| if let Answer::Bytes(bytes) = answer { Some(bytes) } else { None })
     }
 
-    fn put(&self, object: Object, bytes: Bytes) -> Reply<'_, ()> {
+    fn put(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, ()> {
         self.ask(Request::Put(object, bytes), |_| Some(()))
     }
 
-    fn create(&self, object: Object, bytes: Bytes) -> Reply<'_, bool> {
+    fn create(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, bool> {
         self.ask(Request::Create(object, bytes), |answer| Some(matches!(answer, Answer::Done(true))))
     }
 
-    fn list(&self, folder: &'static str) -> Reply<'_, Vec<(Object, u64)>> {
+    fn list(&self, folder: &'static str) -> StoreReply<'_, Vec<(ObjectName, u64)>> {
         let request = Request::List(folder, BTreeSet::new(), Vec::new());
         self.ask(request, |answer| if let Answer::Listed(found) = answer { Some(found) } else { None })
     }
 
-    fn is_empty(&self) -> Reply<'_, bool> {
+    fn is_empty(&self) -> StoreReply<'_, bool> {
         let is_empty = self.store.lock().objects.is_empty();
         async move { Ok(is_empty) }.boxed()
     }
 
-    fn delete(&self, objects: Vec<Object>) -> Reply<'_, ()> {
+    fn delete(&self, objects: Vec<ObjectName>) -> StoreReply<'_, ()> {
         let answers: Vec<_> = objects.into_iter().map(|object| self.send(Request::Delete(object))).collect();
         futures_util::future::join_all(answers).map(|_| Ok(())).boxed()
     }

@@ -2,18 +2,20 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use strandline_log::fs::{FileSystem, OpenMode, Remote};
+use strandline_log::fs::{FileSystem, OpenMode, RemoteFs};
 
 use super::slow_store::Dice;
 use super::traps::count;
 use super::{Site, append, content, path, store, wait};
 use crate::Bucket;
-use crate::files::Node;
+use crate::files::FileTreeNode;
 
 const MIB: usize = 1 << 20;
 
 fn evict(bucket: &Bucket, name: &str) {
-    let Some(Node::File(inode)) = bucket.shared.files.lock().get(name).cloned() else { panic!("{name} is missing") };
+    let Some(FileTreeNode::File(inode)) = bucket.shared.files.lock().get(name).cloned() else {
+        panic!("{name} is missing")
+    };
     bucket.shared.evict_file(&inode).unwrap();
 }
 

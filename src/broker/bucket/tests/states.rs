@@ -7,7 +7,7 @@ use std::path::Path;
 
 use proptest::prelude::*;
 use strandline_log::fs::memory::MemoryFs;
-use strandline_log::fs::{Durability, FileSystem, OpenMode, Remote, read_file, replace_file};
+use strandline_log::fs::{Durability, FileSystem, OpenMode, RemoteFs, read_file, replace_file};
 
 use super::{Site, URL, wait};
 

@@ -9,11 +9,11 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use object_store::ObjectStore;
 use strandline_common::clock::{Clock, ManualClock};
-use strandline_log::fs::{Durability, FileSystem, OpenMode, Remote, replace_file};
-use strandline_store::faulty::Fate;
+use strandline_log::fs::{Durability, FileSystem, OpenMode, RemoteFs, replace_file};
+use strandline_store::faulty::InjectedFault;
 
 use super::{Site, append, content, path, store, wait};
-use crate::{Bucket, Cause};
+use crate::{Bucket, BucketErrorKind};
 
 const MIB: usize = 1 << 20;
 const FIRST_CHECKPOINT: &str = "journal/0000000001-0000000000.checkpoint";
@@ -38,7 +38,7 @@ pub(super) fn count(site: &Site, name: &'static str) -> Arc<AtomicUsize> {
     let counted = count.clone();
     site.faulty.set(move |request, _| {
         counted.fetch_add((request == name).into(), Relaxed);
-        Fate::Works
+        InjectedFault::Works
     });
     count
 }
@@ -62,8 +62,8 @@ fn a_claim_whose_answer_is_lost_takes_one_epoch() {
     let site = Site::new();
     let mut is_first = true;
     site.faulty.set(move |request, _| match request == "put" && std::mem::take(&mut is_first) {
-        true => Fate::AnswerLost,
-        false => Fate::Works,
+        true => InjectedFault::AnswerLost,
+        false => InjectedFault::Works,
     });
     site.open();
     assert_eq!(site.names("writers"), ["writers/0000000001"]);
@@ -82,7 +82,7 @@ fn a_start_needs_no_pause_of_the_running_broker() {
         wait(running.stored()).unwrap();
         let successor = site.open();
         let loaded = content(successor.as_ref(), "log").unwrap().unwrap_or_default();
-        assert!(matches!(wait(running.failed()).unwrap().cause, Cause::TakenOver { .. }));
+        assert!(matches!(wait(running.failed()).unwrap().cause, BucketErrorKind::TakenOver { .. }));
         assert!(loaded.len() >= writes.load(Relaxed));
     });
     assert_eq!(site.names("writers").len(), 2);
@@ -98,9 +98,9 @@ fn a_missing_chunk_or_a_failing_store_never_looks_like_a_missing_or_short_file()
     in_fast_time(&mut site, |site| {
         let bucket = site.reader();
         let failure = || content(bucket.as_ref(), "log").unwrap_err();
-        site.faulty.set(|_, _| Fate::Refused);
+        site.faulty.set(|_, _| InjectedFault::Refused);
         assert_eq!(failure().kind(), io::ErrorKind::Other);
-        site.faulty.set(|_, _| Fate::Works);
+        site.faulty.set(|_, _| InjectedFault::Works);
         let chunk = site.names("chunks").remove(0);
         site.put(&chunk, b"other bytes");
         assert!(failure().to_string().contains(&format!("{chunk} of log failed its CRC check")));
@@ -141,7 +141,7 @@ fn a_start_refuses_a_damaged_journal_and_changes_nothing_but_its_claim() {
 fn a_folder_with_other_objects_is_refused_and_those_in_a_data_dir_stay() {
     let site = Site::new();
     site.put("notes.txt", b"mine");
-    assert_eq!(site.try_open().unwrap_err().cause, Cause::Foreign);
+    assert_eq!(site.try_open().unwrap_err().cause, BucketErrorKind::Foreign);
     assert_eq!(site.names(""), ["notes.txt"]);
     site.delete("notes.txt");
     site.open().close_blocking().unwrap();
@@ -158,12 +158,12 @@ fn an_idle_broker_notices_its_successor_or_the_loss_of_its_claim() {
         site.delete("writers/0000000002");
         (fenced, wait(second.failed()).unwrap().cause)
     });
-    assert!(matches!(causes, (Cause::TakenOver { .. }, Cause::Replaced)), "{causes:?}");
+    assert!(matches!(causes, (BucketErrorKind::TakenOver { .. }, BucketErrorKind::Replaced)), "{causes:?}");
 }
 
 #[test]
 fn without_the_store_a_start_fails_and_a_broker_ends_after_its_timeout() {
-    for fate in [Fate::Refused, Fate::Hangs] {
+    for fate in [InjectedFault::Refused, InjectedFault::Hangs] {
         let mut site = Site::new();
         let ((), passed) = in_fast_time(&mut site, |site| {
             let bucket = site.open();
@@ -174,8 +174,8 @@ fn without_the_store_a_start_fails_and_a_broker_ends_after_its_timeout() {
                 error.contains("could not be written for 100 s, and nothing that was acknowledged is lost"),
                 "{error}"
             );
-            assert!(matches!(site.try_open().unwrap_err().cause, Cause::Failed(_)));
-            site.faulty.set(|_, _| Fate::Works);
+            assert!(matches!(site.try_open().unwrap_err().cause, BucketErrorKind::Failed(_)));
+            site.faulty.set(|_, _| InjectedFault::Works);
             assert_eq!(content(site.open().as_ref(), "log").unwrap().unwrap(), b"kept");
         });
         assert!(passed >= Duration::from_secs(100));
@@ -247,7 +247,7 @@ fn a_small_cache_holds_a_scan_of_more_and_each_chunk_is_loaded_once() {
 fn while_the_store_waits_a_copy_pauses_and_producers_are_refused_later() {
     let site = Site::new();
     let (bucket, is_released) = (site.open(), AtomicBool::new(false));
-    site.faulty.set(|request, _| if request == "put" { Fate::Waits } else { Fate::Works });
+    site.faulty.set(|request, _| if request == "put" { InjectedFault::Waits } else { InjectedFault::Works });
     append(bucket.as_ref(), "0.log", &vec![0; 33 * MIB]);
     std::thread::scope(|scope| {
         let copying = scope.spawn(|| {
@@ -286,8 +286,8 @@ fn a_cancelled_startup_claims_nothing() {
     let cancel = site.options.cancel.clone();
     site.faulty.set(move |_, _| {
         cancel.begin();
-        Fate::Hangs
+        InjectedFault::Hangs
     });
-    assert_eq!(site.try_open().unwrap_err().cause, Cause::Closed);
+    assert_eq!(site.try_open().unwrap_err().cause, BucketErrorKind::Closed);
     assert!(site.names("writers").is_empty());
 }

@@ -29,7 +29,7 @@ pub(crate) struct VoterState {
 
 /// A request for a vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Ballot {
+pub(crate) struct VoteSolicitation {
     pub(crate) term: u64,
     pub(crate) candidate: NodeId,
     pub(crate) last: LastEntry,
@@ -37,7 +37,7 @@ pub(crate) struct Ballot {
 
 /// How an attempt ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Attempt {
+pub(crate) enum ElectionOutcome {
     Won,
     /// No majority granted the pre-vote, so nothing has changed.
     Refused,
@@ -45,26 +45,26 @@ pub(crate) enum Attempt {
     Lost,
 }
 
-/// What the candidate must do. Each effect but the last is answered by one [`Event`].
+/// What the candidate must do. Each effect but the last is answered by one [`CandidacyEvent`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Effect {
+pub(crate) enum CandidacyEffect {
     /// Asks a voter for its state.
     RequestPreVote(NodeId),
     /// Advances this node's term without a vote, because openraft's election is for the term after its own.
     AdvanceTerm(u64, LastEntry),
-    RequestVote(NodeId, Ballot),
+    RequestVote(NodeId, VoteSolicitation),
     /// Reads this node's state.
     ReadState,
     /// Starts openraft's election.
     Elect,
     /// Waits until openraft's election for this ballot is over.
-    AwaitResult(Ballot),
-    End(Attempt),
+    AwaitResult(VoteSolicitation),
+    End(ElectionOutcome),
 }
 
-/// The answer to an [`Effect`].
+/// The answer to an [`CandidacyEffect`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Event {
+pub(crate) enum CandidacyEvent {
     /// A voter's state; `None` if it has a leader or did not respond.
     PreVote(NodeId, Option<VoterState>),
     /// Whether a voter has granted its vote.
@@ -77,7 +77,7 @@ pub(crate) enum Event {
 
 /// The phases of an attempt, in chronological order: [`Candidacy::rejects_rival`] compares them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Phase {
+enum CandidacyPhase {
     CollectingPreVotes,
     AdvancingTerm,
     CollectingVotes,
@@ -94,8 +94,8 @@ pub(crate) struct Candidacy {
     /// This node's state that the ballot is based on.
     own_state: VoterState,
     /// Until the pre-votes are over, its term is one above the highest that is known so far.
-    ballot: Ballot,
-    phase: Phase,
+    ballot: VoteSolicitation,
+    phase: CandidacyPhase,
     /// This node and the voters that have not rejected the pre-vote.
     potential_supporters: BTreeSet<NodeId>,
     /// This node and the voters that have granted the pre-vote.
@@ -110,60 +110,66 @@ impl Candidacy {
         id: NodeId,
         voter_sets: Vec<BTreeSet<NodeId>>,
         own_state: VoterState,
-    ) -> (Candidacy, Vec<Effect>) {
+    ) -> (Candidacy, Vec<CandidacyEffect>) {
         let mut candidacy = Candidacy {
             potential_supporters: voter_sets.iter().flatten().copied().chain([id]).collect(),
             voter_sets,
             own_state,
-            ballot: Ballot { term: own_state.term + 1, candidate: id, last: own_state.last },
-            phase: Phase::CollectingPreVotes,
+            ballot: VoteSolicitation { term: own_state.term + 1, candidate: id, last: own_state.last },
+            phase: CandidacyPhase::CollectingPreVotes,
             pre_votes: BTreeSet::from([id]),
             votes: BTreeSet::from([id]),
         };
 
         let effects = match candidacy.is_majority(&candidacy.pre_votes) {
             true => candidacy.request_votes(),
-            false => candidacy.peers_in(&candidacy.potential_supporters).map(Effect::RequestPreVote).collect(),
+            false => candidacy.peers_in(&candidacy.potential_supporters).map(CandidacyEffect::RequestPreVote).collect(),
         };
         (candidacy, effects)
     }
 
     /// Handles the answer to an effect. `has_contact` is whether a leader or a candidate has recently sent a request.
-    pub(crate) fn handle(&mut self, event: Event, has_contact: bool) -> Vec<Effect> {
-        let Ballot { term, candidate, last } = self.ballot;
+    pub(crate) fn handle(&mut self, event: CandidacyEvent, has_contact: bool) -> Vec<CandidacyEffect> {
+        let VoteSolicitation { term, candidate, last } = self.ballot;
         let term_and_vote = |state: &VoterState| (state.term, state.voted_for);
 
         match (self.phase, event) {
-            (Phase::CollectingPreVotes, Event::PreVote(voter, state)) => self.count_pre_vote(voter, state, has_contact),
+            (CandidacyPhase::CollectingPreVotes, CandidacyEvent::PreVote(voter, state)) => {
+                self.count_pre_vote(voter, state, has_contact)
+            }
             // The majority was complete without this voter.
-            (_, Event::PreVote(..)) => Vec::new(),
-            (Phase::AdvancingTerm, Event::State(Some(state))) if term_and_vote(&state) == (term - 1, None) => {
+            (_, CandidacyEvent::PreVote(..)) => Vec::new(),
+            (CandidacyPhase::AdvancingTerm, CandidacyEvent::State(Some(state)))
+                if term_and_vote(&state) == (term - 1, None) =>
+            {
                 self.own_state = state;
                 self.request_votes()
             }
-            (Phase::CollectingVotes, Event::Vote(voter, true)) => {
+            (CandidacyPhase::CollectingVotes, CandidacyEvent::Vote(voter, true)) => {
                 self.votes.insert(voter);
                 self.advance_if_all_granted()
             }
-            (Phase::CheckingState, Event::State(Some(state)))
+            (CandidacyPhase::CheckingState, CandidacyEvent::State(Some(state)))
                 if term_and_vote(&state) == term_and_vote(&self.own_state) && state.last == last =>
             {
-                self.enter(Phase::Electing, Effect::Elect)
+                self.enter(CandidacyPhase::Electing, CandidacyEffect::Elect)
             }
             // A leader has appended its first entry already.
-            (Phase::Electing, Event::State(Some(state)))
+            (CandidacyPhase::Electing, CandidacyEvent::State(Some(state)))
                 if term_and_vote(&state) == (term, Some(candidate)) && (state.has_leader || state.last == last) =>
             {
-                self.enter(Phase::AwaitingResult, Effect::AwaitResult(self.ballot))
+                self.enter(CandidacyPhase::AwaitingResult, CandidacyEffect::AwaitResult(self.ballot))
             }
-            (Phase::AwaitingResult, Event::Result(true)) => vec![Effect::End(Attempt::Won)],
-            _ => vec![Effect::End(Attempt::Lost)],
+            (CandidacyPhase::AwaitingResult, CandidacyEvent::Result(true)) => {
+                vec![CandidacyEffect::End(ElectionOutcome::Won)]
+            }
+            _ => vec![CandidacyEffect::End(ElectionOutcome::Lost)],
         }
     }
 
     /// Counts a pre-vote, which is granted unless the voter has a leader or a more complete log, or did not respond.
-    fn count_pre_vote(&mut self, voter: NodeId, state: Option<VoterState>, has_contact: bool) -> Vec<Effect> {
-        debug_assert_eq!(self.phase, Phase::CollectingPreVotes);
+    fn count_pre_vote(&mut self, voter: NodeId, state: Option<VoterState>, has_contact: bool) -> Vec<CandidacyEffect> {
+        debug_assert_eq!(self.phase, CandidacyPhase::CollectingPreVotes);
 
         match state.filter(|state| state.last <= self.own_state.last) {
             Some(state) => {
@@ -175,33 +181,40 @@ impl Candidacy {
 
         let has_majority = self.is_majority(&self.pre_votes);
         if has_majority && has_contact || !self.is_majority(&self.potential_supporters) {
-            vec![Effect::End(Attempt::Refused)]
+            vec![CandidacyEffect::End(ElectionOutcome::Refused)]
         } else if !has_majority {
             Vec::new()
         } else if self.ballot.term > self.own_state.term + 1 {
-            self.enter(Phase::AdvancingTerm, Effect::AdvanceTerm(self.ballot.term - 1, self.ballot.last))
+            self.enter(
+                CandidacyPhase::AdvancingTerm,
+                CandidacyEffect::AdvanceTerm(self.ballot.term - 1, self.ballot.last),
+            )
         } else {
             self.request_votes()
         }
     }
 
     /// Requests a vote from each voter that granted the pre-vote.
-    fn request_votes(&mut self) -> Vec<Effect> {
+    fn request_votes(&mut self) -> Vec<CandidacyEffect> {
         debug_assert!(self.is_majority(&self.pre_votes), "votes require a pre-vote majority");
         debug_assert_eq!(self.ballot.term, self.own_state.term + 1, "openraft campaigns for the term after its own");
 
-        self.phase = Phase::CollectingVotes;
+        self.phase = CandidacyPhase::CollectingVotes;
         let mut effects = self.advance_if_all_granted();
-        effects.extend(self.peers_in(&self.pre_votes).map(|voter| Effect::RequestVote(voter, self.ballot)));
+        effects.extend(self.peers_in(&self.pre_votes).map(|voter| CandidacyEffect::RequestVote(voter, self.ballot)));
         effects
     }
 
     /// Once all votes are granted, rereads this node's state, because a change in the meantime invalidates the ballot.
-    fn advance_if_all_granted(&mut self) -> Vec<Effect> {
-        if self.votes == self.pre_votes { self.enter(Phase::CheckingState, Effect::ReadState) } else { Vec::new() }
+    fn advance_if_all_granted(&mut self) -> Vec<CandidacyEffect> {
+        if self.votes == self.pre_votes {
+            self.enter(CandidacyPhase::CheckingState, CandidacyEffect::ReadState)
+        } else {
+            Vec::new()
+        }
     }
 
-    fn enter(&mut self, phase: Phase, effect: Effect) -> Vec<Effect> {
+    fn enter(&mut self, phase: CandidacyPhase, effect: CandidacyEffect) -> Vec<CandidacyEffect> {
         debug_assert!(phase > self.phase, "phases only advance");
 
         self.phase = phase;
@@ -218,23 +231,23 @@ impl Candidacy {
 
     /// Returns whether the pre-votes are over, so that this node asks for votes.
     pub(crate) fn is_campaigning(&self) -> bool {
-        self.phase != Phase::CollectingPreVotes
+        self.phase != CandidacyPhase::CollectingPreVotes
     }
 
     /// Returns the requests to repeat like a heartbeat, so that the voters that have granted them start no election.
-    pub(crate) fn requests_to_repeat(&self) -> Vec<(NodeId, Ballot)> {
+    pub(crate) fn requests_to_repeat(&self) -> Vec<(NodeId, VoteSolicitation)> {
         self.peers_in(&self.votes).map(|voter| (voter, self.ballot)).collect()
     }
 
     /// Returns whether a voter has granted exactly this ballot.
-    pub(crate) fn has_granted(&self, voter: NodeId, ballot: Ballot) -> bool {
+    pub(crate) fn has_granted(&self, voter: NodeId, ballot: VoteSolicitation) -> bool {
         self.ballot == ballot && self.votes.contains(&voter)
     }
 
     /// Returns whether this candidate denies its vote to a rival for the same term. To avoid a split vote, the lower id
     /// yields, unless it already has a majority.
-    pub(crate) fn rejects_rival(&self, rival: Ballot) -> bool {
-        let has_majority = self.phase > Phase::CollectingVotes;
+    pub(crate) fn rejects_rival(&self, rival: VoteSolicitation) -> bool {
+        let has_majority = self.phase > CandidacyPhase::CollectingVotes;
         self.is_campaigning()
             && self.ballot.term == rival.term
             && (has_majority || self.ballot.candidate > rival.candidate)

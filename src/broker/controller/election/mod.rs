@@ -31,10 +31,10 @@ use rand::{RngExt, SeedableRng};
 use strandline_common::ids::NodeId;
 
 pub(super) use self::candidacy::Candidacy;
-use self::candidacy::{Attempt, Ballot, Effect, Event, LastEntry, VoterState};
+use self::candidacy::{CandidacyEffect, CandidacyEvent, ElectionOutcome, LastEntry, VoteSolicitation, VoterState};
 use super::leadership::DISK_STALL_TIMEOUT;
-use super::types::{LogId, Vote, Voter};
-use super::{Core, vote};
+use super::types::{LogId, QuorumNode, Vote};
+use super::{ControllerCore, vote};
 
 /// Caps the exponential backoff of the jitter and the pre-vote timeout.
 const MAX_BACKOFF_EXPONENT: u32 = 3;
@@ -54,12 +54,12 @@ fn voter_state(VoteResponse { vote, last_log_id, .. }: VoteResponse<NodeId>) -> 
 }
 
 /// Returns the ballot of a request; `None` for a pre-vote.
-pub(super) fn ballot(request: &VoteRequest<NodeId>) -> Option<Ballot> {
+pub(super) fn ballot(request: &VoteRequest<NodeId>) -> Option<VoteSolicitation> {
     let leader = &request.vote.leader_id;
-    Some(Ballot { term: leader.term, candidate: leader.voted_for?, last: last_entry(request.last_log_id) })
+    Some(VoteSolicitation { term: leader.term, candidate: leader.voted_for?, last: last_entry(request.last_log_id) })
 }
 
-fn vote_request(ballot: Ballot) -> VoteRequest<NodeId> {
+fn vote_request(ballot: VoteSolicitation) -> VoteRequest<NodeId> {
     VoteRequest { vote: Vote::new(ballot.term, ballot.candidate), last_log_id: last_log_id(ballot.last) }
 }
 
@@ -69,7 +69,7 @@ pub(super) fn pre_vote() -> VoteRequest<NodeId> {
 }
 
 /// Starts an election whenever the leader falls silent, until the controller stops.
-pub(super) async fn run_election_timer(core: Arc<Core>) {
+pub(super) async fn run_election_timer(core: Arc<ControllerCore>) {
     let seed = core.timing.seed.map(|seed| seed.wrapping_add(core.node.id.unsigned_abs().into()));
     let mut rng = StdRng::seed_from_u64(seed.unwrap_or_else(rand::random));
     let (max_jitter, election_timeout) = core.timing.election;
@@ -101,16 +101,16 @@ pub(super) async fn run_election_timer(core: Arc<Core>) {
             },
             () = async { core.clock.sleep(wait).await }, if is_eligible => {
                 (has_tried, lost_elections) = match core.attempt_election(election_timeout * backoff).await {
-                    Attempt::Won => (false, 0),
-                    Attempt::Refused => (true, lost_elections),
-                    Attempt::Lost => (true, lost_elections + 1),
+                    ElectionOutcome::Won => (false, 0),
+                    ElectionOutcome::Refused => (true, lost_elections),
+                    ElectionOutcome::Lost => (true, lost_elections + 1),
                 };
             }
         }
     }
 }
 
-impl Core {
+impl ControllerCore {
     /// Returns whether a leader or a candidate has sent a request within the election timeout.
     fn has_contact(&self) -> bool {
         let last = *self.last_contact.lock();
@@ -134,9 +134,9 @@ impl Core {
     }
 
     /// Tries once to become the leader. `timeout` is that of the pre-vote.
-    async fn attempt_election(self: &Arc<Self>, timeout: Duration) -> Attempt {
+    async fn attempt_election(self: &Arc<Self>, timeout: Duration) -> ElectionOutcome {
         let Some(own_state) = self.own_state().await.filter(|_| self.lost_entry().is_none()) else {
-            return Attempt::Refused;
+            return ElectionOutcome::Refused;
         };
 
         let voter_sets =
@@ -149,7 +149,7 @@ impl Core {
     }
 
     /// Executes the effects of this node's candidacy until it ends or times out.
-    async fn campaign(self: &Arc<Self>, mut effects: Vec<Effect>, timeout: Duration) -> Attempt {
+    async fn campaign(self: &Arc<Self>, mut effects: Vec<CandidacyEffect>, timeout: Duration) -> ElectionOutcome {
         let voters = self.other_voters();
         let mut events = FuturesUnordered::new();
         let mut deadline = self.clock.sleep(timeout);
@@ -158,10 +158,10 @@ impl Core {
 
         loop {
             for effect in effects.drain(..) {
-                if let Effect::End(attempt) = effect {
+                if let CandidacyEffect::End(attempt) = effect {
                     return attempt;
                 }
-                if !is_campaigning && !matches!(effect, Effect::RequestPreVote(_)) {
+                if !is_campaigning && !matches!(effect, CandidacyEffect::RequestPreVote(_)) {
                     // Unlike pre-votes, the remaining phases wait for disks, so they need a longer deadline.
                     is_campaigning = true;
                     deadline = self.clock.sleep(2 * DISK_STALL_TIMEOUT);
@@ -181,47 +181,47 @@ impl Core {
                     self.repeat_requests(&voters);
                     heartbeat = self.clock.sleep(self.timing.heartbeat);
                 }
-                () = &mut deadline => return Attempt::Lost,
+                () = &mut deadline => return ElectionOutcome::Lost,
             }
         }
     }
 
     /// Executes one effect and returns the resulting event.
-    async fn execute_effect(&self, effect: Effect, voters: &[Voter]) -> Event {
+    async fn execute_effect(&self, effect: CandidacyEffect, voters: &[QuorumNode]) -> CandidacyEvent {
         let send_request = async |id: NodeId, request: VoteRequest<NodeId>| {
             self.peers.request_vote(voters.iter().find(|voter| voter.id == id)?, &request).await
         };
 
         let own_state = match effect {
-            Effect::RequestPreVote(id) => {
+            CandidacyEffect::RequestPreVote(id) => {
                 let state = send_request(id, pre_vote()).await.filter(|(_, has_leader)| !has_leader);
-                return Event::PreVote(id, state.map(|(state, _)| voter_state(state)));
+                return CandidacyEvent::PreVote(id, state.map(|(state, _)| voter_state(state)));
             }
-            Effect::RequestVote(id, ballot) => {
+            CandidacyEffect::RequestVote(id, ballot) => {
                 let vote = vote_request(ballot).vote;
                 let response = send_request(id, vote_request(ballot)).await;
-                return Event::Vote(
+                return CandidacyEvent::Vote(
                     id,
                     response.is_some_and(|(response, _)| response.vote_granted && response.vote == vote),
                 );
             }
-            Effect::AwaitResult(ballot) => {
+            CandidacyEffect::AwaitResult(ballot) => {
                 let vote = vote_request(ballot).vote;
                 let mut metrics = self.raft().server_metrics();
                 let outcome = metrics.wait_for(|metrics| metrics.vote > vote).await;
-                return Event::Result(outcome.is_ok_and(|outcome| outcome.state == ServerState::Leader));
+                return CandidacyEvent::Result(outcome.is_ok_and(|outcome| outcome.state == ServerState::Leader));
             }
-            Effect::AdvanceTerm(term, last) => {
+            CandidacyEffect::AdvanceTerm(term, last) => {
                 self.raft().vote(VoteRequest { vote: vote::undecided(term), last_log_id: last_log_id(last) }).await.ok()
             }
-            Effect::Elect if self.raft().trigger().elect().await.is_err() => None,
-            Effect::Elect | Effect::ReadState | Effect::End(_) => self.own_state().await,
+            CandidacyEffect::Elect if self.raft().trigger().elect().await.is_err() => None,
+            CandidacyEffect::Elect | CandidacyEffect::ReadState | CandidacyEffect::End(_) => self.own_state().await,
         };
-        Event::State(own_state.map(voter_state))
+        CandidacyEvent::State(own_state.map(voter_state))
     }
 
     /// Sends the request again to the voters that have granted it.
-    fn repeat_requests(self: &Arc<Self>, voters: &[Voter]) {
+    fn repeat_requests(self: &Arc<Self>, voters: &[QuorumNode]) {
         let requests_to_repeat =
             self.peers.candidacy.lock().as_ref().map(Candidacy::requests_to_repeat).unwrap_or_default();
         for (id, ballot) in requests_to_repeat {

@@ -11,39 +11,39 @@ use std::hash::{BuildHasher, RandomState};
 
 use strandline_common::ids::NodeId;
 
-use super::candidacy::{Attempt, Ballot, Candidacy, Effect, Event, VoterState};
+use super::candidacy::{Candidacy, CandidacyEffect, CandidacyEvent, ElectionOutcome, VoteSolicitation, VoterState};
 
 const VOTERS: [NodeId; 3] = [0, 1, 2];
 
 /// The term of each entry, followed by zeros.
-type Log = [u8; 6];
+type ModelLog = [u8; 6];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Message {
+enum ModelMessage {
     /// What a candidate has to do.
-    Effect(NodeId, Effect),
+    Effect(NodeId, CandidacyEffect),
     /// An answer on its way to a candidate.
-    Event(NodeId, Event),
+    Event(NodeId, CandidacyEvent),
     /// A leader's whole log on its way to a follower.
-    Append { to: NodeId, leader: NodeId, term: u64, log: Log },
+    Append { to: NodeId, leader: NodeId, term: u64, log: ModelLog },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Node {
+struct ModelNode {
     term: u64,
     voted_for: Option<NodeId>,
     has_leader: bool,
-    log: Log,
+    log: ModelLog,
     /// Whether it has yet to begin its attempt.
     may_begin: bool,
     candidacy: Option<Candidacy>,
 }
 
-fn length(log: &Log) -> usize {
+fn length(log: &ModelLog) -> usize {
     log.iter().take_while(|term| **term > 0).count()
 }
 
-impl Node {
+impl ModelNode {
     fn state(&self) -> VoterState {
         let index = length(&self.log) - 1;
         let last = Some((u64::from(self.log[index]), index as u64));
@@ -62,22 +62,22 @@ impl Node {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct World {
-    nodes: [Node; 3],
+struct ModelState {
+    nodes: [ModelNode; 3],
     /// In their sorted order, so that equal worlds have equal lists.
-    messages: Vec<Message>,
+    messages: Vec<ModelMessage>,
     /// The terms that have a leader, with its log.
-    elected: Vec<(u64, Log)>,
+    elected: Vec<(u64, ModelLog)>,
     /// The terms in which a follower has accepted its leader's log, which is committed then.
-    committed: Vec<(u64, Log)>,
+    committed: Vec<(u64, ModelLog)>,
     /// A rule that is broken on purpose: openraft gets the collected votes for any request.
     reuses_votes: bool,
 }
 
-impl World {
-    fn new(candidates: &[NodeId], reuses_votes: bool) -> World {
+impl ModelState {
+    fn new(candidates: &[NodeId], reuses_votes: bool) -> ModelState {
         let (short, log) = ([1, 0, 0, 0, 0, 0], [1, 1, 0, 0, 0, 0]);
-        let node = |id| Node {
+        let node = |id| ModelNode {
             term: 1,
             voted_for: Some(2),
             has_leader: true,
@@ -85,17 +85,17 @@ impl World {
             may_begin: candidates.contains(&id),
             candidacy: None,
         };
-        let messages = [0, 1].map(|to| Message::Append { to, leader: 2, term: 1, log }).to_vec();
-        World { nodes: VOTERS.map(node), messages, elected: vec![(1, log)], committed: Vec::new(), reuses_votes }
+        let messages = [0, 1].map(|to| ModelMessage::Append { to, leader: 2, term: 1, log }).to_vec();
+        ModelState { nodes: VOTERS.map(node), messages, elected: vec![(1, log)], committed: Vec::new(), reuses_votes }
     }
 
-    fn node(&mut self, id: NodeId) -> &mut Node {
+    fn node(&mut self, id: NodeId) -> &mut ModelNode {
         &mut self.nodes[usize::try_from(id).unwrap()]
     }
 
     /// Returns the worlds after each step that is possible.
-    fn successors(&self) -> Vec<World> {
-        let after = |step: &dyn Fn(&mut World)| {
+    fn successors(&self) -> Vec<ModelState> {
+        let after = |step: &dyn Fn(&mut ModelState)| {
             let mut next = self.clone();
             step(&mut next);
             next.messages.sort_unstable();
@@ -107,7 +107,7 @@ impl World {
                 world.deliver(message);
             })
         };
-        let mut successors: Vec<World> = (0..self.messages.len()).map(deliver).collect();
+        let mut successors: Vec<ModelState> = (0..self.messages.len()).map(deliver).collect();
         for (id, node) in VOTERS.into_iter().zip(&self.nodes) {
             successors.extend(node.may_begin.then(|| after(&|world| world.begin(id))));
             successors.extend(node.candidacy.is_some().then(|| after(&|world| world.end(id))));
@@ -118,80 +118,85 @@ impl World {
     fn begin(&mut self, id: NodeId) {
         let (candidacy, effects) = Candidacy::begin(id, vec![BTreeSet::from(VOTERS)], self.node(id).state());
         (self.node(id).may_begin, self.node(id).candidacy) = (false, Some(candidacy));
-        self.messages.extend(effects.into_iter().map(|effect| Message::Effect(id, effect)));
+        self.messages.extend(effects.into_iter().map(|effect| ModelMessage::Effect(id, effect)));
     }
 
     /// Ends an attempt. Only its requests that change a state may still arrive.
     fn end(&mut self, id: NodeId) {
         self.node(id).candidacy = None;
         self.messages.retain(|message| match message {
-            Message::Effect(_, Effect::RequestVote(..) | Effect::AdvanceTerm(..) | Effect::Elect) => true,
-            Message::Effect(of, _) | Message::Event(of, _) => *of != id,
-            Message::Append { .. } => true,
+            ModelMessage::Effect(
+                _,
+                CandidacyEffect::RequestVote(..) | CandidacyEffect::AdvanceTerm(..) | CandidacyEffect::Elect,
+            ) => true,
+            ModelMessage::Effect(of, _) | ModelMessage::Event(of, _) => *of != id,
+            ModelMessage::Append { .. } => true,
         });
     }
 
-    fn deliver(&mut self, message: Message) {
+    fn deliver(&mut self, message: ModelMessage) {
         match message {
-            Message::Effect(id, effect) => self.carry_out(id, effect),
-            Message::Event(id, event) => self.handle(id, event),
-            Message::Append { to, leader, term, log } if term >= self.node(to).term => {
+            ModelMessage::Effect(id, effect) => self.carry_out(id, effect),
+            ModelMessage::Event(id, event) => self.handle(id, event),
+            ModelMessage::Append { to, leader, term, log } if term >= self.node(to).term => {
                 let node = self.node(to);
                 (node.term, node.voted_for, node.has_leader, node.log) = (term, Some(leader), true, log);
                 if let Err(at) = self.committed.binary_search(&(term, log)) {
                     self.committed.insert(at, (term, log));
                 }
             }
-            Message::Append { .. } => {}
+            ModelMessage::Append { .. } => {}
         }
     }
 
-    fn handle(&mut self, id: NodeId, event: Event) {
+    fn handle(&mut self, id: NodeId, event: CandidacyEvent) {
         let Some(candidacy) = &mut self.node(id).candidacy else { return };
         let (effects, is_campaigning) = (candidacy.handle(event, false), candidacy.is_campaigning());
         // A pre-vote changes no state, and its answer is ignored from here on.
         self.messages.retain(|message| match message {
-            Message::Effect(of, Effect::RequestPreVote(_)) | Message::Event(of, Event::PreVote(..)) => {
-                *of != id || !is_campaigning
-            }
+            ModelMessage::Effect(of, CandidacyEffect::RequestPreVote(_))
+            | ModelMessage::Event(of, CandidacyEvent::PreVote(..)) => *of != id || !is_campaigning,
             _ => true,
         });
         for effect in effects {
             match effect {
-                Effect::End(attempt) => {
-                    assert!(attempt != Attempt::Won || self.node(id).voted_for == Some(id), "{id} wins by mistake");
+                CandidacyEffect::End(attempt) => {
+                    assert!(
+                        attempt != ElectionOutcome::Won || self.node(id).voted_for == Some(id),
+                        "{id} wins by mistake"
+                    );
                     self.end(id);
                 }
-                effect => self.messages.push(Message::Effect(id, effect)),
+                effect => self.messages.push(ModelMessage::Effect(id, effect)),
             }
         }
     }
 
-    fn carry_out(&mut self, id: NodeId, effect: Effect) {
+    fn carry_out(&mut self, id: NodeId, effect: CandidacyEffect) {
         let answer = match effect {
-            Effect::RequestPreVote(voter) => Event::PreVote(voter, Some(self.node(voter).state())),
-            Effect::RequestVote(voter, ballot) => {
+            CandidacyEffect::RequestPreVote(voter) => CandidacyEvent::PreVote(voter, Some(self.node(voter).state())),
+            CandidacyEffect::RequestVote(voter, ballot) => {
                 let voter_node = self.node(voter);
                 let is_rival = voter_node.candidacy.as_ref().is_some_and(|own| own.rejects_rival(ballot));
-                Event::Vote(voter, !is_rival && voter_node.vote(ballot.term, Some(id), ballot.last))
+                CandidacyEvent::Vote(voter, !is_rival && voter_node.vote(ballot.term, Some(id), ballot.last))
             }
-            Effect::AwaitResult(ballot) => {
+            CandidacyEffect::AwaitResult(ballot) => {
                 let node = self.node(id);
                 let leads = node.has_leader && (node.term, node.voted_for) == (ballot.term, Some(id));
-                return self.handle(id, Event::Result(leads));
+                return self.handle(id, CandidacyEvent::Result(leads));
             }
             own => {
                 match own {
-                    Effect::AdvanceTerm(term, last) => _ = self.node(id).vote(term, None, last),
-                    Effect::Elect => self.elect(id),
+                    CandidacyEffect::AdvanceTerm(term, last) => _ = self.node(id).vote(term, None, last),
+                    CandidacyEffect::Elect => self.elect(id),
                     _ => {}
                 }
                 let state = self.node(id).state();
-                return self.handle(id, Event::State(Some(state)));
+                return self.handle(id, CandidacyEvent::State(Some(state)));
             }
         };
         if self.node(id).candidacy.is_some() {
-            self.messages.push(Message::Event(id, answer));
+            self.messages.push(ModelMessage::Event(id, answer));
         }
     }
 
@@ -200,7 +205,7 @@ impl World {
         let reuses_votes = self.reuses_votes;
         let node = self.node(id);
         (node.term, node.voted_for, node.has_leader) = (node.term + 1, Some(id), false);
-        let ballot = Ballot { term: node.term, candidate: id, last: node.state().last };
+        let ballot = VoteSolicitation { term: node.term, candidate: id, last: node.state().last };
         let others = VOTERS.into_iter().filter(|voter| *voter != id);
         let has_majority = node
             .candidacy
@@ -210,7 +215,7 @@ impl World {
             node.has_leader = true;
             node.log[length(&node.log)] = u8::try_from(node.term).unwrap();
             let (term, log) = (node.term, node.log);
-            self.messages.extend(others.map(|to| Message::Append { to, leader: id, term, log }));
+            self.messages.extend(others.map(|to| ModelMessage::Append { to, leader: id, term, log }));
             self.elected.push((term, log));
             self.elected.sort_unstable();
         }
@@ -218,7 +223,7 @@ impl World {
 
     /// Returns the rule that this world breaks.
     fn fault(&self) -> Option<&'static str> {
-        let lacks = |(term, log): &(u64, Log)| {
+        let lacks = |(term, log): &(u64, ModelLog)| {
             self.committed.iter().any(|(since, entries)| since < term && !log.starts_with(&entries[..length(entries)]))
         };
         let has_twins = self.elected.windows(2).any(|pair| pair[0].0 == pair[1].0);
@@ -228,7 +233,7 @@ impl World {
 }
 
 /// Visits every world that follows from one. Returns the most leaders that any of them has had, or the first fault.
-fn explore(first: World) -> Result<usize, String> {
+fn explore(first: ModelState) -> Result<usize, String> {
     let (hasher, mut seen, mut leaders) = (RandomState::new(), HashSet::new(), 0);
     let mut open = vec![first];
     while let Some(world) = open.pop() {
@@ -247,11 +252,11 @@ fn no_order_of_messages_elects_two_leaders_or_loses_an_entry() {
     // Nodes 0 and 1 begin alike, so these are all pairs. With all three as candidates at once, the search
     // does not end within minutes.
     for candidates in [[0, 1], [1, 2]] {
-        assert_eq!(explore(World::new(&candidates, false)), Ok(1 + candidates.len()), "{candidates:?}");
+        assert_eq!(explore(ModelState::new(&candidates, false)), Ok(1 + candidates.len()), "{candidates:?}");
     }
 }
 
 #[test]
 fn votes_that_count_for_another_request_break_a_rule() {
-    assert!(explore(World::new(&VOTERS, true)).is_err());
+    assert!(explore(ModelState::new(&VOTERS, true)).is_err());
 }

@@ -3,7 +3,7 @@
 use strandline_common::ids::TopicPartition;
 use strandline_log::fs::memory::{Fault, choices};
 use strandline_log::fs::read_file;
-use strandline_log::{LogConfig, Origin};
+use strandline_log::{AppendOrigin, LogConfig};
 use strandline_metadata::records::RemoveTopicRecord;
 use strandline_record::{BatchBuilder, BatchOptions, ControlType, batches as batches_in};
 
@@ -15,7 +15,7 @@ async fn open(fs: &MemoryFs, clock: &Arc<ManualClock>, limits: SnapshotLimits) -
 
 async fn remove(controller: &Controller, name: &str) {
     let name = name.to_owned();
-    let gone = move |image: &Image| RemoveTopicRecord { topic_id: image.topic(&name).unwrap().id };
+    let gone = move |image: &MetadataImage| RemoveTopicRecord { topic_id: image.topic(&name).unwrap().id };
     controller.propose(move |image| Ok(((), vec![MetadataRecord::RemoveTopic(gone(image))]))).await.unwrap();
 }
 
@@ -191,15 +191,15 @@ async fn a_snapshot_that_cannot_be_written_stops_no_change() {
 async fn a_metadata_log_without_quorum_entries_is_taken_over() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     {
-        let dir = LogDir::open(Handles::new(Arc::new(fs.clone()), 64), Path::new("/data"), "1").unwrap();
+        let dir = LogDir::open(FileCache::new(Arc::new(fs.clone()), 64), Path::new("/data"), "1").unwrap();
         let id = TopicPartition::new("__cluster_metadata", 0);
         let mut log = dir.create_log(id, Uuid::METADATA_TOPIC, LogConfig::default(), NOW).unwrap();
         let mut leader = BatchBuilder::new(BatchOptions { control: true, ..BatchOptions::default() });
         control::put(&mut leader, ControlType::LeaderChange, &[0; 9], NOW);
-        log.append(leader.build().unwrap(), 4, Origin::Coordinator, NOW).unwrap();
+        log.append(leader.build().unwrap(), 4, AppendOrigin::Coordinator, NOW).unwrap();
         for name in ["old", "older"] {
             let batch = batches::records_batch(&topic(name), NOW).unwrap();
-            log.append(batch, 5, Origin::Coordinator, NOW).unwrap();
+            log.append(batch, 5, AppendOrigin::Coordinator, NOW).unwrap();
         }
         log.close(NOW).unwrap();
     }
@@ -227,7 +227,7 @@ async fn a_change_of_another_term_is_dropped() {
     let term = controller.core.active_term().unwrap();
     let proposal = Proposal { term: term - 1, records: records.into(), batch };
     let written = controller.core.raft().client_write(proposal).await.unwrap();
-    assert_eq!(written.data, Outcome::Nothing);
+    assert_eq!(written.data, ApplyOutcome::Nothing);
     assert_eq!(image(&controller), before);
     controller.kill().await;
     let found = open(&fs, &clock, NEVER).await;

@@ -15,14 +15,14 @@ pub(super) struct Coast {
 }
 
 impl Coast {
-    pub(super) fn node(&self, id: NodeId) -> Voter {
+    pub(super) fn node(&self, id: NodeId) -> QuorumNode {
         let nth = self.dirs.get(&id).copied().unwrap_or(0);
-        Voter { directory_id: Uuid([id as u8 + 4 * nth; 16]), ..voter(id) }
+        QuorumNode { directory_id: Uuid([id as u8 + 4 * nth; 16]), ..voter(id) }
     }
 
     /// Formats the disks of these nodes, with them as the first voters.
     pub(super) fn format(&mut self, ids: &[NodeId]) {
-        let voters: Vec<Voter> = ids.iter().map(|id| self.node(*id)).collect();
+        let voters: Vec<QuorumNode> = ids.iter().map(|id| self.node(*id)).collect();
         let user =
             UserScramCredentialRecord { name: "alice".into(), mechanism: 1, iterations: 4096, ..Default::default() };
         for id in ids {
@@ -177,7 +177,7 @@ async fn a_voter_with_a_lost_disk_creates_no_cluster_and_has_no_vote() {
     coast.kill(1).await;
     let old = coast.node(1);
     coast.lose_disk(1);
-    let voters: Vec<Voter> = [1, 2, 3].iter().map(|id| coast.node(*id)).collect();
+    let voters: Vec<QuorumNode> = [1, 2, 3].iter().map(|id| coast.node(*id)).collect();
     format_dir(&coast.disks[&1], Path::new("/data"), &voters, &[], NOW).unwrap();
     let lead = coast.leader(&[2, 3]).await.clone();
     // Only the node itself requests its vote, and only once.

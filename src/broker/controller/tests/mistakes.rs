@@ -48,7 +48,7 @@ impl Operator {
     /// Starts a node with these voters in its settings.
     async fn run(&mut self, id: NodeId, voters: &[NodeId]) {
         let cluster_id = Some(format!("cluster {}", self.restores));
-        let voters = voters.iter().map(|id| Voter { directory_id: Uuid::ZERO, ..voter(*id) }).collect();
+        let voters = voters.iter().map(|id| QuorumNode { directory_id: Uuid::ZERO, ..voter(*id) }).collect();
         let change = |options: &mut ControllerOptions| {
             (options.cluster_id, options.voters, options.wants_vote) = (cluster_id, voters, true);
         };
@@ -105,7 +105,7 @@ impl Operator {
             self.coast.kill(id).await;
             self.coast.lose_disk(id);
         }
-        let voters = IDS.map(|id| Voter { host: String::new(), port: 0, ..self.coast.node(id) });
+        let voters = IDS.map(|id| QuorumNode { host: String::new(), port: 0, ..self.coast.node(id) });
         for disk in self.coast.disks.values() {
             write_metadata(disk, Path::new("/data"), &image, &voters, Durability::Synced, NOW).unwrap();
         }

@@ -74,7 +74,7 @@ async fn three_voters_elect_one_leader_and_have_the_same_image() {
     make(&quorum.nodes[&leader], "tide").await.unwrap();
     assert!(has(&quorum.nodes[&leader], "tide"), "it is applied when it is answered");
     quorum.arrived("tide").await;
-    let images: Vec<Image> = quorum.nodes.values().map(|node| image(node)).collect();
+    let images: Vec<MetadataImage> = quorum.nodes.values().map(|node| image(node)).collect();
     assert!(images.iter().all(|other| *other == images[0]));
     assert_eq!(images[0].features().len(), 1, "what a cluster begins with is there once");
     for id in quorum.others(leader) {
@@ -207,9 +207,9 @@ async fn a_voter_that_is_far_behind_installs_a_snapshot() {
     assert!(quorum.nodes[&leader].core.store.journal.lock().purged().is_some());
     quorum.run(gone).await;
     let mut applied = quorum.nodes[&gone].subscribe();
-    assert!(matches!(applied.recv().await, Some(Applied::Snapshot)), "the first is to look at all");
+    assert!(matches!(applied.recv().await, Some(MetadataUpdate::Snapshot)), "the first is to look at all");
     // First come its own records, then the image as a whole.
-    while let Applied::Records { offset, .. } = soon(applied.recv()).await.unwrap() {
+    while let MetadataUpdate::Records { offset, .. } = soon(applied.recv()).await.unwrap() {
         assert!(offset < 200, "{offset} came as records");
     }
     make(&quorum.nodes[&leader], "last").await.unwrap();

@@ -34,7 +34,7 @@ type Leaders = Arc<Mutex<(BTreeMap<LeaderEpoch, NodeId>, Vec<String>)>>;
 struct Storm {
     quorum: Quorum,
     random: StdRng,
-    proposals: Vec<(String, JoinHandle<Result<(), Refusal>>)>,
+    proposals: Vec<(String, JoinHandle<Result<(), ApiError>>)>,
     reigns: Leaders,
     story: Vec<String>,
 }
@@ -289,7 +289,8 @@ impl Storm {
         }
         within(Duration::from_secs(20), self.make_among(&ids, "last")).await;
         self.quorum.arrived("last").await;
-        let images: Vec<(NodeId, Image)> = self.quorum.nodes.iter().map(|(id, node)| (*id, image(node))).collect();
+        let images: Vec<(NodeId, MetadataImage)> =
+            self.quorum.nodes.iter().map(|(id, node)| (*id, image(node))).collect();
         for (id, other) in &images {
             assert!(*other == images[0].1, "{id} and {} do not have the same image", images[0].0);
         }

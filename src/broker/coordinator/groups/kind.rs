@@ -10,7 +10,7 @@ use super::consumer::ConsumerGroup;
 use super::offsets::CommitRequest;
 use super::share::ShareGroup;
 use super::streams::StreamsGroup;
-use crate::records::Record;
+use crate::records::GroupRecord;
 
 /// A group of any type.
 #[derive(Debug, Clone)]
@@ -27,7 +27,7 @@ pub(crate) enum Group {
 
 /// When the offsets of a group begin to expire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Expiry {
+pub(crate) enum OffsetExpiry {
     /// Not in the current state of the group.
     Never,
     /// At their commit.
@@ -78,7 +78,7 @@ pub(crate) trait GroupKind {
     fn subscribes_to(&self, topic: &str) -> bool;
 
     /// Returns when its offsets begin to expire.
-    fn expiry(&self) -> Expiry;
+    fn expiry(&self) -> OffsetExpiry;
 
     /// Returns the number of its members.
     fn member_count(&self) -> usize;
@@ -87,7 +87,7 @@ pub(crate) trait GroupKind {
     fn is_empty(&self) -> bool;
 
     /// Returns the records that delete the group.
-    fn tombstones(&self) -> Vec<Record>;
+    fn tombstones(&self) -> Vec<GroupRecord>;
 }
 
 impl Group {
@@ -172,15 +172,15 @@ impl GroupKind for ClassicGroup {
         self.is_subscribed_to(topic)
     }
 
-    fn expiry(&self) -> Expiry {
+    fn expiry(&self) -> OffsetExpiry {
         match (self.protocol_type(), self.state()) {
             // The group never had members.
-            (None, _) => Expiry::SinceCommit,
-            (Some(_), GroupState::Empty) => self.state_since().map_or(Expiry::SinceCommit, Expiry::Since),
+            (None, _) => OffsetExpiry::SinceCommit,
+            (Some(_), GroupState::Empty) => self.state_since().map_or(OffsetExpiry::SinceCommit, OffsetExpiry::Since),
             (Some(_), GroupState::Stable) if self.has_consumers() && self.subscribed_topics().is_some() => {
-                Expiry::SinceCommit
+                OffsetExpiry::SinceCommit
             }
-            _ => Expiry::Never,
+            _ => OffsetExpiry::Never,
         }
     }
 
@@ -192,7 +192,7 @@ impl GroupKind for ClassicGroup {
         self.state() == GroupState::Empty
     }
 
-    fn tombstones(&self) -> Vec<Record> {
-        vec![Record::group_gone(&self.group_id)]
+    fn tombstones(&self) -> Vec<GroupRecord> {
+        vec![GroupRecord::group_gone(&self.group_id)]
     }
 }

@@ -20,11 +20,11 @@ use std::collections::BTreeMap;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_protocol::ErrorCode;
 
-use super::kind::{Expiry, GroupKind};
+use super::kind::{GroupKind, OffsetExpiry};
 use super::pending::PendingOffsets;
-use super::replicated::Replicated;
+use super::replicated::ReplicatedOffsets;
 use crate::WriteId;
-use crate::records::Record;
+use crate::records::GroupRecord;
 
 /// A committed offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,14 +137,14 @@ pub type FetchedTopic = (String, Vec<(i32, Option<CommittedOffset>)>);
 
 /// All committed offsets, by group, topic and partition.
 #[derive(Debug, Default, Clone, PartialEq)]
-pub(crate) struct Offsets {
+pub(crate) struct OffsetStore {
     /// The offsets as they are in the log.
     groups: BTreeMap<String, BTreeMap<String, BTreeMap<i32, CommittedOffset>>>,
     /// What readers see instead while a change is not replicated.
-    replicated: Replicated,
+    replicated: ReplicatedOffsets,
 }
 
-impl Offsets {
+impl OffsetStore {
     /// Applies a record, which sets or deletes an offset.
     pub(crate) fn apply(&mut self, group_id: &str, topic: &str, partition: i32, value: Option<&CommittedOffset>) {
         if let Some(value) = value {
@@ -171,9 +171,9 @@ impl Offsets {
     }
 
     /// Lets readers see the offsets of a write that is replicated.
-    pub(crate) fn advance(&mut self, records: &[Record], changed_by: WriteId) {
+    pub(crate) fn advance(&mut self, records: &[GroupRecord], changed_by: WriteId) {
         for record in records {
-            if let Record::Offset { group_id, topic, partition, value } = record {
+            if let GroupRecord::Offset { group_id, topic, partition, value } = record {
                 self.replicated.advance((group_id, topic, *partition), value.as_ref(), changed_by);
             }
         }
@@ -250,16 +250,18 @@ impl Offsets {
     }
 
     /// Returns the records that delete all offsets of a group.
-    pub(crate) fn delete_all(&self, group_id: &str) -> Vec<Record> {
-        self.of_group(group_id).map(|(topic, partition, _)| Record::offset(group_id, topic, partition, None)).collect()
+    pub(crate) fn delete_all(&self, group_id: &str) -> Vec<GroupRecord> {
+        self.of_group(group_id)
+            .map(|(topic, partition, _)| GroupRecord::offset(group_id, topic, partition, None))
+            .collect()
     }
 
     /// Returns the records that delete all groups' offsets of deleted topics. `is_deleted` checks a topic's name and id.
-    pub(crate) fn delete_topics(&self, is_deleted: impl Fn(&str, Uuid) -> bool) -> Vec<Record> {
+    pub(crate) fn delete_topics(&self, is_deleted: impl Fn(&str, Uuid) -> bool) -> Vec<GroupRecord> {
         let ids = self.groups.keys();
         ids.flat_map(|group_id| {
             let gone = self.of_group(group_id).filter(|(topic, _, offset)| is_deleted(topic, offset.topic_id));
-            gone.map(move |(topic, partition, _)| Record::offset(group_id, topic, partition, None))
+            gone.map(move |(topic, partition, _)| GroupRecord::offset(group_id, topic, partition, None))
         })
         .collect()
     }
@@ -270,7 +272,7 @@ impl Offsets {
         group: &dyn GroupKind,
         topics: &[(String, Vec<i32>)],
         pending: &PendingOffsets,
-    ) -> (DeleteOffsetsReply, Vec<Record>) {
+    ) -> (DeleteOffsetsReply, Vec<GroupRecord>) {
         if let Err(error) = group.check_delete_offsets() {
             return (DeleteOffsetsReply { error, topics: Vec::new() }, Vec::new());
         }
@@ -283,7 +285,7 @@ impl Offsets {
                 let is_known = self.get(group.id(), topic, *partition).is_some()
                     || pending.contains(group.id(), topic, *partition);
                 if !subscribed && is_known {
-                    records.push(Record::offset(group.id(), topic, *partition, None));
+                    records.push(GroupRecord::offset(group.id(), topic, *partition, None));
                 }
             }
             reply.topics.push((topic.clone(), partitions.iter().map(|partition| (*partition, error)).collect()));
@@ -298,24 +300,24 @@ impl Offsets {
         now: Timestamp,
         retention_ms: i64,
         pending: &PendingOffsets,
-    ) -> (Vec<Record>, bool) {
+    ) -> (Vec<GroupRecord>, bool) {
         let has_pending = pending.of_group(group.id()).next().is_some();
         let Some(topics) = self.groups.get(group.id()) else { return (Vec::new(), !has_pending) };
         let expiry = group.expiry();
-        if expiry == Expiry::Never {
+        if expiry == OffsetExpiry::Never {
             return (Vec::new(), false);
         }
         let (mut records, mut nothing_left) = (Vec::new(), !has_pending);
         for (topic, partitions) in topics {
             let subscribed = group.subscribes_to(topic);
             for (partition, offset) in partitions {
-                let since = if let Expiry::Since(moment) = expiry { moment } else { offset.commit_timestamp };
+                let since = if let OffsetExpiry::Since(moment) = expiry { moment } else { offset.commit_timestamp };
                 let expired = match offset.expire_timestamp {
                     Some(moment) => now >= moment,
                     None => now.saturating_sub(since) >= retention_ms,
                 };
                 if expired && !subscribed && !pending.contains(group.id(), topic, *partition) {
-                    records.push(Record::offset(group.id(), topic, *partition, None));
+                    records.push(GroupRecord::offset(group.id(), topic, *partition, None));
                 } else {
                     nothing_left = false;
                 }
@@ -326,7 +328,7 @@ impl Offsets {
 }
 
 /// Returns the response to an accepted commit, and its records.
-pub(crate) fn commit(request: CommitRequest, now: Timestamp, metadata_max: usize) -> (CommitReply, Vec<Record>) {
+pub(crate) fn commit(request: CommitRequest, now: Timestamp, metadata_max: usize) -> (CommitReply, Vec<GroupRecord>) {
     let expire_timestamp = (request.retention_time_ms != -1).then(|| now.saturating_add(request.retention_time_ms));
     let mut records = Vec::new();
     let mut topics = Vec::with_capacity(request.topics.len());
@@ -347,7 +349,7 @@ pub(crate) fn commit(request: CommitRequest, now: Timestamp, metadata_max: usize
                 expire_timestamp,
                 topic_id: topic.topic_id,
             };
-            records.push(Record::offset(&request.group_id, &topic.name, partition.partition, Some(value)));
+            records.push(GroupRecord::offset(&request.group_id, &topic.name, partition.partition, Some(value)));
             errors.push((partition.partition, ErrorCode::NONE));
         }
         topics.push((topic.name, errors));

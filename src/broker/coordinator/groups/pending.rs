@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use strandline_common::ids::{ProducerId, Uuid};
 
 use super::offsets::CommittedOffset;
-use crate::records::Record;
+use crate::records::GroupRecord;
 
 /// A group, a topic and a partition.
 pub(super) type GroupPartition = (String, String, i32);
@@ -56,19 +56,19 @@ impl PendingOffsets {
     }
 
     /// Ends a producer's transaction. Returns the records that take effect.
-    pub(crate) fn end(&mut self, producer_id: ProducerId, committed: bool) -> Vec<Record> {
+    pub(crate) fn end(&mut self, producer_id: ProducerId, committed: bool) -> Vec<GroupRecord> {
         let places = self.producers.remove(&producer_id).unwrap_or_default();
         let record = |((group_id, topic, partition), value): (GroupPartition, Option<CommittedOffset>)| {
-            value.map(|value| Record::Offset { group_id, topic, partition, value: Some(value) })
+            value.map(|value| GroupRecord::Offset { group_id, topic, partition, value: Some(value) })
         };
         places.into_iter().filter(|_| committed).filter_map(record).collect()
     }
 
     /// Returns the records that delete the offsets of deleted topics. `is_deleted` checks a topic's name and id.
-    pub(crate) fn delete_topics(&self, is_deleted: impl Fn(&str, Uuid) -> bool) -> impl Iterator<Item = Record> {
+    pub(crate) fn delete_topics(&self, is_deleted: impl Fn(&str, Uuid) -> bool) -> impl Iterator<Item = GroupRecord> {
         let all = self.producers.values().flatten();
         let gone = all.filter(move |((_, topic, _), it)| it.as_ref().is_some_and(|it| is_deleted(topic, it.topic_id)));
-        gone.map(|((group_id, topic, partition), _)| Record::offset(group_id, topic, *partition, None))
+        gone.map(|((group_id, topic, partition), _)| GroupRecord::offset(group_id, topic, *partition, None))
     }
 
     /// Returns whether a transaction with an offset of this partition is open.

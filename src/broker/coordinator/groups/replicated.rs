@@ -11,19 +11,19 @@ use crate::WriteId;
 
 /// The offsets with a change that is not replicated yet.
 #[derive(Debug, Default, Clone, PartialEq)]
-pub(crate) struct Replicated {
-    offsets: BTreeMap<GroupPartition, Value>,
+pub(crate) struct ReplicatedOffsets {
+    offsets: BTreeMap<GroupPartition, VisibleOffset>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-struct Value {
+struct VisibleOffset {
     /// The last replicated value; `None` if there is no offset.
     offset: Option<CommittedOffset>,
     /// The last change.
     changed_by: WriteId,
 }
 
-impl Replicated {
+impl ReplicatedOffsets {
     /// Keeps the value of an offset that a write changes.
     pub(crate) fn keep(
         &mut self,
@@ -32,7 +32,7 @@ impl Replicated {
         changed_by: WriteId,
     ) {
         let value = self.offsets.entry(place(group_id, topic, partition));
-        value.or_insert_with(|| Value { offset: offset.cloned(), changed_by }).changed_by = changed_by;
+        value.or_insert_with(|| VisibleOffset { offset: offset.cloned(), changed_by }).changed_by = changed_by;
     }
 
     /// Handles a change that all in-sync replicas have.

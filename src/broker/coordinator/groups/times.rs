@@ -1,7 +1,7 @@
 //! The times of share groups and streams groups: the broker's, or those that a group sets for itself; and when the members
 //! of a group that changes send heartbeats.
 
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_config::group::TimeKeys;
 use strandline_metadata::image::Configs;
 
@@ -22,7 +22,7 @@ pub fn next_heartbeat_ms(members: usize, is_settled: bool, since_change_ms: i64,
 
 /// How often members of a group send heartbeats, and what follows if they do not.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GroupTimes {
+pub struct GroupTimeouts {
     /// The time without a heartbeat after which a member is removed.
     pub session_ms: i64,
     /// The time between heartbeats.
@@ -33,11 +33,11 @@ pub struct GroupTimes {
     limits: [(i64, i64); 3],
 }
 
-impl GroupTimes {
+impl GroupTimeouts {
     /// Reads the configuration of a broker. The keys are those of the session, the heartbeat and the assignment.
-    pub fn new(values: &Values, keys: [TimeKeys; 3]) -> GroupTimes {
+    pub fn new(values: &ConfigValues, keys: [TimeKeys; 3]) -> GroupTimeouts {
         let [session_ms, heartbeat_ms, assignment_ms] = keys.map(|(broker, ..)| values.get(broker));
-        GroupTimes {
+        GroupTimeouts {
             session_ms,
             heartbeat_ms,
             assignment_ms,
@@ -48,13 +48,13 @@ impl GroupTimes {
 
     /// Returns the times of a group with these configs of its own. Values outside the broker's limits are moved to the
     /// limit.
-    pub fn with(&self, own: &Configs) -> GroupTimes {
+    pub fn with(&self, own: &Configs) -> GroupTimeouts {
         let value = |index: usize, of_broker: i64| {
             let (least, most) = self.limits[index];
             let own = own.get(self.keys[index]).and_then(|text| text.trim().parse::<i64>().ok());
             own.map_or(of_broker, |value| value.min(most).max(least))
         };
-        GroupTimes {
+        GroupTimeouts {
             session_ms: value(0, self.session_ms),
             heartbeat_ms: value(1, self.heartbeat_ms),
             assignment_ms: value(2, self.assignment_ms),

@@ -2,7 +2,7 @@
 //! records of the change are in the log.
 
 use strandline_common::ids::Timestamp;
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_protocol::ErrorCode;
 
 use super::GroupShard;
@@ -14,14 +14,15 @@ use crate::groups::classic::rebalance;
 use crate::groups::classic::sync::{SyncReply, SyncRequest};
 use crate::groups::consumer::group::{LEFT_FOR_A_WHILE, Member};
 use crate::groups::consumer::heartbeat::{
-    self, ConsumerConfig, ConsumerHeartbeat, ConsumerHeartbeatReply, HeartbeatResult, Refused, Topics, View,
+    self, ConsumerConfig, ConsumerHeartbeat, ConsumerHeartbeatReply, HeartbeatError, HeartbeatResult, TopicResolver,
+    TopicSnapshot,
 };
 use crate::groups::consumer::records::{ConsumerRecord, MemberState};
-use crate::groups::consumer::{Change, ConsumerGroup, classic, migration, target};
+use crate::groups::consumer::{ConsumerGroup, GroupChange, classic, migration, target};
 use crate::groups::kind::{Group, GroupKind};
-use crate::machine::{ReplyToken, Token};
-use crate::records::Record;
-use crate::step::{After, Reply, Step};
+use crate::machine::{ReplyToken, TypedReplyToken};
+use crate::records::GroupRecord;
+use crate::step::{DeferredActions, GroupResult, Reply};
 use crate::timers::TimerKey;
 
 /// How long after a failed write the change that a timer caused is tried again.
@@ -42,12 +43,12 @@ impl GroupShard {
     /// Handles ConsumerGroupHeartbeat. The reply may be in a later step.
     pub fn consumer_heartbeat(
         &mut self,
-        token: Token<HeartbeatResult>,
+        token: TypedReplyToken<HeartbeatResult>,
         request: &ConsumerHeartbeat,
-        topics: Topics<'_>,
+        topics: TopicResolver<'_>,
         now: Timestamp,
-    ) -> Step {
-        let mut step = Step::default();
+    ) -> GroupResult {
+        let mut step = GroupResult::default();
         match self.beat(request, topics, now) {
             Ok((change, tombstones, reply)) => {
                 let reply = Some((token.id(), Ok(reply).into()));
@@ -62,12 +63,12 @@ impl GroupShard {
     fn beat(
         &self,
         request: &ConsumerHeartbeat,
-        topics: Topics<'_>,
+        topics: TopicResolver<'_>,
         now: Timestamp,
-    ) -> Result<(Change, Vec<Record>, ConsumerHeartbeatReply), Refused> {
+    ) -> Result<(GroupChange, Vec<GroupRecord>, ConsumerHeartbeatReply), HeartbeatError> {
         heartbeat::check(request, &self.config.consumer)?;
         let (mut change, tombstones) = self.joined(request, topics.image, now)?;
-        let view = View::of(topics, &change.group, request, now)?;
+        let view = TopicSnapshot::of(topics, &change.group, request, now)?;
         let reply = heartbeat::heartbeat(&mut change, request, &view, self.config_of(&request.group_id), now)?;
         Ok((change, tombstones, reply))
     }
@@ -77,14 +78,14 @@ impl GroupShard {
     fn joined(
         &self,
         request: &ConsumerHeartbeat,
-        image: &Image,
+        image: &MetadataImage,
         now: Timestamp,
-    ) -> Result<(Change, Vec<Record>), Refused> {
+    ) -> Result<(GroupChange, Vec<GroupRecord>), HeartbeatError> {
         let group_id = &request.group_id;
-        let missing = |reason: String| Refused::new(ErrorCode::GROUP_ID_NOT_FOUND, reason);
+        let missing = |reason: String| HeartbeatError::new(ErrorCode::GROUP_ID_NOT_FOUND, reason);
         let joins = request.epoch == 0;
         match self.groups.get(group_id) {
-            Some(Group::Consumer(group)) => Ok((Change::of(group), Vec::new())),
+            Some(Group::Consumer(group)) => Ok((GroupChange::of(group), Vec::new())),
             Some(Group::Classic(group)) if !group.is_empty() && joins => {
                 let change = migration::upgrade(group, image, &self.config.consumer, now).map_err(missing)?;
                 Ok((change, group.tombstones()))
@@ -98,7 +99,7 @@ impl GroupShard {
             _ if !joins => Err(missing(format!("Group {group_id} not found."))),
             empty => {
                 let tombstones = empty.map(|group| group.kind().tombstones()).unwrap_or_default();
-                Ok((Change::of(&ConsumerGroup::new(group_id)), tombstones))
+                Ok((GroupChange::of(&ConsumerGroup::new(group_id)), tombstones))
             }
         }
     }
@@ -114,12 +115,12 @@ impl GroupShard {
     /// Handles JoinGroup for a consumer group with members. The reply may be in a later step.
     pub(super) fn join_consumers(
         &mut self,
-        token: Token<JoinReply>,
+        token: TypedReplyToken<JoinReply>,
         request: &JoinRequest,
-        image: &Image,
+        image: &MetadataImage,
         now: Timestamp,
-    ) -> Step {
-        let mut step = Step::default();
+    ) -> GroupResult {
+        let mut step = GroupResult::default();
         let refused = |error| (error, request.member_id.clone());
         let joined = self.consumer_group(&request.group_id).ok_or(refused(ErrorCode::UNKNOWN_MEMBER_ID));
         let joined = joined.and_then(|group| {
@@ -127,9 +128,9 @@ impl GroupShard {
             let inconsistent = || refused(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
             let heartbeat = classic::as_heartbeat(request, image).map_err(|_| inconsistent())?;
             // Topics that the client may not describe are not read because of a regular expression of another member.
-            let topics = Topics { image, may_describe: &|_| true };
-            let view = View::of(topics, group, &heartbeat, now).map_err(|_| inconsistent())?;
-            let mut change = Change::of(group);
+            let topics = TopicResolver { image, may_describe: &|_| true };
+            let view = TopicSnapshot::of(topics, group, &heartbeat, now).map_err(|_| inconsistent())?;
+            let mut change = GroupChange::of(group);
             let config = self.config_of(&request.group_id);
             let reply = classic::join(&mut change, request, &heartbeat, &view, config, now)?;
             Ok((change, reply, heartbeat.member_id))
@@ -145,7 +146,12 @@ impl GroupShard {
     }
 
     /// Handles SyncGroup of a classic member; `None` if the group is not a consumer group.
-    pub(super) fn sync_consumer(&mut self, request: &SyncRequest, image: &Image, now: Timestamp) -> Option<SyncReply> {
+    pub(super) fn sync_consumer(
+        &mut self,
+        request: &SyncRequest,
+        image: &MetadataImage,
+        now: Timestamp,
+    ) -> Option<SyncReply> {
         let reply = classic::sync(self.consumer_group(&request.group_id)?, request, image);
         if reply.error == ErrorCode::NONE {
             self.expect_classic(&request.group_id, &request.member_id, now);
@@ -193,13 +199,18 @@ impl GroupShard {
     }
 
     /// Handles LeaveGroup for a consumer group. The reply may be in a later step.
-    pub(super) fn leave_consumers(&mut self, token: Token<LeaveReply>, request: LeaveRequest, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    pub(super) fn leave_consumers(
+        &mut self,
+        token: TypedReplyToken<LeaveReply>,
+        request: LeaveRequest,
+        now: Timestamp,
+    ) -> GroupResult {
+        let mut step = GroupResult::default();
         let Some(group) = self.consumer_group(&request.group_id) else {
             step.reply(token, LeaveReply::all(request.members, ErrorCode::UNKNOWN_MEMBER_ID));
             return step;
         };
-        let mut change = Change::of(group);
+        let mut change = GroupChange::of(group);
         let members = classic::leave(&mut change, request.members, now);
         let reply = Some((token.id(), LeaveReply { error: ErrorCode::NONE, members }.into()));
         self.write_change(change, Vec::new(), None, reply, &mut step, now);
@@ -207,9 +218,9 @@ impl GroupShard {
     }
 
     /// Handles a deadline of a consumer group.
-    pub(super) fn consumer_time(&mut self, group_id: &str, key: &TimerKey, step: &mut Step, now: Timestamp) {
+    pub(super) fn consumer_time(&mut self, group_id: &str, key: &TimerKey, step: &mut GroupResult, now: Timestamp) {
         let Some(group) = self.consumer_group(group_id) else { return };
-        let mut change = Change::of(group);
+        let mut change = GroupChange::of(group);
         match key {
             TimerKey::Session { member_id, .. } if group.members.contains_key(member_id) => {
                 tracing::info!(group = group_id, member = member_id, "removing a member whose session has expired");
@@ -241,14 +252,14 @@ impl GroupShard {
     /// Writes a change. `member` has caused it by a request, which gets `reply` afterwards.
     fn write_change(
         &mut self,
-        change: Change,
-        tombstones: Vec<Record>,
+        change: GroupChange,
+        tombstones: Vec<GroupRecord>,
         member: Option<&str>,
         reply: Option<(ReplyToken, Reply)>,
-        step: &mut Step,
+        step: &mut GroupResult,
         now: Timestamp,
     ) {
-        let Change { group, records } = change;
+        let GroupChange { group, records } = change;
         let (group_id, member) = (group.group_id.clone(), member.map(str::to_owned));
         if records.is_empty() {
             let waits = group.changed_by.is_some_and(|change| self.writes.is_pending(change));
@@ -257,24 +268,24 @@ impl GroupShard {
             return match reply {
                 // The reply depends on a change that may still be lost.
                 Some(_) if waits => {
-                    self.writes.begin(step, Vec::new(), After::RecordsApplied { reply, records: Vec::new() })
+                    self.writes.begin(step, Vec::new(), DeferredActions::RecordsApplied { reply, records: Vec::new() })
                 }
                 reply => step.replies.extend(reply),
             };
         }
-        let own = records.into_iter().map(|record| Record::Consumer { group_id: group_id.clone(), record });
-        let mut records: Vec<Record> = tombstones.into_iter().chain(own).collect();
+        let own = records.into_iter().map(|record| GroupRecord::Consumer { group_id: group_id.clone(), record });
+        let mut records: Vec<GroupRecord> = tombstones.into_iter().chain(own).collect();
         let changed = match migration::downgrade(&group, &self.config.consumer, self.config.max_size, now) {
             Some(classic) => {
                 tracing::info!(group = group_id, "a consumer group changes to the classic protocol");
                 records.extend(GroupKind::tombstones(&group));
-                records.push(Record::group(&group_id, classic.snapshot(None)));
+                records.push(GroupRecord::group(&group_id, classic.snapshot(None)));
                 let rebalances = !migration::is_settled(&group, &classic);
                 ChangedGroup { group: Group::Classic(classic), member, rebalances }
             }
             None => ChangedGroup { group: Group::Consumer(group), member, rebalances: false },
         };
-        self.writes.begin(step, records, After::ConsumerGroupChanged { reply, changed: Box::new(changed) });
+        self.writes.begin(step, records, DeferredActions::ConsumerGroupChanged { reply, changed: Box::new(changed) });
     }
 
     /// Replaces a group by its changed copy. `unreplicated` is the write with the change, if it waits for replicas.
@@ -282,7 +293,7 @@ impl GroupShard {
         &mut self,
         ChangedGroup { group, member, rebalances }: ChangedGroup,
         unreplicated: Option<WriteId>,
-        step: &mut Step,
+        step: &mut GroupResult,
         now: Timestamp,
     ) {
         let group_id = group.kind().id().to_owned();

@@ -2,45 +2,50 @@
 
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Timestamp, Uuid};
-use strandline_config::Values;
-use strandline_metadata::{Image, ResourceType, plan};
+use strandline_config::ConfigValues;
+use strandline_metadata::{MetadataImage, ResourceType, plan};
 use strandline_protocol::{EncodeError, ErrorCode};
 
 use super::shares::ShareEvent;
 use super::{GroupConfig, GroupShard};
-use crate::groups::classic::{Context, join, rebalance, sync};
+use crate::groups::classic::{TransitionContext, join, rebalance, sync};
 use crate::groups::consumer::records::StateCodes;
 use crate::groups::kind::Group;
-use crate::groups::share::{ShareAnswer, ShareCall};
-use crate::machine::{Coordinator, Producer, WriteId};
-use crate::records::{Record, RecordError};
-use crate::step::{After, Reply, Step};
+use crate::groups::share::{ShareCall, ShareCallResult};
+use crate::machine::{Coordinator, ProducerIdAndEpoch, WriteId};
+use crate::records::{GroupRecord, RecordError};
+use crate::step::{DeferredActions, GroupResult, Reply};
 use crate::timers::TimerKey;
 
 impl Coordinator for GroupShard {
-    type Record = Record;
+    type Record = GroupRecord;
     type Reply = Reply;
     type Call = ShareCall;
-    type Answer = ShareAnswer;
+    type Answer = ShareCallResult;
 
-    fn configured(values: &Values) -> GroupShard {
+    fn configured(values: &ConfigValues) -> GroupShard {
         GroupShard::new(GroupConfig::new(values))
     }
 
-    fn encode(record: &Record) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+    fn encode(record: &GroupRecord) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         record.encode()
     }
 
-    fn encode_for_cluster(&self, record: &Record) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+    fn encode_for_cluster(&self, record: &GroupRecord) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         record.encode_with(self.state_codes)
     }
 
-    fn on_configs(&mut self, values: &Values) {
+    fn on_configs(&mut self, values: &ConfigValues) {
         self.config = GroupConfig::new(values);
     }
 
-    fn replay(&mut self, key: Bytes, value: Option<Bytes>, producer: Option<Producer>) -> Result<(), RecordError> {
-        match Record::decode(key, value) {
+    fn replay(
+        &mut self,
+        key: Bytes,
+        value: Option<Bytes>,
+        producer: Option<ProducerIdAndEpoch>,
+    ) -> Result<(), RecordError> {
+        match GroupRecord::decode(key, value) {
             Ok(Some(record)) => {
                 self.replayed.applied += 1;
                 match producer {
@@ -61,14 +66,14 @@ impl Coordinator for GroupShard {
         }
     }
 
-    fn replay_marker(&mut self, producer: Producer, committed: bool) {
+    fn replay_marker(&mut self, producer: ProducerIdAndEpoch, committed: bool) {
         self.end_pending(producer.id, committed, 0);
     }
 
-    fn on_loaded(&mut self, _: LeaderEpoch, now: Timestamp) -> Step {
+    fn on_loaded(&mut self, _: LeaderEpoch, now: Timestamp) -> GroupResult {
         self.next_expiry = Some(now.saturating_add(self.config.offsets_retention_check_interval_ms));
         let ids: Vec<String> = self.groups.keys().cloned().collect();
-        let mut step = Step::default();
+        let mut step = GroupResult::default();
         for group_id in ids {
             self.restart_sessions(&group_id, now);
             self.with_group(&group_id, now, &mut step, |group, cx| {
@@ -87,13 +92,13 @@ impl Coordinator for GroupShard {
         step
     }
 
-    fn on_metadata(&mut self, image: &Image, deleted: &[&str], now: Timestamp) -> Step {
+    fn on_metadata(&mut self, image: &MetadataImage, deleted: &[&str], now: Timestamp) -> GroupResult {
         // Kafka's codes came with the release that added share groups.
         let is_upgraded = plan::supported_by_all(image, plan::SHARE_FEATURE, 1);
         self.state_codes = if is_upgraded { StateCodes::Kafka } else { StateCodes::FromOne };
         let own = |id: &str| Some((id.to_owned(), self.config.consumer.with(image.configs(ResourceType::Group, id)?)));
         self.configured = image.configured(ResourceType::Group).filter_map(own).collect();
-        let mut step = Step::default();
+        let mut step = GroupResult::default();
         let is_deleted = |name: &str, topic_id: Uuid| match topic_id.is_zero() {
             // An old record does not contain the id of its topic.
             true => deleted.contains(&name) || image.topic(name).is_none(),
@@ -110,8 +115,8 @@ impl Coordinator for GroupShard {
         step
     }
 
-    fn unload(&mut self, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    fn unload(&mut self, now: Timestamp) -> GroupResult {
+        let mut step = GroupResult::default();
         let ids: Vec<String> = self.groups.keys().cloned().collect();
         for group_id in ids {
             self.with_group(&group_id, now, &mut step, rebalance::unload);
@@ -126,7 +131,7 @@ impl Coordinator for GroupShard {
         step
     }
 
-    fn on_answer(&mut self, answer: ShareAnswer, now: Timestamp) -> Step {
+    fn on_answer(&mut self, answer: ShareCallResult, now: Timestamp) -> GroupResult {
         let group_id = answer.group_id().to_owned();
         self.share_event(&group_id, ShareEvent::Answer(answer), now)
     }
@@ -135,8 +140,8 @@ impl Coordinator for GroupShard {
         [self.timers.next(), self.next_expiry].into_iter().flatten().min()
     }
 
-    fn on_time(&mut self, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    fn on_time(&mut self, now: Timestamp) -> GroupResult {
+        let mut step = GroupResult::default();
         while let Some(key) = self.timers.take_due(now) {
             match key {
                 TimerKey::Session { ref group_id, .. }
@@ -190,8 +195,8 @@ impl Coordinator for GroupShard {
         self.timers.make_due(now)
     }
 
-    fn on_appended(&mut self, id: WriteId, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    fn on_appended(&mut self, id: WriteId, now: Timestamp) -> GroupResult {
+        let mut step = GroupResult::default();
         if let Some(after) = self.writes.remove(id) {
             let after = self.take_effect(after, Some(id), &mut step, now);
             self.writes.insert(id, after);
@@ -199,11 +204,11 @@ impl Coordinator for GroupShard {
         step
     }
 
-    fn on_late(&mut self, id: WriteId, error: ErrorCode, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    fn on_late(&mut self, id: WriteId, error: ErrorCode, now: Timestamp) -> GroupResult {
+        let mut step = GroupResult::default();
         match self.writes.get_mut(id) {
             // The group returns to its state before the write, and its members try again.
-            Some(After::AssignmentReceived { .. } | After::StaticMemberReplaced(..)) => {
+            Some(DeferredActions::AssignmentReceived { .. } | DeferredActions::StaticMemberReplaced(..)) => {
                 return self.on_written(id, Err(error), now);
             }
             Some(after) => {
@@ -215,25 +220,25 @@ impl Coordinator for GroupShard {
         step
     }
 
-    fn on_written(&mut self, id: WriteId, result: Result<(), ErrorCode>, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    fn on_written(&mut self, id: WriteId, result: Result<(), ErrorCode>, now: Timestamp) -> GroupResult {
+        let mut step = GroupResult::default();
         let Some(mut after) = self.writes.remove(id) else { return step };
         if result.is_ok() {
             after = self.take_effect(after, None, &mut step, now);
         }
         match after {
-            After::AssignmentReceived { group_id, generation_id, assignments } => {
+            DeferredActions::AssignmentReceived { group_id, generation_id, assignments } => {
                 self.with_group(&group_id, now, &mut step, |group, cx| {
                     sync::written(group, cx, generation_id, &assignments, result);
                 });
                 return step;
             }
-            After::StaticMemberReplaced(token, replaced) => {
+            DeferredActions::StaticMemberReplaced(token, replaced) => {
                 let group = match self.groups.get_mut(&replaced.group_id) {
                     Some(Group::Classic(group)) => Some(group),
                     _ => None,
                 };
-                let mut cx = Context {
+                let mut cx = TransitionContext {
                     config: &self.config,
                     timers: &mut self.timers,
                     writes: &mut self.writes,
@@ -243,17 +248,17 @@ impl Coordinator for GroupShard {
                 join::replaced(group, &mut cx, token, *replaced, result);
                 return step;
             }
-            After::ShareGroupChanged { then, .. } => {
+            DeferredActions::ShareGroupChanged { then, .. } => {
                 self.share_written(then, result, &mut step, now);
                 return step;
             }
-            After::GroupCreated { ref group_id, .. } if result.is_err() => {
+            DeferredActions::GroupCreated { ref group_id, .. } if result.is_err() => {
                 self.with_group(group_id, now, &mut step, rebalance::unload);
                 self.groups.remove(group_id);
                 self.timers.cancel_group(group_id);
             }
-            After::RecordsApplied { ref records, .. } => self.offsets.advance(records, id),
-            After::TransactionMarker { end, .. } if result.is_ok() => {
+            DeferredActions::RecordsApplied { ref records, .. } => self.offsets.advance(records, id),
+            DeferredActions::TransactionMarker { end, .. } if result.is_ok() => {
                 self.end_pending(end.producer.id, end.committed, now)
             }
             _ => {}
@@ -269,32 +274,38 @@ impl Coordinator for GroupShard {
 
 impl GroupShard {
     /// Applies records that are in the log. `unreplicated` is their write, if it waits for replicas.
-    fn take_effect(&mut self, after: After, unreplicated: Option<WriteId>, step: &mut Step, now: Timestamp) -> After {
+    fn take_effect(
+        &mut self,
+        after: DeferredActions,
+        unreplicated: Option<WriteId>,
+        step: &mut GroupResult,
+        now: Timestamp,
+    ) -> DeferredActions {
         match after {
-            After::ApplyRecords { reply, records } => {
+            DeferredActions::ApplyRecords { reply, records } => {
                 for record in &records {
-                    if let (Some(id), Record::Offset { group_id, topic, partition, .. }) = (unreplicated, record) {
+                    if let (Some(id), GroupRecord::Offset { group_id, topic, partition, .. }) = (unreplicated, record) {
                         self.offsets.keep(group_id, topic, *partition, id);
                     }
                     self.apply_at(record, now);
                 }
-                After::RecordsApplied { reply, records }
+                DeferredActions::RecordsApplied { reply, records }
             }
-            After::TransactionalOffsets { reply, producer, records } => {
+            DeferredActions::TransactionalOffsets { reply, producer, records } => {
                 records.iter().for_each(|record| self.apply_pending(producer, record, now));
-                After::RecordsApplied { reply, records: Vec::new() }
+                DeferredActions::RecordsApplied { reply, records: Vec::new() }
             }
-            After::ConsumerGroupChanged { reply, changed } => {
+            DeferredActions::ConsumerGroupChanged { reply, changed } => {
                 self.change_group(*changed, unreplicated, step, now);
-                After::RecordsApplied { reply, records: Vec::new() }
+                DeferredActions::RecordsApplied { reply, records: Vec::new() }
             }
-            After::StreamsGroupChanged { reply, changed } => {
+            DeferredActions::StreamsGroupChanged { reply, changed } => {
                 self.change_streams(*changed, unreplicated, now);
-                After::RecordsApplied { reply, records: Vec::new() }
+                DeferredActions::RecordsApplied { reply, records: Vec::new() }
             }
-            After::ShareGroupChanged { changed: Some(changed), then } => {
+            DeferredActions::ShareGroupChanged { changed: Some(changed), then } => {
                 self.change_share(*changed, unreplicated, now);
-                After::ShareGroupChanged { changed: None, then }
+                DeferredActions::ShareGroupChanged { changed: None, then }
             }
             after => after,
         }

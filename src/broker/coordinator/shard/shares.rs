@@ -12,23 +12,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use strandline_common::ids::{Offset, Timestamp, Uuid};
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_protocol::ErrorCode;
 
 use super::GroupShard;
 use crate::WriteId;
 use crate::groups::admin::DeletedGroup;
-use crate::groups::consumer::heartbeat::{Refused, not_written};
+use crate::groups::consumer::heartbeat::{HeartbeatError, not_written};
 use crate::groups::kind::{Group, GroupKind};
 use crate::groups::share::heartbeat::{
-    self, ShareConfig, ShareHeartbeat, ShareHeartbeatResult, Sizes, late_reply, sizes,
+    self, PartitionCounts, ShareConfig, ShareHeartbeat, ShareHeartbeatResult, late_reply, sizes,
 };
 use crate::groups::share::records::ShareRecord;
-use crate::groups::share::states::Moves;
-use crate::groups::share::{ShareAnswer, ShareChange, ShareGroup};
-use crate::machine::{ReplyToken, Token};
-use crate::records::Record;
-use crate::step::{After, Reply, Step, write_error};
+use crate::groups::share::states::OffsetResets;
+use crate::groups::share::{ShareCallResult, ShareChange, ShareGroup};
+use crate::machine::{ReplyToken, TypedReplyToken};
+use crate::records::GroupRecord;
+use crate::step::{DeferredActions, GroupResult, Reply, write_error};
 use crate::timers::TimerKey;
 
 /// How long a heartbeat waits for the states of its partitions at most.
@@ -48,37 +48,37 @@ pub type MovedPartition = ((Uuid, i32), String, Offset);
 /// A request, a deadline or an answer for a share group.
 #[derive(Debug)]
 pub(super) enum ShareEvent {
-    Heartbeat(Token<ShareHeartbeatResult>, ShareHeartbeat, Sizes),
+    Heartbeat(TypedReplyToken<ShareHeartbeatResult>, ShareHeartbeat, PartitionCounts),
     Time(TimerKey),
-    Answer(ShareAnswer),
-    Move(Token<ShareOffsetsChanged>, Vec<MovedPartition>),
-    Forget(Token<ShareOffsetsChanged>, BTreeSet<Uuid>),
-    Delete(Token<Vec<DeletedGroup>>),
+    Answer(ShareCallResult),
+    Move(TypedReplyToken<ShareOffsetsChanged>, Vec<MovedPartition>),
+    Forget(TypedReplyToken<ShareOffsetsChanged>, BTreeSet<Uuid>),
+    Delete(TypedReplyToken<Vec<DeletedGroup>>),
     /// These topics were deleted.
     Gone(BTreeSet<Uuid>),
 }
 
 /// A reply that waits for the share coordinator.
 #[derive(Debug)]
-enum Wait {
-    Assignment(Token<ShareHeartbeatResult>, String),
-    Moved(Token<ShareOffsetsChanged>, Vec<(Uuid, i32)>),
-    Forgotten(Token<ShareOffsetsChanged>, BTreeSet<Uuid>),
-    Deleted(Token<Vec<DeletedGroup>>),
+enum DeferredReply {
+    Assignment(TypedReplyToken<ShareHeartbeatResult>, String),
+    Moved(TypedReplyToken<ShareOffsetsChanged>, Vec<(Uuid, i32)>),
+    Forgotten(TypedReplyToken<ShareOffsetsChanged>, BTreeSet<Uuid>),
+    Deleted(TypedReplyToken<Vec<DeletedGroup>>),
 }
 
 /// What the coordinator keeps of share groups in memory.
 #[derive(Debug, Default)]
-pub(super) struct Shares {
-    waits: BTreeMap<String, Vec<Wait>>,
+pub(super) struct ShareGroupsState {
+    waits: BTreeMap<String, Vec<DeferredReply>>,
     /// The groups with a call under way.
     calling: BTreeSet<String>,
-    moves: BTreeMap<String, Moves>,
+    moves: BTreeMap<String, OffsetResets>,
 }
 
 /// A share group with a change that is being written.
 #[derive(Debug)]
-pub(crate) struct ChangedShare {
+pub(crate) struct ChangedShareGroup {
     group: ShareGroup,
     /// The member that has sent a heartbeat.
     member: Option<String>,
@@ -89,7 +89,7 @@ pub(crate) struct ChangedShare {
 pub(crate) struct ShareReplies {
     group_id: String,
     reply: Option<(ReplyToken, Reply)>,
-    wait: Option<Wait>,
+    wait: Option<DeferredReply>,
 }
 
 impl ShareReplies {
@@ -112,11 +112,11 @@ impl GroupShard {
     /// Handles ShareGroupHeartbeat. The reply may be in a later step.
     pub fn share_heartbeat(
         &mut self,
-        token: Token<ShareHeartbeatResult>,
+        token: TypedReplyToken<ShareHeartbeatResult>,
         request: ShareHeartbeat,
-        image: &Image,
+        image: &MetadataImage,
         now: Timestamp,
-    ) -> Step {
+    ) -> GroupResult {
         let subscribed = self.share_group(&request.group_id).map(ShareGroup::subscribed).unwrap_or_default();
         let named = request.topics.iter().flatten().map(String::as_str);
         let sizes = sizes(image, subscribed.into_iter().chain(named));
@@ -127,27 +127,32 @@ impl GroupShard {
     /// Handles AlterShareGroupOffsets for existing partitions. The reply is in a later step.
     pub fn move_share_group(
         &mut self,
-        token: Token<ShareOffsetsChanged>,
+        token: TypedReplyToken<ShareOffsetsChanged>,
         group_id: &str,
         partitions: Vec<MovedPartition>,
         now: Timestamp,
-    ) -> Step {
+    ) -> GroupResult {
         self.share_event(group_id, ShareEvent::Move(token, partitions), now)
     }
 
     /// Handles DeleteShareGroupOffsets for existing topics. The reply is in a later step.
     pub fn forget_share_topics(
         &mut self,
-        token: Token<ShareOffsetsChanged>,
+        token: TypedReplyToken<ShareOffsetsChanged>,
         group_id: &str,
         topics: BTreeSet<Uuid>,
         now: Timestamp,
-    ) -> Step {
+    ) -> GroupResult {
         self.share_event(group_id, ShareEvent::Forget(token, topics), now)
     }
 
     /// Handles DeleteGroups for one share group. The reply is in a later step.
-    pub fn delete_share_group(&mut self, token: Token<Vec<DeletedGroup>>, group_id: &str, now: Timestamp) -> Step {
+    pub fn delete_share_group(
+        &mut self,
+        token: TypedReplyToken<Vec<DeletedGroup>>,
+        group_id: &str,
+        now: Timestamp,
+    ) -> GroupResult {
         self.share_event(group_id, ShareEvent::Delete(token), now)
     }
 
@@ -156,13 +161,13 @@ impl GroupShard {
         self.configured_shares.get(group_id).unwrap_or(&self.config.share)
     }
 
-    pub(super) fn share_event(&mut self, group_id: &str, event: ShareEvent, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    pub(super) fn share_event(&mut self, group_id: &str, event: ShareEvent, now: Timestamp) -> GroupResult {
+        let mut step = GroupResult::default();
         self.handle_share(group_id, event, &mut step, now);
         step
     }
 
-    fn handle_share(&mut self, group_id: &str, event: ShareEvent, step: &mut Step, now: Timestamp) {
+    fn handle_share(&mut self, group_id: &str, event: ShareEvent, step: &mut GroupResult, now: Timestamp) {
         let group = match (self.groups.get(group_id), &event) {
             (Some(Group::Share(group)), _) => group.clone(),
             (None, ShareEvent::Heartbeat(_, request, _)) if request.epoch == 0 => ShareGroup::new(group_id),
@@ -181,14 +186,14 @@ impl GroupShard {
                 let member = request.member_id;
                 let waits = request.epoch == 0 && change.group.waits_for_states(&member);
                 let (reply, wait) = match waits {
-                    true => (None, Some(Wait::Assignment(token, member.clone()))),
+                    true => (None, Some(DeferredReply::Assignment(token, member.clone()))),
                     false => (Some((token.id(), ShareHeartbeatResult(result).into())), None),
                 };
                 self.write_share(change, Some(member), reply, wait, step, now);
             }
             ShareEvent::Answer(answer) => {
                 self.shares.calling.remove(group_id);
-                if let ShareAnswer::Created { partitions, .. } = &answer
+                if let ShareCallResult::Created { partitions, .. } = &answer
                     && let Some(moves) = self.shares.moves.get_mut(group_id)
                 {
                     moves.retain(|partition, _| !partitions.contains(partition));
@@ -196,7 +201,7 @@ impl GroupShard {
                 change.answered(&answer);
                 change.assign(self.share_config(group_id).times.assignment_ms, now);
                 for wait in self.shares.waits.get(group_id).into_iter().flatten() {
-                    if let Wait::Assignment(_, member) = wait {
+                    if let DeferredReply::Assignment(_, member) = wait {
                         change.advance(member);
                     }
                 }
@@ -210,11 +215,11 @@ impl GroupShard {
                 moves.extend(partitions.iter().map(|(partition, _, offset)| (*partition, *offset)));
                 let moved = partitions.iter().map(|(partition, ..)| *partition).collect();
                 change.move_states(partitions.into_iter().map(|((topic, index), name, _)| (topic, name, index)));
-                self.write_share(change, None, None, Some(Wait::Moved(token, moved)), step, now);
+                self.write_share(change, None, None, Some(DeferredReply::Moved(token, moved)), step, now);
             }
             ShareEvent::Forget(token, topics) => {
                 change.delete_states(topics.iter().copied());
-                self.write_share(change, None, None, Some(Wait::Forgotten(token, topics)), step, now);
+                self.write_share(change, None, None, Some(DeferredReply::Forgotten(token, topics)), step, now);
             }
             ShareEvent::Delete(token) if !is_empty => {
                 let error = ErrorCode::NON_EMPTY_GROUP;
@@ -224,7 +229,7 @@ impl GroupShard {
                 let topics: Vec<Uuid> =
                     group.states.initialized.keys().chain(group.states.initializing.keys()).copied().collect();
                 change.delete_states(topics);
-                self.write_share(change, None, None, Some(Wait::Deleted(token)), step, now);
+                self.write_share(change, None, None, Some(DeferredReply::Deleted(token)), step, now);
             }
             ShareEvent::Gone(topics) => {
                 change.forget_topics(|topic| topics.contains(topic));
@@ -259,35 +264,35 @@ impl GroupShard {
         change: ShareChange,
         member: Option<String>,
         reply: Option<(ReplyToken, Reply)>,
-        wait: Option<Wait>,
-        step: &mut Step,
+        wait: Option<DeferredReply>,
+        step: &mut GroupResult,
         now: Timestamp,
     ) {
         let ShareChange { group, records } = change;
         let group_id = group.group_id.clone();
         let waits = group.changed_by.is_some_and(|change| self.writes.is_pending(change));
-        let changed = ChangedShare { group, member };
+        let changed = ChangedShareGroup { group, member };
         let then = ShareReplies { group_id: group_id.clone(), reply, wait };
         if !records.is_empty() {
-            let record = |record| Record::Share { group_id: group_id.clone(), record };
-            let records: Vec<Record> = records.into_iter().map(record).collect();
+            let record = |record| GroupRecord::Share { group_id: group_id.clone(), record };
+            let records: Vec<GroupRecord> = records.into_iter().map(record).collect();
             return self.writes.begin(
                 step,
                 records,
-                After::ShareGroupChanged { changed: Some(Box::new(changed)), then },
+                DeferredActions::ShareGroupChanged { changed: Some(Box::new(changed)), then },
             );
         }
         self.change_share(changed, None, now);
         match waits {
             // The reply depends on a change that may still be lost.
-            true => self.writes.begin(step, Vec::new(), After::ShareGroupChanged { changed: None, then }),
+            true => self.writes.begin(step, Vec::new(), DeferredActions::ShareGroupChanged { changed: None, then }),
             false => self.share_written(then, Ok(()), step, now),
         }
     }
 
     /// Replaces a group by its changed copy. `unreplicated` is the write with the change, if it waits for replicas.
-    pub(super) fn change_share(&mut self, changed: ChangedShare, unreplicated: Option<WriteId>, now: Timestamp) {
-        let ChangedShare { mut group, member } = changed;
+    pub(super) fn change_share(&mut self, changed: ChangedShareGroup, unreplicated: Option<WriteId>, now: Timestamp) {
+        let ChangedShareGroup { mut group, member } = changed;
         group.changed_by = unreplicated.or(group.changed_by);
         self.set_share_timers(&group, member.as_deref(), now);
         self.groups.insert(group.group_id.clone(), Group::Share(group));
@@ -298,7 +303,7 @@ impl GroupShard {
         &mut self,
         then: ShareReplies,
         result: Result<(), ErrorCode>,
-        step: &mut Step,
+        step: &mut GroupResult,
         now: Timestamp,
     ) {
         let ShareReplies { group_id, reply, wait } = then;
@@ -309,7 +314,7 @@ impl GroupShard {
                 .extend(reply.map(|(token, reply)| (token, reply.failed(error))).into_iter().chain(wait));
         }
         step.replies.extend(reply);
-        if matches!(wait, Some(Wait::Assignment(..))) {
+        if matches!(wait, Some(DeferredReply::Assignment(..))) {
             let key = TimerKey::Assignment { group_id: group_id.clone() };
             self.timers.set_once(key, now.saturating_add(MAX_WAIT_MS));
         }
@@ -336,11 +341,11 @@ impl GroupShard {
     }
 
     /// Asks the share coordinator for the next step towards the states of a group.
-    pub(super) fn call_for_states(&mut self, group_id: &str, step: &mut Step) {
+    pub(super) fn call_for_states(&mut self, group_id: &str, step: &mut GroupResult) {
         let Some(group) = self.share_group(group_id).filter(|_| !self.shares.calling.contains(group_id)) else {
             return;
         };
-        let none = Moves::new();
+        let none = OffsetResets::new();
         let moves = self.shares.moves.get(group_id).unwrap_or(&none);
         if let Some(call) = group.states.next_call(group_id, group.epoch, moves) {
             step.calls.push(call);
@@ -349,14 +354,14 @@ impl GroupShard {
     }
 
     /// Answers the heartbeats that have waited too long. Their members ask again soon.
-    fn end_waits(&mut self, group: &ShareGroup, step: &mut Step) {
+    fn end_waits(&mut self, group: &ShareGroup, step: &mut GroupResult) {
         let mut config = self.share_config(&group.group_id).clone();
         config.times.heartbeat_ms = config.times.heartbeat_ms.min(SHORT_INTERVAL_MS);
         let waits = self.shares.waits.remove(&group.group_id).unwrap_or_default();
-        let (heartbeats, others): (Vec<Wait>, Vec<Wait>) =
-            waits.into_iter().partition(|wait| matches!(wait, Wait::Assignment(..)));
+        let (heartbeats, others): (Vec<DeferredReply>, Vec<DeferredReply>) =
+            waits.into_iter().partition(|wait| matches!(wait, DeferredReply::Assignment(..)));
         for wait in heartbeats {
-            if let Wait::Assignment(token, member) = wait {
+            if let DeferredReply::Assignment(token, member) = wait {
                 step.reply(token, ShareHeartbeatResult(Ok(late_reply(group, &member, &config))));
             }
         }
@@ -366,7 +371,7 @@ impl GroupShard {
     }
 
     /// Sends the replies that waited for the present state of a group.
-    fn end_share_waits(&mut self, group_id: &str, step: &mut Step) {
+    fn end_share_waits(&mut self, group_id: &str, step: &mut GroupResult) {
         let Some(waits) = self.shares.waits.remove(group_id) else { return };
         let Some(group) = self.share_group(group_id).cloned() else { return };
         let mut left = Vec::new();
@@ -375,22 +380,24 @@ impl GroupShard {
                 group.states.initializing.get(topic).is_some_and(|(_, partitions)| partitions.contains(index))
             };
             match wait {
-                Wait::Assignment(token, member) if !group.waits_for_states(&member) => {
+                DeferredReply::Assignment(token, member) if !group.waits_for_states(&member) => {
                     let reply = match group.members.contains_key(&member) {
                         true => Ok(late_reply(&group, &member, self.share_config(group_id))),
-                        false => Err(Refused::new(ErrorCode::UNKNOWN_MEMBER_ID, "The member has left meanwhile.")),
+                        false => {
+                            Err(HeartbeatError::new(ErrorCode::UNKNOWN_MEMBER_ID, "The member has left meanwhile."))
+                        }
                     };
                     step.reply(token, ShareHeartbeatResult(reply));
                 }
-                Wait::Moved(token, partitions) if !partitions.iter().any(is_initializing) => {
+                DeferredReply::Moved(token, partitions) if !partitions.iter().any(is_initializing) => {
                     step.reply(token, ShareOffsetsChanged(Ok(())));
                 }
-                Wait::Forgotten(token, topics)
+                DeferredReply::Forgotten(token, topics)
                     if !topics.iter().any(|topic| group.states.deleting.contains_key(topic)) =>
                 {
                     step.reply(token, ShareOffsetsChanged(Ok(())));
                 }
-                Wait::Deleted(token) if group.states.deleting.is_empty() => {
+                DeferredReply::Deleted(token) if group.states.deleting.is_empty() => {
                     let error = group.check_delete().err().unwrap_or(ErrorCode::NONE);
                     let reply = vec![DeletedGroup { group_id: group_id.to_owned(), error }];
                     let records = if error.is_none() { group.tombstones() } else { Vec::new() };
@@ -405,7 +412,7 @@ impl GroupShard {
     }
 
     /// Continues with the states of all share groups after the shard was loaded.
-    pub(super) fn on_shares_loaded(&mut self, step: &mut Step, now: Timestamp) {
+    pub(super) fn on_shares_loaded(&mut self, step: &mut GroupResult, now: Timestamp) {
         let ids: Vec<String> = self.groups.keys().filter(|id| self.share_group(id).is_some()).cloned().collect();
         for group_id in ids {
             let session_ms = self.share_config(&group_id).times.session_ms;
@@ -419,7 +426,7 @@ impl GroupShard {
     }
 
     /// Forgets the topics of share groups that were deleted.
-    pub(super) fn forget_deleted_topics(&mut self, image: &Image, step: &mut Step, now: Timestamp) {
+    pub(super) fn forget_deleted_topics(&mut self, image: &MetadataImage, step: &mut GroupResult, now: Timestamp) {
         let gone = |group: &ShareGroup| -> BTreeSet<Uuid> {
             let states = &group.states;
             let topics = states.initialized.keys().chain(states.initializing.keys()).chain(states.deleting.keys());
@@ -435,7 +442,7 @@ impl GroupShard {
     }
 
     /// Answers all waiting requests because the coordinator moves.
-    pub(super) fn refuse_share_waits(&mut self, step: &mut Step) {
+    pub(super) fn refuse_share_waits(&mut self, step: &mut GroupResult) {
         for (group_id, waits) in std::mem::take(&mut self.shares.waits) {
             step.replies.extend(waits.into_iter().map(|wait| wait.refused(&group_id, ErrorCode::NOT_COORDINATOR)));
         }
@@ -462,15 +469,15 @@ impl GroupShard {
     }
 }
 
-impl Wait {
+impl DeferredReply {
     /// Returns the reply for a change that could not be written.
     fn refused(self, group_id: &str, error: ErrorCode) -> (ReplyToken, Reply) {
         match self {
-            Wait::Assignment(token, _) => (token.id(), ShareHeartbeatResult(Err(not_written(error))).into()),
-            Wait::Moved(token, _) | Wait::Forgotten(token, _) => {
+            DeferredReply::Assignment(token, _) => (token.id(), ShareHeartbeatResult(Err(not_written(error))).into()),
+            DeferredReply::Moved(token, _) | DeferredReply::Forgotten(token, _) => {
                 (token.id(), ShareOffsetsChanged(Err(write_error(error))).into())
             }
-            Wait::Deleted(token) => {
+            DeferredReply::Deleted(token) => {
                 let deleted = DeletedGroup { group_id: group_id.to_owned(), error: write_error(error) };
                 (token.id(), vec![deleted].into())
             }
@@ -479,7 +486,7 @@ impl Wait {
 }
 
 /// Answers a request for a share group that does not exist.
-fn no_such_group(group_id: &str, event: ShareEvent, step: &mut Step) {
+fn no_such_group(group_id: &str, event: ShareEvent, step: &mut GroupResult) {
     let error = ErrorCode::GROUP_ID_NOT_FOUND;
     match event {
         ShareEvent::Heartbeat(token, request, _) => {
@@ -487,7 +494,7 @@ fn no_such_group(group_id: &str, event: ShareEvent, step: &mut Step) {
                 0 => format!("Group {group_id} is not a share group."),
                 _ => format!("Share group {group_id} not found."),
             };
-            step.reply(token, ShareHeartbeatResult(Err(Refused::new(error, reason))));
+            step.reply(token, ShareHeartbeatResult(Err(HeartbeatError::new(error, reason))));
         }
         ShareEvent::Move(token, _) | ShareEvent::Forget(token, _) => step.reply(token, ShareOffsetsChanged(Err(error))),
         ShareEvent::Delete(token) => step.reply(token, vec![DeletedGroup { group_id: group_id.to_owned(), error }]),

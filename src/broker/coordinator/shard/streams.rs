@@ -3,21 +3,21 @@
 //! As for consumer groups, each changes a copy of its group, which replaces the group as soon as the change is in the log.
 
 use strandline_common::ids::Timestamp;
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_protocol::ErrorCode;
 
 use super::GroupShard;
 use crate::WriteId;
 use crate::groups::consumer::group::LEFT_FOR_A_WHILE;
-use crate::groups::consumer::heartbeat::Refused;
+use crate::groups::consumer::heartbeat::HeartbeatError;
 use crate::groups::kind::Group;
 use crate::groups::share::heartbeat::sizes;
 use crate::groups::streams::heartbeat::{self, StreamsConfig, StreamsHeartbeat, StreamsHeartbeatResult};
 use crate::groups::streams::records::{StreamsRecord, ThreadState};
 use crate::groups::streams::{StreamsChange, StreamsGroup, topology};
-use crate::machine::{ReplyToken, Token};
-use crate::records::Record;
-use crate::step::{After, Reply, Step};
+use crate::machine::{ReplyToken, TypedReplyToken};
+use crate::records::GroupRecord;
+use crate::step::{DeferredActions, GroupResult, Reply};
 use crate::timers::TimerKey;
 
 /// How long after a failed write the change that a timer caused is tried again.
@@ -25,7 +25,7 @@ const RETRY_MS: i64 = 1_000;
 
 /// A streams group with a change that is being written.
 #[derive(Debug)]
-pub(crate) struct ChangedStreams {
+pub(crate) struct ChangedStreamsGroup {
     group: StreamsGroup,
     /// The member that has sent a heartbeat.
     member: Option<String>,
@@ -43,12 +43,12 @@ impl GroupShard {
     /// Handles StreamsGroupHeartbeat. The reply may be in a later step.
     pub fn streams_heartbeat(
         &mut self,
-        token: Token<StreamsHeartbeatResult>,
+        token: TypedReplyToken<StreamsHeartbeatResult>,
         request: &StreamsHeartbeat,
-        image: &Image,
+        image: &MetadataImage,
         now: Timestamp,
-    ) -> Step {
-        let mut step = Step::default();
+    ) -> GroupResult {
+        let mut step = GroupResult::default();
         let group_id = &request.group_id;
         let (group, tombstones) = match self.joined_streams(request) {
             Ok(joined) => joined,
@@ -77,9 +77,9 @@ impl GroupShard {
 
     /// Returns the group of a heartbeat, and the records that delete its predecessor: an empty group of another type, whose
     /// offsets stay.
-    fn joined_streams(&self, request: &StreamsHeartbeat) -> Result<(StreamsGroup, Vec<Record>), Refused> {
+    fn joined_streams(&self, request: &StreamsHeartbeat) -> Result<(StreamsGroup, Vec<GroupRecord>), HeartbeatError> {
         let group_id = &request.group_id;
-        let missing = |reason: String| Err(Refused::new(ErrorCode::GROUP_ID_NOT_FOUND, reason));
+        let missing = |reason: String| Err(HeartbeatError::new(ErrorCode::GROUP_ID_NOT_FOUND, reason));
         match self.groups.get(group_id) {
             Some(Group::Streams(group)) => Ok((group.clone(), Vec::new())),
             Some(group) if request.epoch != 0 || !group.kind().is_empty() => {
@@ -92,7 +92,7 @@ impl GroupShard {
     }
 
     /// Handles a deadline of a streams group.
-    pub(super) fn streams_time(&mut self, group_id: &str, key: &TimerKey, step: &mut Step, now: Timestamp) {
+    pub(super) fn streams_time(&mut self, group_id: &str, key: &TimerKey, step: &mut GroupResult, now: Timestamp) {
         let Some(group) = self.streams_group(group_id) else { return };
         let mut change = StreamsChange::of(group);
         match key {
@@ -123,34 +123,43 @@ impl GroupShard {
     fn write_streams(
         &mut self,
         change: StreamsChange,
-        tombstones: Vec<Record>,
+        tombstones: Vec<GroupRecord>,
         member: Option<String>,
         reply: Option<(ReplyToken, Reply)>,
-        step: &mut Step,
+        step: &mut GroupResult,
         now: Timestamp,
     ) {
         let StreamsChange { group, records } = change;
         let group_id = group.group_id.clone();
         let waits = group.soft.changed_by.is_some_and(|change| self.writes.is_pending(change));
-        let changed = ChangedStreams { group, member };
+        let changed = ChangedStreamsGroup { group, member };
         if !records.is_empty() {
-            let own = records.into_iter().map(|record| Record::Streams { group_id: group_id.clone(), record });
-            let records: Vec<Record> = tombstones.into_iter().chain(own).collect();
-            return self.writes.begin(step, records, After::StreamsGroupChanged { reply, changed: Box::new(changed) });
+            let own = records.into_iter().map(|record| GroupRecord::Streams { group_id: group_id.clone(), record });
+            let records: Vec<GroupRecord> = tombstones.into_iter().chain(own).collect();
+            return self.writes.begin(
+                step,
+                records,
+                DeferredActions::StreamsGroupChanged { reply, changed: Box::new(changed) },
+            );
         }
         self.change_streams(changed, None, now);
         match reply {
             // The reply depends on a change that may still be lost.
             Some(_) if waits => {
-                self.writes.begin(step, Vec::new(), After::RecordsApplied { reply, records: Vec::new() })
+                self.writes.begin(step, Vec::new(), DeferredActions::RecordsApplied { reply, records: Vec::new() })
             }
             reply => step.replies.extend(reply),
         }
     }
 
     /// Replaces a group by its changed copy. `unreplicated` is the write with the change, if it waits for replicas.
-    pub(super) fn change_streams(&mut self, changed: ChangedStreams, unreplicated: Option<WriteId>, now: Timestamp) {
-        let ChangedStreams { mut group, member } = changed;
+    pub(super) fn change_streams(
+        &mut self,
+        changed: ChangedStreamsGroup,
+        unreplicated: Option<WriteId>,
+        now: Timestamp,
+    ) {
+        let ChangedStreamsGroup { mut group, member } = changed;
         let group_id = group.group_id.clone();
         group.soft.changed_by = unreplicated.or(group.soft.changed_by);
         if self.streams_group(&group_id).is_none() {

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use strandline_common::ids::Uuid;
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 
 use super::*;
 use crate::groups::classic::leave::LeavingMember;
@@ -29,7 +29,7 @@ const REBALANCE: i32 = 60_000;
 const DELAY: i64 = 3_000;
 
 fn config() -> GroupConfig {
-    let (values, _) = Values::broker::<_, &str, &str>([]).unwrap();
+    let (values, _) = ConfigValues::broker::<_, &str, &str>([]).unwrap();
     GroupConfig::new(&values)
 }
 
@@ -48,7 +48,7 @@ struct World {
     unreplicated: Option<VecDeque<WriteId>>,
     /// The length of the log when the replicas began to lag behind.
     replicated: usize,
-    image: Image,
+    image: MetadataImage,
 }
 
 impl World {
@@ -58,7 +58,7 @@ impl World {
 
     fn with(config: GroupConfig) -> World {
         let mut shard = GroupShard::new(config);
-        assert_eq!(shard.on_loaded(0, 1_000), Step::default());
+        assert_eq!(shard.on_loaded(0, 1_000), GroupResult::default());
         World {
             shard,
             log: Vec::new(),
@@ -70,7 +70,7 @@ impl World {
             calls: Vec::new(),
             unreplicated: None,
             replicated: 0,
-            image: Image::default(),
+            image: MetadataImage::default(),
         }
     }
 
@@ -79,7 +79,7 @@ impl World {
         ReplyToken(self.next_token)
     }
 
-    fn take(&mut self, step: Step) {
+    fn take(&mut self, step: GroupResult) {
         for (token, reply) in step.replies {
             assert!(self.replies.insert(token, reply).is_none(), "{token:?} is answered twice");
         }

@@ -10,11 +10,11 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, Uuid};
-use strandline_common::runs::Run;
+use strandline_common::runs::OffsetRun;
 use strandline_protocol::{EncodeError, Message, Str, message};
 
 use super::ShareKey;
-use super::states::{Progress, RecordState, StateBatch};
+use super::states::{DeliveryState, RecordState, StateBatch};
 use crate::records::RecordError;
 
 message! {
@@ -60,7 +60,7 @@ const UPDATE: i16 = 1;
 
 /// One record.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Record {
+pub struct ShareStateRecord {
     /// The share partition.
     pub key: ShareKey,
     /// What it says.
@@ -71,16 +71,16 @@ pub struct Record {
 #[derive(Debug, Clone, PartialEq)]
 pub enum StateRecord {
     /// Its whole state.
-    Snapshot(Snapshot),
+    Snapshot(ShareSnapshot),
     /// Changes of its state, since the whole state with this epoch.
-    Update(i32, Update),
+    Update(i32, ShareUpdate),
     /// The state is deleted.
     Deleted,
 }
 
 /// A whole state.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Snapshot {
+pub struct ShareSnapshot {
     /// Increases with each whole state.
     pub epoch: i32,
     /// The epoch of the group at which the state was created.
@@ -90,12 +90,12 @@ pub struct Snapshot {
     /// When this record was written.
     pub written_at: Timestamp,
     /// The rest, as in an update.
-    pub update: Update,
+    pub update: ShareUpdate,
 }
 
 /// Changes of a state.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Update {
+pub struct ShareUpdate {
     /// The epoch of the leader that wrote it.
     pub leader_epoch: LeaderEpoch,
     /// The first offset that is not done; -1 if it is unchanged or not decided.
@@ -106,7 +106,7 @@ pub struct Update {
     pub batches: Vec<StateBatch>,
 }
 
-impl Record {
+impl ShareStateRecord {
     /// Returns the record's key and value as bytes.
     pub fn encode(&self) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         let ShareKey { group_id, topic_id, partition } = &self.key;
@@ -145,7 +145,7 @@ impl Record {
     }
 
     /// Decodes a record; `None` if its key type is unknown.
-    pub fn decode(mut key: Bytes, value: Option<Bytes>) -> Result<Option<Record>, RecordError> {
+    pub fn decode(mut key: Bytes, value: Option<Bytes>) -> Result<Option<ShareStateRecord>, RecordError> {
         let length = key.len();
         let kind = key.try_get_i16().map_err(|_| RecordError::ShortKey(length))?;
         if !matches!(kind, SNAPSHOT | UPDATE) {
@@ -157,12 +157,12 @@ impl Record {
             (_, None) => StateRecord::Deleted,
             (SNAPSHOT, Some(value)) => {
                 let (_, value) = SnapshotValue::from_bytes_with_version(value)?;
-                StateRecord::Snapshot(Snapshot {
+                StateRecord::Snapshot(ShareSnapshot {
                     epoch: value.snapshot_epoch,
                     state_epoch: value.state_epoch,
                     created_at: value.create_timestamp,
                     written_at: value.write_timestamp,
-                    update: Update {
+                    update: ShareUpdate {
                         leader_epoch: value.leader_epoch,
                         start: value.start_offset,
                         done: value.delivery_complete_count,
@@ -172,7 +172,7 @@ impl Record {
             }
             (_, Some(value)) => {
                 let (_, value) = UpdateValue::from_bytes_with_version(value)?;
-                let update = Update {
+                let update = ShareUpdate {
                     leader_epoch: value.leader_epoch,
                     start: value.start_offset,
                     done: value.delivery_complete_count,
@@ -181,7 +181,7 @@ impl Record {
                 StateRecord::Update(value.snapshot_epoch, update)
             }
         };
-        Ok(Some(Record { key, value }))
+        Ok(Some(ShareStateRecord { key, value }))
     }
 }
 
@@ -197,7 +197,7 @@ fn batch_value(batch: &StateBatch) -> StateBatchValue {
 /// Returns a stored batch. A state of a later version of Kafka is left out, so its records are delivered again.
 fn state_batch(value: &StateBatchValue) -> Option<StateBatch> {
     let state = RecordState::from_code(value.delivery_state)?;
-    let value_of = Progress { count: value.delivery_count, state };
+    let value_of = DeliveryState { count: value.delivery_count, state };
     (0 <= value.first_offset && value.first_offset <= value.last_offset && value.last_offset < Offset::MAX)
-        .then_some(Run { first: value.first_offset, last: value.last_offset, value: value_of })
+        .then_some(OffsetRun { first: value.first_offset, last: value.last_offset, value: value_of })
 }

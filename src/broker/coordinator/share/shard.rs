@@ -19,24 +19,24 @@ use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_protocol::ErrorCode;
 
 use super::ShareKey;
-use super::records::{Record, Snapshot, StateRecord, Update};
-use crate::machine::{self, ReplyToken, Token, Write, WriteId, replies};
+use super::records::{ShareSnapshot, ShareStateRecord, ShareUpdate, StateRecord};
+use crate::machine::{self, RecordWrite, ReplyToken, TypedReplyToken, WriteId, replies};
 
 pub use stored::StoredState;
 
 /// The result of a request to the share coordinator.
-pub type Step = machine::Step<Record, Reply, Call>;
+pub type ShareResult = machine::CoordinatorResult<ShareStateRecord, Reply, LogCall>;
 
 replies! {
     /// To InitializeShareGroupState, WriteShareGroupState and DeleteShareGroupState.
-    Change(Changed),
+    Change(ChangeResult),
     /// To ReadShareGroupState.
     Read(ReadState),
 }
 
 /// The result of a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Changed(pub Result<(), ErrorCode>);
+pub struct ChangeResult(pub Result<(), ErrorCode>);
 
 /// A state, or the reason why the leader does not get it.
 #[derive(Debug, Clone, PartialEq)]
@@ -44,7 +44,7 @@ pub struct ReadState(pub Result<StoredState, ErrorCode>);
 
 /// What the coordinator asks of its log. Both name one of its share partitions, which determines the log.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Call {
+pub enum LogCall {
     /// Where does the log end?
     End(ShareKey),
     /// Delete the log before this offset.
@@ -53,7 +53,7 @@ pub enum Call {
 
 /// The answer to a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum LogCallResult {
     /// The end of the log; `None` if it cannot be read now.
     End(Option<Offset>),
     /// The log was cut, or cannot be cut now.
@@ -62,15 +62,15 @@ pub enum Answer {
 
 /// The request that a write belongs to.
 #[derive(Debug)]
-enum After {
-    Change(Option<ReplyToken>, Vec<Record>),
+enum DeferredActions {
+    Change(Option<ReplyToken>, Vec<ShareStateRecord>),
     /// The reader gets the state as of this write.
-    Read(Token<ReadState>, Record),
+    Read(TypedReplyToken<ReadState>, ShareStateRecord),
 }
 
 /// The work of shortening the log.
 #[derive(Debug, Default)]
-enum Cleaning {
+enum LogPruning {
     #[default]
     Idle,
     /// Waits for the end of the log.
@@ -89,13 +89,13 @@ pub struct ShareShard {
     states: BTreeMap<ShareKey, StoredState>,
     /// The highest leader epoch and state epoch of each share partition, also from records that are being written.
     fences: BTreeMap<ShareKey, (LeaderEpoch, i32)>,
-    writes: BTreeMap<WriteId, After>,
+    writes: BTreeMap<WriteId, DeferredActions>,
     next_write: u64,
     /// How many records each share partition has that are being written.
     pending: BTreeMap<ShareKey, usize>,
     /// The records of the log since it was last cut.
     records: usize,
-    cleaning: Cleaning,
+    cleaning: LogPruning,
 }
 
 impl ShareShard {
@@ -109,42 +109,42 @@ impl ShareShard {
             next_write: 0,
             pending: BTreeMap::new(),
             records: 0,
-            cleaning: Cleaning::Idle,
+            cleaning: LogPruning::Idle,
         }
     }
 
     /// Handles InitializeShareGroupState for one share partition. `start` is -1 if the leader decides about it.
     pub fn initialize(
         &mut self,
-        token: Token<Changed>,
+        token: TypedReplyToken<ChangeResult>,
         key: ShareKey,
         (state_epoch, start): (i32, Offset),
         now: Timestamp,
-    ) -> Step {
-        let mut step = Step::default();
+    ) -> ShareResult {
+        let mut step = ShareResult::default();
         let known = self.states.get(&key);
         let (leader_epoch, newest) = self.fences.get(&key).copied().unwrap_or((-1, -1));
         if state_epoch < newest {
-            step.reply(token, Changed(Err(ErrorCode::FENCED_STATE_EPOCH)));
+            step.reply(token, ChangeResult(Err(ErrorCode::FENCED_STATE_EPOCH)));
             return step;
         }
         if known.is_some_and(|known| known.state_epoch == state_epoch && known.created_start == start) {
             // The response to the first request was lost.
-            step.reply(token, Changed(Ok(())));
+            step.reply(token, ChangeResult(Ok(())));
             return step;
         }
-        let update = Update { leader_epoch, start, done: if start < 0 { -1 } else { 0 }, batches: Vec::new() };
+        let update = ShareUpdate { leader_epoch, start, done: if start < 0 { -1 } else { 0 }, batches: Vec::new() };
         let epoch = known.map_or(0, |known| known.snapshot_epoch + 1);
-        let snapshot = Snapshot { epoch, state_epoch, created_at: now, written_at: now, update };
+        let snapshot = ShareSnapshot { epoch, state_epoch, created_at: now, written_at: now, update };
         self.fences.insert(key.clone(), (leader_epoch, state_epoch));
-        let record = Record { key, value: StateRecord::Snapshot(snapshot) };
-        self.write(&mut step, vec![record.clone()], After::Change(Some(token.id()), vec![record]));
+        let record = ShareStateRecord { key, value: StateRecord::Snapshot(snapshot) };
+        self.write(&mut step, vec![record.clone()], DeferredActions::Change(Some(token.id()), vec![record]));
         step
     }
 
     /// Handles ReadShareGroupState for one share partition.
-    pub fn read(&mut self, token: Token<ReadState>, key: ShareKey, leader_epoch: LeaderEpoch) -> Step {
-        let mut step = Step::default();
+    pub fn read(&mut self, token: TypedReplyToken<ReadState>, key: ShareKey, leader_epoch: LeaderEpoch) -> ShareResult {
+        let mut step = ShareResult::default();
         let Some(state) = self.states.get(&key) else {
             step.reply(token, ReadState(Err(ErrorCode::INVALID_REQUEST)));
             return step;
@@ -160,24 +160,24 @@ impl ShareShard {
         }
         // Earlier leaders are locked out from here on. Their last writes come before this record, and so are in the reply.
         fence.0 = leader_epoch;
-        let update = Update { leader_epoch, start: state.start, done: state.done, batches: Vec::new() };
-        let record = Record { key, value: StateRecord::Update(state.snapshot_epoch, update) };
-        self.write(&mut step, vec![record.clone()], After::Read(token, record));
+        let update = ShareUpdate { leader_epoch, start: state.start, done: state.done, batches: Vec::new() };
+        let record = ShareStateRecord { key, value: StateRecord::Update(state.snapshot_epoch, update) };
+        self.write(&mut step, vec![record.clone()], DeferredActions::Read(token, record));
         step
     }
 
     /// Handles WriteShareGroupState for one share partition.
     pub fn change(
         &mut self,
-        token: Token<Changed>,
+        token: TypedReplyToken<ChangeResult>,
         key: ShareKey,
         state_epoch: i32,
-        update: Update,
+        update: ShareUpdate,
         now: Timestamp,
-    ) -> Step {
-        let mut step = Step::default();
+    ) -> ShareResult {
+        let mut step = ShareResult::default();
         let Some(state) = self.states.get(&key) else {
-            step.reply(token, Changed(Err(ErrorCode::INVALID_REQUEST)));
+            step.reply(token, ChangeResult(Err(ErrorCode::INVALID_REQUEST)));
             return step;
         };
         let fence = self.fences.entry(key.clone()).or_insert((state.leader_epoch, state.state_epoch));
@@ -187,7 +187,7 @@ impl ShareShard {
             _ => None,
         };
         if let Some(code) = refused {
-            step.reply(token, Changed(Err(code)));
+            step.reply(token, ChangeResult(Err(code)));
             return step;
         }
         fence.0 = update.leader_epoch;
@@ -200,20 +200,20 @@ impl ShareShard {
             }
             false => StateRecord::Update(state.snapshot_epoch, update),
         };
-        let record = Record { key, value };
-        self.write(&mut step, vec![record.clone()], After::Change(Some(token.id()), vec![record]));
+        let record = ShareStateRecord { key, value };
+        self.write(&mut step, vec![record.clone()], DeferredActions::Change(Some(token.id()), vec![record]));
         step
     }
 
     /// Handles DeleteShareGroupState for one share partition.
-    pub fn delete(&mut self, token: Token<Changed>, key: ShareKey) -> Step {
-        let mut step = Step::default();
+    pub fn delete(&mut self, token: TypedReplyToken<ChangeResult>, key: ShareKey) -> ShareResult {
+        let mut step = ShareResult::default();
         if !self.states.contains_key(&key) && !self.pending.contains_key(&key) {
-            step.reply(token, Changed(Ok(())));
+            step.reply(token, ChangeResult(Ok(())));
             return step;
         }
-        let record = Record { key, value: StateRecord::Deleted };
-        self.write(&mut step, vec![record.clone()], After::Change(Some(token.id()), vec![record]));
+        let record = ShareStateRecord { key, value: StateRecord::Deleted };
+        self.write(&mut step, vec![record.clone()], DeferredActions::Change(Some(token.id()), vec![record]));
         step
     }
 
@@ -227,7 +227,7 @@ impl ShareShard {
         self.states.iter()
     }
 
-    fn write(&mut self, step: &mut Step, records: Vec<Record>, after: After) {
+    fn write(&mut self, step: &mut ShareResult, records: Vec<ShareStateRecord>, after: DeferredActions) {
         let id = WriteId(self.next_write);
         self.next_write += 1;
         for record in &records {
@@ -235,11 +235,11 @@ impl ShareShard {
         }
         self.records += records.len();
         self.writes.insert(id, after);
-        step.writes.push(Write::of(id, records));
+        step.writes.push(RecordWrite::of(id, records));
     }
 
-    fn apply(&mut self, record: &Record) {
-        let Record { key, value } = record;
+    fn apply(&mut self, record: &ShareStateRecord) {
+        let ShareStateRecord { key, value } = record;
         match value {
             StateRecord::Deleted => {
                 self.states.remove(key);
@@ -250,7 +250,7 @@ impl ShareShard {
             }
             StateRecord::Update(_, update) => self.states.entry(key.clone()).or_default().apply(update),
         }
-        if let (Cleaning::Writing { missing, .. }, StateRecord::Snapshot(_) | StateRecord::Deleted) =
+        if let (LogPruning::Writing { missing, .. }, StateRecord::Snapshot(_) | StateRecord::Deleted) =
             (&mut self.cleaning, value)
         {
             missing.remove(key);

@@ -1,7 +1,7 @@
 //! The stored state of a share partition: which of its records are done, and how often the others were delivered.
 
 use strandline_common::ids::Offset;
-use strandline_common::runs::{Run, Runs};
+use strandline_common::runs::{OffsetRangeMap, OffsetRun};
 
 /// The stored state of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -46,7 +46,7 @@ impl RecordState {
 
 /// How far a record has come. Of two reports about the same record, the larger one is the later one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Progress {
+pub struct DeliveryState {
     /// How often it was delivered.
     pub count: i16,
     /// Its state.
@@ -54,23 +54,23 @@ pub struct Progress {
 }
 
 /// Neighbouring records with the same progress.
-pub type StateBatch = Run<Progress>;
+pub type StateBatch = OffsetRun<DeliveryState>;
 
 /// The stored progress of the records from the start offset on. Records without an entry were not delivered yet.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct States {
-    runs: Runs<Progress>,
+pub struct DeliveryStates {
+    runs: OffsetRangeMap<DeliveryState>,
 }
 
-impl States {
+impl DeliveryStates {
     /// Adds reports about records. Reports may arrive twice and in any order.
     pub fn merge(&mut self, batches: impl IntoIterator<Item = StateBatch>) {
         for StateBatch { first, last, value } in batches.into_iter().filter(|batch| batch.first <= batch.last) {
             let mut next = first;
-            let known: Vec<Run<Progress>> = self
+            let known: Vec<OffsetRun<DeliveryState>> = self
                 .runs
                 .within(first, last)
-                .map(|run| Run { first: run.first, last: run.last, value: *run.value })
+                .map(|run| OffsetRun { first: run.first, last: run.last, value: *run.value })
                 .collect();
             for run in known {
                 if next < run.first {
@@ -94,7 +94,7 @@ impl States {
 
     /// Returns all entries in the order of their offsets.
     pub fn batches(&self) -> Vec<StateBatch> {
-        self.runs.from(0).map(|run| Run { first: run.first, last: run.last, value: *run.value }).collect()
+        self.runs.from(0).map(|run| OffsetRun { first: run.first, last: run.last, value: *run.value }).collect()
     }
 }
 
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     fn batch(first: Offset, last: Offset, state: RecordState, count: i16) -> StateBatch {
-        Run { first, last, value: Progress { count, state } }
+        OffsetRun { first, last, value: DeliveryState { count, state } }
     }
 
     #[test]
@@ -123,12 +123,12 @@ mod tests {
             batch(9, 12, Available, 2),
         ];
         for order in [[0, 1, 2, 3], [3, 2, 1, 0], [2, 0, 3, 1]] {
-            let mut states = States::default();
+            let mut states = DeliveryStates::default();
             states.merge(order.map(|index| reports[index]));
             states.merge(order.map(|index| reports[index]));
             assert_eq!(states.batches(), expected);
         }
-        let mut states = States::default();
+        let mut states = DeliveryStates::default();
         states.merge(reports);
         states.remove_before(6);
         assert_eq!(states.batches(), expected[2..]);

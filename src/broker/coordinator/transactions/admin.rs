@@ -6,7 +6,7 @@ use regex::Regex;
 use strandline_common::ids::{ProducerId, Timestamp, TopicPartition};
 
 use super::transaction::{Transaction, TransactionState};
-use crate::machine::Producer;
+use crate::machine::ProducerIdAndEpoch;
 
 /// States that Kafka names and that are never listed.
 const NEVER_LISTED: [&str; 2] = ["Dead", "PrepareEpochFence"];
@@ -21,7 +21,7 @@ pub struct DescribedTransaction {
     /// When the transaction began; -1 if there was none.
     pub started: Timestamp,
     /// The current producer.
-    pub producer: Producer,
+    pub producer: ProducerIdAndEpoch,
     /// The partitions of the open transaction. While markers are being written, only those that still lack theirs.
     pub partitions: BTreeSet<TopicPartition>,
 }

@@ -20,9 +20,9 @@
 
 use strandline_protocol::ErrorCode;
 
-use super::shard::{Known, Situation, Verdict};
-use super::transaction::{LAST_EPOCH, Outcome, RAISES_EPOCH, Transaction, TransactionState};
-use crate::machine::Producer;
+use super::shard::{DecisionContext, RequestDecision, TransactionEntry};
+use super::transaction::{LAST_EPOCH, RAISES_EPOCH, Transaction, TransactionOutcome, TransactionState};
+use crate::machine::ProducerIdAndEpoch;
 
 /// An EndTxn request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct EndRequest {
     /// The transactional id.
     pub transactional_id: String,
     /// The client's producer.
-    pub producer: Producer,
+    pub producer: ProducerIdAndEpoch,
     /// Whether to commit. Otherwise the transaction is aborted.
     pub committed: bool,
     /// The `transaction.version` whose protocol the client follows: 2 from version 5 of the request on.
@@ -38,27 +38,28 @@ pub struct EndRequest {
 }
 
 /// The producer for the next transaction, if the client's protocol returns it; or the error.
-pub type EndReply = Result<Option<Producer>, ErrorCode>;
+pub type EndReply = Result<Option<ProducerIdAndEpoch>, ErrorCode>;
 
 /// Decides a request.
-pub(super) fn decide(situation: &Situation<'_>, request: &EndRequest) -> Verdict<EndReply> {
-    let refuse = |code| Verdict::Reply(Err(code));
+pub(super) fn decide(situation: &DecisionContext<'_>, request: &EndRequest) -> RequestDecision<EndReply> {
+    let refuse = |code| RequestDecision::Reply(Err(code));
     if request.transactional_id.is_empty() {
         return refuse(ErrorCode::INVALID_REQUEST);
     }
     let raises_epoch = request.version >= RAISES_EPOCH;
     let (transaction, is_changing) = match situation.known {
-        Known::Never => return refuse(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
-        Known::Changing(_) if raises_epoch => return refuse(ErrorCode::CONCURRENT_TRANSACTIONS),
-        Known::Changing(None) => return refuse(ErrorCode::CONCURRENT_TRANSACTIONS),
-        Known::Changing(Some(transaction)) => (transaction, true),
-        Known::Settled(transaction) => (transaction, false),
+        TransactionEntry::Never => return refuse(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
+        TransactionEntry::Changing(_) if raises_epoch => return refuse(ErrorCode::CONCURRENT_TRANSACTIONS),
+        TransactionEntry::Changing(None) => return refuse(ErrorCode::CONCURRENT_TRANSACTIONS),
+        TransactionEntry::Changing(Some(transaction)) => (transaction, true),
+        TransactionEntry::Settled(transaction) => (transaction, false),
     };
     let (producer, given) = (transaction.producer, request.producer);
     // The repeat of a request whose answer was lost. Its epoch may have been the last one of the previous producer id.
     let is_complete = matches!(transaction.state, TransactionState::CompleteCommit | TransactionState::CompleteAbort);
     let is_next = given.id == producer.id && i32::from(given.epoch) + 1 == i32::from(producer.epoch);
-    let is_rotated = given == Producer { id: transaction.previous_id, epoch: LAST_EPOCH } && producer.epoch == 0;
+    let is_rotated =
+        given == ProducerIdAndEpoch { id: transaction.previous_id, epoch: LAST_EPOCH } && producer.epoch == 0;
     let is_repeat = raises_epoch && is_complete && (is_next || is_rotated);
     if given.id != producer.id && !is_repeat {
         return refuse(ErrorCode::INVALID_PRODUCER_ID_MAPPING);
@@ -76,32 +77,36 @@ pub(super) fn decide(situation: &Situation<'_>, request: &EndRequest) -> Verdict
     };
     match transaction.state {
         TransactionState::Ongoing => {}
-        _ if is_repeat && is_same => return Verdict::Reply(Ok(Some(producer))),
-        _ if !raises_epoch && is_same => return Verdict::Reply(Ok(None)),
+        _ if is_repeat && is_same => return RequestDecision::Reply(Ok(Some(producer))),
+        _ if !raises_epoch && is_same => return RequestDecision::Reply(Ok(None)),
         _ if raises_epoch && !is_repeat && !request.committed => {}
         _ => return refuse(ErrorCode::INVALID_TXN_STATE),
     }
-    let outcome = Outcome { committed: request.committed, version: request.version, by_coordinator: false };
+    let outcome = TransactionOutcome { committed: request.committed, version: request.version, by_coordinator: false };
     match end(transaction, outcome, situation) {
         Some(next) => {
             let reply = Ok(raises_epoch.then(|| next.next_producer()));
-            Verdict::Change(next, reply)
+            RequestDecision::Change(next, reply)
         }
-        None => Verdict::NeedsId,
+        None => RequestDecision::NeedsId,
     }
 }
 
 /// Decides that the coordinator aborts an open transaction. `reply` follows when this is in the log.
-pub(super) fn abort<T>(transaction: &Transaction, situation: &Situation<'_>, reply: T) -> Verdict<T> {
-    let outcome = Outcome { committed: false, version: situation.level, by_coordinator: true };
+pub(super) fn abort<T>(transaction: &Transaction, situation: &DecisionContext<'_>, reply: T) -> RequestDecision<T> {
+    let outcome = TransactionOutcome { committed: false, version: situation.level, by_coordinator: true };
     match end(transaction, outcome, situation) {
-        Some(next) => Verdict::Change(next, reply),
-        None => Verdict::NeedsId,
+        Some(next) => RequestDecision::Change(next, reply),
+        None => RequestDecision::NeedsId,
     }
 }
 
 /// Returns the state with a decided outcome; `None` if that needs a new producer id and none is available.
-fn end(transaction: &Transaction, outcome: Outcome, situation: &Situation<'_>) -> Option<Box<Transaction>> {
+fn end(
+    transaction: &Transaction,
+    outcome: TransactionOutcome,
+    situation: &DecisionContext<'_>,
+) -> Option<Box<Transaction>> {
     let next_id = match outcome.version >= RAISES_EPOCH && transaction.is_exhausted() {
         true => Some(situation.fresh?),
         false => None,

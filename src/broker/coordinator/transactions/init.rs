@@ -15,9 +15,9 @@
 use strandline_protocol::ErrorCode;
 
 use super::end::abort;
-use super::shard::{Known, Situation, Verdict};
+use super::shard::{DecisionContext, RequestDecision, TransactionEntry};
 use super::transaction::{LAST_EPOCH, Transaction, TransactionState};
-use crate::machine::Producer;
+use crate::machine::ProducerIdAndEpoch;
 
 /// An InitProducerId request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,37 +27,42 @@ pub struct InitRequest {
     /// How long a transaction may be open, in milliseconds.
     pub timeout_ms: i32,
     /// The client's current producer, if it has one.
-    pub current: Option<Producer>,
+    pub current: Option<ProducerIdAndEpoch>,
 }
 
 /// The producer for the next transaction, or the error.
-pub type InitReply = Result<Producer, ErrorCode>;
+pub type InitReply = Result<ProducerIdAndEpoch, ErrorCode>;
 
 /// Decides a request.
-pub(super) fn decide(situation: &Situation<'_>, request: &InitRequest, max_timeout_ms: i64) -> Verdict<InitReply> {
+pub(super) fn decide(
+    situation: &DecisionContext<'_>,
+    request: &InitRequest,
+    max_timeout_ms: i64,
+) -> RequestDecision<InitReply> {
     let InitRequest { timeout_ms, current, .. } = *request;
     if request.transactional_id.is_empty() {
-        return Verdict::Reply(Err(ErrorCode::INVALID_REQUEST));
+        return RequestDecision::Reply(Err(ErrorCode::INVALID_REQUEST));
     }
     if timeout_ms <= 0 || i64::from(timeout_ms) > max_timeout_ms {
-        return Verdict::Reply(Err(ErrorCode::INVALID_TRANSACTION_TIMEOUT));
+        return RequestDecision::Reply(Err(ErrorCode::INVALID_TRANSACTION_TIMEOUT));
     }
     let transaction = match situation.known {
-        Known::Changing(_) => return Verdict::Reply(Err(ErrorCode::CONCURRENT_TRANSACTIONS)),
-        Known::Settled(transaction) => transaction,
-        Known::Never => {
-            let Some(id) = situation.fresh else { return Verdict::NeedsId };
+        TransactionEntry::Changing(_) => return RequestDecision::Reply(Err(ErrorCode::CONCURRENT_TRANSACTIONS)),
+        TransactionEntry::Settled(transaction) => transaction,
+        TransactionEntry::Never => {
+            let Some(id) = situation.fresh else { return RequestDecision::NeedsId };
             let transaction = Transaction::new(id, timeout_ms, situation.now);
             let reply = Ok(transaction.producer);
-            return Verdict::Change(Box::new(transaction), reply);
+            return RequestDecision::Change(Box::new(transaction), reply);
         }
     };
     let producer = transaction.producer;
     // The answer with a new producer id may have been lost.
-    let is_known =
-        |given: Producer| given.id == producer.id || given.id == transaction.previous_id && given.epoch >= LAST_EPOCH;
+    let is_known = |given: ProducerIdAndEpoch| {
+        given.id == producer.id || given.id == transaction.previous_id && given.epoch >= LAST_EPOCH
+    };
     if !current.is_none_or(is_known) {
-        return Verdict::Reply(Err(ErrorCode::PRODUCER_FENCED));
+        return RequestDecision::Reply(Err(ErrorCode::PRODUCER_FENCED));
     }
     if transaction.state == TransactionState::Ongoing {
         return abort(transaction, situation, Err(ErrorCode::CONCURRENT_TRANSACTIONS));
@@ -65,15 +70,15 @@ pub(super) fn decide(situation: &Situation<'_>, request: &InitRequest, max_timeo
     let (next, last_epoch) = match current.map(|given| given.epoch) {
         given if given.is_none_or(|epoch| epoch == producer.epoch) => {
             let next = match (transaction.is_exhausted(), situation.fresh) {
-                (false, _) => Producer { epoch: producer.epoch + 1, ..producer },
-                (true, Some(id)) => Producer { id, epoch: 0 },
-                (true, None) => return Verdict::NeedsId,
+                (false, _) => ProducerIdAndEpoch { epoch: producer.epoch + 1, ..producer },
+                (true, Some(id)) => ProducerIdAndEpoch { id, epoch: 0 },
+                (true, None) => return RequestDecision::NeedsId,
             };
             (next, if given.is_some() { producer.epoch } else { -1 })
         }
         Some(epoch) if epoch == transaction.last_epoch => (producer, epoch),
-        _ => return Verdict::Reply(Err(ErrorCode::PRODUCER_FENCED)),
+        _ => return RequestDecision::Reply(Err(ErrorCode::PRODUCER_FENCED)),
     };
     let renewed = transaction.renewed(next, last_epoch, timeout_ms, situation.now);
-    Verdict::Change(Box::new(renewed), Ok(next))
+    RequestDecision::Change(Box::new(renewed), Ok(next))
 }

@@ -28,5 +28,8 @@ pub mod records;
 pub mod shard;
 pub mod transaction;
 
-pub use shard::{Answer, Call, Marker, Reply, Settled, Step, TransactionConfig, TransactionShard};
+pub use shard::{
+    ClusterCall, ClusterCallResult, Reply, TransactionConfig, TransactionResult, TransactionSettled, TransactionShard,
+    TxnMarker,
+};
 pub use transaction::{Transaction, TransactionState};

@@ -15,17 +15,17 @@ use std::collections::BTreeSet;
 use strandline_common::ids::TopicPartition;
 use strandline_protocol::ErrorCode;
 
-use super::shard::{Known, Situation, Verdict};
+use super::shard::{DecisionContext, RequestDecision, TransactionEntry};
 use super::transaction::{Transaction, TransactionState};
-use crate::machine::Producer;
+use crate::machine::ProducerIdAndEpoch;
 
 /// A request to add partitions to a transaction, or to verify that they are in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JoinRequest {
+pub struct AddPartitionsRequest {
     /// The transactional id.
     pub transactional_id: String,
     /// The client's producer.
-    pub producer: Producer,
+    pub producer: ProducerIdAndEpoch,
     /// The partitions.
     pub partitions: BTreeSet<TopicPartition>,
     /// The `transaction.version` whose protocol the client follows.
@@ -34,16 +34,19 @@ pub struct JoinRequest {
 
 /// The result of adding partitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct JoinReply(pub ErrorCode);
+pub struct AddPartitionsReply(pub ErrorCode);
 
 /// Decides a request to add partitions.
-pub(super) fn decide(situation: &Situation<'_>, request: &JoinRequest) -> Verdict<JoinReply> {
-    let refuse = |code| Verdict::Reply(JoinReply(code));
+pub(super) fn decide(
+    situation: &DecisionContext<'_>,
+    request: &AddPartitionsRequest,
+) -> RequestDecision<AddPartitionsReply> {
+    let refuse = |code| RequestDecision::Reply(AddPartitionsReply(code));
     let transaction = match situation.known {
         _ if request.transactional_id.is_empty() => return refuse(ErrorCode::INVALID_REQUEST),
-        Known::Never => return refuse(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
-        Known::Changing(_) => return refuse(ErrorCode::CONCURRENT_TRANSACTIONS),
-        Known::Settled(transaction) => transaction,
+        TransactionEntry::Never => return refuse(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
+        TransactionEntry::Changing(_) => return refuse(ErrorCode::CONCURRENT_TRANSACTIONS),
+        TransactionEntry::Settled(transaction) => transaction,
     };
     if let Err(code) = check_producer(transaction, request.producer) {
         return refuse(code);
@@ -52,13 +55,13 @@ pub(super) fn decide(situation: &Situation<'_>, request: &JoinRequest) -> Verdic
         return refuse(ErrorCode::NONE);
     }
     let next = transaction.joined(&request.partitions, request.version, situation.now);
-    Verdict::Change(Box::new(next), JoinReply(ErrorCode::NONE))
+    RequestDecision::Change(Box::new(next), AddPartitionsReply(ErrorCode::NONE))
 }
 
 /// Returns for each partition whether it is in the transaction.
 pub(super) fn verify(
     known: Option<&Transaction>,
-    request: &JoinRequest,
+    request: &AddPartitionsRequest,
 ) -> Result<Vec<(TopicPartition, ErrorCode)>, ErrorCode> {
     if request.transactional_id.is_empty() {
         return Err(ErrorCode::INVALID_REQUEST);
@@ -75,7 +78,7 @@ pub(super) fn verify(
     Ok(request.partitions.iter().map(|partition| (partition.clone(), code(partition))).collect())
 }
 
-fn check_producer(transaction: &Transaction, given: Producer) -> Result<(), ErrorCode> {
+fn check_producer(transaction: &Transaction, given: ProducerIdAndEpoch) -> Result<(), ErrorCode> {
     if given.id != transaction.producer.id {
         return Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING);
     }

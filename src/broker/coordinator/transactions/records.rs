@@ -19,7 +19,7 @@ use strandline_common::ids::TopicPartition;
 use strandline_protocol::{EncodeError, Message, Str, message};
 
 use super::transaction::{Transaction, TransactionState};
-use crate::machine::Producer;
+use crate::machine::ProducerIdAndEpoch;
 use crate::records::RecordError;
 
 message! {
@@ -54,7 +54,7 @@ const KEY: i16 = 0;
 
 /// One record: the state of a transactional id.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Record {
+pub struct TransactionRecord {
     /// The transactional id.
     pub transactional_id: String,
     /// Its state; `None` if the id is forgotten.
@@ -63,7 +63,7 @@ pub struct Record {
     pub version: i16,
 }
 
-impl Record {
+impl TransactionRecord {
     /// Returns the record's key and value as bytes.
     pub fn encode(&self) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         let key = TransactionLogKey { transactional_id: Str::from(self.transactional_id.as_str()) };
@@ -93,7 +93,7 @@ impl Record {
         });
         let transaction = Transaction {
             state,
-            producer: Producer { id: value.producer_id, epoch: value.producer_epoch },
+            producer: ProducerIdAndEpoch { id: value.producer_id, epoch: value.producer_epoch },
             previous_id: value.previous_producer_id,
             next_id: value.next_producer_id,
             last_epoch: -1,
@@ -140,7 +140,7 @@ fn versioned(version: i16, body: &[u8]) -> Bytes {
 mod tests {
     use super::*;
 
-    fn record(version: i16) -> Record {
+    fn record(version: i16) -> TransactionRecord {
         let partitions = [("flights", 1), ("flights", 0), ("__consumer_offsets", 7)];
         let transaction = Transaction {
             state: TransactionState::PrepareCommit,
@@ -151,21 +151,24 @@ mod tests {
             version: 2,
             ..Transaction::new(7, 60_000, 20)
         };
-        Record { transactional_id: "billing".to_owned(), value: Some(transaction), version }
+        TransactionRecord { transactional_id: "billing".to_owned(), value: Some(transaction), version }
     }
 
     #[test]
     fn a_record_survives_its_bytes() {
         let (key, value) = record(1).encode().unwrap();
         assert_eq!(&key[..], b"\0\0\0\x07billing");
-        assert_eq!(Record::decode(key.clone(), value).unwrap(), Some(("billing".to_owned(), record(1).value)));
-        assert_eq!(Record::decode(key, None).unwrap(), Some(("billing".to_owned(), None)));
+        assert_eq!(
+            TransactionRecord::decode(key.clone(), value).unwrap(),
+            Some(("billing".to_owned(), record(1).value))
+        );
+        assert_eq!(TransactionRecord::decode(key, None).unwrap(), Some(("billing".to_owned(), None)));
     }
 
     #[test]
     fn the_older_format_leaves_out_the_tagged_fields() {
         let (key, value) = record(0).encode().unwrap();
-        let (_, value) = Record::decode(key, value).unwrap().unwrap();
+        let (_, value) = TransactionRecord::decode(key, value).unwrap().unwrap();
         let expected = Transaction { previous_id: -1, next_id: -1, version: 0, ..record(0).value.unwrap() };
         assert_eq!(value, Some(expected));
     }
@@ -175,9 +178,9 @@ mod tests {
         let (key, value) = record(1).encode().unwrap();
         let value = value.unwrap();
         let later = [&[0, 9], &value[2..]].concat();
-        assert_eq!(Record::decode(key.clone(), Some(later.into())).unwrap(), None);
-        assert_eq!(Record::decode(Bytes::from_static(&[0, 1, 0, 0]), None).unwrap(), None);
-        assert!(Record::decode(key.clone(), Some(value.slice(..9))).is_err());
-        assert!(Record::decode(key.slice(..1), None).is_err());
+        assert_eq!(TransactionRecord::decode(key.clone(), Some(later.into())).unwrap(), None);
+        assert_eq!(TransactionRecord::decode(Bytes::from_static(&[0, 1, 0, 0]), None).unwrap(), None);
+        assert!(TransactionRecord::decode(key.clone(), Some(value.slice(..9))).is_err());
+        assert!(TransactionRecord::decode(key.slice(..1), None).is_err());
     }
 }

@@ -10,16 +10,16 @@ mod driven;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use strandline_common::ids::{LeaderEpoch, ProducerId, Timestamp, TopicPartition};
-use strandline_config::{Values, broker};
+use strandline_config::{ConfigValues, broker};
 use strandline_protocol::ErrorCode;
 
 use super::admin::{DescribedTransaction, ListedTransaction, TransactionFilter};
 use super::end::{self, EndReply, EndRequest};
 use super::init::{self, InitReply, InitRequest};
-use super::partitions::{self, JoinReply, JoinRequest};
-use super::records::Record;
+use super::partitions::{self, AddPartitionsReply, AddPartitionsRequest};
+use super::records::TransactionRecord;
 use super::transaction::{Transaction, TransactionState};
-use crate::machine::{self, Producer, ReplyToken, Token, WriteId, replies};
+use crate::machine::{self, ProducerIdAndEpoch, ReplyToken, TypedReplyToken, WriteId, replies};
 
 /// The part of the broker's configuration that the coordinator uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub struct TransactionConfig {
 
 impl TransactionConfig {
     /// Reads a broker's configuration.
-    pub fn new(values: &Values) -> TransactionConfig {
+    pub fn new(values: &ConfigValues) -> TransactionConfig {
         TransactionConfig {
             max_timeout_ms: values.get(broker::TRANSACTION_MAX_TIMEOUT_MS),
             expiration_ms: values.get(broker::TRANSACTIONAL_ID_EXPIRATION_MS),
@@ -50,51 +50,51 @@ replies! {
     /// To InitProducerId.
     Init(InitReply),
     /// To AddPartitionsToTxn and AddOffsetsToTxn.
-    Join(JoinReply),
+    Join(AddPartitionsReply),
     /// To EndTxn.
     End(EndReply),
     /// To [`TransactionShard::settle`].
-    Settle(Settled),
+    Settle(TransactionSettled),
 }
 
 /// No change of the transactional id is under way: all partitions of its last transaction have their marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Settled;
+pub struct TransactionSettled;
 
 /// The result of a request to the transactions.
-pub type Step = machine::Step<Record, Reply, Call>;
+pub type TransactionResult = machine::CoordinatorResult<TransactionRecord, Reply, ClusterCall>;
 
 /// A request to the rest of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Call {
+pub enum ClusterCall {
     /// Allocates a producer id that was never used.
     AllocateProducerId,
     /// Writes a marker, and repeats this until the partition has it or no longer exists.
-    WriteMarker(Marker),
+    WriteMarker(TxnMarker),
     /// Waits a moment before the end of this transaction is written again.
     Rest(String),
 }
 
-/// The answer to a [`Call`].
+/// The answer to a [`ClusterCall`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum ClusterCallResult {
     /// The producer id, or the reason why there is none.
     ProducerId(Result<ProducerId, ErrorCode>),
     /// The partition needs no more marker of this transaction.
-    Marked(Marker),
+    Marked(TxnMarker),
     /// The moment is over.
     Rested(String),
 }
 
 /// The end of a transaction, for one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Marker {
+pub struct TxnMarker {
     /// The transactional id.
     pub transactional_id: String,
     /// The partition that gets the marker.
     pub partition: TopicPartition,
     /// The producer, with the epoch of the marker.
-    pub producer: Producer,
+    pub producer: ProducerIdAndEpoch,
     /// Whether the transaction is committed. Otherwise it is aborted.
     pub committed: bool,
     /// The leader epoch of the coordinator's partition.
@@ -105,7 +105,7 @@ pub struct Marker {
 
 /// What is known of a transactional id.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Known<'a> {
+pub(super) enum TransactionEntry<'a> {
     /// Nothing.
     Never,
     /// A change is being written, or markers are. `None` if the id itself is not in the log yet.
@@ -116,9 +116,9 @@ pub(super) enum Known<'a> {
 
 /// What a decision depends on besides the request.
 #[derive(Debug)]
-pub(super) struct Situation<'a> {
+pub(super) struct DecisionContext<'a> {
     /// What is known of the transactional id.
-    pub(super) known: Known<'a>,
+    pub(super) known: TransactionEntry<'a>,
     /// The cluster's `transaction.version`.
     pub(super) level: i16,
     /// A producer id that was never used, if one is available.
@@ -129,7 +129,7 @@ pub(super) struct Situation<'a> {
 
 /// The decision on a request.
 #[derive(Debug)]
-pub(super) enum Verdict<T> {
+pub(super) enum RequestDecision<T> {
     /// Replies at once.
     Reply(T),
     /// Writes this state, and replies when it is in the log.
@@ -140,16 +140,16 @@ pub(super) enum Verdict<T> {
 
 /// A request that may need a producer id.
 #[derive(Debug, Clone)]
-enum Request {
-    Init(Token<InitReply>, InitRequest),
-    End(Token<EndReply>, EndRequest),
+enum ProducerIdRequest {
+    Init(TypedReplyToken<InitReply>, InitRequest),
+    End(TypedReplyToken<EndReply>, EndRequest),
     /// The time-out of this transactional id.
     TimeOut(String),
 }
 
 /// A transactional id.
 #[derive(Debug, Default)]
-struct Entry {
+struct TransactionalIdState {
     /// Its state in the log; `None` until the first write succeeds.
     stored: Option<Transaction>,
     /// Whether a change is being written, or markers are.
@@ -162,7 +162,7 @@ struct Entry {
 
 /// The changes that wait for a write.
 #[derive(Debug)]
-struct After {
+struct DeferredActions {
     changes: Vec<(String, Option<Transaction>)>,
     reply: Option<(ReplyToken, Reply)>,
 }
@@ -171,17 +171,17 @@ struct After {
 #[derive(Debug)]
 pub struct TransactionShard {
     config: TransactionConfig,
-    entries: BTreeMap<String, Entry>,
+    entries: BTreeMap<String, TransactionalIdState>,
     /// The open transactions by their deadline.
     deadlines: BTreeSet<(Timestamp, String)>,
     /// When to look for unused ids next; `None` until the shard has been loaded.
     next_expiry: Option<Timestamp>,
-    writes: BTreeMap<WriteId, After>,
+    writes: BTreeMap<WriteId, DeferredActions>,
     next_write: u64,
     /// The requests that wait for a producer id, in their order.
-    waiting: VecDeque<Request>,
+    waiting: VecDeque<ProducerIdRequest>,
     /// The requests that wait until no change of a transactional id is under way.
-    settling: BTreeMap<String, Vec<Token<Settled>>>,
+    settling: BTreeMap<String, Vec<TypedReplyToken<TransactionSettled>>>,
     /// Allocated producer ids that were not needed after all.
     spare_ids: Vec<ProducerId>,
     /// The cluster's `transaction.version`.
@@ -209,26 +209,36 @@ impl TransactionShard {
     }
 
     /// Handles InitProducerId. The reply may be in a later step.
-    pub fn init(&mut self, token: Token<InitReply>, request: InitRequest, now: Timestamp) -> Step {
-        self.handle(Request::Init(token, request), now)
+    pub fn init(
+        &mut self,
+        token: TypedReplyToken<InitReply>,
+        request: InitRequest,
+        now: Timestamp,
+    ) -> TransactionResult {
+        self.handle(ProducerIdRequest::Init(token, request), now)
     }
 
     /// Handles EndTxn. The reply follows when the outcome is in the log, before any marker is written.
-    pub fn end(&mut self, token: Token<EndReply>, request: EndRequest, now: Timestamp) -> Step {
-        self.handle(Request::End(token, request), now)
+    pub fn end(&mut self, token: TypedReplyToken<EndReply>, request: EndRequest, now: Timestamp) -> TransactionResult {
+        self.handle(ProducerIdRequest::End(token, request), now)
     }
 
     /// Replies when no change of the transactional id is under way, that is, after the last marker.
-    pub fn settle(&mut self, token: Token<Settled>, transactional_id: &str) -> Step {
-        let mut step = Step::default();
+    pub fn settle(&mut self, token: TypedReplyToken<TransactionSettled>, transactional_id: &str) -> TransactionResult {
+        let mut step = TransactionResult::default();
         self.settling.entry(transactional_id.to_owned()).or_default().push(token);
         self.report_settled(&mut step, transactional_id);
         step
     }
 
     /// Adds partitions to a transaction. The reply follows when they are in the log.
-    pub fn join(&mut self, token: Token<JoinReply>, request: &JoinRequest, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    pub fn join(
+        &mut self,
+        token: TypedReplyToken<AddPartitionsReply>,
+        request: &AddPartitionsRequest,
+        now: Timestamp,
+    ) -> TransactionResult {
+        let mut step = TransactionResult::default();
         let verdict = partitions::decide(&self.situation(&request.transactional_id, now), request);
         self.carry_out(&mut step, &request.transactional_id, Some(token), verdict);
         step
@@ -238,7 +248,7 @@ impl TransactionShard {
     ///
     /// # Errors
     /// The error for all partitions.
-    pub fn verify(&self, request: &JoinRequest) -> Result<Vec<(TopicPartition, ErrorCode)>, ErrorCode> {
+    pub fn verify(&self, request: &AddPartitionsRequest) -> Result<Vec<(TopicPartition, ErrorCode)>, ErrorCode> {
         partitions::verify(self.stored(&request.transactional_id), request)
     }
 
@@ -274,33 +284,36 @@ impl TransactionShard {
         self.entries.get(transactional_id)?.stored.as_ref()
     }
 
-    fn situation(&self, transactional_id: &str, now: Timestamp) -> Situation<'_> {
+    fn situation(&self, transactional_id: &str, now: Timestamp) -> DecisionContext<'_> {
         let known = match self.entries.get(transactional_id) {
-            None => Known::Never,
-            Some(Entry { stored: Some(transaction), is_changing: false, .. }) => Known::Settled(transaction),
-            Some(entry) => Known::Changing(entry.stored.as_ref()),
+            None => TransactionEntry::Never,
+            Some(TransactionalIdState { stored: Some(transaction), is_changing: false, .. }) => {
+                TransactionEntry::Settled(transaction)
+            }
+            Some(entry) => TransactionEntry::Changing(entry.stored.as_ref()),
         };
-        Situation { known, level: self.level, fresh: self.spare_ids.last().copied(), now }
+        DecisionContext { known, level: self.level, fresh: self.spare_ids.last().copied(), now }
     }
 
-    fn handle(&mut self, request: Request, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    fn handle(&mut self, request: ProducerIdRequest, now: Timestamp) -> TransactionResult {
+        let mut step = TransactionResult::default();
         let is_done = match &request {
-            Request::Init(token, init) => {
+            ProducerIdRequest::Init(token, init) => {
                 let situation = self.situation(&init.transactional_id, now);
                 let verdict = init::decide(&situation, init, self.config.max_timeout_ms);
                 self.carry_out(&mut step, &init.transactional_id, Some(*token), verdict)
             }
-            Request::End(token, end) => {
+            ProducerIdRequest::End(token, end) => {
                 let verdict = end::decide(&self.situation(&end.transactional_id, now), end);
                 self.carry_out(&mut step, &end.transactional_id, Some(*token), verdict)
             }
-            Request::TimeOut(id) => match self.situation(id, now) {
-                Situation { known: Known::Settled(transaction), .. }
+            ProducerIdRequest::TimeOut(id) => match self.situation(id, now) {
+                DecisionContext { known: TransactionEntry::Settled(transaction), .. }
                     if transaction.state == TransactionState::Ongoing =>
                 {
                     tracing::info!(transactional_id = id, "aborting a transaction that was open for too long");
-                    let verdict = end::abort(transaction, &self.situation(id, now), JoinReply(ErrorCode::NONE));
+                    let verdict =
+                        end::abort(transaction, &self.situation(id, now), AddPartitionsReply(ErrorCode::NONE));
                     self.carry_out(&mut step, id, None, verdict)
                 }
                 _ => true,
@@ -308,7 +321,7 @@ impl TransactionShard {
         };
         if !is_done {
             self.waiting.push_back(request);
-            step.calls.push(Call::AllocateProducerId);
+            step.calls.push(ClusterCall::AllocateProducerId);
         }
         step
     }
@@ -316,19 +329,19 @@ impl TransactionShard {
     /// Carries out a decision. Returns whether it needs no producer id.
     fn carry_out<T: Into<Reply>>(
         &mut self,
-        step: &mut Step,
+        step: &mut TransactionResult,
         id: &str,
-        token: Option<Token<T>>,
-        verdict: Verdict<T>,
+        token: Option<TypedReplyToken<T>>,
+        verdict: RequestDecision<T>,
     ) -> bool {
         match verdict {
-            Verdict::NeedsId => return false,
-            Verdict::Reply(reply) => {
+            RequestDecision::NeedsId => return false,
+            RequestDecision::Reply(reply) => {
                 if let Some(token) = token {
                     step.reply(token, reply);
                 }
             }
-            Verdict::Change(next, reply) => {
+            RequestDecision::Change(next, reply) => {
                 if let Some(spare) = self.spare_ids.last().filter(|id| [next.producer.id, next.next_id].contains(id)) {
                     let spare = *spare;
                     self.spare_ids.retain(|id| *id != spare);
@@ -343,7 +356,7 @@ impl TransactionShard {
     /// Writes changes. Until they are in the log, other changes of these ids are refused.
     fn write(
         &mut self,
-        step: &mut Step,
+        step: &mut TransactionResult,
         changes: Vec<(String, Option<Transaction>)>,
         reply: Option<(ReplyToken, Reply)>,
     ) {
@@ -351,12 +364,16 @@ impl TransactionShard {
         let mut records = Vec::with_capacity(changes.len());
         for (transactional_id, value) in &changes {
             self.entries.entry(transactional_id.clone()).or_default().is_changing = true;
-            records.push(Record { transactional_id: transactional_id.clone(), value: value.clone(), version });
+            records.push(TransactionRecord {
+                transactional_id: transactional_id.clone(),
+                value: value.clone(),
+                version,
+            });
         }
         let id = WriteId(self.next_write);
         self.next_write += 1;
-        self.writes.insert(id, After { changes, reply });
-        step.writes.push(machine::Write::of(id, records));
+        self.writes.insert(id, DeferredActions { changes, reply });
+        step.writes.push(machine::RecordWrite::of(id, records));
     }
 
     /// Applies a state that is in the log.
@@ -374,12 +391,12 @@ impl TransactionShard {
     }
 
     /// Answers the requests that wait for the end of a change, if none is under way.
-    fn report_settled(&mut self, step: &mut Step, id: &str) {
+    fn report_settled(&mut self, step: &mut TransactionResult, id: &str) {
         if self.entries.get(id).is_some_and(|entry| entry.is_changing) {
             return;
         }
         for token in self.settling.remove(id).unwrap_or_default() {
-            step.reply(token, Settled);
+            step.reply(token, TransactionSettled);
         }
     }
 
@@ -398,8 +415,10 @@ impl TransactionShard {
     }
 
     /// Sends the markers of a transaction whose outcome is in the log. Without any partition it is complete at once.
-    fn send_markers(&mut self, step: &mut Step, id: &str, now: Timestamp) {
-        let Some(Entry { stored: Some(transaction), unmarked, .. }) = self.entries.get(id) else { return };
+    fn send_markers(&mut self, step: &mut TransactionResult, id: &str, now: Timestamp) {
+        let Some(TransactionalIdState { stored: Some(transaction), unmarked, .. }) = self.entries.get(id) else {
+            return;
+        };
         if !transaction.state.is_prepared() {
             return;
         }
@@ -408,7 +427,7 @@ impl TransactionShard {
             return self.write(step, vec![(id.to_owned(), Some(complete))], None);
         }
         let marker = |partition: &TopicPartition| {
-            Call::WriteMarker(Marker {
+            ClusterCall::WriteMarker(TxnMarker {
                 transactional_id: id.to_owned(),
                 partition: partition.clone(),
                 producer: transaction.producer,

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use strandline_common::ids::{ProducerEpoch, ProducerId, Timestamp, TopicPartition};
 
-use crate::machine::Producer;
+use crate::machine::ProducerIdAndEpoch;
 
 /// The highest epoch that a client may have.
 pub(super) const LAST_EPOCH: ProducerEpoch = ProducerEpoch::MAX - 1;
@@ -93,7 +93,7 @@ pub struct Transaction {
     /// The state.
     pub state: TransactionState,
     /// The current producer. While markers are under way, its epoch is that of the markers.
-    pub producer: Producer,
+    pub producer: ProducerIdAndEpoch,
     /// The producer id before the last change; -1 if there was none.
     pub previous_id: ProducerId,
     /// The producer id that replaces the current one when the markers are written; -1 if it stays.
@@ -117,7 +117,7 @@ impl Transaction {
     pub(super) fn new(id: ProducerId, timeout_ms: i32, now: Timestamp) -> Transaction {
         Transaction {
             state: TransactionState::Empty,
-            producer: Producer { id, epoch: 0 },
+            producer: ProducerIdAndEpoch { id, epoch: 0 },
             previous_id: -1,
             next_id: -1,
             last_epoch: -1,
@@ -137,7 +137,7 @@ impl Transaction {
     /// Returns the state with a producer for InitProducerId.
     pub(super) fn renewed(
         &self,
-        producer: Producer,
+        producer: ProducerIdAndEpoch,
         last_epoch: ProducerEpoch,
         timeout_ms: i32,
         now: Timestamp,
@@ -156,8 +156,13 @@ impl Transaction {
 
     /// Returns the state with a decided outcome. `next_id` is the next producer id if the epochs of the current one are
     /// used up.
-    pub(super) fn decided(&self, outcome: Outcome, next_id: Option<ProducerId>, now: Timestamp) -> Transaction {
-        let Outcome { committed, version, by_coordinator } = outcome;
+    pub(super) fn decided(
+        &self,
+        outcome: TransactionOutcome,
+        next_id: Option<ProducerId>,
+        now: Timestamp,
+    ) -> Transaction {
+        let TransactionOutcome { committed, version, by_coordinator } = outcome;
         let state = if committed { TransactionState::PrepareCommit } else { TransactionState::PrepareAbort };
         let mut next = self.changed(state, now);
         next.version = version;
@@ -184,8 +189,8 @@ impl Transaction {
     }
 
     /// Returns the producer for the next transaction.
-    pub(super) fn next_producer(&self) -> Producer {
-        if self.next_id >= 0 { Producer { id: self.next_id, epoch: 0 } } else { self.producer }
+    pub(super) fn next_producer(&self) -> ProducerIdAndEpoch {
+        if self.next_id >= 0 { ProducerIdAndEpoch { id: self.next_id, epoch: 0 } } else { self.producer }
     }
 
     /// Returns whether a client must not get a higher epoch of the current producer id.
@@ -201,7 +206,7 @@ impl Transaction {
 
 /// How a transaction ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Outcome {
+pub(super) struct TransactionOutcome {
     /// Whether it is committed. Otherwise it is aborted.
     pub(super) committed: bool,
     /// The `transaction.version` whose protocol applies.

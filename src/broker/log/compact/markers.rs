@@ -20,7 +20,7 @@ use crate::transaction_index::AbortedTxn;
 
 /// What happens to a marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum MarkerRetention {
     /// It stays as it is.
     Stays,
     /// It stays, and its batch gets the delete horizon.
@@ -31,7 +31,7 @@ pub(super) enum Fate {
 
 /// The effects of a rewritten segment on the files beside it.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Effects {
+pub(super) struct RewriteEffects {
     /// The aborted transactions without records, by the offset of their marker.
     pub(super) emptied: HashSet<Offset>,
     /// The offset of the last marker that was removed.
@@ -40,13 +40,13 @@ pub(super) struct Effects {
 
 /// Follows the transactions while the log is rewritten from its start.
 #[derive(Debug, Default)]
-pub(super) struct Markers {
+pub(super) struct MarkerTracker {
     /// The producers that have records after their last marker.
     with_records: HashSet<ProducerId>,
-    effects: Effects,
+    effects: RewriteEffects,
 }
 
-impl Markers {
+impl MarkerTracker {
     /// Notes a batch of a transaction. It counts even if the same run removes all of its records.
     pub(super) fn found_records(&mut self, producer: ProducerId) {
         self.with_records.insert(producer);
@@ -60,25 +60,25 @@ impl Markers {
         last: &HashMap<ProducerId, LastBatch>,
         aborted: &[AbortedTxn],
         now: Timestamp,
-    ) -> Fate {
+    ) -> MarkerRetention {
         let (producer, offset) = (marker.producer_id(), marker.base_offset());
         if self.with_records.remove(&producer) {
-            return Fate::Stays;
+            return MarkerRetention::Stays;
         }
         let is_indexed = aborted.binary_search_by_key(&offset, |txn| txn.last_offset).is_ok();
         if is_indexed {
             self.effects.emptied.insert(offset);
         }
-        let Some(horizon) = marker.delete_horizon() else { return Fate::Expires };
+        let Some(horizon) = marker.delete_horizon() else { return MarkerRetention::Expires };
         if horizon > now || is_indexed || last.get(&producer) == Some(&LastBatch::Marker(marker.producer_epoch())) {
-            return Fate::Stays;
+            return MarkerRetention::Stays;
         }
         self.effects.last_removed = Some(offset);
-        Fate::Goes
+        MarkerRetention::Goes
     }
 
     /// Returns the effects since the last call.
-    pub(super) fn take_effects(&mut self) -> Effects {
+    pub(super) fn take_effects(&mut self) -> RewriteEffects {
         std::mem::take(&mut self.effects)
     }
 }

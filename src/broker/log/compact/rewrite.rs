@@ -20,8 +20,8 @@ use std::sync::Arc;
 use strandline_common::ids::Offset;
 use strandline_record::{Batch, EndTxnMarker, RecordView};
 
-use super::markers::{Fate, Markers};
-use super::{Cleaned, Compaction, LastBatch};
+use super::markers::{MarkerRetention, MarkerTracker};
+use super::{CleanedSegments, Compaction, LastBatch};
 use crate::append::DECOMPRESSED_LIMIT;
 use crate::error::StorageError;
 use crate::fs::{File, OpenMode, remove_if_exists, with_suffix};
@@ -35,20 +35,20 @@ const MAP_ENTRY: usize = 64;
 const WRITE_BYTES: usize = 1 << 20;
 
 /// The last offset of each key.
-type LastOffsets = HashMap<Box<[u8]>, Offset>;
+type OffsetMap = HashMap<Box<[u8]>, Offset>;
 
 /// Called for each batch. Returns whether to stop the compaction.
-type Stop<'a> = &'a dyn Fn() -> bool;
+type ShouldStop<'a> = &'a dyn Fn() -> bool;
 
 /// A compaction whose keys were read. Its segments are rewritten, one group after another.
 #[derive(Debug)]
-pub struct Rewrite {
+pub struct SegmentRewriter {
     compaction: Compaction,
-    map: LastOffsets,
+    map: OffsetMap,
     /// The map contains all keys before this offset.
     end: Offset,
     groups: VecDeque<Vec<Arc<Segment>>>,
-    markers: Markers,
+    markers: MarkerTracker,
 }
 
 impl Compaction {
@@ -57,16 +57,16 @@ impl Compaction {
     ///
     /// # Errors
     /// File system errors, damage in a segment, and [`io::ErrorKind::Interrupted`] if `stop` returned `true`.
-    pub fn read(self, room: usize, stop: Stop<'_>) -> Result<Rewrite, StorageError> {
+    pub fn read(self, room: usize, stop: ShouldStop<'_>) -> Result<SegmentRewriter, StorageError> {
         let (map, end) = self.map_keys(room, stop)?;
         let last = self.segments.partition_point(|segment| segment.base_offset() < end);
         let groups = self.groups(&self.segments[..last]);
-        Ok(Rewrite { compaction: self, map, end, groups, markers: Markers::default() })
+        Ok(SegmentRewriter { compaction: self, map, end, groups, markers: MarkerTracker::default() })
     }
 
     /// Returns the last offset of each key in the dirty part, and the offset up to which keys were read.
-    fn map_keys(&self, room: usize, stop: Stop<'_>) -> Result<(LastOffsets, Offset), StorageError> {
-        let mut map = LastOffsets::new();
+    fn map_keys(&self, room: usize, stop: ShouldStop<'_>) -> Result<(OffsetMap, Offset), StorageError> {
+        let mut map = OffsetMap::new();
         let (mut size, mut end, mut full) = (0, self.dirty.0, false);
         let first = self.segments.partition_point(|segment| segment.base_offset() <= self.dirty.0);
         for segment in &self.segments[first.saturating_sub(1)..] {
@@ -134,7 +134,7 @@ impl Compaction {
     }
 }
 
-impl Rewrite {
+impl SegmentRewriter {
     /// The log is compacted up to this offset once all groups are in place.
     pub fn end(&self) -> Offset {
         self.end
@@ -144,14 +144,14 @@ impl Rewrite {
     ///
     /// # Errors
     /// As [`Compaction::read`]. The unfinished file is removed.
-    pub fn next(&mut self, stop: Stop<'_>) -> Result<Option<Cleaned>, StorageError> {
+    pub fn next(&mut self, stop: ShouldStop<'_>) -> Result<Option<CleanedSegments>, StorageError> {
         let Some(old) = self.groups.pop_front() else { return Ok(None) };
         let path = with_suffix(&segment::path(&self.compaction.dir, old[0].base_offset(), LOG), ".cleaned");
         let fs = self.compaction.handles.fs();
         let mut markers = std::mem::take(&mut self.markers);
-        let mut write = || -> io::Result<Cleaned> {
+        let mut write = || -> io::Result<CleanedSegments> {
             let file = fs.open(&path, OpenMode::Fresh)?;
-            let mut out = Writer { file: file.as_ref(), size: 0, buffer: Vec::with_capacity(WRITE_BYTES) };
+            let mut out = BufferedWriter { file: file.as_ref(), size: 0, buffer: Vec::with_capacity(WRITE_BYTES) };
             for segment in &old {
                 each_batch(segment, stop, |batch| self.batch(batch, &mut markers, &mut out))?;
             }
@@ -161,7 +161,7 @@ impl Rewrite {
             let written = Segment::open_at(handles, path.clone(), old[0].base_offset(), out.size, shape(config));
             let indexes = written.build_indexes()?;
             let effects = markers.take_effects();
-            Ok(Cleaned { size: out.size, indexes, path: path.clone(), old: old.clone(), effects })
+            Ok(CleanedSegments { size: out.size, indexes, path: path.clone(), old: old.clone(), effects })
         };
         let written = write();
         self.markers = markers;
@@ -172,7 +172,7 @@ impl Rewrite {
         })
     }
 
-    fn batch(&self, batch: &Batch<'_>, markers: &mut Markers, out: &mut Writer<'_>) -> io::Result<()> {
+    fn batch(&self, batch: &Batch<'_>, markers: &mut MarkerTracker, out: &mut BufferedWriter<'_>) -> io::Result<()> {
         if batch.base_offset() >= self.end {
             return out.put(batch.as_bytes());
         }
@@ -211,20 +211,25 @@ impl Rewrite {
     }
 
     /// Writes a batch without its records, if it must stay.
-    fn put_empty(&self, batch: &Batch<'_>, out: &mut Writer<'_>) -> io::Result<()> {
+    fn put_empty(&self, batch: &Batch<'_>, out: &mut BufferedWriter<'_>) -> io::Result<()> {
         let Compaction { last_batches, high_watermark, .. } = &self.compaction;
         let is_last = last_batches.get(&batch.producer_id()) == Some(&LastBatch::Records(batch.last_offset()));
         if is_last || batch.next_offset() == *high_watermark { out.put(&batch.emptied()) } else { Ok(()) }
     }
 
-    fn control_batch(&self, batch: &Batch<'_>, markers: &mut Markers, out: &mut Writer<'_>) -> io::Result<()> {
+    fn control_batch(
+        &self,
+        batch: &Batch<'_>,
+        markers: &mut MarkerTracker,
+        out: &mut BufferedWriter<'_>,
+    ) -> io::Result<()> {
         let Compaction { aborted, last_batches, high_watermark, config, now, expired, .. } = &self.compaction;
         let is_marker = EndTxnMarker::read(batch).map_err(invalid)?.is_some();
-        match if is_marker { markers.decide(batch, last_batches, aborted, *expired) } else { Fate::Stays } {
-            Fate::Stays => out.put(batch.as_bytes()),
-            Fate::Goes if batch.next_offset() == *high_watermark => out.put(batch.as_bytes()),
-            Fate::Goes => Ok(()),
-            Fate::Expires => {
+        match if is_marker { markers.decide(batch, last_batches, aborted, *expired) } else { MarkerRetention::Stays } {
+            MarkerRetention::Stays => out.put(batch.as_bytes()),
+            MarkerRetention::Goes if batch.next_offset() == *high_watermark => out.put(batch.as_bytes()),
+            MarkerRetention::Goes => Ok(()),
+            MarkerRetention::Expires => {
                 let horizon = now.saturating_add(config.delete_retention_ms);
                 let stamped = batch.retaining(DECOMPRESSED_LIMIT, Some(horizon), |_| true).map_err(invalid)?;
                 stamped.map_or(Ok(()), |stamped| out.put(&stamped))
@@ -234,13 +239,13 @@ impl Rewrite {
 }
 
 /// Buffers writes to a new file.
-struct Writer<'a> {
+struct BufferedWriter<'a> {
     file: &'a dyn File,
     size: u64,
     buffer: Vec<u8>,
 }
 
-impl Writer<'_> {
+impl BufferedWriter<'_> {
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.buffer.len() + bytes.len() > WRITE_BYTES {
             self.flush()?;
@@ -261,7 +266,7 @@ impl Writer<'_> {
 
 fn each_batch(
     segment: &Segment,
-    stop: Stop<'_>,
+    stop: ShouldStop<'_>,
     mut visit: impl FnMut(&Batch<'_>) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut result = Ok(());

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use strandline_common::ids::{Offset, Timestamp};
 
-use super::Cleaned;
-use super::markers::Effects;
+use super::CleanedSegments;
+use super::markers::RewriteEffects;
 use crate::error::StorageError;
 use crate::fs::{OpenMode, remove_if_exists, with_suffix};
 use crate::log::Log;
@@ -66,7 +66,7 @@ impl Log {
     }
 
     /// Writes the bytes of a segment from `start` on to `path`.
-    fn copy_from(&self, segment: Arc<Segment>, start: u64, path: &Path) -> io::Result<Cleaned> {
+    fn copy_from(&self, segment: Arc<Segment>, start: u64, path: &Path) -> io::Result<CleanedSegments> {
         let file = self.handles.fs().open(path, OpenMode::Fresh)?;
         let mut at = start;
         while at < segment.size() {
@@ -78,7 +78,13 @@ impl Log {
         let size = segment.size() - start;
         let written = Segment::open_at(&self.handles, path.to_owned(), segment.base_offset(), size, self.shape());
         let indexes = written.build_indexes()?;
-        Ok(Cleaned { old: vec![segment], path: path.to_owned(), size, indexes, effects: Effects::default() })
+        Ok(CleanedSegments {
+            old: vec![segment],
+            path: path.to_owned(),
+            size,
+            indexes,
+            effects: RewriteEffects::default(),
+        })
     }
 }
 

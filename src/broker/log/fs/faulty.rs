@@ -1,6 +1,6 @@
 //! Fault injection: a wrapper that makes another file system fail on purpose.
 //!
-//! [`Faults`] defines what fails. The test keeps a clone of it to break and repair the disk. While no fault is set,
+//! [`DiskFaults`] defines what fails. The test keeps a clone of it to break and repair the disk. While no fault is set,
 //! each call costs one relaxed load.
 //!
 //! | | writes fail | reads fail | it is full |
@@ -26,12 +26,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use strandline_common::os;
 
-use super::{Entry, File, FileLock, FileSystem, Kept, Map, OpenMode, SharedFs, Stat, Volume};
+use super::{DirEntry, File, FileLock, FileStat, FileSystem, MapUsage, MappedFile, OpenMode, SharedFs, VolumeSpace};
 use crate::room::is_bulk;
 
 /// How a disk is broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Breakage {
+pub enum FaultKind {
     /// Writes fail.
     Writes,
     /// Reads fail.
@@ -44,14 +44,14 @@ pub enum Breakage {
     Filled,
 }
 
-impl Breakage {
-    fn concerns(self, act: Act) -> bool {
+impl FaultKind {
+    fn concerns(self, act: DiskOperation) -> bool {
         match self {
-            Breakage::Writes => act != Act::Reads,
-            Breakage::Reads => act == Act::Reads,
-            Breakage::All => true,
-            Breakage::Full => matches!(act, Act::Grows | Act::Appends),
-            Breakage::Filled => act == Act::Appends,
+            FaultKind::Writes => act != DiskOperation::Reads,
+            FaultKind::Reads => act == DiskOperation::Reads,
+            FaultKind::All => true,
+            FaultKind::Full => matches!(act, DiskOperation::Grows | DiskOperation::Appends),
+            FaultKind::Filled => act == DiskOperation::Appends,
         }
     }
 }
@@ -60,7 +60,7 @@ impl Breakage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskFault {
     /// How the disk is broken.
-    pub breakage: Breakage,
+    pub breakage: FaultKind,
     /// The affected files: a pattern for their names, in which `*` matches any text and `?` one character. It must
     /// match the end of the path, beginning at any of its folders: `*.log`, `flights-0/*`. `None` matches all files.
     pub names: Option<String>,
@@ -78,8 +78,8 @@ impl DiskFault {
 
     fn error(&self) -> io::Error {
         match self.breakage {
-            Breakage::Full | Breakage::Filled => io::Error::from_raw_os_error(os::DISK_FULL),
-            Breakage::Writes | Breakage::Reads | Breakage::All => io::Error::from_raw_os_error(os::DISK_FAILED[0]),
+            FaultKind::Full | FaultKind::Filled => io::Error::from_raw_os_error(os::DISK_FULL),
+            FaultKind::Writes | FaultKind::Reads | FaultKind::All => io::Error::from_raw_os_error(os::DISK_FAILED[0]),
         }
     }
 }
@@ -108,7 +108,7 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
 /// assert!(disk.open(Path::new("/a/b.log"), OpenMode::Create).is_ok());
 /// ```
 #[derive(Debug, Clone, Default)]
-pub struct Faults(Arc<FaultState>);
+pub struct DiskFaults(Arc<FaultState>);
 
 #[derive(Debug, Default)]
 struct FaultState {
@@ -118,7 +118,7 @@ struct FaultState {
 
 /// The effect of a call on the disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Act {
+enum DiskOperation {
     /// It needs space.
     Grows,
     /// It needs space for records of users.
@@ -129,7 +129,7 @@ enum Act {
     Reads,
 }
 
-impl Faults {
+impl DiskFaults {
     /// Returns a disk with these faults on top of `under`.
     pub fn of(&self, under: SharedFs) -> SharedFs {
         Arc::new(FaultyFs { under, faults: self.clone() })
@@ -150,12 +150,12 @@ impl Faults {
     }
 
     #[inline]
-    fn check(&self, path: &Path, act: Act) -> io::Result<()> {
+    fn check(&self, path: &Path, act: DiskOperation) -> io::Result<()> {
         if self.0.any.load(Ordering::Relaxed) { self.fail(path, act) } else { Ok(()) }
     }
 
     #[cold]
-    fn fail(&self, path: &Path, act: Act) -> io::Result<()> {
+    fn fail(&self, path: &Path, act: DiskOperation) -> io::Result<()> {
         let mut faults = self.0.faults.lock();
         let found = faults.iter().position(|fault| fault.breakage.concerns(act) && fault.is_for(path));
         let Some(place) = found else { return Ok(()) };
@@ -174,18 +174,18 @@ impl Faults {
 #[derive(Debug)]
 struct FaultyFs {
     under: SharedFs,
-    faults: Faults,
+    faults: DiskFaults,
 }
 
 impl FileSystem for FaultyFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         match mode {
-            OpenMode::Read => self.faults.check(path, Act::Reads)?,
+            OpenMode::Read => self.faults.check(path, DiskOperation::Reads)?,
             // Opening an existing file needs no space.
             OpenMode::Create if self.faults.0.any.load(Ordering::Relaxed) && self.under.stat(path)?.is_some() => {
-                self.faults.check(path, Act::Keeps)?;
+                self.faults.check(path, DiskOperation::Keeps)?;
             }
-            OpenMode::Create | OpenMode::Fresh => self.faults.check(path, Act::Grows)?,
+            OpenMode::Create | OpenMode::Fresh => self.faults.check(path, DiskOperation::Grows)?,
         }
         let under = self.under.open(path, mode)?;
         Ok(Arc::new(FaultyFile { under, path: path.into(), faults: self.faults.clone(), is_bulk: is_bulk(path) }))
@@ -199,31 +199,31 @@ impl FileSystem for FaultyFs {
         self.under.set_access(path, like)
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         self.under.list(dir)
     }
 
-    fn stat(&self, path: &Path) -> io::Result<Option<Stat>> {
+    fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
         self.under.stat(path)
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.faults.check(dir, Act::Grows)?;
+        self.faults.check(dir, DiskOperation::Grows)?;
         self.under.create_dir_all(dir)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.faults.check(from, Act::Keeps)?;
+        self.faults.check(from, DiskOperation::Keeps)?;
         self.under.rename(from, to)
     }
 
     fn reflink(&self, file: &Path, name: &Path) -> io::Result<()> {
-        self.faults.check(name, Act::Grows)?;
+        self.faults.check(name, DiskOperation::Grows)?;
         self.under.reflink(file, name)
     }
 
     fn link(&self, file: &Path, name: &Path) -> io::Result<()> {
-        self.faults.check(name, Act::Grows)?;
+        self.faults.check(name, DiskOperation::Grows)?;
         self.under.link(file, name)
     }
 
@@ -240,23 +240,23 @@ impl FileSystem for FaultyFs {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.faults.check(path, Act::Keeps)?;
+        self.faults.check(path, DiskOperation::Keeps)?;
         self.under.remove_file(path)
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.faults.check(dir, Act::Keeps)?;
+        self.faults.check(dir, DiskOperation::Keeps)?;
         self.under.remove_dir_all(dir)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.faults.check(dir, Act::Keeps)?;
+        self.faults.check(dir, DiskOperation::Keeps)?;
         self.under.sync_dir(dir)
     }
 
-    fn volume(&self, dir: &Path) -> io::Result<Volume> {
-        let is_filled = self.faults.0.faults.lock().iter().any(|fault| fault.breakage == Breakage::Filled);
-        self.under.volume(dir).map(|volume| Volume { usable: if is_filled { 0 } else { volume.usable }, ..volume })
+    fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
+        let is_filled = self.faults.0.faults.lock().iter().any(|fault| fault.breakage == FaultKind::Filled);
+        self.under.volume(dir).map(|volume| VolumeSpace { usable: if is_filled { 0 } else { volume.usable }, ..volume })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
@@ -273,7 +273,7 @@ impl FileSystem for FaultyFs {
 struct FaultyFile {
     under: Arc<dyn File>,
     path: Arc<Path>,
-    faults: Faults,
+    faults: DiskFaults,
     is_bulk: bool,
 }
 
@@ -294,7 +294,7 @@ impl FaultyFile {
 
 impl File for FaultyFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
-        let act = if self.is_bulk { Act::Appends } else { Act::Grows };
+        let act = if self.is_bulk { DiskOperation::Appends } else { DiskOperation::Grows };
         if let Err(error) = self.faults.check(&self.path, act) {
             self.tear(position, parts);
             return Err(error);
@@ -303,7 +303,7 @@ impl File for FaultyFile {
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        self.faults.check(&self.path, Act::Reads)?;
+        self.faults.check(&self.path, DiskOperation::Reads)?;
         self.under.read_at(position, buffer)
     }
 
@@ -313,7 +313,7 @@ impl File for FaultyFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         if self.faults.0.any.load(Ordering::Relaxed) {
-            let act = if len > self.under.len()? { Act::Grows } else { Act::Keeps };
+            let act = if len > self.under.len()? { DiskOperation::Grows } else { DiskOperation::Keeps };
             self.faults.check(&self.path, act)?;
         }
         self.under.set_len(len)
@@ -324,11 +324,11 @@ impl File for FaultyFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.faults.check(&self.path, Act::Keeps)?;
+        self.faults.check(&self.path, DiskOperation::Keeps)?;
         self.under.sync()
     }
 
-    fn map(&self, len: u64) -> io::Result<Arc<dyn Map>> {
+    fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
         let under = self.under.map(len)?;
         Ok(Arc::new(FaultyMap { under, path: self.path.clone(), faults: self.faults.clone() }))
     }
@@ -336,30 +336,30 @@ impl File for FaultyFile {
 
 #[derive(Debug)]
 struct FaultyMap {
-    under: Arc<dyn Map>,
+    under: Arc<dyn MappedFile>,
     path: Arc<Path>,
-    faults: Faults,
+    faults: DiskFaults,
 }
 
 #[allow(unsafe_code)]
-impl Map for FaultyMap {
+impl MappedFile for FaultyMap {
     fn len(&self) -> u64 {
         self.under.len()
     }
 
-    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        self.faults.check(&self.path, Act::Reads)?;
+        self.faults.check(&self.path, DiskOperation::Reads)?;
         unsafe { self.under.slice(start, len) }
     }
 
-    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        self.faults.check(&self.path, Act::Reads)?;
+        self.faults.check(&self.path, DiskOperation::Reads)?;
         unsafe { self.under.sparse_slice(start, len) }
     }
 
-    fn weak_ref(&self) -> Option<Kept> {
+    fn weak_ref(&self) -> Option<MapUsage> {
         self.under.weak_ref()
     }
 }
@@ -368,17 +368,17 @@ impl Map for FaultyMap {
 struct FaultyLock {
     under: Box<dyn FileLock>,
     path: Box<Path>,
-    faults: Faults,
+    faults: DiskFaults,
 }
 
 impl FileLock for FaultyLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
-        self.faults.check(&self.path, Act::Grows)?;
+        self.faults.check(&self.path, DiskOperation::Grows)?;
         self.under.set_holder(text)
     }
 
     fn sync_volume(&self) -> io::Result<()> {
-        self.faults.check(&self.path, Act::Keeps)?;
+        self.faults.check(&self.path, DiskOperation::Keeps)?;
         self.under.sync_volume()
     }
 }
@@ -390,8 +390,8 @@ mod tests {
 
     const PATH: &str = "/data/flights-0/0.log";
 
-    fn disk() -> (Faults, SharedFs, Arc<dyn File>) {
-        let faults = Faults::default();
+    fn disk() -> (DiskFaults, SharedFs, Arc<dyn File>) {
+        let faults = DiskFaults::default();
         let disk = faults.of(Arc::new(MemoryFs::new()));
         disk.create_dir_all(Path::new("/data/flights-0")).unwrap();
         let file = disk.open(Path::new(PATH), OpenMode::Create).unwrap();
@@ -399,14 +399,14 @@ mod tests {
         (faults, disk, file)
     }
 
-    fn fault(breakage: Breakage, names: Option<&str>, times: Option<u64>) -> DiskFault {
+    fn fault(breakage: FaultKind, names: Option<&str>, times: Option<u64>) -> DiskFault {
         DiskFault { breakage, names: names.map(str::to_owned), times }
     }
 
     #[test]
     fn a_disk_with_failing_writes_leaves_half_a_write_and_allows_reads() {
         let (faults, disk, file) = disk();
-        faults.set(vec![fault(Breakage::Writes, None, None)]);
+        faults.set(vec![fault(FaultKind::Writes, None, None)]);
         let error = file.write_at(4, &mut [IoSlice::new(b"ab"), IoSlice::new(b"cdef")]).unwrap_err();
         assert_eq!(error.raw_os_error(), Some(os::DISK_FAILED[0]));
         let mut bytes = [0; 16];
@@ -423,7 +423,7 @@ mod tests {
     #[test]
     fn a_full_disk_refuses_writes_and_allows_truncation() {
         let (faults, disk, file) = disk();
-        faults.set(vec![fault(Breakage::Full, None, None)]);
+        faults.set(vec![fault(FaultKind::Full, None, None)]);
         assert_eq!(file.write_at(4, &mut [IoSlice::new(b"ab")]).unwrap_err().kind(), io::ErrorKind::StorageFull);
         assert!(file.set_len(100).is_err());
         file.set_len(4).unwrap();
@@ -440,7 +440,7 @@ mod tests {
         let map = file.map(8).unwrap();
         // SAFETY: these bytes are written, and do not change while the slice is in use.
         let taken = unsafe { map.slice(0, 4) }.unwrap();
-        faults.set(vec![fault(Breakage::Reads, None, None)]);
+        faults.set(vec![fault(FaultKind::Reads, None, None)]);
         assert!(disk.open(Path::new(PATH), OpenMode::Read).is_err());
         assert!(file.read_at(0, &mut [0; 4]).is_err());
         // SAFETY: the call fails, so no bytes are read.
@@ -449,7 +449,7 @@ mod tests {
         file.write_at(4, &mut [IoSlice::new(b"ab")]).unwrap();
         file.sync().unwrap();
         assert_eq!((file.len().unwrap(), disk.list(Path::new("/data/flights-0")).unwrap().len()), (6, 1));
-        faults.set(vec![fault(Breakage::All, Some("*.log"), Some(2))]);
+        faults.set(vec![fault(FaultKind::All, Some("*.log"), Some(2))]);
         assert!(file.sync().is_err() && file.read_at(0, &mut [0; 4]).is_err());
         // SAFETY: these bytes are written, and do not change while the slice is in use.
         assert_eq!(&unsafe { map.slice(4, 2) }.unwrap()[..], b"ab");
@@ -459,8 +459,8 @@ mod tests {
     fn a_fault_affects_only_matching_files_and_a_number_of_calls() {
         let (faults, disk, file) = disk();
         faults.set(vec![
-            fault(Breakage::Writes, Some("*.index"), None),
-            fault(Breakage::Writes, Some("flights-?/*"), Some(2)),
+            fault(FaultKind::Writes, Some("*.index"), None),
+            fault(FaultKind::Writes, Some("flights-?/*"), Some(2)),
         ]);
         assert!(file.sync().is_err() && file.sync().is_err());
         file.sync().unwrap();
@@ -480,7 +480,7 @@ mod tests {
             ("*", "/data", true),
         ] {
             assert_eq!(
-                fault(Breakage::Writes, Some(pattern), None).is_for(Path::new(path)),
+                fault(FaultKind::Writes, Some(pattern), None).is_for(Path::new(path)),
                 is_for,
                 "{pattern} {path}"
             );

@@ -1,6 +1,6 @@
 //! A pool that limits the number of open files and maps.
 //!
-//! A broker has more segments than a process may have open files. So a segment has a [`Handle`]: a path whose file is
+//! A broker has more segments than a process may have open files. So a segment has a [`CachedFile`]: a path whose file is
 //! opened and mapped on use, and closed by the pool when too many files are open. Closing loses nothing: slices keep
 //! their map alive, written bytes are in the kernel, and the next use reopens the file. If the file is already open, a
 //! use takes no shared lock.
@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use strandline_common::blocking::DiskMutex;
 
 use super::real::open_files_limit;
-use super::{File, Kept, Map, OpenMode, SharedFs};
-use crate::cache::Budget;
+use super::{File, MapUsage, MappedFile, OpenMode, SharedFs};
+use crate::cache::PageCacheBudget;
 
 /// The default limit of open files. It is low because a notebook's process may only be allowed 1,024 in total.
 pub const DEFAULT_LIMIT: usize = 512;
@@ -24,50 +24,50 @@ pub const DEFAULT_LIMIT: usize = 512;
 const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The pools that share the process's limit of open files.
-static OF_PROCESS: Mutex<Vec<Weak<Pool>>> = Mutex::new(Vec::new());
+static OF_PROCESS: Mutex<Vec<Weak<FileCacheInner>>> = Mutex::new(Vec::new());
 
 /// The pool of open files. It closes the least recently used files first. Clones share the limit.
 #[derive(Debug, Clone)]
-pub struct Handles {
-    pool: Arc<Pool>,
+pub struct FileCache {
+    pool: Arc<FileCacheInner>,
 }
 
 #[derive(Debug)]
-struct Pool {
+struct FileCacheInner {
     fs: SharedFs,
     limit: usize,
     /// Whether it is one of [`OF_PROCESS`].
     is_of_process: bool,
     open: AtomicUsize,
     tick: AtomicU64,
-    known: Mutex<Vec<Weak<Handle>>>,
-    removed: Mutex<Vec<Removed>>,
-    budget: Mutex<Budget>,
+    known: Mutex<Vec<Weak<CachedFile>>>,
+    removed: Mutex<Vec<UnlinkedFile>>,
+    budget: Mutex<PageCacheBudget>,
 }
 
 /// A file that was unlinked while slices of its maps were in use.
 #[derive(Debug)]
-struct Removed {
-    maps: Vec<Kept>,
+struct UnlinkedFile {
+    maps: Vec<MapUsage>,
     len: u64,
 }
 
-impl Removed {
+impl UnlinkedFile {
     fn is_held(&self) -> bool {
         self.maps.iter().any(|map| map.strong_count() > 0)
     }
 }
 
-impl Handles {
+impl FileCache {
     /// Creates a pool over `fs` that keeps about `limit` files open.
-    pub fn new(fs: SharedFs, limit: usize) -> Handles {
-        Handles::create(fs, limit, false)
+    pub fn new(fs: SharedFs, limit: usize) -> FileCache {
+        FileCache::create(fs, limit, false)
     }
 
-    /// Like [`Handles::new`]. Together, all pools of this kind keep at most half of the files open that the process may
+    /// Like [`FileCache::new`]. Together, all pools of this kind keep at most half of the files open that the process may
     /// have. The other half is left for sockets and for the program.
-    pub fn of_process(fs: SharedFs, limit: usize) -> Handles {
-        let handles = Handles::create(fs, limit, true);
+    pub fn of_process(fs: SharedFs, limit: usize) -> FileCache {
+        let handles = FileCache::create(fs, limit, true);
         if let Some(mut pools) = OF_PROCESS.try_lock_for(LOCK_TIMEOUT) {
             pools.retain(|pool| pool.strong_count() > 0);
             pools.push(Arc::downgrade(&handles.pool));
@@ -75,23 +75,32 @@ impl Handles {
         handles
     }
 
-    fn create(fs: SharedFs, limit: usize, is_of_process: bool) -> Handles {
+    fn create(fs: SharedFs, limit: usize, is_of_process: bool) -> FileCache {
         let known = Mutex::new(Vec::new());
         let removed = Mutex::new(Vec::new());
         let (open, tick) = (AtomicUsize::new(0), AtomicU64::new(0));
-        Handles {
-            pool: Arc::new(Pool { fs, limit, is_of_process, open, tick, known, removed, budget: Mutex::default() }),
+        FileCache {
+            pool: Arc::new(FileCacheInner {
+                fs,
+                limit,
+                is_of_process,
+                open,
+                tick,
+                known,
+                removed,
+                budget: Mutex::default(),
+            }),
         }
     }
 
     /// Limits how many of the bytes that are appended to the logs of this pool stay cached. `None` is no limit.
     #[must_use]
-    pub fn with_cache_budget(self, bytes: Option<u64>) -> Handles {
+    pub fn with_cache_budget(self, bytes: Option<u64>) -> FileCache {
         self.pool.budget.lock().limit = bytes;
         self
     }
 
-    pub(crate) fn budget(&self) -> &Mutex<Budget> {
+    pub(crate) fn budget(&self) -> &Mutex<PageCacheBudget> {
         &self.pool.budget
     }
 
@@ -105,56 +114,56 @@ impl Handles {
         self.pool.open.load(Ordering::Relaxed)
     }
 
-    /// Returns the total size of the files that were unlinked (see [`Handle::close_removed`]) while slices of them are
+    /// Returns the total size of the files that were unlinked (see [`CachedFile::close_removed`]) while slices of them are
     /// still in use. The disk space is freed when the last slice is dropped.
     pub fn held_bytes(&self) -> u64 {
         let mut removed = self.pool.removed.lock();
-        removed.retain(Removed::is_held);
+        removed.retain(UnlinkedFile::is_held);
         removed.iter().map(|file| file.len).sum()
     }
 
     /// Returns a handle for the file at `path`, without opening it.
-    pub fn handle(&self, path: PathBuf) -> Arc<Handle> {
+    pub fn handle(&self, path: PathBuf) -> Arc<CachedFile> {
         let state = DiskMutex::new(FileState { path, open: None, maps: Vec::new() });
-        Arc::new(Handle { pool: Arc::clone(&self.pool), used: AtomicU64::new(0), state })
+        Arc::new(CachedFile { pool: Arc::clone(&self.pool), used: AtomicU64::new(0), state })
     }
 }
 
-impl Pool {
+impl FileCacheInner {
     /// Records that `handle` is open, and closes the least recently used quarter if too many are open.
-    fn opened(&self, handle: &Arc<Handle>) {
+    fn opened(&self, handle: &Arc<CachedFile>) {
         let mut known = self.known.lock();
         known.push(Arc::downgrade(handle));
         if self.open.fetch_add(1, Ordering::Relaxed) >= self.limit {
-            Pool::close_oldest(&mut known, self.limit);
+            FileCacheInner::close_oldest(&mut known, self.limit);
         } else if known.len() > 2 * self.limit {
             // The list of dropped handles grows only as fast as files are opened.
             known.retain(|handle| handle.strong_count() > 0);
         }
         drop(known);
         if self.is_of_process {
-            Pool::keep_within_process();
+            FileCacheInner::keep_within_process();
         }
     }
 
     /// Closes files of the fullest pool if the pools of the process have more than their half of its limit open.
     fn keep_within_process() {
         let (Some(limit), Some(all)) = (open_files_limit(), OF_PROCESS.try_lock_for(LOCK_TIMEOUT)) else { return };
-        let pools: Vec<Arc<Pool>> = all.iter().filter_map(Weak::upgrade).collect();
+        let pools: Vec<Arc<FileCacheInner>> = all.iter().filter_map(Weak::upgrade).collect();
         drop(all);
-        let open = |pool: &Arc<Pool>| pool.open.load(Ordering::Relaxed);
+        let open = |pool: &Arc<FileCacheInner>| pool.open.load(Ordering::Relaxed);
         if pools.iter().map(open).sum::<usize>() > limit / 2
             && let Some(fullest) = pools.iter().max_by_key(|pool| open(pool))
             // A thread that holds this lock makes the same check afterwards.
             && let Some(mut known) = fullest.known.try_lock()
         {
-            Pool::close_oldest(&mut known, open(fullest));
+            FileCacheInner::close_oldest(&mut known, open(fullest));
         }
     }
 
     /// Closes the least recently used files, until three quarters of `limit` are open.
-    fn close_oldest(known: &mut Vec<Weak<Handle>>, limit: usize) {
-        let mut alive: Vec<Arc<Handle>> = known.drain(..).filter_map(|handle| handle.upgrade()).collect();
+    fn close_oldest(known: &mut Vec<Weak<CachedFile>>, limit: usize) {
+        let mut alive: Vec<Arc<CachedFile>> = known.drain(..).filter_map(|handle| handle.upgrade()).collect();
         alive.sort_unstable_by_key(|handle| handle.used.load(Ordering::Relaxed));
         let mut excess = (alive.len() + limit / 4).saturating_sub(limit).max(1);
         for other in alive {
@@ -171,8 +180,8 @@ impl Pool {
 
 /// A file that is opened and mapped on use.
 #[derive(Debug)]
-pub struct Handle {
-    pool: Arc<Pool>,
+pub struct CachedFile {
+    pool: Arc<FileCacheInner>,
     used: AtomicU64,
     state: DiskMutex<FileState>,
 }
@@ -180,19 +189,19 @@ pub struct Handle {
 #[derive(Debug)]
 struct FileState {
     path: PathBuf,
-    open: Option<Open>,
+    open: Option<OpenFile>,
     /// Weak references to the file's maps, kept as long as the maps or slices of them exist.
-    maps: Vec<Kept>,
+    maps: Vec<MapUsage>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenFile {
     file: Arc<dyn File>,
     writable: bool,
-    map: Option<Arc<dyn Map>>,
+    map: Option<Arc<dyn MappedFile>>,
 }
 
-impl Handle {
+impl CachedFile {
     /// Returns the file, open for writing. A missing file is created empty.
     pub fn file(self: &Arc<Self>) -> io::Result<Arc<dyn File>> {
         self.with_open(true, |open, _| Ok(Arc::clone(&open.file)))
@@ -205,7 +214,7 @@ impl Handle {
 
     /// Returns a map of at least the first `len` bytes, which the file must have. `whole` is the maximum size of the
     /// file, and so the length of the map.
-    pub fn map(self: &Arc<Self>, len: u64, whole: u64) -> io::Result<Arc<dyn Map>> {
+    pub fn map(self: &Arc<Self>, len: u64, whole: u64) -> io::Result<Arc<dyn MappedFile>> {
         self.with_open(false, |open, maps| match &open.map {
             Some(map) if map.len() >= len => Ok(Arc::clone(map)),
             _ => {
@@ -225,7 +234,7 @@ impl Handle {
     fn with_open<T>(
         self: &Arc<Self>,
         write: bool,
-        f: impl FnOnce(&mut Open, &mut Vec<Kept>) -> io::Result<T>,
+        f: impl FnOnce(&mut OpenFile, &mut Vec<MapUsage>) -> io::Result<T>,
     ) -> io::Result<T> {
         self.used.store(self.pool.tick.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
         let mut state = self.state.lock();
@@ -242,7 +251,7 @@ impl Handle {
             (open.file, open.writable) = (file, true);
             return f(open, maps);
         }
-        let result = f(open.insert(Open { file, writable: write, map: None }), maps);
+        let result = f(open.insert(OpenFile { file, writable: write, map: None }), maps);
         // The state is still locked, so `opened` does not close this file.
         self.pool.opened(self);
         result
@@ -272,15 +281,15 @@ impl Handle {
         self.close_locked(&mut state);
     }
 
-    /// As [`Handle::close`], for a file of `len` bytes that is being unlinked. If slices of it are still in use, its
+    /// As [`CachedFile::close`], for a file of `len` bytes that is being unlinked. If slices of it are still in use, its
     /// size is counted.
     pub fn close_removed(&self, len: u64) {
         let mut state = self.state.lock();
         self.close_locked(&mut state);
-        let removed = Removed { maps: std::mem::take(&mut state.maps), len };
+        let removed = UnlinkedFile { maps: std::mem::take(&mut state.maps), len };
         if removed.is_held() {
             let mut all = self.pool.removed.lock();
-            all.retain(Removed::is_held);
+            all.retain(UnlinkedFile::is_held);
             all.push(removed);
         }
     }
@@ -294,7 +303,7 @@ impl Handle {
     }
 }
 
-impl Drop for Handle {
+impl Drop for CachedFile {
     fn drop(&mut self) {
         if self.state.get_mut().open.take().is_some() {
             self.pool.open.fetch_sub(1, Ordering::Relaxed);
@@ -313,7 +322,7 @@ mod tests {
     #[allow(unsafe_code)]
     fn no_more_files_than_the_limit_stay_open_and_closed_ones_open_again() {
         let dir = tempfile::tempdir().unwrap();
-        let pool = Handles::new(RealFs::shared(), 8);
+        let pool = FileCache::new(RealFs::shared(), 8);
         let all: Vec<_> = (0..40).map(|n| pool.handle(dir.path().join(n.to_string()))).collect();
         let mut slices = Vec::new();
         for handle in &all {
@@ -335,8 +344,8 @@ mod tests {
     #[allow(unsafe_code)]
     fn bytes_of_an_unlinked_file_are_counted_for_as_long_as_a_slice_is_held() {
         let dir = tempfile::tempdir().unwrap();
-        let pool = Handles::new(RealFs::shared(), 8);
-        let remove = |handle: &Handle| {
+        let pool = FileCache::new(RealFs::shared(), 8);
+        let remove = |handle: &CachedFile| {
             handle.close_removed(100);
             pool.fs().remove_file(&handle.path()).unwrap();
         };
@@ -345,7 +354,7 @@ mod tests {
             handle.file().unwrap().write_at(0, &mut [IoSlice::new(b"kept")]).unwrap();
         }
         // SAFETY: these bytes are written, and do not change while the slice is in use.
-        let slice = |handle: &Arc<Handle>| unsafe { handle.map(4, 100).unwrap().slice(0, 4) }.unwrap();
+        let slice = |handle: &Arc<CachedFile>| unsafe { handle.map(4, 100).unwrap().slice(0, 4) }.unwrap();
         let (one, two) = (slice(&held), slice(&twice));
         // Closed and mapped again, as when too many files are open.
         twice.close();

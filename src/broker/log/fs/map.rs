@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use memmap2::{MmapOptions, MmapRaw};
 
-use super::{Kept, Map, resident};
+use super::{MapUsage, MappedFile, resident};
 
 /// A read-only, shared map of a file.
 #[derive(Debug)]
@@ -29,22 +29,22 @@ impl FileMap {
 }
 
 #[allow(unsafe_code)]
-impl Map for FileMap {
+impl MappedFile for FileMap {
     fn len(&self) -> u64 {
         self.raw.len() as u64
     }
 
-    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         unsafe { self.slice_range(start, len, true) }
     }
 
-    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         unsafe { self.slice_range(start, len, false) }
     }
 
-    fn weak_ref(&self) -> Option<Kept> {
+    fn weak_ref(&self) -> Option<MapUsage> {
         let raw: Arc<dyn Any + Send + Sync> = self.raw.clone();
         Some(Arc::downgrade(&raw))
     }
@@ -52,7 +52,7 @@ impl Map for FileMap {
 
 impl FileMap {
     /// Checks a range against the bounds of the map and returns its bytes.
-    // SAFETY: callers must uphold the contract of `Map::slice`.
+    // SAFETY: callers must uphold the contract of `MappedFile::slice`.
     #[allow(unsafe_code)]
     unsafe fn slice_range(&self, start: u64, len: usize, is_fully_read: bool) -> io::Result<Bytes> {
         if start.checked_add(len as u64).is_none_or(|end| end > self.len()) {
@@ -62,12 +62,12 @@ impl FileMap {
             return Ok(Bytes::new());
         }
 
-        Ok(Bytes::from_owner(Slice { raw: Arc::clone(&self.raw), start: start as usize, len, is_fully_read }))
+        Ok(Bytes::from_owner(MappedSlice { raw: Arc::clone(&self.raw), start: start as usize, len, is_fully_read }))
     }
 }
 
 /// A published range; keeps the map alive.
-struct Slice {
+struct MappedSlice {
     raw: Arc<MmapRaw>,
     start: usize,
     len: usize,
@@ -75,7 +75,7 @@ struct Slice {
     is_fully_read: bool,
 }
 
-impl Drop for Slice {
+impl Drop for MappedSlice {
     fn drop(&mut self) {
         if self.is_fully_read {
             resident::left(&self.raw, self.start, self.len);
@@ -83,12 +83,12 @@ impl Drop for Slice {
     }
 }
 
-impl AsRef<[u8]> for Slice {
+impl AsRef<[u8]> for MappedSlice {
     #[allow(unsafe_code)]
     fn as_ref(&self) -> &[u8] {
         debug_assert!(self.start + self.len <= self.raw.len(), "a slice lies within its map");
 
-        // SAFETY: `FileMap::slice_range` checked the bounds, and `self.raw` keeps the map alive. The caller of `Map::slice`
+        // SAFETY: `FileMap::slice_range` checked the bounds, and `self.raw` keeps the map alive. The caller of `MappedFile::slice`
         // guarantees that the bytes exist in the file and do not change while they are in use.
         unsafe { std::slice::from_raw_parts(self.raw.as_ptr().add(self.start), self.len) }
     }

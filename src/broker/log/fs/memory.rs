@@ -15,7 +15,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use strandline_common::ids::Timestamp;
 
-use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, Stat, Volume, read_lock_holder};
+use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, VolumeSpace, read_lock_holder};
 
 /// The size that a disk in memory reports.
 const TOTAL: u64 = 1 << 30;
@@ -23,12 +23,12 @@ const TOTAL: u64 = 1 << 30;
 /// A disk in memory. Clones are the same disk.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryFs {
-    state: Arc<Mutex<Files>>,
+    state: Arc<Mutex<DiskState>>,
 }
 
 /// What a file system can share between two files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Sharing {
+pub enum FileSharing {
     /// Blocks, as Btrfs and XFS.
     Blocks,
     /// Whole files with two names, as ext4.
@@ -39,14 +39,14 @@ pub enum Sharing {
 }
 
 #[derive(Debug, Default)]
-struct Files {
+struct DiskState {
     inodes: Vec<Inode>,
     names: BTreeMap<PathBuf, Node>,
     locks: BTreeSet<PathBuf>,
-    journal: Vec<Op>,
+    journal: Vec<JournalOp>,
     fault: Option<Fault>,
     now: Timestamp,
-    sharing: Sharing,
+    sharing: FileSharing,
 }
 
 #[derive(Debug, Default)]
@@ -62,7 +62,7 @@ enum Node {
 }
 
 #[derive(Debug, Clone)]
-enum Op {
+enum JournalOp {
     Write {
         inode: usize,
         position: u64,
@@ -128,7 +128,10 @@ impl MemoryFs {
     /// Returns how often a file or a folder was synced.
     pub fn syncs(&self) -> usize {
         let journal = &self.state.lock().journal;
-        journal.iter().filter(|op| matches!(op, Op::Sync { .. } | Op::SyncDir { .. } | Op::SyncAll)).count()
+        journal
+            .iter()
+            .filter(|op| matches!(op, JournalOp::Sync { .. } | JournalOp::SyncDir { .. } | JournalOp::SyncAll))
+            .count()
     }
 
     /// Makes a future operation fail. `None`: no operation fails.
@@ -137,7 +140,7 @@ impl MemoryFs {
     }
 
     /// Sets what two files can share.
-    pub fn set_sharing(&self, sharing: Sharing) {
+    pub fn set_sharing(&self, sharing: FileSharing) {
         self.state.lock().sharing = sharing;
     }
 
@@ -152,12 +155,12 @@ impl MemoryFs {
         let state = self.state.lock();
         let journal = &state.journal[..at.min(state.journal.len())];
         // Operations that are lost in order: those on the bytes of one file, or on the names in one folder.
-        let mut groups: BTreeMap<Group, (Vec<usize>, usize)> = BTreeMap::new();
-        let mut folders = Folders::default();
+        let mut groups: BTreeMap<SyncScope, (Vec<usize>, usize)> = BTreeMap::new();
+        let mut folders = DirectoryIds::default();
         for (index, op) in journal.iter().enumerate() {
             let group = match op {
-                Op::Failed => continue,
-                Op::SyncAll => {
+                JournalOp::Failed => continue,
+                JournalOp::SyncAll => {
                     groups.values_mut().for_each(|(ops, safe)| *safe = ops.len());
                     continue;
                 }
@@ -166,7 +169,7 @@ impl MemoryFs {
             let (ops, safe) = groups.entry(group).or_default();
             folders.follow(index, op);
             match op {
-                Op::Sync { .. } | Op::SyncDir { .. } => *safe = ops.len(),
+                JournalOp::Sync { .. } | JournalOp::SyncDir { .. } => *safe = ops.len(),
                 _ => ops.push(index),
             }
         }
@@ -174,7 +177,7 @@ impl MemoryFs {
         for (group, (ops, safe)) in &groups {
             let end = safe + choose(ops.len() - safe + 1);
             kept.extend(ops[..end].iter().map(|index| (*index, journal[*index].clone())));
-            if let Group::Folder(Some(made)) = group {
+            if let SyncScope::Folder(Some(made)) = group {
                 inside.push((*made, &ops[..end]));
             }
             if let Some(index) = ops.get(end)
@@ -189,7 +192,7 @@ impl MemoryFs {
                 ops.iter().for_each(|index| drop(kept.remove(index)));
             }
         }
-        let mut image = Files { now: state.now, ..Files::default() };
+        let mut image = DiskState { now: state.now, ..DiskState::default() };
         for op in kept.values() {
             image.apply(op);
         }
@@ -213,7 +216,7 @@ impl MemoryFs {
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Group {
+enum SyncScope {
     File(usize),
     /// The index of the operation that created the folder; `None` for folders that always existed.
     Folder(Option<usize>),
@@ -221,29 +224,32 @@ enum Group {
 
 /// Maps names to folders while a journal is replayed: a folder may be removed and another one get its name.
 #[derive(Debug, Default)]
-struct Folders(BTreeMap<PathBuf, usize>);
+struct DirectoryIds(BTreeMap<PathBuf, usize>);
 
-impl Folders {
-    fn group_of(&self, op: &Op) -> Group {
-        let folder = |path: Option<&Path>| Group::Folder(path.and_then(|path| self.0.get(path)).copied());
+impl DirectoryIds {
+    fn group_of(&self, op: &JournalOp) -> SyncScope {
+        let folder = |path: Option<&Path>| SyncScope::Folder(path.and_then(|path| self.0.get(path)).copied());
         match op {
-            Op::Write { inode, .. } | Op::SetLen { inode, .. } | Op::Sync { inode } => Group::File(*inode),
-            Op::Create { path, .. } | Op::Link { path, .. } | Op::CreateDir { path } | Op::Remove { path } => {
-                folder(path.parent())
+            JournalOp::Write { inode, .. } | JournalOp::SetLen { inode, .. } | JournalOp::Sync { inode } => {
+                SyncScope::File(*inode)
             }
-            Op::Rename { to, .. } => folder(to.parent()),
-            Op::SyncDir { dir } => folder(Some(dir)),
+            JournalOp::Create { path, .. }
+            | JournalOp::Link { path, .. }
+            | JournalOp::CreateDir { path }
+            | JournalOp::Remove { path } => folder(path.parent()),
+            JournalOp::Rename { to, .. } => folder(to.parent()),
+            JournalOp::SyncDir { dir } => folder(Some(dir)),
             // `SyncAll` belongs to all groups and `Failed` to none. Callers must handle both first.
-            Op::SyncAll | Op::Failed => Group::Folder(None),
+            JournalOp::SyncAll | JournalOp::Failed => SyncScope::Folder(None),
         }
     }
 
-    fn follow(&mut self, index: usize, op: &Op) {
+    fn follow(&mut self, index: usize, op: &JournalOp) {
         match op {
             // The root always exists.
-            Op::CreateDir { path } if path.parent().is_some() => _ = self.0.insert(path.clone(), index),
-            Op::Remove { path } => at_or_below(&self.0, path).iter().for_each(|name| _ = self.0.remove(name)),
-            Op::Rename { from, to } => {
+            JournalOp::CreateDir { path } if path.parent().is_some() => _ = self.0.insert(path.clone(), index),
+            JournalOp::Remove { path } => at_or_below(&self.0, path).iter().for_each(|name| _ = self.0.remove(name)),
+            JournalOp::Rename { from, to } => {
                 for name in at_or_below(&self.0, from) {
                     if let (Some(made), Ok(rest)) = (self.0.remove(&name), name.strip_prefix(from)) {
                         self.0.insert(if rest.as_os_str().is_empty() { to.clone() } else { to.join(rest) }, made);
@@ -260,34 +266,34 @@ fn at_or_below<T>(names: &BTreeMap<PathBuf, T>, path: &Path) -> Vec<PathBuf> {
     names.range(path.to_owned()..).map(|(name, _)| name).take_while(|name| name.starts_with(path)).cloned().collect()
 }
 
-impl Op {
+impl JournalOp {
     /// Returns a torn write: cut short, or with zeros at its end.
-    fn torn(&self, choose: &mut dyn FnMut(usize) -> usize) -> Option<Op> {
-        let Op::Write { inode, position, data } = self else { return None };
+    fn torn(&self, choose: &mut dyn FnMut(usize) -> usize) -> Option<JournalOp> {
+        let JournalOp::Write { inode, position, data } = self else { return None };
         let whole = choose(data.len().max(1));
         let mut data = data.clone();
         match choose(2) {
             0 => data.truncate(whole),
             _ => data[whole..].fill(0),
         }
-        Some(Op::Write { inode: *inode, position: *position, data })
+        Some(JournalOp::Write { inode: *inode, position: *position, data })
     }
 }
 
-impl Files {
+impl DiskState {
     /// Adds `op` to the journal and applies it, unless it is set to fail.
-    fn perform(&mut self, op: Op) -> io::Result<()> {
+    fn perform(&mut self, op: JournalOp) -> io::Result<()> {
         let index = self.journal.len();
         let fault = self.fault.filter(|fault| index == fault.at || (fault.stays && index > fault.at));
         let op = match (fault, op) {
             (None, op) => op,
-            (Some(fault), Op::Write { inode, position, mut data }) if fault.written > 0 => {
+            (Some(fault), JournalOp::Write { inode, position, mut data }) if fault.written > 0 => {
                 data.truncate(fault.written);
-                Op::Write { inode, position, data }
+                JournalOp::Write { inode, position, data }
             }
             (Some(fault), _) => {
                 // Failed operations are counted too. Otherwise a single fault would hit every later operation.
-                self.journal.push(Op::Failed);
+                self.journal.push(JournalOp::Failed);
                 return Err(fault.kind.into());
             }
         };
@@ -296,16 +302,16 @@ impl Files {
         fault.map_or(Ok(()), |fault| Err(fault.kind.into()))
     }
 
-    fn apply(&mut self, op: &Op) {
+    fn apply(&mut self, op: &JournalOp) {
         let now = self.now;
-        if let Op::Write { inode, .. } | Op::SetLen { inode, .. } | Op::Create { inode, .. } = op {
+        if let JournalOp::Write { inode, .. } | JournalOp::SetLen { inode, .. } | JournalOp::Create { inode, .. } = op {
             while self.inodes.len() <= *inode {
                 self.inodes.push(Inode::default());
             }
             self.inodes[*inode].modified = now;
         }
         match op {
-            Op::Write { inode, position, data } => {
+            JournalOp::Write { inode, position, data } => {
                 let file = &mut self.inodes[*inode].data;
                 let end = *position as usize + data.len();
                 if file.len() < end {
@@ -314,20 +320,20 @@ impl Files {
                 }
                 file[*position as usize..end].copy_from_slice(data);
             }
-            Op::SetLen { inode, len } => self.inodes[*inode].data.resize(*len as usize, 0),
-            Op::Create { path, inode } => {
+            JournalOp::SetLen { inode, len } => self.inodes[*inode].data.resize(*len as usize, 0),
+            JournalOp::Create { path, inode } => {
                 self.names.insert(path.clone(), Node::File(*inode));
             }
-            Op::Link { path, inode } => {
+            JournalOp::Link { path, inode } => {
                 while self.inodes.len() <= *inode {
                     self.inodes.push(Inode::default());
                 }
                 self.names.insert(path.clone(), Node::File(*inode));
             }
-            Op::CreateDir { path } => {
+            JournalOp::CreateDir { path } => {
                 self.names.insert(path.clone(), Node::Dir);
             }
-            Op::Rename { from, to } => {
+            JournalOp::Rename { from, to } => {
                 for name in at_or_below(&self.names, from) {
                     if let (Some(node), Ok(rest)) = (self.names.remove(&name), name.strip_prefix(from)) {
                         let name = if rest.as_os_str().is_empty() { to.clone() } else { to.join(rest) };
@@ -335,8 +341,10 @@ impl Files {
                     }
                 }
             }
-            Op::Remove { path } => at_or_below(&self.names, path).iter().for_each(|name| _ = self.names.remove(name)),
-            Op::Sync { .. } | Op::SyncDir { .. } | Op::SyncAll | Op::Failed => {}
+            JournalOp::Remove { path } => {
+                at_or_below(&self.names, path).iter().for_each(|name| _ = self.names.remove(name))
+            }
+            JournalOp::Sync { .. } | JournalOp::SyncDir { .. } | JournalOp::SyncAll | JournalOp::Failed => {}
         }
     }
 
@@ -345,15 +353,15 @@ impl Files {
         let mut journal = Vec::new();
         for (path, node) in &self.names {
             journal.push(match *node {
-                Node::Dir => Op::CreateDir { path: path.clone() },
-                Node::File(inode) => Op::Create { path: path.clone(), inode },
+                Node::Dir => JournalOp::CreateDir { path: path.clone() },
+                Node::File(inode) => JournalOp::Create { path: path.clone(), inode },
             });
         }
         let parents: BTreeSet<_> = self.names.keys().filter_map(|path| path.parent()).collect();
-        journal.extend(parents.into_iter().map(|dir| Op::SyncDir { dir: dir.to_owned() }));
+        journal.extend(parents.into_iter().map(|dir| JournalOp::SyncDir { dir: dir.to_owned() }));
         for (inode, file) in self.inodes.iter().enumerate() {
-            journal.push(Op::Write { inode, position: 0, data: file.data.clone() });
-            journal.push(Op::Sync { inode });
+            journal.push(JournalOp::Write { inode, position: 0, data: file.data.clone() });
+            journal.push(JournalOp::Sync { inode });
         }
         self.journal = journal;
     }
@@ -373,11 +381,11 @@ impl FileSystem for MemoryFs {
         let inode = match (state.file(path), mode) {
             (Err(error), OpenMode::Create | OpenMode::Fresh) if error.kind() == io::ErrorKind::NotFound => {
                 let inode = state.inodes.len();
-                state.perform(Op::Create { path: path.to_owned(), inode })?;
+                state.perform(JournalOp::Create { path: path.to_owned(), inode })?;
                 inode
             }
             (Ok(inode), OpenMode::Fresh) => {
-                state.perform(Op::SetLen { inode, len: 0 })?;
+                state.perform(JournalOp::SetLen { inode, len: 0 })?;
                 inode
             }
             (inode, _) => inode?,
@@ -385,7 +393,7 @@ impl FileSystem for MemoryFs {
         Ok(Arc::new(MemoryFile { state: Arc::clone(&self.state), inode }))
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         let state = self.state.lock();
         if state.names.get(dir) != Some(&Node::Dir) {
             return Err(io::ErrorKind::NotFound.into());
@@ -393,19 +401,19 @@ impl FileSystem for MemoryFs {
         let inside = state.names.iter().filter(|(name, _)| name.parent() == Some(dir));
         let entry = |(name, node): (&PathBuf, &Node)| {
             let name = name.file_name()?.to_str()?.to_owned();
-            Some(Entry { name, is_dir: *node == Node::Dir })
+            Some(DirEntry { name, is_dir: *node == Node::Dir })
         };
         Ok(inside.filter_map(entry).collect())
     }
 
-    fn stat(&self, path: &Path) -> io::Result<Option<Stat>> {
+    fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
         let state = self.state.lock();
         Ok(state.names.get(path).map(|node| match node {
-            Node::Dir => Stat { len: 0, modified: 0, is_linked: false, id: (0, 0) },
+            Node::Dir => FileStat { len: 0, modified: 0, is_linked: false, id: (0, 0) },
             Node::File(inode) => {
                 let file = &state.inodes[*inode];
                 let is_linked = state.names.values().filter(|other| *other == node).nth(1).is_some();
-                Stat { len: file.data.len() as u64, modified: file.modified, is_linked, id: (1, *inode as u64) }
+                FileStat { len: file.data.len() as u64, modified: file.modified, is_linked, id: (1, *inode as u64) }
             }
         }))
     }
@@ -414,7 +422,7 @@ impl FileSystem for MemoryFs {
         let mut state = self.state.lock();
         let mut missing: Vec<_> = dir.ancestors().take_while(|dir| !state.names.contains_key(*dir)).collect();
         while let Some(path) = missing.pop() {
-            state.perform(Op::CreateDir { path: path.to_owned() })?;
+            state.perform(JournalOp::CreateDir { path: path.to_owned() })?;
         }
         Ok(())
     }
@@ -424,39 +432,39 @@ impl FileSystem for MemoryFs {
         if !state.names.contains_key(from) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.perform(Op::Rename { from: from.to_owned(), to: to.to_owned() })
+        state.perform(JournalOp::Rename { from: from.to_owned(), to: to.to_owned() })
     }
 
     fn reflink(&self, file: &Path, name: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         let source = state.file(file)?;
-        if state.sharing != Sharing::Blocks {
+        if state.sharing != FileSharing::Blocks {
             return Err(io::ErrorKind::Unsupported.into());
         }
         if state.names.contains_key(name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let (inode, data) = (state.inodes.len(), state.inodes[source].data.clone());
-        state.perform(Op::Create { path: name.to_owned(), inode })?;
-        state.perform(Op::Write { inode, position: 0, data })
+        state.perform(JournalOp::Create { path: name.to_owned(), inode })?;
+        state.perform(JournalOp::Write { inode, position: 0, data })
     }
 
     fn link(&self, file: &Path, name: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        if state.sharing == Sharing::Nothing {
+        if state.sharing == FileSharing::Nothing {
             return Err(io::ErrorKind::Unsupported.into());
         }
         let inode = state.file(file)?;
         if state.names.contains_key(name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        state.perform(Op::Link { path: name.to_owned(), inode })
+        state.perform(JournalOp::Link { path: name.to_owned(), inode })
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.file(path)?;
-        state.perform(Op::Remove { path: path.to_owned() })
+        state.perform(JournalOp::Remove { path: path.to_owned() })
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
@@ -464,14 +472,14 @@ impl FileSystem for MemoryFs {
         if state.names.get(dir) != Some(&Node::Dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.perform(Op::Remove { path: dir.to_owned() })
+        state.perform(JournalOp::Remove { path: dir.to_owned() })
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.state.lock().perform(Op::SyncDir { dir: dir.to_owned() })
+        self.state.lock().perform(JournalOp::SyncDir { dir: dir.to_owned() })
     }
 
-    fn volume(&self, dir: &Path) -> io::Result<Volume> {
+    fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
         let state = self.state.lock();
         if state.names.get(dir) != Some(&Node::Dir) {
             return Err(io::ErrorKind::NotFound.into());
@@ -480,7 +488,7 @@ impl FileSystem for MemoryFs {
             Node::File(inode) => Some(state.inodes[*inode].data.len() as u64),
             Node::Dir => None,
         });
-        Ok(Volume { total: TOTAL, usable: TOTAL.saturating_sub(files.sum()) })
+        Ok(VolumeSpace { total: TOTAL, usable: TOTAL.saturating_sub(files.sum()) })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
@@ -509,7 +517,7 @@ impl FileLock for MemoryLock {
     }
 
     fn sync_volume(&self) -> io::Result<()> {
-        self.fs.state.lock().perform(Op::SyncAll)
+        self.fs.state.lock().perform(JournalOp::SyncAll)
     }
 }
 
@@ -521,14 +529,14 @@ impl Drop for MemoryLock {
 
 #[derive(Debug)]
 struct MemoryFile {
-    state: Arc<Mutex<Files>>,
+    state: Arc<Mutex<DiskState>>,
     inode: usize,
 }
 
 impl File for MemoryFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         let data = parts.iter().map(|part| &**part).collect::<Vec<&[u8]>>().concat();
-        self.state.lock().perform(Op::Write { inode: self.inode, position, data })
+        self.state.lock().perform(JournalOp::Write { inode: self.inode, position, data })
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
@@ -545,27 +553,27 @@ impl File for MemoryFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.state.lock().perform(Op::SetLen { inode: self.inode, len })
+        self.state.lock().perform(JournalOp::SetLen { inode: self.inode, len })
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.state.lock().perform(Op::Sync { inode: self.inode })
+        self.state.lock().perform(JournalOp::Sync { inode: self.inode })
     }
 
-    fn map(&self, len: u64) -> io::Result<Arc<dyn Map>> {
+    fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
         Ok(Arc::new(MemoryMap { state: Arc::clone(&self.state), inode: self.inode, len }))
     }
 }
 
 #[derive(Debug)]
 struct MemoryMap {
-    state: Arc<Mutex<Files>>,
+    state: Arc<Mutex<DiskState>>,
     inode: usize,
     len: u64,
 }
 
 #[allow(unsafe_code)]
-impl Map for MemoryMap {
+impl MappedFile for MemoryMap {
     fn len(&self) -> u64 {
         self.len
     }
@@ -663,7 +671,7 @@ mod tests {
         let fs = MemoryFs::new();
         fs.create_dir_all(Path::new("/d")).unwrap();
         write(&fs, "/d/a", b"1234");
-        assert_eq!(fs.volume(Path::new("/d")).unwrap(), Volume { total: TOTAL, usable: TOTAL - 4 });
+        assert_eq!(fs.volume(Path::new("/d")).unwrap(), VolumeSpace { total: TOTAL, usable: TOTAL - 4 });
         assert!(fs.volume(Path::new("/e")).is_err());
     }
 

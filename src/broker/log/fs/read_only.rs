@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, Remote, SharedFs, Stat, Volume};
+use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RemoteFs, SharedFs, VolumeSpace};
 
 /// A read-only view of a file system; see the module.
 #[derive(Debug, Clone)]
@@ -37,11 +37,11 @@ impl FileSystem for ReadOnlyFs {
         Ok(Arc::new(ReadOnlyFile { file: self.0.open(path, mode)?, path: path.to_owned(), mapped }))
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         self.0.list(dir)
     }
 
-    fn stat(&self, path: &Path) -> io::Result<Option<Stat>> {
+    fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
         self.0.stat(path)
     }
 
@@ -73,7 +73,7 @@ impl FileSystem for ReadOnlyFs {
         refused("syncing", dir)
     }
 
-    fn volume(&self, dir: &Path) -> io::Result<Volume> {
+    fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
         self.0.volume(dir)
     }
 
@@ -85,7 +85,7 @@ impl FileSystem for ReadOnlyFs {
         self.0.lock_holder(path)
     }
 
-    fn remote(&self) -> Option<&dyn Remote> {
+    fn remote(&self) -> Option<&dyn RemoteFs> {
         self.0.remote()
     }
 }
@@ -118,7 +118,7 @@ impl File for ReadOnlyFile {
         refused("syncing", &self.path)
     }
 
-    fn map(&self, len: u64) -> io::Result<Arc<dyn Map>> {
+    fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
         if self.mapped {
             return self.file.map(len);
         }
@@ -126,16 +126,16 @@ impl File for ReadOnlyFile {
         let mut bytes = vec![0; len];
         let read = self.file.read_at(0, &mut bytes)?;
         bytes.truncate(read);
-        Ok(Arc::new(Copied(bytes.into())))
+        Ok(Arc::new(CopiedContent(bytes.into())))
     }
 }
 
 /// A copy of a file's content at the time of the call.
 #[derive(Debug)]
-struct Copied(Bytes);
+struct CopiedContent(Bytes);
 
 #[allow(unsafe_code)]
-impl Map for Copied {
+impl MappedFile for CopiedContent {
     fn len(&self) -> u64 {
         self.0.len() as u64
     }

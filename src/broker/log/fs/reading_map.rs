@@ -1,21 +1,21 @@
-//! A [`Map`] that reads its file. Each slice is a copy, so it does not keep the file from being cut or deleted.
+//! A [`MappedFile`] that reads its file. Each slice is a copy, so it does not keep the file from being cut or deleted.
 
 use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{File, Map};
+use super::{File, MappedFile};
 
 /// The first `len` bytes of a file, which may have fewer so far.
 #[derive(Debug)]
-pub(super) struct ReadingMap {
+pub(super) struct CopyingMap {
     pub(super) file: Arc<dyn File>,
     pub(super) len: u64,
 }
 
 #[allow(unsafe_code)]
-impl Map for ReadingMap {
+impl MappedFile for CopyingMap {
     fn len(&self) -> u64 {
         self.len
     }

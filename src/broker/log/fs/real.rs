@@ -19,7 +19,9 @@ use unix as system;
 use windows as system;
 
 use super::writeback::{self, Writeback};
-use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, SharedFs, Stat, Volume, read_lock_holder};
+use super::{
+    DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, SharedFs, VolumeSpace, read_lock_holder,
+};
 
 /// Returns how many files and sockets this process may have open now; `None` without a limit.
 pub(super) fn open_files_limit() -> Option<usize> {
@@ -59,18 +61,18 @@ impl FileSystem for RealFs {
         Ok(Arc::new(RealFile { file: Arc::new(options.open(path)?), writeback: Writeback::new(path) }))
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         let mut entries = Vec::new();
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
             if let Ok(name) = entry.file_name().into_string() {
-                entries.push(Entry { name, is_dir: entry.file_type()?.is_dir() });
+                entries.push(DirEntry { name, is_dir: entry.file_type()?.is_dir() });
             }
         }
         Ok(entries)
     }
 
-    fn stat(&self, path: &Path) -> io::Result<Option<Stat>> {
+    fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
         match system::stat(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             stat => stat.map(Some),
@@ -128,7 +130,7 @@ impl FileSystem for RealFs {
         in_place(|| sync_dir(dir))
     }
 
-    fn volume(&self, dir: &Path) -> io::Result<Volume> {
+    fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
         system::volume(dir)
     }
 
@@ -245,7 +247,7 @@ impl File for RealFile {
         in_place(|| self.file.sync_data())
     }
 
-    fn map(&self, len: u64) -> io::Result<Arc<dyn Map>> {
+    fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
         system::map(&self.file, len)
     }
 }

@@ -17,25 +17,25 @@ const MOST: usize = 64 << 20;
 const LEAST: usize = 32 << 20;
 
 /// The ranges of this process that readers are done with and that may still be mapped.
-static RANGES: Mutex<Ranges> = Mutex::new(Ranges { queue: VecDeque::new(), bytes: 0 });
+static RANGES: Mutex<ResidentRanges> = Mutex::new(ResidentRanges { queue: VecDeque::new(), bytes: 0 });
 
 #[derive(Debug, Default)]
-struct Ranges {
+struct ResidentRanges {
     /// The oldest first.
-    queue: VecDeque<Range>,
+    queue: VecDeque<ResidentRange>,
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct Range {
+struct ResidentRange {
     map: Weak<MmapRaw>,
     start: usize,
     end: usize,
 }
 
-impl Range {
+impl ResidentRange {
     /// Extends this range by one of the same map that it touches. Returns whether it did.
-    fn join(&mut self, other: &Range) -> bool {
+    fn join(&mut self, other: &ResidentRange) -> bool {
         let joins = Weak::ptr_eq(&self.map, &other.map) && other.start <= self.end && self.start <= other.end;
         if joins {
             (self.start, self.end) = (self.start.min(other.start), self.end.max(other.end));
@@ -48,18 +48,18 @@ impl Range {
 pub(super) fn left(map: &Arc<MmapRaw>, start: usize, len: usize) {
     // Not `lock`: a process that was forked while another thread held the lock would wait for ever.
     let Some(mut ranges) = RANGES.try_lock() else { return unmap(map, start, len) };
-    ranges.add(Range { map: Arc::downgrade(map), start, end: start + len });
+    ranges.add(ResidentRange { map: Arc::downgrade(map), start, end: start + len });
     let due = ranges.take_due();
     drop(ranges);
-    for Range { map, start, end } in due {
+    for ResidentRange { map, start, end } in due {
         if let Some(map) = map.upgrade() {
             unmap(&map, start, end - start);
         }
     }
 }
 
-impl Ranges {
-    fn add(&mut self, range: Range) {
+impl ResidentRanges {
+    fn add(&mut self, range: ResidentRange) {
         if let Some(last) = self.queue.back_mut() {
             let before = last.end - last.start;
             if last.join(&range) {
@@ -72,7 +72,7 @@ impl Ranges {
     }
 
     /// Removes and returns the oldest ranges if there are more than [`MOST`] bytes.
-    fn take_due(&mut self) -> Vec<Range> {
+    fn take_due(&mut self) -> Vec<ResidentRange> {
         let mut due = Vec::new();
         if self.bytes <= MOST {
             return due;
@@ -101,7 +101,7 @@ fn unmap(map: &MmapRaw, start: usize, len: usize) {
 mod tests {
     use std::io::Write;
 
-    use super::super::Map;
+    use super::super::MappedFile;
     use super::super::map::FileMap;
     use super::*;
 
@@ -135,10 +135,10 @@ mod tests {
     #[test]
     #[allow(unsafe_code)]
     fn a_sparse_slice_through_the_wrappers_of_a_broker_unmaps_nothing() {
-        use crate::fs::{OpenMode, RealFs, faulty::Faults, watched::WatchedFs};
+        use crate::fs::{OpenMode, RealFs, faulty::DiskFaults, watched::WatchedFs};
         let (file, len) = (tempfile::NamedTempFile::new().unwrap(), 2 * MOST);
         file.as_file().set_len(len as u64).unwrap();
-        let fs = WatchedFs::of(Faults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
+        let fs = WatchedFs::of(DiskFaults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
         let map = fs.open(file.path(), OpenMode::Read).unwrap().map(len as u64).unwrap();
         // SAFETY: these bytes are written, and do not change while the slice is in use.
         assert_eq!(unsafe { map.sparse_slice(0, len) }.unwrap()[0], 0);
@@ -147,8 +147,8 @@ mod tests {
 
     #[test]
     fn adjacent_ranges_are_merged() {
-        let mut ranges = Ranges::default();
-        let range = |start, end| Range { map: Weak::new(), start, end };
+        let mut ranges = ResidentRanges::default();
+        let range = |start, end| ResidentRange { map: Weak::new(), start, end };
         [range(0, 10), range(10, 20), range(5, 12), range(40, 50)].into_iter().for_each(|range| ranges.add(range));
         assert_eq!((ranges.queue.len(), ranges.bytes), (2, 30));
     }

@@ -19,41 +19,41 @@ use parking_lot::Mutex;
 
 use super::names::is_device;
 use super::windows::WindowsFs;
-use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, SharedFs, Stat, Volume};
+use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, SharedFs, VolumeSpace};
 
 /// A strict view of a disk in memory; see the module. Clones know the same open files.
 #[derive(Debug, Clone)]
 pub struct StrictFs {
     under: SharedFs,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<StrictFsState>>,
 }
 
-/// [`Stat::id`].
-type Id = (u64, u64);
+/// [`FileStat::id`].
+type FileId = (u64, u64);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Usage {
+enum FileUsage {
     Open,
     Mapped,
     Locked,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct StrictFsState {
     next_number: u64,
-    uses: BTreeMap<u64, (Id, Usage)>,
+    uses: BTreeMap<u64, (FileId, FileUsage)>,
     /// The names that are removed when their file is closed.
-    deleted: BTreeMap<PathBuf, Id>,
+    deleted: BTreeMap<PathBuf, FileId>,
     /// How many more renames and removals are refused.
     scanned: usize,
 }
 
-impl State {
-    fn is_open(&self, id: Id) -> bool {
+impl StrictFsState {
+    fn is_open(&self, id: FileId) -> bool {
         self.uses.values().any(|(used, _)| *used == id)
     }
 
-    fn has(&self, id: Id, usage: Usage) -> bool {
+    fn has(&self, id: FileId, usage: FileUsage) -> bool {
         self.uses.values().any(|used| *used == (id, usage))
     }
 
@@ -108,12 +108,12 @@ impl StrictFs {
         Ok(parent.join(found.map_or(name, |entry| &entry.name)))
     }
 
-    fn id(&self, path: &Path) -> io::Result<Id> {
+    fn id(&self, path: &Path) -> io::Result<FileId> {
         Ok(self.under.stat(path)?.ok_or(io::ErrorKind::NotFound)?.id)
     }
 
     /// Refuses if a file in the folder `dir`, at any depth, is open.
-    fn check_closed(&self, state: &State, dir: &Path) -> io::Result<()> {
+    fn check_closed(&self, state: &StrictFsState, dir: &Path) -> io::Result<()> {
         self.under.list(dir).unwrap_or_default().into_iter().try_for_each(|entry| {
             let path = dir.join(entry.name);
             match entry.is_dir {
@@ -123,10 +123,10 @@ impl StrictFs {
         })
     }
 
-    fn begin(&self, state: &mut State, id: Id, usage: Usage) -> Use {
+    fn begin(&self, state: &mut StrictFsState, id: FileId, usage: FileUsage) -> UsageGuard {
         state.next_number += 1;
         state.uses.insert(state.next_number, (id, usage));
-        Use { fs: self.clone(), number: state.next_number, id }
+        UsageGuard { fs: self.clone(), number: state.next_number, id }
     }
 }
 
@@ -134,18 +134,18 @@ impl FileSystem for StrictFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let (mut state, path) = (self.state.lock(), self.resolve(path)?);
         state.check_name(&path)?;
-        let is_cut = mode == OpenMode::Fresh && self.id(&path).is_ok_and(|id| state.has(id, Usage::Mapped));
+        let is_cut = mode == OpenMode::Fresh && self.id(&path).is_ok_and(|id| state.has(id, FileUsage::Mapped));
         refuse_if(is_cut, &path, "is mapped, and so cannot shrink")?;
         let under = self.under.open(&path, mode)?;
-        let used = self.begin(&mut state, self.id(&path)?, Usage::Open);
+        let used = self.begin(&mut state, self.id(&path)?, FileUsage::Open);
         Ok(Arc::new(StrictFile { under, path, mode, used }))
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         self.under.list(&self.resolve(dir)?)
     }
 
-    fn stat(&self, path: &Path) -> io::Result<Option<Stat>> {
+    fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
         self.under.stat(path)?.map_or_else(|| self.under.stat(&self.resolve(path)?), |stat| Ok(Some(stat)))
     }
 
@@ -199,7 +199,7 @@ impl FileSystem for StrictFs {
         self.under.sync_dir(&self.resolve(dir)?)
     }
 
-    fn volume(&self, dir: &Path) -> io::Result<Volume> {
+    fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
         self.under.volume(&self.resolve(dir)?)
     }
 
@@ -207,7 +207,7 @@ impl FileSystem for StrictFs {
         let (mut state, path) = (self.state.lock(), self.resolve(path)?);
         state.check_name(&path)?;
         let under = self.under.lock(&path)?;
-        Ok(Box::new(StrictLock { under, _used: self.begin(&mut state, self.id(&path)?, Usage::Locked) }))
+        Ok(Box::new(StrictLock { under, _used: self.begin(&mut state, self.id(&path)?, FileUsage::Locked) }))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
@@ -217,13 +217,13 @@ impl FileSystem for StrictFs {
 
 /// Keeps a file open until it is dropped.
 #[derive(Debug)]
-struct Use {
+struct UsageGuard {
     fs: StrictFs,
     number: u64,
-    id: Id,
+    id: FileId,
 }
 
-impl Drop for Use {
+impl Drop for UsageGuard {
     fn drop(&mut self) {
         let mut state = self.fs.state.lock();
         state.uses.remove(&self.number);
@@ -241,11 +241,11 @@ struct StrictFile {
     under: Arc<dyn File>,
     path: PathBuf,
     mode: OpenMode,
-    used: Use,
+    used: UsageGuard,
 }
 
 impl StrictFile {
-    fn is(&self, usage: Usage) -> bool {
+    fn is(&self, usage: FileUsage) -> bool {
         self.used.fs.state.lock().has(self.used.id, usage)
     }
 
@@ -261,7 +261,7 @@ impl File for StrictFile {
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        refuse_if(self.is(Usage::Locked), &self.path, "is locked")?;
+        refuse_if(self.is(FileUsage::Locked), &self.path, "is locked")?;
         self.under.read_at(position, buffer)
     }
 
@@ -271,7 +271,7 @@ impl File for StrictFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.check_writable()?;
-        refuse_if(len < self.len()? && self.is(Usage::Mapped), &self.path, "is mapped, and so cannot shrink")?;
+        refuse_if(len < self.len()? && self.is(FileUsage::Mapped), &self.path, "is mapped, and so cannot shrink")?;
         self.under.set_len(len)
     }
 
@@ -280,39 +280,39 @@ impl File for StrictFile {
         self.under.sync()
     }
 
-    fn map(&self, len: u64) -> io::Result<Arc<dyn Map>> {
+    fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
         refuse_if(len > self.len()?, &self.path, "is shorter than the map")?;
         let (under, fs) = (self.under.map(len)?, &self.used.fs);
-        let used = fs.begin(&mut fs.state.lock(), self.used.id, Usage::Mapped);
+        let used = fs.begin(&mut fs.state.lock(), self.used.id, FileUsage::Mapped);
         Ok(Arc::new(StrictMap { under, used: Arc::new(used) }))
     }
 }
 
 #[derive(Debug)]
 struct StrictMap {
-    under: Arc<dyn Map>,
-    used: Arc<Use>,
+    under: Arc<dyn MappedFile>,
+    used: Arc<UsageGuard>,
 }
 
 #[allow(unsafe_code)]
-impl Map for StrictMap {
+impl MappedFile for StrictMap {
     fn len(&self) -> u64 {
         self.under.len()
     }
 
-    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        Ok(Bytes::from_owner(Slice { bytes: unsafe { self.under.slice(start, len) }?, _used: self.used.clone() }))
+        Ok(Bytes::from_owner(MappedSlice { bytes: unsafe { self.under.slice(start, len) }?, _used: self.used.clone() }))
     }
 }
 
 /// Bytes that keep their file mapped.
-struct Slice {
+struct MappedSlice {
     bytes: Bytes,
-    _used: Arc<Use>,
+    _used: Arc<UsageGuard>,
 }
 
-impl AsRef<[u8]> for Slice {
+impl AsRef<[u8]> for MappedSlice {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -321,7 +321,7 @@ impl AsRef<[u8]> for Slice {
 #[derive(Debug)]
 struct StrictLock {
     under: Box<dyn FileLock>,
-    _used: Use,
+    _used: UsageGuard,
 }
 
 impl FileLock for StrictLock {

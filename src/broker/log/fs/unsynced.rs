@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, Remote, SharedFs, Stat, Volume};
+use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RemoteFs, SharedFs, VolumeSpace};
 
 /// A file system whose syncs succeed immediately.
 #[derive(Debug)]
@@ -25,11 +25,11 @@ impl FileSystem for UnsyncedFs {
         Ok(Arc::new(UnsyncedFile(self.0.open(path, mode)?)))
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         self.0.list(dir)
     }
 
-    fn stat(&self, path: &Path) -> io::Result<Option<Stat>> {
+    fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
         self.0.stat(path)
     }
 
@@ -73,7 +73,7 @@ impl FileSystem for UnsyncedFs {
         Ok(())
     }
 
-    fn volume(&self, dir: &Path) -> io::Result<Volume> {
+    fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
         self.0.volume(dir)
     }
 
@@ -93,7 +93,7 @@ impl FileSystem for UnsyncedFs {
         self.0.set_access(path, like)
     }
 
-    fn remote(&self) -> Option<&dyn Remote> {
+    fn remote(&self) -> Option<&dyn RemoteFs> {
         self.0.remote()
     }
 }
@@ -126,7 +126,7 @@ impl File for UnsyncedFile {
         Ok(())
     }
 
-    fn map(&self, len: u64) -> io::Result<Arc<dyn Map>> {
+    fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
         self.0.map(len)
     }
 }

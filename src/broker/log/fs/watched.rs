@@ -4,7 +4,7 @@
 //! error occurs: in a partition's log, the metadata log or a checkpoint. So this module detects it in one place. Errors
 //! that do not point to a broken disk are not reported, such as a missing file or too many open files.
 //!
-//! With a [`Room`], a lack of space is no failure, except in a sync: the room is notified, and decides who may use its reserve.
+//! With a [`DiskSpace`], a lack of space is no failure, except in a sync: the room is notified, and decides who may use its reserve.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -14,8 +14,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use strandline_common::os;
 
-use super::{Entry, File, FileLock, FileSystem, Kept, Map, OpenMode, Remote, SharedFs, Stat, Volume};
-use crate::room::{Room, is_bulk, is_out_of_space};
+use super::{
+    DirEntry, File, FileLock, FileStat, FileSystem, MapUsage, MappedFile, OpenMode, RemoteFs, SharedFs, VolumeSpace,
+};
+use crate::room::{DiskSpace, is_bulk, is_out_of_space};
 
 /// The callback for failures.
 type OnFailure = dyn Fn(&Path, &io::Error) + Send + Sync;
@@ -24,7 +26,7 @@ type OnFailure = dyn Fn(&Path, &io::Error) + Send + Sync;
 pub struct WatchedFs {
     under: SharedFs,
     on_failure: Arc<OnFailure>,
-    room: Option<Arc<Room>>,
+    room: Option<Arc<DiskSpace>>,
 }
 
 impl WatchedFs {
@@ -36,7 +38,7 @@ impl WatchedFs {
     /// As [`WatchedFs::of`], and keeps the reserve of `room`.
     pub fn with_room(
         under: SharedFs,
-        room: Arc<Room>,
+        room: Arc<DiskSpace>,
         on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static,
     ) -> SharedFs {
         Arc::new(WatchedFs { under, on_failure: Arc::new(on_failure), room: Some(room) })
@@ -73,7 +75,7 @@ fn report(on_failure: &OnFailure, path: &Path, error: &io::Error) {
 
 /// Runs an operation that needs space, and reports its failure.
 fn grow<T>(
-    room: Option<&Room>,
+    room: Option<&DiskSpace>,
     may_use_reserve: bool,
     (on_failure, path): (&OnFailure, &Path),
     mut work: impl FnMut() -> io::Result<T>,
@@ -93,11 +95,11 @@ impl FileSystem for WatchedFs {
         Ok(Arc::new(WatchedFile { under, path: path.into(), on_failure, room, is_bulk: is_bulk(path) }))
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         self.watch(dir, self.under.list(dir))
     }
 
-    fn stat(&self, path: &Path) -> io::Result<Option<Stat>> {
+    fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
         self.watch(path, self.under.stat(path))
     }
 
@@ -141,7 +143,7 @@ impl FileSystem for WatchedFs {
         self.watch(dir, self.under.sync_dir(dir))
     }
 
-    fn volume(&self, dir: &Path) -> io::Result<Volume> {
+    fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
         self.under.volume(dir)
     }
 
@@ -155,7 +157,7 @@ impl FileSystem for WatchedFs {
         self.under.lock_holder(path)
     }
 
-    fn remote(&self) -> Option<&dyn Remote> {
+    fn remote(&self) -> Option<&dyn RemoteFs> {
         self.under.remote()
     }
 }
@@ -164,7 +166,7 @@ struct WatchedFile {
     under: Arc<dyn File>,
     path: Arc<Path>,
     on_failure: Arc<OnFailure>,
-    room: Option<Arc<Room>>,
+    room: Option<Arc<DiskSpace>>,
     is_bulk: bool,
 }
 
@@ -212,14 +214,14 @@ impl File for WatchedFile {
         self.watch(self.under.sync())
     }
 
-    fn map(&self, len: u64) -> io::Result<Arc<dyn Map>> {
+    fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
         let under = self.watch(self.under.map(len))?;
         Ok(Arc::new(WatchedMap { under, path: self.path.clone(), on_failure: self.on_failure.clone() }))
     }
 }
 
 struct WatchedMap {
-    under: Arc<dyn Map>,
+    under: Arc<dyn MappedFile>,
     path: Arc<Path>,
     on_failure: Arc<OnFailure>,
 }
@@ -231,22 +233,22 @@ impl fmt::Debug for WatchedMap {
 }
 
 #[allow(unsafe_code)]
-impl Map for WatchedMap {
+impl MappedFile for WatchedMap {
     fn len(&self) -> u64 {
         self.under.len()
     }
 
-    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         unsafe { self.under.slice(start, len) }.inspect_err(|error| report(&*self.on_failure, &self.path, error))
     }
 
-    // SAFETY: the caller upholds the contract of `Map::slice` for the same bytes.
+    // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         unsafe { self.under.sparse_slice(start, len) }.inspect_err(|error| report(&*self.on_failure, &self.path, error))
     }
 
-    fn weak_ref(&self) -> Option<Kept> {
+    fn weak_ref(&self) -> Option<MapUsage> {
         self.under.weak_ref()
     }
 }
@@ -255,7 +257,7 @@ struct WatchedLock {
     under: Box<dyn FileLock>,
     path: Box<Path>,
     on_failure: Arc<OnFailure>,
-    room: Option<Arc<Room>>,
+    room: Option<Arc<DiskSpace>>,
 }
 
 impl fmt::Debug for WatchedLock {

@@ -22,8 +22,10 @@ use parking_lot::{Mutex, RwLock};
 use strandline_common::blocking::in_place;
 use strandline_common::ids::Uuid;
 
-use super::reading_map::ReadingMap;
-use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, RealFs, SharedFs, Stat, Volume, copy_file};
+use super::reading_map::CopyingMap;
+use super::{
+    DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RealFs, SharedFs, VolumeSpace, copy_file,
+};
 
 /// The start and the end of the name of a deleted file that is still open.
 const KEPT: (&str, &str) = (".strandline-", ".deleted");
@@ -43,17 +45,17 @@ pub(super) fn machine() -> SharedFs {
 pub struct WindowsFs {
     under: SharedFs,
     first_pause: Duration,
-    /// Locked while a file is opened or closed, or a name changes. Lock this before a [`Slot`], never after it.
-    state: Arc<Mutex<State>>,
+    /// Locked while a file is opened or closed, or a name changes. Lock this before a [`HandleSlot`], never after it.
+    state: Arc<Mutex<WindowsFsState>>,
 }
 
 /// The handle of a file; `None` while it is closed. Reads and writes hold the read lock.
-type Slot = RwLock<Option<Arc<dyn File>>>;
+type HandleSlot = RwLock<Option<Arc<dyn File>>>;
 /// A lock; `None` after its folder was removed.
 type LockSlot = RwLock<Option<Box<dyn FileLock>>>;
 
 #[derive(Debug, Default)]
-struct State {
+struct WindowsFsState {
     next_number: u64,
     files: BTreeMap<u64, OpenFile>,
     locks: Vec<(PathBuf, Weak<LockSlot>)>,
@@ -63,13 +65,13 @@ struct State {
 struct OpenFile {
     /// The current, absolute path.
     path: PathBuf,
-    /// [`Stat::id`] when the handle was opened.
+    /// [`FileStat::id`] when the handle was opened.
     id: (u64, u64),
     is_writable: bool,
-    slot: Arc<Slot>,
+    slot: Arc<HandleSlot>,
 }
 
-impl State {
+impl WindowsFsState {
     fn is_open(&self, path: &Path) -> bool {
         self.files.values().any(|file| file.path == path)
     }
@@ -118,7 +120,7 @@ impl WindowsFs {
     fn patiently<T>(
         &self,
         passes: fn(&io::Error) -> bool,
-        mut attempt: impl FnMut(&mut State) -> io::Result<T>,
+        mut attempt: impl FnMut(&mut WindowsFsState) -> io::Result<T>,
     ) -> io::Result<T> {
         for retry in 0..RETRIES {
             let result = attempt(&mut self.state.lock());
@@ -131,7 +133,7 @@ impl WindowsFs {
     }
 
     /// Closes the files at or below `path`, also if they were opened by another of their names.
-    fn close(&self, state: &State, path: &Path) -> io::Result<()> {
+    fn close(&self, state: &WindowsFsState, path: &Path) -> io::Result<()> {
         let mut linked = BTreeSet::new();
         self.find_linked(path, &mut linked)?;
         let is_affected = |file: &&OpenFile| file.path.starts_with(path) || linked.contains(&file.id);
@@ -142,7 +144,7 @@ impl WindowsFs {
     /// Adds the ids of the files at or below `path` that have several names.
     fn find_linked(&self, path: &Path, linked: &mut BTreeSet<(u64, u64)>) -> io::Result<()> {
         match self.under.stat(path)? {
-            Some(Stat { is_linked: true, id, .. }) => _ = linked.insert(id),
+            Some(FileStat { is_linked: true, id, .. }) => _ = linked.insert(id),
             // A file cannot be listed.
             Some(_) if self.under.read_link(path)?.is_none() => {
                 for entry in self.under.list(path).unwrap_or_default() {
@@ -155,7 +157,7 @@ impl WindowsFs {
     }
 
     /// Removes the name of a closed file. Those who still use the file find it beside `beside`.
-    fn remove_name(&self, state: &mut State, path: &Path, beside: &Path) -> io::Result<()> {
+    fn remove_name(&self, state: &mut WindowsFsState, path: &Path, beside: &Path) -> io::Result<()> {
         if !state.is_open(path) {
             return self.under.remove_file(path);
         }
@@ -170,7 +172,7 @@ impl WindowsFs {
     }
 
     /// Renames a closed file over another one that is still used.
-    fn replace(&self, state: &mut State, from: &Path, to: &Path, len: u64) -> io::Result<()> {
+    fn replace(&self, state: &mut WindowsFsState, from: &Path, to: &Path, len: u64) -> io::Result<()> {
         let kept = kept_beside(to);
         let is_kept = self.under.link(to, &kept).or_else(|_| copy_file(self.under.as_ref(), to, &kept, len));
         is_kept.and_then(|()| self.under.rename(from, to)).inspect_err(|_| drop(self.under.remove_file(&kept)))?;
@@ -193,7 +195,7 @@ impl FileSystem for WindowsFs {
         })
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         let mut entries = self.under.list(dir)?;
         if entries.iter().any(|entry| is_kept(&entry.name)) {
             let (dir, state) = (absolute(dir)?, self.state.lock());
@@ -204,7 +206,7 @@ impl FileSystem for WindowsFs {
         Ok(entries)
     }
 
-    fn stat(&self, path: &Path) -> io::Result<Option<Stat>> {
+    fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
         // The file system opens the file for this, which would make a change fail.
         let _state = self.state.lock();
         self.under.stat(path)
@@ -265,7 +267,7 @@ impl FileSystem for WindowsFs {
         self.under.sync_dir(dir)
     }
 
-    fn volume(&self, dir: &Path) -> io::Result<Volume> {
+    fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
         self.under.volume(dir)
     }
 
@@ -309,11 +311,11 @@ impl FileLock for WindowsLock {
     }
 }
 
-/// One entry of [`State::files`], shared by a file and its maps.
+/// One entry of [`WindowsFsState::files`], shared by a file and its maps.
 struct FileHandle {
     fs: WindowsFs,
     number: u64,
-    slot: Arc<Slot>,
+    slot: Arc<HandleSlot>,
 }
 
 impl std::fmt::Debug for FileHandle {
@@ -392,7 +394,7 @@ impl File for WindowsFile {
         self.handle.with(|file| file.sync())
     }
 
-    fn map(&self, len: u64) -> io::Result<Arc<dyn Map>> {
-        Ok(Arc::new(ReadingMap { file: Arc::new(self.clone()), len }))
+    fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
+        Ok(Arc::new(CopyingMap { file: Arc::new(self.clone()), len }))
     }
 }

@@ -45,7 +45,7 @@ pub(super) struct Writeback {
     path: PathBuf,
 }
 
-enum Step {
+enum WritebackTask {
     Write(Arc<fs::File>, PathBuf, Range<u64>),
     Drop(PathBuf, Range<u64>),
 }
@@ -62,7 +62,7 @@ impl Writeback {
             && let Some(step) = self.next(end)
         {
             let start = step.start;
-            let write = Step::Write(file.clone(), self.path.clone(), step);
+            let write = WritebackTask::Write(file.clone(), self.path.clone(), step);
             if queue().is_none_or(|queue| queue.try_send(write).is_err()) {
                 self.handed.store(start, Ordering::Relaxed);
             }
@@ -85,22 +85,22 @@ pub(super) fn drop_pages(path: PathBuf, bytes: Range<u64>) {
     if cfg!(target_os = "linux")
         && let Some(queue) = queue()
     {
-        let _ = queue.try_send(Step::Drop(path, bytes));
+        let _ = queue.try_send(WritebackTask::Drop(path, bytes));
     }
 }
 
 /// Returns the queue of the thread that waits for the disk; `None` if the thread cannot be started.
-fn queue() -> Option<&'static SyncSender<Step>> {
-    static QUEUE: OnceLock<Option<SyncSender<Step>>> = OnceLock::new();
+fn queue() -> Option<&'static SyncSender<WritebackTask>> {
+    static QUEUE: OnceLock<Option<SyncSender<WritebackTask>>> = OnceLock::new();
     let start = || {
-        let (sender, steps) = sync_channel::<Step>(MAX_WAITING);
+        let (sender, steps) = sync_channel::<WritebackTask>(MAX_WAITING);
         let run = move || {
             // The latest ranges that were dropped, the newest first.
             let mut dropped = VecDeque::new();
             let mut unflushed = 0;
             for step in steps {
                 match step {
-                    Step::Write(file, path, bytes) => {
+                    WritebackTask::Write(file, path, bytes) => {
                         if unflushed >= FLUSHED_AT_ONCE {
                             flush_disk_of(&path);
                             unflushed = 0;
@@ -109,7 +109,7 @@ fn queue() -> Option<&'static SyncSender<Step>> {
                         unflushed += bytes.end - bytes.start;
                         STEPS_TAKEN.fetch_add(1, Ordering::Relaxed);
                     }
-                    Step::Drop(path, bytes) => {
+                    WritebackTask::Drop(path, bytes) => {
                         dropped.truncate(DROPPED_AGAIN[1]);
                         dropped.push_front((path, bytes));
                         let due = [0].iter().chain(&DROPPED_AGAIN).filter_map(|age| dropped.get(*age));

@@ -8,9 +8,9 @@ use strandline_common::ids::Uuid;
 use strandline_record::EndTxnMarker;
 
 use super::*;
-use crate::fs::memory::{MemoryFs, Sharing};
+use crate::fs::memory::{FileSharing, MemoryFs};
 use crate::fs::read_file;
-use crate::{Origin, copy_log, shared_offsets};
+use crate::{AppendOrigin, copy_log, shared_offsets};
 
 const PRODUCER: ProducerState = ProducerState { id: 7, epoch: 0, base_sequence: 0 };
 
@@ -24,7 +24,7 @@ fn write(log: &mut Log, timestamp: Timestamp, sequence: i32) {
 
 fn end(log: &mut Log, timestamp: Timestamp, committed: bool) {
     let marker = EndTxnMarker { committed, coordinator_epoch: 0 }.build(timestamp, PRODUCER.id, PRODUCER.epoch);
-    log.append(marker.unwrap(), 0, Origin::Coordinator, NOW).unwrap();
+    log.append(marker.unwrap(), 0, AppendOrigin::Coordinator, NOW).unwrap();
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_log_ends_at_a_moment_behind_the_transactions_that_ended_by_then() {
 fn no_truncation_lets_a_copy_change_the_files_of_its_origin() {
     for offset in (0..9).rev() {
         let memory = MemoryFs::new();
-        memory.set_sharing(Sharing::Names);
+        memory.set_sharing(FileSharing::Names);
         let fs: SharedFs = Arc::new(memory);
         let config = LogConfig { index_interval_bytes: 0, ..small() };
         let (mut log, _) = Log::open(options(&fs, "/origin", config.clone())).unwrap();
@@ -140,7 +140,7 @@ fn no_truncation_lets_a_copy_change_the_files_of_its_origin() {
         builder.append(NOW, None, Some(b"value"), std::iter::empty());
         copy.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
         let marker = EndTxnMarker { committed: false, coordinator_epoch: 0 }.build(NOW, producer.id, producer.epoch);
-        copy.append(marker.unwrap(), 0, Origin::Coordinator, NOW).unwrap();
+        copy.append(marker.unwrap(), 0, AppendOrigin::Coordinator, NOW).unwrap();
         copy.close(NOW).unwrap();
         assert_eq!(files(), before, "truncated to {offset}");
         if is_empty {

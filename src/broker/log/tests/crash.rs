@@ -9,7 +9,7 @@ use strandline_record::EndTxnMarker;
 use super::*;
 use crate::fs::OpenMode;
 use crate::fs::memory::{Fault, MemoryFs, choices};
-use crate::{AppendError, Origin};
+use crate::{AppendError, AppendOrigin};
 
 /// The operations of a test, and how far the log was synced at each point.
 struct Story {
@@ -301,7 +301,7 @@ fn aborted_transactions_of_a_closed_log_survive_a_later_crash() {
         builder.append(NOW, None, Some(b"never"), std::iter::empty());
         story.log.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
         let marker = EndTxnMarker { committed: false, coordinator_epoch: 0 }.build(NOW, 9, 0).unwrap();
-        story.log.append(marker, 0, Origin::Coordinator, NOW).unwrap();
+        story.log.append(marker, 0, AppendOrigin::Coordinator, NOW).unwrap();
         if killed_before {
             let fs: SharedFs = Arc::new(story.fs.clone());
             story.log = open(&fs, small()).0;

@@ -20,7 +20,7 @@ use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_record::{BatchBuilder, BatchOptions, Compression, ProducerState, batches};
 
 use super::fs::SharedFs;
-use super::fs::handles::Handles;
+use super::fs::handles::FileCache;
 use super::fs::strict::StrictFs;
 use super::{Log, LogConfig, LogOptions, RecoveryReport};
 
@@ -46,7 +46,7 @@ pub(super) fn options(fs: &SharedFs, dir: &str, config: LogConfig) -> LogOptions
         partition: TopicPartition::new("flights", 0),
         dir: dir.into(),
         config,
-        handles: Handles::new(fs, 64),
+        handles: FileCache::new(fs, 64),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,

@@ -8,7 +8,7 @@ use strandline_record::{Codec, EndTxnMarker};
 use super::*;
 use crate::fs::memory::{MemoryFs, choices};
 use crate::fs::{FileSystem, OpenMode};
-use crate::{FoundLog, LogDir, LogReader, Origin, ReadOnlyDir, StorageError};
+use crate::{AppendOrigin, LogDir, LogReader, ReadOnlyDir, ReadOnlyLog, StorageError};
 
 const ROOT: &str = "/";
 
@@ -17,7 +17,7 @@ fn flights() -> TopicPartition {
 }
 
 /// Returns the log of `flights` from a disk that is only read, or `None` if it has no folder. The disk must not change.
-fn look(fs: &MemoryFs) -> Option<FoundLog> {
+fn look(fs: &MemoryFs) -> Option<ReadOnlyLog> {
     let before = fs.operations();
     let dir = ReadOnlyDir::open(Arc::new(fs.clone()), Path::new(ROOT));
     let found = match dir {
@@ -50,7 +50,7 @@ fn read(reader: &LogReader) -> Vec<(Offset, String)> {
 
 /// Compares the read-only log with the one that recovery opens from the same disk.
 fn compare(image: impl Fn() -> MemoryFs, config: LogConfig, context: &str) -> bool {
-    let Some(FoundLog { reader, report, .. }) = look(&image()) else { return false };
+    let Some(ReadOnlyLog { reader, report, .. }) = look(&image()) else { return false };
     let shared: SharedFs = Arc::new(image());
     let (log, recovered) = open(&shared, config);
     let (here, there) = (read(&reader), read(&log.reader()));
@@ -88,7 +88,7 @@ fn fill(log: &mut Log, count: i64) {
         log.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
         if n + 7 < count {
             let marker = EndTxnMarker { committed: n % 2 == 0, coordinator_epoch: 0 }.build(time, 9, 0).unwrap();
-            log.append(marker, 0, Origin::Coordinator, NOW).unwrap();
+            log.append(marker, 0, AppendOrigin::Coordinator, NOW).unwrap();
         }
     }
 }
@@ -160,7 +160,7 @@ fn fill_keyed(log: &mut Log) {
 #[test]
 fn a_closed_data_dir_is_trusted_and_one_in_use_is_refused() {
     let fs = MemoryFs::new();
-    let dir = LogDir::open(Handles::new(Arc::new(fs.clone()), 64), Path::new(ROOT), "4711").unwrap();
+    let dir = LogDir::open(FileCache::new(Arc::new(fs.clone()), 64), Path::new(ROOT), "4711").unwrap();
     dir.claim(None, 3).unwrap();
     let mut log = dir.create_log(flights(), strandline_common::ids::Uuid::random(), small(), NOW).unwrap();
     fill(&mut log, 60);
@@ -181,7 +181,7 @@ fn a_closed_data_dir_is_trusted_and_one_in_use_is_refused() {
     assert_eq!((found.report.segments_scanned, found.report.is_clean()), (0, true), "{:?}", found.report);
     assert_eq!((read(&found.reader), found.reader.log_start_offset()), (expected, 11));
     // A broker that starts later is detected when the next topic is opened. Existing readers are not affected.
-    let _later = LogDir::open(Handles::new(Arc::new(fs.clone()), 64), Path::new(ROOT), "4712").unwrap();
+    let _later = LogDir::open(FileCache::new(Arc::new(fs.clone()), 64), Path::new(ROOT), "4712").unwrap();
     assert!(matches!(dir.open_topic("flights"), Err(StorageError::InUse { .. })));
     assert!(!read(&found.reader).is_empty());
 }
@@ -189,7 +189,7 @@ fn a_closed_data_dir_is_trusted_and_one_in_use_is_refused() {
 #[test]
 fn a_truncated_copy_is_read_up_to_its_last_complete_batch() {
     let fs = MemoryFs::new();
-    let dir = LogDir::open(Handles::new(Arc::new(fs.clone()), 64), Path::new(ROOT), "1").unwrap();
+    let dir = LogDir::open(FileCache::new(Arc::new(fs.clone()), 64), Path::new(ROOT), "1").unwrap();
     let mut log = dir.create_log(flights(), strandline_common::ids::Uuid::random(), small(), NOW).unwrap();
     fill_more(&mut log);
     log.close(NOW).unwrap();

@@ -7,7 +7,7 @@ use strandline_common::ids::{ProducerEpoch, ProducerId};
 use strandline_record::EndTxnMarker;
 
 use super::*;
-use crate::Origin;
+use crate::AppendOrigin;
 use crate::fs::memory::{MemoryFs, choices};
 use crate::testing::committed;
 
@@ -26,7 +26,7 @@ fn write(log: &mut Log, id: ProducerId, epoch: ProducerEpoch, sequence: i32, (ke
 /// Appends a marker, which has the next epoch as with `transaction.version` 2.
 fn end(log: &mut Log, id: ProducerId, epoch: ProducerEpoch, committed: bool) {
     let marker = EndTxnMarker { committed, coordinator_epoch: 0 }.build(NOW, id, epoch + 1).unwrap();
-    log.append(marker, 0, Origin::Coordinator, NOW).unwrap();
+    log.append(marker, 0, AppendOrigin::Coordinator, NOW).unwrap();
 }
 
 /// Appends a record outside of transactions, and closes the segment.

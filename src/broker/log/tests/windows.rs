@@ -8,7 +8,7 @@ use std::time::Duration;
 use strandline_common::ids::Uuid;
 
 use super::*;
-use crate::fs::memory::{MemoryFs, Sharing, choices};
+use crate::fs::memory::{FileSharing, MemoryFs, choices};
 use crate::fs::names::{NameRules, check_topics};
 use crate::fs::windows::WindowsFs;
 use crate::fs::{Durability, File, FileSystem, OpenMode, read_file, replace_file};
@@ -116,7 +116,7 @@ fn strict_ignores_case_and_refuses_devices_and_colons() {
 
 #[test]
 fn an_open_file_stays_readable_when_it_is_replaced_or_deleted() {
-    for sharing in [Sharing::Names, Sharing::Nothing] {
+    for sharing in [FileSharing::Names, FileSharing::Nothing] {
         let disk = disk();
         disk.set_sharing(sharing);
         let fs = windows(&disk);
@@ -152,7 +152,7 @@ fn a_copy_is_deleted_while_the_original_has_their_shared_file_open() {
 
 #[test]
 fn a_crash_while_an_open_file_is_replaced_leaves_the_old_or_the_new_one() {
-    for sharing in [Sharing::Names, Sharing::Nothing] {
+    for sharing in [FileSharing::Names, FileSharing::Nothing] {
         let disk = disk();
         disk.set_sharing(sharing);
         let fs = windows(&disk);
@@ -185,7 +185,7 @@ fn a_change_that_a_virus_scanner_blocks_is_tried_again() {
 #[test]
 fn records_that_a_reader_holds_block_neither_truncation_nor_deletion() {
     let disk = MemoryFs::new();
-    let dir = LogDir::open(Handles::new(windows(&disk), 64), at("/data"), "1").unwrap();
+    let dir = LogDir::open(FileCache::new(windows(&disk), 64), at("/data"), "1").unwrap();
     let mut log = dir.create_log(TopicPartition::new("t", 0), Uuid::random(), small(), NOW).unwrap();
     (0..100).for_each(|_| _ = log.append_as_leader(batch(&["value"]), 0, NOW).unwrap());
     let held = log.reader().read(0, 1 << 20, Offset::MAX, true).unwrap().records;
@@ -210,7 +210,7 @@ fn a_segment_that_is_not_mapped_is_walked_in_parts() {
 fn topics_that_differ_in_case_never_share_a_folder() {
     let disk = MemoryFs::new();
     let fs = windows(&disk);
-    let dir = LogDir::open(Handles::new(fs.clone(), 64), at("/data"), "1").unwrap();
+    let dir = LogDir::open(FileCache::new(fs.clone(), 64), at("/data"), "1").unwrap();
     assert_eq!(dir.name_rules(), NameRules { ignores_case: true, reserves_devices: true });
     let create = |dir: &LogDir, topic| dir.create_log(TopicPartition::new(topic, 0), Uuid::random(), small(), NOW);
     let mut log = create(&dir, "Orders").unwrap();
@@ -225,7 +225,7 @@ fn topics_that_differ_in_case_never_share_a_folder() {
     let _deleted = dir.delete_log(&mut log).unwrap();
     create(&dir, "orders").unwrap();
 
-    let dir = LogDir::open(Handles::new(Arc::new(disk.clone()), 64), at("/linux"), "1").unwrap();
+    let dir = LogDir::open(FileCache::new(Arc::new(disk.clone()), 64), at("/linux"), "1").unwrap();
     assert_eq!(dir.name_rules(), NameRules::default());
     ["ORDERS", "Orders", "orders", "aux.events"].into_iter().for_each(|topic| drop(create(&dir, topic).unwrap()));
     check_topics(&disk, at("/linux"), ["Orders", "orders"].into_iter()).unwrap();

@@ -35,36 +35,36 @@ fn acls(texts: &[&str]) -> Acls {
     acls
 }
 
-fn decide(acls: &Acls, user: &str, operation: Operation, topic: &str) -> Decision {
+fn decide(acls: &Acls, user: &str, operation: Operation, topic: &str) -> AclDecision {
     acls.decide((&Principal::user(user), HOST), operation, (ResourceKind::Topic, topic))
 }
 
 #[test]
 fn an_entry_that_denies_wins_over_all_that_allow() {
     let acls = acls(&["allow User:* ALL TOPIC *", "deny User:bob WRITE TOPIC flights*"]);
-    assert_eq!(decide(&acls, "alice", Operation::Write, "flights-2013"), Decision::Allowed);
-    assert_eq!(decide(&acls, "bob", Operation::Write, "flights-2013"), Decision::Denied);
-    assert_eq!(decide(&acls, "bob", Operation::Write, "airports"), Decision::Allowed);
-    assert_eq!(decide(&acls, "bob", Operation::Read, "flights-2013"), Decision::Allowed);
+    assert_eq!(decide(&acls, "alice", Operation::Write, "flights-2013"), AclDecision::Allowed);
+    assert_eq!(decide(&acls, "bob", Operation::Write, "flights-2013"), AclDecision::Denied);
+    assert_eq!(decide(&acls, "bob", Operation::Write, "airports"), AclDecision::Allowed);
+    assert_eq!(decide(&acls, "bob", Operation::Read, "flights-2013"), AclDecision::Allowed);
 }
 
 #[test]
 fn an_entry_for_somebody_else_denies_everybody_else() {
     let acls = acls(&["allow User:alice READ TOPIC flights"]);
-    assert_eq!(decide(&acls, "alice", Operation::Read, "flights"), Decision::Allowed);
-    assert_eq!(decide(&acls, "bob", Operation::Read, "flights"), Decision::Denied);
-    assert_eq!(decide(&acls, "alice", Operation::Write, "flights"), Decision::Denied);
-    assert_eq!(decide(&acls, "bob", Operation::Read, "airports"), Decision::NoEntry);
+    assert_eq!(decide(&acls, "alice", Operation::Read, "flights"), AclDecision::Allowed);
+    assert_eq!(decide(&acls, "bob", Operation::Read, "flights"), AclDecision::Denied);
+    assert_eq!(decide(&acls, "alice", Operation::Write, "flights"), AclDecision::Denied);
+    assert_eq!(decide(&acls, "bob", Operation::Read, "airports"), AclDecision::NoEntry);
 }
 
 #[test]
 fn only_permissions_imply_other_operations() {
     let allowed = acls(&["allow User:alice READ TOPIC t", "allow User:bob ALTER_CONFIGS TOPIC t"]);
-    assert_eq!(decide(&allowed, "alice", Operation::Describe, "t"), Decision::Allowed);
-    assert_eq!(decide(&allowed, "alice", Operation::DescribeConfigs, "t"), Decision::Denied);
-    assert_eq!(decide(&allowed, "bob", Operation::DescribeConfigs, "t"), Decision::Allowed);
+    assert_eq!(decide(&allowed, "alice", Operation::Describe, "t"), AclDecision::Allowed);
+    assert_eq!(decide(&allowed, "alice", Operation::DescribeConfigs, "t"), AclDecision::Denied);
+    assert_eq!(decide(&allowed, "bob", Operation::DescribeConfigs, "t"), AclDecision::Allowed);
     let denied = acls(&["deny User:alice READ TOPIC t", "allow User:alice DESCRIBE TOPIC t"]);
-    assert_eq!(decide(&denied, "alice", Operation::Describe, "t"), Decision::Allowed);
+    assert_eq!(decide(&denied, "alice", Operation::Describe, "t"), AclDecision::Allowed);
 }
 
 #[test]
@@ -82,10 +82,10 @@ fn a_right_on_any_topic_is_found_unless_it_is_denied_everywhere() {
         acls(texts).decide_for_any((&Principal::user(user), HOST), Operation::Write, ResourceKind::Topic)
     };
     let one = "allow User:alice WRITE TOPIC t";
-    assert_eq!(any(&[one], "alice"), Decision::Allowed);
-    assert_eq!(any(&[one], "bob"), Decision::NoEntry);
-    assert_eq!(any(&[one, "deny User:alice WRITE TOPIC t"], "alice"), Decision::NoEntry);
-    assert_eq!(any(&[one, "deny User:* WRITE TOPIC *"], "alice"), Decision::Denied);
+    assert_eq!(any(&[one], "alice"), AclDecision::Allowed);
+    assert_eq!(any(&[one], "bob"), AclDecision::NoEntry);
+    assert_eq!(any(&[one, "deny User:alice WRITE TOPIC t"], "alice"), AclDecision::NoEntry);
+    assert_eq!(any(&[one, "deny User:* WRITE TOPIC *"], "alice"), AclDecision::Denied);
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn filters_find_what_kafkas_do() {
 }
 
 /// Decides by looking at every entry.
-fn decide_slowly(entries: &[Acl], client: &Principal, operation: Operation, name: &str) -> Decision {
+fn decide_slowly(entries: &[Acl], client: &Principal, operation: Operation, name: &str) -> AclDecision {
     let covers = |acl: &&Acl| match acl.pattern {
         PatternType::Literal => acl.name == name || acl.name == WILDCARD,
         PatternType::Prefixed => name.starts_with(&acl.name),
@@ -122,10 +122,10 @@ fn decide_slowly(entries: &[Acl], client: &Principal, operation: Operation, name
     let any =
         |permission| covering.iter().any(|acl| acl.permission == permission && acl.applies(client, HOST, operation));
     match (any(Permission::Deny), any(Permission::Allow), covering.is_empty()) {
-        (true, ..) => Decision::Denied,
-        (_, true, _) => Decision::Allowed,
-        (.., true) => Decision::NoEntry,
-        _ => Decision::Denied,
+        (true, ..) => AclDecision::Denied,
+        (_, true, _) => AclDecision::Allowed,
+        (.., true) => AclDecision::NoEntry,
+        _ => AclDecision::Denied,
     }
 }
 
@@ -158,13 +158,13 @@ proptest! {
 
 #[test]
 fn a_snapshot_keeps_the_entries_and_those_of_later_versions() {
-    use crate::Image;
+    use crate::MetadataImage;
 
     let known = record(&acl("deny User:bob WRITE TOPIC flights*"), Uuid::random());
     let MetadataRecord::AccessControlEntry(record) = known.clone() else { panic!() };
     let later =
         |id| MetadataRecord::AccessControlEntry(AccessControlEntryRecord { id, operation: 99, ..record.clone() });
-    let mut image = Image::default();
+    let mut image = MetadataImage::default();
     let (kept, removed) = (Uuid::random(), Uuid::random());
     for record in [known, later(kept), later(removed)] {
         image.apply(&record).unwrap();
@@ -173,7 +173,7 @@ fn a_snapshot_keeps_the_entries_and_those_of_later_versions() {
     image.apply(&MetadataRecord::RemoveAccessControlEntry(remove)).unwrap();
     let records = image.records();
     assert_eq!(records.len(), 2);
-    let mut again = Image::default();
+    let mut again = MetadataImage::default();
     for record in &records {
         again.apply(&MetadataRecord::decode(record.encode().unwrap()).unwrap()).unwrap();
     }

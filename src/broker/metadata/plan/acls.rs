@@ -6,20 +6,20 @@ use strandline_common::ids::Uuid;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::acl::{Acl, AclFilter, ResourceKind, WILDCARD};
 
-use super::Refusal;
+use super::ApiError;
 use crate::acls;
-use crate::image::Image;
+use crate::image::MetadataImage;
 use crate::records::{MetadataRecord, RemoveAccessControlEntryRecord};
 
 /// Returns the records that create these entries. An entry that exists needs none.
-pub fn create_acls<'a>(image: &Image, acls: impl IntoIterator<Item = &'a Acl>) -> Vec<MetadataRecord> {
+pub fn create_acls<'a>(image: &MetadataImage, acls: impl IntoIterator<Item = &'a Acl>) -> Vec<MetadataRecord> {
     let mut added = HashSet::new();
     let new = acls.into_iter().filter(|acl| !image.acls().contains(acl) && added.insert(*acl));
     new.map(|acl| acls::record(acl, Uuid::random())).collect()
 }
 
 /// Returns the entries that the filters select, one list for each filter, and the records that delete them.
-pub fn delete_acls(image: &Image, filters: &[AclFilter]) -> (Vec<Vec<Acl>>, Vec<MetadataRecord>) {
+pub fn delete_acls(image: &MetadataImage, filters: &[AclFilter]) -> (Vec<Vec<Acl>>, Vec<MetadataRecord>) {
     let mut deleted = HashSet::new();
     let mut records = Vec::new();
     let selected = filters.iter().map(|filter| {
@@ -39,8 +39,8 @@ pub fn delete_acls(image: &Image, filters: &[AclFilter]) -> (Vec<Vec<Acl>>, Vec<
 ///
 /// # Errors
 /// INVALID_REQUEST, as in Kafka; UNSUPPORTED_VERSION for a range of addresses.
-pub fn check_acl(acl: &Acl) -> Result<(), Refusal> {
-    let refuse = |sentence: String| Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+pub fn check_acl(acl: &Acl) -> Result<(), ApiError> {
+    let refuse = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
     if acl.name.is_empty() {
         return refuse(format!("the entry for {} has no resource name: it must be a name or *", acl.principal));
     }
@@ -53,7 +53,7 @@ pub fn check_acl(acl: &Acl) -> Result<(), Refusal> {
     }
     if acl.host.contains('/') {
         let sentence = format!("host is {:?}: ranges of addresses need a later metadata.version", acl.host);
-        return Err(Refusal::new(ErrorCode::UNSUPPORTED_VERSION, sentence));
+        return Err(ApiError::new(ErrorCode::UNSUPPORTED_VERSION, sentence));
     }
     Ok(())
 }

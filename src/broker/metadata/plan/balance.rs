@@ -6,11 +6,11 @@
 //! only some partitions at a time, because clients must learn of each new leader.
 
 use super::failover::{each, first_ready};
-use crate::image::{Image, PartitionImage};
+use crate::image::{MetadataImage, PartitionImage};
 use crate::records::MetadataRecord;
 
 /// Returns the records that make preferred replicas leaders, for at most `most` partitions.
-pub fn prefer_leaders(image: &Image, most: usize) -> Vec<MetadataRecord> {
+pub fn prefer_leaders(image: &MetadataImage, most: usize) -> Vec<MetadataRecord> {
     let preferred = |partition: &PartitionImage| {
         let first = partition.replicas.first().filter(|first| **first != partition.leader)?;
         first_ready(image, &[*first], &partition.isr)

@@ -11,8 +11,8 @@ use strandline_common::ids::{NodeId, ProducerId, Uuid};
 use strandline_protocol::{ErrorCode, Str};
 
 use super::configs::config_record;
-use super::{FEATURES, Plan, Refusal, failover, features};
-use crate::image::{EndpointImage, Image, PartitionImage, ResourceType};
+use super::{ApiError, FEATURES, PlanResult, failover, features};
+use crate::image::{EndpointImage, MetadataImage, PartitionImage, ResourceType};
 use crate::records::{
     BrokerEndpoint, BrokerFeature, MetadataRecord, PartitionChangeRecord, ProducerIdsRecord, RegisterBrokerRecord,
     UnregisterBrokerRecord,
@@ -83,8 +83,8 @@ impl Registration {
 /// As in Kafka's controller: DUPLICATE_BROKER_REGISTRATION if another live broker has its id, or another broker has its
 /// log dir; UNSUPPORTED_VERSION if it does not support a feature at the cluster's level; INVALID_REGISTRATION without a
 /// listener or a log dir.
-pub fn register_broker(image: &Image, registration: &Registration, is_alive: bool) -> Plan {
-    let refuse = |code, sentence: String| Err(Refusal::new(code, sentence));
+pub fn register_broker(image: &MetadataImage, registration: &Registration, is_alive: bool) -> PlanResult {
+    let refuse = |code, sentence: String| Err(ApiError::new(code, sentence));
     let id = registration.id;
     let known = image.broker(id);
     if known.is_some_and(|known| known.incarnation_id == registration.incarnation_id) {
@@ -175,9 +175,9 @@ pub fn register_broker(image: &Image, registration: &Registration, is_alive: boo
 ///
 /// # Errors
 /// BROKER_ID_NOT_REGISTERED.
-pub fn unregister_broker(image: &Image, id: NodeId) -> Plan {
+pub fn unregister_broker(image: &MetadataImage, id: NodeId) -> PlanResult {
     let Some(broker) = image.broker(id) else {
-        return Err(Refusal::new(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("no broker {id} is registered")));
+        return Err(ApiError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("no broker {id} is registered")));
     };
     let mut records: Vec<_> = failover::lose(image, id, true).collect();
     let name = id.to_string();
@@ -191,7 +191,7 @@ pub fn unregister_broker(image: &Image, id: NodeId) -> Plan {
 /// Makes broker `id` the leader of partitions that have no leader and whose records it has completely. Under Apache
 /// Kafka, a broker gives up all its partitions at a clean shutdown. It also leaves the ISR, which is then empty
 /// (KIP-966 stores it elsewhere).
-pub fn elect_leaders(image: &Image, id: NodeId) -> Vec<MetadataRecord> {
+pub fn elect_leaders(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     let without_leader = image.topics().flat_map(|topic| {
         let partitions = (0..).zip(&topic.partitions);
         let is_last = |isr: &[NodeId]| isr.is_empty() || isr.contains(&id);
@@ -212,7 +212,7 @@ pub fn elect_leaders(image: &Image, id: NodeId) -> Vec<MetadataRecord> {
 }
 
 /// Allocates a new block of producer ids to `broker`. Returns the first id, their number, and the record.
-pub fn allocate_producer_ids(image: &Image, broker: NodeId, epoch: i64) -> (ProducerId, i64, MetadataRecord) {
+pub fn allocate_producer_ids(image: &MetadataImage, broker: NodeId, epoch: i64) -> (ProducerId, i64, MetadataRecord) {
     let first = image.next_producer_id();
     let record =
         ProducerIdsRecord { broker_id: broker, broker_epoch: epoch, next_producer_id: first + PRODUCER_ID_BLOCK };

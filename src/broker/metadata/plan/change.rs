@@ -26,7 +26,7 @@
 use strandline_common::ids::{NodeId, Uuid};
 
 use super::failover::{NO_LEADER, change_of};
-use crate::image::{BrokerImage, Image, PartitionImage, RECOVERING, ResourceType, TopicImage};
+use crate::image::{BrokerImage, MetadataImage, PartitionImage, RECOVERING, ResourceType, TopicImage};
 use crate::records::PartitionChangeRecord;
 
 /// The feature that keeps replicas eligible when they leave the ISR.
@@ -36,21 +36,21 @@ pub(super) const ELIGIBLE_FEATURE: &str = "eligible.leader.replicas.version";
 pub(super) const MIN_IN_SYNC: &str = "min.insync.replicas";
 
 /// Returns whether replicas stay eligible when they leave the ISR.
-pub(super) fn keeps_eligible(image: &Image) -> bool {
+pub(super) fn keeps_eligible(image: &MetadataImage) -> bool {
     image.features().get(ELIGIBLE_FEATURE).is_some_and(|level| *level > 0)
 }
 
 /// Returns a topic's `min.insync.replicas` from the cluster's configs. With eligible replicas, the cluster has one
 /// default for all topics.
-pub(super) fn min_in_sync(image: &Image, topic: &str) -> usize {
+pub(super) fn min_in_sync(image: &MetadataImage, topic: &str) -> usize {
     let value = |kind, name| image.configs(kind, name).and_then(|configs| configs.get(MIN_IN_SYNC)?.parse().ok());
     value(ResourceType::Topic, topic).or_else(|| value(ResourceType::Broker, "")).unwrap_or(1)
 }
 
 /// The requested state of a partition.
 #[derive(Debug)]
-pub(super) struct Change<'a> {
-    image: &'a Image,
+pub(super) struct PartitionChangeBuilder<'a> {
+    image: &'a MetadataImage,
     topic: &'a TopicImage,
     index: usize,
     was: &'a PartitionImage,
@@ -80,12 +80,16 @@ pub(super) struct Change<'a> {
     eligible: Vec<NodeId>,
 }
 
-impl<'a> Change<'a> {
+impl<'a> PartitionChangeBuilder<'a> {
     /// Creates a change of partition `index` of a topic, which changes nothing yet. Returns `None` if the partition
     /// does not exist.
-    pub(super) fn of(image: &'a Image, topic: &'a TopicImage, index: usize) -> Option<Change<'a>> {
+    pub(super) fn of(
+        image: &'a MetadataImage,
+        topic: &'a TopicImage,
+        index: usize,
+    ) -> Option<PartitionChangeBuilder<'a>> {
         let was = topic.partitions.get(index)?;
-        Some(Change {
+        Some(PartitionChangeBuilder {
             image,
             topic,
             index,

@@ -7,22 +7,22 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use strandline_common::ids::NodeId;
-use strandline_config::alter::{Alteration, apply};
-use strandline_config::{ConfigError, Owner, Scope, Source, Values};
+use strandline_config::alter::{AlterConfigOp, apply};
+use strandline_config::{ConfigError, ConfigOwner, ConfigScope, ConfigSource, ConfigValues};
 use strandline_protocol::{ErrorCode, Str};
 
 use super::change::{MIN_IN_SYNC, keeps_eligible};
 use super::failover::change_of;
 use super::features::{KNOWS_STOPPING, MIRROR_FEATURE, supported_by_all};
-use super::{Plan, Refusal};
-use crate::image::{Configs, Image, ResourceType, TopicImage};
+use super::{ApiError, PlanResult};
+use crate::image::{Configs, MetadataImage, ResourceType, TopicImage};
 use crate::records::{ConfigRecord, MetadataRecord, PartitionChangeRecord};
 
-impl From<ConfigError> for Refusal {
-    fn from(error: ConfigError) -> Refusal {
+impl From<ConfigError> for ApiError {
+    fn from(error: ConfigError) -> ApiError {
         // Programs match the words with which Apache Kafka's messages begin.
         let sentence = match &error {
-            ConfigError::Unknown { owner, .. } if owner.scope == Scope::Topic => {
+            ConfigError::Unknown { owner, .. } if owner.scope == ConfigScope::Topic => {
                 format!("Unknown topic config name: {error}")
             }
             ConfigError::Invalid { key, value, .. } => {
@@ -30,47 +30,51 @@ impl From<ConfigError> for Refusal {
             }
             _ => error.to_string(),
         };
-        Refusal::new(ErrorCode::INVALID_CONFIG, sentence)
+        ApiError::new(ErrorCode::INVALID_CONFIG, sentence)
     }
 }
 
 /// Returns the configs of broker `id`: its properties, overridden by the dynamic configs for all brokers and for this
 /// one. The errors are for stored entries that are invalid and were ignored.
-pub fn broker_values(image: &Image, properties: &Values, id: NodeId) -> (Values, Vec<ConfigError>) {
+pub fn broker_values(image: &MetadataImage, properties: &ConfigValues, id: NodeId) -> (ConfigValues, Vec<ConfigError>) {
     let none = Configs::new();
     let all = image.configs(ResourceType::Broker, "").unwrap_or(&none);
     let own = image.configs(ResourceType::Broker, &id.to_string()).unwrap_or(&none);
-    let (values, mut refused) = properties.with_stored(Source::DynamicDefaultBroker, all);
-    let (values, refused_own) = values.with_stored(Source::DynamicBroker, own);
+    let (values, mut refused) = properties.with_stored(ConfigSource::DynamicDefaultBroker, all);
+    let (values, refused_own) = values.with_stored(ConfigSource::DynamicBroker, own);
     refused.extend(refused_own);
     (values, refused)
 }
 
 /// Returns the configs of a topic on top of its broker's, with the errors for stored entries that are invalid and were
 /// ignored.
-pub fn topic_values(image: &Image, broker: &Arc<Values>, name: &str) -> (Values, Vec<ConfigError>) {
-    Values::stored(Owner::topic(name), broker.clone(), image.configs(ResourceType::Topic, name).into_iter().flatten())
+pub fn topic_values(image: &MetadataImage, broker: &Arc<ConfigValues>, name: &str) -> (ConfigValues, Vec<ConfigError>) {
+    ConfigValues::stored(
+        ConfigOwner::topic(name),
+        broker.clone(),
+        image.configs(ResourceType::Topic, name).into_iter().flatten(),
+    )
 }
 
 /// Returns the configs of a group on top of the broker's. Invalid stored entries are ignored.
-pub fn group_values(image: &Image, broker: &Arc<Values>, name: &str) -> Values {
+pub fn group_values(image: &MetadataImage, broker: &Arc<ConfigValues>, name: &str) -> ConfigValues {
     let configs = image.configs(ResourceType::Group, name).into_iter().flatten();
-    Values::stored(Owner::new(Scope::Group, name), broker.clone(), configs).0
+    ConfigValues::stored(ConfigOwner::new(ConfigScope::Group, name), broker.clone(), configs).0
 }
 
 /// Returns the configs of a subscription to the metrics of clients. Invalid stored entries are ignored.
-pub fn client_metrics_values(image: &Image, broker: &Arc<Values>, name: &str) -> Values {
+pub fn client_metrics_values(image: &MetadataImage, broker: &Arc<ConfigValues>, name: &str) -> ConfigValues {
     let configs = image.configs(ResourceType::ClientMetrics, name).into_iter().flatten();
-    Values::stored(Owner::new(Scope::ClientMetrics, name), broker.clone(), configs).0
+    ConfigValues::stored(ConfigOwner::new(ConfigScope::ClientMetrics, name), broker.clone(), configs).0
 }
 
 /// Changes some configs of a resource. `broker` has a broker's properties for a broker, and otherwise its configs.
 pub fn alter_configs(
-    image: &Image,
-    broker: &Arc<Values>,
+    image: &MetadataImage,
+    broker: &Arc<ConfigValues>,
     resource: (ResourceType, &str),
-    changes: Vec<(String, Alteration)>,
-) -> Plan {
+    changes: Vec<(String, AlterConfigOp)>,
+) -> PlanResult {
     replace_configs(image, broker, resource, altered(image, broker, resource, &changes)?)
 }
 
@@ -79,11 +83,11 @@ pub fn alter_configs(
 /// # Errors
 /// There is no such topic, or a key cannot be changed in this way.
 pub fn altered(
-    image: &Image,
-    broker: &Arc<Values>,
+    image: &MetadataImage,
+    broker: &Arc<ConfigValues>,
     (kind, name): (ResourceType, &str),
-    changes: &[(String, Alteration)],
-) -> Result<Configs, Refusal> {
+    changes: &[(String, AlterConfigOp)],
+) -> Result<Configs, ApiError> {
     let current = match kind {
         ResourceType::Topic => {
             existing(image, name)?;
@@ -100,7 +104,7 @@ pub fn altered(
     for (key, change) in changes {
         if !altered.insert(key) {
             let sentence = format!("{key} of {owner} is altered twice in one request");
-            return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+            return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
         }
         apply(&owner, &mut wanted, &current, key, change.clone()).map_err(|error| refusal(kind, error))?;
     }
@@ -109,31 +113,31 @@ pub fn altered(
 
 /// Replaces all explicit configs of a resource.
 pub fn replace_configs(
-    image: &Image,
-    broker: &Arc<Values>,
+    image: &MetadataImage,
+    broker: &Arc<ConfigValues>,
     (kind, name): (ResourceType, &str),
     wanted: Configs,
-) -> Plan {
+) -> PlanResult {
     if kind == ResourceType::Topic {
         existing(image, name)?;
     }
     let have = explicit(image, kind, name);
     check(broker, (kind, name), &have, &wanted)?;
     if kind == ResourceType::Topic {
-        let values = |configs: &Configs| Values::stored(Owner::topic(name), broker.clone(), configs).0;
+        let values = |configs: &Configs| ConfigValues::stored(ConfigOwner::topic(name), broker.clone(), configs).0;
         let (before, after) = (values(&have), values(&wanted));
         strandline_config::tiered::check_change(&before, &after)
             .and_then(|()| strandline_config::mirror::check_change(&before, &after))
-            .map_err(|sentence| Refusal::new(ErrorCode::INVALID_CONFIG, sentence))?;
+            .map_err(|sentence| ApiError::new(ErrorCode::INVALID_CONFIG, sentence))?;
         if strandline_config::mirror::is_stopping(&after) && !supported_by_all(image, MIRROR_FEATURE.0, KNOWS_STOPPING)
         {
             let sentence = "mirror.state=stopping needs a newer release on some brokers, which would accept writes";
-            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, sentence));
+            return Err(ApiError::new(ErrorCode::INVALID_CONFIG, sentence));
         }
     }
     let min_changes = have.get(MIN_IN_SYNC) != wanted.get(MIN_IN_SYNC);
     if min_changes && keeps_eligible(image) && kind == ResourceType::Broker {
-        let refuse = |sentence: &str| Err(Refusal::new(ErrorCode::INVALID_CONFIG, sentence));
+        let refuse = |sentence: &str| Err(ApiError::new(ErrorCode::INVALID_CONFIG, sentence));
         match (name.is_empty(), wanted.get(MIN_IN_SYNC)) {
             (false, _) => return refuse("Broker-level min.insync.replicas cannot be altered while ELR is enabled."),
             (true, None) => return refuse("Cluster level min.insync.replicas cannot be removed while ELR is enabled."),
@@ -152,7 +156,7 @@ pub fn replace_configs(
 
 /// Removes the eligible replicas when `min.insync.replicas` changes. They are eligible by the old value, and may lack
 /// records that are acknowledged with the new one.
-fn forget_eligible(image: &Image, kind: ResourceType, name: &str) -> impl Iterator<Item = MetadataRecord> {
+fn forget_eligible(image: &MetadataImage, kind: ResourceType, name: &str) -> impl Iterator<Item = MetadataRecord> {
     let concerns = move |topic: &&TopicImage| kind == ResourceType::Broker || topic.name == name;
     image.topics().filter(concerns).flat_map(|topic| {
         let eligible = (0..topic.partitions.len()).filter(|index| !topic.partitions[*index].eligible.is_empty());
@@ -174,35 +178,36 @@ pub(super) fn config_record(kind: ResourceType, name: &str, key: &str, value: Op
     })
 }
 
-fn existing<'a>(image: &'a Image, name: &str) -> Result<&'a TopicImage, Refusal> {
-    let missing = || Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("The topic '{name}' does not exist."));
+fn existing<'a>(image: &'a MetadataImage, name: &str) -> Result<&'a TopicImage, ApiError> {
+    let missing =
+        || ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("The topic '{name}' does not exist."));
     image.topic(name).ok_or_else(missing)
 }
 
-fn explicit(image: &Image, kind: ResourceType, name: &str) -> Configs {
+fn explicit(image: &MetadataImage, kind: ResourceType, name: &str) -> Configs {
     image.configs(kind, name).cloned().unwrap_or_default()
 }
 
-fn owner(kind: ResourceType, name: &str) -> Owner {
+fn owner(kind: ResourceType, name: &str) -> ConfigOwner {
     match kind {
-        ResourceType::Topic => Owner::topic(name),
-        ResourceType::Broker => Owner::new(Scope::Broker, ""),
-        ResourceType::Group => Owner::new(Scope::Group, name),
-        ResourceType::ClientMetrics => Owner::new(Scope::ClientMetrics, name),
+        ResourceType::Topic => ConfigOwner::topic(name),
+        ResourceType::Broker => ConfigOwner::new(ConfigScope::Broker, ""),
+        ResourceType::Group => ConfigOwner::new(ConfigScope::Group, name),
+        ResourceType::ClientMetrics => ConfigOwner::new(ConfigScope::ClientMetrics, name),
     }
 }
 
 /// Checks the new configs of a resource. Problems that the stored configs already have are ignored. Otherwise no other
 /// config could be changed.
 fn check(
-    broker: &Arc<Values>,
+    broker: &Arc<ConfigValues>,
     (kind, name): (ResourceType, &str),
     have: &Configs,
     wanted: &Configs,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let problems = |configs: &Configs| match kind {
         ResourceType::Topic | ResourceType::Group | ResourceType::ClientMetrics => {
-            Values::problems(owner(kind, name), broker.clone(), configs)
+            ConfigValues::problems(owner(kind, name), broker.clone(), configs)
         }
         ResourceType::Broker => broker.with_stored(broker_source(name), configs).1,
     };
@@ -214,7 +219,7 @@ fn check(
     match wanted.into_iter().find(|problem| !have.contains(problem)) {
         // Apache Kafka uses another error code for an invalid broker config than for a topic's.
         Some(problem) if kind == ResourceType::Broker => {
-            Err(Refusal::new(ErrorCode::INVALID_REQUEST, problem.to_string()))
+            Err(ApiError::new(ErrorCode::INVALID_REQUEST, problem.to_string()))
         }
         Some(problem) => Err(refusal(kind, problem)),
         None => Ok(()),
@@ -222,19 +227,19 @@ fn check(
 }
 
 /// Returns the refusal with Kafka's error code for a resource of this type.
-fn refusal(kind: ResourceType, error: ConfigError) -> Refusal {
+fn refusal(kind: ResourceType, error: ConfigError) -> ApiError {
     // Kafka has another code for text that is no number than for a number out of range.
     let is_unparsable = |key: &str, value: &str| key == "interval.ms" && value.parse::<i32>().is_err();
     match error {
         ConfigError::Invalid { ref key, ref value, .. } if is_unparsable(key, value) => error.into(),
         // Only a pattern of `match` can break a rule.
         ConfigError::Unknown { .. } | ConfigError::Invalid { .. } if kind == ResourceType::ClientMetrics => {
-            Refusal::new(ErrorCode::INVALID_REQUEST, error.to_string())
+            ApiError::new(ErrorCode::INVALID_REQUEST, error.to_string())
         }
         error => error.into(),
     }
 }
 
-fn broker_source(name: &str) -> Source {
-    if name.is_empty() { Source::DynamicDefaultBroker } else { Source::DynamicBroker }
+fn broker_source(name: &str) -> ConfigSource {
+    if name.is_empty() { ConfigSource::DynamicDefaultBroker } else { ConfigSource::DynamicBroker }
 }

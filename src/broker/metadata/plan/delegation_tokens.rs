@@ -14,9 +14,9 @@ use strandline_common::principal::Principal;
 use strandline_protocol::{ErrorCode, Str};
 use strandline_security::delegation::TokenKey;
 
-use super::Refusal;
+use super::ApiError;
 use crate::delegation_tokens::DelegationToken;
-use crate::image::Image;
+use crate::image::MetadataImage;
 use crate::records::{MetadataRecord, RemoveDelegationTokenRecord};
 
 /// The configuration of tokens.
@@ -48,11 +48,11 @@ pub struct NewToken {
 ///
 /// # Errors
 /// DELEGATION_TOKEN_REQUEST_NOT_ALLOWED
-pub fn may_use_tokens(client: &Principal, is_delegated: bool) -> Result<(), Refusal> {
+pub fn may_use_tokens(client: &Principal, is_delegated: bool) -> Result<(), ApiError> {
     if is_delegated || *client == Principal::anonymous() {
         let sentence = "the client must log in, or have a certificate: an anonymous client, or a login by delegation \
                         token, may not do this";
-        return Err(Refusal::new(ErrorCode::DELEGATION_TOKEN_REQUEST_NOT_ALLOWED, sentence));
+        return Err(ApiError::new(ErrorCode::DELEGATION_TOKEN_REQUEST_NOT_ALLOWED, sentence));
     }
     Ok(())
 }
@@ -61,12 +61,12 @@ pub fn may_use_tokens(client: &Principal, is_delegated: bool) -> Result<(), Refu
 ///
 /// # Errors
 /// INVALID_PRINCIPAL_TYPE for a renewer that is not a user.
-pub fn check_renewers(renewers: &[Principal]) -> Result<(), Refusal> {
+pub fn check_renewers(renewers: &[Principal]) -> Result<(), ApiError> {
     match renewers.iter().find(|renewer| renewer.kind != Principal::USER) {
         None => Ok(()),
         Some(other) => {
             let sentence = format!("{other} cannot renew a delegation token: it must be a user, as in User:alice");
-            Err(Refusal::new(ErrorCode::INVALID_PRINCIPAL_TYPE, sentence))
+            Err(ApiError::new(ErrorCode::INVALID_PRINCIPAL_TYPE, sentence))
         }
     }
 }
@@ -89,13 +89,13 @@ pub fn create_token(rules: &TokenRules, new_token: NewToken, now: Timestamp) -> 
 /// DELEGATION_TOKEN_NOT_FOUND, DELEGATION_TOKEN_EXPIRED, or DELEGATION_TOKEN_OWNER_MISMATCH if the client is neither the
 /// owner nor a renewer.
 pub fn renew_token(
-    image: &Image,
+    image: &MetadataImage,
     rules: &TokenRules,
     hmac: &[u8],
     client: &Principal,
     period: i64,
     now: Timestamp,
-) -> Result<(Timestamp, Vec<MetadataRecord>), Refusal> {
+) -> Result<(Timestamp, Vec<MetadataRecord>), ApiError> {
     let token = find(image, rules, hmac)?;
     check_valid(token, now)?;
     check_client(token, client)?;
@@ -108,13 +108,13 @@ pub fn renew_token(
 /// # Errors
 /// The same as for [`renew_token`].
 pub fn expire_token(
-    image: &Image,
+    image: &MetadataImage,
     rules: &TokenRules,
     hmac: &[u8],
     client: &Principal,
     period: i64,
     now: Timestamp,
-) -> Result<(Timestamp, Vec<MetadataRecord>), Refusal> {
+) -> Result<(Timestamp, Vec<MetadataRecord>), ApiError> {
     let token = find(image, rules, hmac)?;
     check_client(token, client)?;
     if period < 0 {
@@ -125,7 +125,7 @@ pub fn expire_token(
 }
 
 /// Returns the records that delete the expired tokens.
-pub fn remove_expired_tokens(image: &Image, now: Timestamp) -> Vec<MetadataRecord> {
+pub fn remove_expired_tokens(image: &MetadataImage, now: Timestamp) -> Vec<MetadataRecord> {
     image.delegation_tokens().iter().filter(|token| token.is_expired(now)).map(removal).collect()
 }
 
@@ -134,30 +134,30 @@ fn shorter(most: i64, requested: i64) -> i64 {
     if requested > 0 { most.min(requested) } else { most }
 }
 
-fn find<'a>(image: &'a Image, rules: &TokenRules, hmac: &[u8]) -> Result<&'a DelegationToken, Refusal> {
+fn find<'a>(image: &'a MetadataImage, rules: &TokenRules, hmac: &[u8]) -> Result<&'a DelegationToken, ApiError> {
     let found = image.delegation_tokens().iter().find(|token| rules.key.is_hmac(&token.id, hmac));
     found.ok_or_else(|| {
         let sentence = "there is no delegation token with this HMAC: it may have expired, or it was deleted";
-        Refusal::new(ErrorCode::DELEGATION_TOKEN_NOT_FOUND, sentence)
+        ApiError::new(ErrorCode::DELEGATION_TOKEN_NOT_FOUND, sentence)
     })
 }
 
-fn check_valid(token: &DelegationToken, now: Timestamp) -> Result<(), Refusal> {
+fn check_valid(token: &DelegationToken, now: Timestamp) -> Result<(), ApiError> {
     match token.is_expired(now) {
         false => Ok(()),
         true => {
             let sentence = format!("the delegation token {} has expired", token.id);
-            Err(Refusal::new(ErrorCode::DELEGATION_TOKEN_EXPIRED, sentence))
+            Err(ApiError::new(ErrorCode::DELEGATION_TOKEN_EXPIRED, sentence))
         }
     }
 }
 
-fn check_client(token: &DelegationToken, client: &Principal) -> Result<(), Refusal> {
+fn check_client(token: &DelegationToken, client: &Principal) -> Result<(), ApiError> {
     match token.is_of(client) {
         true => Ok(()),
         false => {
             let sentence = format!("{client} is neither the owner nor a renewer of the delegation token {}", token.id);
-            Err(Refusal::new(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH, sentence))
+            Err(ApiError::new(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH, sentence))
         }
     }
 }

@@ -8,9 +8,9 @@
 use strandline_common::ids::{LeaderEpoch, NodeId, Uuid};
 use strandline_protocol::ErrorCode;
 
-use super::change::Change;
-use super::{LogEnds, Plan, Refusal};
-use crate::image::{BrokerImage, Image, PartitionImage, TopicImage};
+use super::change::PartitionChangeBuilder;
+use super::{ApiError, LogEnds, PlanResult};
+use crate::image::{BrokerImage, MetadataImage, PartitionImage, TopicImage};
 use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord, PartitionChangeRecord};
 
 /// There is no leader.
@@ -18,7 +18,7 @@ pub const NO_LEADER: NodeId = -1;
 
 /// The type of an election that a client requests (ElectLeaders).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Election {
+pub enum ElectionType {
     /// Elects the first replica, if it is in sync.
     Preferred,
     /// If there is no leader, elects an in-sync replica, or otherwise any available one, with the records that it has.
@@ -43,7 +43,7 @@ pub struct AlterIsr {
 }
 
 /// Fences a broker: other replicas replace it as leader, and it leaves every ISR.
-pub fn fence_broker(image: &Image, id: NodeId) -> Vec<MetadataRecord> {
+pub fn fence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     let Some(broker) = image.broker(id).filter(|broker| !broker.fenced) else { return Vec::new() };
     let mut records = vec![registration_change(broker, 1)];
     records.extend(leave(image, id));
@@ -51,7 +51,7 @@ pub fn fence_broker(image: &Image, id: NodeId) -> Vec<MetadataRecord> {
 }
 
 /// Unfences a broker: it becomes the leader of the partitions that wait for it.
-pub fn unfence_broker(image: &Image, id: NodeId) -> Vec<MetadataRecord> {
+pub fn unfence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     let Some(broker) = image.broker(id).filter(|broker| broker.fenced) else { return Vec::new() };
     let mut records = vec![registration_change(broker, -1)];
     let waits = |partition: &PartitionImage| partition.leader == NO_LEADER && partition.replicas.contains(&id);
@@ -61,7 +61,7 @@ pub fn unfence_broker(image: &Image, id: NodeId) -> Vec<MetadataRecord> {
 
 /// Removes a broker from every ISR, and elects other leaders. Also used before a controlled shutdown
 /// (ControlledShutdown).
-pub fn leave(image: &Image, id: NodeId) -> impl Iterator<Item = MetadataRecord> {
+pub fn leave(image: &MetadataImage, id: NodeId) -> impl Iterator<Item = MetadataRecord> {
     let concerns = move |partition: &PartitionImage| partition.leader == id || partition.isr.contains(&id);
     each_change(image, concerns, move |change| {
         change.gone = Some(id);
@@ -71,7 +71,7 @@ pub fn leave(image: &Image, id: NodeId) -> impl Iterator<Item = MetadataRecord> 
 
 /// As `leave`, for a broker that restarted after an unclean shutdown. It may have lost records, so it is not eligible
 /// either. If it has lost its disk (`emptied`), it does not even count as the last leader.
-pub(super) fn lose(image: &Image, id: NodeId, emptied: bool) -> impl Iterator<Item = MetadataRecord> {
+pub(super) fn lose(image: &MetadataImage, id: NodeId, emptied: bool) -> impl Iterator<Item = MetadataRecord> {
     let concerns = move |partition: &PartitionImage| {
         let is_last = emptied && partition.last_known_eligible.contains(&id);
         partition.leader == id || partition.isr.contains(&id) || partition.eligible.contains(&id) || is_last
@@ -84,12 +84,13 @@ pub(super) fn lose(image: &Image, id: NodeId, emptied: bool) -> impl Iterator<It
 
 /// Elects any available replica if a partition has no leader and `allows` returns `true` for its topic
 /// (`unclean.leader.election.enable`). Changes at most `most` partitions.
-pub fn elect_unclean(image: &Image, allows: impl Fn(&str) -> bool, most: usize) -> Vec<MetadataRecord> {
+pub fn elect_unclean(image: &MetadataImage, allows: impl Fn(&str) -> bool, most: usize) -> Vec<MetadataRecord> {
     let leaderless = |topic: &&TopicImage| topic.partitions.iter().any(|partition| partition.leader == NO_LEADER);
     let topics = image.topics().filter(leaderless).filter(|topic| allows(&topic.name));
     let partitions = topics.flat_map(|topic| (0..topic.partitions.len()).map(move |index| (topic, index)));
     let changes = partitions.filter_map(|(topic, index)| {
-        let mut change = Change::of(image, topic, index).filter(|_| topic.partitions[index].leader == NO_LEADER)?;
+        let mut change =
+            PartitionChangeBuilder::of(image, topic, index).filter(|_| topic.partitions[index].leader == NO_LEADER)?;
         change.unclean = true;
         change.finish()
     });
@@ -102,9 +103,9 @@ pub fn elect_unclean(image: &Image, allows: impl Fn(&str) -> bool, most: usize) 
 /// As in Kafka's controller: STALE_BROKER_EPOCH, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, NOT_CONTROLLER if the
 /// leader has newer metadata than this controller, FENCED_LEADER_EPOCH, INVALID_UPDATE_VERSION, INELIGIBLE_REPLICA for
 /// a follower that is fenced or has restarted, INVALID_REQUEST.
-pub fn alter_isr(image: &Image, request: &AlterIsr) -> Plan {
+pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> PlanResult {
     let (leader, broker_epoch) = request.leader;
-    let refuse = |code, sentence: String| Err(Refusal::new(code, sentence));
+    let refuse = |code, sentence: String| Err(ApiError::new(code, sentence));
     match image.broker(leader) {
         Some(broker) if broker.epoch == broker_epoch => {}
         known => {
@@ -123,7 +124,7 @@ pub fn alter_isr(image: &Image, request: &AlterIsr) -> Plan {
     };
     let name = format!("{}-{}", topic.name, request.partition);
     let index = usize::try_from(request.partition).unwrap_or(usize::MAX);
-    let unknown = || Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no partition {name}"));
+    let unknown = || ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no partition {name}"));
     let partition = topic.partitions.get(index).ok_or_else(unknown)?;
     let (known, requested) =
         ((partition.leader_epoch, partition.partition_epoch), (request.leader_epoch, request.partition_epoch));
@@ -164,7 +165,7 @@ pub fn alter_isr(image: &Image, request: &AlterIsr) -> Plan {
         );
         return refuse(ErrorCode::INELIGIBLE_REPLICA, sentence);
     }
-    let mut change = Change::of(image, topic, index).ok_or_else(unknown)?;
+    let mut change = PartitionChangeBuilder::of(image, topic, index).ok_or_else(unknown)?;
     change.isr = isr;
     // A leader recovers its log before it requests an ISR.
     change.recovered = true;
@@ -175,33 +176,39 @@ pub fn alter_isr(image: &Image, request: &AlterIsr) -> Plan {
 ///
 /// # Errors
 /// UNKNOWN_TOPIC_OR_PARTITION, ELECTION_NOT_NEEDED, PREFERRED_LEADER_NOT_AVAILABLE, ELIGIBLE_LEADERS_NOT_AVAILABLE.
-pub fn elect_leader(image: &Image, topic: &str, partition: i32, how: Election, ends: &LogEnds) -> Plan {
+pub fn elect_leader(
+    image: &MetadataImage,
+    topic: &str,
+    partition: i32,
+    how: ElectionType,
+    ends: &LogEnds,
+) -> PlanResult {
     let name = format!("{topic}-{partition}");
     let index = usize::try_from(partition).unwrap_or(usize::MAX);
     let found = image.topic(topic).and_then(|topic| Some((topic, topic.partitions.get(index)?)));
     let Some((topic, partition)) = found else {
-        return Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no partition {name}")));
+        return Err(ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no partition {name}")));
     };
     let preferred = partition.replicas.first().copied().unwrap_or(NO_LEADER);
     let has_it = match how {
-        Election::Preferred => partition.leader == preferred,
-        Election::Unclean => partition.leader != NO_LEADER,
+        ElectionType::Preferred => partition.leader == preferred,
+        ElectionType::Unclean => partition.leader != NO_LEADER,
     };
     if has_it {
         let sentence = format!("{name} is led by {} already", partition.leader);
-        return Err(Refusal::new(ErrorCode::ELECTION_NOT_NEEDED, sentence));
+        return Err(ApiError::new(ErrorCode::ELECTION_NOT_NEEDED, sentence));
     }
     let record = match how {
-        Election::Preferred => {
+        ElectionType::Preferred => {
             let leader = first_ready(image, &[preferred], &partition.isr).ok_or_else(|| {
                 let sentence = format!("{name}: the preferred leader {preferred} is fenced, full or not in sync");
-                Refusal::new(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, sentence)
+                ApiError::new(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, sentence)
             })?;
             PartitionChangeRecord { leader, ..change_of(topic, index) }
         }
-        Election::Unclean => {
+        ElectionType::Unclean => {
             // Records that only the other replicas have are lost.
-            let changed = Change::of(image, topic, index).and_then(|mut change| {
+            let changed = PartitionChangeBuilder::of(image, topic, index).and_then(|mut change| {
                 (change.unclean, change.longest) = (true, ends.longest(image, topic, index));
                 change.finish()
             });
@@ -212,7 +219,7 @@ pub fn elect_leader(image: &Image, topic: &str, partition: i32, how: Election, e
                                         running",
                     partition.replicas
                 );
-                Refusal::new(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE, sentence)
+                ApiError::new(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE, sentence)
             })?
         }
     };
@@ -220,21 +227,21 @@ pub fn elect_leader(image: &Image, topic: &str, partition: i32, how: Election, e
 }
 
 /// Returns the first of `replicas` that is also in `among`, can be the leader, and has room for records.
-pub(super) fn first_ready(image: &Image, replicas: &[NodeId], among: &[NodeId]) -> Option<NodeId> {
+pub(super) fn first_ready(image: &MetadataImage, replicas: &[NodeId], among: &[NodeId]) -> Option<NodeId> {
     let ready = |node: &NodeId| image.broker(*node).is_some_and(|broker| broker.is_active() && !broker.is_full);
     replicas.iter().copied().find(|node| among.contains(node) && ready(node))
 }
 
 /// Returns the completed change of each partition for which `concerns` is true.
 fn each_change(
-    image: &Image,
+    image: &MetadataImage,
     concerns: impl Fn(&PartitionImage) -> bool,
-    change: impl Fn(&mut Change<'_>),
+    change: impl Fn(&mut PartitionChangeBuilder<'_>),
 ) -> impl Iterator<Item = MetadataRecord> {
     image.topics().flat_map(move |topic| (0..topic.partitions.len()).map(move |index| (topic, index))).filter_map(
         move |(topic, index)| {
             topic.partitions.get(index).filter(|partition| concerns(partition))?;
-            let mut changed = Change::of(image, topic, index)?;
+            let mut changed = PartitionChangeBuilder::of(image, topic, index)?;
             change(&mut changed);
             changed.finish().map(MetadataRecord::PartitionChange)
         },
@@ -243,7 +250,7 @@ fn each_change(
 
 /// Returns a change of each partition for which `concerns` is true.
 pub(super) fn each(
-    image: &Image,
+    image: &MetadataImage,
     concerns: impl Fn(&PartitionImage) -> bool,
     change: impl Fn(&mut PartitionChangeRecord, &PartitionImage),
 ) -> impl Iterator<Item = MetadataRecord> {
@@ -278,7 +285,7 @@ pub(super) mod tests {
     use std::sync::Arc;
 
     use proptest::prelude::*;
-    use strandline_config::Values;
+    use strandline_config::ConfigValues;
 
     use super::*;
     use crate::plan::change::tests::{keep, restart};
@@ -286,13 +293,13 @@ pub(super) mod tests {
 
     pub(in crate::plan) const BROKERS: i32 = 5;
 
-    pub(in crate::plan) fn apply(image: &mut Image, records: impl IntoIterator<Item = MetadataRecord>) {
+    pub(in crate::plan) fn apply(image: &mut MetadataImage, records: impl IntoIterator<Item = MetadataRecord>) {
         records.into_iter().for_each(|record| image.apply(&record).unwrap());
     }
 
     /// Creates five brokers, and a topic whose partitions have these replicas.
-    pub(in crate::plan) fn cluster(replicas: &[&[NodeId]]) -> Image {
-        let mut image = Image::default();
+    pub(in crate::plan) fn cluster(replicas: &[&[NodeId]]) -> MetadataImage {
+        let mut image = MetadataImage::default();
         for id in 1..=BROKERS {
             let registration = plan::Registration::new(id, ("localhost", 9092), Uuid::random());
             let records = plan::register_broker(&image, &registration, false).unwrap();
@@ -305,12 +312,12 @@ pub(super) mod tests {
     }
 
     /// Creates a topic `t` whose partitions have these replicas. Their number may differ, as after a reassignment.
-    pub(in crate::plan) fn create(image: &mut Image, replicas: &[&[NodeId]]) {
+    pub(in crate::plan) fn create(image: &mut MetadataImage, replicas: &[&[NodeId]]) {
         let assignments = BTreeMap::from([(0, replicas[0].to_vec())]);
         let new_topic =
             CreateTopic { name: "t".into(), partitions: -1, replication_factor: -1, assignments, ..Default::default() };
         let none: [(&str, &str); 0] = [];
-        let records = plan::create_topic(image, &new_topic, &Arc::new(Values::broker(none).unwrap().0)).unwrap();
+        let records = plan::create_topic(image, &new_topic, &Arc::new(ConfigValues::broker(none).unwrap().0)).unwrap();
         apply(image, records);
         let id = image.topic("t").unwrap().id;
         let others = replicas.iter().enumerate().skip(1);
@@ -318,18 +325,18 @@ pub(super) mod tests {
         apply(image, others.collect::<Vec<_>>());
     }
 
-    pub(in crate::plan) fn fence(image: &mut Image, id: NodeId) {
+    pub(in crate::plan) fn fence(image: &mut MetadataImage, id: NodeId) {
         let records = fence_broker(image, id);
         apply(image, records);
     }
 
-    pub(in crate::plan) fn unfence(image: &mut Image, id: NodeId) {
+    pub(in crate::plan) fn unfence(image: &mut MetadataImage, id: NodeId) {
         let records = unfence_broker(image, id);
         apply(image, records);
     }
 
     /// Returns the ISR request of partition 0's leader.
-    pub(in crate::plan) fn isr_request(image: &Image, isr: &[NodeId]) -> AlterIsr {
+    pub(in crate::plan) fn isr_request(image: &MetadataImage, isr: &[NodeId]) -> AlterIsr {
         let topic = image.topic("t").unwrap();
         let partition = &topic.partitions[0];
         let epoch = |id| image.broker(id).map_or(-1, |broker| broker.epoch);
@@ -343,7 +350,7 @@ pub(super) mod tests {
         }
     }
 
-    fn state(image: &Image) -> (NodeId, &[NodeId], i32, i32) {
+    fn state(image: &MetadataImage) -> (NodeId, &[NodeId], i32, i32) {
         let partition = image.partition("t", 0).unwrap();
         (partition.leader, &partition.isr, partition.leader_epoch, partition.partition_epoch)
     }
@@ -368,7 +375,7 @@ pub(super) mod tests {
     fn an_isr_change_needs_the_current_leader_and_epochs() {
         let mut image = cluster(&[&[1, 2, 3]]);
         let good = isr_request(&image, &[1, 2]);
-        let code = |image: &Image, isr_request: &AlterIsr| alter_isr(image, isr_request).unwrap_err().code;
+        let code = |image: &MetadataImage, isr_request: &AlterIsr| alter_isr(image, isr_request).unwrap_err().code;
         for (wrong, expected) in [
             (AlterIsr { leader: (1, 7), ..good.clone() }, ErrorCode::STALE_BROKER_EPOCH),
             (AlterIsr { leader: (9, 0), ..good.clone() }, ErrorCode::STALE_BROKER_EPOCH),
@@ -397,24 +404,25 @@ pub(super) mod tests {
     #[test]
     fn a_requested_election_is_refused_if_it_is_not_needed() {
         let mut image = cluster(&[&[1, 2, 3]]);
-        let elect =
-            |image: &Image, how| elect_leader(image, "t", 0, how, &LogEnds::default()).map_err(|refusal| refusal.code);
-        assert_eq!(elect(&image, Election::Preferred), Err(ErrorCode::ELECTION_NOT_NEEDED));
+        let elect = |image: &MetadataImage, how| {
+            elect_leader(image, "t", 0, how, &LogEnds::default()).map_err(|refusal| refusal.code)
+        };
+        assert_eq!(elect(&image, ElectionType::Preferred), Err(ErrorCode::ELECTION_NOT_NEEDED));
         fence(&mut image, 1);
-        assert_eq!(elect(&image, Election::Preferred), Err(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE));
-        assert_eq!(elect(&image, Election::Unclean), Err(ErrorCode::ELECTION_NOT_NEEDED));
+        assert_eq!(elect(&image, ElectionType::Preferred), Err(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE));
+        assert_eq!(elect(&image, ElectionType::Unclean), Err(ErrorCode::ELECTION_NOT_NEEDED));
         unfence(&mut image, 1);
         let records = alter_isr(&image, &isr_request(&image, &[2, 3, 1])).unwrap();
         apply(&mut image, records);
-        let records = elect(&image, Election::Preferred).unwrap();
+        let records = elect(&image, ElectionType::Preferred).unwrap();
         apply(&mut image, records);
         assert_eq!(state(&image).0, 1);
 
         [1, 2, 3].into_iter().for_each(|id| fence(&mut image, id));
-        assert_eq!(elect(&image, Election::Unclean), Err(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE));
+        assert_eq!(elect(&image, ElectionType::Unclean), Err(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE));
         unfence(&mut image, 2);
         assert_eq!(state(&image).0, NO_LEADER);
-        let records = elect(&image, Election::Unclean).unwrap();
+        let records = elect(&image, ElectionType::Unclean).unwrap();
         apply(&mut image, records);
         assert_eq!((state(&image).0, state(&image).1), (2, &[2][..]));
     }
@@ -464,7 +472,7 @@ pub(super) mod tests {
                         }
                     }
                     Event::Elect(unclean) => {
-                        let how = if unclean { Election::Unclean } else { Election::Preferred };
+                        let how = if unclean { ElectionType::Unclean } else { ElectionType::Preferred };
                         if let Ok(records) = elect_leader(&image, "t", 0, how, &LogEnds::default()) {
                             apply(&mut image, records);
                         }

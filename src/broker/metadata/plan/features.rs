@@ -22,8 +22,8 @@ use strandline_protocol::{ErrorCode, Str};
 
 use super::change::{ELIGIBLE_FEATURE, MIN_IN_SYNC};
 use super::configs::config_record;
-use super::{Plan, Refusal, Registration};
-use crate::image::{BrokerImage, Image, ResourceType};
+use super::{ApiError, PlanResult, Registration};
+use crate::image::{BrokerImage, MetadataImage, ResourceType};
 use crate::records::{FeatureLevelRecord, MetadataRecord};
 
 /// The feature with the format of all records.
@@ -84,7 +84,7 @@ const AUTOMATIC: [(&str, i16); 3] =
     [(GROUP_FEATURE, GROUP_LEVELS.1), (SHARE_FEATURE, SHARE_LEVELS.1), (STREAMS_FEATURE, STREAMS_LEVELS.1)];
 
 /// Returns the level at which a feature is served.
-pub fn served_level(image: &Image, name: &str) -> i16 {
+pub fn served_level(image: &MetadataImage, name: &str) -> i16 {
     match unset(image).find(|(unset, _)| *unset == name) {
         Some((_, level)) if supported_by_all(image, name, level) => level,
         _ => level_of(image, name),
@@ -92,7 +92,7 @@ pub fn served_level(image: &Image, name: &str) -> i16 {
 }
 
 /// Returns whether every registered broker supports a level of a feature.
-pub fn supported_by_all(image: &Image, name: &str, level: i16) -> bool {
+pub fn supported_by_all(image: &MetadataImage, name: &str, level: i16) -> bool {
     image.brokers().all(|broker| supports(broker, name, level))
 }
 
@@ -101,12 +101,12 @@ fn supports(broker: &BrokerImage, name: &str, level: i16) -> bool {
 }
 
 /// Returns the automatic features that never had a level.
-fn unset(image: &Image) -> impl Iterator<Item = (&'static str, i16)> {
+fn unset(image: &MetadataImage) -> impl Iterator<Item = (&'static str, i16)> {
     AUTOMATIC.into_iter().filter(|(name, _)| !image.features().contains_key(*name) && !image.disabled.contains(*name))
 }
 
 /// Returns the records that store the levels of automatic features, if all brokers support them after a registration.
-pub(super) fn finalize(image: &Image, registration: &Registration) -> Vec<MetadataRecord> {
+pub(super) fn finalize(image: &MetadataImage, registration: &Registration) -> Vec<MetadataRecord> {
     // The data dir of an older Apache Kafka must stay readable for it.
     let is_ours = level_of(image, METADATA_VERSION_FEATURE) == METADATA_VERSION;
     let supported = unset(image).filter(|(name, level)| {
@@ -136,7 +136,7 @@ pub fn bootstrap(min_in_sync_replicas: i32) -> Vec<MetadataRecord> {
 
 /// Returns the features that this cluster can enable, with the lowest and highest level of each. For a feature from
 /// Apache Kafka that is only preserved, this is its current level.
-pub fn supported_features(image: &Image) -> Vec<(&str, i16, i16)> {
+pub fn supported_features(image: &MetadataImage) -> Vec<(&str, i16, i16)> {
     let handed_on = image.features().iter().filter(|(name, _)| !FEATURES.iter().any(|(known, ..)| known == name));
     FEATURES.into_iter().chain(handed_on.map(|(name, level)| (name.as_str(), *level, *level))).collect()
 }
@@ -179,13 +179,18 @@ pub struct FeatureUpdate {
 ///
 /// # Errors
 /// INVALID_UPDATE_VERSION, in Kafka's words.
-pub fn update_features(image: &Image, node: NodeId, updates: &[FeatureUpdate], min_in_sync_replicas: i32) -> Plan {
+pub fn update_features(
+    image: &MetadataImage,
+    node: NodeId,
+    updates: &[FeatureUpdate],
+    min_in_sync_replicas: i32,
+) -> PlanResult {
     let mut records = Vec::new();
     for update in updates {
         let FeatureUpdate { name, level, .. } = update;
         may_update(image, node, update).map_err(|reason| {
             let sentence = format!("Invalid update version {level} for feature {name}. {reason}");
-            Refusal::new(ErrorCode::INVALID_UPDATE_VERSION, sentence)
+            ApiError::new(ErrorCode::INVALID_UPDATE_VERSION, sentence)
         })?;
         if level_of(image, name) != *level || unset(image).any(|(unset, _)| unset == name) {
             records.push(level_record(name, *level));
@@ -197,12 +202,12 @@ pub fn update_features(image: &Image, node: NodeId, updates: &[FeatureUpdate], m
     Ok(records)
 }
 
-fn level_of(image: &Image, name: &str) -> i16 {
+fn level_of(image: &MetadataImage, name: &str) -> i16 {
     image.features().get(name).copied().unwrap_or(0)
 }
 
 /// Checks whether a feature can have the new level. The error is the reason.
-fn may_update(image: &Image, node: NodeId, update: &FeatureUpdate) -> Result<(), String> {
+fn may_update(image: &MetadataImage, node: NodeId, update: &FeatureUpdate) -> Result<(), String> {
     let FeatureUpdate { name, level, upgrade_type } = update;
     let refuse = |reason: &str| Err(reason.to_owned());
     let Some(upgrade_type) = upgrade_type else {
@@ -254,7 +259,7 @@ fn is_supported(level: i16, who: impl Fn() -> String, range: Option<(i16, i16)>)
 /// Returns the records that give all brokers the same `min.insync.replicas`. Kafka calls them the safety records of
 /// eligible leader replicas. The number of replicas that must have a record before it is acknowledged must not depend
 /// on the leader.
-fn one_minimum(image: &Image, min_in_sync_replicas: i32) -> impl Iterator<Item = MetadataRecord> {
+fn one_minimum(image: &MetadataImage, min_in_sync_replicas: i32) -> impl Iterator<Item = MetadataRecord> {
     let has_minimum =
         |name: &str| image.configs(ResourceType::Broker, name).is_some_and(|configs| configs.contains_key(MIN_IN_SYNC));
     let min = min_in_sync_replicas.to_string();

@@ -8,15 +8,15 @@
 
 use strandline_common::ids::NodeId;
 
-use super::change::{Change, min_in_sync};
+use super::change::{PartitionChangeBuilder, min_in_sync};
 use super::failover::{change_of, first_ready};
-use crate::image::{Image, PartitionImage, TopicImage};
+use crate::image::{MetadataImage, PartitionImage, TopicImage};
 use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord, PartitionChangeRecord};
 use crate::topic_name::is_internal;
 
 /// The replicas of a partition that have no room.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shortage {
+pub struct FullReplicas {
     /// Their brokers; at least one.
     pub full: Vec<NodeId>,
     /// Whether at least `min.insync.replicas` other replicas are in sync.
@@ -24,23 +24,23 @@ pub struct Shortage {
 }
 
 /// Returns the replicas of a partition that have no room; `None` if all have some.
-pub fn shortage(image: &Image, topic: &str, index: i32) -> Option<Shortage> {
+pub fn shortage(image: &MetadataImage, topic: &str, index: i32) -> Option<FullReplicas> {
     shortage_of(image, topic, image.partition(topic, index)?)
 }
 
-fn shortage_of(image: &Image, topic: &str, partition: &PartitionImage) -> Option<Shortage> {
+fn shortage_of(image: &MetadataImage, topic: &str, partition: &PartitionImage) -> Option<FullReplicas> {
     let is_full = |id: &NodeId| image.broker(*id).is_some_and(|broker| broker.is_full && !broker.fenced);
     let full: Vec<NodeId> = partition.replicas.iter().copied().filter(is_full).collect();
     if full.is_empty() || is_internal(topic) {
         return None;
     }
     let needed = min_in_sync(image, topic).min(partition.replicas.len()).max(1);
-    Some(Shortage { has_enough: partition.isr.iter().filter(|id| !full.contains(id)).count() >= needed, full })
+    Some(FullReplicas { has_enough: partition.isr.iter().filter(|id| !full.contains(id)).count() >= needed, full })
 }
 
 /// Returns the next step after a broker has reported whether its disk is full: first the change of its state, and then the
 /// changes of its partitions. The only broker of a cluster has nothing to hand over.
-pub fn report_room(image: &Image, id: NodeId, is_full: bool) -> Vec<MetadataRecord> {
+pub fn report_room(image: &MetadataImage, id: NodeId, is_full: bool) -> Vec<MetadataRecord> {
     let Some(broker) = image.broker(id) else { return Vec::new() };
     let is_full = is_full && image.brokers().nth(1).is_some();
     if broker.is_full != is_full {
@@ -57,11 +57,11 @@ pub fn report_room(image: &Image, id: NodeId, is_full: bool) -> Vec<MetadataReco
     own.filter_map(|(topic, index)| hand_over(image, topic, index)).map(MetadataRecord::PartitionChange).collect()
 }
 
-fn hand_over(image: &Image, topic: &TopicImage, index: usize) -> Option<PartitionChangeRecord> {
+fn hand_over(image: &MetadataImage, topic: &TopicImage, index: usize) -> Option<PartitionChangeRecord> {
     let partition = &topic.partitions[index];
-    let Shortage { full, has_enough } = shortage_of(image, &topic.name, partition)?;
+    let FullReplicas { full, has_enough } = shortage_of(image, &topic.name, partition)?;
     if has_enough {
-        let mut change = Change::of(image, topic, index)?;
+        let mut change = PartitionChangeBuilder::of(image, topic, index)?;
         change.isr.retain(|id| !full.contains(id));
         return change.finish();
     }
@@ -77,7 +77,7 @@ mod tests {
     use crate::plan::failover::tests::{apply, cluster};
 
     /// Returns the leader and the ISR after a broker's heartbeats.
-    fn report(image: &mut Image, id: NodeId, is_full: bool) -> (NodeId, Vec<NodeId>) {
+    fn report(image: &mut MetadataImage, id: NodeId, is_full: bool) -> (NodeId, Vec<NodeId>) {
         for _ in 0..2 {
             let records = report_room(image, id, is_full);
             apply(image, records);
@@ -92,11 +92,11 @@ mod tests {
         let mut image = cluster(&[&[1, 2, 3]]);
         image.set_config((ResourceType::Topic, "t"), "min.insync.replicas", Some("2")).unwrap();
         assert_eq!(report(&mut image, 1, true), (2, vec![2, 3]));
-        assert_eq!(shortage(&image, "t", 0), Some(Shortage { full: vec![1], has_enough: true }));
+        assert_eq!(shortage(&image, "t", 0), Some(FullReplicas { full: vec![1], has_enough: true }));
         assert_eq!(report(&mut image, 2, true), (3, vec![2, 3]));
         assert_eq!(report(&mut image, 3, true), (3, vec![2, 3]));
-        assert_eq!(shortage(&image, "t", 0), Some(Shortage { full: vec![1, 2, 3], has_enough: false }));
-        let mut restored = Image::default();
+        assert_eq!(shortage(&image, "t", 0), Some(FullReplicas { full: vec![1, 2, 3], has_enough: false }));
+        let mut restored = MetadataImage::default();
         apply(&mut restored, image.records());
         assert_eq!(shortage(&restored, "t", 0), shortage(&image, "t", 0));
         [1, 2, 3].into_iter().for_each(|id| drop(report(&mut image, id, false)));

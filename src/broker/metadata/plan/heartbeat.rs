@@ -13,8 +13,8 @@
 use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
 
-use super::{Refusal, failover};
-use crate::image::{BrokerImage, Image};
+use super::{ApiError, failover};
+use crate::image::{BrokerImage, MetadataImage};
 use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord};
 
 /// The state that a broker reports and requests (BrokerHeartbeat).
@@ -34,7 +34,7 @@ pub struct Heartbeat {
 
 /// A broker's state after the records of its heartbeat are applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standing {
+pub struct BrokerStatus {
     /// Whether it is fenced.
     pub is_fenced: bool,
     /// Whether it may shut down now, because no partition depends on it.
@@ -45,16 +45,16 @@ pub struct Standing {
 ///
 /// # Errors
 /// BROKER_ID_NOT_REGISTERED; STALE_BROKER_EPOCH if the broker has registered again since this process started.
-pub fn heartbeat(image: &Image, beat: &Heartbeat) -> Result<(Standing, Vec<MetadataRecord>), Refusal> {
+pub fn heartbeat(image: &MetadataImage, beat: &Heartbeat) -> Result<(BrokerStatus, Vec<MetadataRecord>), ApiError> {
     let id = beat.id;
     let Some(broker) = image.broker(id) else {
-        return Err(Refusal::new(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("no broker {id} is registered")));
+        return Err(ApiError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("no broker {id} is registered")));
     };
     if broker.epoch != beat.epoch {
         let sentence = format!("broker {id} is registered at epoch {}, not at {}", broker.epoch, beat.epoch);
-        return Err(Refusal::new(ErrorCode::STALE_BROKER_EPOCH, sentence));
+        return Err(ApiError::new(ErrorCode::STALE_BROKER_EPOCH, sentence));
     }
-    let standing = |is_fenced, may_stop| Standing { is_fenced, may_stop };
+    let standing = |is_fenced, may_stop| BrokerStatus { is_fenced, may_stop };
     if broker.fenced {
         // A broker that was allowed to shut down comes back only by registering again, because this heartbeat may be
         // late.
@@ -78,7 +78,7 @@ pub fn heartbeat(image: &Image, beat: &Heartbeat) -> Result<(Standing, Vec<Metad
 }
 
 /// Elects other leaders for a broker's partitions, and removes it from every ISR.
-fn begin_shutdown(image: &Image, broker: &BrokerImage) -> Vec<MetadataRecord> {
+fn begin_shutdown(image: &MetadataImage, broker: &BrokerImage) -> Vec<MetadataRecord> {
     let change = BrokerRegistrationChangeRecord {
         broker_id: broker.id,
         broker_epoch: broker.epoch,
@@ -90,7 +90,7 @@ fn begin_shutdown(image: &Image, broker: &BrokerImage) -> Vec<MetadataRecord> {
     records
 }
 
-fn leads(image: &Image, id: NodeId) -> bool {
+fn leads(image: &MetadataImage, id: NodeId) -> bool {
     image.topics().any(|topic| topic.partitions.iter().any(|partition| partition.leader == id))
 }
 
@@ -102,17 +102,17 @@ mod tests {
     use crate::plan::failover::tests::create;
     use crate::plan::{self, NO_LEADER, Registration};
 
-    fn apply(image: &mut Image, records: Vec<MetadataRecord>) {
+    fn apply(image: &mut MetadataImage, records: Vec<MetadataRecord>) {
         records.into_iter().for_each(|record| image.apply(&record).unwrap());
     }
 
-    fn register(image: &mut Image, id: NodeId) {
+    fn register(image: &mut MetadataImage, id: NodeId) {
         let registration = Registration::new(id, ("localhost", 9092), Uuid::random());
         let records = plan::register_broker(image, &registration, false).unwrap();
         apply(image, records);
     }
 
-    fn beat(image: &mut Image, id: NodeId, want: impl FnOnce(&mut Heartbeat)) -> Standing {
+    fn beat(image: &mut MetadataImage, id: NodeId, want: impl FnOnce(&mut Heartbeat)) -> BrokerStatus {
         let epoch = image.broker(id).unwrap().epoch;
         let mut beat = Heartbeat { id, epoch, is_caught_up: true, want_fence: false, want_shut_down: false };
         want(&mut beat);
@@ -122,8 +122,8 @@ mod tests {
         standing
     }
 
-    fn cluster() -> Image {
-        let mut image = Image::default();
+    fn cluster() -> MetadataImage {
+        let mut image = MetadataImage::default();
         (1..=3).for_each(|id| register(&mut image, id));
         (1..=3).for_each(|id| assert!(!beat(&mut image, id, |_| ()).is_fenced));
         create(&mut image, &[&[1, 2, 3], &[1]]);
@@ -144,11 +144,11 @@ mod tests {
     fn a_broker_that_stops_hands_over_first() {
         let mut image = cluster();
         let stop = |beat: &mut Heartbeat| beat.want_shut_down = true;
-        assert_eq!(beat(&mut image, 1, stop), Standing { is_fenced: false, may_stop: false });
+        assert_eq!(beat(&mut image, 1, stop), BrokerStatus { is_fenced: false, may_stop: false });
         let shared = image.partition("t", 0).unwrap();
         assert_eq!((shared.leader, &shared.isr[..]), (2, &[2, 3][..]));
         assert_eq!(image.partition("t", 1).unwrap().leader, NO_LEADER);
-        assert_eq!(beat(&mut image, 1, stop), Standing { is_fenced: true, may_stop: true });
+        assert_eq!(beat(&mut image, 1, stop), BrokerStatus { is_fenced: true, may_stop: true });
         assert!(beat(&mut image, 1, |_| ()).is_fenced, "a late heartbeat does not bring it back");
         // After a restart, it becomes the leader of the partitions that only it has.
         register(&mut image, 1);
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn a_restart_of_a_single_broker_changes_no_partition() {
-        let mut image = Image::default();
+        let mut image = MetadataImage::default();
         let registration = Registration::new(1, ("localhost", 9092), Uuid::random());
         let records = plan::register_broker(&image, &registration, false).unwrap();
         apply(&mut image, records);

@@ -31,16 +31,16 @@ pub use delegation_tokens::{
     renew_token,
 };
 pub use failover::{
-    AlterIsr, Election, NO_LEADER, alter_isr, elect_leader, elect_unclean, fence_broker, leave, unfence_broker,
+    AlterIsr, ElectionType, NO_LEADER, alter_isr, elect_leader, elect_unclean, fence_broker, leave, unfence_broker,
 };
 pub use features::{
     FEATURES, FeatureUpdate, GROUP_FEATURE, SHARE_FEATURE, STREAMS_FEATURE, UpgradeType, bootstrap, served_level,
     supported_by_all, supported_features, update_features,
 };
-pub use full_disks::{Shortage, report_room, shortage};
-pub use heartbeat::{Heartbeat, Standing, heartbeat};
-pub use reassign::{Reassign, reassign};
-pub use recovery::{Leaderless, LogEnd, LogEnds, elect_last_leader, leaderless};
+pub use full_disks::{FullReplicas, report_room, shortage};
+pub use heartbeat::{BrokerStatus, Heartbeat, heartbeat};
+pub use reassign::{ReassignmentTarget, reassign};
+pub use recovery::{LeaderlessPartition, LogEnd, LogEnds, elect_last_leader, leaderless};
 pub use replicas::add_replicas;
 pub use scram::{NewScram, ScramChange, ScramResults, alter_scram, credential_record};
 pub use topics::{CreateTopic, create_partitions, create_topic, delete_topic};
@@ -50,19 +50,19 @@ use strandline_protocol::ErrorCode;
 /// Why a request is rejected: the error code, and a message that explains it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct Refusal {
+pub struct ApiError {
     /// The error code for the response.
     pub code: ErrorCode,
     /// What is wrong, where, and what would be correct.
     pub message: String,
 }
 
-impl Refusal {
+impl ApiError {
     /// Creates a refusal with `code`.
-    pub fn new(code: ErrorCode, message: impl Into<String>) -> Refusal {
-        Refusal { code, message: message.into() }
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> ApiError {
+        ApiError { code, message: message.into() }
     }
 }
 
 /// The records for a request, or why it is rejected.
-pub type Plan = Result<Vec<super::MetadataRecord>, Refusal>;
+pub type PlanResult = Result<Vec<super::MetadataRecord>, ApiError>;

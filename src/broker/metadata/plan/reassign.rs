@@ -15,15 +15,15 @@
 use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
 
-use super::change::Change;
+use super::change::PartitionChangeBuilder;
 use super::topics::check_replicas;
-use super::{Plan, Refusal};
-use crate::image::{Image, PartitionImage};
+use super::{ApiError, PlanResult};
+use crate::image::{MetadataImage, PartitionImage};
 use crate::records::MetadataRecord;
 
 /// The target of a partition's reassignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reassign {
+pub struct ReassignmentTarget {
     /// The topic.
     pub topic: String,
     /// The partition.
@@ -40,13 +40,13 @@ pub struct Reassign {
 /// # Errors
 /// As Kafka's controller: UNKNOWN_TOPIC_OR_PARTITION, INVALID_REPLICA_ASSIGNMENT, INVALID_REPLICATION_FACTOR,
 /// NO_REASSIGNMENT_IN_PROGRESS.
-pub fn reassign(image: &Image, request: &Reassign) -> Plan {
+pub fn reassign(image: &MetadataImage, request: &ReassignmentTarget) -> PlanResult {
     let name = format!("{}-{}", request.topic, request.partition);
-    let unknown = || Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no partition {name}"));
+    let unknown = || ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no partition {name}"));
     let topic = image.topic(&request.topic).ok_or_else(unknown)?;
     let index = usize::try_from(request.partition).map_err(|_| unknown())?;
     let partition = topic.partitions.get(index).ok_or_else(unknown)?;
-    let mut change = Change::of(image, topic, index).ok_or_else(unknown)?;
+    let mut change = PartitionChangeBuilder::of(image, topic, index).ok_or_else(unknown)?;
     match &request.target {
         Some(target) => {
             check_replicas(image, target, &partition.replicas)?;
@@ -60,7 +60,7 @@ pub fn reassign(image: &Image, request: &Reassign) -> Plan {
     Ok(change.finish().map(MetadataRecord::PartitionChange).into_iter().collect())
 }
 
-fn begin(change: &mut Change<'_>, partition: &PartitionImage, target: &[NodeId]) {
+fn begin(change: &mut PartitionChangeBuilder<'_>, partition: &PartitionImage, target: &[NodeId]) {
     let mut going: Vec<NodeId> = partition.replicas.iter().copied().filter(|node| !target.contains(node)).collect();
     going.sort_unstable();
     let mut coming: Vec<NodeId> = target.iter().copied().filter(|node| !partition.replicas.contains(node)).collect();
@@ -74,10 +74,10 @@ fn begin(change: &mut Change<'_>, partition: &PartitionImage, target: &[NodeId])
 }
 
 /// Reverts a reassignment: added replicas are removed, and the old ones stay.
-fn revert(change: &mut Change<'_>, partition: &PartitionImage, name: &str) -> Result<(), Refusal> {
+fn revert(change: &mut PartitionChangeBuilder<'_>, partition: &PartitionImage, name: &str) -> Result<(), ApiError> {
     if !partition.is_reassigning() {
         let sentence = format!("{name} is not being reassigned");
-        return Err(Refusal::new(ErrorCode::NO_REASSIGNMENT_IN_PROGRESS, sentence));
+        return Err(ApiError::new(ErrorCode::NO_REASSIGNMENT_IN_PROGRESS, sentence));
     }
     let stays = |node: &NodeId| !partition.adding.contains(node);
     change.replicas.retain(stays);
@@ -88,7 +88,7 @@ fn revert(change: &mut Change<'_>, partition: &PartitionImage, name: &str) -> Re
              be lost",
             partition.isr
         );
-        return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
+        return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
     }
     change.adding.clear();
     change.removing.clear();
@@ -96,7 +96,7 @@ fn revert(change: &mut Change<'_>, partition: &PartitionImage, name: &str) -> Re
 }
 
 /// Checks that the target has as many replicas as the partition has, or will have.
-fn check_factor(name: &str, partition: &PartitionImage, target: &[NodeId]) -> Result<(), Refusal> {
+fn check_factor(name: &str, partition: &PartitionImage, target: &[NodeId]) -> Result<(), ApiError> {
     let factor = partition.replicas.iter().filter(|node| !partition.removing.contains(node)).count();
     if factor == target.len() {
         return Ok(());
@@ -105,7 +105,7 @@ fn check_factor(name: &str, partition: &PartitionImage, target: &[NodeId]) -> Re
         "the replication factor of {name} is {factor}, and this request may not change it: {target:?} has {} replicas",
         target.len()
     );
-    Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, sentence))
+    Err(ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, sentence))
 }
 
 #[cfg(test)]

@@ -18,14 +18,14 @@ use std::time::Duration;
 
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition, Uuid};
 
-use super::change::Change;
+use super::change::PartitionChangeBuilder;
 use super::failover::NO_LEADER;
-use crate::image::{Image, PartitionImage, TopicImage};
+use crate::image::{MetadataImage, PartitionImage, TopicImage};
 use crate::records::MetadataRecord;
 
 /// A replicated partition without a leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leaderless {
+pub struct LeaderlessPartition {
     /// The partition.
     pub id: TopicPartition,
     /// The id of its topic.
@@ -70,12 +70,12 @@ impl PartitionImage {
 }
 
 /// Returns the partitions whose log ends broker `id` must report.
-pub fn leaderless(image: &Image, id: NodeId) -> Vec<Leaderless> {
+pub fn leaderless(image: &MetadataImage, id: NodeId) -> Vec<LeaderlessPartition> {
     let mut found = Vec::new();
     for topic in image.topics() {
         for (index, partition) in (0..).zip(&topic.partitions) {
             if partition.leader == NO_LEADER && partition.replicas.len() > 1 && partition.replicas.contains(&id) {
-                found.push(Leaderless {
+                found.push(LeaderlessPartition {
                     id: TopicPartition::new(topic.name.as_str(), index),
                     topic_id: topic.id,
                     leader_epoch: partition.leader_epoch,
@@ -89,7 +89,7 @@ pub fn leaderless(image: &Image, id: NodeId) -> Vec<Leaderless> {
 
 /// The last report of a broker.
 #[derive(Debug)]
-struct Report {
+struct LogEndReport {
     broker_epoch: i64,
     /// Each log end, with the time since which it has waited for the other replicas.
     ends: HashMap<(Uuid, usize), (LogEnd, Option<Duration>)>,
@@ -98,13 +98,13 @@ struct Report {
 /// The log ends that the brokers have reported to the active controller.
 #[derive(Debug, Default)]
 pub struct LogEnds {
-    reports: HashMap<NodeId, Report>,
+    reports: HashMap<NodeId, LogEndReport>,
 }
 
 impl LogEnds {
     /// Replaces the report of a broker. A wait begins only when the partition needs recovery: until then an eligible
     /// replica is missing, which has no time to report if it returns uncleanly and the wait is over already.
-    pub fn report(&mut self, image: &Image, (id, broker_epoch): (NodeId, i64), ends: &[LogEnd], now: Duration) {
+    pub fn report(&mut self, image: &MetadataImage, (id, broker_epoch): (NodeId, i64), ends: &[LogEnd], now: Duration) {
         let before = self.reports.remove(&id).filter(|report| report.broker_epoch == broker_epoch);
         let ends = ends.iter().filter_map(|end| {
             let key = (end.topic_id, usize::try_from(end.partition).ok()?);
@@ -113,12 +113,12 @@ impl LogEnds {
             let waits = image.topic_by_id(key.0)?.partitions.get(key.1)?.needs_recovery();
             Some((key, (*end, waits.then(|| since.unwrap_or(now)))))
         });
-        self.reports.insert(id, Report { broker_epoch, ends: ends.collect() });
+        self.reports.insert(id, LogEndReport { broker_epoch, ends: ends.collect() });
     }
 
     /// Elects leaders for the partitions that broker `id` has reported, as far as that is possible. The last leader of a
     /// partition waits for the other replicas for `patience`.
-    pub fn elect(&self, image: &Image, id: NodeId, patience: Duration, now: Duration) -> Vec<MetadataRecord> {
+    pub fn elect(&self, image: &MetadataImage, id: NodeId, patience: Duration, now: Duration) -> Vec<MetadataRecord> {
         let reported = self.reports.get(&id).into_iter().flat_map(|report| report.ends.keys());
         let elected = reported.filter_map(|(topic_id, index)| {
             let topic = image.topic_by_id(*topic_id)?;
@@ -137,7 +137,7 @@ impl LogEnds {
     }
 
     /// Returns the available replica with the longest reported log. Of equal ones it prefers the last leader.
-    pub(super) fn longest(&self, image: &Image, topic: &TopicImage, index: usize) -> Option<NodeId> {
+    pub(super) fn longest(&self, image: &MetadataImage, topic: &TopicImage, index: usize) -> Option<NodeId> {
         let partition = topic.partitions.get(index)?;
         let last = partition.last_known_eligible.iter().filter(|node| partition.replicas.contains(node));
         let ends =
@@ -148,7 +148,7 @@ impl LogEnds {
     /// Returns the log end of an available replica and since when it waits, if the report is current.
     fn end_of(
         &self,
-        image: &Image,
+        image: &MetadataImage,
         id: NodeId,
         topic: &TopicImage,
         index: usize,
@@ -162,15 +162,15 @@ impl LogEnds {
 
 /// Elects broker `id` for the partitions that need recovery and that it led last. It is of a release that reports no
 /// log ends.
-pub fn elect_last_leader(image: &Image, id: NodeId) -> Vec<MetadataRecord> {
+pub fn elect_last_leader(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     let partitions = image.topics().flat_map(|topic| topic.partitions.iter().enumerate().map(move |one| (topic, one)));
     let led =
         partitions.filter(|(_, (_, partition))| partition.needs_recovery() && partition.last_known_eligible == [id]);
     led.filter_map(|(topic, (index, _))| elect(image, topic, index, id)).collect()
 }
 
-fn elect(image: &Image, topic: &TopicImage, index: usize, leader: NodeId) -> Option<MetadataRecord> {
-    let mut change = Change::of(image, topic, index)?;
+fn elect(image: &MetadataImage, topic: &TopicImage, index: usize, leader: NodeId) -> Option<MetadataRecord> {
+    let mut change = PartitionChangeBuilder::of(image, topic, index)?;
     change.longest = Some(leader);
     change.finish().map(MetadataRecord::PartitionChange)
 }
@@ -180,12 +180,12 @@ mod tests {
     use super::super::change::tests::{keep, restart};
     use super::super::failover::tests::{apply, cluster, fence, unfence};
     use super::*;
-    use crate::plan::{self, Election, Registration};
+    use crate::plan::{self, ElectionType, Registration};
 
     const PATIENCE: Duration = Duration::from_secs(9);
 
     /// Returns a cluster whose three brokers have lost power. Broker 3 is the last leader, and may have a new disk.
-    fn after_power_loss(keeps_eligible: bool, has_new_disk: bool) -> Image {
+    fn after_power_loss(keeps_eligible: bool, has_new_disk: bool) -> MetadataImage {
         let mut image = cluster(&[&[3, 1, 2]]);
         if keeps_eligible {
             keep(&mut image);
@@ -198,9 +198,15 @@ mod tests {
     }
 
     /// Unfences a broker, which reports its log end. Returns the leader afterwards.
-    fn report(image: &mut Image, ends: &mut LogEnds, id: NodeId, end: (LeaderEpoch, Offset), now: Duration) -> NodeId {
+    fn report(
+        image: &mut MetadataImage,
+        ends: &mut LogEnds,
+        id: NodeId,
+        end: (LeaderEpoch, Offset),
+        now: Duration,
+    ) -> NodeId {
         unfence(image, id);
-        let Leaderless { topic_id, leader_epoch, .. } = leaderless(image, id).remove(0);
+        let LeaderlessPartition { topic_id, leader_epoch, .. } = leaderless(image, id).remove(0);
         let end = LogEnd { topic_id, partition: 0, leader_epoch, last_epoch: end.0, offset: end.1, is_estimate: false };
         ends.report(image, (id, image.broker(id).unwrap().epoch), &[end], now);
         let records = ends.elect(image, id, PATIENCE, now);
@@ -267,7 +273,7 @@ mod tests {
             }
             assert_eq!(elect_last_leader(&image, 3), []);
             if is_forced {
-                let records = plan::elect_leader(&image, "t", 0, Election::Unclean, &ends).unwrap();
+                let records = plan::elect_leader(&image, "t", 0, ElectionType::Unclean, &ends).unwrap();
                 apply(&mut image, records);
                 assert_eq!(image.partition("t", 0).unwrap().leader, 1);
             } else {

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use strandline_common::ids::NodeId;
 
-use super::reassign::{Reassign, reassign};
-use crate::image::{BrokerImage, Image, PartitionImage};
+use super::reassign::{ReassignmentTarget, reassign};
+use crate::image::{BrokerImage, MetadataImage, PartitionImage};
 use crate::records::MetadataRecord;
 
 /// Brings each partition of `topic` that has fewer than `factor` replicas as close to it as the brokers allow.
 ///
 /// New replicas go to brokers in racks that the partition lacks, then to those with the fewest replicas of the topic.
 /// The preferred leaders are spread as well, because a topic that was created on one broker is led by it alone.
-pub fn add_replicas(image: &Image, topic: &str, factor: usize) -> Vec<MetadataRecord> {
+pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<MetadataRecord> {
     let Some(found) = image.topic(topic) else { return Vec::new() };
     let brokers: Vec<&BrokerImage> =
         image.brokers().filter(|broker| broker.is_active() && !image.is_cordoned(broker.id)).collect();
@@ -44,7 +44,7 @@ pub fn add_replicas(image: &Image, topic: &str, factor: usize) -> Vec<MetadataRe
         if target.len() > had {
             let first = (0..target.len()).min_by_key(|at| preferred.get(&target[*at]).copied().unwrap_or(0));
             target.swap(0, first.unwrap_or(0));
-            let request = Reassign {
+            let request = ReassignmentTarget {
                 topic: topic.to_owned(),
                 partition: index,
                 target: Some(target.clone()),
@@ -65,7 +65,7 @@ mod tests {
     use super::super::failover::tests::{apply, cluster, fence, unfence};
     use super::*;
 
-    fn replicas(image: &Image) -> Vec<Vec<NodeId>> {
+    fn replicas(image: &MetadataImage) -> Vec<Vec<NodeId>> {
         image.topic("t").unwrap().partitions.iter().map(|partition| partition.replicas.clone()).collect()
     }
 

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use strandline_protocol::{ErrorCode, Str};
 use strandline_security::sasl::scram::{Credential, LEAST_ITERATIONS};
 
-use super::Refusal;
-use crate::image::{Image, scram_hash};
+use super::ApiError;
+use crate::image::{MetadataImage, scram_hash};
 use crate::records::{MetadataRecord, RemoveUserScramCredentialRecord, UserScramCredentialRecord};
 
 /// The most iterations that Kafka allows.
@@ -39,10 +39,10 @@ pub struct NewScram {
 }
 
 /// The result for each user.
-pub type ScramResults = Vec<(String, Result<(), Refusal>)>;
+pub type ScramResults = Vec<(String, Result<(), ApiError>)>;
 
 /// Returns the result for each user, and the records for those that are changed.
-pub fn alter_scram(image: &Image, changes: Vec<ScramChange>) -> (ScramResults, Vec<MetadataRecord>) {
+pub fn alter_scram(image: &MetadataImage, changes: Vec<ScramChange>) -> (ScramResults, Vec<MetadataRecord>) {
     let mut times: BTreeMap<String, usize> = BTreeMap::new();
     changes.iter().for_each(|change| *times.entry(change.user.clone()).or_default() += 1);
     let (mut results, mut records) = (ScramResults::new(), Vec::new());
@@ -54,7 +54,7 @@ pub fn alter_scram(image: &Image, changes: Vec<ScramChange>) -> (ScramResults, V
             Some(count) if *count > 1 => {
                 *count = 0;
                 let sentence = "A user credential cannot be altered twice in the same request";
-                Err(Refusal::new(ErrorCode::DUPLICATE_RESOURCE, sentence))
+                Err(ApiError::new(ErrorCode::DUPLICATE_RESOURCE, sentence))
             }
             _ => record(image, change).map(|record| records.push(record)),
         };
@@ -63,21 +63,21 @@ pub fn alter_scram(image: &Image, changes: Vec<ScramChange>) -> (ScramResults, V
     (results, records)
 }
 
-fn record(image: &Image, change: ScramChange) -> Result<MetadataRecord, Refusal> {
-    let unacceptable = |sentence: &str| Refusal::new(ErrorCode::UNACCEPTABLE_CREDENTIAL, sentence);
+fn record(image: &MetadataImage, change: ScramChange) -> Result<MetadataRecord, ApiError> {
+    let unacceptable = |sentence: &str| ApiError::new(ErrorCode::UNACCEPTABLE_CREDENTIAL, sentence);
     let ScramChange { user, mechanism, new } = change;
     if user.is_empty() {
         return Err(unacceptable("Username must not be empty"));
     }
     let hash = scram_hash(mechanism)
-        .ok_or_else(|| Refusal::new(ErrorCode::UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism"))?;
+        .ok_or_else(|| ApiError::new(ErrorCode::UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism"))?;
     let name = Str::from(user.as_str());
     let Some(NewScram { salt, salted, iterations }) = new else {
         return match image.scram(hash, &user) {
             Some(_) => Ok(MetadataRecord::RemoveUserScram(RemoveUserScramCredentialRecord { name, mechanism })),
             None => {
                 let sentence = "Attempt to delete a user credential that does not exist";
-                Err(Refusal::new(ErrorCode::RESOURCE_NOT_FOUND, sentence))
+                Err(ApiError::new(ErrorCode::RESOURCE_NOT_FOUND, sentence))
             }
         };
     };
@@ -121,13 +121,14 @@ mod tests {
     }
 
     fn codes(results: &ScramResults) -> Vec<(&str, ErrorCode)> {
-        let code = |result: &Result<(), Refusal>| result.as_ref().err().map_or(ErrorCode::NONE, |refusal| refusal.code);
+        let code =
+            |result: &Result<(), ApiError>| result.as_ref().err().map_or(ErrorCode::NONE, |refusal| refusal.code);
         results.iter().map(|(user, result)| (user.as_str(), code(result))).collect()
     }
 
     #[test]
     fn each_user_gets_a_result_of_its_own() {
-        let mut image = Image::default();
+        let mut image = MetadataImage::default();
         let twice = [set("twice", 1, 4096), set("twice", 2, 4096)];
         let wrong =
             [set("", 1, 4096), set("few", 1, 4095), set("many", 1, 16_385), set("odd", 3, 4096), delete("gone")];
@@ -149,7 +150,7 @@ mod tests {
         assert_eq!(image.scram(Hash::Sha256, "app").unwrap().iterations, 8192);
         assert!(image.scram(Hash::Sha512, "app").is_none());
         // A snapshot has the same credentials.
-        let mut other = Image::default();
+        let mut other = MetadataImage::default();
         image.records().iter().for_each(|record| other.apply(record).unwrap());
         assert_eq!(other, image);
         let (_, records) = alter_scram(&image, vec![delete("app")]);

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use strandline_common::ids::{NodeId, Uuid};
-use strandline_config::{Values, broker as broker_key, mirror, tiered, topic};
+use strandline_config::{ConfigValues, broker as broker_key, mirror, tiered, topic};
 use strandline_protocol::{ErrorCode, Str};
 
 use super::features::{KNOWS_MIRRORING, MIRROR_FEATURE, supported_by_all};
-use super::{Plan, Refusal, configs, placement};
-use crate::image::{BrokerImage, Configs, Image, ResourceType, TopicImage};
+use super::{ApiError, PlanResult, configs, placement};
+use crate::image::{BrokerImage, Configs, MetadataImage, ResourceType, TopicImage};
 use crate::records::{MetadataRecord, PartitionRecord, RemoveTopicRecord, TopicRecord};
 use crate::topic_name;
 
@@ -36,7 +36,7 @@ pub struct CreateTopic {
 impl CreateTopic {
     /// Returns the request for a topic that is created by its use. The broker's `num.partitions` and
     /// `default.replication.factor` apply if they are set, otherwise the controller's.
-    pub fn by_use(name: &str, broker: &Values) -> CreateTopic {
+    pub fn by_use(name: &str, broker: &ConfigValues) -> CreateTopic {
         let (partitions, factor) = (broker_key::NUM_PARTITIONS, broker_key::DEFAULT_REPLICATION_FACTOR);
         CreateTopic {
             name: name.to_owned(),
@@ -52,11 +52,14 @@ impl CreateTopic {
 }
 
 /// Creates a topic. Values that the request lacks come from `broker`'s configs.
-pub fn create_topic(image: &Image, request: &CreateTopic, broker: &Arc<Values>) -> Plan {
+pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<ConfigValues>) -> PlanResult {
     topic_name::validate(&request.name)
-        .map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, format!("Topic name is invalid: {why}")))?;
+        .map_err(|why| ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, format!("Topic name is invalid: {why}")))?;
     if image.topic(&request.name).is_some() {
-        return Err(Refusal::new(ErrorCode::TOPIC_ALREADY_EXISTS, format!("Topic '{}' already exists.", request.name)));
+        return Err(ApiError::new(
+            ErrorCode::TOPIC_ALREADY_EXISTS,
+            format!("Topic '{}' already exists.", request.name),
+        ));
     }
     if request.name.contains(['.', '_'])
         && let Some(other) = image.topics().find(|topic| topic_name::collide(&topic.name, &request.name))
@@ -65,21 +68,21 @@ pub fn create_topic(image: &Image, request: &CreateTopic, broker: &Arc<Values>) 
             "topic '{}' collides with existing topic '{}': metric names replace '.' with '_'",
             request.name, other.name
         );
-        return Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, sentence));
+        return Err(ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, sentence));
     }
     let assignments = assign(image, request, broker)?;
-    let values = Values::topic(&request.name, broker.clone(), &request.configs)?;
+    let values = ConfigValues::topic(&request.name, broker.clone(), &request.configs)?;
     if mirror::mirrored_cluster(&values).is_some() && !supported_by_all(image, MIRROR_FEATURE.0, KNOWS_MIRRORING) {
         let sentence =
             "mirror.state needs a newer release on some brokers, which would accept writes: upgrade them first";
-        return Err(Refusal::new(ErrorCode::INVALID_CONFIG, sentence));
+        return Err(ApiError::new(ErrorCode::INVALID_CONFIG, sentence));
     }
     // The records of a restored topic have the epochs of their leaders, and new ones must have later epochs.
-    let origin = values.get(topic::REMOTE_LOG_RESTORE_FROM).as_deref().and_then(tiered::Origin::parse);
+    let origin = values.get(topic::REMOTE_LOG_RESTORE_FROM).as_deref().and_then(tiered::TopicOrigin::parse);
     let first_epoch = origin.as_ref().map_or(0, |origin| origin.epoch);
     if let Some(origin) = &origin {
         tiered::check_new_origin(&request.name, origin)
-            .map_err(|sentence| Refusal::new(ErrorCode::INVALID_CONFIG, sentence))?;
+            .map_err(|sentence| ApiError::new(ErrorCode::INVALID_CONFIG, sentence))?;
     }
 
     let id = Uuid::random();
@@ -104,8 +107,13 @@ pub fn delete_topic(topic: &TopicImage) -> Vec<MetadataRecord> {
 }
 
 /// Increases a topic's partitions to `count`. `assignments` has the replicas of the new ones, if the client chose them.
-pub fn create_partitions(image: &Image, name: &str, count: i32, assignments: Option<&[Vec<NodeId>]>) -> Plan {
-    let unknown = || Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no topic '{name}'"));
+pub fn create_partitions(
+    image: &MetadataImage,
+    name: &str,
+    count: i32,
+    assignments: Option<&[Vec<NodeId>]>,
+) -> PlanResult {
+    let unknown = || ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no topic '{name}'"));
     let topic = image.topic(name).ok_or_else(unknown)?;
     let have = topic.partitions.len();
     let wanted = usize::try_from(count).unwrap_or(0);
@@ -115,7 +123,7 @@ pub fn create_partitions(image: &Image, name: &str, count: i32, assignments: Opt
             false => format!("The topic {name} currently has {have} partition(s); {count} would not be an increase"),
         };
         let sentence = format!("{problem}: the new number of partitions of topic '{name}' must be more than {have}");
-        return Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, sentence));
+        return Err(ApiError::new(ErrorCode::INVALID_PARTITIONS, sentence));
     }
     let new = wanted - have;
     too_many(new)?;
@@ -126,7 +134,7 @@ pub fn create_partitions(image: &Image, name: &str, count: i32, assignments: Opt
                                     have one",
                 assignments.len()
             );
-            return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
+            return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
         }
         Some(assignments) => {
             check_assignments(image, assignments, topic.partitions.first().map(|first| first.replicas.len()))?;
@@ -140,11 +148,11 @@ pub fn create_partitions(image: &Image, name: &str, count: i32, assignments: Opt
 
 /// Returns the record of a new partition. Its available replicas are in sync, and the first of them is the leader.
 pub(super) fn partition(
-    image: &Image,
+    image: &MetadataImage,
     topic_id: Uuid,
     index: usize,
     replicas: Vec<NodeId>,
-) -> Result<MetadataRecord, Refusal> {
+) -> Result<MetadataRecord, ApiError> {
     let is_there = |id: &NodeId| image.broker(*id).is_some_and(BrokerImage::is_active);
     let isr: Vec<NodeId> = replicas.iter().copied().filter(is_there).collect();
     let Some(leader) = isr.first().copied() else {
@@ -152,7 +160,7 @@ pub(super) fn partition(
             "partition {index} would have no leader, because none of its replicas {replicas:?} is \
                                 running"
         );
-        return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
+        return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
     };
     Ok(MetadataRecord::Partition(PartitionRecord {
         partition_id: i32::try_from(index).unwrap_or(i32::MAX),
@@ -170,12 +178,12 @@ pub(super) fn partition(
 /// Kafka's id for "in some log dir of that broker".
 const UNASSIGNED_DIRECTORY: Uuid = Uuid::ZERO;
 
-fn assign(image: &Image, request: &CreateTopic, broker: &Values) -> Result<Vec<Vec<NodeId>>, Refusal> {
+fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -> Result<Vec<Vec<NodeId>>, ApiError> {
     if !request.assignments.is_empty() {
         if request.partitions != -1 || request.replication_factor != -1 {
             let sentence = "a topic with assignments must have -1 as its number of partitions and as its replication \
                             factor";
-            return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+            return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
         }
         too_many(request.assignments.len())?;
         for (expected, index) in (0..).zip(request.assignments.keys()) {
@@ -184,7 +192,7 @@ fn assign(image: &Image, request: &CreateTopic, broker: &Values) -> Result<Vec<V
                     "partition {expected} has no assignment: the partitions must be numbered from 0 \
                                         without a gap"
                 );
-                return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
+                return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
             }
         }
         let assignments: Vec<Vec<NodeId>> = request.assignments.values().cloned().collect();
@@ -198,7 +206,7 @@ fn assign(image: &Image, request: &CreateTopic, broker: &Values) -> Result<Vec<V
              '{}', and it must have at least 1",
             request.partitions, request.name
         );
-        Refusal::new(ErrorCode::INVALID_PARTITIONS, sentence)
+        ApiError::new(ErrorCode::INVALID_PARTITIONS, sentence)
     })?;
     let factor = match request.replication_factor {
         -1 => broker.get(broker_key::DEFAULT_REPLICATION_FACTOR),
@@ -209,7 +217,7 @@ fn assign(image: &Image, request: &CreateTopic, broker: &Values) -> Result<Vec<V
             "Replication factor must be larger than 0: {} was requested for topic '{}'",
             request.replication_factor, request.name
         );
-        Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, sentence)
+        ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, sentence)
     })?;
     too_many(partitions)?;
     spread(image, partitions, factor)
@@ -220,7 +228,7 @@ fn assign(image: &Image, request: &CreateTopic, broker: &Values) -> Result<Vec<V
 ///
 /// Brokers that are down get replicas only if the others are too few, and never the first one, which leads.
 /// Cordoned brokers get none.
-fn spread(image: &Image, count: usize, factor: usize) -> Result<Vec<Vec<NodeId>>, Refusal> {
+fn spread(image: &MetadataImage, count: usize, factor: usize) -> Result<Vec<Vec<NodeId>>, ApiError> {
     let in_state = |is_active: bool| -> Vec<(NodeId, Option<&str>)> {
         let brokers = image.brokers().filter(|broker| broker.is_active() == is_active && !image.is_cordoned(broker.id));
         brokers.map(|broker| (broker.id, broker.rack.as_deref())).collect()
@@ -243,7 +251,7 @@ fn spread(image: &Image, count: usize, factor: usize) -> Result<Vec<Vec<NodeId>>
             "Unable to replicate the partition {factor} time(s): The target replication factor of {factor} cannot be \
              reached because {there}{besides}"
         );
-        return Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, sentence));
+        return Err(ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, sentence));
     }
     let first = image.partitions();
     let mut placed = placement::place(&active, first, count, factor.min(active.len()));
@@ -256,22 +264,26 @@ fn spread(image: &Image, count: usize, factor: usize) -> Result<Vec<Vec<NodeId>>
 
 /// Checks the replicas that a client chose for new partitions. Each partition must have the same number of replicas as
 /// the others and as the existing partitions.
-fn check_assignments(image: &Image, assignments: &[Vec<NodeId>], replicas: Option<usize>) -> Result<(), Refusal> {
+fn check_assignments(
+    image: &MetadataImage,
+    assignments: &[Vec<NodeId>],
+    replicas: Option<usize>,
+) -> Result<(), ApiError> {
     let expected = replicas.or(assignments.first().map(Vec::len)).unwrap_or(0);
     for assignment in assignments {
         check_replicas(image, assignment, &[])?;
         if assignment.len() != expected {
             let have = assignment.len();
             let sentence = format!("an assignment has {have} replicas: the other partitions have {expected}");
-            return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
+            return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
         }
     }
     Ok(())
 }
 
 /// Checks the replicas of one partition, which has `current` so far. A cordoned broker may keep a replica.
-pub(super) fn check_replicas(image: &Image, replicas: &[NodeId], current: &[NodeId]) -> Result<(), Refusal> {
-    let refuse = |sentence: String| Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
+pub(super) fn check_replicas(image: &MetadataImage, replicas: &[NodeId], current: &[NodeId]) -> Result<(), ApiError> {
+    let refuse = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
     if replicas.is_empty() {
         return refuse("an assignment has no replicas: it must have at least one".to_owned());
     }
@@ -289,11 +301,11 @@ pub(super) fn check_replicas(image: &Image, replicas: &[NodeId], current: &[Node
     Ok(())
 }
 
-fn too_many(partitions: usize) -> Result<(), Refusal> {
+fn too_many(partitions: usize) -> Result<(), ApiError> {
     if partitions > MAX_PARTITIONS_AT_ONCE {
         let sentence =
             format!("the request has {partitions} new partitions: it may have at most {MAX_PARTITIONS_AT_ONCE}");
-        return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, sentence));
+        return Err(ApiError::new(ErrorCode::POLICY_VIOLATION, sentence));
     }
     Ok(())
 }

@@ -6,23 +6,23 @@ use std::task::Poll;
 
 use strandline_protocol::messages::fetch::FetchResponse;
 
-use super::{Asking, LinkError};
+use super::{LinkError, ResponseFuture};
 
 /// How many requests of one task may be in flight.
 pub(super) const MAX_IN_FLIGHT: usize = 4;
 
 /// A request in flight.
-pub(super) struct Flight<'a> {
+pub(super) struct InFlightFetch<'a> {
     pub(super) sequence: u64,
     /// Whether it fetches lagging partitions, for which the leader already has records.
     pub(super) catches_up: bool,
-    pub(super) future: Asking<'a, FetchResponse>,
+    pub(super) future: ResponseFuture<'a, FetchResponse>,
     pub(super) result: Option<Result<FetchResponse, LinkError>>,
 }
 
 /// Polls all requests in flight, in order, until the first one has its response.
 pub(super) async fn next_response(
-    in_flight: &mut VecDeque<Flight<'_>>,
+    in_flight: &mut VecDeque<InFlightFetch<'_>>,
 ) -> Option<(u64, Result<FetchResponse, LinkError>)> {
     poll_fn(|context| {
         for fetch in in_flight.iter_mut().filter(|fetch| fetch.result.is_none()) {

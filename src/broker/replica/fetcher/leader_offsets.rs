@@ -14,12 +14,12 @@ pub(super) const EARLIEST_LOCAL: i64 = -4;
 pub(super) const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 /// Asks a leader for offsets.
-pub(super) struct Leader<'a> {
+pub(super) struct LeaderOffsetClient<'a> {
     pub(super) link: &'a dyn LeaderLink,
     pub(super) local: NodeId,
 }
 
-impl Leader<'_> {
+impl LeaderOffsetClient<'_> {
     pub(super) async fn list_offset(
         &self,
         partition: &Partition,

@@ -5,14 +5,14 @@ use proptest::prelude::*;
 use super::*;
 
 const LAG: Duration = Duration::from_secs(30);
-const ANY: Eligible<'static> = &|_, _| true;
+const ANY: IsrEligibilityFn<'static> = &|_, _| true;
 
 fn at(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-fn led(isr: &[NodeId]) -> LedPartition {
-    LedPartition {
+fn led(isr: &[NodeId]) -> LeaderAndIsr {
+    LeaderAndIsr {
         leader_epoch: 5,
         partition_epoch: 10,
         replicas: vec![1, 2, 3],
@@ -22,11 +22,11 @@ fn led(isr: &[NodeId]) -> LedPartition {
 }
 
 /// Returns the state of broker 1 as leader from offset 100 on, with a known high watermark of 90.
-fn leading(isr: &[NodeId]) -> Leadership {
-    Leadership::new(1, &led(isr), (90, 100), LAG, at(0), ANY).0
+fn leading(isr: &[NodeId]) -> LeaderState {
+    LeaderState::new(1, &led(isr), (90, 100), LAG, at(0), ANY).0
 }
 
-fn fetch(leadership: &mut Leadership, node: NodeId, offset: Offset, seconds: u64) -> Effects {
+fn fetch(leadership: &mut LeaderState, node: NodeId, offset: Offset, seconds: u64) -> IsrEffects {
     let fetch = FollowerFetch { node, broker_epoch: 7, offset, log_start: 0 };
     leadership.handle_fetch(fetch, at(seconds), ANY).unwrap()
 }
@@ -37,8 +37,8 @@ fn nodes(proposal: &Option<IsrProposal>) -> Vec<NodeId> {
 
 #[test]
 fn a_single_replica_commits_at_once() {
-    let alone = LedPartition { replicas: vec![1], isr: vec![1], min_in_sync_replicas: 2, ..led(&[]) };
-    let (mut leadership, effects) = Leadership::new(1, &alone, (0, 100), LAG, at(0), ANY);
+    let alone = LeaderAndIsr { replicas: vec![1], isr: vec![1], min_in_sync_replicas: 2, ..led(&[]) };
+    let (mut leadership, effects) = LeaderState::new(1, &alone, (0, 100), LAG, at(0), ANY);
     assert!(effects.high_watermark_advanced && leadership.high_watermark() == 100);
     assert!(leadership.handle_append(101, at(0), ANY).high_watermark_advanced && leadership.high_watermark() == 101);
     // The requirement is limited to the number of replicas.
@@ -68,11 +68,11 @@ fn the_high_watermark_never_goes_back() {
 
 #[test]
 fn below_min_insync_replicas_the_high_watermark_stays() {
-    let few = LedPartition { min_in_sync_replicas: 2, ..led(&[1]) };
-    let (mut leadership, effects) = Leadership::new(1, &few, (90, 100), LAG, at(0), ANY);
+    let few = LeaderAndIsr { min_in_sync_replicas: 2, ..led(&[1]) };
+    let (mut leadership, effects) = LeaderState::new(1, &few, (90, 100), LAG, at(0), ANY);
     assert!(!effects.high_watermark_advanced && !leadership.handle_append(120, at(0), ANY).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 90);
-    let enough = LedPartition { partition_epoch: 11, isr: vec![1, 2], ..few };
+    let enough = LeaderAndIsr { partition_epoch: 11, isr: vec![1, 2], ..few };
     let _ = leadership.apply_metadata(&enough, at(1), ANY);
     assert!(fetch(&mut leadership, 2, 120, 2).high_watermark_advanced);
 }
@@ -148,7 +148,7 @@ fn a_follower_at_the_high_watermark_is_added_to_the_isr() {
 fn no_follower_joins_before_the_leader_epoch_started() {
     // Records from before the leader epoch may not be committed yet. A follower that lacks them could not become
     // leader.
-    let (mut leadership, _) = Leadership::new(1, &led(&[1, 2]), (50, 100), LAG, at(0), ANY);
+    let (mut leadership, _) = LeaderState::new(1, &led(&[1, 2]), (50, 100), LAG, at(0), ANY);
     assert_eq!(fetch(&mut leadership, 3, 60, 1).proposal, None);
     assert_eq!(nodes(&fetch(&mut leadership, 3, 100, 1).proposal), [1, 2, 3]);
 }
@@ -156,7 +156,7 @@ fn no_follower_joins_before_the_leader_epoch_started() {
 #[test]
 fn a_fenced_broker_is_not_added_to_the_isr() {
     let mut leadership = leading(&[1]);
-    let fenced: Eligible<'_> = &|node, _| node != 2;
+    let fenced: IsrEligibilityFn<'_> = &|node, _| node != 2;
     let fetched = FollowerFetch { node: 2, broker_epoch: 7, offset: 100, log_start: 0 };
     assert_eq!(leadership.handle_fetch(fetched, at(1), fenced).unwrap().proposal, None);
     assert!(leadership.handle_append(101, at(0), fenced).high_watermark_advanced);
@@ -184,7 +184,7 @@ fn an_isr_request_that_may_have_succeeded_waits_for_the_image() {
     let _ = leadership.handle_isr_response(Err(ErrorCode::INVALID_UPDATE_VERSION), at(2), ANY);
     let _ = leadership.handle_append(105, at(0), ANY);
     assert_eq!((leadership.high_watermark(), leadership.maximal_isr_size()), (100, 2));
-    let image = LedPartition { partition_epoch: 11, isr: vec![1], ..led(&[]) };
+    let image = LeaderAndIsr { partition_epoch: 11, isr: vec![1], ..led(&[]) };
     // Replica 2 is not in the ISR. But it is about to reach the end, and the high watermark waits for it until then.
     let _ = leadership.apply_metadata(&image, at(3), ANY);
     assert_eq!(leadership.maximal_isr_size(), 1);
@@ -199,7 +199,7 @@ fn a_replica_removed_from_the_isr_is_not_waited_for() {
     let _ = leadership.handle_append(105, at(0), ANY);
     let _ = fetch(&mut leadership, 2, 105, 1);
     // Broker 3 died. By its lag alone, the high watermark would still wait for it.
-    let image = LedPartition { partition_epoch: 11, isr: vec![1, 2], ..led(&[]) };
+    let image = LeaderAndIsr { partition_epoch: 11, isr: vec![1, 2], ..led(&[]) };
     assert!(leadership.apply_metadata(&image, at(2), ANY).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 105);
     // It returns, and continues where its last fetch has ended.
@@ -214,7 +214,7 @@ fn offsets_of_followers_from_an_earlier_epoch_do_not_count() {
     let mut leadership = leading(&[1, 2, 3]);
     assert!(!fetch(&mut leadership, 2, 100, 1).high_watermark_advanced);
     // Broker 3 was the leader in epoch 6, without the ten records after 90, and this broker did not notice.
-    let led = LedPartition { leader_epoch: 7, partition_epoch: 12, ..led(&[1, 2]) };
+    let led = LeaderAndIsr { leader_epoch: 7, partition_epoch: 12, ..led(&[1, 2]) };
     assert!(!leadership.apply_metadata(&led, at(2), ANY).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 90);
     assert!(!fetch(&mut leadership, 2, 90, 3).high_watermark_advanced);
@@ -224,7 +224,7 @@ fn offsets_of_followers_from_an_earlier_epoch_do_not_count() {
 #[test]
 fn an_outdated_partition_state_is_ignored() {
     let mut leadership = leading(&[1, 2]);
-    let old = LedPartition { partition_epoch: 9, isr: vec![1], ..led(&[]) };
+    let old = LeaderAndIsr { partition_epoch: 9, isr: vec![1], ..led(&[]) };
     let _ = leadership.apply_metadata(&old, at(1), ANY);
     let stale = IsrState { leader_epoch: 4, partition_epoch: 99, isr: vec![1] };
     let _ = leadership.handle_isr_response(Ok(&stale), at(1), ANY);
@@ -291,8 +291,8 @@ fn event() -> impl Strategy<Value = Event> {
 
 /// A simulated controller with its pending request and answer, and the real log end offset of each follower.
 struct World {
-    leadership: Leadership,
-    truth: LedPartition,
+    leadership: LeaderState,
+    truth: LeaderAndIsr,
     sent: Option<IsrProposal>,
     answer: Option<Result<IsrState, ErrorCode>>,
     ends: [Offset; 4],
@@ -300,7 +300,7 @@ struct World {
 }
 
 impl World {
-    fn take(&mut self, effects: Effects) {
+    fn take(&mut self, effects: IsrEffects) {
         if let Some(proposal) = effects.proposal {
             assert!(self.sent.is_none() && self.answer.is_none(), "one request at a time");
             let mut isr = nodes(&Some(proposal.clone()));
@@ -340,7 +340,7 @@ impl World {
                 } else if grant {
                     self.truth.isr = nodes(&Some(proposal));
                     self.truth.partition_epoch += 1;
-                    let LedPartition { leader_epoch, partition_epoch, isr, .. } = self.truth.clone();
+                    let LeaderAndIsr { leader_epoch, partition_epoch, isr, .. } = self.truth.clone();
                     Ok(IsrState { leader_epoch, partition_epoch, isr })
                 } else {
                     Err(ErrorCode::INELIGIBLE_REPLICA)

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strandline_common::ids::Timestamp;
-use strandline_log::{Admission, AppendError, AppendInfo, FirstBatch, Guard, Log};
-use strandline_metrics::traffic::Flow;
+use strandline_log::{AppendError, AppendInfo, AppendOptions, FirstTxnBatch, Log, VerificationGuard};
+use strandline_metrics::traffic::TrafficKind;
 use strandline_protocol::ErrorCode;
 
-use super::{NON_TRANSACTIONAL, Partition, Replication, Role};
+use super::{NON_TRANSACTIONAL, Partition, PendingAck, ReplicaRole};
 use crate::error::WriteError;
-use crate::isr::Leadership;
+use crate::isr::LeaderState;
 use crate::waiters::Waiter;
 
 impl Partition {
@@ -32,7 +32,7 @@ impl Partition {
         &self,
         records: Bytes,
         now: Timestamp,
-    ) -> Result<(AppendInfo, Option<Replication>), WriteError> {
+    ) -> Result<(AppendInfo, Option<PendingAck>), WriteError> {
         self.append_as_leader(records, NON_TRANSACTIONAL, now, true)
     }
 
@@ -40,11 +40,11 @@ impl Partition {
     ///
     /// # Errors
     /// This broker is not the leader, or the log would reject the batch regardless of the verification.
-    pub fn begin_verification(&self, batch: FirstBatch, now: Timestamp) -> Result<Guard, WriteError> {
+    pub fn begin_verification(&self, batch: FirstTxnBatch, now: Timestamp) -> Result<VerificationGuard, WriteError> {
         let mut inner = self.inner.lock();
         match inner.role {
-            Role::Leading(_) => Ok(inner.log.begin_verification(batch, now)?),
-            Role::Following => Err(WriteError::NotLeader(self.leader_hint())),
+            ReplicaRole::Leading(_) => Ok(inner.log.begin_verification(batch, now)?),
+            ReplicaRole::Following => Err(WriteError::NotLeader(self.leader_hint())),
         }
     }
 
@@ -56,24 +56,24 @@ impl Partition {
     pub fn append_as_leader(
         &self,
         records: Bytes,
-        options: Admission,
+        options: AppendOptions,
         now: Timestamp,
         acks_all: bool,
-    ) -> Result<(AppendInfo, Option<Replication>), WriteError> {
+    ) -> Result<(AppendInfo, Option<PendingAck>), WriteError> {
         self.append_with(options, acks_all, |log| log.append(records, self.leader_epoch(), options, now))
     }
 
     /// Runs `append` if this broker may append, and passes its records on to the followers.
     pub(crate) fn append_with(
         &self,
-        options: Admission,
+        options: AppendOptions,
         acks_all: bool,
         append: impl FnOnce(&mut Log) -> Result<AppendInfo, AppendError>,
-    ) -> Result<(AppendInfo, Option<Replication>), WriteError> {
+    ) -> Result<(AppendInfo, Option<PendingAck>), WriteError> {
         let stalls = &self.shared_state.stalls;
         let (mut guard, lock_wait) = stalls.lock(&self.inner);
         let inner = &mut *guard;
-        let Role::Leading(leadership) = &mut inner.role else {
+        let ReplicaRole::Leading(leadership) = &mut inner.role else {
             return Err(WriteError::NotLeader(self.leader_hint()));
         };
         if inner.log.config().mirror_of.is_some() {
@@ -89,8 +89,8 @@ impl Partition {
 
         inner.log.replicated(leadership.high_watermark());
         let appended = stalls.append(&mut inner.log, lock_wait, append)?;
-        let replication = Replication { offset: appended.last_offset + 1, leadership_period: inner.leadership_period };
-        let pending_replication = |leadership: &Leadership| {
+        let replication = PendingAck { offset: appended.last_offset + 1, leadership_period: inner.leadership_period };
+        let pending_replication = |leadership: &LeaderState| {
             let is_committed = leadership.high_watermark() >= replication.offset;
             (!is_committed).then_some(replication)
         };
@@ -101,8 +101,8 @@ impl Partition {
 
         if let Some(traffic) = &self.traffic {
             let record_count = appended.last_offset - appended.first_offset + 1;
-            traffic.add(Flow::RecordsIn, u64::try_from(record_count).unwrap_or(0));
-            traffic.add(Flow::BytesIn, appended.size as u64);
+            traffic.add(TrafficKind::RecordsIn, u64::try_from(record_count).unwrap_or(0));
+            traffic.add(TrafficKind::BytesIn, appended.size as u64);
         }
 
         // Without followers there is no lag to measure, so skip reading the clock.
@@ -122,9 +122,9 @@ impl Partition {
     }
 
     /// Returns the result of an append that waits for all in-sync replicas, or `None` while it is pending.
-    pub fn replication_result(&self, append: Replication) -> Option<Result<(), ErrorCode>> {
+    pub fn replication_result(&self, append: PendingAck) -> Option<Result<(), ErrorCode>> {
         let inner = self.inner.lock();
-        let Role::Leading(leadership) = &inner.role else { return Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)) };
+        let ReplicaRole::Leading(leadership) = &inner.role else { return Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)) };
         if inner.leadership_period != append.leadership_period {
             return Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
         }
@@ -138,7 +138,7 @@ impl Partition {
     }
 
     /// Registers `waiter` to be woken when [`Partition::replication_result`] may have a result for `append`.
-    pub fn wait_for_replication(&self, waiter: &Arc<Waiter>, append: Replication) {
+    pub fn wait_for_replication(&self, waiter: &Arc<Waiter>, append: PendingAck) {
         self.commit_waiters.add(waiter, append.offset);
     }
 
@@ -147,7 +147,7 @@ impl Partition {
     /// # Errors
     /// NOT_ENOUGH_REPLICAS_AFTER_APPEND, or NOT_LEADER_OR_FOLLOWER if another broker becomes the leader before the
     /// result is known.
-    pub async fn await_replication(&self, append: Replication) -> Result<(), ErrorCode> {
+    pub async fn await_replication(&self, append: PendingAck) -> Result<(), ErrorCode> {
         if let Some(result) = self.replication_result(append) {
             return result;
         }

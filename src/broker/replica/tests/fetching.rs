@@ -15,14 +15,14 @@ struct Scripted {
 #[derive(Debug)]
 struct ToScripted(Arc<Scripted>);
 
-impl Leaders for ToScripted {
+impl LeaderConnector for ToScripted {
     fn link(&self, _: NodeId) -> Arc<dyn LeaderLink> {
         Arc::new(ToScripted(self.0.clone()))
     }
 }
 
 impl LeaderLink for ToScripted {
-    fn fetch(&self, request: FetchRequest) -> Asking<'_, FetchResponse> {
+    fn fetch(&self, request: FetchRequest) -> ResponseFuture<'_, FetchResponse> {
         let named =
             request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|partition| partition.partition));
         let count = {
@@ -41,7 +41,7 @@ impl LeaderLink for ToScripted {
         })
     }
 
-    fn list_offsets(&self, _: ListOffsetsRequest) -> Asking<'_, ListOffsetsResponse> {
+    fn list_offsets(&self, _: ListOffsetsRequest) -> ResponseFuture<'_, ListOffsetsResponse> {
         Box::pin(pending())
     }
 }
@@ -50,7 +50,7 @@ impl LeaderLink for ToScripted {
 async fn a_partition_is_fetched_after_its_pause_even_during_a_long_poll() {
     let trio = Trio::start();
     let leader = Arc::new(Scripted::default());
-    let dir = LogDir::open(Handles::new(Arc::new(MemoryFs::new()), 64), Path::new("/data"), "test").unwrap();
+    let dir = LogDir::open(FileCache::new(Arc::new(MemoryFs::new()), 64), Path::new("/data"), "test").unwrap();
     let manager = ReplicaManager::new(dir, trio.clock.clone()).unwrap();
     manager.start_fetchers_over(trio.rules(2, &manager, Arc::new(ToScripted(leader.clone()))));
     let specs = [0, 1].map(|index| PartitionSpec { id: TopicPartition::new(TOPIC, index), ..trio.spec(2) });

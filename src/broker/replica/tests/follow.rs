@@ -427,7 +427,7 @@ async fn records_are_withheld_from_a_follower_that_is_not_in_sync_and_from_no_ot
     manager.set_throttle_rates(ThrottleRates { leader: 1_000, follower: u64::MAX });
     manager.gave_throttled(3_000, Duration::ZERO);
     assert_eq!(leader.withheld_from(3, second), None, "the partition is not throttled");
-    trio.throttled = Throttled { as_leader: true, as_follower: false };
+    trio.throttled = ThrottledRoles { as_leader: true, as_follower: false };
     trio.update(1);
     assert_eq!(leader.withheld_from(3, second), Some(3 * second));
     assert_eq!((leader.withheld_from(2, second), leader.withheld_from(3, 3 * second)), (None, None));

@@ -15,7 +15,7 @@ use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::{NodeId, Offset, TopicPartition, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_log::fs::memory::MemoryFs;
-use strandline_log::{Handles, LogConfig, LogDir};
+use strandline_log::{FileCache, LogConfig, LogDir};
 use strandline_protocol::messages::fetch::{
     EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData,
 };
@@ -25,11 +25,11 @@ use strandline_protocol::messages::list_offsets::{
 use strandline_protocol::{ErrorCode, Records};
 use strandline_record::{BatchBuilder, BatchOptions, batches};
 
-use super::fetcher::{Asking, FetcherRules, LeaderLink, Leaders, LinkError};
+use super::fetcher::{FetcherConfig, LeaderConnector, LeaderLink, LinkError, ResponseFuture};
 use super::session::FetchLimits;
 use super::{
-    FetchFrom, IsrRequest, IsrState, Partition, PartitionSpec, ReplicaFetch, ReplicaManager, Replication, Throttled,
-    Waiter,
+    FetchFrom, IsrRequest, IsrState, Partition, PartitionSpec, PendingAck, ReplicaFetch, ReplicaManager,
+    ThrottledRoles, Waiter,
 };
 
 pub(super) const NOW: i64 = 1_700_000_000_000;
@@ -48,7 +48,7 @@ struct Trio {
     isr: Vec<NodeId>,
     config: LogConfig,
     min_in_sync_replicas: i32,
-    throttled: Throttled,
+    throttled: ThrottledRoles,
 }
 
 struct Broker {
@@ -80,7 +80,7 @@ struct Call {
     to: NodeId,
 }
 
-impl Leaders for Way {
+impl LeaderConnector for Way {
     fn link(&self, to: NodeId) -> Arc<dyn LeaderLink> {
         Arc::new(Call { net: self.net.clone(), from: self.from, to })
     }
@@ -97,7 +97,7 @@ impl Call {
 }
 
 impl LeaderLink for Call {
-    fn fetch(&self, request: FetchRequest) -> Asking<'_, FetchResponse> {
+    fn fetch(&self, request: FetchRequest) -> ResponseFuture<'_, FetchResponse> {
         Box::pin(async move {
             let leader = self.leader()?;
             let requested = &request.topics[0].partitions[0];
@@ -160,7 +160,7 @@ impl LeaderLink for Call {
         })
     }
 
-    fn list_offsets(&self, request: ListOffsetsRequest) -> Asking<'_, ListOffsetsResponse> {
+    fn list_offsets(&self, request: ListOffsetsRequest) -> ResponseFuture<'_, ListOffsetsResponse> {
         Box::pin(async move {
             let leader = self.leader()?.get(TOPIC, 0).unwrap();
             assert_eq!(request.replica_id, self.from);
@@ -194,7 +194,7 @@ impl Trio {
             isr: vec![1, 2, 3],
             config,
             min_in_sync_replicas,
-            throttled: Throttled::default(),
+            throttled: ThrottledRoles::default(),
         };
         for node in 1..=3 {
             trio.boot(node, Arc::new(MemoryFs::new()));
@@ -204,7 +204,7 @@ impl Trio {
     }
 
     fn boot(&mut self, node: NodeId, fs: Arc<MemoryFs>) {
-        let dir = LogDir::open(Handles::new(fs.clone(), 64), Path::new("/data"), "test").unwrap();
+        let dir = LogDir::open(FileCache::new(fs.clone(), 64), Path::new("/data"), "test").unwrap();
         let manager = Arc::new(ReplicaManager::new(dir, self.clock.clone()).unwrap());
         let way = Way { net: self.net.clone(), from: node };
         let rules = self.rules(node, &manager, Arc::new(way));
@@ -215,8 +215,8 @@ impl Trio {
         self.brokers.insert(node, Broker { manager, fs, shutdown, isr_requests });
     }
 
-    fn rules(&self, node: NodeId, manager: &ReplicaManager, leaders: Arc<dyn Leaders>) -> FetcherRules {
-        FetcherRules {
+    fn rules(&self, node: NodeId, manager: &ReplicaManager, leaders: Arc<dyn LeaderConnector>) -> FetcherConfig {
+        FetcherConfig {
             old_records: None,
             local: node,
             local_epoch: Arc::new(|| 0),
@@ -286,7 +286,7 @@ impl Trio {
     }
 
     /// Appends one record to the leader's log, with acks=all.
-    fn append(&self, value: &str) -> Option<Replication> {
+    fn append(&self, value: &str) -> Option<PendingAck> {
         self.leader().append_acks_all(batch(value), NOW).unwrap().1
     }
 

@@ -6,19 +6,19 @@ use strandline_common::ids::{Offset, Uuid};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::FetchRequest;
 
-use super::super::following::Position;
-use super::super::session::{FetchLimits, FetchPlan, Key};
+use super::super::following::FetchPosition;
+use super::super::session::{FetchLimits, FetchPlan, PartitionKey};
 
-const A: Key = (Uuid([1; 16]), 0);
-const B: Key = (Uuid([1; 16]), 1);
-const C: Key = (Uuid([2; 16]), 0);
+const A: PartitionKey = (Uuid([1; 16]), 0);
+const B: PartitionKey = (Uuid([1; 16]), 1);
+const C: PartitionKey = (Uuid([2; 16]), 0);
 const START: Duration = Duration::from_secs(100);
 
-fn at(offset: Offset) -> Position {
-    Position { leader_epoch: 3, offset, last_fetched_epoch: 2, log_start_offset: 0, high_watermark: offset }
+fn at(offset: Offset) -> FetchPosition {
+    FetchPosition { leader_epoch: 3, offset, last_fetched_epoch: 2, log_start_offset: 0, high_watermark: offset }
 }
 
-fn plan(keys: &[Key]) -> FetchPlan {
+fn plan(keys: &[PartitionKey]) -> FetchPlan {
     let mut plan = FetchPlan::new(FetchLimits::default());
     keys.iter().for_each(|key| plan.follow(*key, at(0), false));
     plan
@@ -29,7 +29,7 @@ fn ask(plan: &mut FetchPlan, now: Duration) -> Option<FetchRequest> {
 }
 
 /// Returns the partitions in a request, with their fetch offsets.
-fn named(request: &FetchRequest) -> Vec<(Key, Offset)> {
+fn named(request: &FetchRequest) -> Vec<(PartitionKey, Offset)> {
     let topics = request.topics.iter();
     topics
         .flat_map(|topic| {
@@ -38,7 +38,7 @@ fn named(request: &FetchRequest) -> Vec<(Key, Offset)> {
         .collect()
 }
 
-fn left(request: &FetchRequest) -> Vec<Key> {
+fn left(request: &FetchRequest) -> Vec<PartitionKey> {
     let topics = request.forgotten_topics_data.iter();
     topics.flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index))).collect()
 }
@@ -56,7 +56,7 @@ fn a_session_gets_everything_once_and_then_changes() {
     plan.answered(ErrorCode::NONE, 77).unwrap();
     plan.moved(B, at(5));
     // A new high watermark alone is not sent to the leader that it came from.
-    plan.moved(A, Position { high_watermark: 9, ..at(0) });
+    plan.moved(A, FetchPosition { high_watermark: 9, ..at(0) });
     let second = ask(&mut plan, START).unwrap();
     assert_eq!((second.session_id, second.session_epoch, named(&second)), (77, 1, vec![(B, 5)]));
 

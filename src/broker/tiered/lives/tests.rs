@@ -9,15 +9,15 @@ use crate::topics::{StoredTopics, TopicsError};
 
 struct World {
     dir: tempfile::TempDir,
-    files: Files,
+    files: RemoteFiles,
 }
 
 fn life(cluster_id: &str) -> PartitionName {
     PartitionName { cluster_id: cluster_id.into(), topic: "flights".into(), topic_id: Uuid::random(), partition: 0 }
 }
 
-fn origin(of: &PartitionName, end: Offset, is_fork: bool) -> Origin {
-    Origin {
+fn origin(of: &PartitionName, end: Offset, is_fork: bool) -> TopicOrigin {
+    TopicOrigin {
         folder: of.topic_folder(),
         epoch: 1,
         ends: Some(vec![end]),
@@ -31,7 +31,7 @@ fn origin(of: &PartitionName, end: Offset, is_fork: bool) -> Origin {
 impl World {
     fn new() -> World {
         let dir = tempfile::tempdir().unwrap();
-        World { files: Files::new(Store::open(dir.path().to_str().unwrap(), &Options::default()).unwrap()), dir }
+        World { files: RemoteFiles::new(Store::open(dir.path().to_str().unwrap(), &Options::default()).unwrap()), dir }
     }
 
     /// Writes the next state of a life, after a change.

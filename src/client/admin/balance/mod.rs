@@ -23,9 +23,9 @@ use strandline_protocol::ErrorCode;
 use tokio::sync::watch;
 
 use super::Admin;
-use super::nodes::Vote;
-use mover::Mover;
-use survey::Survey;
+use super::nodes::VoterChange;
+use mover::PlanExecutor;
+use survey::ClusterInventory;
 
 /// How often a drain plans at most. It plans again if partitions have changed meanwhile.
 const ROUNDS: usize = 10;
@@ -38,12 +38,12 @@ pub struct MoveOptions {
     /// The limit at each broker, in bytes per second. It is removed at the end.
     pub throttle: Option<u64>,
     /// Gets each change of the progress.
-    pub progress: watch::Sender<Progress>,
+    pub progress: watch::Sender<MoveProgress>,
 }
 
 /// How far the moves have come. A partition counts when its move is complete.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct MoveProgress {
     /// The partitions that have moved.
     pub partitions_done: usize,
     /// All partitions that move.
@@ -56,9 +56,9 @@ pub struct Progress {
     pub waiting_for: Vec<NodeId>,
 }
 
-impl std::fmt::Display for Progress {
+impl std::fmt::Display for MoveProgress {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Progress { partitions_done, partitions, bytes_done, bytes, waiting_for } = self;
+        let MoveProgress { partitions_done, partitions, bytes_done, bytes, waiting_for } = self;
         write!(f, "moved {partitions_done} of {partitions} partitions, {bytes_done} of {bytes} bytes")?;
         waiting_for
             .iter()
@@ -68,7 +68,7 @@ impl std::fmt::Display for Progress {
 
 /// The change of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Move {
+pub struct PartitionMove {
     /// The partition.
     pub partition: TopicPartition,
     /// Its replicas before, the preferred leader first.
@@ -79,16 +79,16 @@ pub struct Move {
     pub bytes: u64,
 }
 
-impl Move {
-    fn new(partition: TopicPartition, before: Vec<NodeId>, after: Vec<NodeId>, size: u64) -> Move {
+impl PartitionMove {
+    fn new(partition: TopicPartition, before: Vec<NodeId>, after: Vec<NodeId>, size: u64) -> PartitionMove {
         let new = after.iter().filter(|id| !before.contains(id)).count();
-        Move { partition, before, after, bytes: size.saturating_mul(new as u64) }
+        PartitionMove { partition, before, after, bytes: size.saturating_mul(new as u64) }
     }
 }
 
 /// What a broker stores and leads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Load {
+pub struct BrokerLoad {
     /// The bytes of its replicas.
     pub bytes: u64,
     /// The number of its replicas.
@@ -99,11 +99,11 @@ pub struct Load {
 
 /// A plan, or what was done.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct BalanceReport {
     /// The moves: first those that were in progress, then the new ones.
-    pub moves: Vec<Move>,
+    pub moves: Vec<PartitionMove>,
     /// Each broker with its load before and afterwards, by id.
-    pub brokers: Vec<(NodeId, Load, Load)>,
+    pub brokers: Vec<(NodeId, BrokerLoad, BrokerLoad)>,
     /// What could not be done, and what remains to do.
     pub notes: Vec<String>,
     /// The drained brokers whose vote the metadata quorum cannot do without.
@@ -116,8 +116,8 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the requests.
-    pub async fn balance(&self, options: &MoveOptions) -> Result<Report> {
-        let survey = Survey::of(self, &[]).await?;
+    pub async fn balance(&self, options: &MoveOptions) -> Result<BalanceReport> {
+        let survey = ClusterInventory::of(self, &[]).await?;
         let plan = plan::balance(&survey.brokers, &survey.partitions);
         let mut report = survey.report(&plan.moves);
         report.notes.extend(survey.closed.iter().cloned());
@@ -126,7 +126,7 @@ impl Admin {
             report.notes.push(note.to_owned());
         }
         if !options.dry_run {
-            let mut mover = Mover::new(self, options);
+            let mut mover = PlanExecutor::new(self, options);
             if !mover.run(&survey, &report.moves, false).await? {
                 report.notes.push("some partitions changed concurrently and were not moved: balance again".to_owned());
             }
@@ -143,23 +143,23 @@ impl Admin {
     /// INVALID_REPLICATION_FACTOR if too few brokers remain, LEADER_NOT_AVAILABLE if a partition has no leader to copy
     /// from, TOPIC_AUTHORIZATION_FAILED if a broker may have replicas that this user cannot see, BROKER_ID_NOT_REGISTERED;
     /// nothing has changed then. The errors of the requests.
-    pub async fn drain(&self, leaving: &[NodeId], keeps_vote: bool, options: &MoveOptions) -> Result<Report> {
+    pub async fn drain(&self, leaving: &[NodeId], keeps_vote: bool, options: &MoveOptions) -> Result<BalanceReport> {
         if leaving.is_empty() {
             return Err(ClientError::invalid("specify at least one broker to drain"));
         }
-        let mut survey = Survey::of(self, leaving).await?;
+        let mut survey = ClusterInventory::of(self, leaving).await?;
         let mut report = survey.drained()?;
         if !options.dry_run {
             for id in leaving {
                 report.notes.extend(self.cordon_if_possible(*id).await?);
             }
-            let (mut mover, mut moves) = (Mover::new(self, options), report.moves.clone());
+            let (mut mover, mut moves) = (PlanExecutor::new(self, options), report.moves.clone());
             for round in 1.. {
                 mover.run(&survey, &moves, false).await?;
                 // A topic may have been created before the cordon took effect.
-                survey = Survey::of(self, leaving).await?;
+                survey = ClusterInventory::of(self, leaving).await?;
                 moves = survey.drained()?.moves;
-                let is_from_leaving = |one: &Move| one.before.iter().any(|id| leaving.contains(id));
+                let is_from_leaving = |one: &PartitionMove| one.before.iter().any(|id| leaving.contains(id));
                 if survey.misdirected.is_empty() && !moves.iter().any(is_from_leaving) {
                     break;
                 }
@@ -179,7 +179,7 @@ impl Admin {
             (false, false) => self.retire_voters(leaving).await?,
         };
         for (voter, vote) in votes {
-            report.voters.extend(matches!(vote, Vote::Kept(_)).then_some(voter.id));
+            report.voters.extend(matches!(vote, VoterChange::Kept(_)).then_some(voter.id));
             report.notes.push(vote.note(voter.id));
         }
         Ok(report)
@@ -190,8 +190,12 @@ impl Admin {
     ///
     /// # Errors
     /// UNKNOWN_TOPIC_OR_PARTITION before anything moves. The errors of the requests.
-    pub async fn reassign(&self, targets: &[(TopicPartition, Vec<NodeId>)], options: &MoveOptions) -> Result<Report> {
-        let survey = Survey::of(self, &[]).await?;
+    pub async fn reassign(
+        &self,
+        targets: &[(TopicPartition, Vec<NodeId>)],
+        options: &MoveOptions,
+    ) -> Result<BalanceReport> {
+        let survey = ClusterInventory::of(self, &[]).await?;
         let mut planned = Vec::new();
         for (partition, target) in targets {
             let unknown =
@@ -218,7 +222,7 @@ impl Admin {
         planned.sort();
         let mut report = survey.report(&planned);
         if !options.dry_run {
-            let mut mover = Mover::new(self, options);
+            let mut mover = PlanExecutor::new(self, options);
             if !mover.run(&survey, &report.moves, true).await? {
                 report.notes.push("some topics were deleted concurrently and were not moved".to_owned());
             }

@@ -10,10 +10,10 @@ use strandline_connection::{ClientError, Result};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 
-use super::survey::Survey;
-use super::{Move, MoveOptions, Progress};
-use crate::configs::Resource;
-use crate::{Admin, Each, outcome};
+use super::survey::ClusterInventory;
+use super::{MoveOptions, MoveProgress, PartitionMove};
+use crate::configs::ConfigResource;
+use crate::{Admin, PerItemResults, outcome};
 
 /// How many partitions are copied at once. Until its move ends, a partition uses the disks of its old and new brokers.
 const AT_ONCE: usize = 100;
@@ -26,20 +26,25 @@ const LAG: Duration = Duration::from_secs(30);
 
 /// Executes the plans of one call.
 #[derive(Debug)]
-pub(super) struct Mover<'a> {
+pub(super) struct PlanExecutor<'a> {
     admin: &'a Admin,
     options: &'a MoveOptions,
-    progress: Progress,
+    progress: MoveProgress,
 }
 
-impl<'a> Mover<'a> {
-    pub(super) fn new(admin: &'a Admin, options: &'a MoveOptions) -> Mover<'a> {
-        Mover { admin, options, progress: Progress::default() }
+impl<'a> PlanExecutor<'a> {
+    pub(super) fn new(admin: &'a Admin, options: &'a MoveOptions) -> PlanExecutor<'a> {
+        PlanExecutor { admin, options, progress: MoveProgress::default() }
     }
 
     /// Executes `moves`, which begin with those that the survey found in progress. Returns whether all were started:
     /// a partition whose topic was deleted is skipped, and unless the factor may change, one that has another factor by now.
-    pub(super) async fn run(&mut self, survey: &Survey, moves: &[Move], may_change_factor: bool) -> Result<bool> {
+    pub(super) async fn run(
+        &mut self,
+        survey: &ClusterInventory,
+        moves: &[PartitionMove],
+        may_change_factor: bool,
+    ) -> Result<bool> {
         self.progress.partitions += moves.len();
         self.progress.bytes = moves.iter().fold(self.progress.bytes, |sum, one| sum.saturating_add(one.bytes));
         if !survey.misdirected.is_empty() {
@@ -74,7 +79,7 @@ impl<'a> Mover<'a> {
     }
 
     /// Starts moves, and returns the partitions that were skipped.
-    async fn start(&self, moves: &[&Move], may_change_factor: bool) -> Result<Vec<TopicPartition>> {
+    async fn start(&self, moves: &[&PartitionMove], may_change_factor: bool) -> Result<Vec<TopicPartition>> {
         let targets: Vec<_> = moves.iter().map(|one| (one.partition.clone(), one.after.clone())).collect();
         self.throttle(&targets).await?;
         let targets: Vec<_> = targets.into_iter().map(|(partition, after)| (partition, Some(after))).collect();
@@ -90,7 +95,7 @@ impl<'a> Mover<'a> {
     }
 
     /// Waits until at most `most` of the started moves are in progress, and keeps only these.
-    async fn until_at_most(&mut self, most: usize, started: &mut Vec<&Move>) -> Result<()> {
+    async fn until_at_most(&mut self, most: usize, started: &mut Vec<&PartitionMove>) -> Result<()> {
         loop {
             let moving = self.admin.list_reassignments(None).await?;
             started.retain(|one| {
@@ -103,7 +108,8 @@ impl<'a> Mover<'a> {
             });
             let running = self.admin.running_brokers().await?;
             // A move needs its new replicas, and those that stay too if it leaves fewer.
-            let is_needed = |one: &Move, id: &NodeId| one.after.len() < one.before.len() || !one.before.contains(id);
+            let is_needed =
+                |one: &PartitionMove, id: &NodeId| one.after.len() < one.before.len() || !one.before.contains(id);
             let needed = started.iter().flat_map(|one| one.after.iter().filter(move |id| is_needed(one, id)));
             let mut needed: BTreeSet<NodeId> = needed.copied().collect();
             // A move also needs a source to copy from.
@@ -121,7 +127,7 @@ impl<'a> Mover<'a> {
     }
 
     /// Waits until the metadata has the targets of these moves. A move that another client has cancelled never gets there.
-    async fn confirm(&self, survey: &Survey, moves: &[&Move]) -> Result<()> {
+    async fn confirm(&self, survey: &ClusterInventory, moves: &[&PartitionMove]) -> Result<()> {
         let clock = &self.admin.network.connector().clock;
         let deadline = clock.monotonic() + LAG;
         loop {
@@ -143,7 +149,7 @@ impl<'a> Mover<'a> {
     }
 
     /// Makes the preferred replicas leaders if they are in sync: of the partitions that have moved, or of all.
-    pub(super) async fn elect_preferred(&self, among: Option<&[Move]>) -> Result<()> {
+    pub(super) async fn elect_preferred(&self, among: Option<&[PartitionMove]>) -> Result<()> {
         let among: Option<BTreeSet<&TopicPartition>> =
             among.map(|moves| moves.iter().map(|one| &one.partition).collect());
         let mut due = Vec::new();
@@ -216,8 +222,8 @@ impl<'a> Mover<'a> {
 
 /// Returns whether a running broker limits the rate of moves.
 async fn has_rate(admin: &Admin) -> Result<bool> {
-    let brokers: Vec<Resource> =
-        admin.running_brokers().await?.into_iter().map(|id| Resource::Broker(Some(id))).collect();
+    let brokers: Vec<ConfigResource> =
+        admin.running_brokers().await?.into_iter().map(|id| ConfigResource::Broker(Some(id))).collect();
     let described = admin.describe_configs(&brokers, false).await?;
     // Moves need no permission to describe configs.
     let mut configs = described.into_iter().filter_map(|(_, configs)| configs.ok()).flatten();
@@ -225,7 +231,7 @@ async fn has_rate(admin: &Admin) -> Result<bool> {
 }
 
 /// Returns the items that were refused with one of these codes, or the first other error.
-fn refused<K>(each: Each<K, ()>, harmless: &[ErrorCode]) -> Result<Vec<K>> {
+fn refused<K>(each: PerItemResults<K, ()>, harmless: &[ErrorCode]) -> Result<Vec<K>> {
     let mut items = Vec::new();
     for (item, result) in each {
         match result {

@@ -20,7 +20,7 @@ pub(super) const AIM: i128 = 5;
 
 /// What may happen to the replicas of a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum BrokerRole {
     /// It gives and gets replicas.
     Open,
     /// It keeps its replicas and gets none, because it is down or cordoned.
@@ -37,7 +37,7 @@ pub struct Broker {
     /// Its rack. Brokers without one count as one rack.
     pub rack: Option<String>,
     /// What may happen to its replicas.
-    pub role: Role,
+    pub role: BrokerRole,
 }
 
 /// A partition.
@@ -51,7 +51,7 @@ pub struct Partition {
 
 /// The result of the planner.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Plan {
+pub struct BalancePlan {
     /// The partitions that change, by their index in the input, with their new replicas.
     pub moves: Vec<(usize, Vec<NodeId>)>,
     /// The number of partitions that end in fewer racks.
@@ -68,8 +68,8 @@ pub struct TooFewBrokers {
 }
 
 /// Plans the moves that even out the open brokers. Partitions with a replica on another broker stay as they are.
-pub fn balance(brokers: &[Broker], partitions: &[Partition]) -> Plan {
-    let mut layout = Layout::new(brokers, partitions);
+pub fn balance(brokers: &[Broker], partitions: &[Partition]) -> BalancePlan {
+    let mut layout = ReplicaLayout::new(brokers, partitions);
     // The later step never undoes the earlier one, but may make room for it.
     while layout.even_bytes() | layout.even_replicas() {}
     let movable = layout.is_movable.clone();
@@ -81,9 +81,9 @@ pub fn balance(brokers: &[Broker], partitions: &[Partition]) -> Plan {
 ///
 /// # Errors
 /// Too few brokers remain.
-pub fn drain(brokers: &[Broker], partitions: &[Partition]) -> Result<Plan, TooFewBrokers> {
-    let mut layout = Layout::new(brokers, partitions);
-    let is_leaving = |broker: &usize| layout.roles[*broker] == Role::Leaving;
+pub fn drain(brokers: &[Broker], partitions: &[Partition]) -> Result<BalancePlan, TooFewBrokers> {
+    let mut layout = ReplicaLayout::new(brokers, partitions);
+    let is_leaving = |broker: &usize| layout.roles[*broker] == BrokerRole::Leaving;
     let mut going: Vec<(usize, usize)> = (0..partitions.len())
         .flat_map(|partition| {
             layout.replicas(partition).iter().copied().filter(is_leaving).map(move |from| (partition, from))
@@ -104,12 +104,12 @@ pub fn drain(brokers: &[Broker], partitions: &[Partition]) -> Result<Plan, TooFe
 
 /// The mean of a quantity over the open brokers, as a fraction.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Band {
+pub(super) struct MeanLoad {
     total: i128,
     brokers: i128,
 }
 
-impl Band {
+impl MeanLoad {
     pub(super) fn mean(&self) -> i64 {
         i64::try_from(self.total / self.brokers).unwrap_or(i64::MAX)
     }
@@ -138,10 +138,10 @@ pub(super) type Replica = (i64, u32, usize);
 
 /// The replicas of all brokers while they are planned. Brokers and partitions are indexes.
 #[derive(Debug)]
-pub(super) struct Layout {
+pub(super) struct ReplicaLayout {
     ids: Vec<NodeId>,
     racks: Vec<usize>,
-    pub(super) roles: Vec<Role>,
+    pub(super) roles: Vec<BrokerRole>,
     pub(super) open: Vec<usize>,
     /// The replicas of all partitions in a row, and where those of each partition begin.
     slots: Vec<usize>,
@@ -157,19 +157,19 @@ pub(super) struct Layout {
     pub(super) counts: Vec<i64>,
 }
 
-impl Layout {
-    fn new(brokers: &[Broker], partitions: &[Partition]) -> Layout {
-        let mut all: BTreeMap<NodeId, (Option<&str>, Role)> =
+impl ReplicaLayout {
+    fn new(brokers: &[Broker], partitions: &[Partition]) -> ReplicaLayout {
+        let mut all: BTreeMap<NodeId, (Option<&str>, BrokerRole)> =
             brokers.iter().map(|broker| (broker.id, (broker.rack.as_deref(), broker.role))).collect();
         for id in partitions.iter().flat_map(|partition| &partition.replicas) {
-            all.entry(*id).or_insert((None, Role::Closed));
+            all.entry(*id).or_insert((None, BrokerRole::Closed));
         }
         let names: Vec<Option<&str>> = all.values().map(|(rack, _)| *rack).collect();
-        let roles: Vec<Role> = all.values().map(|(_, role)| *role).collect();
-        let mut layout = Layout {
+        let roles: Vec<BrokerRole> = all.values().map(|(_, role)| *role).collect();
+        let mut layout = ReplicaLayout {
             ids: all.keys().copied().collect(),
             racks: names.iter().map(|rack| names.iter().position(|other| other == rack).unwrap_or(0)).collect(),
-            open: (0..roles.len()).filter(|broker| roles[*broker] == Role::Open).collect(),
+            open: (0..roles.len()).filter(|broker| roles[*broker] == BrokerRole::Open).collect(),
             slots: Vec::new(),
             starts: vec![0],
             // The sizes come from brokers. With this limit their sums cannot overflow.
@@ -190,7 +190,7 @@ impl Layout {
             let start = layout.slots.len();
             layout.slots.extend(partition.replicas.iter().filter_map(|id| layout.ids.binary_search(id).ok()));
             layout.starts.push(layout.slots.len());
-            let is_movable = layout.slots[start..].iter().all(|broker| layout.roles[*broker] == Role::Open);
+            let is_movable = layout.slots[start..].iter().all(|broker| layout.roles[*broker] == BrokerRole::Open);
             layout.is_movable.push(is_movable);
             let sized = layout.sized(index);
             for broker in &layout.slots[start..] {
@@ -215,9 +215,9 @@ impl Layout {
         &mut self.slots[self.starts[partition]..self.starts[partition + 1]]
     }
 
-    pub(super) fn band(&self, values: &[i64]) -> Band {
+    pub(super) fn band(&self, values: &[i64]) -> MeanLoad {
         let total = self.open.iter().map(|broker| i128::from(values[*broker])).sum();
-        Band { total, brokers: self.open.len().max(1) as i128 }
+        MeanLoad { total, brokers: self.open.len().max(1) as i128 }
     }
 
     /// Returns whether all open brokers are within 10 % of the mean.
@@ -267,11 +267,11 @@ impl Layout {
 
     /// Returns the broker for a replica of a leaving broker. After the rack, it prefers a broker that lacks bytes, then
     /// the one with the fewest replicas among those with room, then the one with the fewest bytes.
-    fn successor(&self, partition: usize, band: &Band) -> Option<usize> {
+    fn successor(&self, partition: usize, band: &MeanLoad) -> Option<usize> {
         let (replicas, size) = (self.replicas(partition), self.sizes[partition]);
         let (least, most) = (band.mean() - band.slack(), band.mean() + band.slack());
         let rank = |to: &usize| {
-            let staying = replicas.iter().filter(|other| self.roles[**other] != Role::Leaving);
+            let staying = replicas.iter().filter(|other| self.roles[**other] != BrokerRole::Leaving);
             let in_rack = staying.filter(|other| self.racks[**other] == self.racks[*to]).count();
             match self.bytes[*to] {
                 bytes if size > 0 && bytes < least => (in_rack, 0, bytes),
@@ -282,12 +282,12 @@ impl Layout {
         self.open.iter().copied().filter(|to| !replicas.contains(to)).min_by_key(rank)
     }
 
-    fn plan(&self, partitions: &[Partition]) -> Plan {
+    fn plan(&self, partitions: &[Partition]) -> BalancePlan {
         let racks = |ids: &[NodeId]| {
             let brokers = ids.iter().filter_map(|id| self.ids.binary_search(id).ok());
             brokers.map(|broker| self.racks[broker]).collect::<BTreeSet<_>>().len()
         };
-        let mut plan = Plan { is_even: self.is_even(&self.bytes), ..Plan::default() };
+        let mut plan = BalancePlan { is_even: self.is_even(&self.bytes), ..BalancePlan::default() };
         for (index, partition) in partitions.iter().enumerate() {
             let ids = || self.replicas(index).iter().map(|broker| self.ids[*broker]);
             if !ids().eq(partition.replicas.iter().copied()) {

@@ -7,13 +7,13 @@ use strandline_connection::{ClientError, Result};
 use strandline_network::metadata::ClusterView;
 use strandline_protocol::ErrorCode;
 
-use super::plan::{self, Broker, Partition, Role, TooFewBrokers};
-use super::{Load, Move, Report};
+use super::plan::{self, Broker, BrokerRole, Partition, TooFewBrokers};
+use super::{BalanceReport, BrokerLoad, PartitionMove};
 use crate::Admin;
 
 /// The brokers and partitions of a cluster, as they will be after the moves in progress.
 #[derive(Debug, Default)]
-pub(super) struct Survey {
+pub(super) struct ClusterInventory {
     pub(super) brokers: Vec<Broker>,
     /// The partitions in the order of their names, and these names.
     pub(super) partitions: Vec<Partition>,
@@ -21,7 +21,7 @@ pub(super) struct Survey {
     /// The id of each topic; zero before Kafka 2.8.
     pub(super) ids: HashMap<String, Uuid>,
     /// The moves in progress that go on.
-    pub(super) moving: Vec<Move>,
+    pub(super) moving: Vec<PartitionMove>,
     /// The moves in progress that must be cancelled, because their target has a leaving broker.
     pub(super) misdirected: Vec<TopicPartition>,
     /// For each closed broker, why it is closed.
@@ -36,14 +36,14 @@ pub(super) struct Survey {
     stored: BTreeMap<NodeId, BTreeSet<String>>,
 }
 
-impl Survey {
+impl ClusterInventory {
     /// Reads the cluster. A broker that dies meanwhile counts as down.
-    pub(super) async fn of(admin: &Admin, leaving: &[NodeId]) -> Result<Survey> {
-        admin.with_running_brokers(|| Survey::read(admin, leaving)).await
+    pub(super) async fn of(admin: &Admin, leaving: &[NodeId]) -> Result<ClusterInventory> {
+        admin.with_running_brokers(|| ClusterInventory::read(admin, leaving)).await
     }
 
-    async fn read(admin: &Admin, leaving: &[NodeId]) -> Result<Survey> {
-        let mut survey = Survey::default();
+    async fn read(admin: &Admin, leaving: &[NodeId]) -> Result<ClusterInventory> {
+        let mut survey = ClusterInventory::default();
         let mut sizes = survey.read_brokers(admin, leaving).await?;
         // The metadata of a partition that is moving has both its old and its new replicas.
         let mut moving = admin.list_reassignments(None).await?;
@@ -66,7 +66,7 @@ impl Survey {
                         survey.misdirected.push(name.clone());
                     } else {
                         let before = std::mem::replace(&mut replicas, target.clone());
-                        survey.moving.push(Move::new(name.clone(), before, target, bytes));
+                        survey.moving.push(PartitionMove::new(name.clone(), before, target, bytes));
                     }
                 }
                 survey.leaderless.extend(view.leader.is_none().then_some(survey.names.len()));
@@ -88,7 +88,7 @@ impl Survey {
                 let (code, sentence) = (ErrorCode::BROKER_ID_NOT_REGISTERED, format!("the brokers are {ids:?}"));
                 return Err(ClientError::with_message(code, format!("drain broker {id}"), Some(&sentence)));
             }
-            survey.brokers.push(Broker { id: *id, rack: None, role: Role::Leaving });
+            survey.brokers.push(Broker { id: *id, rack: None, role: BrokerRole::Leaving });
         }
         Ok(survey)
     }
@@ -133,12 +133,12 @@ impl Survey {
                 }
             };
             let role = match problem {
-                _ if leaving.contains(&id) => Role::Leaving,
+                _ if leaving.contains(&id) => BrokerRole::Leaving,
                 Some(problem) => {
                     self.closed.push(format!("broker {id} {problem}, so its partitions are not moved"));
-                    Role::Closed
+                    BrokerRole::Closed
                 }
-                None => Role::Open,
+                None => BrokerRole::Open,
             };
             self.brokers.push(Broker { id, rack: described.broker.rack, role });
         }
@@ -151,11 +151,11 @@ impl Survey {
     }
 
     /// Returns the plan of a drain.
-    pub(super) fn drained(&self) -> Result<Report> {
+    pub(super) fn drained(&self) -> Result<BalanceReport> {
         let with_role = |role| -> Vec<NodeId> {
             self.brokers.iter().filter(|broker| broker.role == role).map(|broker| broker.id).collect()
         };
-        let (leaving, open) = (with_role(Role::Leaving), with_role(Role::Open));
+        let (leaving, open) = (with_role(BrokerRole::Leaving), with_role(BrokerRole::Open));
         let refused =
             |code, sentence: String| ClientError::with_message(code, format!("drain {leaving:?}"), Some(&sentence));
         let plan = plan::drain(&self.brokers, &self.partitions).map_err(|TooFewBrokers { partition }| {
@@ -195,8 +195,8 @@ impl Survey {
     }
 
     /// Returns the moves in progress and these new ones, with their effect on each broker.
-    pub(super) fn report(&self, planned: &[(usize, Vec<NodeId>)]) -> Report {
-        let mut loads: BTreeMap<NodeId, [Load; 2]> =
+    pub(super) fn report(&self, planned: &[(usize, Vec<NodeId>)]) -> BalanceReport {
+        let mut loads: BTreeMap<NodeId, [BrokerLoad; 2]> =
             self.brokers.iter().map(|broker| (broker.id, Default::default())).collect();
         let mut add = |when: usize, replicas: &[NodeId], bytes: u64| {
             for (position, id) in replicas.iter().enumerate() {
@@ -212,7 +212,9 @@ impl Survey {
             add(0, moving.map_or(replicas, |at| &self.moving[at].before), *bytes);
             let target = planned.binary_search_by_key(&index, |(moved, _)| *moved).ok().map(|at| &planned[at].1);
             add(1, target.unwrap_or(replicas), *bytes);
-            moves.extend(target.map(|target| Move::new(name.clone(), replicas.clone(), target.clone(), *bytes)));
+            moves.extend(
+                target.map(|target| PartitionMove::new(name.clone(), replicas.clone(), target.clone(), *bytes)),
+            );
         }
         let hidden = self.hidden.first().map(|topic| {
             let count = self.hidden.len();
@@ -222,6 +224,6 @@ impl Survey {
             )
         });
         let brokers = loads.into_iter().map(|(id, [before, after])| (id, before, after)).collect();
-        Report { moves, brokers, notes: hidden.into_iter().collect(), voters: Vec::new() }
+        BalanceReport { moves, brokers, notes: hidden.into_iter().collect(), voters: Vec::new() }
     }
 }

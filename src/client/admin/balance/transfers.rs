@@ -5,28 +5,28 @@
 
 use std::collections::BTreeSet;
 
-use super::plan::{AIM, Band, EVEN, Layout, Replica};
+use super::plan::{AIM, EVEN, MeanLoad, Replica, ReplicaLayout};
 
 /// How far a transfer may go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reach {
+enum TransferLimit {
     /// Until one of the two brokers is at the mean. No replica then passes through a third broker.
     ToMean,
     /// Until both are equal, if racks or large partitions leave no other way.
     ToEachOther,
 }
 
-impl Reach {
+impl TransferLimit {
     /// Returns the amount that a broker with `high` should give to one with `low`.
-    fn amount(self, band: &Band, high: i64, low: i64) -> i64 {
+    fn amount(self, band: &MeanLoad, high: i64, low: i64) -> i64 {
         match self {
-            Reach::ToMean => (high - band.mean()).min(band.mean() - low),
-            Reach::ToEachOther => (high - low) / 2,
+            TransferLimit::ToMean => (high - band.mean()).min(band.mean() - low),
+            TransferLimit::ToEachOther => (high - low) / 2,
         }
     }
 }
 
-impl Layout {
+impl ReplicaLayout {
     /// Evens out the bytes, if they are uneven. Returns whether a replica has moved.
     pub(super) fn even_bytes(&mut self) -> bool {
         if self.is_even(&self.bytes) {
@@ -35,11 +35,11 @@ impl Layout {
         let (band, mut has_moved) = (self.band(&self.bytes), false);
         loop {
             let pairs = self.pairs(&self.bytes);
-            let mut sweep = |step: &dyn Fn(&mut Layout, usize, usize) -> bool| {
+            let mut sweep = |step: &dyn Fn(&mut ReplicaLayout, usize, usize) -> bool| {
                 pairs.iter().filter(|(from, to)| step(self, *from, *to)).count() > 0
             };
-            let moves = sweep(&|layout, from, to| layout.give_bytes(from, to, &band, Reach::ToMean))
-                || sweep(&|layout, from, to| layout.give_bytes(from, to, &band, Reach::ToEachOther))
+            let moves = sweep(&|layout, from, to| layout.give_bytes(from, to, &band, TransferLimit::ToMean))
+                || sweep(&|layout, from, to| layout.give_bytes(from, to, &band, TransferLimit::ToEachOther))
                 || sweep(&|layout, from, to| layout.exchange(from, to, &band));
             if !moves {
                 return has_moved;
@@ -57,7 +57,7 @@ impl Layout {
         loop {
             let pairs = self.pairs(&self.counts);
             let mut sweep = |reach| pairs.iter().filter(|(from, to)| self.give_replicas(*from, *to, reach)).count() > 0;
-            if !(sweep(Reach::ToMean) || sweep(Reach::ToEachOther)) {
+            if !(sweep(TransferLimit::ToMean) || sweep(TransferLimit::ToEachOther)) {
                 return has_moved;
             }
             has_moved = true;
@@ -81,12 +81,12 @@ impl Layout {
         fitting.filter(|(_, _, partition)| self.may_shift(*partition, from, to)).copied().collect()
     }
 
-    fn give_bytes(&mut self, from: usize, to: usize, band: &Band, reach: Reach) -> bool {
+    fn give_bytes(&mut self, from: usize, to: usize, band: &MeanLoad, reach: TransferLimit) -> bool {
         // The bytes to give, and the largest replica that is worth its move.
-        let wanted = |layout: &Layout| {
+        let wanted = |layout: &ReplicaLayout| {
             let (high, low) = (layout.bytes[from], layout.bytes[to]);
             let (amount, most) = (reach.amount(band, high, low), high - low - band.slack().max(1));
-            let most = if reach == Reach::ToMean { most.min(amount + band.slack()) } else { most };
+            let most = if reach == TransferLimit::ToMean { most.min(amount + band.slack()) } else { most };
             (amount > 0 && band.calls_for(high, low, AIM)).then_some((amount, most))
         };
         let Some((_, most)) = wanted(self) else { return false };
@@ -105,7 +105,7 @@ impl Layout {
     }
 
     /// Exchanges a larger replica for a smaller one, if no single replica fits.
-    fn exchange(&mut self, from: usize, to: usize, band: &Band) -> bool {
+    fn exchange(&mut self, from: usize, to: usize, band: &MeanLoad) -> bool {
         if !band.calls_for(self.bytes[from], self.bytes[to], EVEN) {
             return false;
         }
@@ -131,14 +131,14 @@ impl Layout {
     }
 
     /// Moves the smallest replicas, which cost least.
-    fn give_replicas(&mut self, from: usize, to: usize, reach: Reach) -> bool {
+    fn give_replicas(&mut self, from: usize, to: usize, reach: TransferLimit) -> bool {
         let (counts, bytes) = (self.band(&self.counts), self.band(&self.bytes));
-        let is_wanted = |layout: &Layout| {
+        let is_wanted = |layout: &ReplicaLayout| {
             let (high, low) = (layout.counts[from], layout.counts[to]);
             reach.amount(&counts, high, low) > 0 && counts.calls_for(high, low, AIM)
         };
         // A broker may end anywhere in the band, but not further from it than before.
-        let room = |layout: &Layout| {
+        let room = |layout: &ReplicaLayout| {
             let keeps = |broker: usize, change: i64| {
                 bytes.excess(layout.bytes[broker] + change, AIM) <= bytes.excess(layout.bytes[broker], AIM)
             };

@@ -2,14 +2,14 @@
 
 use strandline_common::ids::NodeId;
 use strandline_connection::ClientError;
-use strandline_connection::Stage;
+use strandline_connection::ConnectStage;
 
-use super::facts::{Facts, Failure, Tried};
-use super::report::{Code, Report, counted, some};
+use super::facts::{AddressProbe, ClusterFacts, ProbeFailure};
+use super::report::{Code, DoctorReport, counted, some};
 
 /// Adds the findings about addresses, TLS and authentication. Returns whether a broker has described the cluster: otherwise
 /// nothing else is known.
-pub(super) fn judge(facts: &Facts, report: &mut Report) -> bool {
+pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) -> bool {
     let reached = facts.bootstrap.iter().find(|tried| tried.failure.is_none());
     for tried in &facts.bootstrap {
         let Some(failure) = &tried.failure else { continue };
@@ -37,11 +37,11 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) -> bool {
     true
 }
 
-fn bootstrap(tried: &Tried, failure: &Failure) -> (Code, String) {
+fn bootstrap(tried: &AddressProbe, failure: &ProbeFailure) -> (Code, String) {
     let address = tried.address();
     match failure {
-        Failure::Tls(cause) => (Code::TlsFailed, format!("{address} cannot be used, because {cause}.")),
-        Failure::Login(error) => (Code::LoginFailed, format!("The {error}.")),
+        ProbeFailure::Tls(cause) => (Code::TlsFailed, format!("{address} cannot be used, because {cause}.")),
+        ProbeFailure::Login(error) => (Code::LoginFailed, format!("The {error}.")),
         failure => {
             let (cause, advice) = explained(tried, failure);
             (Code::BootstrapUnreachable, format!("Bootstrap server {address} cannot be reached: {cause}{advice}."))
@@ -50,27 +50,29 @@ fn bootstrap(tried: &Tried, failure: &Failure) -> (Code, String) {
 }
 
 /// Returns why an address cannot be reached, and what to do.
-fn explained(tried: &Tried, failure: &Failure) -> (String, &'static str) {
+fn explained(tried: &AddressProbe, failure: &ProbeFailure) -> (String, &'static str) {
     match failure {
-        Failure::Unresolved => {
+        ProbeFailure::Unresolved => {
             (format!("this host cannot resolve the name {}", tried.host), "; check the spelling and DNS")
         }
-        Failure::Refused => {
+        ProbeFailure::Refused => {
             ("nothing is listening on this port".to_owned(), "; check the port, and whether the broker is running")
         }
-        Failure::Silent(Stage::Connecting) => ("it does not respond".to_owned(), "; check the address and firewalls"),
-        Failure::Silent(stage) => (stage.silence().to_owned(), ""),
-        Failure::Tls(cause) | Failure::Other(cause) => (cause.to_string(), ""),
-        Failure::Login(error) => (error.clone(), ""),
+        ProbeFailure::Silent(ConnectStage::Connecting) => {
+            ("it does not respond".to_owned(), "; check the address and firewalls")
+        }
+        ProbeFailure::Silent(stage) => (stage.silence().to_owned(), ""),
+        ProbeFailure::Tls(cause) | ProbeFailure::Other(cause) => (cause.to_string(), ""),
+        ProbeFailure::Login(error) => (error.clone(), ""),
     }
 }
 
 /// Adds a finding for each kind of failure at advertised addresses, with all its brokers.
-fn advertised(facts: &Facts, reached: &Tried, report: &mut Report) {
-    let failed: Vec<(NodeId, &Tried, &Failure)> =
+fn advertised(facts: &ClusterFacts, reached: &AddressProbe, report: &mut DoctorReport) {
+    let failed: Vec<(NodeId, &AddressProbe, &ProbeFailure)> =
         facts.brokers.iter().filter_map(|(id, tried)| Some((*id, tried, tried.failure.as_ref()?))).collect();
     let (refused, unreachable): (Vec<_>, Vec<_>) =
-        failed.iter().partition(|(_, _, failure)| matches!(failure, Failure::Tls(_) | Failure::Login(_)));
+        failed.iter().partition(|(_, _, failure)| matches!(failure, ProbeFailure::Tls(_) | ProbeFailure::Login(_)));
     for (id, tried, failure) in refused {
         let (code, text) = bootstrap(tried, failure);
         report.problem(code, format!("Broker {id}: {text}"));
@@ -131,50 +133,50 @@ mod tests {
     use crate::doctor::report::Severity;
     use crate::doctor::testing::{found, tried};
 
-    fn bootstrap_only(failure: Failure) -> Facts {
-        Facts { bootstrap: vec![tried("kafka", Some(failure))], ..Facts::default() }
+    fn bootstrap_only(failure: ProbeFailure) -> ClusterFacts {
+        ClusterFacts { bootstrap: vec![tried("kafka", Some(failure))], ..ClusterFacts::default() }
     }
 
-    fn facts(brokers: &[(NodeId, &str, Option<Failure>)]) -> Facts {
+    fn facts(brokers: &[(NodeId, &str, Option<ProbeFailure>)]) -> ClusterFacts {
         let brokers = brokers.iter().map(|(id, host, failure)| (*id, tried(host, failure.clone()))).collect();
-        Facts { bootstrap: vec![tried("kafka", None)], brokers, ..Facts::default() }
+        ClusterFacts { bootstrap: vec![tried("kafka", None)], brokers, ..ClusterFacts::default() }
     }
 
     #[test]
     fn an_unreachable_bootstrap_server_is_named_with_the_reason() {
-        let text = found(&bootstrap_only(Failure::Unresolved), Code::BootstrapUnreachable);
+        let text = found(&bootstrap_only(ProbeFailure::Unresolved), Code::BootstrapUnreachable);
         assert!(text.contains("kafka:9092") && text.contains("cannot resolve the name kafka"), "{text}");
-        let text = found(&bootstrap_only(Failure::Refused), Code::BootstrapUnreachable);
+        let text = found(&bootstrap_only(ProbeFailure::Refused), Code::BootstrapUnreachable);
         assert!(text.contains("nothing is listening on this port"), "{text}");
-        let text = found(&bootstrap_only(Failure::Silent(Stage::Asking)), Code::BootstrapUnreachable);
+        let text = found(&bootstrap_only(ProbeFailure::Silent(ConnectStage::Asking)), Code::BootstrapUnreachable);
         assert!(text.contains("whether it requires TLS"), "{text}");
-        assert!(found(&bootstrap_only(Failure::Tls("why".into())), Code::TlsFailed).contains("why"));
-        assert!(found(&bootstrap_only(Failure::Login("login as bob".into())), Code::LoginFailed).contains("bob"));
+        assert!(found(&bootstrap_only(ProbeFailure::Tls("why".into())), Code::TlsFailed).contains("why"));
+        assert!(found(&bootstrap_only(ProbeFailure::Login("login as bob".into())), Code::LoginFailed).contains("bob"));
     }
 
     #[test]
     fn one_of_several_bootstrap_servers_is_only_a_warning() {
         let mut facts = facts(&[]);
-        facts.bootstrap.push(tried("other", Some(Failure::Refused)));
+        facts.bootstrap.push(tried("other", Some(ProbeFailure::Refused)));
         assert_eq!(facts.report().findings[0].severity, Severity::Warning);
     }
 
     #[test]
     fn an_advertised_address_that_this_host_cannot_reach_is_a_problem() {
-        let text = found(&facts(&[(1, "localhost", Some(Failure::Refused))]), Code::AdvertisedUnreachable);
+        let text = found(&facts(&[(1, "localhost", Some(ProbeFailure::Refused))]), Code::AdvertisedUnreachable);
         assert!(text.contains("Broker 1 advertises localhost:9092") && text.contains("such as kafka:9092"), "{text}");
     }
 
     #[test]
     fn a_silent_broker_among_reachable_ones_may_hang() {
-        let facts = facts(&[(1, "a", None), (2, "b", Some(Failure::Silent(Stage::Handshaking)))]);
+        let facts = facts(&[(1, "a", None), (2, "b", Some(ProbeFailure::Silent(ConnectStage::Handshaking)))]);
         let text = found(&facts, Code::AdvertisedUnreachable);
         assert!(text.contains("): check for a broker that is down or hung"), "{text}");
     }
 
     #[test]
     fn many_unreachable_brokers_are_one_finding() {
-        let brokers: Vec<_> = (0..100).map(|id| (id, "pod", Some(Failure::Unresolved))).collect();
+        let brokers: Vec<_> = (0..100).map(|id| (id, "pod", Some(ProbeFailure::Unresolved))).collect();
         let facts = facts(&brokers);
         assert!(found(&facts, Code::AdvertisedUnreachable).contains("100 of 100 brokers"));
         assert_eq!(facts.report().findings.iter().filter(|one| one.severity == Severity::Problem).count(), 1);
@@ -188,7 +190,7 @@ mod tests {
     #[test]
     fn a_broker_that_closes_the_connection_may_require_a_login() {
         let error = ClientError::disconnected(&"kafka:9092".into(), "it closed the connection");
-        let mut facts = Facts { no_metadata: Some(error), ..facts(&[]) };
+        let mut facts = ClusterFacts { no_metadata: Some(error), ..facts(&[]) };
         assert!(found(&facts, Code::LoginFailed).contains("SASL_PLAINTEXT"));
         facts.no_metadata = Some(ClientError::timeout("the metadata", std::time::Duration::ZERO));
         found(&facts, Code::NoMetadata);

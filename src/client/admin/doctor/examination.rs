@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{Offset, ProducerId, Timestamp, TopicPartition};
 use strandline_connection::{ClientError, Connector, Result};
-use strandline_connection::{Connection, Stage};
+use strandline_connection::{ConnectStage, Connection};
 use strandline_network::config::NetworkConfig;
 use strandline_network::metadata::ClusterView;
 use strandline_network::offsets::{EARLIEST, LATEST, list_offsets_each};
@@ -21,15 +21,16 @@ use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
-use super::Question;
+use super::DiagnosisScope;
 use super::facts::{
-    Facts, Failure, GroupFacts, GroupMoment, Observed, Offsets, OpenTransaction, Owner, Rights, TopicFacts, Tried,
+    AddressProbe, ClusterFacts, GroupFacts, GroupSample, ObservedQuorum, OpenTransaction, PartitionOffsets,
+    ProbeFailure, TopicFacts, TopicPermissions, TransactionOwner,
 };
 use super::topics::similar;
 use crate::Admin;
-use crate::configs::Resource;
+use crate::configs::ConfigResource;
 use crate::health::ClusterHealth;
-use crate::jobs::{Listing, STATE_SUFFIX};
+use crate::jobs::{JobListing, STATE_SUFFIX};
 use crate::record_counts::OffsetRange;
 use crate::transactions::HangingTransaction;
 
@@ -50,23 +51,27 @@ const WITH_RIGHTS: i16 = 8;
 
 /// An examination in progress, with connections of its own, which are closed when it is dropped.
 #[derive(Debug)]
-pub(super) struct Examination<'a> {
-    question: &'a Question,
+pub(super) struct FactCollector<'a> {
+    question: &'a DiagnosisScope,
     network: Arc<Network>,
     admin: Admin,
     /// When the examination ends, on the monotonic clock.
     deadline: Duration,
 }
 
-impl Drop for Examination<'_> {
+impl Drop for FactCollector<'_> {
     fn drop(&mut self) {
         self.network.close();
     }
 }
 
-impl<'a> Examination<'a> {
+impl<'a> FactCollector<'a> {
     /// Creates an examination that uses this configuration with short timeouts.
-    pub(super) fn new(connector: &Connector, config: &NetworkConfig, question: &'a Question) -> Examination<'a> {
+    pub(super) fn new(
+        connector: &Connector,
+        config: &NetworkConfig,
+        question: &'a DiagnosisScope,
+    ) -> FactCollector<'a> {
         let config = NetworkConfig {
             connect_timeout: config.connect_timeout.min(CONNECT),
             request_timeout: config.request_timeout.min(LIMIT),
@@ -74,7 +79,7 @@ impl<'a> Examination<'a> {
         };
         let network = Network::new(connector.clone(), config);
         let deadline = connector.clock.monotonic() + TOTAL;
-        Examination { question, admin: Admin::with_network(network.clone(), LIMIT), network, deadline }
+        FactCollector { question, admin: Admin::with_network(network.clone(), LIMIT), network, deadline }
     }
 
     fn clock(&self) -> &SharedClock {
@@ -96,23 +101,23 @@ impl<'a> Examination<'a> {
     }
 
     /// Collects the facts.
-    pub(super) async fn facts(&self) -> Facts {
+    pub(super) async fn facts(&self) -> ClusterFacts {
         let config = self.network.config();
         let bootstrap = config.bootstrap.iter().map(|(host, port)| self.try_address(host, *port));
-        let mut facts = Facts {
+        let mut facts = ClusterFacts {
             now: self.clock().now(),
             logs_in: config.security.login.is_some(),
             bootstrap: join_all(bootstrap).await,
             names_topics: !self.question.topics.is_empty(),
             reader: self.question.reader.clone(),
-            ..Facts::default()
+            ..ClusterFacts::default()
         };
         if facts.bootstrap.iter().all(|tried| tried.failure.is_some()) {
             return facts;
         }
         let view = match self.limited("the metadata", self.network.refresh(MetadataScope::All, false)).await {
             Ok(view) => view,
-            Err(error) => return Facts { no_metadata: Some(error), ..facts },
+            Err(error) => return ClusterFacts { no_metadata: Some(error), ..facts },
         };
         let (brokers, health) = tokio::join!(self.brokers(&view, &facts.bootstrap), self.health());
         (facts.brokers, facts.health) = (brokers, health);
@@ -120,10 +125,10 @@ impl<'a> Examination<'a> {
             return facts;
         }
         let Some(admin) = facts.health.source(&self.admin) else { return self.with_details(&view, facts).await };
-        let current = Examination { network: admin.network().clone(), admin, ..*self };
+        let current = FactCollector { network: admin.network().clone(), admin, ..*self };
         match current.limited("the metadata", current.network.refresh(MetadataScope::All, false)).await {
             Ok(view) => current.with_details(&view, facts).await,
-            Err(error) => Facts { no_metadata: Some(error), ..facts },
+            Err(error) => ClusterFacts { no_metadata: Some(error), ..facts },
         }
     }
 
@@ -137,7 +142,7 @@ impl<'a> Examination<'a> {
     }
 
     /// Adds the facts about the quorum, the topics and the group.
-    async fn with_details(&self, view: &ClusterView, mut facts: Facts) -> Facts {
+    async fn with_details(&self, view: &ClusterView, mut facts: ClusterFacts) -> ClusterFacts {
         let group = async {
             match &self.question.group {
                 Some(id) => Some(self.group(id).await),
@@ -156,8 +161,8 @@ impl<'a> Examination<'a> {
         facts
     }
 
-    async fn try_address(&self, host: &str, port: u16) -> Tried {
-        let (connector, stage) = (self.network.connector(), Mutex::new(Stage::default()));
+    async fn try_address(&self, host: &str, port: u16) -> AddressProbe {
+        let (connector, stage) = (self.network.connector(), Mutex::new(ConnectStage::default()));
         let options = self.network.config().connections();
         let failure = tokio::select! {
             dialed = Connection::dial_watched(connector, host, port, options, &stage) => match dialed {
@@ -165,15 +170,15 @@ impl<'a> Examination<'a> {
                     self.network.adopt(host, port, connection);
                     None
                 }
-                Err(error) => Some(Failure::new(&error, *stage.lock())),
+                Err(error) => Some(ProbeFailure::new(&error, *stage.lock())),
             },
-            () = self.wait(CONNECT) => Some(Failure::Silent(*stage.lock())),
+            () = self.wait(CONNECT) => Some(ProbeFailure::Silent(*stage.lock())),
         };
-        Tried { host: host.to_owned(), port, failure }
+        AddressProbe { host: host.to_owned(), port, failure }
     }
 
     /// Tries the advertised address of each broker.
-    async fn brokers(&self, view: &ClusterView, bootstrap: &[Tried]) -> Vec<(i32, Tried)> {
+    async fn brokers(&self, view: &ClusterView, bootstrap: &[AddressProbe]) -> Vec<(i32, AddressProbe)> {
         let mut brokers: Vec<_> = view.brokers.values().collect();
         brokers.sort_by_key(|broker| broker.id);
         let each = brokers.into_iter().map(|broker| async {
@@ -188,7 +193,7 @@ impl<'a> Examination<'a> {
     }
 
     /// Lists the jobs, except for the automatic diagnosis of an idle consumer, which must not read other topics.
-    async fn jobs(&self, view: &ClusterView) -> Option<Result<Listing>> {
+    async fn jobs(&self, view: &ClusterView) -> Option<Result<JobListing>> {
         if self.question.reader.is_some() || !view.topics.keys().any(|topic| topic.ends_with(STATE_SUFFIX)) {
             return None;
         }
@@ -196,11 +201,11 @@ impl<'a> Examination<'a> {
         Some(self.admin.list_jobs(None, LIMIT.min(left)).await)
     }
 
-    async fn quorum(&self) -> Result<Observed> {
+    async fn quorum(&self) -> Result<ObservedQuorum> {
         let (began, since) = (self.clock().now(), self.clock().monotonic());
         let quorum = self.limited("DescribeQuorum", self.admin.describe_quorum()).await?;
         let within = self.clock().monotonic().saturating_sub(since);
-        Ok(Observed { quorum, at: began + within.as_millis() as Timestamp / 2, within })
+        Ok(ObservedQuorum { quorum, at: began + within.as_millis() as Timestamp / 2, within })
     }
 
     async fn group(&self, id: &str) -> GroupFacts {
@@ -217,7 +222,7 @@ impl<'a> Examination<'a> {
     }
 
     /// Requests the state and the committed offsets of a group.
-    async fn group_now(&self, id: &str) -> GroupMoment {
+    async fn group_now(&self, id: &str) -> GroupSample {
         let ids = [id.to_owned()];
         let describing = async {
             let described = self.admin.describe_groups(&ids).await?.pop();
@@ -234,7 +239,7 @@ impl<'a> Examination<'a> {
             },
             _ => (committed, HashMap::new()),
         };
-        GroupMoment { described, committed, jobs, ends: HashMap::new() }
+        GroupSample { described, committed, jobs, ends: HashMap::new() }
     }
 
     /// Returns the topics in question: the named ones, or those that the group reads, or else all topics.
@@ -281,7 +286,10 @@ impl<'a> Examination<'a> {
     }
 
     /// Requests each topic by its name, which returns why it is not described, and what the user may do with it.
-    async fn details(&self, names: &BTreeSet<String>) -> Result<HashMap<String, (ErrorCode, Option<Rights>)>> {
+    async fn details(
+        &self,
+        names: &BTreeSet<String>,
+    ) -> Result<HashMap<String, (ErrorCode, Option<TopicPermissions>)>> {
         let connection = self.network.any().await?;
         let version = connection.version(ApiKey::Metadata)?;
         if version < WITHOUT_CREATION {
@@ -299,7 +307,8 @@ impl<'a> Examination<'a> {
             let may = |operation: Operation| topic.topic_authorized_operations & (1 << operation as i8) != 0;
             // A user who sees a topic may describe it. Otherwise the broker did not compute the operations.
             let is_known = topic.topic_authorized_operations > 0 && may(Operation::Describe);
-            let rights = is_known.then(|| Rights { read: may(Operation::Read), write: may(Operation::Write) });
+            let rights =
+                is_known.then(|| TopicPermissions { read: may(Operation::Read), write: may(Operation::Write) });
             Some((topic.name?.to_string(), (topic.error_code, rights)))
         });
         Ok(details.collect())
@@ -311,13 +320,17 @@ impl<'a> Examination<'a> {
             topic.found.is_ok()
                 && (topic.is_in_question || topic.partitions().any(|(_, one)| one.isr.len() < one.replicas.len()))
         };
-        let resources: Vec<Resource> =
-            topics.iter().filter(matters).take(CONFIGS).map(|topic| Resource::Topic(topic.name.clone())).collect();
+        let resources: Vec<ConfigResource> = topics
+            .iter()
+            .filter(matters)
+            .take(CONFIGS)
+            .map(|topic| ConfigResource::Topic(topic.name.clone()))
+            .collect();
         let Ok(described) = self.limited("the configs", self.admin.describe_configs(&resources, false)).await else {
             return;
         };
         for (resource, configs) in described {
-            let (Resource::Topic(name), Ok(configs)) = (resource, configs) else { continue };
+            let (ConfigResource::Topic(name), Ok(configs)) = (resource, configs) else { continue };
             let mirror = crate::configs::mirror_state(&configs);
             let min = configs.into_iter().find(|config| config.name == "min.insync.replicas");
             let min = min.and_then(|config| config.value?.parse().ok());
@@ -329,7 +342,7 @@ impl<'a> Examination<'a> {
     }
 
     /// Requests the offsets of the topics in question from the leaders that this host can reach.
-    async fn add_offsets(&self, view: &ClusterView, facts: &mut Facts) {
+    async fn add_offsets(&self, view: &ClusterView, facts: &mut ClusterFacts) {
         let reached: HashSet<i32> =
             facts.brokers.iter().filter(|(_, tried)| tried.failure.is_none()).map(|(id, _)| *id).collect();
         let partitions = facts.topics.iter().filter(|topic| topic.is_in_question).flat_map(|topic| topic.partitions());
@@ -347,7 +360,7 @@ impl<'a> Examination<'a> {
             let found = topic.partitions().filter_map(|(name, _)| {
                 let (start, end) = (*starts.get(&name)?, *ends.get(&name)?);
                 let stable = stable.get(&name).copied().unwrap_or(end);
-                Some((name.partition, Offsets { start, end, stable }))
+                Some((name.partition, PartitionOffsets { start, end, stable }))
             });
             topic.offsets = found.collect();
         }
@@ -386,7 +399,7 @@ impl<'a> Examination<'a> {
     }
 
     /// Returns the transactions that hold back records of the topics in question.
-    async fn transactions(&self, facts: &Facts) -> Vec<OpenTransaction> {
+    async fn transactions(&self, facts: &ClusterFacts) -> Vec<OpenTransaction> {
         let mut blocked: BTreeMap<TopicPartition, Offset> = BTreeMap::new();
         for topic in &facts.topics {
             let held = topic.offsets.iter().filter(|(_, offsets)| offsets.stable < offsets.end);
@@ -404,7 +417,7 @@ impl<'a> Examination<'a> {
                 first_offset,
                 producer: -1,
                 last_timestamp: facts.now,
-                owner: Owner::Unknown,
+                owner: TransactionOwner::Unknown,
             });
             return unnamed.collect();
         };
@@ -414,7 +427,7 @@ impl<'a> Examination<'a> {
             let owner = match &owners {
                 // A transaction without an owner has ended meanwhile.
                 Some(owners) => owners.get(&one.producer_id)?.clone(),
-                None => Owner::Unknown,
+                None => TransactionOwner::Unknown,
             };
             Some(OpenTransaction {
                 partition: one.partition,
@@ -428,28 +441,35 @@ impl<'a> Examination<'a> {
     }
 
     /// Returns the transactional id of each of these producers, if its transaction is still open.
-    async fn owners(&self, topics: &[String], open: &[HangingTransaction]) -> Result<HashMap<ProducerId, Owner>> {
+    async fn owners(
+        &self,
+        topics: &[String],
+        open: &[HangingTransaction],
+    ) -> Result<HashMap<ProducerId, TransactionOwner>> {
         let producers: BTreeSet<ProducerId> = open.iter().map(|one| one.producer_id).collect();
         let listed = self.admin.list_transactions(&["Ongoing".to_owned()], &Vec::from_iter(producers.clone())).await?;
         let ids: Vec<String> = listed.iter().map(|listing| listing.id.clone()).collect();
         let described = self.admin.describe_transactions(&ids).await?;
         let began: HashMap<_, _> =
             described.into_iter().filter_map(|(id, described)| Some((id, described.ok()?.started))).collect();
-        let mut owners: HashMap<ProducerId, Owner> = listed
+        let mut owners: HashMap<ProducerId, TransactionOwner> = listed
             .into_iter()
             .map(|listing| {
-                (listing.producer_id, Owner::Id(listing.id.clone(), began.get(&listing.id).copied().flatten()))
+                (
+                    listing.producer_id,
+                    TransactionOwner::Id(listing.id.clone(), began.get(&listing.id).copied().flatten()),
+                )
             })
             .collect();
         if producers.iter().any(|producer| !owners.contains_key(producer)) {
             let hanging = self.admin.hanging_transactions(topics).await?;
-            owners.extend(hanging.into_iter().map(|one| (one.producer_id, Owner::Gone)));
+            owners.extend(hanging.into_iter().map(|one| (one.producer_id, TransactionOwner::Gone)));
         }
         Ok(owners)
     }
 
     /// Looks at the group again after a second, if it has members that should make progress.
-    async fn look_again(&self, facts: &mut Facts) {
+    async fn look_again(&self, facts: &mut ClusterFacts) {
         let Some(group) = &facts.group else { return };
         let Ok(described) = &group.first.described else { return };
         let committed = group.first.committed.as_ref().ok();
@@ -463,7 +483,7 @@ impl<'a> Examination<'a> {
         self.wait(APART).await;
         let (second, ends) = tokio::join!(self.group_now(&group.id), self.list(&partitions, LATEST, false));
         if let Some(group) = &mut facts.group {
-            group.second = Some(GroupMoment { ends, ..second });
+            group.second = Some(GroupSample { ends, ..second });
         }
     }
 }
@@ -471,9 +491,9 @@ impl<'a> Examination<'a> {
 #[cfg(test)]
 mod tests {
     use strandline_common::clock::Clock;
-    use strandline_config::Scope;
+    use strandline_config::ConfigScope;
     use strandline_connection::testing::{
-        Answer, FakeBroker, all_versions, connector, metadata, values, while_time_passes,
+        FakeBroker, ScriptedResponse, all_versions, connector, metadata, values, while_time_passes,
     };
     use strandline_protocol::messages::api_versions::ApiVersionsRequest;
     use strandline_protocol::messages::describe_configs::DescribeConfigsRequest;
@@ -492,19 +512,19 @@ mod tests {
         broker.on(|_: ApiVersionsRequest, _| {
             let mut versions = all_versions();
             versions.api_keys.retain(|api| api.api_key == ApiKey::Metadata as i16);
-            Answer::Reply(versions)
+            ScriptedResponse::Reply(versions)
         });
         broker.on(|request: MetadataRequest, _| {
             let mut response = metadata(&request, 1);
             let second = MetadataResponseBroker { node_id: 2, host: "silent".into(), port: 9092, rack: None };
             response.brokers.push(second);
-            Answer::Reply(response)
+            ScriptedResponse::Reply(response)
         });
-        silent.on(|_: ApiVersionsRequest, _| Answer::Silence);
+        silent.on(|_: ApiVersionsRequest, _| ScriptedResponse::Silence);
         broker.join("silent", &silent);
         let (connector, clock) = connector(&broker);
-        let config = NetworkConfig::new(&connector, &values(Scope::Admin, &[])).unwrap();
-        let report = while_time_passes(&clock, examine(&connector, &config, &Question::default())).await;
+        let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
+        let report = while_time_passes(&clock, examine(&connector, &config, &DiagnosisScope::default())).await;
         assert!(clock.monotonic() < CONNECT + LIMIT, "{:?}", clock.monotonic());
         let texts = |code| report.findings.iter().find(|finding| finding.code == code).unwrap().text.clone();
         assert!(texts(Code::AdvertisedUnreachable).contains("Broker 2 advertises silent:9092"), "{report}");
@@ -514,14 +534,14 @@ mod tests {
     #[tokio::test]
     async fn a_cluster_that_answers_little_is_examined_within_20_seconds() {
         let broker = FakeBroker::new(1);
-        broker.on(|_: DescribeQuorumRequest, _| Answer::Silence);
-        broker.on(|_: FindCoordinatorRequest, _| Answer::Silence);
-        broker.on(|_: ListGroupsRequest, _| Answer::Silence);
-        broker.on(|_: DescribeConfigsRequest, _| Answer::Silence);
-        broker.on(|_: ListOffsetsRequest, _| Answer::Silence);
+        broker.on(|_: DescribeQuorumRequest, _| ScriptedResponse::Silence);
+        broker.on(|_: FindCoordinatorRequest, _| ScriptedResponse::Silence);
+        broker.on(|_: ListGroupsRequest, _| ScriptedResponse::Silence);
+        broker.on(|_: DescribeConfigsRequest, _| ScriptedResponse::Silence);
+        broker.on(|_: ListOffsetsRequest, _| ScriptedResponse::Silence);
         let (connector, clock) = connector(&broker);
-        let config = NetworkConfig::new(&connector, &values(Scope::Admin, &[])).unwrap();
-        let question = Question { topics: vec!["t".to_owned()], group: Some("g".to_owned()), reader: None };
+        let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
+        let question = DiagnosisScope { topics: vec!["t".to_owned()], group: Some("g".to_owned()), reader: None };
         let report = while_time_passes(&clock, examine(&connector, &config, &question)).await;
         assert!(clock.monotonic() < Duration::from_secs(20), "{:?}", clock.monotonic());
         let codes: Vec<Code> = report.findings.iter().map(|finding| finding.code).collect();

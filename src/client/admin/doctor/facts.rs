@@ -6,37 +6,37 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, Offset, ProducerId, Timestamp, TopicPartition};
-use strandline_connection::Stage;
+use strandline_connection::ConnectStage;
 use strandline_connection::{ClientError, Result};
 use strandline_network::metadata::{PartitionView, TopicView};
 use strandline_network::offsets::CommittedOffset;
 use strandline_protocol::ErrorCode;
 
-use super::report::Report;
+use super::report::DoctorReport;
 use super::{addresses, groups, jobs, nodes, quorum, reader, topics, transactions};
 use crate::groups::GroupDescription;
 use crate::health::ClusterHealth;
-use crate::jobs::Listing;
+use crate::jobs::JobListing;
 use crate::quorum::Quorum;
-use crate::share_groups::Jobs;
+use crate::share_groups::ShareBacklog;
 
 /// Everything that one examination has learnt.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Facts {
+pub(super) struct ClusterFacts {
     /// The time on this host.
     pub(super) now: Timestamp,
     /// Whether the client's configuration has a login.
     pub(super) logs_in: bool,
     /// The bootstrap servers.
-    pub(super) bootstrap: Vec<Tried>,
+    pub(super) bootstrap: Vec<AddressProbe>,
     /// The brokers at their advertised addresses, by id.
-    pub(super) brokers: Vec<(NodeId, Tried)>,
+    pub(super) brokers: Vec<(NodeId, AddressProbe)>,
     /// Why no broker described the cluster.
     pub(super) no_metadata: Option<ClientError>,
     /// What the brokers say about themselves.
     pub(super) health: ClusterHealth,
     /// The state of the metadata quorum; `None` if it was not requested.
-    pub(super) quorum: Option<Result<Observed>>,
+    pub(super) quorum: Option<Result<ObservedQuorum>>,
     /// Whether the user has named the topics in question.
     pub(super) names_topics: bool,
     /// The topics, sorted by name: those in question, or all.
@@ -46,28 +46,28 @@ pub(super) struct Facts {
     /// The group in question.
     pub(super) group: Option<GroupFacts>,
     /// The jobs; `None` if they were not requested.
-    pub(super) jobs: Option<Result<Listing>>,
+    pub(super) jobs: Option<Result<JobListing>>,
     /// The consumer that receives nothing.
-    pub(super) reader: Option<Reader>,
+    pub(super) reader: Option<IdleConsumer>,
 }
 
 /// An address, and why it cannot be used, if it cannot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Tried {
+pub(super) struct AddressProbe {
     pub(super) host: String,
     pub(super) port: u16,
-    pub(super) failure: Option<Failure>,
+    pub(super) failure: Option<ProbeFailure>,
 }
 
 /// Why an address cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(super) enum ProbeFailure {
     /// This host cannot resolve the name.
     Unresolved,
     /// Nothing listens on the port.
     Refused,
     /// No answer came in time. The attempt had come this far.
-    Silent(Stage),
+    Silent(ConnectStage),
     /// TLS is not possible, for this reason.
     Tls(Arc<str>),
     /// The broker refuses the login: which login, the reason, and what to do.
@@ -78,7 +78,7 @@ pub(super) enum Failure {
 
 /// The quorum, and the time on this host when its leader described it.
 #[derive(Debug, Clone)]
-pub(super) struct Observed {
+pub(super) struct ObservedQuorum {
     pub(super) quorum: Quorum,
     pub(super) at: Timestamp,
     /// How long the request took.
@@ -95,25 +95,25 @@ pub(super) struct TopicFacts {
     /// An existing topic with a similar name, if this one does not exist.
     pub(super) similar: Option<String>,
     /// Whether the user may read and write it; `None` if the broker does not say.
-    pub(super) rights: Option<Rights>,
+    pub(super) rights: Option<TopicPermissions>,
     /// `min.insync.replicas`, if it matters.
     pub(super) min_isr: Option<usize>,
     /// The cluster id of its source and its state, if it is a mirror topic whose configs were read.
     pub(super) mirror: Option<(String, String)>,
     /// The offsets of each partition whose leader returned them.
-    pub(super) offsets: BTreeMap<i32, Offsets>,
+    pub(super) offsets: BTreeMap<i32, PartitionOffsets>,
 }
 
 /// What a user may do with a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Rights {
+pub(super) struct TopicPermissions {
     pub(super) read: bool,
     pub(super) write: bool,
 }
 
 /// Where a partition begins and ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Offsets {
+pub(super) struct PartitionOffsets {
     /// The log start offset.
     pub(super) start: Offset,
     /// The high watermark.
@@ -131,12 +131,12 @@ pub(super) struct OpenTransaction {
     pub(super) producer: ProducerId,
     /// The timestamp of the producer's last record.
     pub(super) last_timestamp: Timestamp,
-    pub(super) owner: Owner,
+    pub(super) owner: TransactionOwner,
 }
 
 /// The transactional id of an open transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Owner {
+pub(super) enum TransactionOwner {
     /// This one, which began its transaction at this time.
     Id(String, Option<Timestamp>),
     /// No coordinator knows the transaction, so nothing will end it.
@@ -151,26 +151,26 @@ pub(super) struct GroupFacts {
     pub(super) id: String,
     /// An existing group with a similar id, if this one does not exist.
     pub(super) similar: Option<String>,
-    pub(super) first: GroupMoment,
+    pub(super) first: GroupSample,
     /// The number of records after the committed offset, or after the start of the log, by partition.
     pub(super) unread: HashMap<TopicPartition, i64>,
-    pub(super) second: Option<GroupMoment>,
+    pub(super) second: Option<GroupSample>,
 }
 
 /// A group at one moment.
 #[derive(Debug, Clone)]
-pub(super) struct GroupMoment {
+pub(super) struct GroupSample {
     pub(super) described: Result<GroupDescription>,
     pub(super) committed: Result<HashMap<TopicPartition, CommittedOffset>>,
     /// The jobs of a share group, whose committed offsets are its start offsets.
-    pub(super) jobs: HashMap<TopicPartition, Jobs>,
+    pub(super) jobs: HashMap<TopicPartition, ShareBacklog>,
     /// The end of each partition with a committed offset.
     pub(super) ends: HashMap<TopicPartition, Offset>,
 }
 
 /// A consumer that has received nothing: its state when the examination began.
 #[derive(Debug, Clone, Default)]
-pub struct Reader {
+pub struct IdleConsumer {
     /// Its partitions, each with its position.
     pub positions: BTreeMap<TopicPartition, Option<Offset>>,
     /// The partitions that it has paused before the first record.
@@ -181,10 +181,10 @@ pub struct Reader {
     pub read_committed: bool,
 }
 
-impl Facts {
+impl ClusterFacts {
     /// Returns the findings, the most severe first.
-    pub(super) fn report(&self) -> Report {
-        let mut report = Report::default();
+    pub(super) fn report(&self) -> DoctorReport {
+        let mut report = DoctorReport::default();
         if addresses::judge(self, &mut report) && nodes::judge(self, &mut report) {
             quorum::judge(self, &mut report);
             topics::judge(self, &mut report);
@@ -197,13 +197,13 @@ impl Facts {
     }
 
     /// Returns the offsets of a partition, if its leader returned them.
-    pub(super) fn offsets(&self, partition: &TopicPartition) -> Option<Offsets> {
+    pub(super) fn offsets(&self, partition: &TopicPartition) -> Option<PartitionOffsets> {
         let index = self.topics.binary_search_by(|topic| topic.name.cmp(&partition.topic)).ok()?;
         self.topics[index].offsets.get(&partition.partition).copied()
     }
 }
 
-impl Tried {
+impl AddressProbe {
     /// Returns `host:port`.
     pub(super) fn address(&self) -> String {
         if self.host.contains(':') {
@@ -214,30 +214,30 @@ impl Tried {
     }
 }
 
-impl Failure {
+impl ProbeFailure {
     /// Returns the failure for the error of an attempt that had come to `stage`.
-    pub(super) fn new(error: &ClientError, stage: Stage) -> Failure {
+    pub(super) fn new(error: &ClientError, stage: ConnectStage) -> ProbeFailure {
         match error {
-            ClientError::Timeout { .. } => Failure::Silent(stage),
-            ClientError::Tls { cause, .. } => Failure::Tls(cause.clone()),
+            ClientError::Timeout { .. } => ProbeFailure::Silent(stage),
+            ClientError::Tls { cause, .. } => ProbeFailure::Tls(cause.clone()),
             // The system has no kind of its own for this error.
-            ClientError::Disconnected { cause, .. } if cause.contains("lookup address") => Failure::Unresolved,
-            ClientError::Disconnected { kind: Some(io::ErrorKind::ConnectionRefused), .. } => Failure::Refused,
-            ClientError::Disconnected { cause, .. } if stage == Stage::Handshaking => Failure::Tls(cause.clone()),
-            ClientError::Disconnected { cause, .. } if stage == Stage::Asking => Failure::Other(
+            ClientError::Disconnected { cause, .. } if cause.contains("lookup address") => ProbeFailure::Unresolved,
+            ClientError::Disconnected { kind: Some(io::ErrorKind::ConnectionRefused), .. } => ProbeFailure::Refused,
+            ClientError::Disconnected { cause, .. } if stage == ConnectStage::Handshaking => ProbeFailure::Tls(cause.clone()),
+            ClientError::Disconnected { cause, .. } if stage == ConnectStage::Asking => ProbeFailure::Other(
                 format!("it accepts the connection and closes it ({cause}): if it expects TLS, set security.protocol to SSL or SASL_SSL").into(),
             ),
-            ClientError::Disconnected { cause, .. } => Failure::Other(cause.clone()),
-            ClientError::Kafka { code, context, message } if stage == Stage::LoggingIn => {
+            ClientError::Disconnected { cause, .. } => ProbeFailure::Other(cause.clone()),
+            ClientError::Kafka { code, context, message } if stage == ConnectStage::LoggingIn => {
                 let reason = message.as_deref().unwrap_or(code.message()).trim_end_matches('.');
                 let is_kerberos = ["Kerberos", "KDC", "keytab", "ticket"].iter().any(|word| reason.contains(word));
                 let advice = match *code {
                     ErrorCode::SASL_AUTHENTICATION_FAILED if !is_kerberos => "; check the username and password",
                     _ => "",
                 };
-                Failure::Login(format!("{context} fails: {reason}{advice}"))
+                ProbeFailure::Login(format!("{context} fails: {reason}{advice}"))
             }
-            other => Failure::Other(other.to_string().into()),
+            other => ProbeFailure::Other(other.to_string().into()),
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Reports jobs that are failed, lost or retrying.
 
-use super::facts::Facts;
-use super::report::{Code, Report, counted, some, span};
-use crate::jobs::{Job, State};
+use super::facts::ClusterFacts;
+use super::report::{Code, DoctorReport, counted, some, span};
+use crate::jobs::{Job, JobState};
 
 /// Adds the findings about jobs.
-pub(super) fn judge(facts: &Facts, report: &mut Report) {
+pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) {
     let listing = match &facts.jobs {
         None => return,
         Some(Err(error)) => return report.not_checked("the jobs", error),
@@ -22,20 +22,20 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) {
         judge_job(job, report);
     }
     if !jobs.is_empty() && report.findings.len() == findings_before {
-        let count = |state: State| jobs.iter().filter(|job| job.report.state == state).count();
-        let states = [State::Running, State::Waiting, State::Stopped];
+        let count = |state: JobState| jobs.iter().filter(|job| job.report.state == state).count();
+        let states = [JobState::Running, JobState::Waiting, JobState::Stopped];
         let counts = states.map(|state| format!("{} {}", count(state), state.name()));
         report.fine(Code::Jobs, format!("Found {}: {}.", counted(jobs.len(), "job"), counts.join(", ")));
     }
 }
 
 /// Returns whether a job writes a topic in question, or has the name of the group in question.
-fn is_in_question(facts: &Facts, job: &Job) -> bool {
+fn is_in_question(facts: &ClusterFacts, job: &Job) -> bool {
     let writes_topic = facts.topics.iter().any(|topic| job.report.outputs.contains(&topic.name));
     writes_topic || facts.group.as_ref().is_some_and(|group| group.id == job.name)
 }
 
-fn judge_job(job: &Job, report: &mut Report) {
+fn judge_job(job: &Job, report: &mut DoctorReport) {
     let title = format!("The {} {}", job.report.kind, job.name);
     let host = job.report.host.as_deref().unwrap_or("its host");
     let error = job.report.error.as_deref().and_then(|error| error.lines().next()).unwrap_or_default();
@@ -43,13 +43,13 @@ fn judge_job(job: &Job, report: &mut Report) {
     let age = job.success_age_ms.map(|age| format!(" (last success {} ago)", span(age))).unwrap_or_default();
     let remedy = format!("restart the job, or remove it with `strandline jobs delete {}`", job.name);
     match job.report.state {
-        State::Failed => {
+        JobState::Failed => {
             report.problem(Code::JobFailed, format!("{title} failed{age}: {error}. Fix the cause and {remedy}."));
         }
-        State::Lost => {
+        JobState::Lost => {
             report.problem(Code::JobLost, format!("{title} is lost{age}: {host} sends no heartbeats, so {remedy}."));
         }
-        State::Retrying => report.warning(Code::JobRetrying, format!("{title} is retrying{age}: {error}.")),
-        State::Running | State::Waiting | State::Stopped => {}
+        JobState::Retrying => report.warning(Code::JobRetrying, format!("{title} is retrying{age}: {error}.")),
+        JobState::Running | JobState::Waiting | JobState::Stopped => {}
     }
 }

@@ -1,7 +1,7 @@
 //! The doctor: finds out why a client of a cluster reads or writes nothing.
 //!
 //! An examination connects to every address that the brokers advertise, requests what clients depend on, and returns a
-//! [`Report`]. It changes nothing, and ends within seconds even if an address never answers.
+//! [`DoctorReport`]. It changes nothing, and ends within seconds even if an address never answers.
 //!
 //! | file | what is in it |
 //! |---|---|
@@ -29,31 +29,31 @@ use futures_util::future::BoxFuture;
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber;
 
-use examination::Examination;
-pub use facts::Reader;
-pub use report::{Code, Finding, Report, Severity};
+use examination::FactCollector;
+pub use facts::IdleConsumer;
+pub use report::{Code, DoctorReport, Finding, Severity};
 use strandline_connection::Connector;
 use strandline_network::config::NetworkConfig;
 
 /// The subject of an examination, besides the cluster itself.
 #[derive(Debug, Clone, Default)]
-pub struct Question {
+pub struct DiagnosisScope {
     /// The topics to examine; if there are none, those of the group, or else the replicas of all topics.
     pub topics: Vec<String>,
     /// The group to examine.
     pub group: Option<String>,
     /// The state of a consumer that receives nothing.
-    pub reader: Option<Reader>,
+    pub reader: Option<IdleConsumer>,
 }
 
 /// Examines a cluster with the connections of a client's configuration, and returns the findings.
 pub fn examine<'a>(
     connector: &'a Connector,
     config: &'a NetworkConfig,
-    question: &'a Question,
-) -> BoxFuture<'a, Report> {
+    question: &'a DiagnosisScope,
+) -> BoxFuture<'a, DoctorReport> {
     Box::pin(async move {
-        let examination = Examination::new(connector, config, question);
+        let examination = FactCollector::new(connector, config, question);
         // The clients would log the same failures that the report contains.
         examination.facts().with_subscriber(Dispatch::none()).await.report()
     })

@@ -1,13 +1,13 @@
 //! Reports the problems that the nodes have found in their own health.
 
-use super::facts::Facts;
-use super::report::{Code, Report, span};
-use crate::health::{NO_ANSWER, Problem};
+use super::facts::ClusterFacts;
+use super::report::{Code, DoctorReport, span};
+use crate::health::{HealthProblem, NO_ANSWER};
 
 /// Adds the findings about the nodes. Returns whether some broker has current metadata, which the other checks need.
-pub(super) fn judge(facts: &Facts, report: &mut Report) -> bool {
+pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) -> bool {
     let outdated_for = facts.health.outdated_for();
-    for Problem { node, cause, is_severe, text } in facts.health.problems() {
+    for HealthProblem { node, cause, is_severe, text } in facts.health.problems() {
         // The judgement of the addresses has that one.
         if cause == NO_ANSWER && facts.brokers.iter().any(|(id, tried)| *id == node && tried.failure.is_some()) {
             continue;

@@ -1,10 +1,10 @@
 //! Judges the state of a consumer in this process that receives nothing.
 
-use super::facts::Facts;
-use super::report::{Code, Report, some};
+use super::facts::ClusterFacts;
+use super::report::{Code, DoctorReport, some};
 
 /// Adds the findings about the consumer itself.
-pub(super) fn judge(facts: &Facts, report: &mut Report) {
+pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) {
     let Some(reader) = &facts.reader else { return };
     if !reader.paused.is_empty() {
         let text = format!("This consumer has paused {}: resume it to continue reading.", some(&reader.paused));
@@ -34,23 +34,23 @@ mod tests {
     use strandline_common::ids::TopicPartition;
 
     use super::*;
-    use crate::doctor::facts::{Offsets, Reader};
+    use crate::doctor::facts::{IdleConsumer, PartitionOffsets};
     use crate::doctor::testing::{found, healthy, partition, topic};
 
-    fn with(reader: Reader) -> Facts {
+    fn with(reader: IdleConsumer) -> ClusterFacts {
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
-        topic.offsets.insert(0, Offsets { start: 0, end: 7, stable: 7 });
-        Facts { topics: vec![topic], reader: Some(reader), ..healthy() }
+        topic.offsets.insert(0, PartitionOffsets { start: 0, end: 7, stable: 7 });
+        ClusterFacts { topics: vec![topic], reader: Some(reader), ..healthy() }
     }
 
     #[test]
     fn a_consumer_that_began_at_the_end_is_explained() {
         let name = TopicPartition::new("t", 0);
         let began_at_end = BTreeSet::from([name.clone()]);
-        let reader = |at| Reader {
+        let reader = |at| IdleConsumer {
             positions: [(name.clone(), Some(at))].into(),
             began_at_end: began_at_end.clone(),
-            ..Reader::default()
+            ..IdleConsumer::default()
         };
         assert!(found(&with(reader(7)), Code::BeganAtEnd).contains("auto.offset.reset to earliest"));
         assert!(with(reader(3)).report().findings.iter().all(|finding| finding.code != Code::BeganAtEnd));
@@ -59,6 +59,6 @@ mod tests {
     #[test]
     fn paused_partitions_are_named() {
         let paused = BTreeSet::from([TopicPartition::new("t", 0)]);
-        assert!(found(&with(Reader { paused, ..Reader::default() }), Code::Paused).contains("t-0"));
+        assert!(found(&with(IdleConsumer { paused, ..IdleConsumer::default() }), Code::Paused).contains("t-0"));
     }
 }

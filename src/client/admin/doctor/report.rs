@@ -125,12 +125,12 @@ impl Display for Finding {
 
 /// The result of an examination: the findings, the most severe first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct DoctorReport {
     /// The findings.
     pub findings: Vec<Finding>,
 }
 
-impl Report {
+impl DoctorReport {
     /// Returns whether there is no problem. Warnings are allowed.
     pub fn is_ok(&self) -> bool {
         self.findings.iter().all(|finding| finding.severity != Severity::Problem)
@@ -164,13 +164,13 @@ impl Report {
     }
 
     /// Sorts the findings by severity, and keeps the order of the checks otherwise.
-    pub(super) fn sorted(mut self) -> Report {
+    pub(super) fn sorted(mut self) -> DoctorReport {
         self.findings.sort_by_key(|finding| finding.severity);
         self
     }
 }
 
-impl Display for Report {
+impl Display for DoctorReport {
     /// Writes one line for each finding.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, finding) in self.findings.iter().enumerate() {
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn problems_come_first_and_only_they_make_a_report_bad() {
-        let mut report = Report::default();
+        let mut report = DoctorReport::default();
         report.fine(Code::Reachable, "a");
         report.warning(Code::UnderReplicated, "b");
         assert!(report.is_ok());

@@ -1,18 +1,18 @@
 //! Judges a share group: whether it reads the topics, whether jobs wait, and whether it has given some up.
 
-use super::facts::{Facts, GroupFacts};
-use super::report::{Code, Report, counted, some};
+use super::facts::{ClusterFacts, GroupFacts};
+use super::report::{Code, DoctorReport, counted, some};
 use crate::groups::GroupDescription;
-use crate::share_groups::Jobs;
+use crate::share_groups::ShareBacklog;
 
 /// Adds the findings about a share group that exists.
-pub(super) fn judge(facts: &Facts, group: &GroupFacts, described: &GroupDescription, report: &mut Report) {
+pub(super) fn judge(facts: &ClusterFacts, group: &GroupFacts, described: &GroupDescription, report: &mut DoctorReport) {
     let id = &group.id;
     if let Err(error) = &group.first.committed {
         return report.not_checked(&format!("the jobs of share group {id}"), error);
     }
     let mut topics = Vec::new();
-    let (mut jobs, mut lag): (Vec<&Jobs>, i64) = (Vec::new(), 0);
+    let (mut jobs, mut lag): (Vec<&ShareBacklog>, i64) = (Vec::new(), 0);
     for topic in facts.topics.iter().filter(|topic| topic.is_in_question && topic.found.is_ok()) {
         let before = jobs.len();
         for (name, found) in group.first.jobs.iter().filter(|(name, _)| name.topic == topic.name) {

@@ -6,13 +6,13 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
 use strandline_network::metadata::{PartitionView, TopicView};
 
-use super::facts::{Facts, Failure, Observed, TopicFacts, Tried};
+use super::facts::{AddressProbe, ClusterFacts, ObservedQuorum, ProbeFailure, TopicFacts};
 use super::report::Code;
 use crate::quorum::{Quorum, QuorumReplica};
 
 /// Returns the text of the only finding with this code.
 #[track_caller]
-pub(super) fn found(facts: &Facts, code: Code) -> String {
+pub(super) fn found(facts: &ClusterFacts, code: Code) -> String {
     let report = facts.report();
     let mut texts = report.findings.iter().filter(|finding| finding.code == code).map(|finding| &finding.text);
     let text = texts.next().unwrap_or_else(|| panic!("no {} in: {report}", code.name()));
@@ -20,13 +20,17 @@ pub(super) fn found(facts: &Facts, code: Code) -> String {
     text.clone()
 }
 
-pub(super) fn tried(host: &str, failure: Option<Failure>) -> Tried {
-    Tried { host: host.to_owned(), port: 9092, failure }
+pub(super) fn tried(host: &str, failure: Option<ProbeFailure>) -> AddressProbe {
+    AddressProbe { host: host.to_owned(), port: 9092, failure }
 }
 
 /// Returns the facts of a cluster with one broker.
-pub(super) fn healthy() -> Facts {
-    Facts { bootstrap: vec![tried("kafka", None)], brokers: vec![(1, tried("kafka", None))], ..Facts::default() }
+pub(super) fn healthy() -> ClusterFacts {
+    ClusterFacts {
+        bootstrap: vec![tried("kafka", None)],
+        brokers: vec![(1, tried("kafka", None))],
+        ..ClusterFacts::default()
+    }
 }
 
 pub(super) fn partition(leader: Option<NodeId>, replicas: &[NodeId], isr: &[NodeId]) -> PartitionView {
@@ -49,7 +53,7 @@ pub(super) fn topic(name: &str, partitions: &[PartitionView]) -> TopicFacts {
 }
 
 /// Returns a quorum led by node 1 whose voters fetched last at these times.
-pub(super) fn quorum(at: Timestamp, last_fetches: &[Timestamp]) -> Observed {
+pub(super) fn quorum(at: Timestamp, last_fetches: &[Timestamp]) -> ObservedQuorum {
     let voter = |(id, last_fetch): (NodeId, &Timestamp)| QuorumReplica {
         id,
         directory_id: Uuid::ZERO,
@@ -58,5 +62,5 @@ pub(super) fn quorum(at: Timestamp, last_fetches: &[Timestamp]) -> Observed {
     };
     let voters = (1..).zip(last_fetches).map(voter).collect();
     let quorum = Quorum { leader: 1, epoch: 1, high_watermark: 1, voters, observers: Vec::new() };
-    Observed { quorum, at, within: Duration::ZERO }
+    ObservedQuorum { quorum, at, within: Duration::ZERO }
 }

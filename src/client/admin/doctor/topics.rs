@@ -5,11 +5,11 @@ use strandline_config::mirror;
 use strandline_network::metadata::PartitionView;
 use strandline_protocol::ErrorCode;
 
-use super::facts::{Facts, TopicFacts};
-use super::report::{Code, Report, counted, some};
+use super::facts::{ClusterFacts, TopicFacts};
+use super::report::{Code, DoctorReport, counted, some};
 
 /// Adds the findings about topics.
-pub(super) fn judge(facts: &Facts, report: &mut Report) {
+pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) {
     for topic in &facts.topics {
         match topic.found {
             Err(code) => missing(topic, code, report),
@@ -31,7 +31,7 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) {
     replicas(facts, report);
 }
 
-fn missing(topic: &TopicFacts, code: ErrorCode, report: &mut Report) {
+fn missing(topic: &TopicFacts, code: ErrorCode, report: &mut DoctorReport) {
     let name = &topic.name;
     match (code, &topic.similar) {
         (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, Some(similar)) => {
@@ -61,7 +61,7 @@ fn allow(operation: &str, topic: &str) -> String {
     format!("grant access (`strandline acls create --allow User:NAME --operation {operation} --topic {topic}`)")
 }
 
-fn rights(facts: &Facts, topic: &TopicFacts, report: &mut Report) {
+fn rights(facts: &ClusterFacts, topic: &TopicFacts, report: &mut DoctorReport) {
     let name = &topic.name;
     match topic.rights {
         Some(rights) if !rights.read => {
@@ -80,7 +80,7 @@ fn rights(facts: &Facts, topic: &TopicFacts, report: &mut Report) {
     }
 }
 
-fn records(topic: &TopicFacts, report: &mut Report) {
+fn records(topic: &TopicFacts, report: &mut DoctorReport) {
     let name = &topic.name;
     let with_leader = topic.partitions().filter(|(_, partition)| partition.leader.is_some()).count();
     if topic.offsets.len() < with_leader {
@@ -104,7 +104,7 @@ fn records(topic: &TopicFacts, report: &mut Report) {
 }
 
 /// Adds one finding for each problem of replicas, with the number of its partitions.
-fn replicas(facts: &Facts, report: &mut Report) {
+fn replicas(facts: &ClusterFacts, report: &mut DoctorReport) {
     let partitions: Vec<_> = facts
         .topics
         .iter()
@@ -180,14 +180,14 @@ pub(super) fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> O
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::facts::{Offsets, Rights};
+    use crate::doctor::facts::{PartitionOffsets, TopicPermissions};
     use crate::doctor::testing::{found, healthy, partition, topic};
 
-    fn with(topic: TopicFacts) -> Facts {
-        Facts { topics: vec![topic], ..healthy() }
+    fn with(topic: TopicFacts) -> ClusterFacts {
+        ClusterFacts { topics: vec![topic], ..healthy() }
     }
 
-    fn absent(code: ErrorCode, similar: Option<&str>) -> Facts {
+    fn absent(code: ErrorCode, similar: Option<&str>) -> ClusterFacts {
         with(TopicFacts { found: Err(code), similar: similar.map(str::to_owned), ..topic("flihgts", &[]) })
     }
 
@@ -212,12 +212,12 @@ mod tests {
     fn a_denied_topic_is_a_problem() {
         found(&absent(ErrorCode::TOPIC_AUTHORIZATION_FAILED, None), Code::TopicDenied);
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
-        topic.rights = Some(Rights { read: false, write: false });
+        topic.rights = Some(TopicPermissions { read: false, write: false });
         found(&with(topic.clone()), Code::TopicDenied);
         assert!(!with(topic.clone()).report().is_ok());
-        topic.rights = Some(Rights { read: false, write: true });
+        topic.rights = Some(TopicPermissions { read: false, write: true });
         assert!(with(topic.clone()).report().is_ok(), "a producer need not read");
-        topic.rights = Some(Rights { read: true, write: false });
+        topic.rights = Some(TopicPermissions { read: true, write: false });
         let facts = with(topic);
         found(&facts, Code::WriteDenied);
         assert!(facts.report().is_ok());
@@ -250,9 +250,9 @@ mod tests {
     #[test]
     fn an_empty_topic_explains_itself_without_a_problem() {
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
-        topic.offsets.insert(0, Offsets::default());
+        topic.offsets.insert(0, PartitionOffsets::default());
         assert!(found(&with(topic.clone()), Code::TopicEmpty).contains("is empty"));
-        topic.offsets.insert(0, Offsets { start: 9, end: 9, stable: 9 });
+        topic.offsets.insert(0, PartitionOffsets { start: 9, end: 9, stable: 9 });
         let facts = with(topic);
         assert!(found(&facts, Code::TopicEmpty).contains("was deleted"));
         assert!(facts.report().is_ok());

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::facts::{Facts, OpenTransaction, Owner};
-use super::report::{Code, Report, some, span};
+use super::facts::{ClusterFacts, OpenTransaction, TransactionOwner};
+use super::report::{Code, DoctorReport, some, span};
 
 /// The age of a transaction from which it is a problem, in milliseconds. Most transactions last for less than a second.
 const LONG: i64 = 10_000;
 
 /// Adds a finding for each producer with an open transaction.
-pub(super) fn judge(facts: &Facts, report: &mut Report) {
+pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) {
     let mut producers: BTreeMap<_, Vec<&OpenTransaction>> = BTreeMap::new();
     for transaction in &facts.transactions {
         producers.entry(transaction.producer).or_default().push(transaction);
@@ -18,17 +18,17 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) {
         let (first, topic) = (transactions[0], &transactions[0].partition.topic);
         let places = some(transactions.iter().map(|one| format!("{} from offset {}", one.partition, one.first_offset)));
         let (who, began, advice) = match &first.owner {
-            Owner::Id(id, began) => (
+            TransactionOwner::Id(id, began) => (
                 format!("transactional id {id}"),
                 began.unwrap_or(first.last_timestamp),
                 format!("commit it, or abort it with `strandline transactions abort {id}`"),
             ),
-            Owner::Gone => (
+            TransactionOwner::Gone => (
                 format!("producer {producer} that no coordinator will end"),
                 first.last_timestamp,
                 format!("abort it with `strandline transactions find-hanging --topic {topic} --abort`"),
             ),
-            Owner::Unknown => (
+            TransactionOwner::Unknown => (
                 format!("producer {producer}"),
                 first.last_timestamp,
                 "find its transactional id with `strandline transactions list --state Ongoing`".to_owned(),
@@ -40,7 +40,7 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) {
              ({places}): {advice}.",
             span(age.max(0))
         );
-        if age >= LONG || first.owner == Owner::Gone {
+        if age >= LONG || first.owner == TransactionOwner::Gone {
             report.problem(Code::OpenTransaction, text);
         } else {
             report.warning(Code::OpenTransaction, text);
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
     use crate::doctor::testing::{found, healthy};
 
-    fn with(owner: Owner) -> Facts {
+    fn with(owner: TransactionOwner) -> ClusterFacts {
         let open = |partition| OpenTransaction {
             partition: TopicPartition::new("t", partition),
             first_offset: 5,
@@ -63,12 +63,12 @@ mod tests {
             last_timestamp: 100_000,
             owner: owner.clone(),
         };
-        Facts { transactions: vec![open(0), open(1)], now: 160_000, ..healthy() }
+        ClusterFacts { transactions: vec![open(0), open(1)], now: 160_000, ..healthy() }
     }
 
     #[test]
     fn an_old_transaction_is_a_problem_and_names_the_command_that_ends_it() {
-        let facts = with(Owner::Id("billing".to_owned(), Some(40_000)));
+        let facts = with(TransactionOwner::Id("billing".to_owned(), Some(40_000)));
         let text = found(&facts, Code::OpenTransaction);
         assert!(text.contains("transactional id billing") && text.contains("open for 2 min"), "{text}");
         assert!(text.contains("t-0 from offset 5, t-1 from offset 5"), "{text}");
@@ -78,12 +78,12 @@ mod tests {
 
     #[test]
     fn a_young_transaction_is_a_warning() {
-        assert!(with(Owner::Id("billing".to_owned(), Some(159_000))).report().is_ok());
+        assert!(with(TransactionOwner::Id("billing".to_owned(), Some(159_000))).report().is_ok());
     }
 
     #[test]
     fn a_transaction_without_a_coordinator_is_a_problem() {
-        assert!(found(&with(Owner::Gone), Code::OpenTransaction).contains("find-hanging --topic t --abort"));
-        assert!(found(&with(Owner::Unknown), Code::OpenTransaction).contains("producer 4000"));
+        assert!(found(&with(TransactionOwner::Gone), Code::OpenTransaction).contains("find-hanging --topic t --abort"));
+        assert!(found(&with(TransactionOwner::Unknown), Code::OpenTransaction).contains("producer 4000"));
     }
 }

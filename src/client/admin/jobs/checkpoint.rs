@@ -7,7 +7,7 @@ use serde_json::Value;
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_record::RecordView;
 
-use super::Positions;
+use super::JobPositions;
 use super::status::{OwnedTopics, is_topic_character};
 
 #[derive(Debug, Clone, Default)]
@@ -19,7 +19,7 @@ pub(super) struct Checkpoint {
     pub(super) run: Option<String>,
     /// Whether it comes from a release that publishes no status.
     pub(super) is_legacy: bool,
-    pub(super) positions: Positions,
+    pub(super) positions: JobPositions,
     pub(super) owned: OwnedTopics,
     /// The topics that held no records before the job first used them.
     pub(super) started_empty: BTreeSet<String>,
@@ -37,7 +37,7 @@ impl Checkpoint {
         }
         let json: Value = serde_json::from_slice(record.value?).ok()?;
         let kind = kind_of(&json["format"])?;
-        let mut positions = Positions::deserialize(&json["positions"]).unwrap_or_default();
+        let mut positions = JobPositions::deserialize(&json["positions"]).unwrap_or_default();
         if positions.is_empty() {
             positions = legacy_positions(kind, &json).unwrap_or_default();
         }
@@ -93,16 +93,16 @@ fn owned_topics(name: &str, kind: &str, json: &Value) -> OwnedTopics {
 }
 
 /// Returns the positions of a checkpoint without the `positions` field.
-fn legacy_positions(kind: &str, json: &Value) -> Option<Positions> {
+fn legacy_positions(kind: &str, json: &Value) -> Option<JobPositions> {
     match kind {
-        "view" => Positions::deserialize(&json["offsets"]).ok(),
+        "view" => JobPositions::deserialize(&json["offsets"]).ok(),
         "export" => {
             let topic = json["settings"]["topic"].as_str()?.to_owned();
             let written = if json["unfinished"].is_null() { &json["offsets"] } else { &json["unfinished"] };
-            Some(Positions::from([(topic, Deserialize::deserialize(written).ok()?)]))
+            Some(JobPositions::from([(topic, Deserialize::deserialize(written).ok()?)]))
         }
         "pipeline" => {
-            let mut positions = Positions::new();
+            let mut positions = JobPositions::new();
             for (input, lanes) in json["windows"]["lanes"].as_object()? {
                 let topic = json["inputs"][input]["topic"].as_str()?;
                 let offsets = positions.entry(topic.to_owned()).or_default();

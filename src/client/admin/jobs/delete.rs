@@ -39,7 +39,7 @@ impl fmt::Display for DeleteError {
 
 /// A checked plan to delete a job.
 #[derive(Debug)]
-pub struct Deletion {
+pub struct DeletionPlan {
     /// The job.
     pub job: Job,
     topics: Vec<String>,
@@ -51,8 +51,8 @@ pub struct Deletion {
     rejected: Option<String>,
 }
 
-impl Deletion {
-    fn new(job: Job, others: &[Job], recreated: &[String], with_outputs: bool) -> Result<Deletion, DeleteError> {
+impl DeletionPlan {
+    fn new(job: Job, others: &[Job], recreated: &[String], with_outputs: bool) -> Result<DeletionPlan, DeleteError> {
         let title = format!("{} {:?}", job.report.kind, job.name);
         if job.report.state.is_active() {
             let state = job.report.state.name();
@@ -104,7 +104,7 @@ impl Deletion {
                 rejected.take_if(|topic| job.started_empty.contains(topic.as_str()) && !recreated.contains(topic)),
             );
         }
-        Ok(Deletion { job, topics, spared, shared_watermarks, rejected })
+        Ok(DeletionPlan { job, topics, spared, shared_watermarks, rejected })
     }
 }
 
@@ -125,7 +125,7 @@ impl Admin {
         &'a self,
         name: &'a str,
         with_outputs: bool,
-    ) -> BoxFuture<'a, Result<Option<Deletion>, DeleteError>> {
+    ) -> BoxFuture<'a, Result<Option<DeletionPlan>, DeleteError>> {
         Box::pin(async move {
             let mut listing = self.list_jobs(None, self.timeout).await?;
             if let Some((_, error)) = listing.unreadable.into_iter().find(|(topic, _)| *topic == state_topic(name)) {
@@ -140,7 +140,7 @@ impl Admin {
                     recreated.push(topic.clone());
                 }
             }
-            Deletion::new(job, &listing.jobs, &recreated, with_outputs).map(Some)
+            DeletionPlan::new(job, &listing.jobs, &recreated, with_outputs).map(Some)
         })
     }
 
@@ -148,9 +148,9 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the requests.
-    pub fn delete_job(&self, deletion: Deletion) -> BoxFuture<'_, Result<(), ClientError>> {
+    pub fn delete_job(&self, deletion: DeletionPlan) -> BoxFuture<'_, Result<(), ClientError>> {
         Box::pin(async move {
-            let Deletion { job, mut topics, spared, shared_watermarks, rejected } = deletion;
+            let DeletionPlan { job, mut topics, spared, shared_watermarks, rejected } = deletion;
             for topic in spared {
                 tracing::warn!(
                     "keeping topic {topic}, which may hold records that job {} did not write: delete the topic \

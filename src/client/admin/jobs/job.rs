@@ -7,8 +7,8 @@ use strandline_common::ids::Timestamp;
 
 use super::checkpoint::Checkpoint;
 use super::state_topic;
-use super::status::{OwnedTopics, Report, State, Status};
-use super::tail::Tail;
+use super::status::{JobState, OwnedTopics, RunReport, StatusRecord};
+use super::tail::StateTopicTail;
 
 /// The heartbeat interval assumed for a run that has written a checkpoint but no status yet.
 const DEFAULT_HEARTBEAT_MS: i64 = 10_000;
@@ -20,7 +20,7 @@ pub struct Job {
     pub name: String,
     /// The last report, with its state, positions and lag brought up to date.
     #[serde(flatten)]
-    pub report: Report,
+    pub report: RunReport,
     /// When the job last committed a micro-batch or found itself caught up.
     pub last_success: Option<Timestamp>,
     /// The milliseconds since then, by the cluster's clock.
@@ -45,7 +45,7 @@ pub struct Job {
 
 impl Job {
     /// Returns the job that a state topic describes, if any.
-    pub(super) fn new(name: &str, tail: &Tail, now: Timestamp) -> Option<Job> {
+    pub(super) fn new(name: &str, tail: &StateTopicTail, now: Timestamp) -> Option<Job> {
         if tail.is_foreign {
             return None;
         }
@@ -55,7 +55,7 @@ impl Job {
         };
         status.report.state = status.state_at(now);
         let mut report = status.report;
-        if report.state != State::Running {
+        if report.state != JobState::Running {
             report.lag = None;
         }
         if !report.state.is_active() {
@@ -101,16 +101,16 @@ impl Job {
 }
 
 /// Returns the status implied by a checkpoint from a reset, an earlier release, or a run that is just starting.
-fn implied_status(checkpoint: &Checkpoint, earlier: Option<&Status>) -> Status {
+fn implied_status(checkpoint: &Checkpoint, earlier: Option<&StatusRecord>) -> StatusRecord {
     let is_starting = checkpoint.run.is_some() && !checkpoint.is_legacy;
-    let mut report = Report {
+    let mut report = RunReport {
         run: checkpoint.run.clone().unwrap_or_default(),
         kind: checkpoint.kind.to_owned(),
-        state: if is_starting { State::Running } else { State::Stopped },
+        state: if is_starting { JobState::Running } else { JobState::Stopped },
         inputs: checkpoint.positions.keys().cloned().collect(),
         outputs: checkpoint.owned.outputs.iter().chain(&checkpoint.target).cloned().collect(),
         heartbeat_ms: DEFAULT_HEARTBEAT_MS,
-        ..Report::default()
+        ..RunReport::default()
     };
     let mut last_success = None;
     if checkpoint.is_legacy {
@@ -119,9 +119,15 @@ fn implied_status(checkpoint: &Checkpoint, earlier: Option<&Status>) -> Status {
             report.partitions.insert(topic.clone(), offsets.keys().copied().collect());
         }
     } else if let Some(earlier) = earlier {
-        let Report { inputs, outputs, partitions, query, details, .. } = earlier.report.clone();
-        report = Report { inputs, outputs, partitions, query, details, ..report };
+        let RunReport { inputs, outputs, partitions, query, details, .. } = earlier.report.clone();
+        report = RunReport { inputs, outputs, partitions, query, details, ..report };
         last_success = earlier.last_success;
     }
-    Status { report, owner: checkpoint.run.clone(), time: checkpoint.timestamp, last_success, ..Status::default() }
+    StatusRecord {
+        report,
+        owner: checkpoint.run.clone(),
+        time: checkpoint.timestamp,
+        last_success,
+        ..StatusRecord::default()
+    }
 }

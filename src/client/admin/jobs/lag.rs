@@ -10,15 +10,19 @@ use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::metadata::TopicView;
 
 use super::status::is_topic;
-use super::{Job, Report};
+use super::{Job, RunReport};
 use crate::Admin;
-use crate::configs::Resource;
+use crate::configs::ConfigResource;
 use crate::record_counts::OffsetRange;
 
-type Topics = HashMap<String, Arc<TopicView>>;
+type TopicsByName = HashMap<String, Arc<TopicView>>;
 
 /// Returns the unread ranges of a job's inputs, or `None` if one is unknown.
-fn unread(report: &Report, topics: &Topics, logs: &HashMap<TopicPartition, Range<Offset>>) -> Option<Vec<OffsetRange>> {
+fn unread(
+    report: &RunReport,
+    topics: &TopicsByName,
+    logs: &HashMap<TopicPartition, Range<Offset>>,
+) -> Option<Vec<OffsetRange>> {
     let mut ranges = Vec::new();
     for input in report.inputs.iter().filter(|input| is_topic(input)) {
         let indexes = match report.partitions.get(input) {
@@ -49,7 +53,7 @@ impl Admin {
     }
 
     /// Measures the lag of a run in this process.
-    pub async fn job_lag(&self, report: Report, within: Duration) -> Option<i64> {
+    pub async fn job_lag(&self, report: RunReport, within: Duration) -> Option<i64> {
         let mut jobs = [Job { report, ..Job::default() }];
         self.add_job_lags(&mut jobs, within).await;
         jobs[0].report.lag
@@ -61,7 +65,8 @@ impl Admin {
             names.extend(job.report.inputs.iter().filter(|input| is_topic(input)).cloned());
         }
         let Ok(described) = self.describe_topics(&Vec::from_iter(names)).await else { return };
-        let topics: Topics = described.into_iter().filter_map(|(name, topic)| Some((name, topic.ok()?))).collect();
+        let topics: TopicsByName =
+            described.into_iter().filter_map(|(name, topic)| Some((name, topic.ok()?))).collect();
         let mut partitions = Vec::new();
         for (name, topic) in &topics {
             partitions.extend((0..topic.partitions.len() as i32).map(|index| TopicPartition::new(name, index)));
@@ -87,7 +92,7 @@ impl Admin {
     }
 
     /// Returns whether every input is the topic that the positions refer to, or a mirror of it.
-    async fn has_same_inputs(&self, job: &Job, topics: &Topics) -> bool {
+    async fn has_same_inputs(&self, job: &Job, topics: &TopicsByName) -> bool {
         for (name, id) in &job.topic_ids {
             let has_changed = topics.get(name).is_some_and(|topic| topic.id.to_string() != *id);
             if has_changed && !self.is_mirror_of(name, id).await {
@@ -98,7 +103,7 @@ impl Admin {
     }
 
     async fn is_mirror_of(&self, topic: &str, id: &str) -> bool {
-        let described = self.describe_configs(&[Resource::Topic(topic.to_owned())], false).await;
+        let described = self.describe_configs(&[ConfigResource::Topic(topic.to_owned())], false).await;
         let configs = described.ok().and_then(|mut each| each.pop()?.1.ok()).unwrap_or_default();
         let mut origins = configs.iter().filter(|config| config.name == "mirror.origin");
         origins.any(|config| config.value.as_ref().is_some_and(|ids| ids.contains(id)))

@@ -32,16 +32,16 @@ use std::time::Duration;
 use strandline_common::ids::Offset;
 use strandline_connection::{ClientError, Result};
 
-pub use delete::{DeleteError, Deletion};
+pub use delete::{DeleteError, DeletionPlan};
 pub use job::Job;
-pub use publish::{Outcome, Published, Update};
-pub use read::Listing;
-pub use status::{Report, State};
+pub use publish::{PublishOutcome, PublishResult, StatusUpdate};
+pub use read::JobListing;
+pub use status::{JobState, RunReport};
 
 use crate::Admin;
 
 /// The offsets before which a job's output reflects every record, by topic and partition.
-pub type Positions = BTreeMap<String, BTreeMap<i32, Offset>>;
+pub type JobPositions = BTreeMap<String, BTreeMap<i32, Offset>>;
 
 pub(crate) const STATE_SUFFIX: &str = "-state";
 

@@ -6,21 +6,21 @@ use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::{Timestamp, TopicPartition};
 use strandline_connection::ClientError;
-use strandline_network::Purpose;
+use strandline_network::ConnectionKind;
 use strandline_network::offsets::retrying;
 use strandline_protocol::Records;
 use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use strandline_record::{BatchBuilder, BatchOptions};
 
-use super::status::{Status, is_topic};
-use super::tail::Tail;
-use super::{Job, Report, State, state_topic};
+use super::status::{StatusRecord, is_topic};
+use super::tail::StateTopicTail;
+use super::{Job, JobState, RunReport, state_topic};
 use crate::{Admin, outcome, unanswered};
 
 /// A status that a run wants to publish.
 #[derive(Debug, Clone, Default, Deserialize)]
-pub struct Update {
-    report: Report,
+pub struct StatusUpdate {
+    report: RunReport,
     /// The milliseconds since the run's last success.
     success_age_ms: Option<i64>,
     /// Whether the run has saved its id in the job's checkpoint.
@@ -32,7 +32,7 @@ pub struct Update {
 /// Whether a status was written, or why not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Outcome {
+pub enum PublishOutcome {
     /// The status was written.
     Written,
     /// The state topic does not exist.
@@ -47,18 +47,23 @@ pub enum Outcome {
 
 /// The result of [`Admin::publish_job_status`].
 #[derive(Debug, Serialize)]
-pub struct Published {
-    outcome: Outcome,
+pub struct PublishResult {
+    outcome: PublishOutcome,
     /// The job's owner before this update.
     owner: Option<String>,
 }
 
 /// Returns the status that follows `tail`, or the reason not to write one.
-fn next_status(tail: &Tail, job: Option<&Job>, update: &Update, now: Timestamp) -> Result<Status, Outcome> {
+fn next_status(
+    tail: &StateTopicTail,
+    job: Option<&Job>,
+    update: &StatusUpdate,
+    now: Timestamp,
+) -> Result<StatusRecord, PublishOutcome> {
     let mut report = update.report.clone();
     let newest = tail.pending.as_ref().or(tail.checkpoint.as_ref());
     if tail.is_foreign || newest.is_some_and(|checkpoint| checkpoint.kind != report.kind) {
-        return Err(Outcome::Foreign);
+        return Err(PublishOutcome::Foreign);
     }
     let mut status = tail.status.clone().unwrap_or_default();
     status.owned = tail.owned();
@@ -69,7 +74,7 @@ fn next_status(tail: &Tail, job: Option<&Job>, update: &Update, now: Timestamp) 
             None => owned_before || update.takes_over,
         };
         if !is_current {
-            return Err(Outcome::Superseded);
+            return Err(PublishOutcome::Superseded);
         }
         status.generation = status.generation.saturating_add(u64::from(!owned_before));
         status.owner = Some(report.run.clone());
@@ -78,7 +83,7 @@ fn next_status(tail: &Tail, job: Option<&Job>, update: &Update, now: Timestamp) 
     } else if let Some(job) = job {
         let is_busy = job.report.state.is_active() && job.report.run != report.run;
         if is_busy || (job.owner.is_some() && job.report.kind != report.kind) {
-            return Err(Outcome::Deferred);
+            return Err(PublishOutcome::Deferred);
         }
         status.owner.clone_from(&job.owner);
         report.positions.clone_from(&job.report.positions);
@@ -91,7 +96,7 @@ fn next_status(tail: &Tail, job: Option<&Job>, update: &Update, now: Timestamp) 
         }
     }
     let own_success = update.success_age_ms.map(|age| now.saturating_sub(age));
-    Ok(Status {
+    Ok(StatusRecord {
         report,
         time: now,
         last_success: own_success.or(job.and_then(|job| job.last_success)),
@@ -109,19 +114,19 @@ impl Admin {
     pub fn publish_job_status<'a>(
         &'a self,
         name: &'a str,
-        update: &'a Update,
+        update: &'a StatusUpdate,
         within: Duration,
-    ) -> BoxFuture<'a, Result<Published, ClientError>> {
+    ) -> BoxFuture<'a, Result<PublishResult, ClientError>> {
         Box::pin(retrying(&self.network, within, move || self.publish_once(name, update)))
     }
 
-    async fn publish_once(&self, name: &str, update: &Update) -> Result<Published, ClientError> {
+    async fn publish_once(&self, name: &str, update: &StatusUpdate) -> Result<PublishResult, ClientError> {
         let topic = state_topic(name);
         let mut names: Vec<String> = update.report.positions.keys().cloned().collect();
         names.push(topic.clone());
         let mut described = self.describe_topics(&names).await?;
         if let Some((_, Err(error))) = described.pop() {
-            let missing = Published { outcome: Outcome::Missing, owner: None };
+            let missing = PublishResult { outcome: PublishOutcome::Missing, owner: None };
             return if error.is_missing_topic() { Ok(missing) } else { Err(error) };
         }
         let (now, tail) = tokio::join!(self.cluster_time(), self.read_tail(name, None));
@@ -130,16 +135,16 @@ impl Admin {
         let owner = job.as_ref().and_then(|job| job.owner.clone());
         let mut status = match next_status(&tail, job.as_ref(), update, now) {
             Ok(status) => status,
-            Err(outcome) => return Ok(Published { outcome, owner }),
+            Err(outcome) => return Ok(PublishResult { outcome, owner }),
         };
         // A failing job may be failing because its input was recreated, so it keeps the earlier ids.
-        if update.is_owner && matches!(update.report.state, State::Running | State::Stopped) {
+        if update.is_owner && matches!(update.report.state, JobState::Running | JobState::Stopped) {
             let ids = described.into_iter().filter_map(|(input, found)| Some((input, found.ok()?.id.to_string())));
             status.topic_ids = ids.collect();
         }
         let value = serde_json::to_string(&status).map_err(|error| ClientError::invalid(error.to_string()))?;
         self.append(&topic, &status.key(), &value).await?;
-        Ok(Published { outcome: Outcome::Written, owner })
+        Ok(PublishResult { outcome: PublishOutcome::Written, owner })
     }
 
     /// Appends one record to partition 0 of a topic whose metadata is known.
@@ -156,7 +161,7 @@ impl Admin {
         let topic_data = vec![TopicProduceData { name: topic.into(), topic_id: view.topic_id(topic), partition_data }];
         let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: self.timeout_ms(), topic_data };
         // The write waits for replicas. An admin client joins no group, so this connection delays nothing else.
-        let response = self.network.connection_for(leader, Purpose::Join).await?.call(&request).await?;
+        let response = self.network.connection_for(leader, ConnectionKind::Join).await?.call(&request).await?;
         let answer = response.responses.into_iter().flat_map(|topic| topic.partition_responses).next();
         let answer = answer.ok_or_else(|| unanswered(context()))?;
         outcome(answer.error_code, answer.error_message.as_ref(), context, ())

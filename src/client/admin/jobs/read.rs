@@ -13,7 +13,7 @@ use strandline_network::fetch::FetchBatches;
 use strandline_network::offsets::{EARLIEST, LATEST};
 use strandline_record::batches;
 
-use super::tail::{Search, Tail};
+use super::tail::{BackwardSearch, StateTopicTail};
 use super::{Job, STATE_SUFFIX, state_topic};
 use crate::Admin;
 
@@ -26,7 +26,7 @@ const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The jobs of a cluster.
 #[derive(Debug, Clone, Default)]
-pub struct Listing {
+pub struct JobListing {
     /// The jobs, sorted by name.
     pub jobs: Vec<Job>,
     /// The topics ending in `-state` that could not be read, with the reason.
@@ -38,12 +38,12 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the metadata request. State topics that cannot be read `within` the limit are part of the result.
-    pub fn list_jobs<'a>(&'a self, names: Option<&'a [String]>, within: Duration) -> BoxFuture<'a, Result<Listing>> {
+    pub fn list_jobs<'a>(&'a self, names: Option<&'a [String]>, within: Duration) -> BoxFuture<'a, Result<JobListing>> {
         Box::pin(async move {
             let clock = &self.network.connector().clock;
             let deadline = clock.monotonic() + within;
             let names = self.limited("the list of jobs", within, self.candidates(names)).await?;
-            let mut listing = Listing::default();
+            let mut listing = JobListing::default();
             if names.is_empty() {
                 return Ok(listing);
             }
@@ -119,14 +119,18 @@ impl Admin {
     }
 
     /// Reads a job's state topic. `log` is the topic's offset range, if already known.
-    pub(super) fn read_tail<'a>(&'a self, name: &'a str, log: Option<Range<Offset>>) -> BoxFuture<'a, Result<Tail>> {
+    pub(super) fn read_tail<'a>(
+        &'a self,
+        name: &'a str,
+        log: Option<Range<Offset>>,
+    ) -> BoxFuture<'a, Result<StateTopicTail>> {
         Box::pin(async move {
             let partition = state_partition(name);
             let log = match log {
                 Some(log) => log,
                 None => self.log_range(&partition).await?,
             };
-            let mut search = Search::new(name, log);
+            let mut search = BackwardSearch::new(name, log);
             while let Some(range) = search.next_range() {
                 let chunks = self.fetch_range(&partition, range.clone()).await?;
                 let fetched: Vec<_> = chunks.iter().flat_map(|chunk| batches(chunk).flatten()).collect();

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::{Offset, Timestamp};
 
-use super::Positions;
+use super::JobPositions;
 
 /// The prefix of status keys. Job names cannot contain a slash.
 pub(super) const KEY_PREFIX: &str = "status/";
@@ -21,7 +21,7 @@ const MISSED_HEARTBEATS: i64 = 3;
 /// The state of a job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum State {
+pub enum JobState {
     /// Processing records, or caught up.
     Running,
     /// Waiting for an input.
@@ -37,40 +37,40 @@ pub enum State {
     Lost,
 }
 
-impl State {
+impl JobState {
     /// Returns the name that users see.
     pub fn name(self) -> &'static str {
         match self {
-            State::Running => "running",
-            State::Waiting => "waiting",
-            State::Retrying => "retrying",
-            State::Failed => "failed",
-            State::Stopped => "stopped",
-            State::Lost => "lost",
+            JobState::Running => "running",
+            JobState::Waiting => "waiting",
+            JobState::Retrying => "retrying",
+            JobState::Failed => "failed",
+            JobState::Stopped => "stopped",
+            JobState::Lost => "lost",
         }
     }
 
     /// Returns whether a process is running the job.
     pub fn is_active(self) -> bool {
-        matches!(self, State::Running | State::Waiting | State::Retrying)
+        matches!(self, JobState::Running | JobState::Waiting | JobState::Retrying)
     }
 
     /// Returns whether the job is down although nobody stopped it.
     pub fn is_down(self) -> bool {
-        matches!(self, State::Failed | State::Lost)
+        matches!(self, JobState::Failed | JobState::Lost)
     }
 }
 
 /// What a run reports about itself. The run has already redacted credentials.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Report {
+pub struct RunReport {
     /// The run's id.
     pub run: String,
     /// `pipeline`, `view`, `export`, `capture` or `sink`.
     pub kind: String,
     /// The job's state.
-    pub state: State,
+    pub state: JobState,
     /// Topics and external sources. An external name is never a valid topic name.
     pub inputs: Vec<String>,
     /// Topics and external targets.
@@ -92,7 +92,7 @@ pub struct Report {
     /// Row and error counts for this run.
     pub counters: BTreeMap<String, i64>,
     /// The input positions.
-    pub positions: Positions,
+    pub positions: JobPositions,
     /// The lag, if only the job can measure it: a capture's WAL bytes.
     pub lag: Option<i64>,
     /// The heartbeat interval.
@@ -101,8 +101,8 @@ pub struct Report {
 
 /// A status record. Times use the cluster's clock.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Status {
-    pub(super) report: Report,
+pub(super) struct StatusRecord {
+    pub(super) report: RunReport,
     pub(super) generation: u64,
     /// The run that started this generation. Other runs publish only while no run is active.
     pub(super) owner: Option<String>,
@@ -126,14 +126,14 @@ pub(super) struct OwnedTopics {
     pub(super) rejected: Option<String>,
 }
 
-impl Status {
+impl StatusRecord {
     pub(super) fn key(&self) -> String {
         format!("{KEY_PREFIX}{}", self.generation % KEYS)
     }
 
-    pub(super) fn state_at(&self, now: Timestamp) -> State {
+    pub(super) fn state_at(&self, now: Timestamp) -> JobState {
         let is_overdue = now.saturating_sub(self.time) > self.report.heartbeat_ms.saturating_mul(MISSED_HEARTBEATS);
-        if self.report.state.is_active() && is_overdue { State::Lost } else { self.report.state }
+        if self.report.state.is_active() && is_overdue { JobState::Lost } else { self.report.state }
     }
 }
 

@@ -10,7 +10,7 @@ use strandline_common::ids::{Offset, ProducerId};
 use strandline_record::{Batch, BatchError, EndTxnMarker, RecordView};
 
 use super::checkpoint::Checkpoint;
-use super::status::{KEY_PREFIX, OwnedTopics, Status};
+use super::status::{KEY_PREFIX, OwnedTopics, StatusRecord};
 
 /// The number of offsets in the first and in the largest range.
 const FIRST_RANGE: Offset = 2;
@@ -20,8 +20,8 @@ const DECOMPRESSED: usize = 64 << 20;
 
 /// The current contents of a state topic.
 #[derive(Debug, Default)]
-pub(super) struct Tail {
-    pub(super) status: Option<Status>,
+pub(super) struct StateTopicTail {
+    pub(super) status: Option<StatusRecord>,
     /// The last committed checkpoint.
     pub(super) checkpoint: Option<Checkpoint>,
     /// A later checkpoint whose transaction marker is not written yet.
@@ -32,7 +32,7 @@ pub(super) struct Tail {
     pub(super) is_foreign: bool,
 }
 
-impl Tail {
+impl StateTopicTail {
     /// Returns the checkpoint if a reset or another run wrote it after the status.
     pub(super) fn superseding(&self) -> Option<&Checkpoint> {
         let checkpoint = self.checkpoint.as_ref()?;
@@ -53,9 +53,9 @@ impl Tail {
     }
 }
 
-/// A backward search: fetch each [`Search::next_range`], and pass its batches to [`Search::add`], newest first.
+/// A backward search: fetch each [`BackwardSearch::next_range`], and pass its batches to [`BackwardSearch::add`], newest first.
 #[derive(Debug)]
-pub(super) struct Search<'a> {
+pub(super) struct BackwardSearch<'a> {
     name: &'a str,
     log_start: Offset,
     /// Everything from this offset on has been read or skipped.
@@ -63,14 +63,14 @@ pub(super) struct Search<'a> {
     range_size: Offset,
     /// Whether the next marker of each producer is a commit.
     outcomes: HashMap<ProducerId, bool>,
-    pub(super) tail: Tail,
+    pub(super) tail: StateTopicTail,
 }
 
-impl<'a> Search<'a> {
-    pub(super) fn new(name: &'a str, log: Range<Offset>) -> Search<'a> {
-        let tail = Tail { seen: log.end, ..Tail::default() };
+impl<'a> BackwardSearch<'a> {
+    pub(super) fn new(name: &'a str, log: Range<Offset>) -> BackwardSearch<'a> {
+        let tail = StateTopicTail { seen: log.end, ..StateTopicTail::default() };
         let outcomes = HashMap::new();
-        Search { name, log_start: log.start, position: log.end, range_size: FIRST_RANGE, outcomes, tail }
+        BackwardSearch { name, log_start: log.start, position: log.end, range_size: FIRST_RANGE, outcomes, tail }
     }
 
     pub(super) fn next_range(&mut self) -> Option<Range<Offset>> {
@@ -117,7 +117,7 @@ impl<'a> Search<'a> {
     }
 
     fn add_status(&mut self, record: &RecordView<'_>) {
-        let Ok(status) = serde_json::from_slice::<Status>(record.value.unwrap_or_default()) else {
+        let Ok(status) = serde_json::from_slice::<StatusRecord>(record.value.unwrap_or_default()) else {
             self.tail.is_foreign = true;
             return;
         };
@@ -164,13 +164,13 @@ mod tests {
             self.push(&builder.build().unwrap())
         }
 
-        fn publish(&mut self, status: &Status) {
+        fn publish(&mut self, status: &StatusRecord) {
             self.record(&status.key(), &serde_json::to_vec(status).unwrap(), false);
         }
 
         /// Returns the tail, and the number of batches read.
-        fn search(&self) -> (Tail, usize) {
-            let mut search = Search::new("job", 0..self.0.len() as Offset);
+        fn search(&self) -> (StateTopicTail, usize) {
+            let mut search = BackwardSearch::new("job", 0..self.0.len() as Offset);
             let mut count = 0;
             while let Some(range) = search.next_range() {
                 for offset in range.rev() {
@@ -181,11 +181,11 @@ mod tests {
             (search.tail, count)
         }
 
-        fn next_status(&self, takes_over: bool) -> Status {
+        fn next_status(&self, takes_over: bool) -> StatusRecord {
             let (tail, _) = self.search();
             let generation = tail.status.map_or(0, |status| status.generation) + u64::from(takes_over);
             let checkpoint = tail.checkpoint.map(|checkpoint| checkpoint.offset);
-            Status { generation, seen: tail.seen, checkpoint, ..Status::default() }
+            StatusRecord { generation, seen: tail.seen, checkpoint, ..StatusRecord::default() }
         }
     }
 
@@ -214,7 +214,7 @@ mod tests {
                     0 | 1 => in_flight.push(log.next_status(event == 0)),
                     2 | 3 => if let Some(status) = in_flight.pop() {
                         newest = newest.max(Some((status.generation, time)));
-                        log.publish(&Status { time, ..status });
+                        log.publish(&StatusRecord { time, ..status });
                     },
                     4 => open = Some(log.record("job", CHECKPOINT, true)),
                     _ => {

@@ -147,7 +147,7 @@ impl fmt::Debug for FetchedBatch {
 
 /// The batches of one partition from one fetch.
 #[derive(Debug, Default)]
-pub(super) struct Fetched {
+pub(super) struct FetchedPartition {
     batches: VecDeque<FetchedBatch>,
     /// The offset to fetch from next.
     next_offset: Offset,
@@ -157,7 +157,7 @@ pub(super) struct Fetched {
 
 /// The request of a fetch, and how to read its response.
 #[derive(Debug, Clone)]
-pub(super) struct Reading {
+pub(super) struct DecodeOptions {
     pub(super) partition: Arc<TopicPartition>,
     pub(super) from: Offset,
     pub(super) check_crcs: bool,
@@ -165,13 +165,13 @@ pub(super) struct Reading {
     pub(super) aborted: Option<Vec<(ProducerId, Offset)>>,
 }
 
-impl Fetched {
+impl FetchedPartition {
     /// Reads the batches of a response. Control batches, and under `read_committed` aborted batches, are left out.
-    pub(super) fn read(reading: Reading, bytes: &Bytes) -> Result<Fetched> {
-        let Reading { partition, from, check_crcs, aborted } = reading;
+    pub(super) fn read(reading: DecodeOptions, bytes: &Bytes) -> Result<FetchedPartition> {
+        let DecodeOptions { partition, from, check_crcs, aborted } = reading;
         let wrong = |cause| ClientError::Batch { partition: TopicPartition::clone(&partition), cause };
-        let mut fetched = Fetched { batches: VecDeque::new(), next_offset: from, leader_epoch: None };
-        let mut aborted = aborted.map(Aborted::new);
+        let mut fetched = FetchedPartition { batches: VecDeque::new(), next_offset: from, leader_epoch: None };
+        let mut aborted = aborted.map(AbortedProducers::new);
         let mut at = 0;
         for batch in batches(bytes) {
             let batch = match batch {
@@ -232,17 +232,17 @@ impl Fetched {
 }
 
 /// The producers whose transactions are known to be aborted, at a position in the log.
-pub struct Aborted {
+pub struct AbortedProducers {
     /// By first offset, in descending order.
     coming: Vec<(ProducerId, Offset)>,
     now: HashSet<ProducerId>,
 }
 
-impl Aborted {
+impl AbortedProducers {
     /// Creates it from the list in a fetch response: each producer with the first offset of its transaction.
-    pub fn new(mut coming: Vec<(ProducerId, Offset)>) -> Aborted {
+    pub fn new(mut coming: Vec<(ProducerId, Offset)>) -> AbortedProducers {
         coming.sort_by_key(|(_, first)| std::cmp::Reverse(*first));
-        Aborted { coming, now: HashSet::new() }
+        AbortedProducers { coming, now: HashSet::new() }
     }
 
     /// Returns whether a batch belongs to an aborted transaction. Must be called for each batch in order.
@@ -286,11 +286,11 @@ mod tests {
         [&prefix[..], &built[16..]].concat().into()
     }
 
-    fn reading(from: Offset, aborted: Option<Vec<(ProducerId, Offset)>>) -> Reading {
-        Reading { partition: Arc::new(TopicPartition::new("t", 0)), from, check_crcs: true, aborted }
+    fn reading(from: Offset, aborted: Option<Vec<(ProducerId, Offset)>>) -> DecodeOptions {
+        DecodeOptions { partition: Arc::new(TopicPartition::new("t", 0)), from, check_crcs: true, aborted }
     }
 
-    fn offsets(fetched: &mut Fetched, at_once: usize) -> Vec<Vec<Offset>> {
+    fn offsets(fetched: &mut FetchedPartition, at_once: usize) -> Vec<Vec<Offset>> {
         std::iter::from_fn(|| fetched.take(at_once))
             .map(|batch| {
                 let offsets: Vec<_> = batch.records().map(|record| record.offset).collect();
@@ -306,7 +306,7 @@ mod tests {
             let bytes =
                 [&batch(10, 4, None, codec)[..], &batch(14, 2, None, codec)[..], &batch(16, 2, None, codec)[..70]]
                     .concat();
-            let mut fetched = Fetched::read(reading(12, None), &bytes.into()).unwrap();
+            let mut fetched = FetchedPartition::read(reading(12, None), &bytes.into()).unwrap();
             assert_eq!(fetched.next_offset(), 16);
             assert_eq!(offsets(&mut fetched, 100), [vec![12, 13], vec![14, 15]]);
         }
@@ -314,7 +314,7 @@ mod tests {
 
     #[test]
     fn a_take_returns_at_most_the_requested_number_of_records() {
-        let mut fetched = Fetched::read(reading(0, None), &batch(0, 5, None, Codec::None)).unwrap();
+        let mut fetched = FetchedPartition::read(reading(0, None), &batch(0, 5, None, Codec::None)).unwrap();
         let first = fetched.take(2).unwrap();
         assert_eq!((first.len(), first.next_offset(), first.range().start), (2, 2, 0));
         let second = fetched.take(2).unwrap();
@@ -336,11 +336,12 @@ mod tests {
         ]
         .concat()
         .into();
-        let mut fetched = Fetched::read(reading(0, Some(vec![(1, 0)])), &log).unwrap();
+        let mut fetched = FetchedPartition::read(reading(0, Some(vec![(1, 0)])), &log).unwrap();
         assert_eq!(fetched.next_offset(), 6);
-        let last = |fetched: &mut Fetched| std::iter::from_fn(|| fetched.take(9)).last().unwrap().next_offset();
+        let last =
+            |fetched: &mut FetchedPartition| std::iter::from_fn(|| fetched.take(9)).last().unwrap().next_offset();
         assert_eq!(offsets(&mut fetched, 9), [vec![1], vec![3]]);
-        let mut fetched = Fetched::read(reading(0, None), &log).unwrap();
+        let mut fetched = FetchedPartition::read(reading(0, None), &log).unwrap();
         assert_eq!(last(&mut fetched), 6);
     }
 
@@ -356,7 +357,7 @@ mod tests {
         let aborted = in_epoch(batch(2, 1, Some(2), Codec::None), 2, 6);
         for (log, epoch) in [(vec![&record], 4), (vec![&record, &commit], 5), (vec![&record, &commit, &aborted], 6)] {
             let log: Vec<u8> = log.iter().flat_map(|batch| batch.iter().copied()).collect();
-            let fetched = Fetched::read(reading(0, Some(vec![(2, 2)])), &log.into()).unwrap();
+            let fetched = FetchedPartition::read(reading(0, Some(vec![(2, 2)])), &log.into()).unwrap();
             assert_eq!((fetched.leader_epoch(), fetched.batches.len()), (Some(epoch), 1));
         }
     }
@@ -366,7 +367,7 @@ mod tests {
         let mut bytes = batch(0, 2, None, Codec::None).to_vec();
         let last = bytes.len() - 1;
         bytes[last] ^= 1;
-        let error = Fetched::read(reading(0, None), &bytes.into()).unwrap_err();
+        let error = FetchedPartition::read(reading(0, None), &bytes.into()).unwrap_err();
         assert!(error.to_string().starts_with("t-0: the batch at offset 0 has CRC"), "{error}");
     }
 }

@@ -14,15 +14,15 @@ use parking_lot::Mutex;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_network::config::ConsumerConfig;
 use strandline_network::metadata::BrokerView;
-use strandline_network::{MetadataScope, Network, Purpose};
+use strandline_network::{ConnectionKind, MetadataScope, Network};
 use strandline_protocol::messages::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic, PartitionData,
 };
 use strandline_protocol::{ApiKey, ErrorCode};
 use tokio::sync::Notify;
 
-use super::batch::{Fetched, Reading};
-use super::session::{Ask, FetchSession, Marks, Step};
+use super::batch::{DecodeOptions, FetchedPartition};
+use super::session::{FetchSession, PartitionFetchParams, SessionRequest, Watermarks};
 use super::subscription::Assignment;
 use crate::{ClientError, Result};
 
@@ -47,7 +47,7 @@ pub(super) struct Fetcher {
 struct PartitionRequest {
     name: Arc<TopicPartition>,
     stamp: u64,
-    ask: Ask,
+    ask: PartitionFetchParams,
     from_leader: bool,
 }
 
@@ -139,7 +139,7 @@ impl Fetcher {
                 held.insert(node);
                 continue;
             }
-            let ask = Ask { topic_id, from: partition.fetch_from, leader_epoch };
+            let ask = PartitionFetchParams { topic_id, from: partition.fetch_from, leader_epoch };
             let (name, stamp, from_leader) = (name.clone(), partition.stamp, preferred.is_none());
             requests.entry(node).or_default().push(PartitionRequest { name, stamp, ask, from_leader });
         }
@@ -201,7 +201,7 @@ impl Fetcher {
     }
 
     async fn exchange(&self, node: NodeId, requested: &[PartitionRequest]) -> Result<FetchResponse> {
-        let connection = self.network.connection_for(node, Purpose::Fetch).await?;
+        let connection = self.network.connection_for(node, ConnectionKind::Fetch).await?;
         let mut version = connection.version(ApiKey::Fetch)?;
         if requested.iter().any(|requested| requested.ask.topic_id.is_zero()) {
             version = version.min(TOPIC_IDS - 1);
@@ -219,7 +219,7 @@ impl Fetcher {
         }
     }
 
-    fn request(&self, step: Step) -> FetchRequest {
+    fn request(&self, step: SessionRequest) -> FetchRequest {
         let mut topics: BTreeMap<String, FetchTopic> = BTreeMap::new();
         for (name, ask) in step.ask {
             let topic = topics.entry(name.topic).or_insert_with_key(|topic| FetchTopic {
@@ -313,10 +313,10 @@ impl Fetcher {
             aborted.map(|transaction| (transaction.producer_id, transaction.first_offset)).collect()
         });
         let (partition, from) = (requested.name.clone(), requested.ask.from);
-        let reading = Reading { partition, from, check_crcs: self.config.check_crcs, aborted };
+        let reading = DecodeOptions { partition, from, check_crcs: self.config.check_crcs, aborted };
         // The records are checked and decompressed before the lock is taken.
-        let fetched = Fetched::read(reading, answer.records.as_deref().unwrap_or(&bytes::Bytes::new()));
-        let marks = Marks {
+        let fetched = FetchedPartition::read(reading, answer.records.as_deref().unwrap_or(&bytes::Bytes::new()));
+        let marks = Watermarks {
             high_watermark: answer.high_watermark,
             last_stable: answer.last_stable_offset,
             log_start: answer.log_start_offset,
@@ -392,7 +392,7 @@ impl Fetcher {
 
 #[cfg(test)]
 mod tests {
-    use strandline_config::Scope;
+    use strandline_config::ConfigScope;
     use strandline_connection::testing::{FakeBroker, connector, values, while_time_passes};
 
     use super::super::tests::{logs, name, serve};
@@ -406,7 +406,7 @@ mod tests {
         let broker = FakeBroker::new(1);
         serve(&broker, logs(&[(0, 8)]));
         let (connector, clock) = connector(&broker);
-        let values = values(Scope::Consumer, &[]);
+        let values = values(ConfigScope::Consumer, &[]);
         let config = NetworkConfig::new(&connector, &values).unwrap();
         let network = Network::new(connector, config);
         network.refresh(MetadataScope::All, false).await.unwrap();

@@ -15,8 +15,8 @@ use strandline_common::ids::{TopicPartition, Uuid};
 use strandline_connection::Connection;
 use strandline_network::config::ConsumerConfig;
 use strandline_network::metadata::ClusterView;
-use strandline_network::offsets::{self, CommittedOffset, Committer};
-use strandline_network::{MetadataScope, Network, Purpose};
+use strandline_network::offsets::{self, CommitIdentity, CommittedOffset};
+use strandline_network::{ConnectionKind, MetadataScope, Network};
 use strandline_protocol::messages::describe_groups::{DescribeGroupsRequest, DescribedGroupMember};
 use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
 use strandline_protocol::{ErrorCode, Str};
@@ -25,8 +25,10 @@ use tokio::task::JoinHandle;
 
 use super::member::classic::ClassicMember;
 use super::member::consumer::ConsumerMember;
-use super::member::plan::{Assigned, Plan};
-use super::member::{Answer, Membership, Outgoing, Request, Settings, Step, Verdict};
+use super::member::plan::{AssignmentInput, AssignmentResult};
+use super::member::{
+    CommitErrorAction, MemberConfig, MemberEffects, MemberRequest, MemberResponse, Membership, OutgoingRequest,
+};
 use crate::{ClientError, Result};
 
 /// How long joining may take before the members that it waits for are logged.
@@ -37,13 +39,13 @@ const COMMIT_PATIENCE: Duration = Duration::from_secs(2);
 /// A consumer's membership in its group.
 #[derive(Debug)]
 pub(super) struct Group {
-    pub(super) link: Arc<Link>,
+    pub(super) link: Arc<SharedGroupState>,
     task: Option<JoinHandle<()>>,
 }
 
 /// The state that the consumer, its commits and the task share.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct SharedGroupState {
     network: Arc<Network>,
     config: Arc<ConsumerConfig>,
     group: Arc<str>,
@@ -58,7 +60,7 @@ pub(super) struct Link {
 struct GroupState {
     member: Box<dyn Membership>,
     /// The requests that the task has yet to take.
-    outgoing: Vec<Outgoing>,
+    outgoing: Vec<OutgoingRequest>,
     wake_at: Option<Duration>,
 }
 
@@ -66,25 +68,25 @@ impl Group {
     /// Creates the member, which joins with the first poll.
     ///
     /// # Errors
-    /// The errors of [`Settings::new`].
+    /// The errors of [`MemberConfig::new`].
     pub(super) fn new(
         network: Arc<Network>,
         config: Arc<ConsumerConfig>,
         group: &str,
         arrived: Arc<Notify>,
     ) -> Result<Group> {
-        let settings = Settings::new(&config, group, rand::random())?;
+        let settings = MemberConfig::new(&config, group, rand::random())?;
         let member: Box<dyn Membership> = match config.follows_coordinator {
             true => Box::new(ConsumerMember::new(settings, Uuid::random().to_string())),
             false => Box::new(ClassicMember::new(settings)),
         };
         let state = Mutex::new(GroupState { member, outgoing: Vec::new(), wake_at: None });
-        let link = Link { network, config, group: group.into(), state, changed: Notify::new(), arrived };
+        let link = SharedGroupState { network, config, group: group.into(), state, changed: Notify::new(), arrived };
         Ok(Group { link: Arc::new(link), task: None })
     }
 
     /// Advances the membership during a poll: see [`Membership::poll`].
-    pub(super) fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView) -> Step {
+    pub(super) fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView) -> MemberEffects {
         if self.task.as_ref().is_none_or(JoinHandle::is_finished) {
             self.task = Some(self.link.network.connector().spawn(self.link.clone().run()));
         }
@@ -107,14 +109,17 @@ impl Group {
     }
 }
 
-impl Link {
+impl SharedGroupState {
     /// Passes an event to the member. The task sends the requests that follow.
-    fn handle(&self, event: impl FnOnce(&mut dyn Membership, Duration) -> Step) -> Step {
+    fn handle(&self, event: impl FnOnce(&mut dyn Membership, Duration) -> MemberEffects) -> MemberEffects {
         self.handle_with(|member, now| ((), event(member, now))).1
     }
 
-    /// Like [`Link::handle`], for an event with a result of its own.
-    fn handle_with<T>(&self, event: impl FnOnce(&mut dyn Membership, Duration) -> (T, Step)) -> (T, Step) {
+    /// Like [`SharedGroupState::handle`], for an event with a result of its own.
+    fn handle_with<T>(
+        &self,
+        event: impl FnOnce(&mut dyn Membership, Duration) -> (T, MemberEffects),
+    ) -> (T, MemberEffects) {
         let now = self.network.connector().clock.monotonic();
         let mut state = self.state.lock();
         let (result, mut step) = event(&mut *state.member, now);
@@ -145,7 +150,7 @@ impl Link {
     }
 
     /// Returns the identity for commits.
-    pub(super) fn committer(&self) -> Committer {
+    pub(super) fn committer(&self) -> CommitIdentity {
         self.state.lock().member.committer()
     }
 
@@ -178,29 +183,33 @@ impl Link {
     }
 
     /// Sends a request, and returns its ticket with the answer.
-    async fn exchange(&self, Outgoing { ticket, request }: Outgoing) -> (u64, Result<Answer>) {
+    async fn exchange(&self, OutgoingRequest { ticket, request }: OutgoingRequest) -> (u64, Result<MemberResponse>) {
         let timeout = self.network.config().request_timeout;
         let answer = match request {
-            Request::Join(request) => self.join(ticket, &request).await.map(Answer::Join),
-            Request::Assign(plan) => self.assign(&plan).await.map(Answer::Assigned),
-            Request::Sync(request) => self.ask(ticket, Purpose::Join, |_| request, timeout).await.map(Answer::Sync),
-            Request::Heartbeat(request) => {
+            MemberRequest::Join(request) => self.join(ticket, &request).await.map(MemberResponse::Join),
+            MemberRequest::Assign(plan) => self.assign(&plan).await.map(MemberResponse::Assigned),
+            MemberRequest::Sync(request) => {
+                self.ask(ticket, ConnectionKind::Join, |_| request, timeout).await.map(MemberResponse::Sync)
+            }
+            MemberRequest::Heartbeat(request) => {
                 let timeout = timeout.min(self.config.session_timeout);
-                self.ask(ticket, Purpose::Group, |_| request, timeout).await.map(Answer::Heartbeat)
+                self.ask(ticket, ConnectionKind::Group, |_| request, timeout).await.map(MemberResponse::Heartbeat)
             }
-            Request::Leave(leave) => {
-                self.ask(ticket, Purpose::Group, |version| leave.request(version), timeout).await.map(Answer::Leave)
-            }
-            Request::ConsumerHeartbeat(request) => {
-                self.ask(ticket, Purpose::Group, |_| request, timeout).await.map(Answer::ConsumerHeartbeat)
-            }
+            MemberRequest::Leave(leave) => self
+                .ask(ticket, ConnectionKind::Group, |version| leave.request(version), timeout)
+                .await
+                .map(MemberResponse::Leave),
+            MemberRequest::ConsumerHeartbeat(request) => self
+                .ask(ticket, ConnectionKind::Group, |_| request, timeout)
+                .await
+                .map(MemberResponse::ConsumerHeartbeat),
         };
         self.note(&answer);
         (ticket, answer)
     }
 
     /// Looks up the coordinator again if necessary, and logs failures that last.
-    fn note(&self, answer: &Result<Answer>) {
+    fn note(&self, answer: &Result<MemberResponse>) {
         let code = match answer {
             Ok(answer) => answer.code(),
             Err(error) => {
@@ -220,7 +229,7 @@ impl Link {
         }
     }
 
-    async fn coordinator(&self, purpose: Purpose) -> Result<Arc<Connection>> {
+    async fn coordinator(&self, purpose: ConnectionKind) -> Result<Arc<Connection>> {
         let node = self.network.coordinator(&self.group).await?;
         let connection = self.network.connection_for(node, purpose).await;
         connection.inspect_err(|_| self.network.forget_coordinator(&self.group))
@@ -229,7 +238,7 @@ impl Link {
     async fn ask<R: strandline_protocol::Request>(
         &self,
         ticket: u64,
-        purpose: Purpose,
+        purpose: ConnectionKind,
         request: impl FnOnce(i16) -> R,
         timeout: Duration,
     ) -> Result<R::Response> {
@@ -254,12 +263,13 @@ impl Link {
 
     async fn join(&self, ticket: u64, request: &JoinGroupRequest) -> Result<JoinGroupResponse> {
         // The other connection is necessary as soon as the member has joined.
-        let (connection, _) = tokio::join!(self.coordinator(Purpose::Join), self.coordinator(Purpose::Group));
+        let (connection, _) =
+            tokio::join!(self.coordinator(ConnectionKind::Join), self.coordinator(ConnectionKind::Group));
         let mut connection = connection?;
         if connection.in_flight() > 0 {
             // An earlier JoinGroup has no answer, and this one would wait for it.
             connection.close("JoinGroup is sent again");
-            connection = self.coordinator(Purpose::Join).await?;
+            connection = self.coordinator(ConnectionKind::Join).await?;
         }
         // The coordinator answers when all members have joined, or after the rebalance timeout.
         let timeout = self.config.max_poll_interval.max(self.network.config().request_timeout) + Duration::from_secs(5);
@@ -275,7 +285,7 @@ impl Link {
     }
 
     /// Computes the assignment of all members, for their leader.
-    async fn assign(&self, plan: &Plan) -> Result<Assigned> {
+    async fn assign(&self, plan: &AssignmentInput) -> Result<AssignmentResult> {
         let topics: Vec<Arc<str>> = plan.topics().into_iter().map(Arc::from).collect();
         let view = self.network.refresh(MetadataScope::Topics(&topics), self.config.allow_auto_create).await?;
         let count = |name: &Arc<str>| Some((name.to_string(), view.topics.get(name)?.partitions.len()));
@@ -317,7 +327,7 @@ impl Link {
     /// The errors of [`offsets::commit`]; at once for a member that was removed from its group.
     pub(super) async fn commit(
         &self,
-        mut committer: Committer,
+        mut committer: CommitIdentity,
         offsets: &HashMap<TopicPartition, CommittedOffset>,
         within: Duration,
     ) -> Result<()> {
@@ -329,12 +339,12 @@ impl Link {
             let Err(error) = offsets::commit(&self.network, &committer, offsets, left).await else { break };
             let waited = clock.monotonic() - began;
             match self.refused(&committer, offsets, error.clone()) {
-                Verdict::Refused(error) => return Err(error),
-                Verdict::Repeat(current) if waited < within => committer = current,
-                Verdict::RepeatLater if waited < within.min(COMMIT_PATIENCE) => {
+                CommitErrorAction::Refused(error) => return Err(error),
+                CommitErrorAction::Repeat(current) if waited < within => committer = current,
+                CommitErrorAction::RepeatLater if waited < within.min(COMMIT_PATIENCE) => {
                     clock.sleep(self.config.retry.first).await;
                 }
-                Verdict::Repeat(_) | Verdict::RepeatLater => return Err(offsets::explained(error)),
+                CommitErrorAction::Repeat(_) | CommitErrorAction::RepeatLater => return Err(offsets::explained(error)),
             }
         }
         Ok(())
@@ -343,10 +353,10 @@ impl Link {
     /// Commits offsets of a member once. If this fails, a later commit includes them.
     ///
     /// # Errors
-    /// The errors of [`Link::commit`].
+    /// The errors of [`SharedGroupState::commit`].
     pub(super) async fn commit_once(
         &self,
-        committer: &Committer,
+        committer: &CommitIdentity,
         offsets: &HashMap<TopicPartition, CommittedOffset>,
     ) -> Result<()> {
         self.check_membership()?;
@@ -360,10 +370,10 @@ impl Link {
 
     fn refused(
         &self,
-        committer: &Committer,
+        committer: &CommitIdentity,
         offsets: &HashMap<TopicPartition, CommittedOffset>,
         error: ClientError,
-    ) -> Verdict {
+    ) -> CommitErrorAction {
         let partitions: Vec<_> = offsets.keys().collect();
         self.handle_with(|member, now| member.commit_refused(committer, &partitions, error, now)).0
     }

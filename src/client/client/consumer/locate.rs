@@ -21,19 +21,19 @@ use strandline_protocol::messages::offset_for_leader_epoch::{
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::fetcher::Fetcher;
-use super::subscription::{Parted, Partition, Position};
+use super::subscription::{AssignedPartition, LogDivergence, Position};
 use crate::{ClientError, Result};
 
 /// Before this version, only brokers may send OffsetForLeaderEpoch.
 const FOR_CONSUMERS: i16 = 3;
 
 /// A partition to be located, and the stamp of its position at that time.
-type Sought = (TopicPartition, u64);
+type PositionLookup = (TopicPartition, u64);
 
 /// A position to be validated against the leader's log.
 #[derive(Debug, Clone)]
-struct Doubtful {
-    sought: Sought,
+struct UnvalidatedPosition {
+    sought: PositionLookup,
     from: Offset,
     epoch: LeaderEpoch,
     leader: NodeId,
@@ -57,7 +57,7 @@ impl Fetcher {
                 Position::At(_) => match view.leader(&partition.name.topic, partition.name.partition) {
                     Some((leader, leader_epoch)) if partition.is_doubtful(leader_epoch) => {
                         let (from, epoch) = (partition.fetch_from, partition.fetched_epoch);
-                        doubtful.push(Doubtful { sought, from, epoch, leader, leader_epoch });
+                        doubtful.push(UnvalidatedPosition { sought, from, epoch, leader, leader_epoch });
                     }
                     _ => continue,
                 },
@@ -79,7 +79,7 @@ impl Fetcher {
     }
 
     /// Runs a lookup in the background.
-    fn look<F>(&self, sought: Vec<Sought>, search: impl FnOnce(Fetcher) -> F)
+    fn look<F>(&self, sought: Vec<PositionLookup>, search: impl FnOnce(Fetcher) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -97,7 +97,7 @@ impl Fetcher {
     }
 
     /// Changes a partition, unless its position was set meanwhile.
-    fn settle(&self, (name, stamp): &Sought, change: impl FnOnce(&mut Partition) -> Result<()>) {
+    fn settle(&self, (name, stamp): &PositionLookup, change: impl FnOnce(&mut AssignedPartition) -> Result<()>) {
         let mut assignment = self.assignment.lock();
         let Some(partition) = assignment.unchanged(name, *stamp) else { return };
         if let Err(error) = change(partition) {
@@ -106,13 +106,13 @@ impl Fetcher {
         }
     }
 
-    fn postpone(&self, partition: &mut Partition) {
+    fn postpone(&self, partition: &mut AssignedPartition) {
         partition.failures += 1;
         partition.not_before = self.now() + self.config.retry.after(partition.failures);
     }
 
     /// Handles a failed lookup: it is retried, and an error that is not retriable goes to the caller.
-    fn not_located(&self, sought: &Sought, error: ClientError) {
+    fn not_located(&self, sought: &PositionLookup, error: ClientError) {
         tracing::debug!(partition = %sought.0, %error, "could not find the position in a partition");
         self.settle(sought, |partition| {
             if error.retriable() {
@@ -123,7 +123,7 @@ impl Fetcher {
         });
     }
 
-    async fn find_committed(self, unknown: Vec<Sought>) {
+    async fn find_committed(self, unknown: Vec<PositionLookup>) {
         let names: Vec<_> = unknown.iter().map(|(name, _)| name.clone()).collect();
         let within = self.network.config().request_timeout;
         let committed = match &self.config.group_id {
@@ -147,7 +147,7 @@ impl Fetcher {
         }
     }
 
-    async fn look_up(self, resets: Vec<(Sought, Timestamp)>) {
+    async fn look_up(self, resets: Vec<(PositionLookup, Timestamp)>) {
         let view = self.network.view();
         if resets.iter().any(|((name, _), _)| view.leader(&name.topic, name.partition).is_none()) {
             let topics: BTreeSet<&str> = resets.iter().map(|((name, _), _)| name.topic.as_str()).collect();
@@ -190,15 +190,15 @@ impl Fetcher {
     }
 
     /// Asks each leader whether its log still has the records that were read.
-    async fn compare(self, doubtful: Vec<Doubtful>) {
-        let mut by_leader: HashMap<NodeId, Vec<Doubtful>> = HashMap::new();
+    async fn compare(self, doubtful: Vec<UnvalidatedPosition>) {
+        let mut by_leader: HashMap<NodeId, Vec<UnvalidatedPosition>> = HashMap::new();
         for one in doubtful {
             by_leader.entry(one.leader).or_default().push(one);
         }
         join_all(by_leader.into_iter().map(|(leader, requested)| self.compare_with(leader, requested))).await;
     }
 
-    async fn compare_with(&self, leader: NodeId, requested: Vec<Doubtful>) {
+    async fn compare_with(&self, leader: NodeId, requested: Vec<UnvalidatedPosition>) {
         match self.epoch_ends(leader, &requested).await {
             Ok(Some(ends)) => {
                 for doubtful in &requested {
@@ -230,7 +230,7 @@ impl Fetcher {
     async fn epoch_ends(
         &self,
         leader: NodeId,
-        requested: &[Doubtful],
+        requested: &[UnvalidatedPosition],
     ) -> Result<Option<HashMap<TopicPartition, EpochEndOffset>>> {
         let connection = self.network.connection(leader).await?;
         let version = match connection.version(ApiKey::OffsetForLeaderEpoch) {
@@ -257,17 +257,17 @@ impl Fetcher {
         Ok(Some(ends.collect()))
     }
 
-    fn compared(&self, doubtful: &Doubtful, answer: &EpochEndOffset) {
+    fn compared(&self, doubtful: &UnvalidatedPosition, answer: &EpochEndOffset) {
         let name = &doubtful.sought.0;
         let now = self.network.connector().clock.now();
         self.settle(&doubtful.sought, |partition| {
             let end = if answer.leader_epoch < 0 { -1 } else { answer.end_offset };
             match partition.compared(doubtful.from, doubtful.leader_epoch, end) {
-                Parted::Nowhere => Ok(()),
-                Parted::At { position } if self.config.offset_reset == OffsetReset::None => {
+                LogDivergence::Nowhere => Ok(()),
+                LogDivergence::At { position } if self.config.offset_reset == OffsetReset::None => {
                     Err(ClientError::Truncated { partition: name.clone(), end, position })
                 }
-                Parted::At { position } => {
+                LogDivergence::At { position } => {
                     tracing::warn!(
                         "{name} lost records that this consumer has read, {}: its leader was elected from outside the \
                          in-sync replicas; resuming from the new leader's log",

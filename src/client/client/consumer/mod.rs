@@ -44,7 +44,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use regex::Regex;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_network::Network;
 use strandline_network::config::{ConsumerConfig, NetworkConfig};
 use strandline_network::offsets::{self, CommittedOffset, EARLIEST, ListedOffset};
@@ -56,8 +56,8 @@ pub use batch::FetchedBatch;
 use commit::LastCommit;
 use fetcher::Fetcher;
 use group::Group;
-use rebalance::Polling;
-use silence::Silence;
+use rebalance::PollGuard;
+use silence::IdleTracker;
 use subscription::{Assignment, Position, Subscription};
 
 /// A change of a consumer's assignment.
@@ -73,7 +73,7 @@ pub enum RebalanceEvent {
 
 /// The result of a poll.
 #[derive(Debug, Default)]
-pub struct Polled {
+pub struct PollResult {
     /// Rebalances. A poll that returns any returns no records.
     pub events: Vec<RebalanceEvent>,
     /// Records.
@@ -104,18 +104,18 @@ pub struct Consumer {
     /// On the monotonic clock.
     next_commit: Duration,
     /// Held by the commit in progress, so that an older commit cannot arrive after a newer one.
-    committing: Arc<tokio::sync::Mutex<commit::Notes>>,
-    silence: Silence,
+    committing: Arc<tokio::sync::Mutex<commit::CommitMetadata>>,
+    silence: IdleTracker,
     closed: bool,
 }
 
 impl Consumer {
-    /// Creates a consumer with the configuration `values` (of [`Scope::Consumer`](strandline_config::Scope::Consumer)). The
+    /// Creates a consumer with the configuration `values` (of [`ConfigScope::Consumer`](strandline_config::ConfigScope::Consumer)). The
     /// first request opens the first connection.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for invalid values.
-    pub fn new(connector: Connector, values: &Values) -> Result<Consumer> {
+    pub fn new(connector: Connector, values: &ConfigValues) -> Result<Consumer> {
         let config = Arc::new(ConsumerConfig::new(values)?);
         let connections = NetworkConfig::new(&connector, values)?;
         let network = Network::new(connector, connections);
@@ -141,7 +141,7 @@ impl Consumer {
             events: Vec::new(),
             next_commit,
             committing: Arc::default(),
-            silence: Silence::default(),
+            silence: IdleTracker::default(),
             closed: false,
             config,
         })
@@ -279,7 +279,7 @@ impl Consumer {
     /// # Errors
     /// Errors that do not resolve by themselves: authorization, a damaged batch, no offset to start from. The next poll
     /// continues.
-    pub fn poll(&mut self, most: Option<usize>, timeout: Duration) -> BoxFuture<'_, Result<Polled>> {
+    pub fn poll(&mut self, most: Option<usize>, timeout: Duration) -> BoxFuture<'_, Result<PollResult>> {
         Box::pin(async move {
             self.check_open()?;
             if matches!(self.subscription, Subscription::None) {
@@ -288,7 +288,7 @@ impl Consumer {
                 ));
             }
             let member = self.group.as_ref().filter(|_| self.subscription.is_shared());
-            let _polling = member.map(|group| Polling::begin(&group.link));
+            let _polling = member.map(|group| PollGuard::begin(&group.link));
             let most = most.unwrap_or(self.config.max_poll_records).max(1);
             let deadline = self.now() + timeout;
             loop {
@@ -297,7 +297,7 @@ impl Consumer {
                 if self.subscription.is_shared() {
                     let events = self.step()?;
                     if !events.is_empty() {
-                        return Ok(Polled { events, batches: Vec::new() });
+                        return Ok(PollResult { events, batches: Vec::new() });
                     }
                 }
                 let batches = if self.last_commit.is_some() {
@@ -313,12 +313,12 @@ impl Consumer {
                 let wake_at = self.fetcher.drive();
                 if !batches.is_empty() {
                     self.silence.ends();
-                    return Ok(Polled { events: Vec::new(), batches });
+                    return Ok(PollResult { events: Vec::new(), batches });
                 }
                 let now = self.now();
                 self.without_records(now);
                 if now >= deadline {
-                    return Ok(Polled::default());
+                    return Ok(PollResult::default());
                 }
                 let wake_at = wake_at.into_iter().chain(self.next_auto_commit()).fold(deadline, Duration::min);
                 let rest = wake_at.saturating_sub(now).min(Duration::from_secs(1)).max(Duration::from_millis(1));
@@ -337,7 +337,7 @@ impl Consumer {
     pub fn poll_events(&mut self) -> Result<Vec<RebalanceEvent>> {
         self.check_open()?;
         let Some(group) = self.group.as_ref().filter(|_| self.subscription.is_shared()) else { return Ok(Vec::new()) };
-        let _polling = Polling::begin(&group.link);
+        let _polling = PollGuard::begin(&group.link);
         self.step()
     }
 
@@ -413,7 +413,7 @@ impl Consumer {
         if let Some(group) = &mut self.group {
             group.stop();
         }
-        self.silence = Silence::default();
+        self.silence = IdleTracker::default();
         // The background tasks end when nothing is assigned.
         self.assignment.lock().clear();
         self.network.close();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use strandline_network::metadata::ClusterView;
 
-use super::group::Link;
+use super::group::SharedGroupState;
 use super::subscription::Subscription;
 use super::{Consumer, RebalanceEvent};
 use crate::{ClientError, Result};
@@ -94,16 +94,16 @@ impl Consumer {
 }
 
 /// Marks the caller as polling until it is dropped.
-pub(super) struct Polling(Arc<Link>);
+pub(super) struct PollGuard(Arc<SharedGroupState>);
 
-impl Polling {
-    pub(super) fn begin(link: &Arc<Link>) -> Polling {
+impl PollGuard {
+    pub(super) fn begin(link: &Arc<SharedGroupState>) -> PollGuard {
         link.poll_begins();
-        Polling(link.clone())
+        PollGuard(link.clone())
     }
 }
 
-impl Drop for Polling {
+impl Drop for PollGuard {
     fn drop(&mut self) {
         self.0.poll_ended();
     }

@@ -7,7 +7,7 @@ use strandline_protocol::ErrorCode;
 
 /// The fetch parameters of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Ask {
+pub(super) struct PartitionFetchParams {
     pub(super) topic_id: Uuid,
     pub(super) from: Offset,
     pub(super) leader_epoch: LeaderEpoch,
@@ -15,11 +15,11 @@ pub(super) struct Ask {
 
 /// The session fields of a fetch request.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Step {
+pub(super) struct SessionRequest {
     pub(super) session_id: i32,
     pub(super) epoch: i32,
     /// New or changed partitions.
-    pub(super) ask: Vec<(TopicPartition, Ask)>,
+    pub(super) ask: Vec<(TopicPartition, PartitionFetchParams)>,
     /// Partitions that are no longer fetched.
     pub(super) forget: Vec<(TopicPartition, Uuid)>,
 }
@@ -30,14 +30,14 @@ pub(super) struct FetchSession {
     id: i32,
     /// The epoch of the next request; 0 starts a session.
     epoch: i32,
-    known: HashMap<TopicPartition, Ask>,
+    known: HashMap<TopicPartition, PartitionFetchParams>,
     /// The offsets that the broker last returned for each partition: it returns them again only after a change.
-    marks: HashMap<TopicPartition, Marks>,
+    marks: HashMap<TopicPartition, Watermarks>,
 }
 
 /// The log start offset and the end offsets of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Marks {
+pub(super) struct Watermarks {
     pub(super) high_watermark: Offset,
     pub(super) last_stable: Offset,
     pub(super) log_start: Offset,
@@ -45,7 +45,7 @@ pub(super) struct Marks {
 
 impl FetchSession {
     /// Returns the next request, for these partitions.
-    pub(super) fn next(&mut self, wanted: HashMap<TopicPartition, Ask>) -> Step {
+    pub(super) fn next(&mut self, wanted: HashMap<TopicPartition, PartitionFetchParams>) -> SessionRequest {
         // A topic that was deleted and created again has the same name, so the session starts again too.
         if self.epoch > 0 && wanted.iter().any(|(p, ask)| self.known.get(p).is_some_and(|k| k.topic_id != ask.topic_id))
         {
@@ -56,7 +56,7 @@ impl FetchSession {
             self.known = wanted;
             self.marks.clear();
             // The broker closes the given session and starts another.
-            return Step { session_id: self.id, epoch: 0, ask, forget: Vec::new() };
+            return SessionRequest { session_id: self.id, epoch: 0, ask, forget: Vec::new() };
         }
         let ask = wanted
             .iter()
@@ -67,7 +67,7 @@ impl FetchSession {
         let forget = gone.map(|(partition, known)| (partition.clone(), known.topic_id)).collect();
         self.marks.retain(|partition, _| wanted.contains_key(partition));
         self.known = wanted;
-        Step { session_id: self.id, epoch: self.epoch, ask, forget }
+        SessionRequest { session_id: self.id, epoch: self.epoch, ask, forget }
     }
 
     /// Handles a response to the last request; `session_id` is 0 if the broker keeps no session.
@@ -86,12 +86,12 @@ impl FetchSession {
     }
 
     /// Stores a partition's offsets from a response.
-    pub(super) fn note(&mut self, name: &TopicPartition, marks: Marks) {
+    pub(super) fn note(&mut self, name: &TopicPartition, marks: Watermarks) {
         self.marks.insert(name.clone(), marks);
     }
 
     /// Returns a partition's offsets from the last response that had them.
-    pub(super) fn marks(&self, name: &TopicPartition) -> Option<Marks> {
+    pub(super) fn marks(&self, name: &TopicPartition) -> Option<Watermarks> {
         self.marks.get(name).copied()
     }
 
@@ -105,8 +105,8 @@ impl FetchSession {
 mod tests {
     use super::*;
 
-    fn wanted(partitions: &[(i32, Offset)]) -> HashMap<TopicPartition, Ask> {
-        let ask = |from| Ask { topic_id: Uuid([7; 16]), from, leader_epoch: 1 };
+    fn wanted(partitions: &[(i32, Offset)]) -> HashMap<TopicPartition, PartitionFetchParams> {
+        let ask = |from| PartitionFetchParams { topic_id: Uuid([7; 16]), from, leader_epoch: 1 };
         partitions.iter().map(|(partition, from)| (TopicPartition::new("t", *partition), ask(*from))).collect()
     }
 

@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use strandline_admin::doctor::{Code, Finding, Question, Reader, Severity, examine};
+use strandline_admin::doctor::{Code, DiagnosisScope, Finding, IdleConsumer, Severity, examine};
 use strandline_network::config::OffsetReset;
 use tokio::task::JoinHandle;
 
 use super::Consumer;
-use super::subscription::{Partition, Position};
+use super::subscription::{AssignedPartition, Position};
 
 /// How long a consumer polls without a record before the cluster is examined.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -38,7 +38,7 @@ const STEP: Duration = Duration::from_secs(1);
 
 /// How long a consumer has polled without a record.
 #[derive(Debug, Default)]
-pub(super) struct Silence {
+pub(super) struct IdleTracker {
     /// The time spent in polls since the last record.
     waited: Duration,
     /// The last check, on the monotonic clock.
@@ -49,7 +49,7 @@ pub(super) struct Silence {
     examination: Option<JoinHandle<()>>,
 }
 
-impl Silence {
+impl IdleTracker {
     /// Handles a record.
     pub(super) fn ends(&mut self) {
         (self.waited, self.checked, self.has_received) = (Duration::ZERO, None, true);
@@ -67,7 +67,7 @@ impl Silence {
     }
 }
 
-impl Drop for Silence {
+impl Drop for IdleTracker {
     fn drop(&mut self) {
         if let Some(examination) = &self.examination {
             examination.abort();
@@ -95,7 +95,7 @@ impl Consumer {
     }
 
     /// Returns whether a partition needs no explanation: its last record was returned, as of the last response.
-    fn has_read(&self, partition: &Partition) -> bool {
+    fn has_read(&self, partition: &AssignedPartition) -> bool {
         if partition.paused {
             // A consumer that has received records pauses on purpose.
             return self.silence.has_received;
@@ -106,20 +106,21 @@ impl Consumer {
 
     /// Returns whether the consumer has never received a record, and begins at the end of a partition because
     /// `auto.offset.reset` is not set.
-    fn has_skipped(&self, partition: &Partition) -> bool {
+    fn has_skipped(&self, partition: &AssignedPartition) -> bool {
         let began_at_end = self.config.offset_reset_is_default && partition.reset_by == Some(OffsetReset::Latest);
         began_at_end && !self.silence.has_received
     }
 
     /// Returns the state of the consumer for an examination.
-    fn reader(&self) -> Reader {
+    fn reader(&self) -> IdleConsumer {
         let assignment = self.assignment.lock();
-        let names = |is_one: &dyn Fn(&Partition) -> bool| {
+        let names = |is_one: &dyn Fn(&AssignedPartition) -> bool| {
             assignment.iter().filter(|partition| is_one(partition)).map(|partition| (*partition.name).clone()).collect()
         };
-        let position =
-            |partition: &Partition| if let Position::At(offset) = partition.place { Some(offset) } else { None };
-        Reader {
+        let position = |partition: &AssignedPartition| {
+            if let Position::At(offset) = partition.place { Some(offset) } else { None }
+        };
+        IdleConsumer {
             positions: assignment.iter().map(|one| ((*one.name).clone(), position(one))).collect(),
             paused: names(&|partition| partition.paused && !self.silence.has_received),
             began_at_end: names(&|partition| self.has_skipped(partition)),
@@ -138,7 +139,7 @@ impl Consumer {
         let group = self.config.group_id.clone().filter(|_| self.subscription.is_shared());
         let (connector, config) = (self.network.connector().clone(), self.network.config().clone());
         self.network.connector().spawn(async move {
-            let question = Question { topics, group, reader: Some(reader.clone()) };
+            let question = DiagnosisScope { topics, group, reader: Some(reader.clone()) };
             let report = examine(&connector, &config, &question).await;
             let reasons: Vec<_> = report.findings.iter().filter(|finding| explains(finding, &reader)).collect();
             if !reasons.is_empty() {
@@ -150,7 +151,7 @@ impl Consumer {
 }
 
 /// Returns whether a finding explains that the consumer receives nothing.
-fn explains(finding: &Finding, reader: &Reader) -> bool {
+fn explains(finding: &Finding, reader: &IdleConsumer) -> bool {
     match finding.code {
         Code::OpenTransaction => reader.read_committed,
         Code::Paused | Code::BeganAtEnd => true,
@@ -165,14 +166,16 @@ mod tests {
 
     use parking_lot::Mutex;
     use strandline_common::clock::ManualClock;
-    use strandline_config::Scope;
-    use strandline_connection::testing::{Answer, FakeBroker, all_versions, connector, values, while_time_passes};
+    use strandline_config::ConfigScope;
+    use strandline_connection::testing::{
+        FakeBroker, ScriptedResponse, all_versions, connector, values, while_time_passes,
+    };
     use strandline_protocol::ApiKey;
     use strandline_protocol::messages::api_versions::ApiVersionsRequest;
 
     use super::super::tests::{logs, name, serve};
     use super::*;
-    use strandline_network::notices::Notices;
+    use strandline_network::notices::WarningSubscriber;
 
     static LOGGED: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
@@ -187,10 +190,10 @@ mod tests {
             let known = [ApiKey::Metadata, ApiKey::ListOffsets, ApiKey::Fetch].map(|api| api as i16);
             let mut versions = all_versions();
             versions.api_keys.retain(|api| known.contains(&api.api_key));
-            Answer::Reply(versions)
+            ScriptedResponse::Reply(versions)
         });
         let (connector, clock) = connector(&broker);
-        let mut consumer = Consumer::new(connector, &values(Scope::Consumer, configs)).unwrap();
+        let mut consumer = Consumer::new(connector, &values(ConfigScope::Consumer, configs)).unwrap();
         consumer.assign([name(0)]).unwrap();
         (consumer, clock)
     }
@@ -198,8 +201,8 @@ mod tests {
     #[tokio::test]
     async fn a_consumer_without_records_logs_the_reason_once() {
         // With a single subscriber, `tracing` disables an event for all threads if a thread without one logs it first.
-        let _second = tracing::Dispatch::new(Notices(|_, _| ()));
-        let _logs = tracing::subscriber::set_default(Notices(|_, sentence| LOGGED.lock().push(sentence)));
+        let _second = tracing::Dispatch::new(WarningSubscriber(|_, _| ()));
+        let _logs = tracing::subscriber::set_default(WarningSubscriber(|_, sentence| LOGGED.lock().push(sentence)));
         let (mut late, clock) = consumer(&[]);
         for _ in 0..2 {
             assert!(while_time_passes(&clock, late.poll(None, LONG)).await.unwrap().batches.is_empty());
@@ -242,7 +245,7 @@ mod tests {
 
     #[test]
     fn only_the_time_in_polls_counts() {
-        let mut silence = Silence::default();
+        let mut silence = IdleTracker::default();
         let minutes = (0..9).map(|minute| Duration::from_secs(60 * minute));
         assert!(!minutes.into_iter().any(|now| silence.lasts(now)), "each poll was short");
         silence.ends();

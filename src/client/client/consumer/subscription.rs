@@ -14,8 +14,8 @@ use strandline_network::config::OffsetReset;
 use strandline_network::metadata::ClusterView;
 use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 
-use super::batch::{Fetched, FetchedBatch};
-use super::session::Marks;
+use super::batch::{FetchedBatch, FetchedPartition};
+use super::session::Watermarks;
 use crate::ClientError;
 
 /// The number of fetch results that are kept for one partition before fetching pauses: one to return, and one to
@@ -69,7 +69,7 @@ pub(super) enum Position {
 }
 
 #[derive(Debug)]
-pub(super) struct Partition {
+pub(super) struct AssignedPartition {
     pub(super) name: Arc<TopicPartition>,
     pub(super) place: Position,
     /// The leader epoch of the record before the position; -1 if it is not known.
@@ -88,11 +88,11 @@ pub(super) struct Partition {
     pub(super) fetched_epoch: LeaderEpoch,
     /// The leader epoch in which the leader's log was validated up to `fetch_from`.
     pub(super) compared_epoch: LeaderEpoch,
-    fetched: VecDeque<Fetched>,
+    fetched: VecDeque<FetchedPartition>,
     /// Whether the leader does not have the next offset to fetch.
     is_out_of_range: bool,
     /// From the last response; -1 before the first.
-    pub(super) marks: Marks,
+    pub(super) marks: Watermarks,
     /// The replica to read from instead of the leader, and until when (on the monotonic clock).
     pub(super) preferred: Option<(NodeId, Duration)>,
     /// No request is sent for it before this time, on the monotonic clock.
@@ -108,7 +108,7 @@ pub(super) struct Partition {
 
 /// Whether a leader's log diverges from the records that were read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Parted {
+pub(super) enum LogDivergence {
     /// It does not, or only after the position.
     Nowhere,
     /// It does, before this position.
@@ -118,7 +118,7 @@ pub(super) enum Parted {
 /// The partitions of a consumer.
 #[derive(Debug, Default)]
 pub(super) struct Assignment {
-    partitions: BTreeMap<TopicPartition, Partition>,
+    partitions: BTreeMap<TopicPartition, AssignedPartition>,
     stamps: u64,
     /// The errors of partitions that the caller has yet to receive. Setting a position removes its error.
     errors: BTreeMap<TopicPartition, ClientError>,
@@ -149,7 +149,7 @@ impl Assignment {
     pub(super) fn add(&mut self, name: TopicPartition) {
         self.stamps += 1;
         let stamp = self.stamps;
-        self.partitions.entry(name.clone()).or_insert_with(|| Partition {
+        self.partitions.entry(name.clone()).or_insert_with(|| AssignedPartition {
             name: Arc::new(name),
             place: Position::Unknown,
             leader_epoch: -1,
@@ -163,7 +163,7 @@ impl Assignment {
             compared_epoch: -1,
             fetched: VecDeque::new(),
             is_out_of_range: false,
-            marks: Marks { high_watermark: -1, last_stable: -1, log_start: -1 },
+            marks: Watermarks { high_watermark: -1, last_stable: -1, log_start: -1 },
             preferred: None,
             not_before: Duration::ZERO,
             topic_id: Uuid::ZERO,
@@ -225,24 +225,24 @@ impl Assignment {
         self.partitions.keys().map(|name| name.topic.as_str()).collect()
     }
 
-    pub(super) fn get(&self, name: &TopicPartition) -> Option<&Partition> {
+    pub(super) fn get(&self, name: &TopicPartition) -> Option<&AssignedPartition> {
         self.partitions.get(name)
     }
 
-    pub(super) fn get_mut(&mut self, name: &TopicPartition) -> Option<&mut Partition> {
+    pub(super) fn get_mut(&mut self, name: &TopicPartition) -> Option<&mut AssignedPartition> {
         self.partitions.get_mut(name)
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Partition> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut AssignedPartition> {
         self.partitions.values_mut()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Partition> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &AssignedPartition> {
         self.partitions.values()
     }
 
     /// Returns the partition, if its position was not set from outside since `stamp`.
-    pub(super) fn unchanged(&mut self, name: &TopicPartition, stamp: u64) -> Option<&mut Partition> {
+    pub(super) fn unchanged(&mut self, name: &TopicPartition, stamp: u64) -> Option<&mut AssignedPartition> {
         self.partitions.get_mut(name).filter(|partition| partition.stamp == stamp)
     }
 
@@ -315,7 +315,7 @@ impl Assignment {
     }
 }
 
-impl Partition {
+impl AssignedPartition {
     /// Returns whether more should be fetched, if its broker is idle.
     pub(super) fn wants_more(&self, now: Duration) -> bool {
         let waits = self.is_out_of_range && !self.fetched.is_empty();
@@ -335,7 +335,7 @@ impl Partition {
     }
 
     /// Handles the response to the last fetch.
-    pub(super) fn arrived(&mut self, fetched: Fetched) {
+    pub(super) fn arrived(&mut self, fetched: FetchedPartition) {
         (self.fetch_from, self.is_out_of_range, self.is_sought) = (fetched.next_offset(), false, false);
         self.fetched_epoch = fetched.leader_epoch().unwrap_or(self.fetched_epoch);
         (self.failures, self.not_before) = (0, Duration::ZERO);
@@ -378,19 +378,19 @@ impl Partition {
 
     /// Handles the response of the leader of `leader_epoch`: the epoch of the record before `from` ends at `end` (-1:
     /// unknown). Drops fetched records that the leader lacks.
-    pub(super) fn compared(&mut self, from: Offset, leader_epoch: LeaderEpoch, end: Offset) -> Parted {
-        let Position::At(position) = self.place else { return Parted::Nowhere };
+    pub(super) fn compared(&mut self, from: Offset, leader_epoch: LeaderEpoch, end: Offset) -> LogDivergence {
+        let Position::At(position) = self.place else { return LogDivergence::Nowhere };
         if from != self.fetch_from {
             // A fetch in progress has moved it: the leader is asked again.
-            return Parted::Nowhere;
+            return LogDivergence::Nowhere;
         }
         if end >= from {
             self.compared_epoch = leader_epoch;
-            return Parted::Nowhere;
+            return LogDivergence::Nowhere;
         }
         self.fetched.clear();
         (self.fetch_from, self.fetched_epoch) = (position, self.leader_epoch);
-        if position <= end { Parted::Nowhere } else { Parted::At { position } }
+        if position <= end { LogDivergence::Nowhere } else { LogDivergence::At { position } }
     }
 
     /// Sets the position that a lookup found, and the leader epoch of the record before it. A time after the last
@@ -410,20 +410,20 @@ mod tests {
     use strandline_record::{BatchBuilder, BatchOptions};
 
     use super::*;
-    use crate::consumer::batch::Reading;
+    use crate::consumer::batch::DecodeOptions;
 
     fn name(partition: i32) -> TopicPartition {
         TopicPartition::new("t", partition)
     }
 
-    fn fetched(partition: i32, base_offset: Offset, count: usize) -> Fetched {
+    fn fetched(partition: i32, base_offset: Offset, count: usize) -> FetchedPartition {
         let mut builder = BatchBuilder::new(BatchOptions { base_offset, leader_epoch: 3, ..BatchOptions::default() });
         for _ in 0..count {
             builder.append(0, None, Some(b"v"), std::iter::empty());
         }
         let partition = Arc::new(name(partition));
-        let reading = Reading { partition, from: base_offset, check_crcs: true, aborted: None };
-        Fetched::read(reading, &builder.build().unwrap()).unwrap()
+        let reading = DecodeOptions { partition, from: base_offset, check_crcs: true, aborted: None };
+        FetchedPartition::read(reading, &builder.build().unwrap()).unwrap()
     }
 
     fn standing() -> Assignment {
@@ -524,13 +524,13 @@ mod tests {
         assignment.get_mut(&name(0)).unwrap().arrived(fetched(0, 10, 5));
         let partition = assignment.get_mut(&name(0)).unwrap();
         assert!(!partition.is_doubtful(3) && partition.is_doubtful(4));
-        assert_eq!(partition.compared(15, 4, 15), Parted::Nowhere);
+        assert_eq!(partition.compared(15, 4, 15), LogDivergence::Nowhere);
         assert!(!partition.is_doubtful(4) && partition.is_doubtful(5));
-        assert_eq!(partition.compared(15, 5, 12), Parted::Nowhere);
+        assert_eq!(partition.compared(15, 5, 12), LogDivergence::Nowhere);
         assert_eq!(partition.fetch_from, 10);
         partition.arrived(fetched(0, 10, 5));
         assert_eq!(assignment.take(4).len(), 1);
         let partition = assignment.get_mut(&name(0)).unwrap();
-        assert_eq!(partition.compared(15, 5, 12), Parted::At { position: 14 });
+        assert_eq!(partition.compared(15, 5, 12), LogDivergence::At { position: 14 });
     }
 }

@@ -6,8 +6,8 @@ mod trouble;
 use std::collections::HashMap;
 
 use strandline_common::clock::ManualClock;
-use strandline_config::Scope;
-use strandline_connection::testing::{Answer, FakeBroker, TOPIC_ID, connector, values, while_time_passes};
+use strandline_config::ConfigScope;
+use strandline_connection::testing::{FakeBroker, ScriptedResponse, TOPIC_ID, connector, values, while_time_passes};
 use strandline_network::offsets::{CommittedOffset, LATEST};
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
 use strandline_protocol::messages::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
@@ -64,7 +64,7 @@ pub(super) fn serve(broker: &FakeBroker, state: FakeState) -> Arc<Mutex<FakeStat
     broker.on(|request: FindCoordinatorRequest, _| {
         let key = request.coordinator_keys[0].clone();
         let found = Coordinator { key, node_id: 1, host: "fake".into(), port: 9092, ..Default::default() };
-        Answer::Reply(FindCoordinatorResponse { coordinators: vec![found], ..Default::default() })
+        ScriptedResponse::Reply(FindCoordinatorResponse { coordinators: vec![found], ..Default::default() })
     });
     let kept = shared();
     broker.on(move |request: ListOffsetsRequest, _| {
@@ -88,7 +88,7 @@ pub(super) fn serve(broker: &FakeBroker, state: FakeState) -> Arc<Mutex<FakeStat
                 })
                 .collect(),
         });
-        Answer::Reply(ListOffsetsResponse { topics: topics.collect(), ..Default::default() })
+        ScriptedResponse::Reply(ListOffsetsResponse { topics: topics.collect(), ..Default::default() })
     });
     let kept = shared();
     let mut session: HashMap<i32, i64> = HashMap::new();
@@ -124,7 +124,7 @@ pub(super) fn serve(broker: &FakeBroker, state: FakeState) -> Arc<Mutex<FakeStat
         let topic = FetchableTopicResponse { topic_id: TOPIC_ID, partitions, ..Default::default() };
         let response = FetchResponse { session_id: 77, responses: vec![topic], ..Default::default() };
         let wait = Duration::from_millis(if news { 0 } else { request.max_wait_ms as u64 });
-        Answer::Later(wait, response)
+        ScriptedResponse::Later(wait, response)
     });
     let kept = shared();
     broker.on(move |request: OffsetFetchRequest, _| {
@@ -145,7 +145,7 @@ pub(super) fn serve(broker: &FakeBroker, state: FakeState) -> Arc<Mutex<FakeStat
             ..Default::default()
         });
         let answer = OffsetFetchResponseGroup { topics: topics.collect(), ..Default::default() };
-        Answer::Reply(OffsetFetchResponse { groups: vec![answer], ..Default::default() })
+        ScriptedResponse::Reply(OffsetFetchResponse { groups: vec![answer], ..Default::default() })
     });
     let kept = shared();
     broker.on(move |request: OffsetCommitRequest, _| {
@@ -161,13 +161,17 @@ pub(super) fn serve(broker: &FakeBroker, state: FakeState) -> Arc<Mutex<FakeStat
             }
             topics.push(OffsetCommitResponseTopic { name: topic.name.clone(), partitions, ..Default::default() });
         }
-        Answer::Reply(OffsetCommitResponse { topics, ..Default::default() })
+        ScriptedResponse::Reply(OffsetCommitResponse { topics, ..Default::default() })
     });
     let kept = shared();
     broker.on(move |request: JoinGroupRequest, _| {
         if request.member_id.is_empty() {
             let error_code = ErrorCode::MEMBER_ID_REQUIRED;
-            return Answer::Reply(JoinGroupResponse { error_code, member_id: "m-1".into(), ..Default::default() });
+            return ScriptedResponse::Reply(JoinGroupResponse {
+                error_code,
+                member_id: "m-1".into(),
+                ..Default::default()
+            });
         }
         let mut state = kept.lock();
         state.generation += 1;
@@ -177,7 +181,7 @@ pub(super) fn serve(broker: &FakeBroker, state: FakeState) -> Arc<Mutex<FakeStat
         state.owned.push(member.owned);
         let metadata = offered.metadata.clone();
         let members = vec![JoinGroupResponseMember { member_id: "m-1".into(), metadata, ..Default::default() }];
-        Answer::Reply(JoinGroupResponse {
+        ScriptedResponse::Reply(JoinGroupResponse {
             generation_id: state.generation,
             protocol_type: Some("consumer".into()),
             protocol_name: Some(offered.name.clone()),
@@ -198,18 +202,18 @@ pub(super) fn serve(broker: &FakeBroker, state: FakeState) -> Arc<Mutex<FakeStat
             }
             None => request.assignments[0].assignment.clone(),
         };
-        Answer::Reply(SyncGroupResponse { assignment, ..Default::default() })
+        ScriptedResponse::Reply(SyncGroupResponse { assignment, ..Default::default() })
     });
     let kept = shared();
     broker.on(move |_: HeartbeatRequest, _| {
         let error_code = kept.lock().heartbeat.pop().unwrap_or(ErrorCode::NONE);
-        Answer::Reply(HeartbeatResponse { error_code, ..Default::default() })
+        ScriptedResponse::Reply(HeartbeatResponse { error_code, ..Default::default() })
     });
     let kept = shared();
     broker.on(move |request: LeaveGroupRequest, _| {
         assert_eq!(&*request.members[0].member_id, "m-1");
         kept.lock().left += 1;
-        Answer::Reply(LeaveGroupResponse::default())
+        ScriptedResponse::Reply(LeaveGroupResponse::default())
     });
     state
 }
@@ -224,10 +228,10 @@ pub(super) fn name(partition: i32) -> TopicPartition {
 }
 
 fn consumer(connector: &Connector, pairs: &[(&str, &str)]) -> Consumer {
-    Consumer::new(connector.clone(), &values(Scope::Consumer, pairs)).unwrap()
+    Consumer::new(connector.clone(), &values(ConfigScope::Consumer, pairs)).unwrap()
 }
 
-async fn poll(clock: &ManualClock, consumer: &mut Consumer) -> Polled {
+async fn poll(clock: &ManualClock, consumer: &mut Consumer) -> PollResult {
     while_time_passes(clock, consumer.poll(None, Duration::from_secs(10))).await.unwrap()
 }
 
@@ -438,7 +442,7 @@ async fn invalid_calls_are_refused_with_a_hint() {
     member.subscribe(["t"]).unwrap();
     assert!(member.assign([name(0)]).unwrap_err().to_string().contains("unsubscribe"));
     assert!(member.subscribe_pattern("(").is_err());
-    let values = values(Scope::Consumer, &[("group.id", "g"), ("partition.assignment.strategy", "fair")]);
+    let values = values(ConfigScope::Consumer, &[("group.id", "g"), ("partition.assignment.strategy", "fair")]);
     let error = Consumer::new(connector, &values).unwrap_err();
     assert!(error.to_string().contains("\"fair\": each must be one of range, roundrobin"), "{error}");
 }

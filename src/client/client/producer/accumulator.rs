@@ -18,16 +18,16 @@ use strandline_record::{BatchBuilder, BatchOptions, Codec};
 use tokio::sync::Notify;
 
 use super::Record;
-use super::coordinator::Transactions;
+use super::coordinator::TransactionManager;
 use super::delivery::{BatchDelivery, Delivery};
-use super::failures::Failures;
-use super::partition_queue::{PartitionQueue, Ratio, Waiting};
-use super::partitioner::{Sticky, draw, partition_of_key};
+use super::failures::UnreportedFailures;
+use super::partition_queue::{CompressionRatio, PartitionQueue, UnsentBatch};
+use super::partitioner::{StickyPartitioner, draw, partition_of_key};
 use crate::ClientError;
 
 /// Why a record was not accepted.
 #[derive(Debug)]
-pub enum Refused {
+pub enum AppendRejection {
     /// The topic or the given partition is not known (yet).
     Topic,
     /// `buffer.memory` is used up.
@@ -43,7 +43,7 @@ pub struct Accumulator {
     clock: SharedClock,
     /// Each record looks up its topic, and comparing a few names costs less than hashing one.
     topics: RwLock<BTreeMap<Arc<str>, Arc<TopicQueues>>>,
-    memory: Memory,
+    memory: BufferMemory,
     /// `batch.size`, or the larger size that the batches of a table have had.
     largest_batch: AtomicUsize,
     /// Partitions with unsent batches that the sender has not seen yet.
@@ -61,9 +61,9 @@ pub struct Accumulator {
     pub(crate) stopped: Shutdown,
     /// Every batch that is not done; a flush waits for them.
     incomplete: Mutex<HashMap<usize, Arc<BatchDelivery>>>,
-    pub(super) failures: Mutex<Failures>,
+    pub(super) failures: Mutex<UnreportedFailures>,
     /// Set if the producer has a transactional id.
-    pub transactions: Option<Arc<Transactions>>,
+    pub transactions: Option<Arc<TransactionManager>>,
 }
 
 /// The queues of a topic's partitions.
@@ -75,12 +75,12 @@ pub(crate) struct TopicQueues {
     /// A queue is never removed. A second queue of a partition would repeat the sequence numbers of the first one, and
     /// the broker would acknowledge its batches as duplicates without writing them.
     partitions: Vec<Arc<PartitionQueue>>,
-    sticky: Sticky,
-    ratio: Arc<Ratio>,
+    sticky: StickyPartitioner,
+    ratio: Arc<CompressionRatio>,
 }
 
 #[derive(Debug)]
-struct Memory {
+struct BufferMemory {
     limit: usize,
     used: AtomicUsize,
     freed: Notify,
@@ -91,8 +91,8 @@ impl Accumulator {
     pub fn new(config: ProducerConfig, clock: SharedClock, seed: u64) -> Accumulator {
         let transactional = config.transactional.as_ref();
         let transactions =
-            transactional.map(|(id, timeout_ms)| Arc::new(Transactions::new(id, *timeout_ms, &config, seed)));
-        let memory = Memory { limit: config.buffer_memory, used: AtomicUsize::new(0), freed: Notify::new() };
+            transactional.map(|(id, timeout_ms)| Arc::new(TransactionManager::new(id, *timeout_ms, &config, seed)));
+        let memory = BufferMemory { limit: config.buffer_memory, used: AtomicUsize::new(0), freed: Notify::new() };
         Accumulator {
             largest_batch: AtomicUsize::new(config.batch_size),
             config,
@@ -114,7 +114,11 @@ impl Accumulator {
 
     /// Accepts a record, or returns why not. Never waits.
     #[inline]
-    pub fn append(&self, record: &Record<'_>, view: impl Fn() -> Option<Arc<TopicView>>) -> Result<Delivery, Refused> {
+    pub fn append(
+        &self,
+        record: &Record<'_>,
+        view: impl Fn() -> Option<Arc<TopicView>>,
+    ) -> Result<Delivery, AppendRejection> {
         let topics = self.topics.read();
         let topic = topics.get(record.topic).ok_or_else(|| self.unknown())?;
         let batch_size = self.config.batch_size;
@@ -134,10 +138,10 @@ impl Accumulator {
         self.close_cause.get().cloned().map_or(ClientError::Closed("producer"), ClientError::ClusterFailed)
     }
 
-    fn unknown(&self) -> Refused {
+    fn unknown(&self) -> AppendRejection {
         match self.closed.load(Ordering::Acquire) {
-            true => Refused::Never(self.closed_error()),
-            false => Refused::Topic,
+            true => AppendRejection::Never(self.closed_error()),
+            false => AppendRejection::Topic,
         }
     }
 
@@ -151,18 +155,18 @@ impl Accumulator {
         batch_size: usize,
         view: impl Fn() -> Option<Arc<TopicView>>,
         taken: impl FnOnce(&Arc<BatchDelivery>, u32, Timestamp) -> T,
-    ) -> Result<T, Refused> {
+    ) -> Result<T, AppendRejection> {
         if self.closed.load(Ordering::Acquire) {
-            return Err(Refused::Never(self.closed_error()));
+            return Err(AppendRejection::Never(self.closed_error()));
         }
         if let Some(transactions) = &self.transactions {
-            transactions.check_accepts().map_err(Refused::Never)?;
+            transactions.check_accepts().map_err(AppendRejection::Never)?;
         }
         let headers: usize = record.headers.iter().map(|h| h.key.len() + h.value.map_or(0, <[u8]>::len) + 10).sum();
         let key = record.key.unwrap_or_default();
         let bound = BatchBuilder::record_size_bound(key.len(), record.value.map_or(0, <[u8]>::len), headers);
         if bound > self.config.max_request_size || bound > self.memory.limit {
-            return Err(Refused::Never(self.too_large(bound)));
+            return Err(AppendRejection::Never(self.too_large(bound)));
         }
         let count = topic.count;
         let partition = match (record.partition, record.key) {
@@ -171,14 +175,16 @@ impl Accumulator {
             (None, Some(key)) if !self.config.ignore_keys => partition_of_key(key, count),
             _ => topic.sticky.next(bound, self.config.batch_size, || draw(view().as_deref(), count)),
         };
-        let queue =
-            usize::try_from(partition).ok().and_then(|at| topic.partitions[..count].get(at)).ok_or(Refused::Topic)?;
+        let queue = usize::try_from(partition)
+            .ok()
+            .and_then(|at| topic.partitions[..count].get(at))
+            .ok_or(AppendRejection::Topic)?;
         let timestamp = match record.timestamp {
             None => self.clock.now(),
             Some(timestamp) if timestamp >= 0 => timestamp,
             Some(timestamp) => {
                 let sentence = format!("timestamp is {timestamp}: it must be at least 0, milliseconds since 1970");
-                return Err(Refused::Never(ClientError::invalid(sentence)));
+                return Err(AppendRejection::Never(ClientError::invalid(sentence)));
             }
         };
         let mut inner = queue.inner.lock();
@@ -186,7 +192,7 @@ impl Accumulator {
         if let Some(transactions) = self.transactions.as_ref().filter(|transactions| !transactions.accepts()) {
             // The sender locks the transaction first, and then the queue.
             drop(inner);
-            return Err(Refused::Never(transactions.refusal()));
+            return Err(AppendRejection::Never(transactions.refusal()));
         }
         if !matches!(&inner.open, Some(open) if open.builder.has_room(bound, open.batch_size)) {
             let mut batch_size = batch_size;
@@ -201,7 +207,7 @@ impl Accumulator {
                 self.wake.notify_one();
             }
         }
-        let Some(open) = &mut inner.open else { return Err(Refused::Memory) };
+        let Some(open) = &mut inner.open else { return Err(AppendRejection::Memory) };
         let index = open.builder.append(timestamp, record.key, record.value, record.headers.iter().copied());
         // With compression a batch can hold more than was reserved for it. The difference is counted, but never waited
         // for.
@@ -228,13 +234,13 @@ impl Accumulator {
         queue: &PartitionQueue,
         bound: usize,
         batch_size: usize,
-    ) -> Result<Waiting, Refused> {
+    ) -> Result<UnsentBatch, AppendRejection> {
         self.largest_batch.fetch_max(batch_size, Ordering::AcqRel);
         let size = batch_size.max(bound + strandline_record::HEADER_LEN);
         if !self.memory.reserve(size) {
             // The open batches need not wait for more records, because none can be added for now.
             self.wake.notify_one();
-            return Err(Refused::Memory);
+            return Err(AppendRejection::Memory);
         }
         let compression = self.config.compression;
         let transactional = self.transactions.is_some();
@@ -247,7 +253,7 @@ impl Accumulator {
         }
         let delivery = BatchDelivery::new(queue.topic.clone(), queue.partition);
         self.track(&delivery);
-        Ok(Waiting { builder, delivery, created: self.clock.monotonic(), reserved: size, batch_size })
+        Ok(UnsentBatch { builder, delivery, created: self.clock.monotonic(), reserved: size, batch_size })
     }
 
     fn too_large(&self, bound: usize) -> ClientError {
@@ -268,7 +274,7 @@ impl Accumulator {
             return;
         }
         let mut partitions = known.map(|known| known.partitions.clone()).unwrap_or_default();
-        let ratio = known.map_or_else(|| Arc::new(Ratio::new()), |known| known.ratio.clone());
+        let ratio = known.map_or_else(|| Arc::new(CompressionRatio::new()), |known| known.ratio.clone());
         // With the same id, a smaller count comes from a broker whose metadata is old.
         let is_new = known.is_some_and(|known| known.id != id);
         for (at, queue) in partitions.iter().enumerate().filter(|(at, _)| is_new || *at < count) {
@@ -277,7 +283,7 @@ impl Accumulator {
         for partition in partitions.len()..count {
             partitions.push(Arc::new(PartitionQueue::new(name.clone(), partition as i32, ratio.clone())));
         }
-        let queues = TopicQueues { id, count, partitions, sticky: Sticky::default(), ratio };
+        let queues = TopicQueues { id, count, partitions, sticky: StickyPartitioner::default(), ratio };
         topics.insert(name.clone(), Arc::new(queues));
     }
 
@@ -307,7 +313,7 @@ impl Accumulator {
         let incomplete = std::mem::take(&mut *self.incomplete.lock());
         for batch in incomplete.into_values() {
             self.note_failed(batch.clone());
-            batch.complete(super::delivery::Outcome::failed(error.clone()));
+            batch.complete(super::delivery::BatchOutcome::failed(error.clone()));
         }
     }
 
@@ -353,16 +359,16 @@ impl Accumulator {
     }
 
     /// Lets all batches be sent without waiting for `linger.ms` until the guard is dropped.
-    pub(crate) fn hurry(&self) -> Hurry<'_> {
+    pub(crate) fn hurry(&self) -> FlushGuard<'_> {
         self.hurry.fetch_add(1, Ordering::AcqRel);
         self.wake.notify_one();
-        Hurry(self)
+        FlushGuard(self)
     }
 
     /// Lets batches outlive `delivery.timeout.ms` while a quota delays them, until the guard is dropped.
-    pub(super) fn patience(&self) -> Patience<'_> {
+    pub(super) fn patience(&self) -> LingerGuard<'_> {
         self.patient.fetch_add(1, Ordering::AcqRel);
-        Patience(self)
+        LingerGuard(self)
     }
 
     /// Returns whether batches outlive `delivery.timeout.ms` while a quota delays them.
@@ -395,18 +401,18 @@ impl Accumulator {
 }
 
 /// The guard of [`Accumulator::hurry`].
-pub(crate) struct Hurry<'a>(&'a Accumulator);
+pub(crate) struct FlushGuard<'a>(&'a Accumulator);
 
-impl Drop for Hurry<'_> {
+impl Drop for FlushGuard<'_> {
     fn drop(&mut self) {
         self.0.hurry.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
 /// The guard of [`Accumulator::patience`].
-pub(super) struct Patience<'a>(&'a Accumulator);
+pub(super) struct LingerGuard<'a>(&'a Accumulator);
 
-impl Drop for Patience<'_> {
+impl Drop for LingerGuard<'_> {
     fn drop(&mut self) {
         self.0.patient.fetch_sub(1, Ordering::AcqRel);
     }
@@ -419,7 +425,7 @@ impl TopicQueues {
     }
 }
 
-impl Memory {
+impl BufferMemory {
     fn reserve(&self, size: usize) -> bool {
         let add = |used: usize| (used == 0 || used + size <= self.limit).then_some(used + size);
         self.used.fetch_update(Ordering::AcqRel, Ordering::Acquire, add).is_ok()

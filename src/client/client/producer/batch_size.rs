@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::{join, join_all};
 use strandline_admin::Admin;
-use strandline_admin::configs::Resource;
+use strandline_admin::configs::ConfigResource;
 use strandline_common::ids::NodeId;
 use strandline_network::Network;
 use strandline_network::config::ProducerConfig;
@@ -34,49 +34,54 @@ const REQUEST_LIMITS: &[&str] = &["socket.request.max.bytes"];
 /// See the module.
 pub(super) struct BatchSize {
     pub(super) bytes: usize,
-    state: State,
+    state: BatchSizeState,
 }
 
-enum State {
+enum BatchSizeState {
     Small,
-    Asking(JoinHandle<Option<Limits>>),
+    Asking(JoinHandle<Option<SizeLimits>>),
     Settled,
 }
 
 /// The largest sizes that all brokers of a topic take.
-struct Limits {
+struct SizeLimits {
     batch: usize,
     request: usize,
 }
 
 impl BatchSize {
     pub(super) fn new(config: &ProducerConfig) -> BatchSize {
-        BatchSize { bytes: config.batch_size, state: if config.may_grow { State::Small } else { State::Settled } }
+        BatchSize {
+            bytes: config.batch_size,
+            state: if config.may_grow { BatchSizeState::Small } else { BatchSizeState::Settled },
+        }
     }
 
     /// Lets the size grow if it is time, after this many batches. Never waits.
     pub(super) fn adjust(&mut self, producer: &Producer, topic: &Arc<str>, partitions: usize, batches: usize) {
         match &mut self.state {
-            State::Small if batches >= MANY_BATCHES => {
+            BatchSizeState::Small if batches >= MANY_BATCHES => {
                 let admin = Admin::with_network(producer.network.clone(), producer.config.request_timeout);
                 let ask = |brokers| producer.network.connector().runtime.spawn(limits(admin, topic.clone(), brokers));
-                self.state = brokers(&producer.network.view(), topic).map(ask).map_or(State::Settled, State::Asking);
+                self.state = brokers(&producer.network.view(), topic)
+                    .map(ask)
+                    .map_or(BatchSizeState::Settled, BatchSizeState::Asking);
             }
-            State::Asking(request) => {
+            BatchSizeState::Asking(request) => {
                 let Some(answer) = request.now_or_never() else { return };
                 if let Ok(Some(limits)) = answer {
                     self.bytes = grown(&producer.config, &limits, partitions);
                 }
-                self.state = State::Settled;
+                self.state = BatchSizeState::Settled;
             }
-            State::Small | State::Settled => {}
+            BatchSizeState::Small | BatchSizeState::Settled => {}
         }
     }
 }
 
 impl Drop for BatchSize {
     fn drop(&mut self) {
-        if let State::Asking(request) = &self.state {
+        if let BatchSizeState::Asking(request) = &self.state {
             request.abort();
         }
     }
@@ -87,7 +92,7 @@ pub(super) async fn largest_joined(network: Arc<Network>, config: ProducerConfig
     let Some(brokers) = brokers(&network.view(), &topic) else { return 0 };
     match limits(Admin::with_network(network, config.request_timeout), topic, brokers).await {
         // Compression may add a little, and a request ends with the batch that takes it past `max.request.size`.
-        Some(Limits { batch, request }) if request / 2 >= config.max_request_size => {
+        Some(SizeLimits { batch, request }) if request / 2 >= config.max_request_size => {
             LARGEST_JOINED.min(batch.min(config.max_request_size) / 32 * 31)
         }
         _ => 0,
@@ -101,16 +106,16 @@ fn brokers(view: &ClusterView, topic: &str) -> Option<BTreeSet<NodeId>> {
 }
 
 /// Returns `None` if any of the configs cannot be read.
-async fn limits(admin: Admin, topic: Arc<str>, brokers: BTreeSet<NodeId>) -> Option<Limits> {
-    let requests = brokers.into_iter().map(|id| least(&admin, Resource::Broker(Some(id)), REQUEST_LIMITS));
+async fn limits(admin: Admin, topic: Arc<str>, brokers: BTreeSet<NodeId>) -> Option<SizeLimits> {
+    let requests = brokers.into_iter().map(|id| least(&admin, ConfigResource::Broker(Some(id)), REQUEST_LIMITS));
     let (batch, requests) =
-        join(least(&admin, Resource::Topic(topic.to_string()), BATCH_LIMITS), join_all(requests)).await;
+        join(least(&admin, ConfigResource::Topic(topic.to_string()), BATCH_LIMITS), join_all(requests)).await;
     // `None` is less than any number.
-    Some(Limits { batch: batch?, request: requests.into_iter().min()?? })
+    Some(SizeLimits { batch: batch?, request: requests.into_iter().min()?? })
 }
 
 /// Returns the least value of these configs; `None` if one cannot be read.
-async fn least(admin: &Admin, resource: Resource, names: &[&str]) -> Option<usize> {
+async fn least(admin: &Admin, resource: ConfigResource, names: &[&str]) -> Option<usize> {
     let described = admin.describe_configs(&[resource], false).await.ok()?;
     let configs = described.into_iter().next()?.1.ok()?;
     let value = |name: &&str| configs.iter().find(|config| config.name == *name)?.value.as_ref()?.parse::<usize>().ok();
@@ -119,7 +124,7 @@ async fn least(admin: &Admin, resource: Resource, names: &[&str]) -> Option<usiz
 
 /// Returns the size within these limits. It is the size before compression, and leaves most of the memory for batches that are
 /// not open.
-fn grown(config: &ProducerConfig, limits: &Limits, partitions: usize) -> usize {
+fn grown(config: &ProducerConfig, limits: &SizeLimits, partitions: usize) -> usize {
     // A request takes a batch of one partition after the other, until it has reached `max.request.size`.
     let any_request_fits = limits.request / 2 >= config.max_request_size;
     let of_request = limits.request / if any_request_fits { 1 } else { partitions.max(1) };
@@ -130,7 +135,7 @@ fn grown(config: &ProducerConfig, limits: &Limits, partitions: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use strandline_config::Scope;
+    use strandline_config::ConfigScope;
     use strandline_connection::testing::values;
 
     use super::*;
@@ -142,8 +147,8 @@ mod tests {
             max_request_size in 1..2usize << 20,
             partitions in 1..40usize,
         ) {
-            let config = ProducerConfig { max_request_size, ..ProducerConfig::new(&values(Scope::Producer, &[])).unwrap() };
-            let size = grown(&config, &Limits { batch: 1 << 20, request }, partitions);
+            let config = ProducerConfig { max_request_size, ..ProducerConfig::new(&values(ConfigScope::Producer, &[])).unwrap() };
+            let size = grown(&config, &SizeLimits { batch: 1 << 20, request }, partitions);
             let fullest = size * partitions.min(max_request_size.div_ceil(size));
             prop_assert!(size == config.batch_size || fullest < request, "{size}");
         }

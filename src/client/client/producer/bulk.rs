@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use strandline_common::ids::Offset;
 
-use super::accumulator::{Hurry, Patience, Refused, TopicQueues};
+use super::accumulator::{AppendRejection, FlushGuard, LingerGuard, TopicQueues};
 use super::batch_size::BatchSize;
 use super::delivery::BatchDelivery;
 use super::failures::{FailedRecords, is_same_kind};
@@ -23,7 +23,7 @@ use super::{Delivery, Producer, Record};
 use crate::{ClientError, Result};
 
 /// Sends many records to one topic; see the module.
-pub struct Bulk<'a> {
+pub struct BulkSender<'a> {
     producer: &'a Producer,
     topic: Arc<str>,
     queues: Arc<TopicQueues>,
@@ -31,11 +31,11 @@ pub struct Bulk<'a> {
     learnt: bool,
     /// Since when `buffer.memory` has been used up, on the monotonic clock.
     full_since: Option<Duration>,
-    /// Set from the first [`Bulk::finish`] on, also between its steps.
-    hurry: Option<Hurry<'a>>,
+    /// Set from the first [`BulkSender::finish`] on, also between its steps.
+    hurry: Option<FlushGuard<'a>>,
     /// A quota makes the sending slower, and does not fail records.
-    _patience: Patience<'a>,
-    runs: Runs,
+    _patience: LingerGuard<'a>,
+    runs: BatchTracker,
     batch_size: BatchSize,
 }
 
@@ -94,10 +94,10 @@ pub struct WrittenRecords {
 
 /// The accepted records by batch, and the results of the batches that are done.
 #[derive(Default)]
-struct Runs {
+struct BatchTracker {
     /// The newest batch of each partition.
-    open: Vec<Option<Run>>,
-    closed: Vec<Run>,
+    open: Vec<Option<BatchRecords>>,
+    closed: Vec<BatchRecords>,
     /// The number of batches so far.
     begun: usize,
     /// Empty lists for reuse.
@@ -106,7 +106,7 @@ struct Runs {
 }
 
 /// Records of one batch.
-struct Run {
+struct BatchRecords {
     batch: Arc<BatchDelivery>,
     /// The number of the first record.
     first: u64,
@@ -114,20 +114,30 @@ struct Run {
     records: Vec<(u32, u32)>,
 }
 
-impl<'a> Bulk<'a> {
+impl<'a> BulkSender<'a> {
     /// Creates a sender for `topic`, which must be known from [`Producer::partitions`].
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for an unknown topic, or if the producer needs a transaction and none is open.
-    pub fn new(producer: &'a Producer, topic: &Arc<str>) -> Result<Bulk<'a>> {
+    pub fn new(producer: &'a Producer, topic: &Arc<str>) -> Result<BulkSender<'a>> {
         let queues = producer.accumulator.queues(topic);
         let queues = queues.ok_or_else(|| ClientError::invalid(format!("topic {topic} is not known yet")))?;
         if let Some(transactions) = &producer.accumulator.transactions {
             transactions.check_accepts()?;
         }
-        let (runs, _patience) = (Runs::default(), producer.accumulator.patience());
+        let (runs, _patience) = (BatchTracker::default(), producer.accumulator.patience());
         let (topic, batch_size) = (topic.clone(), BatchSize::new(&producer.config));
-        Ok(Bulk { producer, topic, queues, learnt: false, full_since: None, hurry: None, _patience, runs, batch_size })
+        Ok(BulkSender {
+            producer,
+            topic,
+            queues,
+            learnt: false,
+            full_since: None,
+            hurry: None,
+            _patience,
+            runs,
+            batch_size,
+        })
     }
 
     /// Returns the topic.
@@ -169,8 +179,8 @@ impl<'a> Bulk<'a> {
     }
 
     #[inline]
-    fn append(&mut self, number: u64, record: &Record<'_>) -> std::result::Result<(), Refused> {
-        let Bulk { producer, topic, queues, runs, batch_size, .. } = self;
+    fn append(&mut self, number: u64, record: &Record<'_>) -> std::result::Result<(), AppendRejection> {
+        let BulkSender { producer, topic, queues, runs, batch_size, .. } = self;
         let view = || producer.network.view().topics.get(&**topic).cloned();
         let taken = |batch: &Arc<BatchDelivery>, index, _| runs.note(batch, index, number);
         producer.accumulator.append_to_topic(queues, record, batch_size.bytes, view, taken)
@@ -181,7 +191,7 @@ impl<'a> Bulk<'a> {
         &mut self,
         number: u64,
         record: &Record<'_>,
-        mut refused: Refused,
+        mut refused: AppendRejection,
         deadline: Duration,
     ) -> Result<bool> {
         let producer = self.producer;
@@ -192,7 +202,7 @@ impl<'a> Bulk<'a> {
             // Registered before the attempt, so that memory freed in between is not missed.
             let freed = producer.accumulator.freed();
             match refused {
-                Refused::Memory => {
+                AppendRejection::Memory => {
                     refused = match self.append(number, record) {
                         Ok(()) => {
                             self.full_since = None;
@@ -200,7 +210,7 @@ impl<'a> Bulk<'a> {
                         }
                         Err(refused) => refused,
                     };
-                    if !matches!(refused, Refused::Memory) {
+                    if !matches!(refused, AppendRejection::Memory) {
                         continue;
                     }
                     let full_since = *self.full_since.get_or_insert(now);
@@ -220,7 +230,7 @@ impl<'a> Bulk<'a> {
                         }
                     });
                 }
-                Refused::Topic => {
+                AppendRejection::Topic => {
                     if !self.learnt {
                         let learnt = connector.runtime.block_on(async {
                             tokio::select! {
@@ -237,12 +247,14 @@ impl<'a> Bulk<'a> {
                     }
                     refused = match self.append(number, record) {
                         Ok(()) => return Ok(true),
-                        Err(Refused::Topic) => Refused::Never(self.no_partition(record)),
+                        Err(AppendRejection::Topic) => AppendRejection::Never(self.no_partition(record)),
                         Err(refused) => refused,
                     };
                 }
-                Refused::Never(error @ (ClientError::Closed(_) | ClientError::ClusterFailed(_))) => return Err(error),
-                Refused::Never(error) => {
+                AppendRejection::Never(error @ (ClientError::Closed(_) | ClientError::ClusterFailed(_))) => {
+                    return Err(error);
+                }
+                AppendRejection::Never(error) => {
                     self.refuse(number, error);
                     return Ok(true);
                 }
@@ -308,19 +320,19 @@ impl<'a> Bulk<'a> {
         }
     }
 
-    /// Returns the results: of all records if [`Bulk::finish`] has returned `true`.
+    /// Returns the results: of all records if [`BulkSender::finish`] has returned `true`.
     pub fn into_report(self) -> BulkReport {
         self.runs.report
     }
 }
 
-impl std::fmt::Debug for Bulk<'_> {
+impl std::fmt::Debug for BulkSender<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Bulk").field("topic", &self.topic).finish_non_exhaustive()
     }
 }
 
-impl Runs {
+impl BatchTracker {
     /// Notes that the record `number` is in `batch`.
     #[inline]
     fn note(&mut self, batch: &Arc<BatchDelivery>, index: u32, number: u64) {
@@ -343,7 +355,7 @@ impl Runs {
         self.begun += 1;
         let mut records = self.spare.pop().unwrap_or_default();
         records.push((index, 0));
-        let before = self.open[at].replace(Run { batch: batch.clone(), first: number, records });
+        let before = self.open[at].replace(BatchRecords { batch: batch.clone(), first: number, records });
         self.closed.extend(before);
     }
 
@@ -363,7 +375,7 @@ impl Runs {
     }
 
     /// Collects the results of a batch that is done.
-    fn settle(&mut self, mut run: Run) {
+    fn settle(&mut self, mut run: BatchRecords) {
         let written = self.report.written.entry(run.batch.partition());
         match (run.batch.written(), &run.records[..]) {
             (Some(base), [(first, _), ..]) => {

@@ -9,16 +9,16 @@ use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 use strandline_connection::Connection;
 use strandline_network::config::ProducerConfig;
-use strandline_network::{MetadataScope, Network, Purpose};
+use strandline_network::{ConnectionKind, MetadataScope, Network};
 use strandline_protocol::{ErrorCode, Str};
 use tokio::sync::oneshot;
 
-use super::transaction::{Call, Request, Response, Ticket, Transaction};
+use super::transaction::{CallId, Transaction, TxnRequest, TxnResponse, VersionedRequest};
 use crate::{ClientError, Result};
 
 /// The transactions of a producer with a transactional id.
 #[derive(Debug)]
-pub struct Transactions {
+pub struct TransactionManager {
     id: Str,
     /// A copy of [`Transaction::accepts`], so that accepting a record needs no lock.
     accepts: AtomicBool,
@@ -29,13 +29,13 @@ pub struct Transactions {
 #[derive(Debug)]
 struct CoordinatorState {
     machine: Transaction,
-    waiting: HashMap<Ticket, oneshot::Sender<Result<()>>>,
+    waiting: HashMap<CallId, oneshot::Sender<Result<()>>>,
 }
 
-impl Transactions {
-    pub(crate) fn new(id: &str, timeout_ms: i32, config: &ProducerConfig, seed: u64) -> Transactions {
+impl TransactionManager {
+    pub(crate) fn new(id: &str, timeout_ms: i32, config: &ProducerConfig, seed: u64) -> TransactionManager {
         let machine = Transaction::new(id, timeout_ms, config, seed);
-        Transactions {
+        TransactionManager {
             id: id.into(),
             accepts: AtomicBool::new(false),
             state: Mutex::new(CoordinatorState { machine, waiting: HashMap::new() }),
@@ -70,7 +70,7 @@ impl Transactions {
     }
 
     /// Passes a call of the program to the state machine, and returns the receiver of its result. The sender must be woken.
-    pub fn call(&self, call: impl FnOnce(&mut Transaction) -> Ticket) -> oneshot::Receiver<Result<()>> {
+    pub fn call(&self, call: impl FnOnce(&mut Transaction) -> CallId) -> oneshot::Receiver<Result<()>> {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.state.lock();
         let ticket = call(&mut state.machine);
@@ -95,29 +95,31 @@ impl Transactions {
     }
 
     /// Sends a request of the state machine, and returns the answer.
-    pub(crate) async fn send(&self, network: &Network, mut call: Call) -> Result<Response> {
+    pub(crate) async fn send(&self, network: &Network, mut call: VersionedRequest) -> Result<TxnResponse> {
         let (request, timeout) = (&mut call.request, network.config().request_timeout);
-        if let Request::Features(request) = request {
-            return network.call_any(request).await.map(Response::Features);
+        if let TxnRequest::Features(request) = request {
+            return network.call_any(request).await.map(TxnResponse::Features);
         }
         let connection = self.connection(network, request).await?;
         let version = connection.version_up_to(request.key(), call.most)?;
         request.fit(version);
         let response = match &*request {
-            Request::Features(request) => connection.call_at(request, version, timeout).await.map(Response::Features),
-            Request::Init(request) => connection.call_at(request, version, timeout).await.map(Response::Init),
-            Request::AddPartitions(request) => {
-                connection.call_at(request, version, timeout).await.map(Response::AddPartitions)
+            TxnRequest::Features(request) => {
+                connection.call_at(request, version, timeout).await.map(TxnResponse::Features)
             }
-            Request::AddOffsets(request) => {
-                connection.call_at(request, version, timeout).await.map(Response::AddOffsets)
+            TxnRequest::Init(request) => connection.call_at(request, version, timeout).await.map(TxnResponse::Init),
+            TxnRequest::AddPartitions(request) => {
+                connection.call_at(request, version, timeout).await.map(TxnResponse::AddPartitions)
             }
-            Request::CommitOffsets(request) => {
-                connection.call_at(request, version, timeout).await.map(Response::CommitOffsets)
+            TxnRequest::AddOffsets(request) => {
+                connection.call_at(request, version, timeout).await.map(TxnResponse::AddOffsets)
             }
-            Request::End(request) => connection.call_at(request, version, timeout).await.map(Response::End),
+            TxnRequest::CommitOffsets(request) => {
+                connection.call_at(request, version, timeout).await.map(TxnResponse::CommitOffsets)
+            }
+            TxnRequest::End(request) => connection.call_at(request, version, timeout).await.map(TxnResponse::End),
         };
-        let code = response.as_ref().map_or(ErrorCode::NOT_COORDINATOR, Response::error);
+        let code = response.as_ref().map_or(ErrorCode::NOT_COORDINATOR, TxnResponse::error);
         if matches!(code, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
             self.forget(network, request);
         }
@@ -133,10 +135,13 @@ impl Transactions {
     }
 
     /// Returns a connection to the coordinator of the transactional id, or of the group for its offsets.
-    async fn connection(&self, network: &Network, request: &Request) -> Result<Arc<Connection>> {
-        if let Request::CommitOffsets(commit) = request {
+    async fn connection(&self, network: &Network, request: &TxnRequest) -> Result<Arc<Connection>> {
+        if let TxnRequest::CommitOffsets(commit) = request {
             let node = network.coordinator(&commit.group_id).await?;
-            return network.connection_for(node, Purpose::Group).await.inspect_err(|_| self.forget(network, request));
+            return network
+                .connection_for(node, ConnectionKind::Group)
+                .await
+                .inspect_err(|_| self.forget(network, request));
         }
         let known = *self.coordinator.lock();
         let node = match known {
@@ -153,9 +158,9 @@ impl Transactions {
         network.connection(node).await.inspect_err(|_| self.forget(network, request))
     }
 
-    fn forget(&self, network: &Network, request: &Request) {
+    fn forget(&self, network: &Network, request: &TxnRequest) {
         match request {
-            Request::CommitOffsets(commit) => network.forget_coordinator(&commit.group_id),
+            TxnRequest::CommitOffsets(commit) => network.forget_coordinator(&commit.group_id),
             _ => *self.coordinator.lock() = None,
         }
     }

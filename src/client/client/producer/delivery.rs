@@ -21,11 +21,11 @@ use crate::{ClientError, Result};
 type Callback = Box<dyn FnOnce() + Send>;
 
 /// The invalid records of a batch with their errors, sorted by index.
-pub(crate) type Culprits = Arc<[(u32, ClientError)]>;
+pub(crate) type InvalidRecords = Arc<[(u32, ClientError)]>;
 
 /// The position of a written record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Delivered {
+pub struct DeliveredRecord {
     /// The topic.
     pub topic: Arc<str>,
     /// The partition.
@@ -46,7 +46,7 @@ pub struct Delivery {
 
 /// The result of a batch.
 #[derive(Debug, Clone)]
-pub(crate) enum Outcome {
+pub(crate) enum BatchOutcome {
     /// The broker has written it.
     Written {
         /// The offset of its first record, if the broker returned it.
@@ -59,13 +59,13 @@ pub(crate) enum Outcome {
         /// The reason.
         error: ClientError,
         /// The records that caused the error, if the broker identified them.
-        culprits: Culprits,
+        culprits: InvalidRecords,
     },
 }
 
-impl Outcome {
-    pub(crate) fn failed(error: ClientError) -> Outcome {
-        Outcome::Failed { error, culprits: Arc::new([]) }
+impl BatchOutcome {
+    pub(crate) fn failed(error: ClientError) -> BatchOutcome {
+        BatchOutcome::Failed { error, culprits: Arc::new([]) }
     }
 }
 
@@ -79,20 +79,20 @@ pub(crate) struct BatchDelivery {
 }
 
 /// Selects the records for the first part of a split batch. The second part gets the rest.
-pub(crate) enum Cut {
+pub(crate) enum SplitPoint {
     /// The records before this index.
     Before(u32),
     /// The records at these indexes, in ascending order.
     Indexes(Vec<u32>),
 }
 
-impl Cut {
+impl SplitPoint {
     /// Returns the part that contains a record, and the record's index in that part.
     pub(crate) fn locate(&self, index: u32) -> (usize, u32) {
         match self {
-            Cut::Before(end) if index < *end => (0, index),
-            Cut::Before(end) => (1, index - end),
-            Cut::Indexes(indexes) => match indexes.binary_search(&index) {
+            SplitPoint::Before(end) if index < *end => (0, index),
+            SplitPoint::Before(end) => (1, index - end),
+            SplitPoint::Indexes(indexes) => match indexes.binary_search(&index) {
                 Ok(position) => (0, position as u32),
                 Err(removed) => (1, index - removed as u32),
             },
@@ -102,8 +102,8 @@ impl Cut {
     /// Returns the number of records in the first part.
     pub(crate) fn count(&self) -> u32 {
         match self {
-            Cut::Before(end) => *end,
-            Cut::Indexes(indexes) => indexes.len() as u32,
+            SplitPoint::Before(end) => *end,
+            SplitPoint::Indexes(indexes) => indexes.len() as u32,
         }
     }
 }
@@ -114,8 +114,8 @@ enum BatchState {
         callbacks: Vec<Callback>,
     },
     /// The result, and the indexes of the failed records whose errors the program has observed.
-    Done(Outcome, BTreeSet<u32>),
-    Split(Cut, [Arc<BatchDelivery>; 2]),
+    Done(BatchOutcome, BTreeSet<u32>),
+    Split(SplitPoint, [Arc<BatchDelivery>; 2]),
     /// The batch that has its records, and the index of the first one there.
     Joined(Arc<BatchDelivery>, u32),
 }
@@ -135,7 +135,7 @@ impl BatchDelivery {
     /// Calls `visit` with the topic and error of each failed record that the program has not observed.
     pub(crate) fn for_each_unobserved(&self, mut visit: impl FnMut(&Arc<str>, &ClientError)) {
         let state = self.state.lock();
-        let BatchState::Done(Outcome::Failed { error, culprits }, observed) = &*state else { return };
+        let BatchState::Done(BatchOutcome::Failed { error, culprits }, observed) = &*state else { return };
         for index in 0..self.records.load(Ordering::Relaxed) {
             if !observed.contains(&index) {
                 visit(&self.topic, own_error(culprits, index).unwrap_or(error));
@@ -177,19 +177,19 @@ impl BatchDelivery {
     /// whole. Otherwise each record has its own result.
     pub(crate) fn written(&self) -> Option<Option<Offset>> {
         match &*self.state.lock() {
-            BatchState::Done(Outcome::Written { base_offset, .. }, _) => Some(*base_offset),
+            BatchState::Done(BatchOutcome::Written { base_offset, .. }, _) => Some(*base_offset),
             BatchState::Joined(whole, start) => Some(whole.written()?.map(|base| base + i64::from(*start))),
             _ => None,
         }
     }
 
     /// Sets the result of the batch; only the first call counts.
-    pub(crate) fn complete(&self, outcome: Outcome) {
+    pub(crate) fn complete(&self, outcome: BatchOutcome) {
         self.settle(BatchState::Done(outcome, BTreeSet::new()));
     }
 
     /// Splits the batch in two, and returns the states of the parts.
-    pub(crate) fn split(&self, cut: Cut) -> [Arc<BatchDelivery>; 2] {
+    pub(crate) fn split(&self, cut: SplitPoint) -> [Arc<BatchDelivery>; 2] {
         let rest = self.records.load(Ordering::Relaxed).saturating_sub(cut.count());
         let parts = [cut.count(), rest].map(|records| {
             let part = BatchDelivery::new(self.topic.clone(), self.partition);
@@ -249,7 +249,7 @@ impl BatchDelivery {
     }
 }
 
-fn own_error(culprits: &Culprits, index: u32) -> Option<&ClientError> {
+fn own_error(culprits: &InvalidRecords, index: u32) -> Option<&ClientError> {
     let position = culprits.binary_search_by_key(&index, |(culprit, _)| *culprit).ok()?;
     Some(&culprits[position].1)
 }
@@ -271,12 +271,12 @@ impl Delivery {
     }
 
     /// Returns the result, once it is known, without marking an error as observed.
-    pub fn peek(&self) -> Option<Result<Delivered>> {
+    pub fn peek(&self) -> Option<Result<DeliveredRecord>> {
         self.look(false, |_| ())
     }
 
     /// Returns the result, once it is known. An error counts as observed, so the producer does not log it.
-    pub fn result(&self) -> Option<Result<Delivered>> {
+    pub fn result(&self) -> Option<Result<DeliveredRecord>> {
         self.look(true, |_| ())
     }
 
@@ -294,7 +294,7 @@ impl Delivery {
 
     /// Returns the result, or calls `waiting` with the list of wakers. `is_seen` says whether the program will see the
     /// result.
-    fn look(&self, is_seen: bool, waiting: impl FnOnce(&mut Vec<Waker>)) -> Option<Result<Delivered>> {
+    fn look(&self, is_seen: bool, waiting: impl FnOnce(&mut Vec<Waker>)) -> Option<Result<DeliveredRecord>> {
         let (mut batch, mut index) = (self.batch.clone(), self.index);
         loop {
             let part = {
@@ -326,21 +326,21 @@ impl Delivery {
         }
     }
 
-    fn judge(&self, outcome: &Outcome, index: u32) -> Result<Delivered> {
+    fn judge(&self, outcome: &BatchOutcome, index: u32) -> Result<DeliveredRecord> {
         match outcome {
-            Outcome::Written { base_offset, append_time } => Ok(Delivered {
+            BatchOutcome::Written { base_offset, append_time } => Ok(DeliveredRecord {
                 topic: self.batch.topic.clone(),
                 partition: self.batch.partition,
                 offset: base_offset.map(|base| base + i64::from(index)),
                 timestamp: append_time.unwrap_or(self.timestamp),
             }),
-            Outcome::Failed { error, culprits } => Err(own_error(culprits, index).unwrap_or(error).clone()),
+            BatchOutcome::Failed { error, culprits } => Err(own_error(culprits, index).unwrap_or(error).clone()),
         }
     }
 }
 
 impl Future for Delivery {
-    type Output = Result<Delivered>;
+    type Output = Result<DeliveredRecord>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let result = self.look(true, |wakers| {
@@ -373,8 +373,8 @@ mod tests {
 
     use super::*;
 
-    fn written(base_offset: i64) -> Outcome {
-        Outcome::Written { base_offset: Some(base_offset), append_time: None }
+    fn written(base_offset: i64) -> BatchOutcome {
+        BatchOutcome::Written { base_offset: Some(base_offset), append_time: None }
     }
 
     #[tokio::test]
@@ -385,7 +385,7 @@ mod tests {
         let waiting = tokio::spawn(deliveries[1].clone());
         tokio::task::yield_now().await;
         batch.complete(written(100));
-        batch.complete(Outcome::failed(ClientError::Closed("producer")));
+        batch.complete(BatchOutcome::failed(ClientError::Closed("producer")));
         let delivered = waiting.await.unwrap().unwrap();
         assert_eq!((delivered.offset, delivered.timestamp, delivered.partition), (Some(101), 8, 3));
     }
@@ -402,7 +402,7 @@ mod tests {
             });
         };
         count(&deliveries[0]);
-        let parts = batch.split(Cut::Before(2));
+        let parts = batch.split(SplitPoint::Before(2));
         count(&deliveries[4]);
         parts[0].complete(written(10));
         assert_eq!(deliveries[1].result().unwrap().unwrap().offset, Some(11));
@@ -419,7 +419,10 @@ mod tests {
     fn only_the_refused_records_are_reported() {
         let batch = BatchDelivery::new("t".into(), 0);
         let culprits = [(1, ClientError::Invalid("no key".into()))].into();
-        batch.complete(Outcome::Failed { error: ClientError::Invalid("another record was wrong".into()), culprits });
+        batch.complete(BatchOutcome::Failed {
+            error: ClientError::Invalid("another record was wrong".into()),
+            culprits,
+        });
         assert_eq!(batch.delivery(1, 0).result().unwrap().unwrap_err().to_string(), "no key");
         assert_eq!(batch.delivery(0, 0).result().unwrap().unwrap_err().to_string(), "another record was wrong");
     }

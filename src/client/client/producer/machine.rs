@@ -23,42 +23,42 @@ use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, Ini
 use strandline_protocol::messages::produce::{ProduceRequest, ProduceResponse};
 
 use super::accumulator::Accumulator;
-use super::coordinator::Transactions;
-use super::delivery::Outcome;
+use super::coordinator::TransactionManager;
+use super::delivery::BatchOutcome;
 use super::partition_queue::PartitionQueue;
-use super::partitions::{Done, Partitions, Sent, Turn};
-use super::transaction::{Call, Response};
+use super::partitions::{CompletedBatch, InFlightBatch, ProducerPartitions, SendContext};
+use super::transaction::{TxnResponse, VersionedRequest};
 use crate::{ClientError, Result};
 
 /// The last version of Produce with the protocol before `transaction.version` 2.
 const OLD_TRANSACTIONS: i16 = 11;
 
 /// Batches for one broker.
-pub struct Outgoing {
+pub struct OutgoingBatches {
     pub node: NodeId,
     pub request: ProduceRequest,
     /// The highest version in which it can be sent.
     pub most: i16,
     /// The batches in it, to be returned with the answer.
-    pub sent: Vec<Sent>,
+    pub sent: Vec<InFlightBatch>,
 }
 
 /// What the sender should know.
 #[derive(Default)]
-pub struct News {
+pub struct SenderEffects {
     /// Partitions that cannot be written, each with the reason; `None` if one works again.
     pub(crate) troubles: Vec<(String, Option<ClientError>)>,
-    /// The topics for which [`Machine::set_largest_batch`] is wanted.
+    /// The topics for which [`ProducerStateMachine::set_largest_batch`] is wanted.
     pub wants_limits: Vec<Arc<str>>,
     /// Whether the cluster's metadata seems to be old.
     pub wants_metadata: bool,
 }
 
 /// A producer without connections.
-pub struct Machine {
+pub struct ProducerStateMachine {
     accumulator: Arc<Accumulator>,
-    partitions: Partitions,
-    news: News,
+    partitions: ProducerPartitions,
+    news: SenderEffects,
     /// Whether a record of a transaction has failed in this turn.
     has_failed: bool,
     /// A rule that a simulation breaks on purpose: the transaction does not learn of failed records.
@@ -66,14 +66,14 @@ pub struct Machine {
     pub forgets_failures: bool,
 }
 
-impl Machine {
+impl ProducerStateMachine {
     /// Creates a producer that sends the records of `accumulator`. The same `seed` leads to the same backoffs.
-    pub fn new(accumulator: Arc<Accumulator>, config: ProducerConfig, seed: u64) -> Machine {
-        let partitions = Partitions::new(config, seed);
-        Machine {
+    pub fn new(accumulator: Arc<Accumulator>, config: ProducerConfig, seed: u64) -> ProducerStateMachine {
+        let partitions = ProducerPartitions::new(config, seed);
+        ProducerStateMachine {
             accumulator,
             partitions,
-            news: News::default(),
+            news: SenderEffects::default(),
             has_failed: false,
             #[cfg(any(test, feature = "test-util"))]
             forgets_failures: false,
@@ -86,7 +86,7 @@ impl Machine {
     }
 
     /// Returns what has happened since the last call.
-    pub fn take_news(&mut self) -> News {
+    pub fn take_news(&mut self) -> SenderEffects {
         std::mem::take(&mut self.news)
     }
 
@@ -129,8 +129,8 @@ impl Machine {
         now: Duration,
         view: &ClusterView,
         may_send: impl FnMut(NodeId) -> bool,
-    ) -> Vec<Outgoing> {
-        let turn = Turn { now, view, hurry: self.accumulator.in_a_hurry() };
+    ) -> Vec<OutgoingBatches> {
+        let turn = SendContext { now, view, hurry: self.accumulator.in_a_hurry() };
         let Some(transactions) = &self.accumulator.transactions else {
             let requests = self.partitions.requests(&turn, may_send, |_, _| true);
             return requests.into_iter().map(|(node, sent)| self.outgoing(node, sent)).collect();
@@ -149,16 +149,16 @@ impl Machine {
         }
         let most = if raises_epoch { i16::MAX } else { OLD_TRANSACTIONS };
         let requests = requests.into_iter().map(|(node, sent)| self.outgoing(node, sent));
-        requests.map(|request| Outgoing { most: request.most.min(most), ..request }).collect()
+        requests.map(|request| OutgoingBatches { most: request.most.min(most), ..request }).collect()
     }
 
-    fn outgoing(&self, node: NodeId, sent: Vec<Sent>) -> Outgoing {
+    fn outgoing(&self, node: NodeId, sent: Vec<InFlightBatch>) -> OutgoingBatches {
         let (request, most) = self.partitions.message(&sent);
-        Outgoing { node, request, most, sent }
+        OutgoingBatches { node, request, most, sent }
     }
 
     /// Handles the answer to a request, or the reason why there is none. With `acks` 0 the answer is empty.
-    pub fn answered(&mut self, now: Duration, sent: Vec<Sent>, answer: Result<ProduceResponse>) {
+    pub fn answered(&mut self, now: Duration, sent: Vec<InFlightBatch>, answer: Result<ProduceResponse>) {
         self.partitions.answered(now, sent, answer);
         self.deliver(now);
     }
@@ -174,19 +174,19 @@ impl Machine {
         self.partitions.identity_request(now)
     }
 
-    /// Handles the answer to [`Machine::identity_request`].
+    /// Handles the answer to [`ProducerStateMachine::identity_request`].
     pub fn identified(&mut self, now: Duration, answer: Result<InitProducerIdResponse>) {
         self.partitions.identified(now, answer);
         self.deliver(now);
     }
 
     /// Returns the next request of the transaction, if one is due.
-    pub fn transaction_call(&mut self, now: Duration) -> Option<Call> {
+    pub fn transaction_call(&mut self, now: Duration) -> Option<VersionedRequest> {
         self.accumulator.transactions.as_ref()?.pass(|transaction| transaction.next_call(now))
     }
 
-    /// Handles the answer to [`Machine::transaction_call`].
-    pub fn transaction_answered(&mut self, now: Duration, answer: Result<Response>) {
+    /// Handles the answer to [`ProducerStateMachine::transaction_call`].
+    pub fn transaction_answered(&mut self, now: Duration, answer: Result<TxnResponse>) {
         if let Some(transactions) = &self.accumulator.transactions {
             transactions.pass(|transaction| transaction.answered(now, answer));
         }
@@ -218,7 +218,7 @@ impl Machine {
     }
 
     /// Returns the transactions, which learn of each failed record.
-    fn affected(&self) -> Option<&Transactions> {
+    fn affected(&self) -> Option<&TransactionManager> {
         #[cfg(any(test, feature = "test-util"))]
         if self.forgets_failures {
             return None;
@@ -227,9 +227,9 @@ impl Machine {
     }
 
     /// Sets the result of a batch.
-    fn finish(&mut self, done: Done, now: Duration) {
-        let Done { delivery, reserved, mut outcome, was_sent } = done;
-        if let Outcome::Failed { error, .. } = &mut outcome {
+    fn finish(&mut self, done: CompletedBatch, now: Duration) {
+        let CompletedBatch { delivery, reserved, mut outcome, was_sent } = done;
+        if let BatchOutcome::Failed { error, .. } = &mut outcome {
             self.has_failed = true;
             if let Some(transactions) = self.affected() {
                 *error = transactions.pass(|transaction| transaction.record_failed(error.clone(), was_sent, now));
@@ -237,7 +237,7 @@ impl Machine {
         }
         // The memory is released first, because a task that the result wakes may send at once.
         self.accumulator.release(&delivery, reserved);
-        if matches!(outcome, Outcome::Failed { .. }) {
+        if matches!(outcome, BatchOutcome::Failed { .. }) {
             self.accumulator.note_failed(delivery.clone());
         }
         delivery.complete(outcome);

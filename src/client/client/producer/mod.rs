@@ -43,24 +43,24 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use strandline_common::ids::{Timestamp, TopicPartition};
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_record::Header;
 use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::{ClientError, Connector, Result};
-use accumulator::{Accumulator, Refused};
-pub use bulk::Bulk;
-use coordinator::Transactions;
-use delivery::{BatchDelivery, Outcome};
-pub use delivery::{Delivered, Delivery};
-use failures::Failures;
+use accumulator::{Accumulator, AppendRejection};
+pub use bulk::BulkSender;
+use coordinator::TransactionManager;
+use delivery::{BatchDelivery, BatchOutcome};
+pub use delivery::{DeliveredRecord, Delivery};
+use failures::UnreportedFailures;
 pub use record_queue::RecordQueue;
 use sender::Sender;
 use strandline_network::config::{NetworkConfig, ProducerConfig};
 use strandline_network::metadata::TopicView;
-use strandline_network::offsets::{CommittedOffset, Committer};
+use strandline_network::offsets::{CommitIdentity, CommittedOffset};
 use strandline_network::{MetadataScope, Network};
-use transaction::{Ticket, Transaction};
+use transaction::{CallId, Transaction};
 
 /// A record to send. Its bytes are copied into the batch.
 #[derive(Debug, Clone, Copy, Default)]
@@ -100,12 +100,12 @@ pub struct Producer {
 }
 
 impl Producer {
-    /// Creates a producer with the configuration `values` (of [`Scope::Producer`](strandline_config::Scope::Producer)). The
+    /// Creates a producer with the configuration `values` (of [`ConfigScope::Producer`](strandline_config::ConfigScope::Producer)). The
     /// first request opens the first connection.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for invalid values.
-    pub fn new(connector: Connector, values: &Values) -> Result<Producer> {
+    pub fn new(connector: Connector, values: &ConfigValues) -> Result<Producer> {
         let config = ProducerConfig::new(values)?;
         let connections = NetworkConfig::new(&connector, values)?;
         let network = Network::new(connector.clone(), connections);
@@ -132,8 +132,8 @@ impl Producer {
     #[inline]
     pub fn try_send(&self, record: &Record<'_>) -> std::result::Result<Delivery, NotSent> {
         self.append(record).map_err(|refused| match refused {
-            Refused::Never(error) => NotSent::Failed(self.refused(error)),
-            Refused::Topic | Refused::Memory => NotSent::WouldBlock,
+            AppendRejection::Never(error) => NotSent::Failed(self.refused(error)),
+            AppendRejection::Topic | AppendRejection::Memory => NotSent::WouldBlock,
         })
     }
 
@@ -147,7 +147,7 @@ impl Producer {
     pub fn send(&self, record: &Record<'_>) -> Result<Delivery> {
         match self.append(record) {
             Ok(delivery) => Ok(delivery),
-            Err(Refused::Never(error)) => Err(self.refused(error)),
+            Err(AppendRejection::Never(error)) => Err(self.refused(error)),
             Err(_) if tokio::runtime::Handle::try_current().is_ok() => {
                 Err(ClientError::invalid("send would block this async task: use send_async"))
             }
@@ -178,9 +178,9 @@ impl Producer {
             };
             let left = deadline.saturating_sub(clock.monotonic());
             match refused {
-                Refused::Never(error) => return Err(error),
-                Refused::Topic => self.learn(record, left).await?,
-                Refused::Memory => tokio::select! {
+                AppendRejection::Never(error) => return Err(error),
+                AppendRejection::Topic => self.learn(record, left).await?,
+                AppendRejection::Memory => tokio::select! {
                     () = freed => {}
                     () = clock.sleep(left) => {
                         let limit = self.config.buffer_memory;
@@ -192,7 +192,7 @@ impl Producer {
     }
 
     #[inline]
-    fn append(&self, record: &Record<'_>) -> std::result::Result<Delivery, Refused> {
+    fn append(&self, record: &Record<'_>) -> std::result::Result<Delivery, AppendRejection> {
         self.accumulator.append(record, || self.network.view().topics.get(record.topic).cloned())
     }
 
@@ -248,13 +248,13 @@ impl Producer {
         }
     }
 
-    fn transactions(&self) -> Result<&Transactions> {
+    fn transactions(&self) -> Result<&TransactionManager> {
         let none = || ClientError::invalid("transactional.id is not set: set it to use transactions");
         self.accumulator.transactions.as_deref().ok_or_else(none)
     }
 
     /// Passes a call to the transaction, and returns its result.
-    async fn call(&self, call: impl FnOnce(&mut Transaction, Duration) -> Ticket) -> Result<()> {
+    async fn call(&self, call: impl FnOnce(&mut Transaction, Duration) -> CallId) -> Result<()> {
         let now = self.network.connector().clock.monotonic();
         let mut result = self.transactions()?.call(|transaction| call(transaction, now));
         if let Ok(result) = result.try_recv() {
@@ -282,7 +282,7 @@ impl Producer {
     /// The error of the coordinator, or of the group. The transaction can then only be aborted.
     pub fn send_offsets<'a>(
         &'a self,
-        committer: &'a Committer,
+        committer: &'a CommitIdentity,
         offsets: &'a HashMap<TopicPartition, CommittedOffset>,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move { self.call(|transaction, now| transaction.send_offsets(committer, offsets, now)).await })
@@ -360,13 +360,13 @@ impl Producer {
         self.note_refused(&error);
         let batch = BatchDelivery::new(topic.into(), partition.unwrap_or(-1));
         batch.set_records(1);
-        batch.complete(Outcome::failed(error));
+        batch.complete(BatchOutcome::failed(error));
         self.accumulator.note_failed(batch.clone());
         batch.delivery(0, -1)
     }
 
     /// Locks the failures that have not been logged yet, so that the caller can report them early.
-    pub fn failures(&self) -> MutexGuard<'_, Failures> {
+    pub fn failures(&self) -> MutexGuard<'_, UnreportedFailures> {
         self.accumulator.failures.lock()
     }
 

@@ -12,32 +12,32 @@ use super::delivery::BatchDelivery;
 
 /// The recent compression ratio of a topic's batches; the bits of an f32.
 #[derive(Debug)]
-pub(super) struct Ratio(AtomicU32);
+pub(super) struct CompressionRatio(AtomicU32);
 
 /// The unsent batches of one partition.
 #[derive(Debug)]
 pub struct PartitionQueue {
     pub(crate) topic: Arc<str>,
     pub(crate) partition: i32,
-    pub(super) inner: Mutex<Inner>,
+    pub(super) inner: Mutex<QueuedBatches>,
     /// The index of the sender's state for this partition.
     pub(crate) slot: OnceLock<usize>,
     /// Whether the topic was created again without this partition.
     pub(super) is_deleted: AtomicBool,
     /// The size for a batch that directly follows a full batch, or 0 for `batch.size`. The sender sets it.
     pub(super) busy_batch_size: AtomicUsize,
-    ratio: Arc<Ratio>,
+    ratio: Arc<CompressionRatio>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Inner {
-    pub(super) open: Option<Waiting>,
-    pub(super) full: VecDeque<Waiting>,
+pub(super) struct QueuedBatches {
+    pub(super) open: Option<UnsentBatch>,
+    pub(super) full: VecDeque<UnsentBatch>,
     pub(super) listed: bool,
 }
 
 /// A batch that was not sent yet.
-pub(crate) struct Waiting {
+pub(crate) struct UnsentBatch {
     pub(crate) builder: BatchBuilder,
     pub(crate) delivery: Arc<BatchDelivery>,
     /// When it was created, on the monotonic clock.
@@ -48,15 +48,15 @@ pub(crate) struct Waiting {
     pub(super) batch_size: usize,
 }
 
-impl std::fmt::Debug for Waiting {
+impl std::fmt::Debug for UnsentBatch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Waiting").field("records", &self.builder.record_count()).finish_non_exhaustive()
     }
 }
 
-impl Ratio {
-    pub(super) fn new() -> Ratio {
-        Ratio(AtomicU32::new(1f32.to_bits()))
+impl CompressionRatio {
+    pub(super) fn new() -> CompressionRatio {
+        CompressionRatio(AtomicU32::new(1f32.to_bits()))
     }
 
     pub(super) fn get(&self) -> f32 {
@@ -73,14 +73,14 @@ impl Ratio {
 }
 
 impl PartitionQueue {
-    pub(super) fn new(topic: Arc<str>, partition: i32, ratio: Arc<Ratio>) -> PartitionQueue {
+    pub(super) fn new(topic: Arc<str>, partition: i32, ratio: Arc<CompressionRatio>) -> PartitionQueue {
         let (inner, slot, is_deleted, busy_batch_size) = Default::default();
         PartitionQueue { topic, partition, inner, slot, is_deleted, busy_batch_size, ratio }
     }
 
     /// Returns the next batch to send at `now`: a full one, or the open one if it has waited for `linger` or `hurry` is
     /// set.
-    pub(crate) fn take(&self, now: Duration, linger: Duration, hurry: bool) -> Option<Waiting> {
+    pub(crate) fn take(&self, now: Duration, linger: Duration, hurry: bool) -> Option<UnsentBatch> {
         let mut inner = self.inner.lock();
         if let Some(full) = inner.full.pop_front() {
             return Some(full);
@@ -90,7 +90,7 @@ impl PartitionQueue {
 
     /// Moves the records of the next full batches into `first`, as long as it stays within `size` bytes. Returns the states of
     /// those batches, which refer to that of `first` then.
-    pub(crate) fn join(&self, first: &mut Waiting, size: usize) -> Vec<Arc<BatchDelivery>> {
+    pub(crate) fn join(&self, first: &mut UnsentBatch, size: usize) -> Vec<Arc<BatchDelivery>> {
         let mut joined = Vec::new();
         loop {
             // The records are copied without the lock. Only the sender removes batches.
@@ -134,7 +134,7 @@ impl PartitionQueue {
     }
 
     /// Takes the batches that were created before `oldest`.
-    pub(crate) fn take_older(&self, oldest: Duration) -> Vec<Waiting> {
+    pub(crate) fn take_older(&self, oldest: Duration) -> Vec<UnsentBatch> {
         let mut inner = self.inner.lock();
         let mut old = Vec::new();
         while inner.full.front().is_some_and(|batch| batch.created < oldest) {

@@ -33,21 +33,21 @@ pub fn partition_of_key(key: &[u8], count: usize) -> i32 {
 
 /// The current partition for records without a key.
 #[derive(Debug, Default)]
-pub(super) struct Sticky(Mutex<Option<Stuck>>);
+pub(super) struct StickyPartitioner(Mutex<Option<StickyPartition>>);
 
 #[derive(Debug, Clone, Copy)]
-struct Stuck {
+struct StickyPartition {
     partition: i32,
     bytes: usize,
 }
 
-impl Sticky {
+impl StickyPartitioner {
     /// Returns the partition for a record of `size` bytes. After `batch_size` bytes, `draw` chooses another one.
     pub(super) fn next(&self, size: usize, batch_size: usize, draw: impl FnOnce() -> i32) -> i32 {
         let mut stuck = self.0.lock();
         let mut now = match *stuck {
             Some(now) if now.bytes < batch_size => now,
-            _ => Stuck { partition: draw(), bytes: 0 },
+            _ => StickyPartition { partition: draw(), bytes: 0 },
         };
         now.bytes += size;
         *stuck = Some(now);
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn records_without_a_key_stay_in_one_partition_for_a_batch() {
-        let sticky = Sticky::default();
+        let sticky = StickyPartitioner::default();
         let mut drawn = 0;
         let partitions: Vec<i32> = (0..6)
             .map(|_| {

@@ -38,44 +38,44 @@ use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, Ini
 use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::delivery::{BatchDelivery, Outcome};
+use super::delivery::{BatchDelivery, BatchOutcome};
 use super::partition_queue::PartitionQueue;
 use crate::{ClientError, Result};
-use partition::{Identity, Moment, Next, Partition, Ready};
+use partition::{DrainContext, NextAction, PartitionBatches, ProducerIdAndEpoch, SealedBatch};
 
 /// The first version of Produce that identifies topics by id.
 const TOPIC_IDS: i16 = 13;
 
 /// A batch in a request.
-pub struct Sent {
+pub struct InFlightBatch {
     /// The index of its partition.
     slot: usize,
     /// The id of its topic; [`Uuid::ZERO`] if it has none, with brokers before Kafka 2.8.
     topic_id: Uuid,
     /// When it was sent.
     at: Duration,
-    pub(crate) ready: Ready,
+    pub(crate) ready: SealedBatch,
 }
 
 /// The final result of a batch.
-pub(crate) struct Done {
+pub(crate) struct CompletedBatch {
     pub(crate) delivery: Arc<BatchDelivery>,
     /// The memory that was reserved for it.
     pub(crate) reserved: usize,
-    pub(crate) outcome: Outcome,
+    pub(crate) outcome: BatchOutcome,
     /// Whether it was sent to a broker.
     pub(crate) was_sent: bool,
 }
 
-/// What has happened since the last call of [`Partitions::take_results`].
+/// What has happened since the last call of [`ProducerPartitions::take_results`].
 #[derive(Default)]
-pub(crate) struct Results {
-    pub(crate) done: Vec<Done>,
+pub(crate) struct SendResults {
+    pub(crate) done: Vec<CompletedBatch>,
     /// Batches that were split, and their parts.
     pub(crate) split: Vec<(Arc<BatchDelivery>, Vec<Arc<BatchDelivery>>)>,
     /// Batches whose records were moved into an earlier one, with their memory.
     pub(crate) joined: Vec<Arc<BatchDelivery>>,
-    /// The topics for which [`Partitions::set_largest_batch`] is wanted.
+    /// The topics for which [`ProducerPartitions::set_largest_batch`] is wanted.
     pub(crate) wants_limits: Vec<Arc<str>>,
     /// Partitions that cannot be written, each with the reason; `None` if one works again.
     pub(crate) troubles: Vec<(String, Option<ClientError>)>,
@@ -85,7 +85,7 @@ pub(crate) struct Results {
 
 /// The circumstances of a call.
 #[derive(Clone, Copy)]
-pub(crate) struct Turn<'a> {
+pub(crate) struct SendContext<'a> {
     /// The time on the monotonic clock.
     pub(crate) now: Duration,
     /// The cluster's metadata.
@@ -95,53 +95,53 @@ pub(crate) struct Turn<'a> {
 }
 
 /// The partitions of a producer.
-pub(crate) struct Partitions {
+pub(crate) struct ProducerPartitions {
     config: ProducerConfig,
     jitter: Jitter,
-    all: Vec<Partition>,
+    all: Vec<PartitionBatches>,
     /// The partitions with batches.
     active: Vec<usize>,
     /// Which partition is served first; it rotates.
     first: usize,
-    identity: Option<Identity>,
-    identifying: Identifying,
+    identity: Option<ProducerIdAndEpoch>,
+    identifying: ProducerIdRequest,
     /// Whether any partition may need a new epoch.
     has_gaps: bool,
     wake_at: Option<Duration>,
     /// Until when a quota keeps the producer still, if that time does not count for `delivery.timeout.ms`.
     muted_until: Duration,
-    results: Results,
+    results: SendResults,
 }
 
 /// The request for a producer id.
 #[derive(Default)]
-struct Identifying {
+struct ProducerIdRequest {
     is_needed: bool,
     is_sent: bool,
     failures: u32,
     not_before: Duration,
 }
 
-impl Partitions {
+impl ProducerPartitions {
     /// Creates the state of a producer without batches. The same `seed` leads to the same backoffs.
-    pub(crate) fn new(config: ProducerConfig, seed: u64) -> Partitions {
-        Partitions {
+    pub(crate) fn new(config: ProducerConfig, seed: u64) -> ProducerPartitions {
+        ProducerPartitions {
             config,
             jitter: Jitter::new(seed),
             all: Vec::new(),
             active: Vec::new(),
             first: 0,
             identity: None,
-            identifying: Identifying::default(),
+            identifying: ProducerIdRequest::default(),
             has_gaps: false,
             wake_at: None,
             muted_until: Duration::ZERO,
-            results: Results::default(),
+            results: SendResults::default(),
         }
     }
 
     /// Returns what has happened since the last call.
-    pub(crate) fn take_results(&mut self) -> Results {
+    pub(crate) fn take_results(&mut self) -> SendResults {
         std::mem::take(&mut self.results)
     }
 
@@ -164,7 +164,7 @@ impl Partitions {
     pub(crate) fn collect(&mut self, queues: Vec<Arc<PartitionQueue>>) {
         for queue in queues {
             let slot = *queue.slot.get_or_init(|| {
-                self.all.push(Partition::new(queue.clone()));
+                self.all.push(PartitionBatches::new(queue.clone()));
                 self.all.len() - 1
             });
             self.activate(slot);
@@ -226,7 +226,7 @@ impl Partitions {
     }
 
     /// Sets the identity of a transactional producer; `None` while no new batch may be sent.
-    pub(crate) fn set_identity(&mut self, identity: Option<Identity>) {
+    pub(crate) fn set_identity(&mut self, identity: Option<ProducerIdAndEpoch>) {
         if self.identity == identity {
             return;
         }
@@ -242,9 +242,9 @@ impl Partitions {
         if !std::mem::take(&mut self.has_gaps) {
             return;
         }
-        self.all.iter_mut().for_each(Partition::set_aside_behind_hole);
+        self.all.iter_mut().for_each(PartitionBatches::set_aside_behind_hole);
         let ended: Vec<usize> = (0..self.all.len()).filter(|slot| self.all[*slot].needs_epoch()).collect();
-        self.has_gaps = self.all.iter().any(Partition::has_gap);
+        self.has_gaps = self.all.iter().any(PartitionBatches::has_gap);
         let Some(mut identity) = self.identity else {
             self.identifying.is_needed |= may_raise && !ended.is_empty();
             return;
@@ -273,14 +273,14 @@ impl Partitions {
     /// partition may get batches, which it may not before it is in the transaction.
     pub(crate) fn requests(
         &mut self,
-        turn: &Turn<'_>,
+        turn: &SendContext<'_>,
         mut may_send: impl FnMut(NodeId) -> bool,
         mut may_write: impl FnMut(&str, i32) -> bool,
-    ) -> Vec<(NodeId, Vec<Sent>)> {
+    ) -> Vec<(NodeId, Vec<InFlightBatch>)> {
         if self.config.transactional.is_none() {
             self.close_gaps(true);
         }
-        let mut requests: BTreeMap<NodeId, (usize, Vec<Sent>)> = BTreeMap::new();
+        let mut requests: BTreeMap<NodeId, (usize, Vec<InFlightBatch>)> = BTreeMap::new();
         let count = self.active.len();
         for step in 0..count {
             let slot = self.active[(self.first + step) % count];
@@ -293,7 +293,7 @@ impl Partitions {
             if is_full || !may_send(leader) || !may_write(&queue.topic, queue.partition) {
                 continue;
             }
-            let moment = Moment {
+            let moment = DrainContext {
                 now: turn.now,
                 linger: self.config.linger,
                 hurry: turn.hurry,
@@ -304,15 +304,15 @@ impl Partitions {
             let next = self.all[slot].next(&moment);
             self.results.joined.append(&mut self.all[slot].joined);
             match next {
-                Next::Batch(ready) => {
+                NextAction::Batch(ready) => {
                     let (size, sent) = requests.entry(leader).or_default();
                     *size += ready.bytes.len();
                     let topic_id = turn.view.topic_id(&self.all[slot].queue.topic);
-                    sent.push(Sent { slot, topic_id, at: turn.now, ready });
+                    sent.push(InFlightBatch { slot, topic_id, at: turn.now, ready });
                 }
-                Next::Later(later) => later.into_iter().for_each(|at| self.wake(at)),
-                Next::NeedsIdentity => self.identifying.is_needed = true,
-                Next::Failed(delivery, reserved, cause) => {
+                NextAction::Later(later) => later.into_iter().for_each(|at| self.wake(at)),
+                NextAction::NeedsIdentity => self.identifying.is_needed = true,
+                NextAction::Failed(delivery, reserved, cause) => {
                     let error = ClientError::invalid(format!("{}: {cause}", self.all[slot].name()));
                     self.results.fail(delivery, reserved, error, false);
                 }
@@ -367,9 +367,9 @@ impl Partitions {
     }
 
     /// Returns the message for batches of one broker, and the highest version in which it can be sent.
-    pub(crate) fn message(&self, sent: &[Sent]) -> (ProduceRequest, i16) {
+    pub(crate) fn message(&self, sent: &[InFlightBatch]) -> (ProduceRequest, i16) {
         let (mut topics, mut most) = (Vec::<TopicProduceData>::new(), i16::MAX);
-        for Sent { slot, topic_id, ready, .. } in sent {
+        for InFlightBatch { slot, topic_id, ready, .. } in sent {
             let queue = &self.all[*slot].queue;
             let data = PartitionProduceData {
                 index: queue.partition,
@@ -401,7 +401,7 @@ impl Partitions {
 
     /// Returns the request for the id of an idempotent producer, if it is needed and due.
     pub(crate) fn identity_request(&mut self, now: Duration) -> Option<InitProducerIdRequest> {
-        let Identifying { is_needed, is_sent, not_before, .. } = self.identifying;
+        let ProducerIdRequest { is_needed, is_sent, not_before, .. } = self.identifying;
         if !is_needed || is_sent || self.config.transactional.is_some() {
             return None;
         }
@@ -413,16 +413,16 @@ impl Partitions {
         Some(InitProducerIdRequest { transaction_timeout_ms: i32::MAX, ..InitProducerIdRequest::default() })
     }
 
-    /// Handles the answer to [`Partitions::identity_request`].
+    /// Handles the answer to [`ProducerPartitions::identity_request`].
     pub(crate) fn identified(&mut self, now: Duration, answer: Result<InitProducerIdResponse>) {
         self.identifying.is_sent = false;
         let answer = answer.and_then(|response| match response.error_code {
-            ErrorCode::NONE => Ok(Identity { id: response.producer_id, epoch: response.producer_epoch }),
+            ErrorCode::NONE => Ok(ProducerIdAndEpoch { id: response.producer_id, epoch: response.producer_epoch }),
             code => Err(ClientError::kafka(code, "InitProducerId")),
         });
         match answer {
             Ok(identity) => {
-                (self.identity, self.identifying) = (Some(identity), Identifying::default());
+                (self.identity, self.identifying) = (Some(identity), ProducerIdRequest::default());
             }
             Err(error) if error.retriable() => {
                 self.identifying.failures += 1;
@@ -438,9 +438,9 @@ impl Partitions {
     }
 }
 
-impl Results {
+impl SendResults {
     fn fail(&mut self, delivery: Arc<BatchDelivery>, reserved: usize, error: ClientError, was_sent: bool) {
-        self.done.push(Done { delivery, reserved, outcome: Outcome::failed(error), was_sent });
+        self.done.push(CompletedBatch { delivery, reserved, outcome: BatchOutcome::failed(error), was_sent });
     }
 }
 

@@ -22,26 +22,26 @@ use super::{Delivery, NotSent, Producer, Record};
 use crate::{ClientError, Result};
 
 /// Called with the delivery of a queued record, once it was accepted or has failed permanently.
-pub type Taken = Box<dyn FnOnce(Delivery) + Send>;
+pub type AcceptCallback = Box<dyn FnOnce(Delivery) + Send>;
 
 /// A producer, and the records that wait for memory or metadata; see the module.
 pub struct RecordQueue {
     producer: Producer,
-    lines: Mutex<Lines>,
+    lines: Mutex<QueuedRecords>,
     emptied: Notify,
     /// Set when closing ends: records that are still queued then fail.
     ended: watch::Sender<bool>,
 }
 
 #[derive(Default)]
-struct Lines {
+struct QueuedRecords {
     /// A topic is removed after the last record of its line was accepted.
-    by_topic: HashMap<String, VecDeque<Held>>,
+    by_topic: HashMap<String, VecDeque<QueuedRecord>>,
     bytes: usize,
 }
 
 /// A queued record.
-struct Held {
+struct QueuedRecord {
     partition: Option<i32>,
     timestamp: Option<Timestamp>,
     key: Option<Vec<u8>>,
@@ -49,14 +49,14 @@ struct Held {
     headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     /// On the monotonic clock.
     deadline: Duration,
-    taken: Taken,
+    taken: AcceptCallback,
 }
 
-impl Held {
+impl QueuedRecord {
     fn size(&self) -> usize {
         let of = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
         let headers: usize = self.headers.iter().map(|(key, value)| key.len() + of(value)).sum();
-        size_of::<Held>() + of(&self.key) + of(&self.value) + headers
+        size_of::<QueuedRecord>() + of(&self.key) + of(&self.value) + headers
     }
 }
 
@@ -82,7 +82,11 @@ impl RecordQueue {
     /// # Errors
     /// The errors of [`Producer::send`] that are known at once; [`ClientError::BufferFull`] if the queues are full too.
     #[inline]
-    pub fn send(self: &Arc<Self>, record: &Record<'_>, taken: impl FnOnce() -> Taken) -> Result<Option<Delivery>> {
+    pub fn send(
+        self: &Arc<Self>,
+        record: &Record<'_>,
+        taken: impl FnOnce() -> AcceptCallback,
+    ) -> Result<Option<Delivery>> {
         let waits = {
             let lines = self.lines.lock();
             !lines.by_topic.is_empty() && lines.by_topic.contains_key(record.topic)
@@ -98,9 +102,9 @@ impl RecordQueue {
     }
 
     #[cold]
-    fn hold(self: &Arc<Self>, record: &Record<'_>, taken: impl FnOnce() -> Taken) -> Result<()> {
+    fn hold(self: &Arc<Self>, record: &Record<'_>, taken: impl FnOnce() -> AcceptCallback) -> Result<()> {
         let Producer { config, network, .. } = &self.producer;
-        let held = Held {
+        let held = QueuedRecord {
             partition: record.partition,
             timestamp: record.timestamp,
             key: record.key.map(<[u8]>::to_vec),

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use strandline_common::ids::{NodeId, TopicPartition};
-use strandline_connection::Reply;
+use strandline_connection::PendingResponse;
 use strandline_network::config::ProducerConfig;
 use strandline_network::metadata::{BrokerView, ClusterView};
 use strandline_network::{MetadataScope, Network};
@@ -21,19 +21,19 @@ use strandline_protocol::messages::produce::{ProduceRequest, ProduceResponse};
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::accumulator::Accumulator;
-use super::machine::{Machine, Outgoing};
-use super::partitions::Sent;
-use super::transaction::Response;
+use super::machine::{OutgoingBatches, ProducerStateMachine};
+use super::partitions::InFlightBatch;
+use super::transaction::TxnResponse;
 use super::{batch_size, failures};
 use crate::{ClientError, Result};
-use brokers::Brokers;
+use brokers::BrokerStates;
 
-type Task = Pin<Box<dyn Future<Output = Event> + Send>>;
+type EventFuture = Pin<Box<dyn Future<Output = SenderEvent> + Send>>;
 
-enum Event {
+enum SenderEvent {
     Produced {
         node: NodeId,
-        sent: Vec<Sent>,
+        sent: Vec<InFlightBatch>,
         answer: Result<ProduceResponse>,
     },
     Connected {
@@ -45,12 +45,12 @@ enum Event {
     /// The size up to which the batches of a topic may be joined.
     Limited(Arc<str>, usize),
     /// The answer to a request of the transaction.
-    Coordinated(Result<Response>),
+    Coordinated(Result<TxnResponse>),
 }
 
 /// The requests for metadata.
 #[derive(Default)]
-struct Refreshing {
+struct MetadataRefresh {
     is_needed: bool,
     is_sent: bool,
     failures: u32,
@@ -61,20 +61,20 @@ pub(super) struct Sender {
     accumulator: Arc<Accumulator>,
     network: Arc<Network>,
     config: ProducerConfig,
-    machine: Machine,
-    brokers: Brokers,
-    refreshing: Refreshing,
-    tasks: FuturesUnordered<Task>,
+    machine: ProducerStateMachine,
+    brokers: BrokerStates,
+    refreshing: MetadataRefresh,
+    tasks: FuturesUnordered<EventFuture>,
 }
 
 impl Sender {
     pub(super) fn new(accumulator: Arc<Accumulator>, network: Arc<Network>, config: ProducerConfig) -> Sender {
         Sender {
-            machine: Machine::new(accumulator.clone(), config.clone(), rand::random()),
+            machine: ProducerStateMachine::new(accumulator.clone(), config.clone(), rand::random()),
             accumulator,
             network,
-            brokers: Brokers::new(&config),
-            refreshing: Refreshing::default(),
+            brokers: BrokerStates::new(&config),
+            refreshing: MetadataRefresh::default(),
             tasks: FuturesUnordered::new(),
             config,
         }
@@ -145,19 +145,20 @@ impl Sender {
             let network = self.network.clone();
             self.tasks.push(Box::pin(async move {
                 let result = network.connection(node).await.map(|_| ());
-                Event::Connected { node, result }
+                SenderEvent::Connected { node, result }
             }));
         }
         if let Some(request) = self.machine.identity_request(now) {
             let network = self.network.clone();
             let topics = self.accumulator.topics();
-            self.tasks.push(Box::pin(async move { Event::Identified(identify(&network, &request, &topics).await) }));
+            self.tasks
+                .push(Box::pin(async move { SenderEvent::Identified(identify(&network, &request, &topics).await) }));
         }
         if let (Some(call), Some(transactions)) =
             (self.machine.transaction_call(now), self.accumulator.transactions.clone())
         {
             let network = self.network.clone();
-            self.tasks.push(Box::pin(async move { Event::Coordinated(transactions.send(&network, call).await) }));
+            self.tasks.push(Box::pin(async move { SenderEvent::Coordinated(transactions.send(&network, call).await) }));
         }
         let wake_at = self.machine.wake_at(now);
         self.note_news();
@@ -176,7 +177,7 @@ impl Sender {
         due_at
     }
 
-    fn send(&mut self, now: Duration, outgoing: Outgoing) {
+    fn send(&mut self, now: Duration, outgoing: OutgoingBatches) {
         let node = outgoing.node;
         self.brokers.sent(node, now);
         let posted = self.post(&outgoing);
@@ -186,7 +187,7 @@ impl Sender {
                 let timeout = self.config.request_timeout;
                 self.tasks.push(Box::pin(async move {
                     let answer = reply.wait(timeout).await;
-                    Event::Produced { node, sent, answer }
+                    SenderEvent::Produced { node, sent, answer }
                 }));
             }
             Err(error) => self.produced(now, node, sent, Err(error)),
@@ -194,8 +195,8 @@ impl Sender {
     }
 
     /// Queues a request to a broker's connection.
-    fn post(&self, outgoing: &Outgoing) -> Result<Reply<ProduceRequest>> {
-        let Outgoing { node, request, most, .. } = outgoing;
+    fn post(&self, outgoing: &OutgoingBatches) -> Result<PendingResponse<ProduceRequest>> {
+        let OutgoingBatches { node, request, most, .. } = outgoing;
         let connection = self.network.ready(*node);
         let connection = connection
             .ok_or_else(|| ClientError::disconnected(&format!("broker {node}").into(), "the connection just ended"))?;
@@ -203,11 +204,11 @@ impl Sender {
         if self.config.acks == 0 { connection.send(request, version) } else { connection.start(request, version) }
     }
 
-    fn handle(&mut self, event: Event) {
+    fn handle(&mut self, event: SenderEvent) {
         let now = self.now();
         match event {
-            Event::Produced { node, sent, answer } => self.produced(now, node, sent, answer),
-            Event::Connected { node, result } => {
+            SenderEvent::Produced { node, sent, answer } => self.produced(now, node, sent, answer),
+            SenderEvent::Connected { node, result } => {
                 self.brokers.connected(node, result.as_ref().err(), now, self.config.retry);
                 if let Err(error) = result {
                     tracing::debug!(node, %error, "could not connect to a broker");
@@ -215,7 +216,7 @@ impl Sender {
                     self.refreshing.is_needed = true;
                 }
             }
-            Event::Refreshed(result) => {
+            SenderEvent::Refreshed(result) => {
                 self.refreshing.is_sent = false;
                 match result {
                     Ok(view) => {
@@ -235,9 +236,9 @@ impl Sender {
                 // too.
                 self.refreshing.not_before = now + self.config.retry.after(self.refreshing.failures.max(1));
             }
-            Event::Identified(answer) => self.machine.identified(now, answer),
-            Event::Limited(topic, size) => self.machine.set_largest_batch(&topic, size),
-            Event::Coordinated(answer) => self.machine.transaction_answered(now, answer),
+            SenderEvent::Identified(answer) => self.machine.identified(now, answer),
+            SenderEvent::Limited(topic, size) => self.machine.set_largest_batch(&topic, size),
+            SenderEvent::Coordinated(answer) => self.machine.transaction_answered(now, answer),
         }
     }
 
@@ -248,7 +249,7 @@ impl Sender {
         }
     }
 
-    fn produced(&mut self, now: Duration, node: NodeId, sent: Vec<Sent>, answer: Result<ProduceResponse>) {
+    fn produced(&mut self, now: Duration, node: NodeId, sent: Vec<InFlightBatch>, answer: Result<ProduceResponse>) {
         self.brokers.answered(&self.network, node, now, answer.as_ref().err());
         let is_doubtful = match &answer {
             Err(error) => error.wants_metadata(),
@@ -287,7 +288,7 @@ impl Sender {
         self.refreshing.is_needed |= news.wants_metadata;
         for topic in news.wants_limits {
             let size = batch_size::largest_joined(self.network.clone(), self.config.clone(), topic.clone());
-            self.tasks.push(Box::pin(async move { Event::Limited(topic, size.await) }));
+            self.tasks.push(Box::pin(async move { SenderEvent::Limited(topic, size.await) }));
         }
         for (name, trouble) in news.troubles {
             match trouble {
@@ -312,7 +313,8 @@ impl Sender {
         }
         (self.refreshing.is_needed, self.refreshing.is_sent) = (false, true);
         let network = self.network.clone();
-        let refreshing = async move { Event::Refreshed(network.refresh(MetadataScope::Topics(&topics), true).await) };
+        let refreshing =
+            async move { SenderEvent::Refreshed(network.refresh(MetadataScope::Topics(&topics), true).await) };
         self.tasks.push(Box::pin(refreshing));
         None
     }

@@ -7,8 +7,10 @@ mod transactions;
 use std::collections::HashMap;
 
 use strandline_common::clock::{Clock, ManualClock};
-use strandline_config::Scope;
-use strandline_connection::testing::{Answer, FakeBroker, TOPIC_ID, connector, metadata, values, while_time_passes};
+use strandline_config::ConfigScope;
+use strandline_connection::testing::{
+    FakeBroker, ScriptedResponse, TOPIC_ID, connector, metadata, values, while_time_passes,
+};
 use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataResponseBroker};
 use strandline_protocol::messages::produce::{
@@ -35,7 +37,7 @@ type Verdict = Box<dyn FnMut(&Batch<'_>, i32) -> Option<ErrorCode> + Send>;
 fn serve(broker: &FakeBroker, mut fail: Verdict) -> Arc<Mutex<Log>> {
     let log = Arc::new(Mutex::new(Log::default()));
     broker.on(|_: InitProducerIdRequest, _| {
-        Answer::Reply(InitProducerIdResponse { producer_id: 42, producer_epoch: 0, ..Default::default() })
+        ScriptedResponse::Reply(InitProducerIdResponse { producer_id: 42, producer_epoch: 0, ..Default::default() })
     });
     let kept = log.clone();
     broker.on(move |request: ProduceRequest, _| {
@@ -62,10 +64,10 @@ fn serve(broker: &FakeBroker, mut fail: Verdict) -> Arc<Mutex<Log>> {
             }
         }
         if request.acks == 0 {
-            return Answer::Silence;
+            return ScriptedResponse::Silence;
         }
         let topic = TopicProduceResponse { topic_id: TOPIC_ID, partition_responses, ..Default::default() };
-        Answer::Reply(ProduceResponse { responses: vec![topic], ..Default::default() })
+        ScriptedResponse::Reply(ProduceResponse { responses: vec![topic], ..Default::default() })
     });
     log
 }
@@ -97,7 +99,7 @@ impl Log {
 }
 
 fn producer(connector: &Connector, pairs: &[(&str, &str)]) -> Producer {
-    Producer::new(connector.clone(), &values(Scope::Producer, pairs)).unwrap()
+    Producer::new(connector.clone(), &values(ConfigScope::Producer, pairs)).unwrap()
 }
 
 async fn send(producer: &Producer, value: &str, partition: Option<i32>) -> Result<Delivery> {
@@ -233,14 +235,14 @@ async fn an_isolated_former_leader_is_replaced_by_the_new_one() {
     old.on(move |request: MetadataRequest, _| {
         let mut known = metadata(&request, 1);
         known.brokers.push(newcomer());
-        Answer::Reply(known)
+        ScriptedResponse::Reply(known)
     });
     new.on(move |request: MetadataRequest, _| {
         let mut known = metadata(&request, 1);
         known.brokers.push(newcomer());
         let led = known.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
         led.for_each(|partition| (partition.leader_id, partition.leader_epoch) = (2, 2));
-        Answer::Reply(known)
+        ScriptedResponse::Reply(known)
     });
     serve(&old, Box::new(|_, _| Some(ErrorCode::REQUEST_TIMED_OUT)));
     let log = serve(&new, Box::new(|_, _| None));
@@ -335,7 +337,7 @@ async fn a_full_buffer_blocks_and_then_fails() {
     send_many(&clock, &producer, 200).await;
     while_time_passes(&clock, producer.flush()).await;
     assert_eq!(log.lock().values[&0], numbers(200));
-    broker.on(|_: ProduceRequest, _| Answer::Silence);
+    broker.on(|_: ProduceRequest, _| ScriptedResponse::Silence);
     let refused = loop {
         match while_time_passes(&clock, send(&producer, "more and more", Some(0))).await {
             Ok(_) => {}

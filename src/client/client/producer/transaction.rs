@@ -45,11 +45,11 @@ use std::time::Duration;
 use strandline_common::ids::TopicPartition;
 use strandline_protocol::{ErrorCode, Str};
 
-use super::partitions::partition::Identity;
+use super::partitions::partition::ProducerIdAndEpoch;
 use crate::{ClientError, Result};
-pub use requests::{Call, Offsets, Request, Response};
+pub use requests::{TxnOffsets, TxnRequest, TxnResponse, VersionedRequest};
 use strandline_network::config::{Backoff, Jitter, ProducerConfig};
-use strandline_network::offsets::Committer;
+use strandline_network::offsets::CommitIdentity;
 
 /// The first delay while the coordinator completes the last transaction.
 const SOON: Duration = Duration::from_millis(20);
@@ -58,25 +58,25 @@ const SOONER: Duration = Duration::from_millis(2);
 
 /// A call of the program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Ticket(pub u64);
+pub struct CallId(pub u64);
 
 /// A call that waits for its result.
 #[derive(Debug, Clone, Copy)]
-struct Waiting {
-    ticket: Ticket,
+struct PendingCall {
+    ticket: CallId,
     /// On the monotonic clock.
     deadline: Duration,
 }
 
 #[derive(Debug)]
-enum Phase {
+enum TransactionPhase {
     Idle,
-    Beginning(Waiting),
+    Beginning(PendingCall),
     Open,
     /// Without a waiting call, the outcome is not known, because there was no answer in time.
     Ending {
         committed: bool,
-        waiting: Option<Waiting>,
+        waiting: Option<PendingCall>,
     },
     /// The answer arrived when no call was waiting.
     Ended {
@@ -86,7 +86,7 @@ enum Phase {
 
 /// A request in flight.
 #[derive(Debug, Clone, PartialEq)]
-enum Step {
+enum InFlightRequest {
     Features,
     Init,
     AddPartitions(BTreeSet<TopicPartition>),
@@ -97,7 +97,7 @@ enum Step {
 
 /// The state of one transaction. Each begins with a new value, so nothing of the last one is left.
 #[derive(Debug, Default)]
-struct Current {
+struct CurrentTransaction {
     /// Since when the coordinator may know of it, on the monotonic clock.
     since: Option<Duration>,
     /// With the older protocol: partitions to add, and those that were added.
@@ -122,9 +122,9 @@ struct Current {
 
 #[derive(Debug)]
 struct GroupOffsets {
-    waiting: Waiting,
-    committer: Committer,
-    offsets: Offsets,
+    waiting: PendingCall,
+    committer: CommitIdentity,
+    offsets: TxnOffsets,
     /// Whether the group was added.
     is_added: bool,
 }
@@ -137,9 +137,9 @@ pub struct Transaction {
     max_block: Duration,
     retry: Backoff,
     jitter: Jitter,
-    phase: Phase,
-    current: Current,
-    identity: Option<Identity>,
+    phase: TransactionPhase,
+    current: CurrentTransaction,
+    identity: Option<ProducerIdAndEpoch>,
     /// Whether the protocol is that of `transaction.version` 2.
     raises_epoch: bool,
     /// Whether the protocol was requested since the last InitProducerId.
@@ -152,13 +152,13 @@ pub struct Transaction {
     /// Why the producer cannot be used any more.
     fatal: Option<ClientError>,
     /// The request in flight, and when it was sent.
-    sent: Option<(Step, Duration)>,
+    sent: Option<(InFlightRequest, Duration)>,
     failures: u32,
     last_error: Option<ClientError>,
     /// When the next request may be sent.
     not_before: Duration,
     tickets: u64,
-    results: Vec<(Ticket, Result<()>)>,
+    results: Vec<(CallId, Result<()>)>,
 }
 
 impl Transaction {
@@ -170,8 +170,8 @@ impl Transaction {
             max_block: config.max_block,
             retry: config.retry,
             jitter: Jitter::new(seed),
-            phase: Phase::Idle,
-            current: Current::default(),
+            phase: TransactionPhase::Idle,
+            current: CurrentTransaction::default(),
             identity: None,
             raises_epoch: false,
             knows_protocol: false,
@@ -188,7 +188,7 @@ impl Transaction {
     }
 
     /// Returns the results of the calls that have ended since the last time.
-    pub(crate) fn take_results(&mut self) -> Vec<(Ticket, Result<()>)> {
+    pub(crate) fn take_results(&mut self) -> Vec<(CallId, Result<()>)> {
         std::mem::take(&mut self.results)
     }
 
@@ -199,12 +199,12 @@ impl Transaction {
 
     /// Returns whether a transaction is open that can be committed.
     fn is_sound(&self) -> bool {
-        matches!(self.phase, Phase::Open) && self.current.failure.is_none()
+        matches!(self.phase, TransactionPhase::Open) && self.current.failure.is_none()
     }
 
     /// Returns whether the open transaction can only be aborted.
     pub fn must_abort(&self) -> bool {
-        matches!(self.phase, Phase::Open) && self.current.failure.is_some()
+        matches!(self.phase, TransactionPhase::Open) && self.current.failure.is_some()
     }
 
     /// Returns whether the protocol is that of `transaction.version` 2.
@@ -213,7 +213,7 @@ impl Transaction {
     }
 
     /// Returns the identity for new batches; `None` if none may be sent.
-    pub(crate) fn identity(&self) -> Option<Identity> {
+    pub(crate) fn identity(&self) -> Option<ProducerIdAndEpoch> {
         self.identity.filter(|_| self.is_sound())
     }
 
@@ -237,23 +237,23 @@ impl Transaction {
     }
 
     /// Begins a transaction.
-    pub fn begin(&mut self, now: Duration) -> Ticket {
+    pub fn begin(&mut self, now: Duration) -> CallId {
         let waiting = self.waiting_call(now);
         let refusal = match &self.phase {
             _ if self.fatal.is_some() => self.fatal.clone(),
-            Phase::Idle | Phase::Ended { .. } => None,
-            Phase::Ending { waiting: None, .. } => {
+            TransactionPhase::Idle | TransactionPhase::Ended { .. } => None,
+            TransactionPhase::Ending { waiting: None, .. } => {
                 (self.to_settle, self.is_stale) = (Some(false), !self.raises_epoch);
                 None
             }
-            Phase::Beginning(_) | Phase::Open | Phase::Ending { .. } => {
+            TransactionPhase::Beginning(_) | TransactionPhase::Open | TransactionPhase::Ending { .. } => {
                 Some(ClientError::invalid("a transaction is open already: commit or abort it first"))
             }
         };
         match refusal {
             Some(error) => self.done(waiting, Err(error)),
             None => {
-                self.phase = Phase::Beginning(waiting);
+                self.phase = TransactionPhase::Beginning(waiting);
                 self.advance();
             }
         }
@@ -261,7 +261,7 @@ impl Transaction {
     }
 
     /// Adds the offsets of a group to the transaction. They take effect together with its records.
-    pub fn send_offsets(&mut self, committer: &Committer, offsets: &Offsets, now: Duration) -> Ticket {
+    pub fn send_offsets(&mut self, committer: &CommitIdentity, offsets: &TxnOffsets, now: Duration) -> CallId {
         let waiting = self.waiting_call(now);
         if !self.accepts() {
             let refusal = self.refusal();
@@ -281,7 +281,7 @@ impl Transaction {
     /// [`ClientError::Invalid`] if none is open.
     pub fn close(&mut self) -> Result<()> {
         match self.phase {
-            Phase::Idle | Phase::Beginning(_) => Err(self.fatal.clone().unwrap_or_else(not_open)),
+            TransactionPhase::Idle | TransactionPhase::Beginning(_) => Err(self.fatal.clone().unwrap_or_else(not_open)),
             _ => {
                 self.current.is_closed = true;
                 Ok(())
@@ -291,13 +291,13 @@ impl Transaction {
 
     /// Notes that the transaction is about to be aborted, so that its waiting batches fail.
     pub fn abandon(&mut self) {
-        if matches!(self.phase, Phase::Open) {
+        if matches!(self.phase, TransactionPhase::Open) {
             self.fail(ClientError::invalid("the transaction was aborted"));
         }
     }
 
     /// Ends the transaction. All its batches must be done.
-    pub fn end(&mut self, committed: bool, now: Duration) -> Ticket {
+    pub fn end(&mut self, committed: bool, now: Duration) -> CallId {
         let waiting = self.waiting_call(now);
         if !committed {
             self.abandon();
@@ -305,25 +305,29 @@ impl Transaction {
         let cannot_commit = committed && self.must_abort() && !self.examine();
         let result = match self.phase {
             _ if self.fatal.is_some() => Err(self.refusal()),
-            Phase::Idle | Phase::Beginning(_) => Err(not_open()),
-            Phase::Open if cannot_commit => Err(self.abortable()),
-            Phase::Ending { committed: true, .. } | Phase::Ended { committed: true }
+            TransactionPhase::Idle | TransactionPhase::Beginning(_) => Err(not_open()),
+            TransactionPhase::Open if cannot_commit => Err(self.abortable()),
+            TransactionPhase::Ending { committed: true, .. } | TransactionPhase::Ended { committed: true }
                 if !committed && !self.current.is_examined =>
             {
                 let sentence = "the commit was sent, so the transaction cannot be aborted: commit it again";
                 Err(ClientError::invalid(sentence))
             }
-            Phase::Ending { committed: false, .. } | Phase::Ended { committed: false } if committed => {
+            TransactionPhase::Ending { committed: false, .. } | TransactionPhase::Ended { committed: false }
+                if committed =>
+            {
                 Err(ClientError::invalid("the transaction was aborted, so it cannot be committed"))
             }
-            Phase::Ending { waiting: Some(_), .. } => Err(ClientError::invalid("the transaction is already ending")),
-            Phase::Ended { .. } => {
-                self.phase = Phase::Idle;
+            TransactionPhase::Ending { waiting: Some(_), .. } => {
+                Err(ClientError::invalid("the transaction is already ending"))
+            }
+            TransactionPhase::Ended { .. } => {
+                self.phase = TransactionPhase::Idle;
                 Ok(())
             }
-            Phase::Open | Phase::Ending { .. } => {
+            TransactionPhase::Open | TransactionPhase::Ending { .. } => {
                 self.current.is_examined &= committed;
-                self.phase = Phase::Ending { committed, waiting: Some(waiting) };
+                self.phase = TransactionPhase::Ending { committed, waiting: Some(waiting) };
                 self.advance();
                 return waiting.ticket;
             }
@@ -332,12 +336,12 @@ impl Transaction {
         waiting.ticket
     }
 
-    fn waiting_call(&mut self, now: Duration) -> Waiting {
+    fn waiting_call(&mut self, now: Duration) -> PendingCall {
         self.tickets += 1;
-        Waiting { ticket: Ticket(self.tickets), deadline: now + self.max_block }
+        PendingCall { ticket: CallId(self.tickets), deadline: now + self.max_block }
     }
 
-    fn done(&mut self, waiting: Waiting, result: Result<()>) {
+    fn done(&mut self, waiting: PendingCall, result: Result<()>) {
         self.results.push((waiting.ticket, result));
     }
 
@@ -364,7 +368,7 @@ impl Transaction {
             Some(cause) if is_symptom => cause,
             _ => self.explained(error, now),
         };
-        if matches!(self.phase, Phase::Open) {
+        if matches!(self.phase, TransactionPhase::Open) {
             self.current.has_strays |= was_sent;
             self.current.is_failed_by_record |= self.current.failure.is_none();
             self.fail(error.root_cause().clone());
@@ -386,13 +390,13 @@ impl Transaction {
         if let Some(waiting) = self.waiting() {
             self.done(waiting, Err(closed.clone()));
         }
-        (self.phase, self.fatal) = (Phase::Idle, Some(closed));
+        (self.phase, self.fatal) = (TransactionPhase::Idle, Some(closed));
     }
 
-    fn waiting(&self) -> Option<Waiting> {
+    fn waiting(&self) -> Option<PendingCall> {
         match self.phase {
-            Phase::Beginning(waiting) => Some(waiting),
-            Phase::Ending { waiting, .. } => waiting,
+            TransactionPhase::Beginning(waiting) => Some(waiting),
+            TransactionPhase::Ending { waiting, .. } => waiting,
             _ => None,
         }
     }

@@ -18,7 +18,7 @@ const BUSY: Duration = Duration::from_secs(5);
 
 /// The records that callers want, and those that brokers were asked for.
 #[derive(Debug, Default)]
-pub(super) struct Demand {
+pub(super) struct FetchDemand {
     /// The number of callers that wait for a record.
     waiting: usize,
     /// When a caller last waited for a record, or took one.
@@ -32,13 +32,13 @@ pub(super) struct Demand {
 
 /// What a broker is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Want {
+pub(super) struct FetchAmount {
     pub(super) records: usize,
     /// Whether it waits for a record if it has none.
     pub(super) waits: bool,
 }
 
-impl Demand {
+impl FetchDemand {
     /// Notes that a caller begins to wait.
     pub(super) fn begin(&mut self) {
         self.waiting += 1;
@@ -77,7 +77,7 @@ impl Demand {
 
     /// Returns what to ask a broker for, when `ready` records are left and `most` may be locked ahead; `None` if there are
     /// enough, or if it is another broker's turn.
-    pub(super) fn ask(&mut self, node: NodeId, ready: usize, most: usize, now: Duration) -> Option<Want> {
+    pub(super) fn ask(&mut self, node: NodeId, ready: usize, most: usize, now: Duration) -> Option<FetchAmount> {
         while self.taken.front().is_some_and(|(at, _)| now.saturating_sub(*at) > AHEAD) {
             self.taken.pop_front();
         }
@@ -103,7 +103,7 @@ impl Demand {
                 waits = false;
             }
         }
-        Some(Want { records, waits })
+        Some(FetchAmount { records, waits })
     }
 
     /// Notes the answer of a broker.
@@ -128,13 +128,13 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn want(records: usize, waits: bool) -> Option<Want> {
-        Some(Want { records, waits })
+    fn want(records: usize, waits: bool) -> Option<FetchAmount> {
+        Some(FetchAmount { records, waits })
     }
 
     #[test]
     fn nothing_is_locked_before_somebody_wants_it() {
-        let mut demand = Demand::default();
+        let mut demand = FetchDemand::default();
         assert_eq!(demand.ask(1, 0, MOST, ms(0)), None);
         demand.begin();
         assert_eq!(demand.ask(1, 0, MOST, ms(0)), want(1, true));
@@ -148,9 +148,11 @@ mod tests {
 
     #[test]
     fn fast_callers_get_as_much_as_they_take_in_a_moment() {
-        let mut demand = Demand::default();
+        let mut demand = FetchDemand::default();
         (0..1000).for_each(|n| demand.taken(ms(n)));
-        let Some(Want { records, .. }) = demand.ask(1, 0, MOST, ms(1000)) else { panic!("nothing is asked for") };
+        let Some(FetchAmount { records, .. }) = demand.ask(1, 0, MOST, ms(1000)) else {
+            panic!("nothing is asked for")
+        };
         assert!((240..=260).contains(&records), "{records}");
         assert_eq!(demand.ask(1, 200, MOST, ms(1000)), None);
         assert_eq!(demand.ask(1, 0, 100, ms(1000)), want(100, true));
@@ -158,7 +160,7 @@ mod tests {
 
     #[test]
     fn brokers_with_records_take_turns() {
-        let mut demand = Demand::default();
+        let mut demand = FetchDemand::default();
         demand.begin();
         for node in [1, 2, 3] {
             assert_eq!(demand.ask(node, 0, MOST, ms(0)), want(1, true));

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, Offset};
-use strandline_common::runs::Runs;
+use strandline_common::runs::OffsetRangeMap;
 
-use super::{Decision, PartitionId};
+use super::{JobOutcome, PartitionId};
 
 /// How long before its end a lock is renewed, as a part of its duration.
 const EARLY: u32 = 2;
 
 /// What is reported about a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum AcknowledgeType {
     /// There is no record at this offset.
     Gap,
     Accept,
@@ -24,56 +24,56 @@ pub(super) enum Kind {
     DeadLetter,
 }
 
-impl Kind {
+impl AcknowledgeType {
     /// Returns Kafka's number for it.
     pub(super) fn code(self) -> i8 {
         match self {
-            Kind::Gap => 0,
-            Kind::Accept | Kind::DeadLetter => 1,
-            Kind::Release | Kind::HandBack => 2,
-            Kind::Reject => 3,
-            Kind::Renew => 4,
+            AcknowledgeType::Gap => 0,
+            AcknowledgeType::Accept | AcknowledgeType::DeadLetter => 1,
+            AcknowledgeType::Release | AcknowledgeType::HandBack => 2,
+            AcknowledgeType::Reject => 3,
+            AcknowledgeType::Renew => 4,
         }
     }
 }
 
-impl From<Decision> for Kind {
-    fn from(decision: Decision) -> Kind {
+impl From<JobOutcome> for AcknowledgeType {
+    fn from(decision: JobOutcome) -> AcknowledgeType {
         match decision {
-            Decision::Accept => Kind::Accept,
-            Decision::Release => Kind::Release,
-            Decision::Reject => Kind::Reject,
-            Decision::HandBack => Kind::HandBack,
-            Decision::DeadLetter => Kind::DeadLetter,
+            JobOutcome::Accept => AcknowledgeType::Accept,
+            JobOutcome::Release => AcknowledgeType::Release,
+            JobOutcome::Reject => AcknowledgeType::Reject,
+            JobOutcome::HandBack => AcknowledgeType::HandBack,
+            JobOutcome::DeadLetter => AcknowledgeType::DeadLetter,
         }
     }
 }
 
 /// Neighbouring records with the same report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Report {
+pub(super) struct AcknowledgedRange {
     pub(super) partition: PartitionId,
     pub(super) first: Offset,
     pub(super) last: Offset,
-    pub(super) kind: Kind,
+    pub(super) kind: AcknowledgeType,
 }
 
 /// The locked records by broker and partition.
 #[derive(Debug, Default)]
-pub(super) struct Locks {
-    partitions: BTreeMap<(NodeId, PartitionId), Locked>,
+pub(super) struct AcquisitionLocks {
+    partitions: BTreeMap<(NodeId, PartitionId), PartitionLocks>,
     /// How long a lock holds.
     duration: Duration,
 }
 
 #[derive(Debug, Default)]
-struct Locked {
+struct PartitionLocks {
     /// When each lock is to be renewed.
-    open: Runs<Duration>,
-    decided: Runs<Kind>,
+    open: OffsetRangeMap<Duration>,
+    decided: OffsetRangeMap<AcknowledgeType>,
 }
 
-impl Locks {
+impl AcquisitionLocks {
     /// Adds locked records.
     pub(super) fn add(
         &mut self,
@@ -89,12 +89,17 @@ impl Locks {
     }
 
     /// Decides about a record. Returns `false` if it is not locked.
-    pub(super) fn decide(&mut self, partition: PartitionId, offset: Offset, kind: Kind) -> bool {
+    pub(super) fn decide(&mut self, partition: PartitionId, offset: Offset, kind: AcknowledgeType) -> bool {
         self.decide_all(partition, (offset, offset), kind)
     }
 
     /// Decides about neighbouring records. Returns `false` if the first is not locked.
-    pub(super) fn decide_all(&mut self, partition: PartitionId, (first, last): (Offset, Offset), kind: Kind) -> bool {
+    pub(super) fn decide_all(
+        &mut self,
+        partition: PartitionId,
+        (first, last): (Offset, Offset),
+        kind: AcknowledgeType,
+    ) -> bool {
         let mut of_partition = self.partitions.iter_mut().filter(|((_, known), _)| *known == partition);
         let locked = of_partition.find(|(_, locked)| locked.open.within(first, first).next().is_some());
         let Some((_, locked)) = locked else { return false };
@@ -107,7 +112,7 @@ impl Locks {
     pub(super) fn hand_back_all(&mut self) {
         for locked in self.partitions.values_mut() {
             for run in std::mem::take(&mut locked.open).from(0) {
-                locked.decided.set(run.first, run.last, Kind::HandBack);
+                locked.decided.set(run.first, run.last, AcknowledgeType::HandBack);
             }
         }
     }
@@ -129,7 +134,7 @@ impl Locks {
     }
 
     /// Reports something again, because the broker could not store it.
-    pub(super) fn repeat(&mut self, node: NodeId, report: Report) {
+    pub(super) fn repeat(&mut self, node: NodeId, report: AcknowledgedRange) {
         let locked = self.partitions.entry((node, report.partition)).or_default();
         locked.decided.set(report.first, report.last, report.kind);
     }
@@ -141,14 +146,14 @@ impl Locks {
     }
 
     /// Returns the reports for a broker. With `may_renew` they include the locks that are to be renewed.
-    pub(super) fn take(&mut self, node: NodeId, may_renew: bool, now: Duration) -> Vec<Report> {
+    pub(super) fn take(&mut self, node: NodeId, may_renew: bool, now: Duration) -> Vec<AcknowledgedRange> {
         let mut reports = Vec::new();
         for ((_, partition), locked) in self.of_node(node) {
             let partition = *partition;
             let decided = std::mem::take(&mut locked.decided);
             reports.extend(decided.from(0).map(|run| {
                 let (first, last, kind) = (run.first, run.last, *run.value);
-                Report { partition, first, last, kind }
+                AcknowledgedRange { partition, first, last, kind }
             }));
             if may_renew {
                 let due: Vec<(Offset, Offset)> =
@@ -156,7 +161,7 @@ impl Locks {
                 for (first, last) in due {
                     // Until the answer is there, it is not renewed again.
                     locked.open.change(first, last, |run| *run.value = Duration::MAX);
-                    reports.push(Report { partition, first, last, kind: Kind::Renew });
+                    reports.push(AcknowledgedRange { partition, first, last, kind: AcknowledgeType::Renew });
                 }
             }
         }
@@ -166,7 +171,7 @@ impl Locks {
     }
 
     /// Handles the answer to a renewal. A lock that was not renewed is lost.
-    pub(super) fn renewed(&mut self, node: NodeId, report: Report, is_ok: bool, now: Duration) {
+    pub(super) fn renewed(&mut self, node: NodeId, report: AcknowledgedRange, is_ok: bool, now: Duration) {
         let due = now + self.duration / EARLY;
         if let Some(locked) = self.partitions.get_mut(&(node, report.partition)) {
             match is_ok {
@@ -201,7 +206,7 @@ impl Locks {
         self.partitions.keys().any(|(known, _)| *known == node)
     }
 
-    fn of_node(&mut self, node: NodeId) -> impl Iterator<Item = (&(NodeId, PartitionId), &mut Locked)> {
+    fn of_node(&mut self, node: NodeId) -> impl Iterator<Item = (&(NodeId, PartitionId), &mut PartitionLocks)> {
         self.partitions.iter_mut().filter(move |((known, _), _)| *known == node)
     }
 }
@@ -215,44 +220,51 @@ mod tests {
     const PARTITION: PartitionId = (Uuid([1; 16]), 0);
     const LOCK: Duration = Duration::from_secs(30);
 
-    fn report(first: Offset, last: Offset, kind: Kind) -> Report {
-        Report { partition: PARTITION, first, last, kind }
+    fn report(first: Offset, last: Offset, kind: AcknowledgeType) -> AcknowledgedRange {
+        AcknowledgedRange { partition: PARTITION, first, last, kind }
     }
 
     #[test]
     fn decisions_are_reported_once_and_neighbours_together() {
-        let mut locks = Locks::default();
+        let mut locks = AcquisitionLocks::default();
         locks.add(1, PARTITION, (0, 9), (LOCK, Duration::ZERO));
         for offset in [3, 1, 0] {
-            assert!(locks.decide(PARTITION, offset, Kind::Accept));
+            assert!(locks.decide(PARTITION, offset, AcknowledgeType::Accept));
         }
-        assert!(locks.decide(PARTITION, 2, Kind::Reject));
-        assert!(!locks.decide(PARTITION, 2, Kind::Accept), "it was decided already");
-        assert!(!locks.decide(PARTITION, 10, Kind::Accept));
-        let expected = [report(0, 1, Kind::Accept), report(2, 2, Kind::Reject), report(3, 3, Kind::Accept)];
+        assert!(locks.decide(PARTITION, 2, AcknowledgeType::Reject));
+        assert!(!locks.decide(PARTITION, 2, AcknowledgeType::Accept), "it was decided already");
+        assert!(!locks.decide(PARTITION, 10, AcknowledgeType::Accept));
+        let expected = [
+            report(0, 1, AcknowledgeType::Accept),
+            report(2, 2, AcknowledgeType::Reject),
+            report(3, 3, AcknowledgeType::Accept),
+        ];
         assert_eq!(locks.take(1, true, Duration::ZERO), expected);
         assert_eq!((locks.take(1, true, Duration::ZERO), locks.has(1)), (Vec::new(), true));
-        locks.decide(PARTITION, 9, Kind::Accept);
-        assert_eq!((locks.lose(1), locks.has(1), locks.decide(PARTITION, 5, Kind::Accept)), (1, false, false));
+        locks.decide(PARTITION, 9, AcknowledgeType::Accept);
+        assert_eq!(
+            (locks.lose(1), locks.has(1), locks.decide(PARTITION, 5, AcknowledgeType::Accept)),
+            (1, false, false)
+        );
     }
 
     #[test]
     fn a_lock_is_renewed_in_time_until_its_record_is_decided() {
-        let mut locks = Locks::default();
+        let mut locks = AcquisitionLocks::default();
         locks.add(1, PARTITION, (0, 4), (LOCK, Duration::ZERO));
-        locks.decide(PARTITION, 0, Kind::Accept);
+        locks.decide(PARTITION, 0, AcknowledgeType::Accept);
         let due = locks.next_renewal(1).unwrap();
         assert_eq!(due, Duration::from_secs(15));
-        assert_eq!(locks.take(1, true, due - Duration::from_secs(1)), [report(0, 0, Kind::Accept)]);
+        assert_eq!(locks.take(1, true, due - Duration::from_secs(1)), [report(0, 0, AcknowledgeType::Accept)]);
         assert_eq!(locks.take(1, false, due), []);
-        let renewal = report(1, 4, Kind::Renew);
+        let renewal = report(1, 4, AcknowledgeType::Renew);
         assert_eq!(locks.take(1, true, due), [renewal]);
         assert_eq!((locks.next_renewal(1), locks.take(1, true, due)), (None, Vec::new()));
         locks.renewed(1, renewal, true, due);
         assert_eq!(locks.next_renewal(1), Some(Duration::from_secs(30)));
         locks.renew_soon(PARTITION, 2);
-        assert_eq!(locks.take(1, true, due), [report(2, 2, Kind::Renew)]);
+        assert_eq!(locks.take(1, true, due), [report(2, 2, AcknowledgeType::Renew)]);
         locks.renewed(1, renewal, false, due);
-        assert!(!locks.decide(PARTITION, 2, Kind::Accept));
+        assert!(!locks.decide(PARTITION, 2, AcknowledgeType::Accept));
     }
 }

@@ -5,12 +5,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
-use strandline_network::{MetadataScope, Purpose};
+use strandline_network::{ConnectionKind, MetadataScope};
 use strandline_protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use strandline_protocol::{ErrorCode, Str};
 use tokio::task::JoinHandle;
 
-use super::{Inner, PartitionId, reader, start};
+use super::{PartitionId, QueueInner, reader, start};
 use crate::{ClientError, Result};
 
 /// The epoch with which a member leaves.
@@ -23,7 +23,7 @@ const FOREVER: Duration = Duration::from_secs(1 << 30);
 const BRIEF: Duration = Duration::from_millis(100);
 
 /// Sends heartbeats until the queue is closed or fails.
-pub(super) fn start(inner: &Arc<Inner>) -> JoinHandle<()> {
+pub(super) fn start(inner: &Arc<QueueInner>) -> JoinHandle<()> {
     let (weak, network) = (Arc::downgrade(inner), inner.network.clone());
     let what = format!("group {}", inner.config.group_id);
     inner.network.connector().spawn(async move {
@@ -88,7 +88,7 @@ struct Member {
     is_unsubscribed: bool,
 }
 
-impl Inner {
+impl QueueInner {
     /// Sends a heartbeat if one is due, and finds the leaders of the partitions. Returns how long to wait.
     ///
     /// While no job is taken, other members should read this member's partitions. Without any job it leaves. With a job, which
@@ -151,7 +151,7 @@ impl Inner {
         };
         let coordinator = self.network.coordinator(&self.config.group_id).await?;
         let exchange = async {
-            let connection = self.network.connection_for(coordinator, Purpose::Group).await?;
+            let connection = self.network.connection_for(coordinator, ConnectionKind::Group).await?;
             connection.call(&request).await
         };
         let response = exchange.await.inspect_err(|error| {
@@ -232,7 +232,7 @@ impl Inner {
         };
         let leaving = async {
             let coordinator = self.network.coordinator(&self.config.group_id).await?;
-            self.network.connection_for(coordinator, Purpose::Group).await?.call(&request).await
+            self.network.connection_for(coordinator, ConnectionKind::Group).await?.call(&request).await
         };
         tokio::select! {
             left = leaving => if let Err(error) = left {

@@ -31,7 +31,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::ids::{Offset, Uuid};
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_network::Network;
 use strandline_network::config::NetworkConfig;
 use tokio::sync::{Notify, watch};
@@ -81,7 +81,7 @@ impl QueueConfig {
 
 /// What became of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Decision {
+pub enum JobOutcome {
     /// It is done.
     Accept,
     /// It may be tried again, by any member.
@@ -118,7 +118,7 @@ pub struct JobId {
 
 /// What a wait for a job has ended with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Arrival {
+pub enum ReceiveResult {
     /// A job has arrived.
     Job,
     /// No job has arrived for some time.
@@ -129,7 +129,7 @@ pub enum Arrival {
 
 /// How many jobs were decided.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct OutcomeCounts {
     /// Accepted ones.
     pub accepted: u64,
     /// Released ones.
@@ -143,11 +143,11 @@ pub struct Counts {
 /// A member of a share group. Clones share it.
 #[derive(Debug, Clone)]
 pub struct Queue {
-    inner: Arc<Inner>,
+    inner: Arc<QueueInner>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct QueueInner {
     network: Arc<Network>,
     config: QueueConfig,
     member_id: String,
@@ -163,19 +163,19 @@ struct Inner {
 }
 
 /// Counts a caller that waits for a job.
-struct Waiting<'a>(&'a Inner);
+struct WaiterGuard<'a>(&'a QueueInner);
 
 impl Queue {
     /// Creates a queue, with a configuration that all clients have. It joins its group when the first job is asked for.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for an invalid configuration.
-    pub fn new(connector: Connector, values: &Values, config: QueueConfig) -> Result<Queue> {
+    pub fn new(connector: Connector, values: &ConfigValues, config: QueueConfig) -> Result<Queue> {
         let connections = NetworkConfig::new(&connector, values)?;
         if config.group_id.is_empty() || config.topics.is_empty() {
             return Err(ClientError::invalid("a queue needs a group_id and at least one topic"));
         }
-        let inner = Inner {
+        let inner = QueueInner {
             network: Network::new(connector, connections),
             config,
             member_id: Uuid::random().to_string(),
@@ -197,7 +197,7 @@ impl Queue {
             if let Some(job) = self.take() {
                 return Ok(Some(job));
             }
-            if self.wait(None).await? == Arrival::Closed {
+            if self.wait(None).await? == ReceiveResult::Closed {
                 return Ok(None);
             }
         }
@@ -242,7 +242,7 @@ impl Queue {
     ///
     /// # Errors
     /// The group or its topics cannot be read. The queue has ended then.
-    pub fn wait(&self, idle: Option<Duration>) -> BoxFuture<'_, Result<Arrival>> {
+    pub fn wait(&self, idle: Option<Duration>) -> BoxFuture<'_, Result<ReceiveResult>> {
         Box::pin(async move {
             let (inner, clock) = (&*self.inner, &self.inner.network.connector().clock);
             let began = clock.monotonic();
@@ -257,17 +257,17 @@ impl Queue {
                         return Err(error.clone());
                     }
                     if state.is_closing || state.is_stopped {
-                        return Ok(Arrival::Closed);
+                        return Ok(ReceiveResult::Closed);
                     }
                     if state.heartbeats.is_none() {
                         state.heartbeats = Some(member::start(&self.inner));
                     }
                     if state.has_job(clock.monotonic()) {
-                        return Ok(Arrival::Job);
+                        return Ok(ReceiveResult::Job);
                     }
                     if waiting.is_none() {
                         state.demand.begin();
-                        waiting = Some(Waiting(inner));
+                        waiting = Some(WaiterGuard(inner));
                     }
                     // Joining the group takes a moment, in which no job can arrive.
                     let until = idle.map(|idle| state.reads_since.map(|since| since.max(began) + idle));
@@ -284,7 +284,7 @@ impl Queue {
                 tokio::select! {
                     () = arrived => {}
                     () = idle => if until.flatten().is_some_and(|until| clock.monotonic() >= until) {
-                        return Ok(Arrival::Nothing);
+                        return Ok(ReceiveResult::Nothing);
                     }
                 }
             }
@@ -292,13 +292,13 @@ impl Queue {
     }
 
     /// Reports what became of a job. Returns `false` if it was not locked any more: another member gets it, or has got it.
-    pub fn decide(&self, job: JobId, decision: Decision) -> bool {
+    pub fn decide(&self, job: JobId, decision: JobOutcome) -> bool {
         let is_in_time = {
             let mut state = self.inner.state.lock();
             let is_in_time = state.locks.decide(job.partition, job.offset, decision.into());
             state.suspects.remove(&job);
             // A closed queue has released the job.
-            state.counts.late += u64::from(!is_in_time && !state.is_closing && decision != Decision::HandBack);
+            state.counts.late += u64::from(!is_in_time && !state.is_closing && decision != JobOutcome::HandBack);
             is_in_time
         };
         self.inner.wake_tasks();
@@ -312,7 +312,7 @@ impl Queue {
     }
 
     /// Returns how many jobs were decided so far, as the brokers have confirmed it.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> OutcomeCounts {
         self.inner.state.lock().counts
     }
 
@@ -365,7 +365,7 @@ impl Queue {
     }
 }
 
-impl Inner {
+impl QueueInner {
     /// Wakes the readers and the heartbeats.
     fn wake_tasks(&self) {
         self.news.send_modify(|news| *news = news.wrapping_add(1));
@@ -380,14 +380,14 @@ impl Inner {
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         let now = self.0.network.connector().clock.monotonic();
         self.0.state.lock().demand.end(now);
     }
 }
 
-impl Drop for Inner {
+impl Drop for QueueInner {
     fn drop(&mut self) {
         let state = self.state.get_mut();
         // The broker releases the locks when the connection ends.

@@ -10,26 +10,26 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_network::metadata::{BrokerView, ClusterView};
-use strandline_network::{Network, Purpose};
+use strandline_network::{ConnectionKind, Network};
 use strandline_protocol::messages::share_acknowledge::ShareAcknowledgeResponse;
 use strandline_protocol::messages::share_fetch::{NodeEndpoint, PartitionData, ShareFetchResponse};
 use strandline_protocol::{ApiKey, ErrorCode};
 use tokio::task::JoinHandle;
 
-use super::locks::{Kind, Report};
-use super::session::{Session, delivered};
-use super::state::Ready;
-use super::{Inner, PartitionId};
+use super::locks::{AcknowledgeType, AcknowledgedRange};
+use super::session::{ShareSession, delivered};
+use super::state::BufferedRecords;
+use super::{PartitionId, QueueInner};
 use crate::{ClientError, Result};
 
 /// The first version of both requests that knows renewals and strict limits.
 const RENEWS: i16 = 2;
 
 /// A request without a response so far.
-type Pending<T> = Option<BoxFuture<'static, Result<T>>>;
+type InFlightRequest<T> = Option<BoxFuture<'static, Result<T>>>;
 
 /// Starts reading from a broker. The task ends when this member has no partitions there any more.
-pub(super) fn start(inner: &Arc<Inner>, node: NodeId) -> JoinHandle<()> {
+pub(super) fn start(inner: &Arc<QueueInner>, node: NodeId) -> JoinHandle<()> {
     let (weak, network) = (Arc::downgrade(inner), inner.network.clone());
     let what = format!("group {} at broker {node}", inner.config.group_id);
     inner.network.connector().spawn(async move {
@@ -71,13 +71,13 @@ fn is_lost(code: ErrorCode) -> bool {
 
 /// The partitions of a broker, as long as neither the assignment nor the leaders change.
 #[derive(Default)]
-struct Partitions {
+struct BrokerPartitions {
     known: Option<(Arc<BTreeSet<PartitionId>>, Arc<ClusterView>)>,
     own: BTreeSet<PartitionId>,
 }
 
-impl Partitions {
-    fn update(&mut self, inner: &Inner, node: NodeId) -> &BTreeSet<PartitionId> {
+impl BrokerPartitions {
+    fn update(&mut self, inner: &QueueInner, node: NodeId) -> &BTreeSet<PartitionId> {
         let (assigned, view) = (inner.state.lock().assigned.clone(), inner.network.view());
         let is_same = |(known, seen): &(Arc<_>, Arc<_>)| Arc::ptr_eq(known, &assigned) && Arc::ptr_eq(seen, &view);
         if !self.known.as_ref().is_some_and(is_same) {
@@ -90,18 +90,21 @@ impl Partitions {
 }
 
 /// Reads until there is nothing more to read from the broker.
-async fn read(weak: &Weak<Inner>, node: NodeId) -> Result<()> {
+async fn read(weak: &Weak<QueueInner>, node: NodeId) -> Result<()> {
     let Some(inner) = weak.upgrade() else { return Ok(()) };
     let network = inner.network.clone();
-    let connection = network.connection_for(node, Purpose::Fetch).await?;
+    let connection = network.connection_for(node, ConnectionKind::Fetch).await?;
     let fetch_version = connection.version(ApiKey::ShareFetch)?;
     let version = connection.version(ApiKey::ShareAcknowledge)?;
     let timeout = network.config().request_timeout + inner.config.max_wait;
-    let mut session = Session::new(&inner.config.group_id, &inner.member_id);
+    let mut session = ShareSession::new(&inner.config.group_id, &inner.member_id);
     let mut news = inner.news.subscribe();
     drop(inner);
-    let (mut fetching, mut reporting): (Pending<ShareFetchResponse>, Pending<ShareAcknowledgeResponse>) = (None, None);
-    let (mut reported, mut partitions) = (Vec::new(), Partitions::default());
+    let (mut fetching, mut reporting): (
+        InFlightRequest<ShareFetchResponse>,
+        InFlightRequest<ShareAcknowledgeResponse>,
+    ) = (None, None);
+    let (mut reported, mut partitions) = (Vec::new(), BrokerPartitions::default());
     // Whether a request has followed the current fetch, which ends its wait on Strandline's brokers.
     let mut is_overtaken = false;
     loop {
@@ -192,7 +195,7 @@ fn note(brokers: &mut BTreeSet<NodeId>, node: NodeId, is_pending: bool) {
 }
 
 /// Waits for a response; forever if there is no request.
-async fn answered<T>(pending: &mut Pending<T>) -> Result<T> {
+async fn answered<T>(pending: &mut InFlightRequest<T>) -> Result<T> {
     match pending {
         Some(pending) => pending.await,
         None => std::future::pending().await,
@@ -206,7 +209,7 @@ async fn sleep(network: &Network, rest: Option<Duration>) {
     }
 }
 
-impl Inner {
+impl QueueInner {
     /// Handles the records of a response.
     fn fetched(&self, node: NodeId, response: ShareFetchResponse) -> Result<()> {
         if response.error_code != ErrorCode::NONE {
@@ -258,15 +261,19 @@ impl Inner {
             state.locks.add(node, id, (range.first_offset, range.last_offset), (lock, now));
         }
         for range in found.gaps {
-            state.locks.decide_all(id, range, Kind::Gap);
+            state.locks.decide_all(id, range, AcknowledgeType::Gap);
         }
         for (first, last, error) in found.damaged {
             tracing::error!("{place} has a damaged batch, so the group skips offsets {first} to {last}: {error}");
-            state.locks.decide_all(id, (first, last), Kind::Reject);
+            state.locks.decide_all(id, (first, last), AcknowledgeType::Reject);
         }
         let has_records = !found.jobs.is_empty();
-        let ready =
-            found.jobs.into_iter().map(|(records, deliveries)| Ready { records, deliveries, topic: id.0, since: now });
+        let ready = found.jobs.into_iter().map(|(records, deliveries)| BufferedRecords {
+            records,
+            deliveries,
+            topic: id.0,
+            since: now,
+        });
         state.add(ready);
         has_records
     }
@@ -286,7 +293,13 @@ impl Inner {
     }
 
     /// Handles the answer to reports. Returns whether some could not be stored, and will be repeated.
-    fn reported(&self, node: NodeId, reports: &[Report], response: &ShareAcknowledgeResponse, now: Duration) -> bool {
+    fn reported(
+        &self,
+        node: NodeId,
+        reports: &[AcknowledgedRange],
+        response: &ShareAcknowledgeResponse,
+        now: Duration,
+    ) -> bool {
         let code = |partition: PartitionId| {
             let topic = response.responses.iter().find(|topic| topic.topic_id == partition.0)?;
             let data = topic.partitions.iter().find(|data| data.partition_index == partition.1)?;
@@ -302,26 +315,28 @@ impl Inner {
             let jobs = u64::try_from(report.last - report.first + 1).unwrap_or(0);
             let is_temporary = code.retriable() && !ClientError::kafka(code, "").wants_metadata();
             match (report.kind, code) {
-                (Kind::Renew, ErrorCode::NONE) => state.locks.renewed(node, *report, true, now),
-                (Kind::Renew, code) => {
+                (AcknowledgeType::Renew, ErrorCode::NONE) => state.locks.renewed(node, *report, true, now),
+                (AcknowledgeType::Renew, code) => {
                     state.locks.renewed(node, *report, false, now);
-                    let (group, index, Report { first, last, .. }) =
+                    let (group, index, AcknowledgedRange { first, last, .. }) =
                         (&self.config.group_id, report.partition.1, report);
                     tracing::warn!(
                         "group {group}: the locks of jobs {first} to {last} of partition {index} were not renewed, so \
                          they may run again: {code}"
                     );
                 }
-                (Kind::Gap, _) | (Kind::HandBack, ErrorCode::NONE) => {}
-                (Kind::Accept | Kind::DeadLetter, ErrorCode::NONE) => state.counts.accepted += jobs,
-                (Kind::Release, ErrorCode::NONE) => state.counts.released += jobs,
-                (Kind::Reject, ErrorCode::NONE) => state.counts.rejected += jobs,
+                (AcknowledgeType::Gap, _) | (AcknowledgeType::HandBack, ErrorCode::NONE) => {}
+                (AcknowledgeType::Accept | AcknowledgeType::DeadLetter, ErrorCode::NONE) => {
+                    state.counts.accepted += jobs
+                }
+                (AcknowledgeType::Release, ErrorCode::NONE) => state.counts.released += jobs,
+                (AcknowledgeType::Reject, ErrorCode::NONE) => state.counts.rejected += jobs,
                 _ if is_temporary && !state.is_over() => {
                     state.locks.repeat(node, *report);
                     repeats = true;
                 }
                 // The lock was lost, so the record is available anyway.
-                (Kind::HandBack, _) => {}
+                (AcknowledgeType::HandBack, _) => {}
                 _ => {
                     state.counts.late += jobs;
                     let (index, first, last) = (report.partition.1, report.first, report.last);

@@ -44,7 +44,7 @@ const REFUSALS: [ErrorCode; 3] =
 
 /// The result of [`redrive`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Redriven {
+pub struct RedriveReport {
     /// The number of letters that were sent back.
     pub sent: u64,
     /// The number of letters that were not: their partition is deleted or refuses them, or they lack their record and it
@@ -67,7 +67,7 @@ pub fn redrive<'a>(
     producer: &'a Producer,
     group: &'a str,
     topic: &'a str,
-) -> BoxFuture<'a, Result<Redriven>> {
+) -> BoxFuture<'a, Result<RedriveReport>> {
     Box::pin(async move {
         let counts = partition_counts(admin).await?;
         let Some(count) = counts.get(topic) else {
@@ -80,7 +80,7 @@ pub fn redrive<'a>(
         // Letters that arrive meanwhile stay, so that a job that fails again does not circulate.
         let ends = consumer.list_offsets(&latest.collect()).await?;
         let ends = ends.into_iter().map(|(partition, end)| (partition, end.offset)).collect();
-        let mut call = Redrive { admin, producer, group, counts, ends, redriven: Redriven::default() };
+        let mut call = Redrive { admin, producer, group, counts, ends, redriven: RedriveReport::default() };
         consumer.subscribe([topic])?;
         let ended = call.run(consumer).await;
         consumer.unsubscribe().await;
@@ -97,7 +97,7 @@ struct Redrive<'a> {
     counts: HashMap<String, i32>,
     /// The ends of the dead-letter topic when the call began.
     ends: HashMap<TopicPartition, Offset>,
-    redriven: Redriven,
+    redriven: RedriveReport,
 }
 
 impl Redrive<'_> {

@@ -15,8 +15,8 @@ use strandline_protocol::messages::share_fetch::{
 };
 use strandline_record::{BatchError, batches};
 
-use super::demand::Want;
-use super::locks::{Kind, Report};
+use super::demand::FetchAmount;
+use super::locks::{AcknowledgeType, AcknowledgedRange};
 use super::{PartitionId, QueueConfig};
 use crate::consumer::FetchedBatch;
 
@@ -27,7 +27,7 @@ const RECORD_LIMIT: i8 = 1;
 
 /// A session.
 #[derive(Debug)]
-pub(super) struct Session {
+pub(super) struct ShareSession {
     group_id: Str,
     member_id: Str,
     /// The epoch of the next request; 0 opens the session.
@@ -35,10 +35,10 @@ pub(super) struct Session {
     partitions: BTreeSet<PartitionId>,
 }
 
-impl Session {
-    pub(super) fn new(group_id: &str, member_id: &str) -> Session {
+impl ShareSession {
+    pub(super) fn new(group_id: &str, member_id: &str) -> ShareSession {
         let (group_id, member_id) = (Str::from(group_id), Str::from(member_id));
-        Session { group_id, member_id, epoch: 0, partitions: BTreeSet::new() }
+        ShareSession { group_id, member_id, epoch: 0, partitions: BTreeSet::new() }
     }
 
     /// Returns whether the broker knows the session.
@@ -50,7 +50,7 @@ impl Session {
     pub(super) fn fetch(
         &mut self,
         partitions: &BTreeSet<PartitionId>,
-        want: Want,
+        want: FetchAmount,
         config: &QueueConfig,
     ) -> ShareFetchRequest {
         let new = by_topic(partitions.difference(&self.partitions).map(|partition| (*partition, ())));
@@ -85,15 +85,15 @@ impl Session {
     }
 
     /// Returns a request with reports only. The last one of a session also releases all records of this member.
-    pub(super) fn acknowledge(&mut self, reports: &[Report], is_last: bool) -> ShareAcknowledgeRequest {
+    pub(super) fn acknowledge(&mut self, reports: &[AcknowledgedRange], is_last: bool) -> ShareAcknowledgeRequest {
         let mut listed: BTreeMap<PartitionId, Vec<acknowledge::AcknowledgementBatch>> = BTreeMap::new();
         for report in reports {
             listed.entry(report.partition).or_default().push(acknowledge::AcknowledgementBatch {
                 first_offset: report.first,
                 last_offset: report.last,
                 acknowledge_types: vec![report.kind.code()],
-                is_handed_back: report.kind == Kind::HandBack,
-                is_dead_letter: report.kind == Kind::DeadLetter,
+                is_handed_back: report.kind == AcknowledgeType::HandBack,
+                is_dead_letter: report.kind == AcknowledgeType::DeadLetter,
             });
         }
         let partition = |(partition_index, acknowledgement_batches)| acknowledge::AcknowledgePartition {
@@ -108,7 +108,7 @@ impl Session {
             group_id: Some(self.group_id.clone()),
             member_id: Some(self.member_id.clone()),
             share_session_epoch: if is_last { LAST } else { self.next_epoch() },
-            is_renew_ack: reports.iter().any(|report| report.kind == Kind::Renew),
+            is_renew_ack: reports.iter().any(|report| report.kind == AcknowledgeType::Renew),
             topics: topics.collect(),
         }
     }
@@ -131,7 +131,7 @@ fn by_topic<T>(partitions: impl IntoIterator<Item = (PartitionId, T)>) -> BTreeM
 
 /// The records of one partition in a response.
 #[derive(Debug, Default)]
-pub(super) struct Delivered {
+pub(super) struct DeliveredRecords {
     /// The records that are locked for this member, with their number of deliveries.
     pub(super) jobs: Vec<(FetchedBatch, i16)>,
     /// Locked offsets without a record.
@@ -141,8 +141,12 @@ pub(super) struct Delivered {
 }
 
 /// Returns the records in `acquired`. The response may contain others.
-pub(super) fn delivered(partition: &Arc<TopicPartition>, records: &Bytes, acquired: &[AcquiredRecords]) -> Delivered {
-    let mut found = Delivered::default();
+pub(super) fn delivered(
+    partition: &Arc<TopicPartition>,
+    records: &Bytes,
+    acquired: &[AcquiredRecords],
+) -> DeliveredRecords {
+    let mut found = DeliveredRecords::default();
     let mut at = 0;
     // The first offset that is not found yet, for each range.
     let mut next: Vec<Offset> = acquired.iter().map(|range| range.first_offset).collect();
@@ -204,15 +208,15 @@ mod tests {
     #[test]
     fn only_changes_are_sent_after_the_first_request() {
         let config = QueueConfig::new("g", ["t".to_owned()]);
-        let mut session = Session::new("g", "m");
+        let mut session = ShareSession::new("g", "m");
         let both = BTreeSet::from([(TOPIC, 0), (TOPIC, 1)]);
-        let first = session.fetch(&both, Want { records: 5, waits: true }, &config);
+        let first = session.fetch(&both, FetchAmount { records: 5, waits: true }, &config);
         assert_eq!((first.share_session_epoch, first.topics[0].partitions.len()), (0, 2));
         assert_eq!((first.max_records, first.max_wait_ms), (5, 500));
-        let next = session.fetch(&BTreeSet::from([(TOPIC, 0)]), Want { records: 5, waits: false }, &config);
+        let next = session.fetch(&BTreeSet::from([(TOPIC, 0)]), FetchAmount { records: 5, waits: false }, &config);
         assert_eq!((next.share_session_epoch, next.topics.len(), next.max_wait_ms), (1, 0, 0));
         assert_eq!(next.forgotten_topics_data[0].partitions, [1]);
-        let renewal = Report { partition: (TOPIC, 1), first: 3, last: 4, kind: Kind::Renew };
+        let renewal = AcknowledgedRange { partition: (TOPIC, 1), first: 3, last: 4, kind: AcknowledgeType::Renew };
         let acknowledge = session.acknowledge(&[renewal], false);
         assert!(acknowledge.share_session_epoch == 2 && acknowledge.is_renew_ack);
         assert_eq!(acknowledge.topics[0].partitions[0].acknowledgement_batches[0].acknowledge_types, [4]);

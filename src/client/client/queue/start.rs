@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use strandline_admin::Admin;
-use strandline_admin::configs::{Alteration, ConfigEntry, Resource};
+use strandline_admin::configs::{ConfigChange, ConfigEntry, ConfigResource};
 use strandline_common::ids::NodeId;
 use strandline_network::Network;
 use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
@@ -49,7 +49,7 @@ pub(super) async fn prepare(network: &Arc<Network>, config: &QueueConfig) -> Res
 
 /// Returns whether the value was changed.
 async fn set(admin: &Admin, config: &QueueConfig, limit: &mut i16) -> Result<bool> {
-    let group = Resource::Group(config.group_id.clone());
+    let group = ConfigResource::Group(config.group_id.clone());
     let wanted = config.start.as_deref().unwrap_or(DEFAULT);
     let mut entries = Vec::new();
     for (_, described) in admin.describe_configs(std::slice::from_ref(&group), false).await? {
@@ -63,7 +63,7 @@ async fn set(admin: &Admin, config: &QueueConfig, limit: &mut i16) -> Result<boo
     if entries.iter().find(|entry| entry.name == KEY).is_some_and(is_done) {
         return Ok(false);
     }
-    let change = Alteration::Set(KEY.to_owned(), wanted.to_owned());
+    let change = ConfigChange::Set(KEY.to_owned(), wanted.to_owned());
     for (_, altered) in admin.alter_configs(&[(group, vec![change])], false).await? {
         altered?;
     }

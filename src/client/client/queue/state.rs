@@ -16,9 +16,9 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, Uuid};
 use tokio::task::JoinHandle;
 
-use super::demand::{Demand, Want};
-use super::locks::{Kind, Locks};
-use super::{Counts, Job, JobId, PartitionId};
+use super::demand::{FetchAmount, FetchDemand};
+use super::locks::{AcknowledgeType, AcquisitionLocks};
+use super::{Job, JobId, OutcomeCounts, PartitionId};
 use crate::ClientError;
 use crate::consumer::FetchedBatch;
 
@@ -35,14 +35,14 @@ pub(super) struct QueueState {
     pub(super) assigned: Arc<BTreeSet<PartitionId>>,
     /// Whether the leaders of some may have changed.
     pub(super) is_stale: bool,
-    pub(super) locks: Locks,
+    pub(super) locks: AcquisitionLocks,
     /// The records that no caller has taken yet. Suspects are in front, and the most delivered one is first.
-    pub(super) ready: VecDeque<Ready>,
+    pub(super) ready: VecDeque<BufferedRecords>,
     /// The suspects that callers have taken.
     pub(super) suspects: HashSet<JobId>,
     /// Whether the last record that was taken is a suspect. Then its neighbours probably are too.
     was_suspect: bool,
-    pub(super) demand: Demand,
+    pub(super) demand: FetchDemand,
     /// The brokers that have not answered a fetch yet.
     pub(super) fetching: BTreeSet<NodeId>,
     /// The brokers that have not answered a report yet.
@@ -55,7 +55,7 @@ pub(super) struct QueueState {
     pub(super) reads_since: Option<Duration>,
     pub(super) readers: HashMap<NodeId, JoinHandle<()>>,
     pub(super) heartbeats: Option<JoinHandle<()>>,
-    pub(super) counts: Counts,
+    pub(super) counts: OutcomeCounts,
     /// The error with which the queue has ended.
     pub(super) failed: Option<ClientError>,
     pub(super) is_stopped: bool,
@@ -64,7 +64,7 @@ pub(super) struct QueueState {
 
 /// Neighbouring records that no caller has taken yet.
 #[derive(Debug)]
-pub(super) struct Ready {
+pub(super) struct BufferedRecords {
     pub(super) records: FetchedBatch,
     pub(super) deliveries: i16,
     pub(super) topic: Uuid,
@@ -102,7 +102,7 @@ impl QueueState {
     }
 
     /// Adds the records of a response.
-    pub(super) fn add(&mut self, records: impl IntoIterator<Item = Ready>) {
+    pub(super) fn add(&mut self, records: impl IntoIterator<Item = BufferedRecords>) {
         for ready in records {
             let position = match self.is_suspect(ready.deliveries) {
                 true => self.ready.iter().take_while(|known| known.deliveries >= ready.deliveries).count(),
@@ -122,7 +122,7 @@ impl QueueState {
     }
 
     /// Returns what to request from a broker, if anything. `most` records may be locked ahead.
-    pub(super) fn ask(&mut self, node: NodeId, most: usize, now: Duration) -> Option<Want> {
+    pub(super) fn ask(&mut self, node: NodeId, most: usize, now: Duration) -> Option<FetchAmount> {
         if self.is_stopped || self.is_isolating() {
             return None;
         }
@@ -163,9 +163,9 @@ impl QueueState {
     }
 
     /// Removes the next record.
-    fn split_first(&mut self) -> Option<Ready> {
+    fn split_first(&mut self) -> Option<BufferedRecords> {
         let ready = self.ready.front_mut()?;
-        let first = Ready { records: ready.records.split_to(1), ..*ready };
+        let first = BufferedRecords { records: ready.records.split_to(1), ..*ready };
         if ready.records.is_empty() {
             self.ready.pop_front();
         }
@@ -174,7 +174,7 @@ impl QueueState {
 
     /// Removes the next record, and returns its job; `None` if its broker has taken the lock back.
     fn pop(&mut self) -> Option<Job> {
-        let Ready { records: record, deliveries, topic, .. } = self.split_first()?;
+        let BufferedRecords { records: record, deliveries, topic, .. } = self.split_first()?;
         let id = JobId { partition: (topic, record.partition().partition), offset: record.records().next()?.offset };
         if !self.locks.is_locked(id.partition, id.offset) {
             return None;
@@ -196,7 +196,7 @@ impl QueueState {
     }
 
     /// Hands back some of the records that no caller has taken.
-    pub(super) fn hand_back(&mut self, which: impl Fn(&Ready) -> bool) {
+    pub(super) fn hand_back(&mut self, which: impl Fn(&BufferedRecords) -> bool) {
         let QueueState { ready, locks, .. } = self;
         ready.retain(|ready| {
             if !which(ready) {
@@ -204,7 +204,7 @@ impl QueueState {
             }
             let partition = (ready.topic, ready.records.partition().partition);
             for record in ready.records.records() {
-                locks.decide(partition, record.offset, Kind::HandBack);
+                locks.decide(partition, record.offset, AcknowledgeType::HandBack);
             }
             false
         });

@@ -17,7 +17,7 @@ use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::retrying;
 use crate::metadata::ClusterView;
-use crate::network::{MetadataScope, Network, Purpose};
+use crate::network::{ConnectionKind, MetadataScope, Network};
 
 /// Later versions commit and fetch offsets by topic id instead of by name.
 const COMMIT_BY_NAME: i16 = 9;
@@ -46,7 +46,7 @@ impl CommittedOffset {
 
 /// The identity of a commit: a member of a group, or a client outside the membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Committer {
+pub struct CommitIdentity {
     /// The group.
     pub group: String,
     /// Its generation; -1 without a membership.
@@ -57,10 +57,10 @@ pub struct Committer {
     pub instance_id: Option<String>,
 }
 
-impl Committer {
+impl CommitIdentity {
     /// Creates the identity of a client that is not a member: a consumer with its own assignment, or an admin client.
-    pub fn anyone(group: impl Into<String>) -> Committer {
-        Committer { group: group.into(), generation: -1, member_id: String::new(), instance_id: None }
+    pub fn anyone(group: impl Into<String>) -> CommitIdentity {
+        CommitIdentity { group: group.into(), generation: -1, member_id: String::new(), instance_id: None }
     }
 }
 
@@ -86,8 +86,10 @@ async fn committed_once(
     stable: bool,
 ) -> Result<HashMap<TopicPartition, CommittedOffset>> {
     let coordinator = network.coordinator(group).await?;
-    let connection =
-        network.connection_for(coordinator, Purpose::Group).await.inspect_err(|_| network.forget_coordinator(group))?;
+    let connection = network
+        .connection_for(coordinator, ConnectionKind::Group)
+        .await
+        .inspect_err(|_| network.forget_coordinator(group))?;
     let version = connection.version_up_to(ApiKey::OffsetFetch, COMMIT_BY_NAME)?;
     let request = committed_request(group, partitions, stable, version);
     let response = connection
@@ -188,7 +190,7 @@ pub fn of_current_topics(
 /// [`ErrorCode::UNKNOWN_MEMBER_ID`] the member no longer owns these partitions.
 pub fn commit_once<'a>(
     network: &'a Network,
-    committer: &'a Committer,
+    committer: &'a CommitIdentity,
     offsets: &'a HashMap<TopicPartition, CommittedOffset>,
 ) -> BoxFuture<'a, Result<()>> {
     Box::pin(async move {
@@ -200,7 +202,7 @@ pub fn commit_once<'a>(
         let group = committer.group.as_str();
         let coordinator = network.coordinator(group).await?;
         let connection = network
-            .connection_for(coordinator, Purpose::Group)
+            .connection_for(coordinator, ConnectionKind::Group)
             .await
             .inspect_err(|_| network.forget_coordinator(group))?;
         let read = offsets.iter().filter(|(_, offset)| !offset.topic_id.is_zero());
@@ -224,7 +226,7 @@ pub fn commit_once<'a>(
 
 /// Returns the request to commit offsets.
 pub fn commit_request(
-    committer: &Committer,
+    committer: &CommitIdentity,
     offsets: &HashMap<TopicPartition, CommittedOffset>,
     version: i16,
 ) -> OffsetCommitRequest {
@@ -277,7 +279,7 @@ pub fn check_committed(group: &str, response: &OffsetCommitResponse) -> Result<(
 /// The errors of [`commit_once`].
 pub fn commit<'a>(
     network: &'a Network,
-    committer: &'a Committer,
+    committer: &'a CommitIdentity,
     offsets: &'a HashMap<TopicPartition, CommittedOffset>,
     within: Duration,
 ) -> BoxFuture<'a, Result<()>> {

@@ -10,10 +10,12 @@ use std::time::Duration;
 use strandline_client::consumer::RebalanceEvent;
 use strandline_client::consumer::member::classic::ClassicMember;
 use strandline_client::consumer::member::consumer::ConsumerMember;
-use strandline_client::consumer::member::{Answer, Membership, Outgoing, Request, Settings, Step, Verdict};
+use strandline_client::consumer::member::{
+    CommitErrorAction, MemberConfig, MemberEffects, MemberRequest, MemberResponse, Membership, OutgoingRequest,
+};
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_network::offsets::{self, CommittedOffset, Committer};
+use strandline_network::offsets::{self, CommitIdentity, CommittedOffset};
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::network::{Line, Purpose};
@@ -53,7 +55,7 @@ pub(super) struct Polled {
 pub(super) struct Consumer {
     pub(super) group: &'static str,
     member: Box<dyn Membership>,
-    settings: Settings,
+    settings: MemberConfig,
     /// How often its wake-up was planned; only the last plan counts.
     wakes: u64,
     coordinator: Option<usize>,
@@ -75,7 +77,7 @@ pub(super) struct Consumer {
 
 /// A commit in progress.
 struct Commit {
-    committer: Committer,
+    committer: CommitIdentity,
     offsets: Offsets,
     began: Duration,
     within: Duration,
@@ -85,7 +87,7 @@ struct Commit {
 
 impl Consumer {
     pub(super) fn new(
-        settings: Settings,
+        settings: MemberConfig,
         group: &'static str,
         (member_id, is_classic): (String, bool),
         auto_commit: Option<Duration>,
@@ -122,9 +124,13 @@ impl Consumer {
 
 impl Simulation {
     /// Passes an event to a member, and sends the requests that follow.
-    fn drive(&mut self, id: usize, event: impl FnOnce(&mut dyn Membership, Duration) -> Step) -> Step {
+    fn drive(
+        &mut self,
+        id: usize,
+        event: impl FnOnce(&mut dyn Membership, Duration) -> MemberEffects,
+    ) -> MemberEffects {
         let now = self.now();
-        let Some(consumer) = self.consumers.get_mut(&id) else { return Step::default() };
+        let Some(consumer) = self.consumers.get_mut(&id) else { return MemberEffects::default() };
         let mut step = event(&mut *consumer.member, now);
         consumer.wakes += 1;
         let wakes = consumer.wakes;
@@ -174,14 +180,15 @@ impl Simulation {
     }
 
     /// Sends a request of a member.
-    fn exchange(&mut self, id: usize, Outgoing { ticket, request }: Outgoing) {
-        if let Request::Assign(plan) = request {
+    fn exchange(&mut self, id: usize, OutgoingRequest { ticket, request }: OutgoingRequest) {
+        if let MemberRequest::Assign(plan) = request {
             // Looks up the numbers of partitions.
             let latency = self.latency();
             return self.at(self.now() + latency, move |simulation| {
                 let counts = BTreeMap::from([(ORDERS.to_owned(), simulation.count(ORDERS))]);
-                simulation
-                    .drive(id, |member, now| member.answered(ticket, Ok(Answer::Assigned(plan.assign(counts))), now));
+                simulation.drive(id, |member, now| {
+                    member.answered(ticket, Ok(MemberResponse::Assigned(plan.assign(counts))), now)
+                });
             });
         }
         self.with_coordinator(id, move |simulation, found| match found {
@@ -192,7 +199,7 @@ impl Simulation {
         });
     }
 
-    fn send_to(&mut self, id: usize, node: usize, ticket: u64, request: Request) {
+    fn send_to(&mut self, id: usize, node: usize, ticket: u64, request: MemberRequest) {
         let Some(consumer) = self.consumers.get_mut(&id) else { return };
         if !consumer.member.send(ticket) {
             return;
@@ -210,25 +217,27 @@ impl Simulation {
             };
         }
         match request {
-            Request::Join(request) => {
+            MemberRequest::Join(request) => {
                 // An earlier JoinGroup has no answer, and this one would wait for it.
                 if self.is_busy(line(Purpose::Join)) {
                     self.close(line(Purpose::Join));
                 }
-                ask!(Join, request, longest, Answer::Join);
+                ask!(Join, request, longest, MemberResponse::Join);
             }
-            Request::Sync(request) => ask!(Join, request, REQUEST_TIMEOUT, Answer::Sync),
-            Request::Heartbeat(request) => ask!(Group, request, beat, Answer::Heartbeat),
-            Request::Leave(leave) => ask!(Group, leave.request(leave_version), REQUEST_TIMEOUT, Answer::Leave),
-            Request::ConsumerHeartbeat(request) => {
-                ask!(Group, request, REQUEST_TIMEOUT, Answer::ConsumerHeartbeat);
+            MemberRequest::Sync(request) => ask!(Join, request, REQUEST_TIMEOUT, MemberResponse::Sync),
+            MemberRequest::Heartbeat(request) => ask!(Group, request, beat, MemberResponse::Heartbeat),
+            MemberRequest::Leave(leave) => {
+                ask!(Group, leave.request(leave_version), REQUEST_TIMEOUT, MemberResponse::Leave)
             }
-            Request::Assign(_) => unreachable!("it needs no coordinator"),
+            MemberRequest::ConsumerHeartbeat(request) => {
+                ask!(Group, request, REQUEST_TIMEOUT, MemberResponse::ConsumerHeartbeat);
+            }
+            MemberRequest::Assign(_) => unreachable!("it needs no coordinator"),
         }
     }
 
-    fn member_answered(&mut self, id: usize, ticket: u64, answer: Result<Answer>) {
-        let code = answer.as_ref().map_or(ErrorCode::NOT_COORDINATOR, Answer::code);
+    fn member_answered(&mut self, id: usize, ticket: u64, answer: Result<MemberResponse>) {
+        let code = answer.as_ref().map_or(ErrorCode::NOT_COORDINATOR, MemberResponse::code);
         if matches!(code, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
             self.forget_coordinator(id);
         }
@@ -378,10 +387,10 @@ impl Simulation {
     }
 
     /// Returns the identity for commits.
-    pub(super) fn committer(&self, id: usize) -> Committer {
+    pub(super) fn committer(&self, id: usize) -> CommitIdentity {
         let consumer = &self.consumers[&id];
         match self.wrong {
-            Wrong::ForgetsWhoItWas if consumer.member.removal().is_some() => Committer::anyone(consumer.group),
+            Wrong::ForgetsWhoItWas if consumer.member.removal().is_some() => CommitIdentity::anyone(consumer.group),
             _ => consumer.member.committer(),
         }
     }
@@ -455,20 +464,26 @@ impl Simulation {
             return self.at(self.now() + rest, move |simulation| simulation.try_commit(id, commit));
         }
         match self.commit_refused(id, &commit.committer, &commit.offsets, error.clone()) {
-            Verdict::Refused(error) => (commit.then)(self, Err(error)),
-            Verdict::Repeat(current) if waited < commit.within => {
+            CommitErrorAction::Refused(error) => (commit.then)(self, Err(error)),
+            CommitErrorAction::Repeat(current) if waited < commit.within => {
                 commit.committer = current;
                 self.at(self.now(), move |simulation| simulation.try_commit(id, commit));
             }
-            Verdict::RepeatLater if waited < commit.within.min(COMMIT_PATIENCE) => {
+            CommitErrorAction::RepeatLater if waited < commit.within.min(COMMIT_PATIENCE) => {
                 self.at(self.now() + retry.first, move |simulation| simulation.try_commit(id, commit));
             }
-            Verdict::Repeat(_) | Verdict::RepeatLater => (commit.then)(self, Err(error)),
+            CommitErrorAction::Repeat(_) | CommitErrorAction::RepeatLater => (commit.then)(self, Err(error)),
         }
     }
 
-    fn commit_refused(&mut self, id: usize, committer: &Committer, offsets: &Offsets, error: ClientError) -> Verdict {
-        let mut verdict = Verdict::Refused(error.clone());
+    fn commit_refused(
+        &mut self,
+        id: usize,
+        committer: &CommitIdentity,
+        offsets: &Offsets,
+        error: ClientError,
+    ) -> CommitErrorAction {
+        let mut verdict = CommitErrorAction::Refused(error.clone());
         let partitions: Vec<_> = offsets.keys().collect();
         self.drive(id, |member, now| {
             let (decided, step) = member.commit_refused(committer, &partitions, error, now);
@@ -481,7 +496,7 @@ impl Simulation {
     fn commit_once(
         &mut self,
         id: usize,
-        committer: Committer,
+        committer: CommitIdentity,
         offsets: Offsets,
         then: impl FnOnce(&mut Simulation, Result<()>) + 'static,
     ) {

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_client::producer::Record;
-use strandline_client::producer::accumulator::{Accumulator, Refused};
-use strandline_client::producer::coordinator::Transactions;
+use strandline_client::producer::accumulator::{Accumulator, AppendRejection};
+use strandline_client::producer::coordinator::TransactionManager;
 use strandline_client::producer::delivery::Delivery;
-use strandline_client::producer::machine::{Machine, Outgoing};
-use strandline_client::producer::transaction::{Call, Request, Response, Transaction};
+use strandline_client::producer::machine::{OutgoingBatches, ProducerStateMachine};
+use strandline_client::producer::transaction::{Transaction, TxnRequest, TxnResponse, VersionedRequest};
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::Uuid;
 use strandline_network::config::ProducerConfig;
 use strandline_network::metadata::ClusterView;
-use strandline_network::offsets::Committer;
+use strandline_network::offsets::CommitIdentity;
 use strandline_protocol::ErrorCode;
 use tokio::sync::oneshot;
 
@@ -29,7 +29,7 @@ type Then = Box<dyn FnOnce(&mut Simulation, Result<()>)>;
 
 pub(super) struct Producer {
     accumulator: Arc<Accumulator>,
-    machine: Machine,
+    machine: ProducerStateMachine,
     view: Arc<ClusterView>,
     max_in_flight: usize,
     /// The number of produce requests without an answer, by broker.
@@ -54,7 +54,7 @@ pub(super) struct Producer {
 }
 
 impl Producer {
-    fn transactions(&self) -> &Transactions {
+    fn transactions(&self) -> &TransactionManager {
         self.accumulator.transactions.as_ref().expect("the producer has a transactional id")
     }
 
@@ -75,7 +75,7 @@ impl Simulation {
         let accumulator = Arc::new(Accumulator::new(config.clone(), self.cluster.clock.clone(), id as u64));
         let max_in_flight = config.max_in_flight;
         let transactional_id = config.transactional.as_ref().map(|(id, _)| id.clone()).unwrap_or_default();
-        let mut machine = Machine::new(accumulator.clone(), config, id as u64);
+        let mut machine = ProducerStateMachine::new(accumulator.clone(), config, id as u64);
         machine.forgets_failures = self.wrong == Wrong::ForgetsFailedRecords;
         let producer = Producer {
             accumulator,
@@ -115,7 +115,7 @@ impl Simulation {
         producer.accumulator.set_partitions(&topic.into(), Uuid::ZERO, count);
         let record = Record { topic, partition: Some(partition), value: Some(value.as_bytes()), ..Record::default() };
         let delivery = producer.accumulator.append(&record, || None).map_err(|refused| match refused {
-            Refused::Never(error) => error,
+            AppendRejection::Never(error) => error,
             refused => panic!("{refused:?}"),
         });
         self.turn(id);
@@ -204,7 +204,7 @@ impl Simulation {
         }
     }
 
-    fn send_batches(&mut self, id: usize, Outgoing { node, request, most, sent }: Outgoing) {
+    fn send_batches(&mut self, id: usize, OutgoingBatches { node, request, most, sent }: OutgoingBatches) {
         let line = Line { client: id, node: node as usize, purpose: Purpose::Main };
         self.call(line, (&request, most), REQUEST_TIMEOUT, move |simulation, answer| {
             let (now, wrong) = (simulation.now(), simulation.wrong);
@@ -223,14 +223,14 @@ impl Simulation {
     }
 
     /// Sends a request of a transaction.
-    fn send_call(&mut self, id: usize, Call { mut request, most }: Call) {
+    fn send_call(&mut self, id: usize, VersionedRequest { mut request, most }: VersionedRequest) {
         let version = self.release.version(request.key(), most);
         request.fit(version);
         let (which, partition) = match request {
-            Request::CommitOffsets(_) => (1, self.cluster.group_coordinator()),
+            TxnRequest::CommitOffsets(_) => (1, self.cluster.group_coordinator()),
             _ => (0, self.cluster.transaction_coordinator()),
         };
-        let is_init = matches!(request, Request::Init(_));
+        let is_init = matches!(request, TxnRequest::Init(_));
         let known = self.producers[&id].coordinators[which];
         let latency = self.latency();
         let (now, current) = (self.now(), self.places[partition].node);
@@ -240,7 +240,7 @@ impl Simulation {
                 let Some(producer) = simulation.producers.get_mut(&id) else { return };
                 if simulation.nodes[current].is_up {
                     producer.coordinators[which] = Some(current);
-                    simulation.send_call(id, Call { request, most });
+                    simulation.send_call(id, VersionedRequest { request, most });
                 } else {
                     let error = ClientError::kafka(ErrorCode::COORDINATOR_NOT_AVAILABLE, "FindCoordinator");
                     simulation.call_answered(id, which, Err(error));
@@ -260,19 +260,19 @@ impl Simulation {
             };
         }
         match request {
-            Request::Features(request) => ask!(request, Response::Features),
-            Request::Init(request) => ask!(request, Response::Init),
-            Request::AddPartitions(request) => ask!(request, Response::AddPartitions),
-            Request::AddOffsets(request) => ask!(request, Response::AddOffsets),
-            Request::CommitOffsets(request) => ask!(request, Response::CommitOffsets),
-            Request::End(request) => ask!(request, Response::End),
+            TxnRequest::Features(request) => ask!(request, TxnResponse::Features),
+            TxnRequest::Init(request) => ask!(request, TxnResponse::Init),
+            TxnRequest::AddPartitions(request) => ask!(request, TxnResponse::AddPartitions),
+            TxnRequest::AddOffsets(request) => ask!(request, TxnResponse::AddOffsets),
+            TxnRequest::CommitOffsets(request) => ask!(request, TxnResponse::CommitOffsets),
+            TxnRequest::End(request) => ask!(request, TxnResponse::End),
         }
     }
 
-    fn call_answered(&mut self, id: usize, which: usize, answer: Result<Response>) {
+    fn call_answered(&mut self, id: usize, which: usize, answer: Result<TxnResponse>) {
         let (now, wrong) = (self.now(), self.wrong);
         let Some(producer) = self.producers.get_mut(&id) else { return };
-        let code = answer.as_ref().map_or(ErrorCode::NOT_COORDINATOR, Response::error);
+        let code = answer.as_ref().map_or(ErrorCode::NOT_COORDINATOR, TxnResponse::error);
         if matches!(code, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
             producer.coordinators[which] = None;
         }
@@ -289,7 +289,7 @@ impl Simulation {
     fn transact(
         &mut self,
         id: usize,
-        call: impl FnOnce(&Transactions, Duration) -> oneshot::Receiver<Result<()>>,
+        call: impl FnOnce(&TransactionManager, Duration) -> oneshot::Receiver<Result<()>>,
         then: impl FnOnce(&mut Simulation, Result<()>) + 'static,
     ) {
         let now = self.now();
@@ -305,7 +305,7 @@ impl Simulation {
 
     /// Begins a transaction.
     pub(super) fn begin(&mut self, id: usize, then: impl FnOnce(&mut Simulation, Result<()>) + 'static) {
-        let call = |transactions: &Transactions, now| transactions.call(|transaction| transaction.begin(now));
+        let call = |transactions: &TransactionManager, now| transactions.call(|transaction| transaction.begin(now));
         self.transact(id, call, move |simulation, begun| {
             let now = simulation.now();
             if let Some(producer) = simulation.producers.get_mut(&id) {
@@ -320,11 +320,11 @@ impl Simulation {
     pub(super) fn send_offsets(
         &mut self,
         id: usize,
-        committer: &Committer,
+        committer: &CommitIdentity,
         offsets: &Offsets,
         then: impl FnOnce(&mut Simulation, Result<()>) + 'static,
     ) {
-        let call = |transactions: &Transactions, now| {
+        let call = |transactions: &TransactionManager, now| {
             transactions.call(|transaction| transaction.send_offsets(committer, offsets, now))
         };
         self.transact(id, call, then);

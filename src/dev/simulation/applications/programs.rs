@@ -13,11 +13,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use strandline_client::consumer::RebalanceEvent;
-use strandline_client::consumer::member::Settings;
+use strandline_client::consumer::member::MemberConfig;
 use strandline_client::producer::delivery::Delivery;
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::Uuid;
-use strandline_config::{Scope, Values};
+use strandline_config::{ConfigScope, ConfigValues};
 use strandline_network::config::{ConsumerConfig, ProducerConfig};
 
 use super::consumer::{Consumer, Offsets};
@@ -128,7 +128,7 @@ impl Simulation {
             ("transaction.timeout.ms", "20000"),
         ];
         let transactional = transactional_id.map(|id| ("transactional.id", id));
-        let values = Values::client(Scope::Producer, pairs.into_iter().chain(transactional)).unwrap().0;
+        let values = ConfigValues::client(ConfigScope::Producer, pairs.into_iter().chain(transactional)).unwrap().0;
         self.add_producer(id, ProducerConfig::new(&values).unwrap());
         id
     }
@@ -145,8 +145,8 @@ impl Simulation {
             ("heartbeat.interval.ms", "3000"),
             ("max.poll.interval.ms", max_poll),
         ];
-        let values = Values::client(Scope::Consumer, pairs).unwrap().0;
-        let settings = Settings::new(&ConsumerConfig::new(&values).unwrap(), group, 0.5).unwrap();
+        let values = ConfigValues::client(ConfigScope::Consumer, pairs).unwrap().0;
+        let settings = MemberConfig::new(&ConsumerConfig::new(&values).unwrap(), group, 0.5).unwrap();
         let member_id = Uuid((id as u128).to_be_bytes()).to_string();
         let consumer = Consumer::new(settings, group, (member_id, self.assignor.is_some()), auto_commit, self.now());
         self.consumers.insert(id, consumer);

@@ -2,20 +2,22 @@
 //! translation of the requests to groups. The other requests are translated here, without permissions and quotas.
 
 use bytes::Bytes;
-use strandline_broker::coordinators::first_batches::Joining;
+use strandline_broker::coordinators::first_batches::TxnVerificationMode;
 use strandline_broker::handlers::{consumer_group_heartbeat, join_group, leave_group, sync_group};
 use strandline_common::ids::{TopicPartition, Uuid};
 use strandline_coordinator::groups::classic::heartbeat::HeartbeatRequest as Beat;
 use strandline_coordinator::groups::classic::join::JoinReply;
 use strandline_coordinator::groups::classic::leave::LeaveReply;
 use strandline_coordinator::groups::classic::sync::SyncReply;
-use strandline_coordinator::groups::consumer::heartbeat::{Topics, not_written};
+use strandline_coordinator::groups::consumer::heartbeat::{TopicResolver, not_written};
 use strandline_coordinator::groups::offsets::{CommitPartition, CommitReply, CommitRequest, CommitTopic, FetchTopics};
 use strandline_coordinator::transactions::end::{EndReply, EndRequest};
 use strandline_coordinator::transactions::init::{InitReply, InitRequest};
-use strandline_coordinator::transactions::partitions::{JoinReply as Joined, JoinRequest};
-use strandline_coordinator::{self as coordinator, GroupShard, Producer, ReplyToken, StepOf, TransactionShard};
-use strandline_log::{Admission, FirstBatch, Guard, Origin};
+use strandline_coordinator::transactions::partitions::{AddPartitionsReply as Joined, AddPartitionsRequest};
+use strandline_coordinator::{
+    self as coordinator, CoordinatorResultOf, GroupShard, ProducerIdAndEpoch, ReplyToken, TransactionShard,
+};
+use strandline_log::{AppendOptions, AppendOrigin, FirstTxnBatch, VerificationGuard};
 use strandline_protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use strandline_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
@@ -46,7 +48,7 @@ use strandline_protocol::messages::txn_offset_commit::{
 };
 use strandline_protocol::{ApiKey, Decoder, ErrorCode, Request, Str, decode_request_header, encode_response};
 use strandline_record::batches;
-use strandline_replica::Replication;
+use strandline_replica::PendingAck;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
@@ -153,7 +155,7 @@ impl Simulation {
     fn ask_groups<T: TryFrom<coordinator::Reply>>(
         &mut self,
         node: usize,
-        ask: impl FnOnce(&mut GroupShard, ReplyToken, i64) -> StepOf<GroupShard>,
+        ask: impl FnOnce(&mut GroupShard, ReplyToken, i64) -> CoordinatorResultOf<GroupShard>,
     ) -> Later<Result<T, ErrorCode>> {
         let is_here = self.check_coordinator(node, self.cluster.group_coordinator());
         reply(is_here.and_then(|()| self.cluster.ask_groups(ask)))
@@ -169,7 +171,7 @@ impl Simulation {
     fn ask_transactions<T: TryFrom<coordinator::transactions::Reply>>(
         &mut self,
         node: usize,
-        ask: impl FnOnce(&mut TransactionShard, ReplyToken, i64) -> StepOf<TransactionShard>,
+        ask: impl FnOnce(&mut TransactionShard, ReplyToken, i64) -> CoordinatorResultOf<TransactionShard>,
     ) -> Later<Result<T, ErrorCode>> {
         let is_here = self.check_coordinator(node, self.cluster.transaction_coordinator());
         reply(is_here.and_then(|()| self.cluster.ask_transactions(ask)))
@@ -230,7 +232,7 @@ impl Simulation {
         let (fresh_id, image) = (self.fresh_id(), self.cluster.image.clone());
         let client = ("client".into(), "/client".into());
         let beat = consumer_group_heartbeat::to_coordinator(request, version, client, fresh_id);
-        let topics = Topics { image: &image, may_describe: &|_| true };
+        let topics = TopicResolver { image: &image, may_describe: &|_| true };
         let pending =
             self.ask_groups(node, |groups, token, now| groups.consumer_heartbeat(token.into(), &beat, topics, now));
         map(pending, move |reply| {
@@ -363,7 +365,7 @@ impl Simulation {
     }
 
     fn init(&mut self, node: usize, version: i16, request: InitProducerIdRequest) -> Later<InitProducerIdResponse> {
-        let current = Producer { id: request.producer_id, epoch: request.producer_epoch };
+        let current = ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch };
         let Some(transactional_id) = request.transactional_id else {
             let producer_id = self.cluster.new_producer_id();
             return ready(InitProducerIdResponse { producer_id, producer_epoch: 0, ..Default::default() });
@@ -376,7 +378,7 @@ impl Simulation {
         };
         let pending = self.ask_transactions(node, |shard, token, now| shard.init(token.into(), init, now));
         map(pending, move |reply: Result<InitReply, _>| match reply.and_then(|reply| reply) {
-            Ok(Producer { id, epoch }) => {
+            Ok(ProducerIdAndEpoch { id, epoch }) => {
                 InitProducerIdResponse { producer_id: id, producer_epoch: epoch, ..Default::default() }
             }
             Err(code) => InitProducerIdResponse { error_code: fenced(version, 4, code), ..Default::default() },
@@ -394,9 +396,12 @@ impl Simulation {
         let partitions = topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(|partition| TopicPartition::new(topic.name.to_string(), *partition))
         });
-        let join = JoinRequest {
+        let join = AddPartitionsRequest {
             transactional_id: request.v3_and_below_transactional_id.to_string(),
-            producer: Producer { id: request.v3_and_below_producer_id, epoch: request.v3_and_below_producer_epoch },
+            producer: ProducerIdAndEpoch {
+                id: request.v3_and_below_producer_id,
+                epoch: request.v3_and_below_producer_epoch,
+            },
             partitions: partitions.collect(),
             version: 0,
         };
@@ -422,9 +427,9 @@ impl Simulation {
         request: AddOffsetsToTxnRequest,
     ) -> Later<AddOffsetsToTxnResponse> {
         self.note_stray(&request.transactional_id);
-        let join = JoinRequest {
+        let join = AddPartitionsRequest {
             transactional_id: request.transactional_id.to_string(),
-            producer: Producer { id: request.producer_id, epoch: request.producer_epoch },
+            producer: ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch },
             partitions: [self.cluster.brokers[self.cluster.group_coordinator()].id().clone()].into(),
             version: 0,
         };
@@ -438,14 +443,14 @@ impl Simulation {
     fn decide(&mut self, node: usize, version: i16, request: EndTxnRequest) -> Later<EndTxnResponse> {
         let end = EndRequest {
             transactional_id: request.transactional_id.to_string(),
-            producer: Producer { id: request.producer_id, epoch: request.producer_epoch },
+            producer: ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch },
             committed: request.committed,
             version: if version >= 5 { 2 } else { 0 },
         };
         let pending = self.ask_transactions(node, |shard, token, now| shard.end(token.into(), end, now));
         map(pending, move |reply: Result<EndReply, _>| match reply.and_then(|reply| reply) {
             Ok(next) => {
-                let next = next.unwrap_or(Producer { id: -1, epoch: -1 });
+                let next = next.unwrap_or(ProducerIdAndEpoch { id: -1, epoch: -1 });
                 EndTxnResponse { producer_id: next.id, producer_epoch: next.epoch, ..Default::default() }
             }
             Err(code) => EndTxnResponse { error_code: fenced(version, 2, code), ..Default::default() },
@@ -457,30 +462,30 @@ impl Simulation {
     fn guard(
         &mut self,
         transactional_id: &str,
-        joining: Joining,
+        joining: TxnVerificationMode,
         at: usize,
-        batch: FirstBatch,
-    ) -> Result<Guard, ErrorCode> {
-        if joining != Joining::Added && !self.release.verifies {
-            return Ok(Guard::Unchecked);
+        batch: FirstTxnBatch,
+    ) -> Result<VerificationGuard, ErrorCode> {
+        if joining != TxnVerificationMode::Added && !self.release.verifies {
+            return Ok(VerificationGuard::Unchecked);
         }
         let partition = self.cluster.brokers[at].partition().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         let guard = partition.begin_verification(batch, self.cluster.now());
         let guard = guard.map_err(|error| error.code())?;
-        if !matches!(guard, Guard::Noted(_)) {
+        if !matches!(guard, VerificationGuard::Noted(_)) {
             return Ok(guard);
         }
-        let request = JoinRequest {
+        let request = AddPartitionsRequest {
             transactional_id: transactional_id.to_owned(),
-            producer: Producer { id: batch.producer_id, epoch: batch.epoch },
+            producer: ProducerIdAndEpoch { id: batch.producer_id, epoch: batch.epoch },
             partitions: [partition.id().clone()].into(),
-            version: if joining == Joining::Added { 2 } else { 0 },
+            version: if joining == TxnVerificationMode::Added { 2 } else { 0 },
         };
         let coordinator = self.places[self.cluster.transaction_coordinator()].node;
         let is_cut_off = !self.is_calm && self.cluster.chance(1) || !self.nodes[coordinator].is_up;
         let code = if is_cut_off {
             ErrorCode::NETWORK_EXCEPTION
-        } else if joining == Joining::Added {
+        } else if joining == TxnVerificationMode::Added {
             let pending =
                 self.ask_transactions(coordinator, |shard, token, now| shard.join(token.into(), &request, now));
             let mut pending: Later<Result<Joined, ErrorCode>> = pending;
@@ -498,15 +503,15 @@ impl Simulation {
         version: i16,
         request: TxnOffsetCommitRequest,
     ) -> Later<TxnOffsetCommitResponse> {
-        let producer = Producer { id: request.producer_id, epoch: request.producer_epoch };
+        let producer = ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch };
         let joining = match version {
-            5.. => Joining::Added,
-            4 => Joining::Verified,
-            _ => Joining::VerifiedInOldTerms,
+            5.. => TxnVerificationMode::Added,
+            4 => TxnVerificationMode::Verified,
+            _ => TxnVerificationMode::VerifiedInOldTerms,
         };
         let at = self.cluster.group_coordinator();
-        let raises_epoch = joining == Joining::Added;
-        let first = FirstBatch { producer_id: producer.id, epoch: producer.epoch, sequence: -1, raises_epoch };
+        let raises_epoch = joining == TxnVerificationMode::Added;
+        let first = FirstTxnBatch { producer_id: producer.id, epoch: producer.epoch, sequence: -1, raises_epoch };
         let is_here = self.check_coordinator(node, at);
         let guard = is_here.and_then(|()| self.guard(&request.transactional_id, joining, at, first));
         let topics = request.topics.iter().map(|topic| CommitTopic {
@@ -627,7 +632,7 @@ impl Simulation {
         version: i16,
         (at, records): (usize, Bytes),
         transactional_id: Option<&Str>,
-    ) -> Result<(i64, Option<Replication>), ErrorCode> {
+    ) -> Result<(i64, Option<PendingAck>), ErrorCode> {
         if !self.leads(node, at) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
@@ -640,23 +645,23 @@ impl Simulation {
         if let Some(code) = self.refusal() {
             return Err(code);
         }
-        let mut guard = Guard::Open;
+        let mut guard = VerificationGuard::Open;
         if let Some(transactional_id) = transactional_id {
             let joining = match version {
-                12.. => Joining::Added,
-                11 => Joining::Verified,
-                _ => Joining::VerifiedInOldTerms,
+                12.. => TxnVerificationMode::Added,
+                11 => TxnVerificationMode::Verified,
+                _ => TxnVerificationMode::VerifiedInOldTerms,
             };
-            let first = FirstBatch {
+            let first = FirstTxnBatch {
                 producer_id: batch.producer_id(),
                 epoch: batch.producer_epoch(),
                 sequence: batch.base_sequence(),
-                raises_epoch: joining == Joining::Added,
+                raises_epoch: joining == TxnVerificationMode::Added,
             };
             guard = self.guard(transactional_id, joining, at, first).map_err(|code| joining.produce_refusal(code))?;
         }
         let partition = self.cluster.brokers[at].partition().unwrap();
-        let admission = Admission { origin: Origin::Client, guard, transaction_version: 0 };
+        let admission = AppendOptions { origin: AppendOrigin::Client, guard, transaction_version: 0 };
         let appended = partition.append_as_leader(records.clone(), admission, self.cluster.now(), true);
         let (appended, replication) = appended.map_err(|error| error.code())?;
         if replication.is_some() {

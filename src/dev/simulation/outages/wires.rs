@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::NodeId;
-use strandline_common::transport::{BoxStream, Listener, Pending, SharedTransport, Transport};
+use strandline_common::transport::{BoxStream, IoFuture, Listener, SharedTransport, Transport};
 use strandline_log::fs::memory::choices;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
@@ -105,14 +105,14 @@ impl std::fmt::Debug for Interface {
 }
 
 impl Transport for Interface {
-    fn bind<'a>(&'a self, _: &'a str, port: u16) -> Pending<'a, Box<dyn Listener>> {
+    fn bind<'a>(&'a self, _: &'a str, port: u16) -> IoFuture<'a, Box<dyn Listener>> {
         let (sender, streams) = mpsc::unbounded_channel();
         self.wires.listeners.lock().unwrap().insert(port, sender);
         let listener: Box<dyn Listener> = Box::new(Port { port, streams: streams.into() });
         Box::pin(async { Ok(listener) })
     }
 
-    fn connect<'a>(&'a self, _: &'a str, port: u16) -> Pending<'a, BoxStream> {
+    fn connect<'a>(&'a self, _: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
         Box::pin(async move {
             let (wires, other) = (&self.wires, NodeId::from(port % 100));
             wires.cross((self.node, other), RECONNECT).await;
@@ -143,7 +143,7 @@ impl Listener for Port {
         Ok(())
     }
 
-    fn accept(&self) -> Pending<'_, (BoxStream, SocketAddr)> {
+    fn accept(&self) -> IoFuture<'_, (BoxStream, SocketAddr)> {
         Box::pin(async move {
             let stream = self.streams.lock().await.recv().await.ok_or(io::ErrorKind::ConnectionAborted)?;
             Ok((stream, SocketAddr::from(([127, 0, 0, 1], 1))))

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use strandline_broker::{BrokerCut, Unsettled, settle};
+use strandline_broker::{BrokerSnapshot, UnfinalizedCopy, settle};
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_log::fs::{FileSystem, OpenMode, SharedFs, read_file};
 use strandline_log::testing::committed;
-use strandline_log::{Handles, Log, LogConfig, LogOptions};
+use strandline_log::{FileCache, Log, LogConfig, LogOptions};
 
 use super::programs::Outcome;
 use super::{DATA, Simulation};
@@ -25,7 +25,7 @@ impl Simulation {
         let Some(managers) = managers else { return };
         let copy: SharedFs = Arc::new(MemoryFs::new());
         let (mut open, mut epochs, mut ends) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
-        for (broker, cut) in self.cluster.brokers.iter().zip(BrokerCut::of_all(&managers)) {
+        for (broker, cut) in self.cluster.brokers.iter().zip(BrokerSnapshot::of_all(&managers)) {
             let disk = broker.disk();
             for partition in cut.write(disk.as_ref(), Path::new(COPY), None, None).unwrap() {
                 epochs.insert(partition.id(), partition.leader_epoch);
@@ -38,8 +38,9 @@ impl Simulation {
         let epoch = |topic: &str, index: i32| epochs.get(&TopicPartition::new(topic, index)).copied();
         let image = image(&self.cluster.brokers, 2).copy(|_| true, None, epoch).unwrap();
         let now = self.cluster.now();
-        let values = Values::broker(std::iter::empty::<(&str, &str)>()).unwrap().0;
-        let unsettled = Unsettled { root: Path::new(COPY), image: &image, ends: &ends, unchecked: &open, as_of: None };
+        let values = ConfigValues::broker(std::iter::empty::<(&str, &str)>()).unwrap().0;
+        let unsettled =
+            UnfinalizedCopy { root: Path::new(COPY), image: &image, ends: &ends, unchecked: &open, as_of: None };
         settle(copy.clone(), &unsettled, &values, now).unwrap();
         let seen = DATA.map(|broker| transactions(&copy, self.cluster.brokers[broker].id(), now));
         for (number, written) in self.written.iter().enumerate() {
@@ -69,7 +70,7 @@ fn transactions(fs: &SharedFs, partition: &TopicPartition, now: i64) -> Vec<usiz
         partition: partition.clone(),
         dir: Path::new(COPY).join(partition.to_string()),
         config: LogConfig::default(),
-        handles: Handles::new(fs.clone(), 64),
+        handles: FileCache::new(fs.clone(), 64),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,

@@ -6,10 +6,10 @@ use strandline_common::ids::Uuid;
 use strandline_coordinator::groups::offsets::{CommitPartition, CommitReply, CommitRequest, CommitTopic};
 use strandline_coordinator::transactions::end::{EndReply, EndRequest};
 use strandline_coordinator::transactions::init::{InitReply, InitRequest};
-use strandline_coordinator::transactions::partitions::{JoinReply, JoinRequest};
+use strandline_coordinator::transactions::partitions::{AddPartitionsReply, AddPartitionsRequest};
 use strandline_coordinator::transactions::{Reply, TransactionShard};
-use strandline_coordinator::{Producer, ReplyToken, StepOf};
-use strandline_log::{Admission, FirstBatch, Guard, Origin};
+use strandline_coordinator::{CoordinatorResultOf, ProducerIdAndEpoch, ReplyToken};
+use strandline_log::{AppendOptions, AppendOrigin, FirstTxnBatch, VerificationGuard};
 use strandline_protocol::ErrorCode;
 use strandline_record::{BatchBuilder, BatchOptions, ProducerState};
 
@@ -40,7 +40,7 @@ pub(super) struct Written {
 /// A running program.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Program {
-    producer: Option<Producer>,
+    producer: Option<ProducerIdAndEpoch>,
     /// The number of the open transaction.
     open: Option<usize>,
     /// Whether a step has failed, so that the transaction must be aborted.
@@ -55,7 +55,7 @@ pub(super) struct Program {
 pub(super) struct Late {
     pub(super) broker: usize,
     batch: Bytes,
-    guard: Guard,
+    guard: VerificationGuard,
 }
 
 /// Errors that pass: the client repeats the request.
@@ -109,7 +109,7 @@ impl Simulation {
     /// Sends a request to the transaction coordinator. Returns an error if it does not run, or if the response is lost.
     fn ask<T: TryFrom<Reply>>(
         &mut self,
-        ask: impl FnOnce(&mut TransactionShard, ReplyToken, i64) -> StepOf<TransactionShard>,
+        ask: impl FnOnce(&mut TransactionShard, ReplyToken, i64) -> CoordinatorResultOf<TransactionShard>,
     ) -> Result<T, ErrorCode> {
         let mut reply = self.cluster.ask_transactions(ask)?;
         // The coordinator may be killed after the change is in its log, and before the client has the response.
@@ -135,18 +135,24 @@ impl Simulation {
     }
 
     /// Asks the coordinator to add a partition to a transaction, if this is the first write to it.
-    fn guard(&mut self, program: usize, producer: Producer, broker: usize, sequence: i32) -> Result<Guard, ErrorCode> {
+    fn guard(
+        &mut self,
+        program: usize,
+        producer: ProducerIdAndEpoch,
+        broker: usize,
+        sequence: i32,
+    ) -> Result<VerificationGuard, ErrorCode> {
         let partition = self.cluster.brokers[broker].partition().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         if self.skips_coordinator {
-            return Ok(Guard::Unchecked);
+            return Ok(VerificationGuard::Unchecked);
         }
-        let batch = FirstBatch { producer_id: producer.id, epoch: producer.epoch, sequence, raises_epoch: true };
+        let batch = FirstTxnBatch { producer_id: producer.id, epoch: producer.epoch, sequence, raises_epoch: true };
         let guard = partition.begin_verification(batch, self.cluster.now()).map_err(|error| error.code())?;
-        if matches!(guard, Guard::Noted(_)) {
+        if matches!(guard, VerificationGuard::Noted(_)) {
             let transactional_id = PROGRAMS[program].to_owned();
             let partitions = [partition.id().clone()].into();
-            let request = JoinRequest { transactional_id, producer, partitions, version: 2 };
-            let JoinReply(code) = self.ask(|shard, token, now| shard.join(token.into(), &request, now))?;
+            let request = AddPartitionsRequest { transactional_id, producer, partitions, version: 2 };
+            let AddPartitionsReply(code) = self.ask(|shard, token, now| shard.join(token.into(), &request, now))?;
             if code != ErrorCode::NONE {
                 return Err(code);
             }
@@ -154,7 +160,13 @@ impl Simulation {
         Ok(guard)
     }
 
-    fn write(&mut self, program: usize, producer: Producer, number: usize, partition: usize) -> Result<(), ErrorCode> {
+    fn write(
+        &mut self,
+        program: usize,
+        producer: ProducerIdAndEpoch,
+        number: usize,
+        partition: usize,
+    ) -> Result<(), ErrorCode> {
         let (broker, sequence) = (DATA[partition], self.written[number].records[partition]);
         let guard = self.guard(program, producer, broker, sequence)?;
         let producer = ProducerState { id: producer.id, epoch: producer.epoch, base_sequence: sequence };
@@ -175,9 +187,9 @@ impl Simulation {
         Ok(())
     }
 
-    fn append(&mut self, broker: usize, batch: Bytes, guard: Guard) -> Result<(), ErrorCode> {
+    fn append(&mut self, broker: usize, batch: Bytes, guard: VerificationGuard) -> Result<(), ErrorCode> {
         let partition = self.cluster.brokers[broker].partition().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
-        let admission = Admission { origin: Origin::Client, guard, transaction_version: 0 };
+        let admission = AppendOptions { origin: AppendOrigin::Client, guard, transaction_version: 0 };
         let appended = partition.append_as_leader(batch, admission, self.cluster.now(), true);
         appended.map(drop).map_err(|error| error.code())
     }
@@ -192,7 +204,7 @@ impl Simulation {
         }
     }
 
-    fn commit_offset(&mut self, program: usize, producer: Producer, number: usize) -> Result<(), ErrorCode> {
+    fn commit_offset(&mut self, program: usize, producer: ProducerIdAndEpoch, number: usize) -> Result<(), ErrorCode> {
         let guard = self.guard(program, producer, self.cluster.group_coordinator(), -1)?;
         let offset = i64::try_from(number).unwrap();
         let partition = CommitPartition { partition: 0, offset, leader_epoch: -1, metadata: None };
@@ -219,7 +231,7 @@ impl Simulation {
         }
     }
 
-    fn end(&mut self, program: usize, producer: Producer, number: usize, committed: bool) {
+    fn end(&mut self, program: usize, producer: ProducerIdAndEpoch, number: usize, committed: bool) {
         let was_sent = self.programs[program].ending.replace(committed).is_some();
         if committed && !was_sent {
             self.written[number].outcome = Outcome::Unknown;

@@ -5,9 +5,9 @@ use std::time::Duration;
 use strandline_common::clock::SharedClock;
 use strandline_common::transport::SharedTransport;
 use strandline_security::Secret;
-use strandline_security::http::{Content, Proxy, Url, exchange_through, form_encoded};
+use strandline_security::http::{Proxy, RequestBody, Url, exchange_through, form_encoded};
 use strandline_security::tls::TlsClient;
-use strandline_security::token::{Fetching, TokenError, TokenSource, token_of};
+use strandline_security::token::{TokenError, TokenFuture, TokenSource, token_of};
 
 /// The token endpoint, which is reached through the registry's proxy.
 #[derive(Debug)]
@@ -22,14 +22,14 @@ pub(super) struct Issuer {
 }
 
 impl TokenSource for Issuer {
-    fn fetch<'a>(&'a self, transport: &'a SharedTransport, clock: &'a SharedClock) -> Fetching<'a> {
+    fn fetch<'a>(&'a self, transport: &'a SharedTransport, clock: &'a SharedClock) -> TokenFuture<'a> {
         Box::pin(async move {
             let headers =
                 [("authorization", self.authorization.reveal().to_owned()), ("accept", "application/json".into())];
             let scope = self.scope.as_deref().map(|scope| format!("&scope={}", form_encoded(scope)));
             let form = format!("grant_type=client_credentials{}", scope.unwrap_or_default());
             let body = Some(("application/x-www-form-urlencoded", form.as_bytes()));
-            let content = Content { method: "POST", body, largest: 1 << 20 };
+            let content = RequestBody { method: "POST", body, largest: 1 << 20 };
             let sending =
                 exchange_through(self.proxy.as_ref(), transport, self.tls.as_ref(), &self.url, &headers, content);
             let response = tokio::select! {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hyper::HeaderMap;
 use serde_json::Value;
-use strandline_security::http::{self, Content, Response, Url};
+use strandline_security::http::{self, RequestBody, Response, Url};
 
 use super::{RegistryClient, RegistryError, Result};
 
@@ -18,7 +18,7 @@ const JSON: &str = "application/vnd.schemaregistry.v1+json";
 impl RegistryClient {
     /// Sends a request to the first server that answers.
     pub(super) async fn send(&self, method: &str, path: &str, body: Option<String>) -> Result<Value> {
-        let content = Content { method, body: body.as_ref().map(|body| (JSON, body.as_bytes())), largest: LARGEST };
+        let content = RequestBody { method, body: body.as_ref().map(|body| (JSON, body.as_bytes())), largest: LARGEST };
         let retries = self.settings.retries;
         let (mut problem, mut delay, mut requested) = ("it has no address".to_owned(), retries.first, Duration::ZERO);
         for attempt in 0..=retries.most {
@@ -67,7 +67,7 @@ impl RegistryClient {
         &self,
         mut url: Url,
         token: Option<&str>,
-        content: Content<'_>,
+        content: RequestBody<'_>,
     ) -> std::result::Result<(Response, HeaderMap), String> {
         let settings = &self.settings;
         for _ in 0..=MAX_REDIRECTS {

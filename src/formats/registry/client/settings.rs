@@ -27,10 +27,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use strandline_config::adopt::is_for_registry;
 use strandline_config::security::{self as key, SecurityKeys};
-use strandline_config::{Scope, Values};
+use strandline_config::{ConfigScope, ConfigValues};
 use strandline_security::http::{Proxy, Url};
 use strandline_security::tls::{TlsClient, TlsSettings};
-use strandline_security::token::Tokens;
+use strandline_security::token::TokenCache;
 use strandline_security::{Secret, SetupError};
 
 use super::oauth::Issuer;
@@ -133,7 +133,7 @@ pub struct Settings {
     /// Whether new schemas of written values are registered.
     pub registers: bool,
     /// The tokens for requests, if an OAuth server issues them.
-    pub tokens: Option<Arc<Tokens>>,
+    pub tokens: Option<Arc<TokenCache>>,
     /// The proxy for all requests.
     pub proxy: Option<Proxy>,
     /// How long a request may take.
@@ -220,7 +220,7 @@ impl Settings {
                 let authorization = Secret::new(format!("Basic {}", STANDARD.encode(client)));
                 let scope = keys.get("bearer.auth.scope").map(|scope| (*scope).to_owned());
                 let issuer = Issuer { url, tls: tls.clone(), proxy: proxy.clone(), authorization, scope, timeout };
-                Some(Arc::new(Tokens::new(Arc::new(issuer))))
+                Some(Arc::new(TokenCache::new(Arc::new(issuer))))
             }
         };
         let strategy = |key| keys.get(key).map_or(Ok(SubjectNames::default()), |name| SubjectNames::parse(key, name));
@@ -309,8 +309,8 @@ fn tls(keys: &BTreeMap<&str, &str>, kafka: &[(String, String)]) -> Result<TlsCli
     };
     // This key has no default, and no meaning here.
     let pairs = pairs.into_iter().chain([("bootstrap.servers", "registry:0")]);
-    let (values, _) =
-        Values::client(Scope::Client, pairs).map_err(|error| SetupError(format!("schema registry: {error}")))?;
+    let (values, _) = ConfigValues::client(ConfigScope::Client, pairs)
+        .map_err(|error| SetupError(format!("schema registry: {error}")))?;
     let keys = SecurityKeys::of_client(&values);
     let verifies = keys.client_only(key::ENABLE_SSL_CERTIFICATE_VERIFICATION);
     TlsClient::new(&TlsSettings::of(&keys)?, verifies)

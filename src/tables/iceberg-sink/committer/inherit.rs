@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_common::shutdown::Shutdown;
-use strandline_config::tiered::Origin;
+use strandline_config::tiered::TopicOrigin;
 use strandline_iceberg::RowLimits;
 use strandline_iceberg::data::rows_before;
 use strandline_iceberg::manifest::DataFile;
@@ -32,7 +32,7 @@ use super::{Modes, TopicTables, columns, new_bad_table};
 /// The new life of a topic, whose tables inherit rows.
 #[derive(Debug)]
 pub(crate) struct Heir<'a> {
-    pub(crate) origin: Origin,
+    pub(crate) origin: TopicOrigin,
     /// Its `iceberg.mode`.
     pub(crate) mode: &'a str,
     /// By partition, the offset from which its log has every record, if that is known.
@@ -99,8 +99,8 @@ fn folder_of(store: &Store, life: &PartitionName, suffix: &str) -> Folder {
 }
 
 /// Returns the newest life before this one whose table has read or inherited anything, and that table.
-async fn newest_table(store: &Store, origin: Origin) -> Result<Option<(Origin, PartitionName, Table)>> {
-    for origin in std::iter::successors(Some(origin), Origin::skipped) {
+async fn newest_table(store: &Store, origin: TopicOrigin) -> Result<Option<(TopicOrigin, PartitionName, Table)>> {
+    for origin in std::iter::successors(Some(origin), TopicOrigin::skipped) {
         let Some(life) = PartitionName::in_folder(&origin.folder, 0) else { break };
         let table = Table::open_if_exists(folder_of(store, &life, "")).await?;
         if let Some(table) = table.filter(|table| !table.metadata.offsets().is_empty()) {

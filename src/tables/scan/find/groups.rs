@@ -12,10 +12,10 @@ use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_protocol::ErrorCode;
 
-use super::Hit;
+use super::SearchHit;
 use crate::ScanError;
 use crate::scan::{Scan, ScanOptions};
-use crate::schema::{Column, Shape};
+use crate::schema::{Column, ScanSchema};
 use crate::source::SharedSource;
 
 /// The topic with the committed offsets of all groups.
@@ -25,20 +25,20 @@ const AT_ONCE: usize = 16;
 
 /// The groups that read each topic, with their committed offsets by partition.
 #[derive(Debug, Default)]
-pub struct Groups {
+pub struct GroupOffsetsByTopic {
     by_topic: HashMap<String, BTreeMap<String, HashMap<i32, Offset>>>,
     /// The groups that the client may not describe.
     hidden: Vec<String>,
 }
 
-impl Groups {
+impl GroupOffsetsByTopic {
     /// Requests the offsets and the assignments of all groups of a cluster.
     ///
     /// # Errors
     /// The errors of the requests, unless a group was deleted meanwhile or the client may not describe it.
-    pub fn of_cluster(admin: &Admin) -> BoxFuture<'_, Result<Groups>> {
+    pub fn of_cluster(admin: &Admin) -> BoxFuture<'_, Result<GroupOffsetsByTopic>> {
         Box::pin(async move {
-            let mut groups = Groups::default();
+            let mut groups = GroupOffsetsByTopic::default();
             let ids: Vec<String> = admin.list_groups().await?.into_iter().map(|group| group.id).collect();
             for ids in ids.chunks(AT_ONCE) {
                 let requests: Vec<_> = ids.iter().map(|id| partitions_of(admin, id)).collect();
@@ -58,8 +58,8 @@ impl Groups {
     ///
     /// # Errors
     /// The errors of a scan.
-    pub fn of_log(source: SharedSource) -> std::result::Result<Groups, ScanError> {
-        let shape = Shape::of(&[Column::Key, Column::Value]);
+    pub fn of_log(source: SharedSource) -> std::result::Result<GroupOffsetsByTopic, ScanError> {
+        let shape = ScanSchema::of(&[Column::Key, Column::Value]);
         let mut reader = Scan::new(source, ScanOptions { shape, ..ScanOptions::default() })?.reader();
         let mut last = HashMap::new();
         while let Some(batch) = reader.next_batch()? {
@@ -69,7 +69,7 @@ impl Groups {
                 last.extend(key.and_then(commit_key).map(|key| (key, offset)));
             }
         }
-        let mut groups = Groups::default();
+        let mut groups = GroupOffsetsByTopic::default();
         for ((id, name), offset) in last.into_iter().filter(|(_, offset)| offset.is_some()) {
             groups.add(&id, name, offset);
         }
@@ -82,7 +82,7 @@ impl Groups {
     }
 
     /// Returns the groups that are past a hit, and the other groups that read its topic.
-    pub fn of(&self, hit: &Hit) -> [Vec<&str>; 2] {
+    pub fn of(&self, hit: &SearchHit) -> [Vec<&str>; 2] {
         let (mut past, mut waiting) = (Vec::new(), Vec::new());
         for (id, offsets) in self.by_topic.get(hit.partition.topic.as_str()).into_iter().flatten() {
             let is_past = offsets.get(&hit.partition.partition).is_some_and(|offset| *offset > hit.offset);

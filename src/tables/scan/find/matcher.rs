@@ -19,14 +19,14 @@ use strandline_registry::framing::{self, SchemaKey};
 
 use super::escapes;
 use crate::ScanError;
-use crate::formats::{Catalog, printable};
+use crate::formats::{SchemaLookup, printable};
 
 /// The number of unknown ids after which the registry is not asked for more: binary numbers look like ids too.
 const MAX_UNKNOWN: usize = 100;
 
 /// A text to search for; see the module.
 #[derive(Debug)]
-pub struct Matcher {
+pub struct TextMatcher {
     pattern: Regex,
     /// The text's runs of ASCII letters and digits, in lower case. JSON writes them without escapes, so each match has them.
     runs: Vec<Finder<'static>>,
@@ -34,12 +34,12 @@ pub struct Matcher {
     number: Option<i64>,
 }
 
-impl Matcher {
+impl TextMatcher {
     /// Creates the matcher of a text.
     ///
     /// # Errors
     /// [`ScanError::Invalid`] if the text is empty or too long.
-    pub fn new(text: &str) -> Result<Matcher, ScanError> {
+    pub fn new(text: &str) -> Result<TextMatcher, ScanError> {
         if text.is_empty() {
             return Err(ScanError::Invalid("text is empty: specify the text to search for".to_owned()));
         }
@@ -47,7 +47,7 @@ impl Matcher {
         let pattern = pattern.map_err(|_| ScanError::Invalid("text is too long to search for".to_owned()))?;
         let lower = text.to_ascii_lowercase();
         let runs = lower.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|run| !run.is_empty());
-        Ok(Matcher {
+        Ok(TextMatcher {
             pattern,
             runs: runs.map(|run| Finder::new(run).into_owned()).collect(),
             has_letters: text.bytes().any(|byte| byte.is_ascii_alphabetic()),
@@ -99,14 +99,14 @@ impl Matcher {
 /// Converts the keys and values of a topic that have schemas to JSON.
 pub struct Decoder {
     topic: String,
-    catalog: Catalog,
+    catalog: SchemaLookup,
     /// The schemas so far, of values and of keys.
-    known: [Mutex<Known>; 2],
+    known: [Mutex<SchemaCache>; 2],
     problem: OnceLock<String>,
 }
 
 #[derive(Default)]
-struct Known {
+struct SchemaCache {
     registry: Option<Arc<ValueSchemas>>,
     schemas: HashMap<SchemaKey, Option<Arc<Parsed>>>,
     /// The number of ids that the registry lacks; [`MAX_UNKNOWN`] if it cannot be asked.
@@ -121,7 +121,7 @@ impl std::fmt::Debug for Decoder {
 
 impl Decoder {
     /// Creates the decoder of a topic.
-    pub fn new(topic: &str, catalog: Catalog) -> Decoder {
+    pub fn new(topic: &str, catalog: SchemaLookup) -> Decoder {
         Decoder { topic: topic.to_owned(), catalog, known: Default::default(), problem: OnceLock::new() }
     }
 
@@ -159,7 +159,7 @@ impl Decoder {
         known.schemas.entry(id).or_insert(found.ok()).clone()
     }
 
-    fn request(&self, known: &mut Known, id: SchemaKey, form: Form) -> Result<Arc<Parsed>, ScanError> {
+    fn request(&self, known: &mut SchemaCache, id: SchemaKey, form: Form) -> Result<Arc<Parsed>, ScanError> {
         if known.registry.is_none() {
             known.registry = (self.catalog)(form)?;
         }

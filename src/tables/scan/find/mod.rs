@@ -2,7 +2,7 @@
 //!
 //! | file | what is in it |
 //! |---|---|
-//! | this one | [`Finder`] reads partitions one after the other, in steps, and keeps the oldest hits |
+//! | this one | [`TopicSearcher`] reads partitions one after the other, in steps, and keeps the oldest hits |
 //! | `matcher`, [`escapes`] | whether a record contains the text; the letters that JSON writes as escapes |
 //! | `groups` | which groups have read a hit |
 //! | `table` | the hits as an Arrow table |
@@ -24,20 +24,20 @@ use strandline_log::DECOMPRESSED_LIMIT;
 use strandline_protocol::ErrorCode;
 use strandline_record::{Batch, BatchError, EndTxnMarker, batches};
 
-pub use self::groups::{Groups, OFFSETS_TOPIC};
-pub use self::matcher::{Decoder, Matcher};
+pub use self::groups::{GroupOffsetsByTopic, OFFSETS_TOPIC};
+pub use self::matcher::{Decoder, TextMatcher};
 use crate::ScanError;
-use crate::formats::Catalog;
-use crate::scan::{Position, Scan, ScanOptions};
-use crate::source::{Cursor, PartitionRange, SharedSource};
-use crate::times::Times;
+use crate::formats::SchemaLookup;
+use crate::scan::{Scan, ScanBound, ScanOptions};
+use crate::source::{PartitionCursor, PartitionRange, SharedSource};
+use crate::times::TimeRange;
 
 /// The default of the largest number of hits.
 pub const LIMIT: usize = 10_000;
 
 /// A record that contains the text. Its key, value and headers are text for a person.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Hit {
+pub struct SearchHit {
     /// Its partition.
     pub partition: TopicPartition,
     /// Its offset.
@@ -56,9 +56,9 @@ pub struct Hit {
 
 /// The result of a search.
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct SearchResult {
     /// The oldest hits, in the order of their timestamps.
-    pub hits: Vec<Hit>,
+    pub hits: Vec<SearchHit>,
     /// Whether the limit has left out newer hits.
     pub has_more: bool,
     /// The topics that the client may not read.
@@ -67,7 +67,7 @@ pub struct Found {
     pub notes: Vec<String>,
 }
 
-impl Found {
+impl SearchResult {
     /// Returns a sentence for each reason why hits may be missing. `option` is the name of the limit.
     pub fn warnings(&self, option: &str) -> Vec<String> {
         let (topics, count) = (self.unreadable.join(", "), self.hits.len());
@@ -80,42 +80,50 @@ impl Found {
 }
 
 /// A topic that is searched.
-struct Searched {
+struct SearchedTopic {
     source: SharedSource,
     decoder: Decoder,
-    times: Times,
+    times: TimeRange,
 }
 
 /// What is left to search of a partition.
-struct Part {
-    topic: Arc<Searched>,
+struct RemainingRange {
+    topic: Arc<SearchedTopic>,
     range: PartitionRange,
     /// The end of the log, up to which markers are looked for.
     log_end: Offset,
-    cursor: Option<Box<dyn Cursor>>,
+    cursor: Option<Box<dyn PartitionCursor>>,
 }
 
 /// Searches topics; see the module.
-pub struct Finder {
-    matcher: Matcher,
+pub struct TopicSearcher {
+    matcher: TextMatcher,
     limit: usize,
-    parts: VecDeque<Part>,
+    parts: VecDeque<RemainingRange>,
     /// The hits of the current partition whose transactions have had no marker yet.
-    open: HashMap<ProducerId, Vec<Hit>>,
+    open: HashMap<ProducerId, Vec<SearchHit>>,
     /// No record after this time can be among the oldest hits.
     newest: Timestamp,
-    found: Found,
+    found: SearchResult,
     total: u64,
 }
 
-impl Finder {
+impl TopicSearcher {
     /// Creates a search for the oldest `limit` records with this text. It has no topics yet.
     ///
     /// # Errors
-    /// The errors of [`Matcher::new`].
-    pub fn new(text: &str, limit: usize) -> Result<Finder, ScanError> {
+    /// The errors of [`TextMatcher::new`].
+    pub fn new(text: &str, limit: usize) -> Result<TopicSearcher, ScanError> {
         let (parts, open, found) = Default::default();
-        Ok(Finder { matcher: Matcher::new(text)?, limit, parts, open, newest: Timestamp::MAX, found, total: 0 })
+        Ok(TopicSearcher {
+            matcher: TextMatcher::new(text)?,
+            limit,
+            parts,
+            open,
+            newest: Timestamp::MAX,
+            found,
+            total: 0,
+        })
     }
 
     /// Adds a topic, and fixes its offsets.
@@ -125,13 +133,13 @@ impl Finder {
     pub fn add(
         &mut self,
         source: SharedSource,
-        catalog: &Catalog,
-        [start, end]: [Position; 2],
+        catalog: &SchemaLookup,
+        [start, end]: [ScanBound; 2],
     ) -> Result<(), ScanError> {
-        let times = Times { start: start.time(), end: end.time() };
+        let times = TimeRange { start: start.time(), end: end.time() };
         // Timestamps need not be sorted, so records before a time may be anywhere.
-        let end = if times.end.is_some() { Position::Latest } else { end };
-        let has_early_end = end != Position::Latest;
+        let end = if times.end.is_some() { ScanBound::Latest } else { end };
+        let has_early_end = end != ScanBound::Latest;
         let options = ScanOptions { start, end, read_committed: false, ..ScanOptions::default() };
         let fixed = Scan::new(source.clone(), options)
             .and_then(|scan| Ok((scan, if has_early_end { source.bounds(false)? } else { Vec::new() })));
@@ -139,11 +147,11 @@ impl Finder {
             Ok(fixed) => fixed,
             Err(error) => return self.leave_out(source.topic(), error),
         };
-        let topic = Arc::new(Searched { decoder: Decoder::new(source.topic(), catalog.clone()), source, times });
+        let topic = Arc::new(SearchedTopic { decoder: Decoder::new(source.topic(), catalog.clone()), source, times });
         for range in scan.ranges().iter().filter(|range| range.start < range.end) {
             let log_end = bounds.iter().find(|it| it.partition == range.partition).map_or(range.end, |it| it.end);
             self.total += (range.end - range.start) as u64;
-            self.parts.push_back(Part { topic: topic.clone(), range: *range, log_end, cursor: None });
+            self.parts.push_back(RemainingRange { topic: topic.clone(), range: *range, log_end, cursor: None });
         }
         Ok(())
     }
@@ -160,7 +168,7 @@ impl Finder {
         self.parts.front().filter(|_| self.open.is_empty()).map(|part| (part.range.partition, part.range.start))
     }
 
-    /// Leaves out what an earlier search of its only topic has read before this [position](Finder::position).
+    /// Leaves out what an earlier search of its only topic has read before this [position](TopicSearcher::position).
     pub fn skip_to(&mut self, (partition, offset): (i32, Offset)) {
         self.parts.retain(|part| part.range.partition >= partition);
         if let Some(part) = self.parts.front_mut().filter(|part| part.range.partition == partition) {
@@ -205,7 +213,7 @@ impl Finder {
     }
 
     /// Returns the hits so far. A hit that lacks its marker is left out, because its transaction may have ended.
-    pub fn finish(&mut self) -> Found {
+    pub fn finish(&mut self) -> SearchResult {
         self.found.has_more |= keep_oldest(&mut self.found.hits, self.limit);
         std::mem::take(&mut self.found)
     }
@@ -231,7 +239,7 @@ impl Finder {
     }
 
     /// Searches the next chunk of a partition; returns whether its log has more.
-    fn read(&mut self, part: &mut Part) -> Result<bool, ScanError> {
+    fn read(&mut self, part: &mut RemainingRange) -> Result<bool, ScanError> {
         let source = &part.topic.source;
         let cursor = match &mut part.cursor {
             Some(cursor) => cursor,
@@ -248,13 +256,13 @@ impl Finder {
         Ok(part.range.start < part.log_end)
     }
 
-    fn search(&mut self, name: &TopicPartition, part: &Part, batch: &Batch<'_>) -> Result<(), BatchError> {
-        let Searched { decoder, times, .. } = &*part.topic;
+    fn search(&mut self, name: &TopicPartition, part: &RemainingRange, batch: &Batch<'_>) -> Result<(), BatchError> {
+        let SearchedTopic { decoder, times, .. } = &*part.topic;
         if batch.is_control() {
             if let Some(marker) = EndTxnMarker::read(batch)? {
                 let transaction = Some(if marker.committed { "committed" } else { "aborted" });
                 let hits = self.open.remove(&batch.producer_id()).unwrap_or_default();
-                hits.into_iter().for_each(|hit| self.keep(Hit { transaction, ..hit }));
+                hits.into_iter().for_each(|hit| self.keep(SearchHit { transaction, ..hit }));
             }
             return Ok(());
         }
@@ -274,7 +282,7 @@ impl Finder {
                 continue;
             }
             let headers = record.headers.into_iter().map(|it| (matcher::shown(it.key), it.value.map(matcher::shown)));
-            let hit = Hit {
+            let hit = SearchHit {
                 partition: name.clone(),
                 offset: record.offset,
                 timestamp: record.timestamp,
@@ -296,7 +304,7 @@ impl Finder {
         Ok(())
     }
 
-    fn keep(&mut self, hit: Hit) {
+    fn keep(&mut self, hit: SearchHit) {
         let hits = &mut self.found.hits;
         hits.push(hit);
         if hits.len() / 2 > self.limit {
@@ -307,7 +315,7 @@ impl Finder {
 }
 
 /// Sorts hits by their time, and keeps the first `limit`. Returns whether there were more.
-fn keep_oldest(hits: &mut Vec<Hit>, limit: usize) -> bool {
+fn keep_oldest(hits: &mut Vec<SearchHit>, limit: usize) -> bool {
     hits.sort_by(|a, b| (a.timestamp, &a.partition, a.offset).cmp(&(b.timestamp, &b.partition, b.offset)));
     let has_more = hits.len() > limit;
     hits.truncate(limit);

@@ -10,14 +10,14 @@ use arrow_array::{
 use arrow_buffer::OffsetBuffer;
 use arrow_schema::{ArrowError, Field};
 
-use super::{Found, Groups};
+use super::{GroupOffsetsByTopic, SearchResult};
 
-impl Found {
+impl SearchResult {
     /// Returns a row for each hit. The columns of groups are null if the groups are not known.
     ///
     /// # Errors
     /// An error of Arrow, which these columns do not cause.
-    pub fn table(&self, groups: Option<&Groups>) -> Result<RecordBatch, ArrowError> {
+    pub fn table(&self, groups: Option<&GroupOffsetsByTopic>) -> Result<RecordBatch, ArrowError> {
         let hits = || self.hits.iter();
         let times: TimestampMillisecondArray = hits().map(|hit| Some(hit.timestamp).filter(|it| *it != -1)).collect();
         let headers = || hits().flat_map(|hit| &hit.headers);

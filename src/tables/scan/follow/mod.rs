@@ -1,6 +1,6 @@
 //! Follows a topic: returns its records as record batches, as they arrive, without an end.
 //!
-//! A [`Follow`] reads all partitions at once, through a [`Consumer`]. Rows are in the order of their offsets within a
+//! A [`TopicStream`] reads all partitions at once, through a [`Consumer`]. Rows are in the order of their offsets within a
 //! partition, and in the order of arrival between partitions. A record batch is returned when it has `batch_rows` rows
 //! or is large, or `max_wait` after its first row arrived; it is never empty.
 //!
@@ -24,19 +24,19 @@ use arrow_array::RecordBatch;
 use arrow_schema::{Field, Fields, Schema, SchemaRef};
 use futures_util::future::BoxFuture;
 use strandline_client::ClientError;
-use strandline_client::consumer::{Consumer, FetchedBatch, Polled, RebalanceEvent};
+use strandline_client::consumer::{Consumer, FetchedBatch, PollResult, RebalanceEvent};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_network::MetadataScope;
 use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 use strandline_protocol::ErrorCode;
 
-use self::gathered::{Gathered, Limits};
+use self::gathered::{BatchLimits, RowBuffer};
 use super::ScanError;
 use super::parts::ScanParts;
 use super::paths::FieldPath;
-use super::problems::Notices;
-use super::rows::{Finished, Rows};
-use super::schema::{Column, Shape};
+use super::problems::DecodeWarnings;
+use super::rows::{FinishedRows, RowsBuilder};
+use super::schema::{Column, ScanSchema};
 use strandline_columns::Inference;
 
 /// The default of how long rows wait for more.
@@ -45,7 +45,7 @@ pub const MAX_WAIT: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_secs(10);
 
 /// A followed topic; see the module.
-pub struct Follow {
+pub struct TopicStream {
     consumer: Consumer,
     topic: Arc<str>,
     topic_id: Uuid,
@@ -57,12 +57,12 @@ pub struct Follow {
     /// If it starts at a time: that time, and the partitions that have reached it or have another position.
     start: Option<Timestamp>,
     begun: BTreeSet<i32>,
-    shape: Shape,
+    shape: ScanSchema,
     schema: SchemaRef,
-    limits: Limits,
+    limits: BatchLimits,
     /// Whether the offsets of returned rows are committed when the next batch is requested.
     commits: bool,
-    gathered: Gathered,
+    gathered: RowBuffer,
     /// The offsets after returned rows that are not committed yet.
     given: HashMap<TopicPartition, CommittedOffset>,
     /// Partitions that the group has assigned, and that have no position yet.
@@ -73,7 +73,7 @@ pub struct Follow {
     events: Option<VecDeque<RebalanceEvent>>,
     /// Whether the cluster has returned metadata of the topic.
     met: bool,
-    notices: Notices,
+    notices: DecodeWarnings,
     /// The offset after the returned rows of each partition.
     positions: BTreeMap<i32, Offset>,
     /// Whether the fields of JSON values are still to be inferred.
@@ -82,7 +82,7 @@ pub struct Follow {
     columns: Option<Vec<(String, String)>>,
 }
 
-impl Follow {
+impl TopicStream {
     /// Follows the topic of `parts`, each partition from the first offset of its range on, with its shape and
     /// `batch_rows`; with `all`, also partitions that are added later. If `consumer` has a group, it joins the group,
     /// and `parts` must have all partitions. The consumer must not have auto-commit enabled.
@@ -95,7 +95,7 @@ impl Follow {
         all: bool,
         max_wait: Duration,
         commits: bool,
-    ) -> Result<Follow, ScanError> {
+    ) -> Result<TopicStream, ScanError> {
         let begins: BTreeMap<i32, Offset> = parts.ranges.iter().map(|range| (range.partition, range.start)).collect();
         if consumer.config().group_id.is_some() {
             consumer.subscribe([parts.topic.as_str()])?;
@@ -103,7 +103,7 @@ impl Follow {
             let name = |partition| TopicPartition::new(parts.topic.as_str(), partition);
             consumer.assign_from(begins.iter().map(|(partition, offset)| (name(*partition), Some(*offset))))?;
         }
-        Ok(Follow {
+        Ok(TopicStream {
             positions: if consumer.config().group_id.is_some() { BTreeMap::new() } else { begins.clone() },
             infers: false,
             columns: None,
@@ -117,14 +117,14 @@ impl Follow {
             begun: BTreeSet::new(),
             schema: parts.shape.schema(),
             shape: parts.shape.clone(),
-            limits: Limits { batch_rows: parts.batch_rows.max(1), max_wait },
-            gathered: Gathered::default(),
+            limits: BatchLimits { batch_rows: parts.batch_rows.max(1), max_wait },
+            gathered: RowBuffer::default(),
             given: HashMap::new(),
             unplaced: Vec::new(),
             going: Vec::new(),
             events: None,
             met: false,
-            notices: Notices::default(),
+            notices: DecodeWarnings::default(),
         })
     }
 
@@ -134,7 +134,7 @@ impl Follow {
     }
 
     /// Returns its columns.
-    pub fn shape(&self) -> &Shape {
+    pub fn shape(&self) -> &ScanSchema {
         &self.shape
     }
 
@@ -150,7 +150,7 @@ impl Follow {
     }
 
     /// Returns the notices about the values so far.
-    pub fn notices(&self) -> &Notices {
+    pub fn notices(&self) -> &DecodeWarnings {
         &self.notices
     }
 
@@ -205,7 +205,7 @@ impl Follow {
                 let wait = [waits, left].into_iter().flatten().fold(LOOK, Duration::min);
                 let wait = wait.min(fresh.max(Duration::from_millis(100)));
                 let room = self.limits.batch_rows - self.gathered.rows;
-                let Polled { events, batches } = match self.consumer.poll(Some(room), wait).await {
+                let PollResult { events, batches } = match self.consumer.poll(Some(room), wait).await {
                     Err(ClientError::NoOffset(name)) => {
                         self.look_at_topic()?;
                         return Err(self.overtaken(name).await);
@@ -394,14 +394,14 @@ impl Follow {
             self.infers = false;
         }
         let has_headers = self.shape.columns.iter().any(|(_, column)| *column == Column::Headers);
-        self.shape = Shape { json: Some(Arc::new(json)), ..self.shape.clone() }.choose(self.columns.as_deref())?;
+        self.shape = ScanSchema { json: Some(Arc::new(json)), ..self.shape.clone() }.choose(self.columns.as_deref())?;
         self.shape.columns.retain(|(_, column)| has_headers || *column != Column::Headers);
         self.schema = self.shape.schema();
         Ok(())
     }
 
-    fn decode(&self) -> Result<Finished, ScanError> {
-        let mut rows = Rows::new(&self.shape, self.schema.clone(), usize::MAX, false);
+    fn decode(&self) -> Result<FinishedRows, ScanError> {
+        let mut rows = RowsBuilder::new(&self.shape, self.schema.clone(), usize::MAX, false);
         self.gathered.batches.iter().for_each(|batch| rows.add_fetched(batch));
         rows.finish()
     }
@@ -415,7 +415,7 @@ impl Follow {
         if self.widen(&decoded) {
             decoded = self.decode()?;
         }
-        let Finished { batch: made, failed, notices, .. } = decoded;
+        let FinishedRows { batch: made, failed, notices, .. } = decoded;
         if let (0, Some(error)) = (made.num_rows(), failed) {
             return Err(error);
         }

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use strandline_client::ClientError;
 use strandline_client::consumer::RebalanceEvent;
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_network::offsets::{CommittedOffset, Committer, LATEST, of_current_topics};
+use strandline_network::offsets::{CommitIdentity, CommittedOffset, LATEST, of_current_topics};
 
-use super::Follow;
+use super::TopicStream;
 
-impl Follow {
-    /// Makes [`Follow::next`] return at each rebalance, which the caller then takes by [`Follow::next_rebalance`].
+impl TopicStream {
+    /// Makes [`TopicStream::next`] return at each rebalance, which the caller then takes by [`TopicStream::next_rebalance`].
     pub fn report_rebalances(&mut self) {
         self.events = Some(VecDeque::new());
     }
@@ -83,7 +83,7 @@ impl Follow {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] without a group, and if the stream commits by itself.
-    pub fn offsets_to_send(&self) -> Result<(Committer, HashMap<TopicPartition, CommittedOffset>), ClientError> {
+    pub fn offsets_to_send(&self) -> Result<(CommitIdentity, HashMap<TopicPartition, CommittedOffset>), ClientError> {
         let no_group = || ClientError::invalid("the stream has no group: create it with group_id");
         let committer = self.consumer.committer().ok_or_else(no_group)?;
         if self.commits {

@@ -15,13 +15,13 @@ use strandline_codecs::json_schema::{is_inferred, settles};
 use strandline_columns::join::joined;
 use strandline_columns::types::{content_of, field_of, list, map, pair_of, retyped, with_children};
 
-use super::Follow;
-use crate::rows::Finished;
+use super::TopicStream;
+use crate::rows::FinishedRows;
 use crate::schema::OnError;
 
-impl Follow {
+impl TopicStream {
     /// Widens the columns if the collected rows, which were `decoded`, need that. Returns whether a type has changed.
-    pub(super) fn widen(&mut self, decoded: &Finished) -> bool {
+    pub(super) fn widen(&mut self, decoded: &FinishedRows) -> bool {
         let mut inferred = self.shape.json.iter().flat_map(|json| json.fields()).filter(|it| is_inferred(it));
         let lacks_part = |it: &FieldRef| decoded.notices.left_out.keys().any(|path| path.starts_with(it.name()));
         if !decoded.misfits && !inferred.any(lacks_part) {

@@ -7,55 +7,55 @@ use std::collections::HashMap;
 
 use ahash::RandomState;
 
-use super::{NONE, Row};
+use super::{NONE, RowId};
 
-struct Group {
+struct RowGroup {
     hash: u64,
-    first_row: Row,
+    first_row: RowId,
     size: u32,
     is_touched: bool,
 }
 
 #[derive(Clone, Copy)]
-struct Link {
+struct GroupLink {
     /// The row's group, or `NONE` if it is unassigned or removed.
     group: u32,
-    next_row: Row,
+    next_row: RowId,
 }
 
 #[derive(Default)]
-pub(super) struct Groups {
+pub(super) struct GroupIndex {
     ids: HashMap<u64, u32, RandomState>,
-    groups: Vec<Group>,
+    groups: Vec<RowGroup>,
     /// Indexed by row.
-    links: Vec<Link>,
+    links: Vec<GroupLink>,
     touched: Vec<u32>,
 }
 
-impl Groups {
+impl GroupIndex {
     /// Returns whether a row belongs to a group.
-    pub(super) fn contains(&self, row: Row) -> bool {
+    pub(super) fn contains(&self, row: RowId) -> bool {
         self.links.get(row as usize).is_some_and(|link| link.group != NONE)
     }
 
     /// Adds a row that has never been in a group.
-    pub(super) fn insert(&mut self, row: Row, hash: u64) {
+    pub(super) fn insert(&mut self, row: RowId, hash: u64) {
         let id = *self.ids.entry(hash).or_insert_with(|| {
-            self.groups.push(Group { hash, first_row: NONE, size: 0, is_touched: false });
+            self.groups.push(RowGroup { hash, first_row: NONE, size: 0, is_touched: false });
             self.groups.len() as u32 - 1
         });
         if self.links.len() <= row as usize {
-            self.links.resize(row as usize + 1, Link { group: NONE, next_row: NONE });
+            self.links.resize(row as usize + 1, GroupLink { group: NONE, next_row: NONE });
         }
         let group = &mut self.groups[id as usize];
-        self.links[row as usize] = Link { group: id, next_row: group.first_row };
+        self.links[row as usize] = GroupLink { group: id, next_row: group.first_row };
         group.first_row = row;
         group.size += 1;
         self.touch(id);
     }
 
     /// Removes a row from its group, if it has one.
-    pub(super) fn remove(&mut self, row: Row) {
+    pub(super) fn remove(&mut self, row: RowId) {
         if self.contains(row) {
             let id = std::mem::replace(&mut self.links[row as usize].group, NONE);
             self.groups[id as usize].size -= 1;
@@ -86,7 +86,7 @@ impl Groups {
     }
 
     /// Appends a group's rows to `rows`, and unlinks its removed rows.
-    pub(super) fn collect(&mut self, hash: u64, rows: &mut Vec<Row>) {
+    pub(super) fn collect(&mut self, hash: u64, rows: &mut Vec<RowId>) {
         let Some(id) = self.ids.get(&hash) else { return };
         let group = &mut self.groups[*id as usize];
         let mut previous = NONE;
@@ -106,7 +106,7 @@ impl Groups {
     }
 
     /// Renumbers the rows, drops empty groups, and forgets which groups were touched.
-    pub(super) fn compact(&mut self, new_rows: &[Row]) {
+    pub(super) fn compact(&mut self, new_rows: &[RowId]) {
         let old = std::mem::take(self);
         for (link, row) in old.links.iter().zip(new_rows) {
             if link.group != NONE {

@@ -7,36 +7,36 @@ use ahash::RandomState;
 use hashbrown::HashTable;
 use strandline_common::ids::{Offset, Timestamp};
 
-use super::{NONE, Row, chain};
+use super::{NONE, RowId, chain};
 
 /// The position of a record, and the fields that decide whether it is current.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Record {
+pub(crate) struct RecordVersion {
     pub(crate) partition: i32,
     pub(crate) offset: Offset,
     pub(crate) timestamp: Timestamp,
     pub(crate) is_tombstone: bool,
 }
 
-struct Head {
-    record: Record,
-    /// The location of the key in [`Keys::bytes`].
+struct LatestRecord {
+    record: RecordVersion,
+    /// The location of the key in [`KeyIndex::bytes`].
     key_start: usize,
     key_len: u32,
     /// The key's head in another partition, or `NONE`.
     next: u32,
     /// The row assigned to this record, or `NONE`.
-    row: Row,
+    row: RowId,
     /// Whether this head starts the key's chain.
     is_first: bool,
-    /// Whether this head is listed in [`Keys::changed`].
+    /// Whether this head is listed in [`KeyIndex::changed`].
     is_changed: bool,
     /// Whether the record has been deleted from the log.
     is_expired: bool,
 }
 
 /// A hash table entry. It stores the hash so that the table can grow without reading any key.
-struct Slot {
+struct HashSlot {
     hash: u32,
     first_head: u32,
 }
@@ -48,28 +48,28 @@ fn spread(hash: u32) -> u64 {
 
 /// The heads of all keys, stored without a separate allocation per key.
 #[derive(Default)]
-pub(crate) struct Keys {
+pub(crate) struct KeyIndex {
     hasher: RandomState,
-    table: HashTable<Slot>,
-    heads: Vec<Head>,
+    table: HashTable<HashSlot>,
+    heads: Vec<LatestRecord>,
     bytes: Vec<u8>,
     /// The first head of each key that has changed since the last commit.
     changed: Vec<u32>,
     /// The rows whose records have been replaced since the last commit.
-    replaced: Vec<Row>,
+    replaced: Vec<RowId>,
 }
 
-impl Keys {
+impl KeyIndex {
     /// Returns the number of heads, including tombstones.
     pub(crate) fn head_count(&self) -> usize {
         self.heads.len()
     }
 
-    fn head(&self, id: u32) -> &Head {
+    fn head(&self, id: u32) -> &LatestRecord {
         &self.heads[id as usize]
     }
 
-    fn key(&self, head: &Head) -> &[u8] {
+    fn key(&self, head: &LatestRecord) -> &[u8] {
         &self.bytes[head.key_start..][..head.key_len as usize]
     }
 
@@ -78,7 +78,7 @@ impl Keys {
     }
 
     fn first_head(&self, hash: u32, key: &[u8]) -> Option<u32> {
-        let matches = |slot: &Slot| slot.hash == hash && self.key(self.head(slot.first_head)) == key;
+        let matches = |slot: &HashSlot| slot.hash == hash && self.key(self.head(slot.first_head)) == key;
         self.table.find(spread(hash), matches).map(|slot| slot.first_head)
     }
 
@@ -87,7 +87,7 @@ impl Keys {
     }
 
     /// Adds a record and returns its head. The records of each partition must arrive in offset order.
-    pub(crate) fn add(&mut self, key: &[u8], record: Record) -> u32 {
+    pub(crate) fn add(&mut self, key: &[u8], record: RecordVersion) -> u32 {
         let hash = self.hash(key);
         let Some(first) = self.first_head(hash, key) else { return self.add_key(hash, key, record) };
         self.mark_changed(first);
@@ -100,9 +100,9 @@ impl Keys {
         id
     }
 
-    fn add_key(&mut self, hash: u32, key: &[u8], record: Record) -> u32 {
+    fn add_key(&mut self, hash: u32, key: &[u8], record: RecordVersion) -> u32 {
         let id = self.heads.len() as u32;
-        self.heads.push(Head {
+        self.heads.push(LatestRecord {
             record,
             key_start: self.bytes.len(),
             key_len: key.len() as u32,
@@ -114,14 +114,20 @@ impl Keys {
         });
         self.bytes.extend_from_slice(key);
         self.changed.push(id);
-        self.table.insert_unique(spread(hash), Slot { hash, first_head: id }, |slot| spread(slot.hash));
+        self.table.insert_unique(spread(hash), HashSlot { hash, first_head: id }, |slot| spread(slot.hash));
         id
     }
 
-    fn add_partition(&mut self, first: u32, record: Record) -> u32 {
+    fn add_partition(&mut self, first: u32, record: RecordVersion) -> u32 {
         let id = self.heads.len() as u32;
-        let head =
-            Head { record, row: NONE, is_first: false, is_changed: false, is_expired: false, ..*self.head(first) };
+        let head = LatestRecord {
+            record,
+            row: NONE,
+            is_first: false,
+            is_changed: false,
+            is_expired: false,
+            ..*self.head(first)
+        };
         self.heads.push(head);
         self.heads[first as usize].next = id;
         id
@@ -141,7 +147,7 @@ impl Keys {
     }
 
     /// Forgets the records that match a predicate. This visits every key.
-    pub(super) fn expire(&mut self, is_expired: impl Fn(&Record) -> bool) {
+    pub(super) fn expire(&mut self, is_expired: impl Fn(&RecordVersion) -> bool) {
         for first in 0..self.heads.len() as u32 {
             let mut id = if self.head(first).is_first { first } else { NONE };
             while id != NONE {
@@ -161,18 +167,18 @@ impl Keys {
     }
 
     /// Returns the current record of each key.
-    pub(crate) fn current_records(&self) -> impl Iterator<Item = Record> {
+    pub(crate) fn current_records(&self) -> impl Iterator<Item = RecordVersion> {
         let firsts = (0..self.heads.len() as u32).filter(|id| self.head(*id).is_first);
         firsts.filter_map(|first| self.current_head(first)).map(|id| self.head(id).record)
     }
 
     /// Returns the record of each head, including tombstones.
-    pub(super) fn head_records(&self) -> impl Iterator<Item = Record> {
+    pub(super) fn head_records(&self) -> impl Iterator<Item = RecordVersion> {
         self.heads.iter().filter(|head| !head.is_expired).map(|head| head.record)
     }
 
     /// Returns the committed row of a key.
-    pub(super) fn row(&self, key: &[u8]) -> Option<Row> {
+    pub(super) fn row(&self, key: &[u8]) -> Option<RowId> {
         let first = self.first_head(self.hash(key), key)?;
         self.heads_from(first).map(|id| self.head(id).row).find(|row| *row != NONE)
     }
@@ -180,14 +186,14 @@ impl Keys {
     /// Numbers the records that have become current, starting at `next_row`, in partition and offset order.
     ///
     /// Returns their partitions, their offsets, and the rows that have stopped being current.
-    pub(super) fn commit(&mut self, next_row: Row) -> (Vec<i32>, Vec<Offset>, Vec<Row>) {
+    pub(super) fn commit(&mut self, next_row: RowId) -> (Vec<i32>, Vec<Offset>, Vec<RowId>) {
         let mut added = Vec::with_capacity(self.changed.len());
         for first in std::mem::take(&mut self.changed) {
             self.heads[first as usize].is_changed = false;
             let current = self.current_head(first);
             let mut id = first;
             while id != NONE {
-                let Head { record, row, next, .. } = *self.head(id);
+                let LatestRecord { record, row, next, .. } = *self.head(id);
                 if current != Some(id) {
                     self.release_row(id);
                 } else if row == NONE {
@@ -205,11 +211,11 @@ impl Keys {
     }
 
     /// Renumbers the rows, and drops the heads that cannot affect any result. All changes must be committed.
-    pub(super) fn compact(&mut self, new_rows: &[Row], keep_tombstones: bool) {
+    pub(super) fn compact(&mut self, new_rows: &[RowId], keep_tombstones: bool) {
         for head in self.heads.iter_mut().filter(|head| head.row != NONE) {
             head.row = new_rows[head.row as usize];
         }
-        let is_needed = |head: &Head| !head.is_expired && (keep_tombstones || !head.record.is_tombstone);
+        let is_needed = |head: &LatestRecord| !head.is_expired && (keep_tombstones || !head.record.is_tombstone);
         if self.heads.iter().all(is_needed) {
             return;
         }

@@ -17,12 +17,12 @@ use arrow_array::{Array, BooleanArray, Int32Array, Int64Array, LargeBinaryArray,
 use arrow_buffer::{BooleanBuffer, BooleanBufferBuilder};
 use strandline_common::ids::{Offset, Timestamp};
 
-use self::groups::Groups;
-use self::keys::{Keys, Record};
+use self::groups::GroupIndex;
+use self::keys::{KeyIndex, RecordVersion};
 use crate::ScanError;
 
 /// A row number.
-type Row = u32;
+type RowId = u32;
 /// Marks the absence of a row, head or group. An `Option` would double the size of each link.
 const NONE: u32 = u32::MAX;
 /// The timestamp of a record that has none.
@@ -31,7 +31,7 @@ pub(crate) const NO_TIMESTAMP: Timestamp = -1;
 const MIN_GARBAGE: usize = 4096;
 
 /// The effect of a commit.
-pub struct Changes {
+pub struct RowChanges {
     /// The partitions of the records that the caller must append, in order.
     pub partitions: Int32Array,
     /// The offsets of those records.
@@ -43,8 +43,8 @@ pub struct Changes {
 /// The index; see the module documentation.
 #[derive(Default)]
 pub struct RowIndex {
-    keys: Keys,
-    groups: Groups,
+    keys: KeyIndex,
+    groups: GroupIndex,
     is_live: Vec<bool>,
     live_count: usize,
     /// No row before this one is live.
@@ -87,7 +87,7 @@ impl RowIndex {
         check_capacity(self.is_live.len() + self.head_count() + keys.len())?;
         for (at, key) in keys.iter().enumerate() {
             let Some(key) = key else { continue };
-            let record = Record {
+            let record = RecordVersion {
                 partition: partitions.map_or(0, |column| column.value(at)),
                 offset: offsets.map_or((self.uncommitted + at) as Offset, |column| column.value(at)),
                 timestamp: timestamps
@@ -108,14 +108,14 @@ impl RowIndex {
     }
 
     /// Appends a row for each record that has become current, and removes the rows of superseded records.
-    pub fn commit(&mut self) -> Changes {
-        let (partitions, offsets, removed) = self.keys.commit(self.is_live.len() as Row);
+    pub fn commit(&mut self) -> RowChanges {
+        let (partitions, offsets, removed) = self.keys.commit(self.is_live.len() as RowId);
         self.uncommitted = 0;
         self.grow(offsets.len());
         for row in &removed {
             self.remove_row(*row);
         }
-        Changes { partitions: partitions.into(), offsets: offsets.into(), removed: sorted(removed) }
+        RowChanges { partitions: partitions.into(), offsets: offsets.into(), removed: sorted(removed) }
     }
 
     /// Returns whether each offset since the last commit holds a current record, or with `all_heads`, the last record of
@@ -123,7 +123,7 @@ impl RowIndex {
     pub fn record_mask(&self, all_heads: bool) -> BooleanArray {
         let mut mask = BooleanBufferBuilder::new(self.uncommitted);
         mask.append_n(self.uncommitted, false);
-        let select = |record: Record| {
+        let select = |record: RecordVersion| {
             if (record.offset as usize) < self.uncommitted {
                 mask.set_bit(record.offset as usize, true);
             }
@@ -162,12 +162,12 @@ impl RowIndex {
         Ok(())
     }
 
-    fn live_row(&self, row: i64) -> Result<Row, ScanError> {
-        let live = Row::try_from(row).ok().filter(|row| self.is_live.get(*row as usize) == Some(&true));
+    fn live_row(&self, row: i64) -> Result<RowId, ScanError> {
+        let live = RowId::try_from(row).ok().filter(|row| self.is_live.get(*row as usize) == Some(&true));
         live.ok_or_else(|| ScanError::Invalid(format!("row {row} is not in the index")))
     }
 
-    fn remove_row(&mut self, row: Row) {
+    fn remove_row(&mut self, row: RowId) {
         self.is_live[row as usize] = false;
         self.live_count -= 1;
         self.groups.remove(row);
@@ -208,7 +208,7 @@ impl RowIndex {
 
     /// Removes every row from its group.
     pub fn clear_groups(&mut self) {
-        self.groups = Groups::default();
+        self.groups = GroupIndex::default();
     }
 
     /// Returns the groups that have gained or lost a row since the last call or compaction.
@@ -244,7 +244,7 @@ impl RowIndex {
         let mut next_row = 0;
         for is_live in &self.is_live {
             new_rows.push(next_row);
-            next_row += Row::from(*is_live);
+            next_row += RowId::from(*is_live);
         }
         self.keys.compact(&new_rows, keep_tombstones);
         self.groups.compact(&new_rows);
@@ -267,7 +267,7 @@ fn chain(first: u32, next: impl Fn(u32) -> u32) -> impl Iterator<Item = u32> {
     std::iter::successors(Some(first), move |id| Some(next(*id)).filter(|id| *id != NONE))
 }
 
-fn sorted(mut rows: Vec<Row>) -> Int64Array {
+fn sorted(mut rows: Vec<RowId>) -> Int64Array {
     rows.sort_unstable();
     rows.dedup();
     rows.into_iter().map(i64::from).collect::<Vec<_>>().into()

@@ -8,7 +8,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::RowIndex;
-use super::keys::Record;
+use super::keys::RecordVersion;
 
 const KEYS: u8 = 8;
 const GROUPS: u64 = 5;
@@ -17,7 +17,7 @@ fn key_array(key: u8) -> LargeBinaryArray {
     LargeBinaryArray::from_iter_values([vec![0; usize::from(key)]])
 }
 
-fn batch(key: u8, record: Record) -> RecordBatch {
+fn batch(key: u8, record: RecordVersion) -> RecordBatch {
     let columns: [(&str, ArrayRef); 5] = [
         ("key", Arc::new(key_array(key))),
         ("partition", Arc::new(Int32Array::from(vec![record.partition]))),
@@ -28,7 +28,7 @@ fn batch(key: u8, record: Record) -> RecordBatch {
     RecordBatch::try_from_iter(columns).unwrap()
 }
 
-fn current_offset(log: &[(u8, Record)], key: u8) -> Option<i64> {
+fn current_offset(log: &[(u8, RecordVersion)], key: u8) -> Option<i64> {
     let records = log.iter().filter(|entry| entry.0 == key);
     let heads: BTreeMap<_, _> = records.map(|(_, record)| (record.partition, record)).collect();
     let winner = heads.into_values().max_by_key(|record| (record.timestamp, record.partition))?;
@@ -53,7 +53,7 @@ proptest! {
         let mut offset = 0;
         for (records, action) in steps {
             for (key, partition, timestamp, is_tombstone) in records {
-                let record = Record { partition: partition % partitions, offset, timestamp, is_tombstone };
+                let record = RecordVersion { partition: partition % partitions, offset, timestamp, is_tombstone };
                 index.apply(&batch(key, record)).unwrap();
                 log.push((key, record));
                 offset += 1;

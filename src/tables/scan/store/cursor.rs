@@ -9,13 +9,13 @@ use std::ops::Range;
 use bytes::Bytes;
 use strandline_common::ids::Offset;
 use strandline_record::{BatchError, LOG_OVERHEAD, batches};
-use strandline_tiered::object::Damaged;
+use strandline_tiered::object::CorruptSegment;
 use strandline_tiered::{RemoteLog, RemoteSegment, SegmentReader, StoreError, names};
 use tokio::task::JoinHandle;
 
 use super::StoreSource;
 use crate::ScanError;
-use crate::source::{Chunk, Cursor, PartitionRange};
+use crate::source::{LogChunk, PartitionCursor, PartitionRange};
 
 /// How many bytes are requested at once.
 const PART: u64 = 8 << 20;
@@ -26,7 +26,7 @@ const AHEAD: usize = 4;
 const KEPT_BUFFERS: usize = 128 << 20;
 
 /// Bytes of a segment, or the request for them.
-pub(super) struct Part<B> {
+pub(super) struct SegmentPart<B> {
     /// The index of the segment in the partition's state.
     segment: usize,
     /// Whether the scan needs no more of the segment. The bytes then end with a whole batch.
@@ -44,11 +44,11 @@ pub(super) struct StoreCursor {
     /// The segment that is being requested, with its remaining bytes.
     remaining: Option<(usize, Range<u64>)>,
     /// The requests in flight, in order.
-    pub(super) requests: VecDeque<Part<JoinHandle<Result<Bytes, StoreError>>>>,
+    pub(super) requests: VecDeque<SegmentPart<JoinHandle<Result<Bytes, StoreError>>>>,
     /// The first bytes of a batch whose end is in the next part.
     partial: Bytes,
     /// The bytes of a part after such a batch.
-    ready: Option<Part<Bytes>>,
+    ready: Option<SegmentPart<Bytes>>,
     /// The offset after the last batch that was checked, with its segment.
     checked: Option<(usize, Offset)>,
 }
@@ -96,7 +96,7 @@ impl StoreCursor {
             let end = bytes.end.min(bytes.start + PART);
             let (files, object) = (self.source.files.clone(), self.segment(segment).object.clone());
             let request = self.source.runtime.spawn(async move { files.read(&object, bytes.start..end).await });
-            self.requests.push_back(Part { segment, is_last: end == bytes.end, bytes: request });
+            self.requests.push_back(SegmentPart { segment, is_last: end == bytes.end, bytes: request });
             self.remaining = (end < bytes.end).then_some((segment, end..bytes.end));
         }
         Ok(())
@@ -114,25 +114,25 @@ impl StoreCursor {
     }
 
     /// Returns the next bytes, which begin with a batch.
-    fn next_part(&mut self) -> Result<Option<Part<Bytes>>, ScanError> {
+    fn next_part(&mut self) -> Result<Option<SegmentPart<Bytes>>, ScanError> {
         if let Some(ready) = self.ready.take() {
             return Ok(Some(ready));
         }
         self.request()?;
-        let Some(Part { segment, is_last, bytes }) = self.requests.pop_front() else { return Ok(None) };
+        let Some(SegmentPart { segment, is_last, bytes }) = self.requests.pop_front() else { return Ok(None) };
         let bytes = self.wait(bytes)?;
         if self.partial.is_empty() {
-            return Ok(Some(Part { segment, is_last, bytes }));
+            return Ok(Some(SegmentPart { segment, is_last, bytes }));
         }
         // Only the batch between two parts is copied.
         let (batch, others) = completed(&self.partial, bytes);
-        self.ready = (!others.is_empty()).then_some(Part { segment, is_last, bytes: others });
-        Ok(Some(Part { segment, is_last: is_last && self.ready.is_none(), bytes: batch }))
+        self.ready = (!others.is_empty()).then_some(SegmentPart { segment, is_last, bytes: others });
+        Ok(Some(SegmentPart { segment, is_last: is_last && self.ready.is_none(), bytes: batch }))
     }
 
     /// Checks the batches of a part, and keeps an incomplete one. Returns those that the scan needs, and the offset after
     /// them.
-    fn select(&mut self, part: &Part<Bytes>) -> Result<(Bytes, Offset), Damaged> {
+    fn select(&mut self, part: &SegmentPart<Bytes>) -> Result<(Bytes, Offset), CorruptSegment> {
         let segment = self.segment(part.segment);
         let checked = self.checked.filter(|(index, _)| *index == part.segment);
         let mut next = checked.map_or(segment.start, |(_, next)| next);
@@ -140,7 +140,7 @@ impl StoreCursor {
         let (mut at, mut needed, mut needed_end) = (0, 0..0, self.range.start);
         for batch in batches(&part.bytes) {
             let damaged = |what: &dyn std::fmt::Display| {
-                Damaged(format!("{} is damaged at offset {next}: {what}", segment.object))
+                CorruptSegment(format!("{} is damaged at offset {next}: {what}", segment.object))
             };
             let batch = match batch {
                 Err(BatchError::Incomplete { .. }) if !part.is_last => break,
@@ -185,8 +185,8 @@ fn completed(partial: &Bytes, mut part: Bytes) -> (Bytes, Bytes) {
     ([&partial[..], &end].concat().into(), part)
 }
 
-impl Cursor for StoreCursor {
-    fn next(&mut self) -> Result<Option<Chunk>, ScanError> {
+impl PartitionCursor for StoreCursor {
+    fn next(&mut self) -> Result<Option<LogChunk>, ScanError> {
         while self.range.start < self.range.end
             && let Some(part) = self.next_part()?
         {
@@ -195,7 +195,7 @@ impl Cursor for StoreCursor {
             if !batches.is_empty() {
                 let aborted = if self.read_committed { self.aborted(self.range.start, end)? } else { Vec::new() };
                 self.range.start = end;
-                return Ok(Some(Chunk { batches, aborted }));
+                return Ok(Some(LogChunk { batches, aborted }));
             }
         }
         Ok(None)

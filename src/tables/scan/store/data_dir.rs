@@ -14,10 +14,10 @@ use std::sync::Arc;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_log::fs::read_file;
-use strandline_log::{FoundLog, ReadOnlyDir, StorageError, partition_metadata};
+use strandline_log::{ReadOnlyDir, ReadOnlyLog, StorageError, partition_metadata};
 use strandline_store::{Options, Store, folder_of};
 use strandline_tiered::names::STORE_CHECKPOINT;
-use strandline_tiered::{Files, PartitionName};
+use strandline_tiered::{PartitionName, RemoteFiles};
 use tokio::runtime::Handle;
 
 use super::StoreSource;
@@ -30,7 +30,7 @@ const MAX_CHECKPOINT_BYTES: usize = 256 << 20;
 
 /// A topic in a data directory.
 #[derive(Debug)]
-pub struct DirTopic {
+pub struct OfflineTopic {
     source: TieredSource,
     /// A note for each damaged part.
     pub damage: Vec<String>,
@@ -39,12 +39,12 @@ pub struct DirTopic {
 }
 
 /// The offsets between a partition's log start and its first local segment. They were either tiered or deleted.
-struct Gap {
+struct RemoteOffsetRange {
     name: PartitionName,
     offsets: Range<Offset>,
 }
 
-impl DirTopic {
+impl OfflineTopic {
     /// Opens a topic; `None` if the directory has no log for it. `options` apply if the directory is in an object store.
     ///
     /// # Errors
@@ -54,7 +54,7 @@ impl DirTopic {
         topic: &str,
         options: &Options,
         runtime: &Handle,
-    ) -> Result<Option<DirTopic>, StorageError> {
+    ) -> Result<Option<OfflineTopic>, StorageError> {
         let logs = dir.open_topic(topic)?;
         let gaps = gaps(dir, topic, &logs)?;
         let Some((local, damage)) = LogSource::from_logs(topic, logs) else { return Ok(None) };
@@ -70,19 +70,19 @@ impl DirTopic {
                 ));
             }
         }
-        Ok(Some(DirTopic { source: TieredSource { local, remote }, damage, omissions }))
+        Ok(Some(OfflineTopic { source: TieredSource { local, remote }, damage, omissions }))
     }
 
     /// Keeps a temporary directory until the last scan of the topic is dropped.
     #[must_use]
-    pub fn keeping(mut self, files: Arc<dyn Any + Send + Sync>) -> DirTopic {
+    pub fn keeping(mut self, files: Arc<dyn Any + Send + Sync>) -> OfflineTopic {
         self.source.local = self.source.local.with_temp_dir(files);
         self
     }
 
     /// Returns its name.
     pub fn name(&self) -> &str {
-        crate::Source::topic(&self.source)
+        crate::ScanSource::topic(&self.source)
     }
 
     /// Returns its records.
@@ -102,7 +102,11 @@ impl DirTopic {
     }
 }
 
-fn gaps(dir: &ReadOnlyDir, topic: &str, logs: &BTreeMap<i32, FoundLog>) -> Result<Vec<Gap>, StorageError> {
+fn gaps(
+    dir: &ReadOnlyDir,
+    topic: &str,
+    logs: &BTreeMap<i32, ReadOnlyLog>,
+) -> Result<Vec<RemoteOffsetRange>, StorageError> {
     let mut gaps = Vec::new();
     let Some(meta) = dir.meta() else { return Ok(gaps) };
     for (&partition, log) in logs {
@@ -113,7 +117,7 @@ fn gaps(dir: &ReadOnlyDir, topic: &str, logs: &BTreeMap<i32, FoundLog>) -> Resul
         {
             let name =
                 PartitionName { cluster_id: meta.cluster_id.clone(), topic: topic.to_owned(), topic_id, partition };
-            gaps.push(Gap { name, offsets });
+            gaps.push(RemoteOffsetRange { name, offsets });
         }
     }
     Ok(gaps)
@@ -122,7 +126,7 @@ fn gaps(dir: &ReadOnlyDir, topic: &str, logs: &BTreeMap<i32, FoundLog>) -> Resul
 /// Returns the remote segments under `URL/store` for each gap that they close.
 fn remote_parts(
     dir: &ReadOnlyDir,
-    gaps: &[Gap],
+    gaps: &[RemoteOffsetRange],
     options: &Options,
     runtime: &Handle,
 ) -> io::Result<BTreeMap<i32, RemotePart>> {
@@ -135,10 +139,10 @@ fn remote_parts(
     if folder_of(&url).is_some_and(|folder| !folder.exists()) {
         return Ok(parts);
     }
-    let files = Files::new(Store::open(&url, options).map_err(io::Error::other)?);
+    let files = RemoteFiles::new(Store::open(&url, options).map_err(io::Error::other)?);
     let reads = stream::iter(gaps).map(|gap| files.newest_state(&gap.name)).buffered(CONCURRENT_STATES);
     let states: Vec<_> = runtime.block_on(reads.try_collect()).map_err(io::Error::other)?;
-    for (Gap { name, offsets }, state) in gaps.iter().zip(states) {
+    for (RemoteOffsetRange { name, offsets }, state) in gaps.iter().zip(states) {
         let Some((_, state)) = state.filter(|(_, state)| state.reach() >= offsets.end) else { continue };
         let offsets = state.log_start.clamp(offsets.start, offsets.end)..offsets.end;
         let states = BTreeMap::from([(name.partition, state)]);
@@ -151,7 +155,7 @@ fn remote_parts(
 /// Returns a note for each gap in a tiered partition whose remote segments were not found.
 fn unreachable_records(
     dir: &ReadOnlyDir,
-    gaps: &[Gap],
+    gaps: &[RemoteOffsetRange],
     found: &BTreeMap<i32, RemotePart>,
 ) -> Result<Vec<String>, StorageError> {
     let mut notes = Vec::new();
@@ -161,7 +165,7 @@ fn unreachable_records(
     let path = dir.root().join(STORE_CHECKPOINT);
     let checkpoint = read_file(dir.fs(), &path, MAX_CHECKPOINT_BYTES).map_err(StorageError::io("reading", &path))?;
     let checkpoint = String::from_utf8_lossy(checkpoint.as_deref().unwrap_or_default());
-    for Gap { name, offsets } in gaps {
+    for RemoteOffsetRange { name, offsets } in gaps {
         if !found.contains_key(&name.partition) && checkpoint.contains(&name.states()) {
             notes.push(format!(
                 "{}-{}: offsets {} to {} are omitted, because they are in tiered storage outside this data directory: open \

@@ -12,25 +12,25 @@
 use std::collections::BTreeMap;
 
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
-use strandline_tiered::files::{Files, StoreError};
+use strandline_tiered::files::{RemoteFiles, StoreError};
 use strandline_tiered::names::PartitionName;
 use tokio::runtime::Handle;
 
 use super::StoreSource;
-use crate::source::{Chunk, Cursor, PartitionRange, Source, last_batch_end};
+use crate::source::{LogChunk, PartitionCursor, PartitionRange, ScanSource, last_batch_end};
 use crate::{FetchSource, ScanError};
 
 /// The source; see the module.
 #[derive(Debug, Clone)]
 pub struct JoinedSource {
     brokers: FetchSource,
-    files: Files,
+    files: RemoteFiles,
     runtime: Handle,
 }
 
 impl JoinedSource {
     /// Creates the source of a topic from that of its brokers and their store. Sends no request.
-    pub fn new(brokers: FetchSource, files: Files, runtime: Handle) -> JoinedSource {
+    pub fn new(brokers: FetchSource, files: RemoteFiles, runtime: Handle) -> JoinedSource {
         JoinedSource { brokers, files, runtime }
     }
 
@@ -78,7 +78,7 @@ impl JoinedSource {
     }
 }
 
-impl Source for JoinedSource {
+impl ScanSource for JoinedSource {
     fn topic(&self) -> &str {
         self.brokers.topic()
     }
@@ -95,7 +95,7 @@ impl Source for JoinedSource {
         self.brokers.offsets_for_time(partitions, timestamp)
     }
 
-    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn Cursor>, ScanError> {
+    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {
         let end = self.brokers.local_start(range.partition)?.min(range.end);
         let mut stored = None;
         if range.start < end {
@@ -116,13 +116,13 @@ struct JoinedCursor {
     range: PartitionRange,
     read_committed: bool,
     /// Reads the part in the store, which ends at this offset.
-    stored: Option<(Box<dyn Cursor>, Offset)>,
+    stored: Option<(Box<dyn PartitionCursor>, Offset)>,
     /// Reads the rest.
-    brokers: Option<Box<dyn Cursor>>,
+    brokers: Option<Box<dyn PartitionCursor>>,
 }
 
-impl Cursor for JoinedCursor {
-    fn next(&mut self) -> Result<Option<Chunk>, ScanError> {
+impl PartitionCursor for JoinedCursor {
+    fn next(&mut self) -> Result<Option<LogChunk>, ScanError> {
         while let Some((cursor, end)) = &mut self.stored {
             match cursor.next() {
                 Ok(Some(chunk)) => {

@@ -21,27 +21,27 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
-use strandline_tiered::files::{Files, StoreError};
-use strandline_tiered::object::Tail;
+use strandline_tiered::files::{RemoteFiles, StoreError};
+use strandline_tiered::object::SegmentFooter;
 use strandline_tiered::remote_log::{RemoteLog, SegmentReader};
 use strandline_tiered::state::{RemoteSegment, RemoteState};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::ScanError;
-use crate::source::{Cursor, PartitionRange, Source};
+use crate::source::{PartitionCursor, PartitionRange, ScanSource};
 use cursor::StoreCursor;
 
 /// A topic in a store.
 #[derive(Clone)]
 pub struct StoreSource {
-    files: Files,
+    files: RemoteFiles,
     runtime: Handle,
     topic: Arc<str>,
     topic_id: Uuid,
     partitions: Arc<BTreeMap<i32, RemoteState>>,
     /// The parts after the batches that were read, by object.
-    tails: Arc<Mutex<HashMap<String, Arc<Tail>>>>,
+    tails: Arc<Mutex<HashMap<String, Arc<SegmentFooter>>>>,
 }
 
 impl fmt::Debug for StoreSource {
@@ -53,7 +53,7 @@ impl fmt::Debug for StoreSource {
 impl StoreSource {
     /// Creates the source from the states of a topic's partitions. Requests are sent on `runtime`.
     pub fn new(
-        files: Files,
+        files: RemoteFiles,
         runtime: Handle,
         topic: &str,
         topic_id: Uuid,
@@ -82,7 +82,7 @@ impl SegmentReader for StoreSource {
         self.files.bytes(segment, range)
     }
 
-    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<Tail>, StoreError>> {
+    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<SegmentFooter>, StoreError>> {
         Box::pin(async move {
             if let Some(known) = self.tails.lock().get(&segment.object) {
                 return Ok(known.clone());
@@ -94,7 +94,7 @@ impl SegmentReader for StoreSource {
     }
 }
 
-impl Source for StoreSource {
+impl ScanSource for StoreSource {
     fn topic(&self) -> &str {
         &self.topic
     }
@@ -131,7 +131,7 @@ impl Source for StoreSource {
         Ok(offsets)
     }
 
-    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn Cursor>, ScanError> {
+    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {
         Ok(Box::new(StoreCursor::new(self.clone(), range, read_committed)))
     }
 }

@@ -5,7 +5,7 @@ use arrow_array::types::Int64Type;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use strandline_log::fs::memory::MemoryFs;
-use strandline_log::{Handles, Log, LogConfig, LogOptions, Origin};
+use strandline_log::{AppendOrigin, FileCache, Log, LogConfig, LogOptions};
 use strandline_record::control::EndTxnMarker;
 use strandline_record::{BatchBuilder, BatchOptions, ProducerState};
 use strandline_store::Store;
@@ -14,7 +14,7 @@ use strandline_tiered::object::SegmentObject;
 use tokio::runtime::Runtime;
 
 use super::*;
-use crate::scan::{Position, Scan, ScanOptions};
+use crate::scan::{Scan, ScanBound, ScanOptions};
 
 const NOW: i64 = 1_700_000_000_000;
 
@@ -23,7 +23,7 @@ fn log(segment_bytes: u64) -> Log {
         partition: TopicPartition::new("flights", 0),
         dir: "/flights-0".into(),
         config: LogConfig { segment_bytes, max_message_bytes: 16 << 20, ..LogConfig::default() },
-        handles: Handles::new(Arc::new(MemoryFs::new()), 64),
+        handles: FileCache::new(Arc::new(MemoryFs::new()), 64),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
@@ -41,7 +41,7 @@ fn append(log: &mut Log, size: usize, options: BatchOptions) {
 
 /// Copies the closed segments up to an offset to a store, and returns the topic there.
 fn copied(log: &Log, end: Offset, runtime: &Runtime) -> StoreSource {
-    let files = Files::new(Store::open("memory://", &Default::default()).unwrap());
+    let files = RemoteFiles::new(Store::open("memory://", &Default::default()).unwrap());
     let name = PartitionName { cluster_id: "c".into(), topic: "flights".into(), topic_id: Uuid::ZERO, partition: 0 };
     let mut state = RemoteState::default();
     while state.end().unwrap_or(0) < end {
@@ -72,7 +72,7 @@ fn aborted_records_are_left_out_before_their_marker_is_copied() {
     append(&mut log, 150, BatchOptions { producer, transactional: true, ..BatchOptions::default() });
     let marker = EndTxnMarker { committed: false, coordinator_epoch: 0 };
     append(&mut log, 150, BatchOptions::default());
-    log.append(marker.build(NOW, 7, 0).unwrap(), 0, Origin::Coordinator, NOW).unwrap();
+    log.append(marker.build(NOW, 7, 0).unwrap(), 0, AppendOrigin::Coordinator, NOW).unwrap();
     append(&mut log, 150, BatchOptions::default());
     let source = copied(&log, 3, &runtime);
     assert_eq!([offsets(&source, true), offsets(&source, false)], [vec![0, 2], vec![0, 1, 2]]);
@@ -120,7 +120,7 @@ fn only_the_part_of_a_segment_between_start_and_end_is_requested() {
             cursor.requests.drain(..).map(|part| runtime.block_on(part.bytes).unwrap().unwrap().len()).sum();
         assert!(requested >> 20 <= (end - start + 1) as usize, "{requested} bytes for offsets {start} to {end}");
         let options =
-            ScanOptions { start: Position::Offset(start), end: Position::Offset(end), ..ScanOptions::default() };
+            ScanOptions { start: ScanBound::Offset(start), end: ScanBound::Offset(end), ..ScanOptions::default() };
         let batches = Scan::new(Arc::new(source.clone()), options).unwrap().reader();
         assert_eq!(batches.map(|batch| batch.unwrap().num_rows() as Offset).sum::<Offset>(), end - start);
     }

@@ -7,7 +7,7 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_tiered::PartitionName;
 
 use super::StoreSource;
-use crate::source::{Chunk, Cursor, PartitionRange, Source, last_batch_end};
+use crate::source::{LogChunk, PartitionCursor, PartitionRange, ScanSource, last_batch_end};
 use crate::{LogSource, ScanError};
 
 /// The source; see the module.
@@ -51,7 +51,7 @@ impl RemotePart {
     }
 }
 
-impl Source for TieredSource {
+impl ScanSource for TieredSource {
     fn topic(&self) -> &str {
         self.local.topic()
     }
@@ -83,7 +83,7 @@ impl Source for TieredSource {
         Ok(offsets)
     }
 
-    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn Cursor>, ScanError> {
+    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {
         let Some(part) = self.remote.get(&range.partition).filter(|part| part.offsets.contains(&range.start)) else {
             return self.local.open(range, read_committed);
         };
@@ -101,12 +101,12 @@ impl Source for TieredSource {
 struct TieredCursor {
     part: RemotePart,
     next_offset: Offset,
-    remote: Option<Box<dyn Cursor>>,
-    local: Box<dyn Cursor>,
+    remote: Option<Box<dyn PartitionCursor>>,
+    local: Box<dyn PartitionCursor>,
 }
 
-impl Cursor for TieredCursor {
-    fn next(&mut self) -> Result<Option<Chunk>, ScanError> {
+impl PartitionCursor for TieredCursor {
+    fn next(&mut self) -> Result<Option<LogChunk>, ScanError> {
         if let Some(remote) = &mut self.remote
             && let Some(chunk) = remote.next().map_err(|error| self.part.explain(error, self.next_offset))?
         {

@@ -10,8 +10,8 @@ use arrow_array::{
 use arrow_schema::Fields;
 
 use super::*;
-use crate::encode::Rows;
-use crate::plan::{Made, Placed};
+use crate::encode::RowEncoder;
+use crate::plan::{FieldSource, Partitioning};
 
 /// The headers of a record.
 type Pairs = Vec<(String, Option<Vec<u8>>)>;
@@ -20,14 +20,14 @@ fn table(columns: Vec<(&str, ArrayRef)>) -> RecordBatch {
     RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, column)| (name, column, true))).unwrap()
 }
 
-fn column(name: &str) -> Made {
-    Made::Column(name.to_owned())
+fn column(name: &str) -> FieldSource {
+    FieldSource::Column(name.to_owned())
 }
 
 /// Returns the record of each row, or the reason why it has none.
 fn records(batch: &RecordBatch, options: &TableOptions) -> Vec<Result<Row, String>> {
     let plan = TablePlan::new(&batch.schema(), options).unwrap();
-    let rows = Rows::new(&plan, batch, 0).unwrap();
+    let rows = RowEncoder::new(&plan, batch, 0).unwrap();
     let mut made = Vec::new();
     let mut start = 0;
     // Stops and continues at each row.
@@ -66,7 +66,7 @@ fn values(array: ArrayRef) -> Vec<Option<Vec<u8>>> {
 }
 
 fn objects(batch: &RecordBatch) -> Vec<String> {
-    let options = TableOptions { value: Made::Rest, ..TableOptions::default() };
+    let options = TableOptions { value: FieldSource::Rest, ..TableOptions::default() };
     let text = |row: Result<Row, String>| String::from_utf8(row.unwrap().value.unwrap()).unwrap();
     records(batch, &options).into_iter().map(text).collect()
 }
@@ -94,13 +94,13 @@ proptest! {
         let options = TableOptions {
             key: column("key"),
             value: column("value"),
-            partition: Placed::Column("partition".to_owned()),
+            partition: Partitioning::Column("partition".to_owned()),
             timestamp: Some("timestamp".to_owned()),
             headers: Some("headers".to_owned()),
             ..TableOptions::default()
         };
         for binary in [Binary::View, Binary::Large, Binary::Small] {
-            let shape = Shape { binary, ..Shape::default() };
+            let shape = ScanSchema { binary, ..ScanSchema::default() };
             let scan = scan(&logs, ScanOptions { shape, batch_rows, ..ScanOptions::default() });
             let whole = arrow_select::concat::concat_batches(&scan.schema(), &batches(&scan)).unwrap();
             let from = from.min(whole.num_rows());
@@ -242,7 +242,7 @@ fn text_that_should_be_json_fails_only_its_row() {
     let texts: ArrayRef = Arc::new(StringArray::from(vec!["{}", "{"]));
     let field = Field::new("v", DataType::Utf8, true).with_metadata([("ARROW:extension:name", "arrow.json")]);
     let schema = Arc::new(Schema::new(vec![field]));
-    let options = TableOptions { value: Made::Rest, ..TableOptions::default() };
+    let options = TableOptions { value: FieldSource::Rest, ..TableOptions::default() };
     let rows = records(&RecordBatch::try_new(schema, vec![texts]).unwrap(), &options);
     assert!(rows[0].is_ok());
     assert!(rows[1].as_ref().unwrap_err().contains("is not valid JSON: it is incomplete"));
@@ -251,7 +251,8 @@ fn text_that_should_be_json_fails_only_its_row() {
 #[test]
 fn timestamps_of_each_unit_become_milliseconds() {
     let times = |array: ArrayRef| -> Vec<i64> {
-        let options = TableOptions { value: Made::Null, timestamp: Some("at".to_owned()), ..TableOptions::default() };
+        let options =
+            TableOptions { value: FieldSource::Null, timestamp: Some("at".to_owned()), ..TableOptions::default() };
         records(&table(vec![("at", array)]), &options).into_iter().map(|row| row.unwrap().timestamp).collect()
     };
     assert_eq!(times(Arc::new(TimestampSecondArray::from(vec![Some(7), None]))), [7000, -1]);
@@ -263,14 +264,14 @@ fn timestamps_of_each_unit_become_milliseconds() {
     let late = table(vec![("at", Arc::new(TimestampSecondArray::from(vec![i64::MAX])))]);
     let options = TableOptions { timestamp: Some("at".to_owned()), ..TableOptions::default() };
     let plan = TablePlan::new(&late.schema(), &options).unwrap();
-    let error = Rows::new(&plan, &late, 0).err().unwrap().to_string();
+    let error = RowEncoder::new(&plan, &late, 0).err().unwrap().to_string();
     assert!(error.contains("is out of range"), "{error}");
 }
 
 #[test]
 fn partitions_come_from_any_integers() {
     let placed = |array: ArrayRef| -> Vec<Result<i32, String>> {
-        let partition = Placed::Column("p".to_owned());
+        let partition = Partitioning::Column("p".to_owned());
         let options = TableOptions { partition, ..TableOptions::default() };
         records(&table(vec![("p", array)]), &options).into_iter().map(|row| row.map(|row| row.partition)).collect()
     };
@@ -328,7 +329,7 @@ fn invalid_options_are_refused_before_any_row_is_read() {
         ("numbers", new_null_array(&DataType::List(Arc::new(Field::new("item", DataType::Int8, true))), 1)),
     ]);
     let default = TableOptions::default;
-    let names = |names: &[&str]| Made::Object(names.iter().map(|name| (*name).to_owned()).collect());
+    let names = |names: &[&str]| FieldSource::Object(names.iter().map(|name| (*name).to_owned()).collect());
     assert_eq!(
         refused(&batch, TableOptions { key: column("b"), ..default() }),
         "key: there is no column \"b\": the columns are a, big, yes, gap, numbers"
@@ -346,7 +347,7 @@ fn invalid_options_are_refused_before_any_row_is_read() {
         "value has column \"a\" twice: name it once"
     );
     assert!(refused(&batch, TableOptions { value: names(&[]), ..default() }).starts_with("value is an empty list"));
-    let placed = Placed::Column("a".to_owned());
+    let placed = Partitioning::Column("a".to_owned());
     assert_eq!(
         refused(&batch, TableOptions { partition: placed, ..default() }),
         "partition: column \"a\" is Utf8: it must contain integers"
@@ -361,7 +362,7 @@ fn invalid_options_are_refused_before_any_row_is_read() {
     );
     let one = table(vec![("a", Arc::new(StringArray::from(vec!["x"])))]);
     assert_eq!(
-        refused(&one, TableOptions { key: column("a"), value: Made::Rest, ..default() }),
+        refused(&one, TableOptions { key: column("a"), value: FieldSource::Rest, ..default() }),
         "no column is left for the value, because the other options use all of them: name a column for the value"
     );
     let twice = RecordBatch::try_new(
@@ -382,7 +383,7 @@ fn a_time_out_of_range_fails_only_its_row() {
         times.clone(),
     )]));
     for column in [times, nested] {
-        let options = TableOptions { value: Made::Rest, ..TableOptions::default() };
+        let options = TableOptions { value: FieldSource::Rest, ..TableOptions::default() };
         let rows = records(&table(vec![("v", column)]), &options);
         assert!(rows[0].is_ok() && rows[2].is_ok());
         let reason = rows[1].as_ref().unwrap_err();

@@ -92,7 +92,7 @@ pub(super) fn dump_epochs(path: &Path, fields: &mut Fields<'_>, findings: &mut F
 pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
     // Kafka creates these files empty, and writes them when there are offsets.
     let offsets = match fs::read(path)? {
-        bytes if bytes.is_empty() => checkpoint::Offsets::new(),
+        bytes if bytes.is_empty() => checkpoint::CheckpointOffsets::new(),
         bytes => checkpoint::decode(&bytes)?,
     };
     for (partition, offset) in &offsets {

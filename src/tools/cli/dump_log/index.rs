@@ -50,7 +50,7 @@ fn io_failure(path: &Path, error: &io::Error) -> Failure {
 pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
     let (base, bytes) = read(path, offset_index::ENTRY_LEN, findings)?;
     let mut segment = segment_beside(path, base, findings)?;
-    let (mut count, mut before) = (0, None::<offset_index::Entry>);
+    let (mut count, mut before) = (0, None::<offset_index::OffsetIndexEntry>);
     for entry in OffsetIndex::new(base, &bytes).entries() {
         count += 1;
         fields.begin("entry", "")?;
@@ -83,7 +83,7 @@ pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut 
 pub(super) fn dump_times(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
     let (base, bytes) = read(path, time_index::ENTRY_LEN, findings)?;
     let mut segment = segment_beside(path, base, findings)?;
-    let (mut count, mut before) = (0, None::<time_index::Entry>);
+    let (mut count, mut before) = (0, None::<time_index::TimeIndexEntry>);
     for entry in TimeIndex::new(base, &bytes).entries() {
         count += 1;
         fields.begin("entry", "")?;

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use strandline_common::ids::Offset;
 use strandline_record::{
-    Batch, BatchError, Body, ControlType, EndTxnMarker, HEADER_LEN, LOG_OVERHEAD, RecordView, TimestampType,
+    Batch, BatchBody, BatchError, ControlType, EndTxnMarker, HEADER_LEN, LOG_OVERHEAD, RecordView, TimestampType,
     batch::increment_sequence,
 };
 
@@ -165,7 +165,7 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
 
 /// Prints and checks the records of a batch, and returns their number.
 fn dump_records(
-    body: &Body<'_>,
+    body: &BatchBody<'_>,
     position: u64,
     depth: Depth,
     check: &mut Check,

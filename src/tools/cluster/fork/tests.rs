@@ -11,11 +11,11 @@ use strandline_client::Connector;
 use strandline_client::producer::{Producer, Record};
 use strandline_common::clock::SystemClock;
 use strandline_common::transport::Tcp;
-use strandline_config::{Scope, Values};
+use strandline_config::{ConfigScope, ConfigValues};
 use strandline_log::fs::SharedFs;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_record::batches;
-use strandline_security::Security;
+use strandline_security::ClientSecurity;
 
 use crate::{BrokerSettings, ForkOptions, LocalCluster};
 
@@ -48,16 +48,18 @@ async fn cluster(fs: SharedFs, brokers: i32) -> LocalCluster {
 fn connector() -> Connector {
     let runtime = tokio::runtime::Handle::current();
     let (transport, clock) = (Tcp::shared(), SystemClock::shared());
-    Connector { transport, clock, runtime, tokens: None, security: Security::default() }
+    Connector { transport, clock, runtime, tokens: None, security: ClientSecurity::default() }
 }
 
-fn values(cluster: &LocalCluster, scope: Scope, own: &[(&str, &str)]) -> Values {
+fn values(cluster: &LocalCluster, scope: ConfigScope, own: &[(&str, &str)]) -> ConfigValues {
     let bootstrap = cluster.bootstrap_servers();
-    Values::client(scope, [("bootstrap.servers", bootstrap.as_str())].into_iter().chain(own.iter().copied())).unwrap().0
+    ConfigValues::client(scope, [("bootstrap.servers", bootstrap.as_str())].into_iter().chain(own.iter().copied()))
+        .unwrap()
+        .0
 }
 
 async fn create(cluster: &LocalCluster, topic: &str, replicas: i16) {
-    let admin = Admin::new(connector(), &values(cluster, Scope::Admin, &[])).unwrap();
+    let admin = Admin::new(connector(), &values(cluster, ConfigScope::Admin, &[])).unwrap();
     let topic = NewTopic { replication_factor: Some(replicas), ..NewTopic::new(topic, 2) };
     let [(_, made)] = cluster.create_topics(&admin, &[topic]).await.unwrap().try_into().ok().unwrap();
     made.unwrap();
@@ -67,7 +69,7 @@ async fn create(cluster: &LocalCluster, topic: &str, replicas: i16) {
 
 fn producer(cluster: &LocalCluster, own: &[(&str, &str)]) -> Producer {
     let own = [&[("acks", "all"), ("linger.ms", "0")], own].concat();
-    Producer::new(connector(), &values(cluster, Scope::Producer, &own)).unwrap()
+    Producer::new(connector(), &values(cluster, ConfigScope::Producer, &own)).unwrap()
 }
 
 async fn send(producer: &Producer, topic: &str, numbers: Range<u32>) {

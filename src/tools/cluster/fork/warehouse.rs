@@ -11,13 +11,13 @@ use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::path::Path;
 
-use strandline_config::tiered::Origin;
+use strandline_config::tiered::TopicOrigin;
 use strandline_log::fs::{FileSystem, share_or_copy};
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_snapshot::CopyError;
 use strandline_store::{TABLES, tables_folder};
 use strandline_tiered::topics::TopicsError;
-use strandline_tiered::{Files, PartitionName, StoreError};
+use strandline_tiered::{PartitionName, RemoteFiles, StoreError};
 
 use super::in_place;
 
@@ -32,7 +32,7 @@ pub(super) struct Warehouses<'a> {
 
 impl Warehouses<'_> {
     /// Fills the store of the fork, which has the topics in `image`. `files` is the origin's store, if it has remote segments.
-    pub(super) async fn fill(&self, files: Option<&Files>, image: &Image) -> Result<(), CopyError> {
+    pub(super) async fn fill(&self, files: Option<&RemoteFiles>, image: &MetadataImage) -> Result<(), CopyError> {
         let failed = |source| CopyError::from(TopicsError::Read { url: self.from.display().to_string(), source });
         let segments = match files {
             Some(files) => self.segments(files).await.map_err(failed)?,
@@ -46,7 +46,7 @@ impl Warehouses<'_> {
     }
 
     /// Returns the file names of the fork's remote segments. Each has a random id.
-    async fn segments(&self, files: &Files) -> Result<HashSet<String>, StoreError> {
+    async fn segments(&self, files: &RemoteFiles) -> Result<HashSet<String>, StoreError> {
         let mut names = HashSet::new();
         for (topic, topic_id) in files.topics(self.fork).await? {
             let any = PartitionName { cluster_id: self.fork.to_owned(), topic, topic_id, partition: 0 };
@@ -56,12 +56,13 @@ impl Warehouses<'_> {
         Ok(names)
     }
 
-    fn share_all(&self, segments: &HashSet<String>, image: &Image) -> io::Result<()> {
+    fn share_all(&self, segments: &HashSet<String>, image: &MetadataImage) -> io::Result<()> {
         for cluster in self.list(Path::new(""))?.into_iter().filter(|entry| entry.is_dir && entry.name != TABLES) {
             self.share(Path::new(&cluster.name), &|name| cluster.name == self.fork || segments.contains(name))?;
         }
-        let origins: Vec<Origin> = image.topics().filter_map(|topic| image.origin_of(&topic.name)).collect();
-        let lives = origins.iter().flat_map(Origin::lives).filter_map(|life| PartitionName::in_folder(&life.folder, 0));
+        let origins: Vec<TopicOrigin> = image.topics().filter_map(|topic| image.origin_of(&topic.name)).collect();
+        let lives =
+            origins.iter().flat_map(TopicOrigin::lives).filter_map(|life| PartitionName::in_folder(&life.folder, 0));
         let (mut clusters, mut ids): (BTreeSet<_>, BTreeSet<_>) =
             lives.map(|life| (life.cluster_id, life.topic_id.to_string())).unzip();
         clusters.insert(self.origin.to_owned());
@@ -82,7 +83,7 @@ impl Warehouses<'_> {
     }
 
     /// Lists a folder of the origin's store, which may have been deleted.
-    fn list(&self, folder: &Path) -> io::Result<Vec<strandline_log::fs::Entry>> {
+    fn list(&self, folder: &Path) -> io::Result<Vec<strandline_log::fs::DirEntry>> {
         match self.fs.list(&self.from.join(folder)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             listed => listed,

@@ -1,8 +1,8 @@
 //! Which records match a search: by their key, by a text in them, or by both.
 
 use strandline_record::RecordView;
-use strandline_scan::find::{Decoder, Matcher};
-use strandline_scan::formats::Catalog;
+use strandline_scan::find::{Decoder, TextMatcher};
+use strandline_scan::formats::SchemaLookup;
 
 use super::Search;
 use crate::answer::Problem;
@@ -11,7 +11,7 @@ use crate::answer::Problem;
 #[derive(Debug)]
 pub(super) struct Filter {
     key: Option<Vec<u8>>,
-    text: Option<Matcher>,
+    text: Option<TextMatcher>,
     decoder: Decoder,
 }
 
@@ -20,8 +20,8 @@ impl Filter {
     ///
     /// # Errors
     /// The text is too long.
-    pub(super) fn new(search: &Search, topic: &str, catalog: Catalog) -> Result<Filter, Problem> {
-        let text = search.text.as_deref().filter(|text| !text.is_empty()).map(Matcher::new).transpose()?;
+    pub(super) fn new(search: &Search, topic: &str, catalog: SchemaLookup) -> Result<Filter, Problem> {
+        let text = search.text.as_deref().filter(|text| !text.is_empty()).map(TextMatcher::new).transpose()?;
         Ok(Filter { key: search.key.clone().map(String::into_bytes), text, decoder: Decoder::new(topic, catalog) })
     }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use strandline_client::consumer::batch::Aborted;
+use strandline_client::consumer::batch::AbortedProducers;
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_network::Network;
@@ -235,7 +235,7 @@ impl Chunk {
     ) -> Result<Chunk> {
         let Range { start: at, end } = offsets;
         let wrong = |cause: BatchError| ClientError::Batch { partition: name.clone(), cause };
-        let mut aborted = Aborted::new(fetched.aborted);
+        let mut aborted = AbortedProducers::new(fetched.aborted);
         // If nothing comes, compaction has removed all records up to the end.
         let mut chunk = Chunk { items: Vec::new(), next: end, bytes: fetched.batches.len() };
         for batch in batches(&fetched.batches) {

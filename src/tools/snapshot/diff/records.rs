@@ -13,7 +13,7 @@ use arrow_array::types::Int64Type;
 use strandline_admin::Admin;
 use strandline_common::ids::Offset;
 use strandline_scan::source::PartitionRange;
-use strandline_scan::{Binary, FetchSource, Scan, ScanError, ScanOptions, ScanReader, Shape};
+use strandline_scan::{Binary, FetchSource, Scan, ScanError, ScanOptions, ScanReader, ScanSchema};
 
 use super::record::{OFFSET, Record};
 use super::{DiffError, DiffOptions, Difference};
@@ -109,7 +109,7 @@ fn compare_keys(
 /// Returns the committed records of a partition, or of all.
 fn scan(admin: &Admin, topic: &str, partition: Option<i32>) -> Result<Scan, DiffError> {
     let source = FetchSource::new(admin.network().clone(), topic, admin.timeout());
-    let shape = Shape { binary: Binary::Large, ..Shape::default() };
+    let shape = ScanSchema { binary: Binary::Large, ..ScanSchema::default() };
     let options = ScanOptions { partitions: partition.map(|index| vec![index]), shape, ..ScanOptions::default() };
     Ok(Scan::new(Arc::new(source), options)?)
 }

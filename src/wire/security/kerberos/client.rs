@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use strandline_config::security::{self as key, SecurityKeys};
 
-use super::library::{Context, Credential, Library, Name, Usage};
-use super::problem::{Problem, Reason};
+use super::library::{Context, Credential, CredentialUsage, Library, Name};
+use super::problem::{KerberosError, KerberosErrorKind};
 use super::{NO_LAYER, NO_RULE, for_library, has_no_layer, keytab, keytab_of, option};
 use crate::SetupError;
 use crate::jaas::LoginModule;
@@ -30,21 +30,21 @@ pub(crate) struct Initiator {
     /// The host in the principal of all brokers, instead of each broker's own.
     host: Option<String>,
     principal: Option<String>,
-    tickets: Tickets,
+    tickets: TicketSource,
     /// By host. Locked while tickets are fetched, so that many new connections cause one request to the KDC.
-    outcomes: Mutex<HashMap<String, Arc<Outcome>>>,
+    outcomes: Mutex<HashMap<String, Arc<TicketStatus>>>,
 }
 
 /// How brokers have responded to the current ticket for a host.
 #[derive(Debug, Default)]
-struct Outcome {
+struct TicketStatus {
     was_accepted: AtomicBool,
     was_refused: AtomicBool,
 }
 
 /// The source of a client's tickets.
 #[derive(Debug)]
-enum Tickets {
+enum TicketSource {
     /// A ticket cache that `kinit` fills; `None` for the default one.
     Cache(Option<CString>),
     /// A keytab, and the client's own cache in memory.
@@ -58,12 +58,12 @@ impl Initiator {
         let tickets = match own.or_else(|| Some(("keyTab in sasl.jaas.config", keytab_of(module)?))) {
             Some((key, path)) => {
                 let cache = for_library(key, format!("MEMORY:strandline-{:032x}", rand::random::<u128>()))?;
-                Tickets::Keytab { keytab: keytab(key, &path)?, cache }
+                TicketSource::Keytab { keytab: keytab(key, &path)?, cache }
             }
             None => {
                 check_cache_is_meant(module)?;
                 let cache = option(module, "ticketCache");
-                Tickets::Cache(cache.map(|path| for_library("ticketCache in sasl.jaas.config", path)).transpose()?)
+                TicketSource::Cache(cache.map(|path| for_library("ticketCache in sasl.jaas.config", path)).transpose()?)
             }
         };
         let service = keys.get(key::SASL_KERBEROS_SERVICE_NAME).or_else(|| option(module, "serviceName"));
@@ -92,14 +92,14 @@ impl Initiator {
             let mut outcomes = initiator.outcomes.lock();
             let _login = super::exit::login();
             let was_refused = outcomes.get(&host).is_some_and(|outcome| outcome.was_refused.load(Ordering::Relaxed));
-            if let (true, Tickets::Keytab { cache, .. }) = (was_refused, &initiator.tickets) {
+            if let (true, TicketSource::Keytab { cache, .. }) = (was_refused, &initiator.tickets) {
                 Library::destroy_cache(cache);
                 outcomes.clear();
             }
             let outcome = outcomes.entry(host.clone()).or_default();
             let begun = match (initiator.first(&host, outcome), &initiator.tickets) {
                 // The library tries to replace tickets only every half minute.
-                (Err(Problem { reason: Reason::Expired, .. }), Tickets::Keytab { cache, .. }) => {
+                (Err(KerberosError { reason: KerberosErrorKind::Expired, .. }), TicketSource::Keytab { cache, .. }) => {
                     Library::destroy_cache(cache);
                     initiator.first(&host, outcome)
                 }
@@ -107,65 +107,68 @@ impl Initiator {
             };
             begun.map_err(|problem| TokenError {
                 sentence: initiator.explain(&problem, &host),
-                retriable: problem.reason == Reason::Unreachable,
+                retriable: problem.reason == KerberosErrorKind::Unreachable,
             })
         });
         beginning.await.unwrap_or_else(|error| Err(TokenError { sentence: error.to_string(), retriable: true }))
     }
 
-    fn first(&self, host: &str, outcome: &Arc<Outcome>) -> Result<(Client, Vec<u8>), Problem> {
+    fn first(&self, host: &str, outcome: &Arc<TicketStatus>) -> Result<(Client, Vec<u8>), KerberosError> {
         let library = Library::get()?;
         let store: Vec<(&CStr, &CStr)> = match &self.tickets {
-            Tickets::Cache(cache) => cache.iter().map(|cache| (c"ccache", cache.as_c_str())).collect(),
-            Tickets::Keytab { keytab, cache } => vec![(c"client_keytab", keytab), (c"ccache", cache)],
+            TicketSource::Cache(cache) => cache.iter().map(|cache| (c"ccache", cache.as_c_str())).collect(),
+            TicketSource::Keytab { keytab, cache } => vec![(c"client_keytab", keytab), (c"ccache", cache)],
         };
         let name = self.principal.as_deref().map(|principal| library.principal(principal)).transpose()?;
-        let own = library.credential(name.as_ref(), Usage::Initiate, &store)?;
+        let own = library.credential(name.as_ref(), CredentialUsage::Initiate, &store)?;
         let (mut context, service) = (Context::new(library), library.service(&self.service, host)?);
         let (token, is_proved) = context.initiate(&own, &service, &[])?;
-        let stage = if is_proved { Stage::Offer } else { Stage::Proof };
-        let (target, has_keytab) = (format!("{}/{host}", self.service), matches!(self.tickets, Tickets::Keytab { .. }));
+        let stage = if is_proved { HandshakeStage::Offer } else { HandshakeStage::Proof };
+        let (target, has_keytab) =
+            (format!("{}/{host}", self.service), matches!(self.tickets, TicketSource::Keytab { .. }));
         Ok((Client { context, own, service, target, stage, has_keytab, outcome: outcome.clone() }, token))
     }
 
     /// Returns a sentence that names a problem, and what to change.
-    fn explain(&self, Problem { reason, text }: &Problem, host: &str) -> String {
+    fn explain(&self, KerberosError { reason, text }: &KerberosError, host: &str) -> String {
         let principal = self.principal.as_deref().unwrap_or("the client's principal");
         let (what, advice) = match (reason, &self.tickets) {
-            (Reason::NoCredential | Reason::WrongKey, Tickets::Keytab { keytab, .. }) => (
+            (KerberosErrorKind::NoCredential | KerberosErrorKind::WrongKey, TicketSource::Keytab { keytab, .. }) => (
                 format!("the keytab {} has no valid key for {principal}", keytab.to_string_lossy()),
                 "compare it with `klist -k`, or export the keytab again",
             ),
-            (Reason::NoCredential, Tickets::Cache(_)) => (
+            (KerberosErrorKind::NoCredential, TicketSource::Cache(_)) => (
                 format!("there is no Kerberos ticket for {principal}"),
                 "run kinit, or set sasl.kerberos.keytab. For a login without Kerberos, set sasl.mechanism",
             ),
-            (Reason::Expired, _) => (
+            (KerberosErrorKind::Expired, _) => (
                 "the Kerberos ticket has expired".to_owned(),
                 "run kinit again, or set sasl.kerberos.keytab to renew tickets automatically",
             ),
-            (Reason::Skew, _) => (
+            (KerberosErrorKind::Skew, _) => (
                 "the clocks of this machine and the KDC differ too much".to_owned(),
                 "synchronize both, for example with NTP",
             ),
-            (Reason::UnknownClient, _) => {
+            (KerberosErrorKind::UnknownClient, _) => {
                 (format!("the KDC does not know {principal}"), "check sasl.kerberos.principal and the keytab")
             }
-            (Reason::Locked, _) => (
+            (KerberosErrorKind::Locked, _) => (
                 format!("the account of {principal} is locked or has expired"),
                 "the administrator of the realm must enable it",
             ),
-            (Reason::UnknownService, _) => (
+            (KerberosErrorKind::UnknownService, _) => (
                 format!("the KDC does not know the service {}/{host}", self.service),
                 "connect by the host name that is in the broker's principal, not by an alias or an IP address, and check \
                  sasl.kerberos.service.name",
             ),
-            (Reason::Unreachable, _) => ("no KDC responds".to_owned(), "check the network, and kdc in krb5.conf"),
-            (Reason::UnknownRealm, _) => (
+            (KerberosErrorKind::Unreachable, _) => {
+                ("no KDC responds".to_owned(), "check the network, and kdc in krb5.conf")
+            }
+            (KerberosErrorKind::UnknownRealm, _) => (
                 "the Kerberos realm is unknown".to_owned(),
                 "add it to krb5.conf, or set KRB5_CONFIG to the right file",
             ),
-            (Reason::WrongKey | Reason::Other, _) => return text.clone(),
+            (KerberosErrorKind::WrongKey | KerberosErrorKind::Other, _) => return text.clone(),
         };
         format!("{what} ({text}): {advice}")
     }
@@ -193,7 +196,7 @@ fn check_cache_is_meant(module: Option<&LoginModule>) -> Result<(), SetupError> 
 
 impl Drop for Initiator {
     fn drop(&mut self) {
-        if let Tickets::Keytab { cache, .. } = &self.tickets {
+        if let TicketSource::Keytab { cache, .. } = &self.tickets {
             Library::destroy_cache(cache);
         }
     }
@@ -201,7 +204,7 @@ impl Drop for Initiator {
 
 /// The message that a client expects next.
 #[derive(Debug, Clone, Copy)]
-enum Stage {
+enum HandshakeStage {
     Proof,
     Offer,
     End,
@@ -215,9 +218,9 @@ pub struct Client {
     service: Name,
     /// `SERVICE/HOST`
     target: String,
-    stage: Stage,
+    stage: HandshakeStage,
     has_keytab: bool,
-    outcome: Arc<Outcome>,
+    outcome: Arc<TicketStatus>,
 }
 
 impl Client {
@@ -227,31 +230,31 @@ impl Client {
         answer.map_err(|problem| SaslError(format!("the response of {} is refused: {}", self.target, problem.text)))
     }
 
-    fn answer(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, Problem> {
+    fn answer(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, KerberosError> {
         match self.stage {
-            Stage::Proof => {
+            HandshakeStage::Proof => {
                 let (token, is_proved) = self.context.initiate(&self.own, &self.service, message)?;
                 if is_proved {
-                    self.stage = Stage::Offer;
+                    self.stage = HandshakeStage::Offer;
                 }
                 Ok(Some(token))
             }
-            Stage::Offer => {
+            HandshakeStage::Offer => {
                 if !has_no_layer(&self.context.open(message)?) {
-                    return Err(Problem::other("it requires a security layer, which Kafka's protocol lacks"));
+                    return Err(KerberosError::other("it requires a security layer, which Kafka's protocol lacks"));
                 }
-                self.stage = Stage::End;
+                self.stage = HandshakeStage::End;
                 self.outcome.was_accepted.store(true, Ordering::Relaxed);
                 self.context.wrap(&[NO_LAYER, 0, 0, 0]).map(Some)
             }
-            Stage::End => Ok(None),
+            HandshakeStage::End => Ok(None),
         }
     }
 
     /// Records that the broker has refused the login. Returns whether the next login may succeed: the ticket was valid
     /// before, and will be replaced.
     pub(crate) fn note_refusal(&self) -> bool {
-        if !self.has_keytab || !matches!(self.stage, Stage::Proof) {
+        if !self.has_keytab || !matches!(self.stage, HandshakeStage::Proof) {
             return false;
         }
         self.outcome.was_refused.store(true, Ordering::Relaxed);
@@ -260,7 +263,7 @@ impl Client {
 
     /// Returns the broker's reason for a refusal, with the usual causes if it concerns the ticket. Apache Kafka sends none.
     pub(crate) fn explain(&self, reason: &str) -> String {
-        if reason.contains(NO_RULE) || !matches!(self.stage, Stage::Proof) {
+        if reason.contains(NO_RULE) || !matches!(self.stage, HandshakeStage::Proof) {
             return reason.to_owned();
         }
         let kinit = if self.has_keytab { "" } else { "; if that key has changed, run kinit again" };

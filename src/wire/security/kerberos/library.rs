@@ -8,7 +8,7 @@ use std::ptr::{null, null_mut};
 use std::sync::OnceLock;
 
 use super::loader::{load, symbol};
-use super::problem::Problem;
+use super::problem::KerberosError;
 
 /// The file of MIT Kerberos.
 const FILE: &str = "libgssapi_krb5.so.2";
@@ -64,15 +64,15 @@ struct OidSet {
 }
 
 #[repr(C)]
-struct Pair {
+struct KeyValuePair {
     key: *const c_char,
     value: *const c_char,
 }
 
 #[repr(C)]
-struct Pairs {
+struct KeyValueSet {
     count: u32,
-    elements: *const Pair,
+    elements: *const KeyValuePair,
 }
 
 /// Declares the functions of the library, with the signatures in `gssapi.h`, `gssapi_ext.h` and `krb5.h`.
@@ -102,7 +102,7 @@ macro_rules! functions {
 functions! {
     gss_import_name(*mut u32, *const Buffer, *const Oid, *mut Handle) -> u32;
     gss_display_name(*mut u32, Handle, *mut Buffer, *mut Handle) -> u32;
-    gss_acquire_cred_from(*mut u32, Handle, u32, *const OidSet, c_int, *const Pairs, *mut Handle, *mut Handle, *mut u32) -> u32;
+    gss_acquire_cred_from(*mut u32, Handle, u32, *const OidSet, c_int, *const KeyValueSet, *mut Handle, *mut Handle, *mut u32) -> u32;
     gss_init_sec_context(
         *mut u32, Handle, *mut Handle, Handle, *const Oid, u32, u32, Handle, *const Buffer, *mut Handle, *mut Buffer,
         *mut u32, *mut u32
@@ -134,24 +134,24 @@ static LOADED: OnceLock<Library> = OnceLock::new();
 
 /// The side of a login.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Usage {
+pub(super) enum CredentialUsage {
     Initiate = 1,
     Accept = 2,
 }
 
 impl Library {
     /// Returns the library. After a failure the next call tries again, because it may have been installed meanwhile.
-    pub(super) fn get() -> Result<&'static Library, Problem> {
+    pub(super) fn get() -> Result<&'static Library, KerberosError> {
         if let Some(library) = LOADED.get() {
             return Ok(library);
         }
         if cfg!(windows) {
             let sentence = "Kerberos (GSSAPI) does not work on Windows: use SCRAM or OAUTHBEARER, or run in WSL";
-            return Err(Problem::other(sentence.to_owned()));
+            return Err(KerberosError::other(sentence.to_owned()));
         }
         let name = std::env::var(VARIABLE).ok().filter(|name| !name.is_empty()).unwrap_or_else(|| FILE.to_owned());
         let library = open(&name).map_err(|cause| {
-            Problem::other(format!(
+            KerberosError::other(format!(
                 "the Kerberos library {name} cannot be loaded ({cause}): install MIT Kerberos (libgssapi-krb5-2 on \
                  Debian, krb5-libs on Red Hat), or set {VARIABLE} to the path of its {FILE}"
             ))
@@ -177,7 +177,7 @@ impl Library {
     }
 
     /// Returns whether another token must follow, or the problem of a call that has failed on this thread.
-    fn check(&self, major: u32, minor: u32) -> Result<bool, Problem> {
+    fn check(&self, major: u32, minor: u32) -> Result<bool, KerberosError> {
         if major & ERROR == 0 {
             return Ok(major & CONTINUE != 0);
         }
@@ -190,20 +190,20 @@ impl Library {
         // The text of the minor status is the exact one. The library has "Success" or "Unknown code 0" if there is none.
         let exact = Some(minor).filter(|minor| *minor != 0).map(|minor| text(minor, 2));
         let exact = exact.filter(|text| !["", "Success", "Unknown code 0"].contains(&text.as_str()));
-        Err(Problem::of(major & ERROR, minor as i32, exact.unwrap_or_else(|| text(major, 1))))
+        Err(KerberosError::of(major & ERROR, minor as i32, exact.unwrap_or_else(|| text(major, 1))))
     }
 
     /// Returns the name of a principal: `alice@REALM`.
-    pub(super) fn principal(&'static self, text: &str) -> Result<Name, Problem> {
+    pub(super) fn principal(&'static self, text: &str) -> Result<Name, KerberosError> {
         self.name(text, PRINCIPAL)
     }
 
     /// Returns the name of a service on a host. The library finds its realm.
-    pub(super) fn service(&'static self, service: &str, host: &str) -> Result<Name, Problem> {
+    pub(super) fn service(&'static self, service: &str, host: &str) -> Result<Name, KerberosError> {
         self.name(&format!("{service}@{host}"), SERVICE)
     }
 
-    fn name(&'static self, text: &str, form: &'static [u8]) -> Result<Name, Problem> {
+    fn name(&'static self, text: &str, form: &'static [u8]) -> Result<Name, KerberosError> {
         let (mut minor, mut name) = (0, Name(self, null_mut()));
         let (text, form) = (Buffer::of(text.as_bytes()), Oid::of(form));
         // SAFETY: all pointers are valid during the call, and the library copies the text and the form.
@@ -216,12 +216,12 @@ impl Library {
     pub(super) fn credential(
         &'static self,
         name: Option<&Name>,
-        usage: Usage,
+        usage: CredentialUsage,
         store: &[(&CStr, &CStr)],
-    ) -> Result<Credential, Problem> {
-        let pairs: Vec<Pair> =
-            store.iter().map(|(key, value)| Pair { key: key.as_ptr(), value: value.as_ptr() }).collect();
-        let pairs = Pairs { count: pairs.len() as u32, elements: pairs.as_ptr() };
+    ) -> Result<Credential, KerberosError> {
+        let pairs: Vec<KeyValuePair> =
+            store.iter().map(|(key, value)| KeyValuePair { key: key.as_ptr(), value: value.as_ptr() }).collect();
+        let pairs = KeyValueSet { count: pairs.len() as u32, elements: pairs.as_ptr() };
         let store = if store.is_empty() { null() } else { &raw const pairs };
         let (mechanism, name) = (Oid::of(KERBEROS), name.map_or(null_mut(), |name| name.1));
         let only = OidSet { count: 1, elements: &mechanism };
@@ -321,7 +321,7 @@ impl Context {
         own: &Credential,
         service: &Name,
         token: &[u8],
-    ) -> Result<(Vec<u8>, bool), Problem> {
+    ) -> Result<(Vec<u8>, bool), KerberosError> {
         let (library, mechanism, input) = (self.0, Oid::of(KERBEROS), Buffer::of(token));
         let (mut minor, mut flags, mut output) = (0, 0, Buffer::empty());
         // SAFETY: the handles have owners, all pointers are valid during the call, and the null ones are optional.
@@ -345,13 +345,17 @@ impl Context {
         let output = library.take(output);
         let continues = library.check(major, minor)?;
         if !continues && flags & MUTUAL == 0 {
-            return Err(Problem::other("the broker has not proved its identity"));
+            return Err(KerberosError::other("the broker has not proved its identity"));
         }
         Ok((output, !continues))
     }
 
     /// Takes the client's token. Returns the server's token, and the client's principal once that is proved.
-    pub(super) fn accept(&mut self, own: &Credential, token: &[u8]) -> Result<(Vec<u8>, Option<String>), Problem> {
+    pub(super) fn accept(
+        &mut self,
+        own: &Credential,
+        token: &[u8],
+    ) -> Result<(Vec<u8>, Option<String>), KerberosError> {
         let (library, input) = (self.0, Buffer::of(token));
         let (mut minor, mut client, mut output) = (0, Name(library, null_mut()), Buffer::empty());
         // SAFETY: the handles have owners, all pointers are valid during the call, and the null ones are optional.
@@ -379,12 +383,13 @@ impl Context {
         let major = unsafe { (library.gss_display_name)(&mut minor, client.1, &mut text, null_mut()) };
         let text = library.take(text);
         library.check(major, minor)?;
-        let principal = String::from_utf8(text).map_err(|_| Problem::other("the client's principal is not UTF-8"))?;
+        let principal =
+            String::from_utf8(text).map_err(|_| KerberosError::other("the client's principal is not UTF-8"))?;
         Ok((output, Some(principal)))
     }
 
     /// Returns a message with a checksum, not encrypted.
-    pub(super) fn wrap(&mut self, message: &[u8]) -> Result<Vec<u8>, Problem> {
+    pub(super) fn wrap(&mut self, message: &[u8]) -> Result<Vec<u8>, KerberosError> {
         let (mut minor, input, mut output) = (0, Buffer::of(message), Buffer::empty());
         // SAFETY: the library checks the handle, all pointers are valid during the call, and the null one is optional.
         let major = unsafe { (self.0.gss_wrap)(&mut minor, self.1, 0, 0, &input, null_mut(), &mut output) };
@@ -393,7 +398,7 @@ impl Context {
     }
 
     /// Checks a wrapped message, and returns its content.
-    pub(super) fn open(&mut self, wrapped: &[u8]) -> Result<Vec<u8>, Problem> {
+    pub(super) fn open(&mut self, wrapped: &[u8]) -> Result<Vec<u8>, KerberosError> {
         let (mut minor, input, mut output) = (0, Buffer::of(wrapped), Buffer::empty());
         // SAFETY: the library checks the handle, all pointers are valid during the call, and the null ones are optional.
         let major = unsafe { (self.0.gss_unwrap)(&mut minor, self.1, &input, &mut output, null_mut(), null_mut()) };

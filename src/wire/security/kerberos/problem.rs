@@ -8,7 +8,7 @@ const CREDENTIAL_EXPIRED: u32 = 11 << 16;
 
 /// The reason for a failed login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reason {
+pub(super) enum KerberosErrorKind {
     /// There is no ticket or key for the principal.
     NoCredential,
     /// A ticket has expired.
@@ -33,37 +33,37 @@ pub(super) enum Reason {
 
 /// A failed call of the library.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Problem {
-    pub(super) reason: Reason,
+pub(super) struct KerberosError {
+    pub(super) reason: KerberosErrorKind,
     /// The library's own words.
     pub(super) text: String,
 }
 
-impl Problem {
+impl KerberosError {
     /// Classifies the major and minor status of a call.
-    pub(super) fn of(major: u32, minor: i32, text: String) -> Problem {
+    pub(super) fn of(major: u32, minor: i32, text: String) -> KerberosError {
         let reason = match (minor.wrapping_sub(FIRST), major) {
-            (6, _) => Reason::UnknownClient,
+            (6, _) => KerberosErrorKind::UnknownClient,
             // NAME_EXP, CLIENT_REVOKED, KEY_EXP
-            (1 | 18 | 23, _) => Reason::Locked,
-            (7, _) => Reason::UnknownService,
+            (1 | 18 | 23, _) => KerberosErrorKind::Locked,
+            (7, _) => KerberosErrorKind::UnknownService,
             // PREAUTH_FAILED, BAD_INTEGRITY, NOT_US, BADKEYVER, NOKEY, KT_NOTFOUND
-            (24 | 31 | 35 | 44 | 45 | 181, _) => Reason::WrongKey,
+            (24 | 31 | 35 | 44 | 45 | 181, _) => KerberosErrorKind::WrongKey,
             // TKT_NYV, SKEW, KDCREP_SKEW
-            (33 | 37 | 148, _) => Reason::Skew,
+            (33 | 37 | 148, _) => KerberosErrorKind::Skew,
             // SVC_UNAVAILABLE, KDC_UNREACH, REALM_CANT_RESOLVE
-            (29 | 156 | 220, _) => Reason::Unreachable,
+            (29 | 156 | 220, _) => KerberosErrorKind::Unreachable,
             // REALM_UNKNOWN, CONFIG_NODEFREALM
-            (154 | 224, _) => Reason::UnknownRealm,
-            (32, _) | (_, CREDENTIAL_EXPIRED) => Reason::Expired,
-            (_, NO_CREDENTIAL) => Reason::NoCredential,
-            _ => Reason::Other,
+            (154 | 224, _) => KerberosErrorKind::UnknownRealm,
+            (32, _) | (_, CREDENTIAL_EXPIRED) => KerberosErrorKind::Expired,
+            (_, NO_CREDENTIAL) => KerberosErrorKind::NoCredential,
+            _ => KerberosErrorKind::Other,
         };
-        Problem { reason, text }
+        KerberosError { reason, text }
     }
 
     /// Creates a problem whose text says everything.
-    pub(super) fn other(text: impl Into<String>) -> Problem {
-        Problem { reason: Reason::Other, text: text.into() }
+    pub(super) fn other(text: impl Into<String>) -> KerberosError {
+        KerberosError { reason: KerberosErrorKind::Other, text: text.into() }
     }
 }

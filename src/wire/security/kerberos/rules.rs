@@ -29,15 +29,15 @@ impl<'a> Principal<'a> {
 
 /// The rules of a listener.
 #[derive(Debug)]
-pub(super) struct Rules {
+pub(super) struct PrincipalRules {
     /// `None` is `DEFAULT`.
-    rules: Vec<Option<Rule>>,
+    rules: Vec<Option<PrincipalRule>>,
     /// Finds `$1` and the like.
     numbers: Regex,
 }
 
 #[derive(Debug)]
-struct Rule {
+struct PrincipalRule {
     components: usize,
     format: String,
     filter: Option<Regex>,
@@ -46,22 +46,24 @@ struct Rule {
     case: Option<char>,
 }
 
-impl Rules {
+impl PrincipalRules {
     /// Parses the rules.
-    pub(super) fn parse(texts: &[String]) -> Result<Rules, SetupError> {
+    pub(super) fn parse(texts: &[String]) -> Result<PrincipalRules, SetupError> {
         let compiled = |pattern| Regex::new(pattern).map_err(|cause| SetupError(cause.to_string()));
         let (form, numbers) = (compiled(RULE)?, compiled(r"\$(\d+)")?);
         let rule = |text: &String| match text.trim() {
             "DEFAULT" => Ok(None),
-            text => form.captures(text).and_then(|parts| Rule::of(&parts, &numbers)).map(Some).ok_or_else(|| {
-                SetupError(format!(
-                    "sasl.kerberos.principal.to.local.rules has {text}: a rule must be DEFAULT, or like \
+            text => {
+                form.captures(text).and_then(|parts| PrincipalRule::of(&parts, &numbers)).map(Some).ok_or_else(|| {
+                    SetupError(format!(
+                        "sasl.kerberos.principal.to.local.rules has {text}: a rule must be DEFAULT, or like \
                      RULE:[2:$1@$0](.*@REALM)s/@.*//, with valid patterns and no $N beyond its number of components"
-                ))
-            }),
+                    ))
+                })
+            }
         };
         let rules = texts.iter().map(rule).collect::<Result<_, _>>()?;
-        Ok(Rules { rules, numbers })
+        Ok(PrincipalRules { rules, numbers })
     }
 
     /// Returns the user of a principal; `None` if no rule matches, or if the result is not a simple name.
@@ -85,8 +87,8 @@ fn of_java(replacement: &str) -> Option<String> {
     Some(converted.into_owned())
 }
 
-impl Rule {
-    fn of(parts: &Captures<'_>, numbers: &Regex) -> Option<Rule> {
+impl PrincipalRule {
+    fn of(parts: &Captures<'_>, numbers: &Regex) -> Option<PrincipalRule> {
         let part = |index| parts.get(index).map(|found| found.as_str());
         let (components, format): (usize, _) = (part(1)?.parse().ok()?, part(2)?);
         if !numbers.captures_iter(format).all(|found| found[1].parse().is_ok_and(|index: usize| index <= components)) {
@@ -100,7 +102,7 @@ impl Rule {
             None => None,
         };
         let case = part(7).and_then(|case| case.chars().next());
-        Some(Rule { components, format: format.to_owned(), filter, substitution, case })
+        Some(PrincipalRule { components, format: format.to_owned(), filter, substitution, case })
     }
 
     fn apply(&self, parts: &[&str], numbers: &Regex) -> Option<String> {
@@ -130,7 +132,7 @@ mod tests {
 
     fn user(rules: &str, principal: &str) -> Option<String> {
         let rules: Vec<String> = rules.split(',').map(str::to_owned).collect();
-        Rules::parse(&rules).unwrap().apply(&Principal::parse(principal)?, Some("HOME"))
+        PrincipalRules::parse(&rules).unwrap().apply(&Principal::parse(principal)?, Some("HOME"))
     }
 
     #[test]
@@ -165,7 +167,7 @@ mod tests {
     #[test]
     fn an_invalid_rule_is_named() {
         for rule in ["default", "RULE:[x:$1]", "RULE:[1:$2]", "RULE:[1:$1]([)", "RULE:[1:$1]s/a/b/X"] {
-            let error = Rules::parse(&[rule.to_owned()]).unwrap_err();
+            let error = PrincipalRules::parse(&[rule.to_owned()]).unwrap_err();
             assert!(error.0.contains(&format!("has {rule}: a rule must be")), "{error}");
         }
     }

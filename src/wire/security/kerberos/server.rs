@@ -6,11 +6,11 @@ use std::ffi::CString;
 
 use strandline_config::security::{self as key, SecurityKeys};
 
-use super::library::{Context, Credential, Library, Usage};
-use super::problem::{Problem, Reason};
-use super::rules::{Principal, Rules};
+use super::library::{Context, Credential, CredentialUsage, Library};
+use super::problem::{KerberosError, KerberosErrorKind};
+use super::rules::{Principal, PrincipalRules};
 use super::{NO_LAYER, NO_RULE, has_no_layer, keytab, keytab_of, option};
-use crate::sasl::server::Answer;
+use crate::sasl::server::SaslResponse;
 use crate::{SetupError, jaas};
 
 /// The offer: no security layer, and Kafka's size of 64 KiB.
@@ -22,7 +22,7 @@ pub struct Acceptor {
     keytab: CString,
     /// `None` for every principal in the keytab.
     principal: Option<String>,
-    rules: Rules,
+    rules: PrincipalRules,
 }
 
 impl Acceptor {
@@ -41,40 +41,40 @@ impl Acceptor {
         let acceptor = Acceptor {
             keytab: keytab(&format!("keyTab in {name}"), &path)?,
             principal: option(module.as_ref(), "principal").filter(|principal| principal != "*"),
-            rules: Rules::parse(&keys.get(key::SASL_KERBEROS_PRINCIPAL_TO_LOCAL_RULES))?,
+            rules: PrincipalRules::parse(&keys.get(key::SASL_KERBEROS_PRINCIPAL_TO_LOCAL_RULES))?,
         };
         // The keytab may get the key later, and the listener's other mechanisms work without it.
-        if let Err(Problem { text, .. }) = acceptor.begin() {
+        if let Err(KerberosError { text, .. }) = acceptor.begin() {
             let principal = acceptor.principal.as_deref().unwrap_or("any principal");
             tracing::warn!("Kerberos authentication will fail: keyTab in {name} has no key for {principal}: {text}");
         }
         Ok(acceptor)
     }
 
-    fn begin(&self) -> Result<(Context, Credential), Problem> {
+    fn begin(&self) -> Result<(Context, Credential), KerberosError> {
         let library = Library::get()?;
         let name = self.principal.as_deref().map(|principal| library.principal(principal)).transpose()?;
-        let own = library.credential(name.as_ref(), Usage::Accept, &[(c"keytab", self.keytab.as_c_str())])?;
+        let own = library.credential(name.as_ref(), CredentialUsage::Accept, &[(c"keytab", self.keytab.as_c_str())])?;
         Ok((Context::new(library), own))
     }
 
-    fn user(&self, principal: &str) -> Result<String, Answer> {
+    fn user(&self, principal: &str) -> Result<String, SaslResponse> {
         let realm = Library::get().ok().and_then(Library::default_realm);
         let user = Principal::parse(principal).and_then(|principal| self.rules.apply(&principal, realm.as_deref()));
         user.ok_or_else(|| {
             let cause = format!("{NO_RULE} has a user for {principal}");
-            Answer::Refused { sentence: format!("Authentication failed: {cause}"), cause }
+            SaslResponse::Refused { sentence: format!("Authentication failed: {cause}"), cause }
         })
     }
 }
 
 /// The broker's side of one login.
 #[derive(Debug, Default)]
-pub(crate) struct Server(Stage);
+pub(crate) struct Server(HandshakeStage);
 
 /// The message that a broker expects next. The later stages have the user.
 #[derive(Debug, Default)]
-enum Stage {
+enum HandshakeStage {
     #[default]
     First,
     Ticket(Context, Credential),
@@ -84,52 +84,56 @@ enum Stage {
 
 impl Server {
     /// Returns the answer to a client's message.
-    pub(crate) fn respond(&mut self, message: &[u8], acceptor: &Acceptor) -> Answer {
+    pub(crate) fn respond(&mut self, message: &[u8], acceptor: &Acceptor) -> SaslResponse {
         self.answer(message, acceptor).unwrap_or_else(|refusal| refusal)
     }
 
-    fn answer(&mut self, message: &[u8], acceptor: &Acceptor) -> Result<Answer, Answer> {
+    fn answer(&mut self, message: &[u8], acceptor: &Acceptor) -> Result<SaslResponse, SaslResponse> {
         let (mut context, own) = match std::mem::take(&mut self.0) {
-            Stage::First => acceptor.begin().map_err(|problem| Answer::Refused {
+            HandshakeStage::First => acceptor.begin().map_err(|problem| SaslResponse::Refused {
                 sentence: "Authentication failed: the broker cannot use its Kerberos library or its keytab".to_owned(),
                 cause: problem.text,
             })?,
-            Stage::Ticket(context, own) => (context, own),
-            Stage::Nothing(context, user) => return self.offer(context, user),
-            Stage::Choice(mut context, user) => {
+            HandshakeStage::Ticket(context, own) => (context, own),
+            HandshakeStage::Nothing(context, user) => return self.offer(context, user),
+            HandshakeStage::Choice(mut context, user) => {
                 // The choice may end with a name. As in Kafka, only the ticket decides who the client is.
                 if !has_no_layer(&context.open(message).map_err(refused)?) {
-                    return Err(refused(Problem::other("the client chose a security layer that was not offered")));
+                    return Err(refused(KerberosError::other(
+                        "the client chose a security layer that was not offered",
+                    )));
                 }
-                return Ok(Answer::Accepted { message: Vec::new(), user, expires: None, is_delegated: false });
+                return Ok(SaslResponse::Accepted { message: Vec::new(), user, expires: None, is_delegated: false });
             }
         };
         if message.is_empty() {
-            return Err(refused(Problem::other("the client sent no ticket")));
+            return Err(refused(KerberosError::other("the client sent no ticket")));
         }
         let (token, principal) = context.accept(&own, message).map_err(refused)?;
         self.0 = match principal {
-            None => Stage::Ticket(context, own),
+            None => HandshakeStage::Ticket(context, own),
             Some(principal) if token.is_empty() => return self.offer(context, acceptor.user(&principal)?),
-            Some(principal) => Stage::Nothing(context, acceptor.user(&principal)?),
+            Some(principal) => HandshakeStage::Nothing(context, acceptor.user(&principal)?),
         };
-        Ok(Answer::Continue(token))
+        Ok(SaslResponse::Continue(token))
     }
 
-    fn offer(&mut self, mut context: Context, user: String) -> Result<Answer, Answer> {
+    fn offer(&mut self, mut context: Context, user: String) -> Result<SaslResponse, SaslResponse> {
         let offer = context.wrap(&OFFER).map_err(refused)?;
-        self.0 = Stage::Choice(context, user);
-        Ok(Answer::Continue(offer))
+        self.0 = HandshakeStage::Choice(context, user);
+        Ok(SaslResponse::Continue(offer))
     }
 }
 
 /// Returns the refusal for a problem. Only the log gets the library's text, which may have paths of this machine.
-fn refused(Problem { reason, text }: Problem) -> Answer {
+fn refused(KerberosError { reason, text }: KerberosError) -> SaslResponse {
     let what = match reason {
-        Reason::Skew => "the clocks of the client and the broker differ too much",
-        Reason::Expired => "the Kerberos ticket has expired",
-        Reason::WrongKey => "the ticket is for another service or host name than the broker's, or for another key",
+        KerberosErrorKind::Skew => "the clocks of the client and the broker differ too much",
+        KerberosErrorKind::Expired => "the Kerberos ticket has expired",
+        KerberosErrorKind::WrongKey => {
+            "the ticket is for another service or host name than the broker's, or for another key"
+        }
         _ => "the Kerberos ticket is invalid",
     };
-    Answer::Refused { sentence: format!("Authentication failed: {what}"), cause: format!("{what} ({text})") }
+    SaslResponse::Refused { sentence: format!("Authentication failed: {what}"), cause: format!("{what} ({text})") }
 }

@@ -73,7 +73,7 @@ impl From<&str> for SaslError {
 
 /// The client's side of one login.
 #[derive(Debug)]
-pub enum Exchange {
+pub enum ClientExchange {
     /// PLAIN has no second message.
     Plain,
     /// SCRAM.
@@ -84,29 +84,29 @@ pub enum Exchange {
     Kerberos(Box<kerberos::Client>),
 }
 
-impl Exchange {
+impl ClientExchange {
     /// Returns the answer to the server's message; `None` if the exchange is complete.
     ///
     /// # Errors
     /// The message is invalid, or does not prove that the server knows the password.
     pub fn next(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, SaslError> {
         match self {
-            Exchange::Plain => Ok(None),
-            Exchange::Scram(client) => client.next(message),
-            Exchange::OauthBearer(client) => Ok(client.next(message)),
-            Exchange::Kerberos(client) => client.next(message),
+            ClientExchange::Plain => Ok(None),
+            ClientExchange::Scram(client) => client.next(message),
+            ClientExchange::OauthBearer(client) => Ok(client.next(message)),
+            ClientExchange::Kerberos(client) => client.next(message),
         }
     }
 
     /// Records that the server has refused the login. Returns whether the next login has new credentials that may succeed.
     pub fn note_refusal(&self) -> bool {
-        matches!(self, Exchange::Kerberos(client) if client.note_refusal())
+        matches!(self, ClientExchange::Kerberos(client) if client.note_refusal())
     }
 
     /// Returns the server's reason for a refusal, with what to check if the mechanism has usual causes.
     pub fn explain(&self, reason: Option<&str>) -> Option<String> {
         match (self, reason) {
-            (Exchange::Kerberos(client), Some(reason)) => Some(client.explain(reason)),
+            (ClientExchange::Kerberos(client), Some(reason)) => Some(client.explain(reason)),
             _ => reason.map(str::to_owned),
         }
     }

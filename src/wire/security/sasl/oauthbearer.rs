@@ -35,7 +35,7 @@ impl Client {
 
 /// A client's message.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Presented {
+pub struct ClientInitialResponse {
     /// The token.
     pub token: Secret,
     /// The extensions.
@@ -46,7 +46,7 @@ pub struct Presented {
 ///
 /// # Errors
 /// The message is malformed.
-pub fn read(message: &[u8]) -> Result<Presented, SaslError> {
+pub fn read(message: &[u8]) -> Result<ClientInitialResponse, SaslError> {
     let must = "the OAUTHBEARER message must be n,, and auth=Bearer TOKEN";
     let text = std::str::from_utf8(message).map_err(|_| must)?;
     let (header, rest) = text.split_once(SEPARATOR).ok_or(must)?;
@@ -67,7 +67,7 @@ pub fn read(message: &[u8]) -> Result<Presented, SaslError> {
         }
     }
     let token = token.filter(|token| !token.reveal().is_empty()).ok_or(must)?;
-    Ok(Presented { token, extensions })
+    Ok(ClientInitialResponse { token, extensions })
 }
 
 /// Returns the server's first answer to a token that it refuses.
@@ -84,7 +84,7 @@ mod tests {
         let (token, extensions) = (Secret::new("vF9dft4qmT"), vec![("host".to_owned(), "a=b".to_owned())]);
         let message = Client::first(&token, &extensions);
         assert_eq!(message, b"n,,\x01auth=Bearer vF9dft4qmT\x01host=a=b\x01\x01");
-        assert_eq!(read(&message), Ok(Presented { token, extensions }));
+        assert_eq!(read(&message), Ok(ClientInitialResponse { token, extensions }));
         // The example of RFC 7628, section 4.1, has an authorization id and further pairs.
         let example = b"n,a=user@example.com,\x01host=server.example.com\x01port=143\x01auth=Bearer vF9dft4qmTc2Nvb3RlckBhbHRhdmlzdGEuY29tCg==\x01\x01";
         assert_eq!(read(example).unwrap().extensions.len(), 2);

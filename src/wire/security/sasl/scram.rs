@@ -156,7 +156,7 @@ impl Client {
 
 /// A client's first message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Hello {
+pub struct ClientFirstMessage {
     /// The user.
     pub user: String,
     /// Whether the user is the id of a delegation token.
@@ -166,12 +166,12 @@ pub struct Hello {
     bare: String,
 }
 
-impl Hello {
+impl ClientFirstMessage {
     /// Reads a client's first message.
     ///
     /// # Errors
     /// The message is malformed.
-    pub fn read(message: &[u8]) -> Result<Hello, SaslError> {
+    pub fn read(message: &[u8]) -> Result<ClientFirstMessage, SaslError> {
         let must = "the first SCRAM message must be n,,n=USER,r=NONCE";
         let text = std::str::from_utf8(message).map_err(|_| must)?;
         let end = text.match_indices(',').nth(1).ok_or(must)?.0 + 1;
@@ -185,7 +185,7 @@ impl Hello {
         if !acts_as.is_empty() && acts_as != user {
             return Err("the authorization id must be empty or the user".into());
         }
-        Ok(Hello {
+        Ok(ClientFirstMessage {
             user: unescape(user).ok_or("the SCRAM user has an invalid escape: only =2C and =3D exist")?,
             is_token: field(bare, "tokenauth").is_some_and(|value| value.eq_ignore_ascii_case("true")),
             nonce: nonce.to_owned(),
@@ -208,7 +208,7 @@ pub struct Server {
 
 impl Server {
     /// Returns the server's side and its first message. `nonce` must be random, printable and without commas.
-    pub fn challenge(hash: Hash, hello: &Hello, credential: Credential, nonce: &str) -> (Server, Vec<u8>) {
+    pub fn challenge(hash: Hash, hello: &ClientFirstMessage, credential: Credential, nonce: &str) -> (Server, Vec<u8>) {
         let nonce = format!("{}{nonce}", hello.nonce);
         let message = format!("r={nonce},s={},i={}", BASE64.encode(&credential.salt), credential.iterations);
         let authenticated = format!("{},{message}", hello.bare);
@@ -289,7 +289,7 @@ mod tests {
         let (mut client, first) =
             Client::first(Hash::Sha256, "user", Secret::new("pencil"), CLIENT_NONCE.to_owned(), &[]);
         assert_eq!(first, b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO");
-        let hello = Hello::read(&first).unwrap();
+        let hello = ClientFirstMessage::read(&first).unwrap();
         assert_eq!((hello.user.as_str(), hello.is_token), ("user", false));
         let (server, challenge) =
             Server::challenge(Hash::Sha256, &hello, credential(Hash::Sha256, "pencil"), SERVER_NONCE);
@@ -309,7 +309,7 @@ mod tests {
         for hash in [Hash::Sha256, Hash::Sha512] {
             let extensions = [("tokenauth", "true")];
             let (mut client, first) = Client::first(hash, "a,b=c", Secret::new("x"), "n".to_owned(), &extensions);
-            let hello = Hello::read(&first).unwrap();
+            let hello = ClientFirstMessage::read(&first).unwrap();
             assert_eq!((hello.user.as_str(), hello.is_token), ("a,b=c", true));
             let (server, challenge) = Server::challenge(hash, &hello, credential(hash, "y"), "m");
             let proof = client.next(&challenge).unwrap().unwrap();
@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     fn an_old_librdkafka_repeats_its_nonce() {
-        let hello = Hello::read(b"n,,n=u,r=ab").unwrap();
+        let hello = ClientFirstMessage::read(b"n,,n=u,r=ab").unwrap();
         let (server, _) = Server::challenge(Hash::Sha256, &hello, credential(Hash::Sha256, "x"), "cd");
         assert_eq!(server.verify(b"c=biws,r=ababcd,p=AAAA"), Ok(None));
         assert!(server.verify(b"c=biws,r=abcde,p=AAAA").is_err());
@@ -339,10 +339,10 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn any_message_is_read_or_refused(message in proptest::collection::vec(0..=255u8, 0..80), text in "[a-z=,0-9]{0,40}") {
-            let hello = Hello::read(b"n,,n=u,r=ab").unwrap();
+            let hello = ClientFirstMessage::read(b"n,,n=u,r=ab").unwrap();
             let (server, _) = Server::challenge(Hash::Sha256, &hello, credential(Hash::Sha256, "x"), "cd");
             for message in [&message[..], text.as_bytes()] {
-                let _ = Hello::read(message);
+                let _ = ClientFirstMessage::read(message);
                 let _ = server.verify(message);
                 let _ = Client::first(Hash::Sha256, "u", Secret::new("p"), "n".to_owned(), &[]).0.next(message);
             }

@@ -9,7 +9,7 @@ use strandline_common::ids::Timestamp;
 
 use super::{Mechanism, oauthbearer, plain, scram};
 use crate::Secret;
-use crate::delegation::Delegated;
+use crate::delegation::TokenCredential;
 use crate::kerberos::{self, Acceptor};
 
 /// The users that a listener knows.
@@ -21,7 +21,7 @@ pub trait Accounts {
     fn credential(&self, hash: scram::Hash, user: &str) -> Option<scram::Credential>;
 
     /// Returns a delegation token by its id, unless it is unknown or expired.
-    fn delegation_token(&self, hash: scram::Hash, id: &str, now: Timestamp) -> Option<Delegated>;
+    fn delegation_token(&self, hash: scram::Hash, id: &str, now: Timestamp) -> Option<TokenCredential>;
 
     /// Returns the user of a token and when it expires.
     ///
@@ -43,7 +43,7 @@ pub fn is_same(left: &str, right: &str) -> bool {
 
 /// The answer to a message.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum SaslResponse {
     /// The login continues.
     Continue(Vec<u8>),
     /// The login is complete.
@@ -66,21 +66,21 @@ pub enum Answer {
     },
 }
 
-impl Answer {
-    fn refused(mechanism: Mechanism, cause: impl Into<String>) -> Answer {
+impl SaslResponse {
+    fn refused(mechanism: Mechanism, cause: impl Into<String>) -> SaslResponse {
         let sentence = match mechanism {
             Mechanism::Plain => "Authentication failed: Invalid username or password".to_owned(),
             other => format!(
                 "Authentication failed during authentication due to invalid credentials with SASL mechanism {other}"
             ),
         };
-        Answer::Refused { sentence, cause: cause.into() }
+        SaslResponse::Refused { sentence, cause: cause.into() }
     }
 }
 
 /// The state of a login.
 #[derive(Debug)]
-pub struct Exchange {
+pub struct ServerExchange {
     mechanism: Mechanism,
     state: LoginState,
 }
@@ -89,7 +89,7 @@ pub struct Exchange {
 enum LoginState {
     Start,
     /// SCRAM: the name that the client sent, the user, unless it does not exist, and the challenge.
-    Challenged(String, Option<Claimed>, Box<scram::Server>),
+    Challenged(String, Option<ClaimedIdentity>, Box<scram::Server>),
     /// OAUTHBEARER: why the token was refused; the client must confirm that it has read the refusal.
     TokenRefused(String),
     /// GSSAPI, after the first message.
@@ -98,20 +98,20 @@ enum LoginState {
 
 /// The user that a client of SCRAM claims to be.
 #[derive(Debug)]
-struct Claimed {
+struct ClaimedIdentity {
     user: String,
     expires: Option<Timestamp>,
     is_delegated: bool,
 }
 
-impl Exchange {
+impl ServerExchange {
     /// Begins a login.
-    pub fn new(mechanism: Mechanism) -> Exchange {
-        Exchange { mechanism, state: LoginState::Start }
+    pub fn new(mechanism: Mechanism) -> ServerExchange {
+        ServerExchange { mechanism, state: LoginState::Start }
     }
 
     /// Returns the answer to a client's message. `nonce` is random text without commas.
-    pub fn respond(&mut self, message: &[u8], accounts: &dyn Accounts, nonce: &str, now: Timestamp) -> Answer {
+    pub fn respond(&mut self, message: &[u8], accounts: &dyn Accounts, nonce: &str, now: Timestamp) -> SaslResponse {
         let mechanism = self.mechanism;
         let hash = match mechanism {
             Mechanism::Plain => return answer_plain(message, accounts),
@@ -122,39 +122,44 @@ impl Exchange {
         };
         match std::mem::replace(&mut self.state, LoginState::Start) {
             LoginState::Challenged(name, user, server) => match (server.verify(message), user) {
-                (Ok(Some(message)), Some(Claimed { user, expires, is_delegated })) => {
-                    Answer::Accepted { message, user, expires, is_delegated }
+                (Ok(Some(message)), Some(ClaimedIdentity { user, expires, is_delegated })) => {
+                    SaslResponse::Accepted { message, user, expires, is_delegated }
                 }
-                (Err(error), _) => Answer::refused(mechanism, error.to_string()),
-                (_, None) => Answer::refused(mechanism, format!("{} does not exist", quoted(&name))),
-                (Ok(None), _) => Answer::refused(mechanism, format!("the password of {} is wrong", quoted(&name))),
+                (Err(error), _) => SaslResponse::refused(mechanism, error.to_string()),
+                (_, None) => SaslResponse::refused(mechanism, format!("{} does not exist", quoted(&name))),
+                (Ok(None), _) => {
+                    SaslResponse::refused(mechanism, format!("the password of {} is wrong", quoted(&name)))
+                }
             },
-            _ => match scram::Hello::read(message) {
-                Err(error) => Answer::refused(mechanism, error.to_string()),
+            _ => match scram::ClientFirstMessage::read(message) {
+                Err(error) => SaslResponse::refused(mechanism, error.to_string()),
                 Ok(hello) => {
                     let known = if hello.is_token {
                         accounts.delegation_token(hash, &hello.user, now).map(|token| {
                             let (user, expires) = (token.owner, Some(token.expires));
-                            (Claimed { user, expires, is_delegated: true }, token.credential)
+                            (ClaimedIdentity { user, expires, is_delegated: true }, token.credential)
                         })
                     } else {
                         accounts.credential(hash, &hello.user).map(|credential| {
-                            (Claimed { user: hello.user.clone(), expires: None, is_delegated: false }, credential)
+                            (
+                                ClaimedIdentity { user: hello.user.clone(), expires: None, is_delegated: false },
+                                credential,
+                            )
                         })
                     };
                     let (claimed, credential) = known.unzip();
                     let credential = credential.unwrap_or_else(|| no_credential(&hello.user));
                     let (server, challenge) = scram::Server::challenge(hash, &hello, credential, nonce);
                     self.state = LoginState::Challenged(hello.user, claimed, Box::new(server));
-                    Answer::Continue(challenge)
+                    SaslResponse::Continue(challenge)
                 }
             },
         }
     }
 
-    fn answer_ticket(&mut self, message: &[u8], accounts: &dyn Accounts) -> Answer {
+    fn answer_ticket(&mut self, message: &[u8], accounts: &dyn Accounts) -> SaslResponse {
         let Some(acceptor) = accounts.kerberos() else {
-            return Answer::refused(self.mechanism, "the listener has no keytab");
+            return SaslResponse::refused(self.mechanism, "the listener has no keytab");
         };
         let mut server = match std::mem::replace(&mut self.state, LoginState::Start) {
             LoginState::Kerberos(server) => server,
@@ -165,22 +170,22 @@ impl Exchange {
         answer
     }
 
-    fn answer_token(&mut self, message: &[u8], accounts: &dyn Accounts, now: Timestamp) -> Answer {
+    fn answer_token(&mut self, message: &[u8], accounts: &dyn Accounts, now: Timestamp) -> SaslResponse {
         if let LoginState::TokenRefused(cause) = &self.state {
             let sentence = String::from_utf8_lossy(&oauthbearer::refusal()).into_owned();
-            return Answer::Refused { sentence, cause: cause.clone() };
+            return SaslResponse::Refused { sentence, cause: cause.clone() };
         }
         let presented = match oauthbearer::read(message) {
             Ok(presented) => presented,
-            Err(error) => return Answer::refused(self.mechanism, error.to_string()),
+            Err(error) => return SaslResponse::refused(self.mechanism, error.to_string()),
         };
         match accounts.token(presented.token.reveal(), now) {
             Ok((user, expires)) => {
-                Answer::Accepted { message: Vec::new(), user, expires: Some(expires), is_delegated: false }
+                SaslResponse::Accepted { message: Vec::new(), user, expires: Some(expires), is_delegated: false }
             }
             Err(cause) => {
                 self.state = LoginState::TokenRefused(cause);
-                Answer::Continue(oauthbearer::refusal())
+                SaslResponse::Continue(oauthbearer::refusal())
             }
         }
     }
@@ -191,16 +196,16 @@ fn quoted(name: &str) -> String {
     format!("user {:?}", name.chars().take(64).collect::<String>())
 }
 
-fn answer_plain(message: &[u8], accounts: &dyn Accounts) -> Answer {
+fn answer_plain(message: &[u8], accounts: &dyn Accounts) -> SaslResponse {
     match plain::read(message) {
         Ok((user, password)) if accounts.is_password(user, password) => {
-            Answer::Accepted { message: Vec::new(), user: user.to_owned(), expires: None, is_delegated: false }
+            SaslResponse::Accepted { message: Vec::new(), user: user.to_owned(), expires: None, is_delegated: false }
         }
         Ok((user, _)) => {
             let cause = format!("{} does not exist, or its password is wrong", quoted(user));
-            Answer::refused(Mechanism::Plain, cause)
+            SaslResponse::refused(Mechanism::Plain, cause)
         }
-        Err(error) => Answer::refused(Mechanism::Plain, error.to_string()),
+        Err(error) => SaslResponse::refused(Mechanism::Plain, error.to_string()),
     }
 }
 
@@ -268,9 +273,9 @@ mod tests {
             (user == "app").then(|| scram::Credential::of_salted(hash, &salted, b"salt".to_vec(), 4096))
         }
 
-        fn delegation_token(&self, hash: scram::Hash, id: &str, now: Timestamp) -> Option<Delegated> {
+        fn delegation_token(&self, hash: scram::Hash, id: &str, now: Timestamp) -> Option<TokenCredential> {
             let credential = self.credential(hash, "app")?;
-            (id == "id" && now <= 9).then(|| Delegated { owner: "app".to_owned(), credential, expires: 9 })
+            (id == "id" && now <= 9).then(|| TokenCredential { owner: "app".to_owned(), credential, expires: 9 })
         }
 
         fn token(&self, token: &str, _: Timestamp) -> Result<(String, Timestamp), String> {
@@ -279,7 +284,7 @@ mod tests {
     }
 
     /// Plays a whole login, and returns the last answer, or the client's error.
-    fn log_in(mechanism: Mechanism, user: &str, secret: &str) -> Result<Answer, SaslError> {
+    fn log_in(mechanism: Mechanism, user: &str, secret: &str) -> Result<SaslResponse, SaslError> {
         log_in_at(0, mechanism, user, secret, &[])
     }
 
@@ -289,27 +294,27 @@ mod tests {
         user: &str,
         secret: &str,
         extensions: &[(&str, &str)],
-    ) -> Result<Answer, SaslError> {
+    ) -> Result<SaslResponse, SaslError> {
         let secret = Secret::new(secret);
         let (mut client, mut message) = match mechanism {
-            Mechanism::Plain => (sasl::Exchange::Plain, plain::first(user, &secret)),
+            Mechanism::Plain => (sasl::ClientExchange::Plain, plain::first(user, &secret)),
             Mechanism::OauthBearer => {
                 let first = oauthbearer::Client::first(&secret, &[]);
-                (sasl::Exchange::OauthBearer(oauthbearer::Client::default()), first)
+                (sasl::ClientExchange::OauthBearer(oauthbearer::Client::default()), first)
             }
             _ => {
                 let hash = if mechanism == Mechanism::ScramSha256 { scram::Hash::Sha256 } else { scram::Hash::Sha512 };
                 let (client, first) = scram::Client::first(hash, user, secret, "nonce".to_owned(), extensions);
-                (sasl::Exchange::Scram(Box::new(client)), first)
+                (sasl::ClientExchange::Scram(Box::new(client)), first)
             }
         };
-        let mut server = Exchange::new(mechanism);
+        let mut server = ServerExchange::new(mechanism);
         loop {
             match server.respond(&message, &App, "more", now) {
-                Answer::Continue(challenge) => message = client.next(&challenge)?.unwrap_or_default(),
-                Answer::Accepted { message, user, expires, is_delegated } => {
+                SaslResponse::Continue(challenge) => message = client.next(&challenge)?.unwrap_or_default(),
+                SaslResponse::Accepted { message, user, expires, is_delegated } => {
                     assert_eq!(client.next(&message)?, None);
-                    return Ok(Answer::Accepted { message: Vec::new(), user, expires, is_delegated });
+                    return Ok(SaslResponse::Accepted { message: Vec::new(), user, expires, is_delegated });
                 }
                 refused => return Ok(refused),
             }
@@ -323,10 +328,10 @@ mod tests {
             let (right, expires) =
                 if mechanism == Mechanism::OauthBearer { ("good", Some(7)) } else { ("secret", None) };
             let accepted =
-                Answer::Accepted { message: Vec::new(), user: "app".to_owned(), expires, is_delegated: false };
+                SaslResponse::Accepted { message: Vec::new(), user: "app".to_owned(), expires, is_delegated: false };
             assert_eq!(log_in(mechanism, "app", right), Ok(accepted), "{mechanism}");
             let wrong = log_in(mechanism, "app", "wrong").unwrap();
-            assert!(matches!(wrong, Answer::Refused { .. }), "{mechanism}: {wrong:?}");
+            assert!(matches!(wrong, SaslResponse::Refused { .. }), "{mechanism}: {wrong:?}");
         }
     }
 
@@ -336,7 +341,7 @@ mod tests {
         for mechanism in [Mechanism::ScramSha256, Mechanism::ScramSha512] {
             let log_in = |now, id, secret, extensions| log_in_at(now, mechanism, id, secret, extensions).unwrap();
             let (message, user) = (Vec::new(), "app".to_owned());
-            let accepted = Answer::Accepted { message, user, expires: Some(9), is_delegated: true };
+            let accepted = SaslResponse::Accepted { message, user, expires: Some(9), is_delegated: true };
             assert_eq!(log_in(9, "id", "secret", &token), accepted);
             let refusals = [
                 log_in(10, "id", "secret", &token),
@@ -344,7 +349,7 @@ mod tests {
                 log_in(9, "app", "secret", &token),
                 log_in(9, "id", "secret", &[]),
             ];
-            assert!(refusals.iter().all(|answer| matches!(answer, Answer::Refused { .. })), "{refusals:?}");
+            assert!(refusals.iter().all(|answer| matches!(answer, SaslResponse::Refused { .. })), "{refusals:?}");
         }
     }
 
@@ -352,7 +357,7 @@ mod tests {
     fn a_refusal_does_not_reveal_whether_the_user_exists() {
         for mechanism in [Mechanism::Plain, Mechanism::ScramSha256, Mechanism::ScramSha512] {
             let sentence = |user: &str| match log_in(mechanism, user, "wrong").unwrap() {
-                Answer::Refused { sentence, .. } => sentence,
+                SaslResponse::Refused { sentence, .. } => sentence,
                 other => panic!("{other:?}"),
             };
             assert_eq!(sentence("app"), sentence("ghost"));

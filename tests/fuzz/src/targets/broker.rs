@@ -10,7 +10,7 @@ use bytes::Bytes;
 use strandline_broker::{Broker, BrokerOptions, Listener, Reply};
 use strandline_common::clock::ManualClock;
 use strandline_common::transport::Tcp;
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_metrics::Metrics;
@@ -66,11 +66,11 @@ async fn live(mut bytes: &[u8]) {
 }
 
 async fn open(fs: &MemoryFs, clock: &Arc<ManualClock>) -> Arc<Broker> {
-    static PROPERTIES: OnceLock<Arc<Values>> = OnceLock::new();
+    static PROPERTIES: OnceLock<Arc<ConfigValues>> = OnceLock::new();
     let properties = PROPERTIES.get_or_init(|| {
         let given =
             [("log.dirs", "/data"), ("group.initial.rebalance.delay.ms", "0"), ("offsets.topic.num.partitions", "2")];
-        Arc::new(Values::broker(given).expect("good properties").0)
+        Arc::new(ConfigValues::broker(given).expect("good properties").0)
     });
     let options = BrokerOptions {
         properties: properties.clone(),

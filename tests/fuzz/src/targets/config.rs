@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use strandline_config::alter::{Alteration, apply};
+use strandline_config::alter::{AlterConfigOp, apply};
 use strandline_config::check;
-use strandline_config::{Owner, Scope, Values, listener, properties};
+use strandline_config::{ConfigOwner, ConfigScope, ConfigValues, listener, properties};
 
 use crate::within;
 
@@ -17,15 +17,15 @@ pub fn run(bytes: &[u8]) {
     within((1 << 20) + 64 * bytes.len(), || digest(*whose, &String::from_utf8_lossy(text), base));
 }
 
-fn broker() -> &'static Arc<Values> {
-    static BROKER: OnceLock<Arc<Values>> = OnceLock::new();
+fn broker() -> &'static Arc<ConfigValues> {
+    static BROKER: OnceLock<Arc<ConfigValues>> = OnceLock::new();
     BROKER.get_or_init(|| {
         let none: [(&str, &str); 0] = [];
-        Arc::new(Values::broker(none).expect("the defaults are good").0)
+        Arc::new(ConfigValues::broker(none).expect("the defaults are good").0)
     })
 }
 
-fn digest(whose: u8, text: &str, base: &Arc<Values>) {
+fn digest(whose: u8, text: &str, base: &Arc<ConfigValues>) {
     for line in text.lines() {
         if let Ok(endpoint) = listener::parse(line) {
             assert_eq!(listener::parse(&endpoint.to_string()), Ok(endpoint));
@@ -33,16 +33,16 @@ fn digest(whose: u8, text: &str, base: &Arc<Values>) {
     }
     let Ok(pairs) = properties::parse(text) else { return };
     let given = || pairs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-    let client = |scope| Values::client(scope, given()).map(|(values, _notices)| values.describe_all().len());
+    let client = |scope| ConfigValues::client(scope, given()).map(|(values, _notices)| values.describe_all().len());
     match whose {
         b't' => topic(base, given),
-        b'p' => drop(client(Scope::Producer)),
-        b'c' => drop(client(Scope::Consumer)),
-        b'a' => drop(client(Scope::Admin)),
+        b'p' => drop(client(ConfigScope::Producer)),
+        b'c' => drop(client(ConfigScope::Consumer)),
+        b'a' => drop(client(ConfigScope::Admin)),
         _ => {
-            if let Ok((values, _notices)) = Values::broker(given()) {
+            if let Ok((values, _notices)) = ConfigValues::broker(given()) {
                 assert_eq!(
-                    listener::bound(&values, listener::Role::Client).map(|all| all.is_empty()),
+                    listener::bound(&values, listener::ListenerRole::Client).map(|all| all.is_empty()),
                     Ok(false),
                     "a broker nobody can reach"
                 );
@@ -53,9 +53,9 @@ fn digest(whose: u8, text: &str, base: &Arc<Values>) {
     }
 }
 
-fn topic<'a, I: Iterator<Item = (&'a str, &'a str)>>(base: &Arc<Values>, given: impl Fn() -> I) {
-    let Ok(values) = Values::topic("t", Arc::clone(base), given()) else { return };
-    let owner = Owner::topic("t");
+fn topic<'a, I: Iterator<Item = (&'a str, &'a str)>>(base: &Arc<ConfigValues>, given: impl Fn() -> I) {
+    let Ok(values) = ConfigValues::topic("t", Arc::clone(base), given()) else { return };
+    let owner = ConfigOwner::topic("t");
     for described in values.describe_all() {
         // What we tell is what we take.
         if let Some(value) = described.value
@@ -68,12 +68,12 @@ fn topic<'a, I: Iterator<Item = (&'a str, &'a str)>>(base: &Arc<Values>, given: 
     for (at, (key, value)) in given().enumerate() {
         let value = value.to_owned();
         let change = match at % 4 {
-            0 => Alteration::Append(value),
-            1 => Alteration::Subtract(value),
-            2 => Alteration::Delete,
-            _ => Alteration::Set(value),
+            0 => AlterConfigOp::Append(value),
+            1 => AlterConfigOp::Subtract(value),
+            2 => AlterConfigOp::Delete,
+            _ => AlterConfigOp::Set(value),
         };
         let _ = apply(&owner, &mut layer, &values, key, change);
     }
-    let _ = Values::topic("t", Arc::clone(base), layer);
+    let _ = ConfigValues::topic("t", Arc::clone(base), layer);
 }

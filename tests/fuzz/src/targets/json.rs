@@ -12,11 +12,11 @@ use arrow_array::{Array, RecordBatch};
 use arrow_schema::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use strandline_common::ids::TopicPartition;
 use strandline_log::fs::memory::MemoryFs;
-use strandline_log::{Handles, Log, LogConfig, LogOptions};
+use strandline_log::{FileCache, Log, LogConfig, LogOptions};
 use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression};
 use strandline_scan::schema::OnError;
 use strandline_scan::source::LocalPartition;
-use strandline_scan::{Binary, Decoding, LogSource, Scan, ScanError, ScanOptions, Shape};
+use strandline_scan::{Binary, Decoding, LogSource, Scan, ScanError, ScanOptions, ScanSchema};
 
 use crate::arrays::Bytes;
 use crate::within;
@@ -34,16 +34,17 @@ pub fn run(bytes: &[u8]) {
         let source = Arc::new(LogSource::new("t", BTreeMap::from([(0, LocalPartition { reader, end })])));
         let scan =
             |shape, batch_rows| Scan::new(source.clone(), ScanOptions { shape, batch_rows, ..ScanOptions::default() });
-        let Some(json) = schema_of(*schema, || scan(Shape::default(), 100)?.infer_json(100)) else { return };
-        let shape = Shape {
+        let Some(json) = schema_of(*schema, || scan(ScanSchema::default(), 100)?.infer_json(100)) else { return };
+        let shape = ScanSchema {
             json: Some(json),
             key: [Decoding::Binary, Decoding::Utf8, Decoding::Int32, Decoding::Float64][usize::from(key % 4)],
             binary: [Binary::View, Binary::Large, Binary::Small][usize::from(layout >> 4) % 3],
             on_error: OnError::Column,
-            ..Shape::default()
+            ..ScanSchema::default()
         };
         let Ok(shape) = shape.choose(None) else { return };
-        let read = |shape: &Shape, batch_rows| read(&scan(shape.clone(), batch_rows).expect("the columns were chosen"));
+        let read =
+            |shape: &ScanSchema, batch_rows| read(&scan(shape.clone(), batch_rows).expect("the columns were chosen"));
         let all = read(&shape, 1000).expect("what cannot be decoded stands in a column");
         assert_eq!(all.num_rows(), values.len());
         let few = read(&shape, 1 + usize::from(policy >> 2) % 5).expect("what cannot be decoded stands in a column");
@@ -52,11 +53,11 @@ pub fn run(bytes: &[u8]) {
         let bad = bad.len() - bad.null_count();
         match policy % 2 {
             0 => {
-                let raised = read(&Shape { on_error: OnError::Raise, ..shape }, 1000);
+                let raised = read(&ScanSchema { on_error: OnError::Raise, ..shape }, 1000);
                 assert_eq!(matches!(raised, Err(ScanError::Decode { .. } | ScanError::Field { .. })), bad > 0);
             }
             _ => {
-                let nulls = read(&Shape { on_error: OnError::Null, ..shape }, 1000).expect("nulls are no errors");
+                let nulls = read(&ScanSchema { on_error: OnError::Null, ..shape }, 1000).expect("nulls are no errors");
                 assert_eq!(nulls.columns(), &all.columns()[..nulls.num_columns()]);
             }
         }
@@ -80,7 +81,7 @@ fn log_of(values: &[Option<&[u8]>], layout: u8) -> Log {
         partition: TopicPartition::new("t", 0),
         dir: "/t-0".into(),
         config: LogConfig::default(),
-        handles: Handles::new(Arc::new(MemoryFs::new()), 16),
+        handles: FileCache::new(Arc::new(MemoryFs::new()), 16),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,

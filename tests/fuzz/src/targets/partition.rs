@@ -15,7 +15,7 @@ use bytes::Bytes;
 use strandline_common::ids::TopicPartition;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_log::fs::{FileSystem, OpenMode};
-use strandline_log::{Handles, Log, LogConfig, LogOptions, LogReader};
+use strandline_log::{FileCache, Log, LogConfig, LogOptions, LogReader};
 use strandline_record::{BatchBuilder, BatchOptions, batches};
 
 use crate::{seal_snapshot, within};
@@ -35,7 +35,7 @@ pub fn run(bytes: &[u8]) {
                 partition: TopicPartition::new("t", 0),
                 dir: DIR.into(),
                 config: LogConfig { segment_bytes: 4096, index_interval_bytes: 64, ..LogConfig::default() },
-                handles: Handles::new(Arc::new(fs.clone()), 16),
+                handles: FileCache::new(Arc::new(fs.clone()), 16),
                 recovery_point,
                 log_start_offset,
                 cleaned_to: 0,

@@ -6,7 +6,7 @@
 //! ```
 
 use arrow_array::{RecordBatch, UInt64Array};
-use strandline_scan::plan::{Made, Placed};
+use strandline_scan::plan::{FieldSource, Partitioning};
 use strandline_scan::{TableOptions, TablePlan};
 
 use crate::arrays::{Bytes, array};
@@ -26,9 +26,9 @@ pub fn run(bytes: &[u8]) {
             key: made(&mut bytes),
             value: made(&mut bytes),
             partition: match bytes.byte() {
-                which if which < 128 => Placed::ByKey,
-                which if which < 140 => Placed::At(i32::from(which) - 134),
-                _ => Placed::Column(name(&mut bytes)),
+                which if which < 128 => Partitioning::ByKey,
+                which if which < 140 => Partitioning::At(i32::from(which) - 134),
+                _ => Partitioning::Column(name(&mut bytes)),
             },
             timestamp: (bytes.byte() & 1 == 1).then(|| name(&mut bytes)),
             headers: (bytes.byte() & 1 == 1).then(|| name(&mut bytes)),
@@ -53,7 +53,7 @@ pub fn run(bytes: &[u8]) {
         for (record, object) in
             all.iter().flatten().flat_map(|(_, _, key, value, _)| [(key, &options.key), (value, &options.value)])
         {
-            if matches!(object, Made::Rest | Made::Object(_)) {
+            if matches!(object, FieldSource::Rest | FieldSource::Object(_)) {
                 let text = record.as_deref().expect("an object is never null");
                 let object: serde_json::Value = serde_json::from_slice(text)
                     .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(text)));
@@ -67,12 +67,12 @@ fn name(bytes: &mut Bytes<'_>) -> String {
     NAMES[bytes.below(NAMES.len())].to_owned()
 }
 
-fn made(bytes: &mut Bytes<'_>) -> Made {
+fn made(bytes: &mut Bytes<'_>) -> FieldSource {
     match bytes.below(4) {
-        0 => Made::Null,
-        1 => Made::Column(name(bytes)),
-        2 => Made::Object((0..bytes.below(4)).map(|_| name(bytes)).collect()),
-        _ => Made::Rest,
+        0 => FieldSource::Null,
+        1 => FieldSource::Column(name(bytes)),
+        2 => FieldSource::Object((0..bytes.below(4)).map(|_| name(bytes)).collect()),
+        _ => FieldSource::Rest,
     }
 }
 

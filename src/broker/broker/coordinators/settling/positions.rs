@@ -5,25 +5,25 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use strandline_config::Values;
+use strandline_config::ConfigValues;
 use strandline_coordinator::groups::offsets::CommittedOffset;
 use strandline_coordinator::groups::share::records::{ShareRecord, StateTopics};
-use strandline_coordinator::records::Record;
+use strandline_coordinator::records::GroupRecord;
 use strandline_coordinator::share::ShareKey;
-use strandline_coordinator::share::records::{self as share, Snapshot, StateRecord, Update};
+use strandline_coordinator::share::records::{self as share, ShareSnapshot, ShareUpdate, StateRecord};
 use strandline_coordinator::share::shard::ShareShard;
 use strandline_coordinator::{Coordinator, GroupShard, partition_for};
 use strandline_log::StorageError;
-use strandline_log::checkpoint::Offsets;
+use strandline_log::checkpoint::CheckpointOffsets;
 use strandline_log::fs::SharedFs;
 use strandline_metadata::image::ImageError;
 use strandline_metadata::records::{PartitionRecord, TopicRecord};
-use strandline_metadata::{Image, MetadataRecord, ResourceType};
+use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType};
 use strandline_protocol::Str;
 
 use super::super::loading::{LoadError, replay_log};
 use super::super::topics::{InternalTopic, OFFSETS, SHARE_STATE};
-use super::{SettleError, Settling, Unsettled};
+use super::{ClusterCopyFinalizer, FinalizeCopyError, UnfinalizedCopy};
 
 /// How many records are written in one batch.
 const BATCH: usize = 1_000;
@@ -37,14 +37,14 @@ pub struct GroupPositions {
     pub share_starts: BTreeMap<String, BTreeMap<TopicPartition, Offset>>,
 }
 
-impl Settling<'_> {
+impl ClusterCopyFinalizer<'_> {
     /// Returns the number of partitions of an internal topic.
     fn count(&self, topic: &InternalTopic) -> i32 {
         self.image.topic(topic.name).map_or(0, |topic| i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX))
     }
 
     /// Returns the end of a partition with its new markers.
-    fn end(&self, copy: &Unsettled<'_>, id: &TopicPartition) -> Offset {
+    fn end(&self, copy: &UnfinalizedCopy<'_>, id: &TopicPartition) -> Offset {
         let known = copy.ends.get(id).copied().unwrap_or(0);
         self.logs.get(id).map_or(known, |log| log.log_end_offset().max(known))
     }
@@ -54,22 +54,31 @@ impl Settling<'_> {
         &mut self,
         partition: &TopicPartition,
         end: Offset,
-        values: &Values,
-    ) -> Result<Option<C>, SettleError> {
+        values: &ConfigValues,
+    ) -> Result<Option<C>, FinalizeCopyError> {
         let Some(log) = self.log(partition)? else { return Ok(None) };
         let mut machine = C::configured(values);
-        let load = |error: LoadError| SettleError::Load { partition: partition.clone(), problem: error.to_string() };
+        let load =
+            |error: LoadError| FinalizeCopyError::Load { partition: partition.clone(), problem: error.to_string() };
         replay_log(partition, &log.reader(), end.min(log.log_end_offset()), &mut machine).map_err(load)?;
         Ok(Some(machine))
     }
 
-    fn append_all<C: Coordinator>(&mut self, id: &TopicPartition, records: &[C::Record]) -> Result<(), SettleError> {
+    fn append_all<C: Coordinator>(
+        &mut self,
+        id: &TopicPartition,
+        records: &[C::Record],
+    ) -> Result<(), FinalizeCopyError> {
         records.chunks(BATCH).try_for_each(|records| self.append::<C>(id, records, None))
     }
 
     /// Sets committed offsets that are after the end of their partition to this end. If the logs were cut at a moment, groups
     /// that had committed none get their later ones, with the same limit.
-    pub(super) fn limit_offsets(&mut self, copy: &Unsettled<'_>, values: &Values) -> Result<(), SettleError> {
+    pub(super) fn limit_offsets(
+        &mut self,
+        copy: &UnfinalizedCopy<'_>,
+        values: &ConfigValues,
+    ) -> Result<(), FinalizeCopyError> {
         let count = self.count(&OFFSETS);
         for index in 0..count {
             let partition = TopicPartition::new(OFFSETS.name, index);
@@ -93,7 +102,7 @@ impl Settling<'_> {
             let limited = |((group, id), offset): (&(String, TopicPartition), Offset)| {
                 offset_record(group, (id.clone(), offset.min(end(id)), String::new()), self.now)
             };
-            let changed: Vec<Record> = ahead.chain(later).map(limited).collect();
+            let changed: Vec<GroupRecord> = ahead.chain(later).map(limited).collect();
             self.append_all::<GroupShard>(&partition, &changed)?;
             self.notes.extend(lost.into_iter().map(|(group, ids)| {
                 format!(
@@ -109,7 +118,11 @@ impl Settling<'_> {
 
     /// Removes the records after the end of each partition from the states of share groups. If the logs were cut at a moment,
     /// the states are those of that moment, as far as their log still has them.
-    pub(super) fn limit_share_states(&mut self, copy: &Unsettled<'_>, values: &Values) -> Result<(), SettleError> {
+    pub(super) fn limit_share_states(
+        &mut self,
+        copy: &UnfinalizedCopy<'_>,
+        values: &ConfigValues,
+    ) -> Result<(), FinalizeCopyError> {
         for index in 0..self.count(&SHARE_STATE) {
             let partition = TopicPartition::new(SHARE_STATE.name, index);
             let Some(latest) = self.replayed::<ShareShard>(&partition, Offset::MAX, values)? else { continue };
@@ -137,7 +150,7 @@ impl Settling<'_> {
                         // The group is back at an earlier epoch.
                         snapshot.state_epoch = 0;
                     }
-                    changed.push(share::Record { key: key.clone(), value: StateRecord::Snapshot(snapshot) });
+                    changed.push(share::ShareStateRecord { key: key.clone(), value: StateRecord::Snapshot(snapshot) });
                 }
             }
             self.append_all::<ShareShard>(&partition, &changed)?;
@@ -151,7 +164,7 @@ impl Settling<'_> {
         topic: &InternalTopic,
         key: &str,
         records: &[C::Record],
-    ) -> Result<(), SettleError> {
+    ) -> Result<(), FinalizeCopyError> {
         let partition = TopicPartition::new(topic.name, partition_for(key, self.count(topic)));
         let (dir, image) = (self.root.join(partition.to_string()), self.image);
         self.handles.fs().create_dir_all(&dir).map_err(StorageError::io("making", &dir))?;
@@ -162,25 +175,29 @@ impl Settling<'_> {
     }
 
     /// Writes a share group without members, and its states.
-    fn add_share_group(&mut self, group: &str, starts: &BTreeMap<TopicPartition, Offset>) -> Result<(), SettleError> {
+    fn add_share_group(
+        &mut self,
+        group: &str,
+        starts: &BTreeMap<TopicPartition, Offset>,
+    ) -> Result<(), FinalizeCopyError> {
         let (mut topics, now) = (StateTopics::default(), self.now);
         for (id, start) in starts {
             let Some(topic_id) = self.image.topic(&id.topic).map(|topic| topic.id) else { continue };
             topics.initialized.entry(topic_id).or_insert_with(|| (id.topic.clone(), [].into())).1.insert(id.partition);
             let key = ShareKey { group_id: group.to_owned(), topic_id, partition: id.partition };
-            let update = Update { leader_epoch: -1, start: *start, done: 0, batches: Vec::new() };
-            let snapshot = Snapshot { epoch: 0, state_epoch: 0, created_at: now, written_at: now, update };
+            let update = ShareUpdate { leader_epoch: -1, start: *start, done: 0, batches: Vec::new() };
+            let snapshot = ShareSnapshot { epoch: 0, state_epoch: 0, created_at: now, written_at: now, update };
             let (text, value) = (key.text(), StateRecord::Snapshot(snapshot));
-            self.append_for::<ShareShard>(&SHARE_STATE, &text, &[share::Record { key, value }])?;
+            self.append_for::<ShareShard>(&SHARE_STATE, &text, &[share::ShareStateRecord { key, value }])?;
         }
         let records =
             [ShareRecord::Group(Some((1, 0))), ShareRecord::Target(Some((1, 0))), ShareRecord::States(Some(topics))];
-        let records = records.map(|record| Record::Share { group_id: group.to_owned(), record });
+        let records = records.map(|record| GroupRecord::Share { group_id: group.to_owned(), record });
         self.append_for::<GroupShard>(&OFFSETS, group, &records)
     }
 }
 
-fn offset_record(group: &str, (id, offset, metadata): (TopicPartition, Offset, String), now: Timestamp) -> Record {
+fn offset_record(group: &str, (id, offset, metadata): (TopicPartition, Offset, String), now: Timestamp) -> GroupRecord {
     let value = CommittedOffset {
         offset,
         leader_epoch: -1,
@@ -189,11 +206,16 @@ fn offset_record(group: &str, (id, offset, metadata): (TopicPartition, Offset, S
         expire_timestamp: None,
         topic_id: Uuid::ZERO,
     };
-    Record::Offset { group_id: group.to_owned(), topic: id.topic, partition: id.partition, value: Some(value) }
+    GroupRecord::Offset { group_id: group.to_owned(), topic: id.topic, partition: id.partition, value: Some(value) }
 }
 
 /// Adds an internal topic with one replica to the metadata.
-fn create(image: &mut Image, topic: &InternalTopic, node: NodeId, values: &Values) -> Result<(), ImageError> {
+fn create(
+    image: &mut MetadataImage,
+    topic: &InternalTopic,
+    node: NodeId,
+    values: &ConfigValues,
+) -> Result<(), ImageError> {
     let topic_id = Uuid::random();
     image.apply(&MetadataRecord::Topic(TopicRecord { name: Str::from(topic.name), topic_id }))?;
     for partition_id in 0..(topic.partitions)(values) {
@@ -218,11 +240,11 @@ fn create(image: &mut Image, topic: &InternalTopic, node: NodeId, values: &Value
 pub fn expiring_groups(
     fs: &SharedFs,
     root: &Path,
-    image: &Image,
-    values: &Values,
+    image: &MetadataImage,
+    values: &ConfigValues,
     now: Timestamp,
-) -> Result<Vec<String>, SettleError> {
-    let (mut settling, mut groups) = (Settling::new(fs.clone(), root, image, now), Vec::new());
+) -> Result<Vec<String>, FinalizeCopyError> {
+    let (mut settling, mut groups) = (ClusterCopyFinalizer::new(fs.clone(), root, image, now), Vec::new());
     for index in 0..settling.count(&OFFSETS) {
         let shard = settling.replayed::<GroupShard>(&TopicPartition::new(OFFSETS.name, index), Offset::MAX, values)?;
         groups.extend(shard.into_iter().flat_map(|shard| shard.expiring(now)));
@@ -239,22 +261,23 @@ pub fn expiring_groups(
 pub fn write_positions(
     fs: &SharedFs,
     root: &Path,
-    image: &mut Image,
+    image: &mut MetadataImage,
     node: NodeId,
     positions: &GroupPositions,
-    values: &Values,
+    values: &ConfigValues,
     now: Timestamp,
-) -> Result<Offsets, SettleError> {
+) -> Result<CheckpointOffsets, FinalizeCopyError> {
     let has_share_groups = !positions.share_starts.is_empty();
     for (topic, is_needed) in
         [(&OFFSETS, has_share_groups || !positions.committed.is_empty()), (&SHARE_STATE, has_share_groups)]
     {
-        let fail = |problem: String| SettleError::Append { partition: TopicPartition::new(topic.name, 0), problem };
+        let fail =
+            |problem: String| FinalizeCopyError::Append { partition: TopicPartition::new(topic.name, 0), problem };
         if is_needed && image.topic(topic.name).is_none() {
             create(image, topic, node, values).map_err(|error| fail(error.to_string()))?;
         }
     }
-    let mut settling = Settling::new(fs.clone(), root, image, now);
+    let mut settling = ClusterCopyFinalizer::new(fs.clone(), root, image, now);
     for (group, offsets) in &positions.committed {
         let records: Vec<_> = offsets.iter().map(|offset| offset_record(group, offset.clone(), now)).collect();
         settling.append_for::<GroupShard>(&OFFSETS, group, &records)?;

@@ -7,15 +7,15 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use strandline_protocol::{ErrorCode, Records};
 
-use super::{Fetch, aborted, refuse};
+use super::{ConsumerFetch, aborted, refuse};
 use crate::fetching::long_poll;
 use crate::tiered::{RemoteFetch, RemoteRecords, WAIT_WITH_OTHERS};
 
 /// The result for the partition with this index in the fetch.
-type Found = (usize, Result<RemoteRecords, ErrorCode>);
+type RemoteReadResult = (usize, Result<RemoteRecords, ErrorCode>);
 
 /// Adds the records from the store to a fetch.
-pub(super) async fn read(fetch: &mut Fetch<'_>) {
+pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
     let (partitions, remote) = (fetch.pass.partitions, std::mem::take(&mut fetch.read.remote));
     // The pass counted each as if it filled its limit.
     fetch.read.bytes -= remote.iter().map(|(_, wanted)| wanted.max_bytes).sum::<usize>();
@@ -54,7 +54,7 @@ pub(super) async fn read(fetch: &mut Fetch<'_>) {
     found.into_iter().for_each(|found| add(fetch, found));
 }
 
-fn add(fetch: &mut Fetch<'_>, (index, found): Found) {
+fn add(fetch: &mut ConsumerFetch<'_>, (index, found): RemoteReadResult) {
     let data = &mut fetch.read.partitions[index];
     match found {
         Ok(found) => {

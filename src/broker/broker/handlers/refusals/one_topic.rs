@@ -43,9 +43,9 @@ pub(super) fn refused(
     }
     let due = due.into_iter().map(|(fault, name, code)| {
         let id = broker.controller().read(|image| image.topic(&name).map(|topic| topic.id));
-        Due { fault, code, topic: NamedTopic { name, id } }
+        TopicFault { fault, code, topic: NamedTopic { name, id } }
     });
-    let due: Vec<Due> = due.collect();
+    let due: Vec<TopicFault> = due.collect();
     if ALTERED.contains(&header.api_key) {
         let (_, body) = decode_request_header(frame.clone()).ok()?;
         if decode_any(header, body).is_ok_and(|mut request| is_of_a_replica(&mut *request, header.api_version)) {
@@ -57,14 +57,14 @@ pub(super) fn refused(
 }
 
 /// A fault that applies to a topic.
-struct Due {
+struct TopicFault {
     fault: u64,
     code: ErrorCode,
     topic: NamedTopic,
 }
 
 /// Answers a request in two parts; `None` if it does not contain the topic.
-fn divided(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes, due: &Due) -> Option<ReplyFuture> {
+fn divided(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes, due: &TopicFault) -> Option<ReplyFuture> {
     let (header, body) = decode_request_header(frame.clone()).ok()?;
     let request = decode_any(&header, body).ok()?;
     let (mut part, rest) = refusal::split(&*request, header.api_version, &due.topic)?;
@@ -92,7 +92,7 @@ async fn altered(
     connection: Arc<Connection>,
     header: RequestHeader,
     frame: Bytes,
-    due: Vec<Due>,
+    due: Vec<TopicFault>,
 ) -> Reply {
     let mut reply = route(&broker, &connection, frame).await;
     for due in due {
@@ -107,7 +107,7 @@ async fn altered(
 }
 
 /// Returns the response with the topic's error; `None` if it does not contain the topic.
-fn alter(header: &RequestHeader, answer: Frame, due: &Due) -> Option<Reply> {
+fn alter(header: &RequestHeader, answer: Frame, due: &TopicFault) -> Option<Reply> {
     let (_, mut answer) = decode_any_response(header.api_key, without_size(answer), header.api_version).ok()?;
     let is_refused = refusal::refuse_topics(&mut *answer, header.api_version, Some(&due.topic), due.code);
     is_refused.then(|| encode_reply(header, &*answer))

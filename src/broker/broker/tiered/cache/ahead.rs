@@ -13,12 +13,12 @@ const MOST: u64 = 32 << 20;
 
 /// The reads that no reader has requested yet.
 #[derive(Debug, Default)]
-pub(super) struct ReadsAhead {
-    begun: Mutex<Begun>,
+pub(super) struct Prefetcher {
+    begun: Mutex<PrefetchQueue>,
 }
 
 #[derive(Debug, Default)]
-struct Begun {
+struct PrefetchQueue {
     /// The oldest first.
     reads: VecDeque<ReadAhead>,
     bytes: u64,
@@ -32,7 +32,7 @@ struct ReadAhead {
     result: oneshot::Receiver<Bytes>,
 }
 
-impl ReadsAhead {
+impl Prefetcher {
     /// Adds a read. Returns the sender for its result, or `None` if there is the same read already.
     pub(super) fn begin(&self, object: &str, position: u64, len: u64) -> Option<oneshot::Sender<Bytes>> {
         let mut begun = self.begun.lock();
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn a_read_is_taken_once() {
-        let ahead = ReadsAhead::default();
+        let ahead = Prefetcher::default();
         let sender = ahead.begin("a", 8, 4).unwrap();
         assert!(ahead.begin("a", 8, 4).is_none());
         assert!(ahead.take("b", 8).is_none() && ahead.take("a", 0).is_none());
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn the_oldest_reads_are_dropped() {
-        let ahead = ReadsAhead::default();
+        let ahead = Prefetcher::default();
         let senders: Vec<_> = (0..5).map(|n| ahead.begin("a", n * MOST / 4, MOST / 4).unwrap()).collect();
         assert!(senders[0].is_closed() && !senders[1].is_closed());
         assert!(ahead.take("a", 0).is_none() && ahead.take("a", MOST).is_some());

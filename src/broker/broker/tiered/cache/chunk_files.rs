@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use strandline_log::fs::{Map, OpenMode, SharedFs};
+use strandline_log::fs::{MappedFile, OpenMode, SharedFs};
 
 use super::CHUNK;
 
@@ -46,7 +46,7 @@ impl Drop for ChunkFile {
 
 /// A file with a chunk.
 pub(super) struct StoredChunk {
-    map: Arc<dyn Map>,
+    map: Arc<dyn MappedFile>,
     file: Option<ChunkFile>,
     spare: Weak<Mutex<Vec<ChunkFile>>>,
 }
@@ -59,7 +59,7 @@ impl StoredChunk {
         let len = range.end.min(self.map.len()).saturating_sub(range.start);
         // SAFETY: the map covers exactly the written chunk. The result keeps `self` alive, so the file is not reused.
         let bytes = unsafe { self.map.slice(range.start, len as usize) }?;
-        Ok(Bytes::from_owner(Slice { bytes, _chunk: self }))
+        Ok(Bytes::from_owner(ChunkSlice { bytes, _chunk: self }))
     }
 }
 
@@ -75,12 +75,12 @@ impl Drop for StoredChunk {
 }
 
 /// Bytes that keep their file from being overwritten.
-struct Slice {
+struct ChunkSlice {
     bytes: Bytes,
     _chunk: Arc<StoredChunk>,
 }
 
-impl AsRef<[u8]> for Slice {
+impl AsRef<[u8]> for ChunkSlice {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use strandline_tiered::{RemoteSegment, StoreError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::{CHUNK, Inner, SegmentCache};
+use super::{CHUNK, SegmentCache, SegmentCacheInner};
 
 /// How many bytes are in memory at most.
 const MOST: usize = 64 << 20;
@@ -20,17 +20,17 @@ const AT_ONCE: u64 = 8 << 20;
 
 /// The memory for records from a folder.
 #[derive(Debug)]
-pub(super) struct Memory {
+pub(super) struct ReadMemoryBudget {
     free: Arc<Semaphore>,
 }
 
-impl Default for Memory {
-    fn default() -> Memory {
-        Memory { free: Arc::new(Semaphore::new(MOST)) }
+impl Default for ReadMemoryBudget {
+    fn default() -> ReadMemoryBudget {
+        ReadMemoryBudget { free: Arc::new(Semaphore::new(MOST)) }
     }
 }
 
-impl Memory {
+impl ReadMemoryBudget {
     /// Takes room for this many bytes, if there is any.
     fn take(&self, len: u64) -> Option<OwnedSemaphorePermit> {
         self.free.clone().try_acquire_many_owned(u32::try_from(len).ok()?).ok()
@@ -38,26 +38,26 @@ impl Memory {
 }
 
 /// Bytes with their room in the memory.
-struct Held {
+struct BudgetedBytes {
     bytes: Bytes,
     _room: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for BudgetedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
 /// A read that the cache continues if it is dropped before its end.
-struct Begun<'a> {
+struct ResumableRead<'a> {
     cache: &'a SegmentCache,
     segment: &'a RemoteSegment,
     position: u64,
     is_done: bool,
 }
 
-impl Drop for Begun<'_> {
+impl Drop for ResumableRead<'_> {
     fn drop(&mut self) {
         if !self.is_done {
             self.cache.load_around(self.segment, self.position);
@@ -73,7 +73,7 @@ impl SegmentCache {
         range: Range<u64>,
     ) -> Result<Option<Bytes>, StoreError> {
         let len = AT_ONCE.min(range.end - range.start);
-        let mut begun = Begun { cache: self, segment, position: range.start, is_done: false };
+        let mut begun = ResumableRead { cache: self, segment, position: range.start, is_done: false };
         let ahead = match self.shared.ahead.take(&segment.object, range.start) {
             // If it has failed, it is repeated.
             Some(result) => result.await.ok(),
@@ -112,12 +112,12 @@ impl SegmentCache {
     }
 }
 
-impl Inner {
+impl SegmentCacheInner {
     /// Reads bytes of an object; `None` if there is no room for them.
     async fn read_to_memory(&self, object: &str, position: u64, len: u64) -> Result<Option<Bytes>, StoreError> {
         let Some(room) = self.memory.take(len) else { return Ok(None) };
         let bytes = self.request(object, position..position + len).await?;
-        Ok(Some(Bytes::from_owner(Held { bytes, _room: room })))
+        Ok(Some(Bytes::from_owner(BudgetedBytes { bytes, _room: room })))
     }
 }
 
@@ -127,9 +127,9 @@ mod tests {
 
     #[test]
     fn room_is_free_again_when_the_last_slice_is_dropped() {
-        let memory = Memory::default();
+        let memory = ReadMemoryBudget::default();
         let bytes = Bytes::from_static(b"records");
-        let held = Bytes::from_owner(Held { bytes, _room: memory.take(MOST as u64).unwrap() });
+        let held = Bytes::from_owner(BudgetedBytes { bytes, _room: memory.take(MOST as u64).unwrap() });
         let slice = held.slice(3..);
         drop(held);
         assert!(memory.take(1).is_none());

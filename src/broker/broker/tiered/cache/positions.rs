@@ -13,27 +13,27 @@ const KEPT: usize = 256;
 
 /// The newest positions.
 #[derive(Debug, Default)]
-pub(super) struct Positions {
+pub(super) struct ReadPositions {
     /// The oldest first.
-    known: Mutex<VecDeque<Position>>,
+    known: Mutex<VecDeque<ReadPosition>>,
 }
 
 #[derive(Debug)]
-struct Position {
+struct ReadPosition {
     object: String,
     /// The first offset at or after the position.
     offset: Offset,
     position: u64,
 }
 
-impl Positions {
+impl ReadPositions {
     /// Records that the batch with `offset` begins at a position in an object.
     pub(super) fn add(&self, object: &str, offset: Offset, position: u64) {
         let mut known = self.known.lock();
         if known.len() == KEPT {
             known.pop_front();
         }
-        known.push_back(Position { object: object.to_owned(), offset, position });
+        known.push_back(ReadPosition { object: object.to_owned(), offset, position });
     }
 
     /// Returns the position of the batch with `offset`, if a reader stopped there.
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn the_newest_positions_are_kept() {
-        let positions = Positions::default();
+        let positions = ReadPositions::default();
         (0..300).for_each(|n| positions.add("a", n, n as u64 * 10));
         assert_eq!((positions.find("a", 299), positions.find("a", 44)), (Some(2990), Some(440)));
         assert_eq!((positions.find("a", 43), positions.find("b", 299)), (None, None));

@@ -2,7 +2,7 @@
 
 use strandline_protocol::ErrorCode;
 
-use super::Context;
+use super::TransitionContext;
 use super::group::{ClassicGroup, GroupState};
 
 /// A Heartbeat request.
@@ -19,7 +19,7 @@ pub struct HeartbeatRequest {
 }
 
 /// Returns the error code for the member.
-pub(crate) fn heartbeat(group: &ClassicGroup, cx: &mut Context<'_>, request: &HeartbeatRequest) -> ErrorCode {
+pub(crate) fn heartbeat(group: &ClassicGroup, cx: &mut TransitionContext<'_>, request: &HeartbeatRequest) -> ErrorCode {
     if group.state == GroupState::Dead {
         return ErrorCode::COORDINATOR_NOT_AVAILABLE;
     }

@@ -21,10 +21,10 @@ use strandline_protocol::ErrorCode;
 use super::group::{ClassicGroup, GroupState, InitialWait};
 use super::member::{Member, Protocol};
 use super::sync::SyncReply;
-use super::{Context, NEW_MEMBER_JOIN_TIMEOUT_MS};
-use crate::machine::Token;
-use crate::records::Record;
-use crate::step::{After, Replaced};
+use super::{NEW_MEMBER_JOIN_TIMEOUT_MS, TransitionContext};
+use crate::machine::TypedReplyToken;
+use crate::records::GroupRecord;
+use crate::step::{DeferredActions, StaticMemberReplacement};
 
 /// A JoinGroup request.
 #[derive(Debug, Clone)]
@@ -121,7 +121,12 @@ fn has_room(group: &ClassicGroup, member_id: &str, max_size: usize) -> bool {
 }
 
 /// Handles JoinGroup for a group, which may have been created for it.
-pub(crate) fn join(group: &mut ClassicGroup, cx: &mut Context<'_>, token: Token<JoinReply>, request: JoinRequest) {
+pub(crate) fn join(
+    group: &mut ClassicGroup,
+    cx: &mut TransitionContext<'_>,
+    token: TypedReplyToken<JoinReply>,
+    request: JoinRequest,
+) {
     let is_new = request.member_id.is_empty();
     if !has_room(group, &request.member_id, cx.config.max_size) {
         super::rebalance::remove_member(group, cx, &request.member_id);
@@ -139,7 +144,12 @@ pub(crate) fn join(group: &mut ClassicGroup, cx: &mut Context<'_>, token: Token<
     if is_new { join_new(group, cx, token, request) } else { join_known(group, cx, token, request) }
 }
 
-fn join_new(group: &mut ClassicGroup, cx: &mut Context<'_>, token: Token<JoinReply>, request: JoinRequest) {
+fn join_new(
+    group: &mut ClassicGroup,
+    cx: &mut TransitionContext<'_>,
+    token: TypedReplyToken<JoinReply>,
+    request: JoinRequest,
+) {
     let name = request.group_instance_id.as_deref().unwrap_or(&request.client_id);
     let member_id = member_id(name, request.fresh_id);
     let predecessor =
@@ -156,7 +166,12 @@ fn join_new(group: &mut ClassicGroup, cx: &mut Context<'_>, token: Token<JoinRep
     add_member(group, cx, token, request, member_id);
 }
 
-fn join_known(group: &mut ClassicGroup, cx: &mut Context<'_>, token: Token<JoinReply>, request: JoinRequest) {
+fn join_known(
+    group: &mut ClassicGroup,
+    cx: &mut TransitionContext<'_>,
+    token: TypedReplyToken<JoinReply>,
+    request: JoinRequest,
+) {
     let member_id = request.member_id.clone();
     if group.pending_join.contains(&member_id) {
         // Only dynamic members get an id in advance.
@@ -189,7 +204,12 @@ fn join_known(group: &mut ClassicGroup, cx: &mut Context<'_>, token: Token<JoinR
     }
 }
 
-fn rejoin(group: &mut ClassicGroup, cx: &mut Context<'_>, token: Token<JoinReply>, request: JoinRequest) {
+fn rejoin(
+    group: &mut ClassicGroup,
+    cx: &mut TransitionContext<'_>,
+    token: TypedReplyToken<JoinReply>,
+    request: JoinRequest,
+) {
     update_member(group, cx, token, &request.member_id.clone(), request);
     super::rebalance::prepare_or_complete(group, cx);
 }
@@ -216,8 +236,8 @@ pub(super) fn joined(group: &ClassicGroup, member_id: &str) -> JoinReply {
 
 fn add_member(
     group: &mut ClassicGroup,
-    cx: &mut Context<'_>,
-    token: Token<JoinReply>,
+    cx: &mut TransitionContext<'_>,
+    token: TypedReplyToken<JoinReply>,
     request: JoinRequest,
     member_id: String,
 ) {
@@ -253,8 +273,8 @@ pub(crate) fn rebalance_timeout(requested: i32, session_timeout_ms: i32) -> i32 
 
 fn update_member(
     group: &mut ClassicGroup,
-    cx: &mut Context<'_>,
-    token: Token<JoinReply>,
+    cx: &mut TransitionContext<'_>,
+    token: TypedReplyToken<JoinReply>,
     member_id: &str,
     request: JoinRequest,
 ) {
@@ -275,8 +295,8 @@ fn update_member(
 /// Handles a static member that came back without its id, because it restarted. It replaces its predecessor.
 fn replace_static(
     group: &mut ClassicGroup,
-    cx: &mut Context<'_>,
-    token: Token<JoinReply>,
+    cx: &mut TransitionContext<'_>,
+    token: TypedReplyToken<JoinReply>,
     request: JoinRequest,
     old_id: &str,
     new_id: String,
@@ -308,7 +328,7 @@ fn replace_static(
     cx.expect_heartbeat(group, &new_id);
     match group.state {
         GroupState::Stable if group.protocol_name == group.select_protocol() => {
-            let record = Record::group(&group.group_id, group.snapshot(None));
+            let record = GroupRecord::group(&group.group_id, group.snapshot(None));
             if let Some(member) = group.members.get_mut(&new_id) {
                 member.awaiting_join = None;
             }
@@ -321,14 +341,14 @@ fn replace_static(
                 success.leader = previous_leader.clone().unwrap_or_default();
                 success.members = Vec::new();
             }
-            let replaced = Replaced {
+            let replaced = StaticMemberReplacement {
                 group_id: group.group_id.clone(),
                 new_member_id: new_id,
                 predecessor,
                 previous_leader,
                 success,
             };
-            cx.write(vec![record], After::StaticMemberReplaced(token, Box::new(replaced)));
+            cx.write(vec![record], DeferredActions::StaticMemberReplaced(token, Box::new(replaced)));
         }
         GroupState::Stable => super::rebalance::prepare_or_complete(group, cx),
         // The leader may be computing an assignment for the old id.
@@ -342,9 +362,9 @@ fn replace_static(
 /// Handles the result of the write that replaces a static member.
 pub(crate) fn replaced(
     group: Option<&mut ClassicGroup>,
-    cx: &mut Context<'_>,
-    token: Token<JoinReply>,
-    replaced: Replaced,
+    cx: &mut TransitionContext<'_>,
+    token: TypedReplyToken<JoinReply>,
+    replaced: StaticMemberReplacement,
     result: Result<(), ErrorCode>,
 ) {
     let Err(error) = result else {
@@ -373,7 +393,7 @@ pub(crate) fn replaced(
 }
 
 /// Starts the first rebalance, which waits for more members.
-pub(super) fn begin_initial_wait(group: &mut ClassicGroup, cx: &mut Context<'_>) {
+pub(super) fn begin_initial_wait(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>) {
     let delay_ms = cx.config.initial_rebalance_delay_ms;
     let remaining_ms = (group.rebalance_timeout_ms() - delay_ms).max(0);
     group.is_forming = true;

@@ -2,10 +2,10 @@
 
 use strandline_protocol::ErrorCode;
 
-use super::Context;
+use super::TransitionContext;
 use super::group::{ClassicGroup, GroupState};
 use super::rebalance::{complete_if_all_joined, prepare, remove_member};
-use crate::machine::Token;
+use crate::machine::TypedReplyToken;
 
 /// A LeaveGroup request.
 #[derive(Debug, Clone)]
@@ -60,7 +60,12 @@ impl LeaveReply {
 }
 
 /// Handles a LeaveGroup request.
-pub(crate) fn leave(group: &mut ClassicGroup, cx: &mut Context<'_>, token: Token<LeaveReply>, request: LeaveRequest) {
+pub(crate) fn leave(
+    group: &mut ClassicGroup,
+    cx: &mut TransitionContext<'_>,
+    token: TypedReplyToken<LeaveReply>,
+    request: LeaveRequest,
+) {
     if group.state == GroupState::Dead {
         let reply = LeaveReply { error: ErrorCode::COORDINATOR_NOT_AVAILABLE, members: Vec::new() };
         return cx.reply(token, reply);
@@ -84,7 +89,11 @@ pub(crate) fn leave(group: &mut ClassicGroup, cx: &mut Context<'_>, token: Token
     }
 }
 
-fn leave_one(group: &mut ClassicGroup, cx: &mut Context<'_>, member: &LeavingMember) -> Result<(), ErrorCode> {
+fn leave_one(
+    group: &mut ClassicGroup,
+    cx: &mut TransitionContext<'_>,
+    member: &LeavingMember,
+) -> Result<(), ErrorCode> {
     let instance = member.group_instance_id.as_deref();
     if member.member_id.is_empty() {
         let member_id = instance.and_then(|instance| group.static_members.get(instance)).cloned();

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::join::JoinReply;
 use super::sync::SyncReply;
-use crate::machine::Token;
+use crate::machine::TypedReplyToken;
 
 /// A protocol that a member supports, with its metadata for the leader (for a consumer: its subscription).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,9 +35,9 @@ pub struct Member {
     /// What the leader assigned; empty until then.
     pub assignment: Bytes,
     /// The JoinGroup that waits for the join phase to end.
-    pub(super) awaiting_join: Option<Token<JoinReply>>,
+    pub(super) awaiting_join: Option<TypedReplyToken<JoinReply>>,
     /// The SyncGroup that waits for the leader's assignment.
-    pub(super) awaiting_sync: Option<Token<SyncReply>>,
+    pub(super) awaiting_sync: Option<TypedReplyToken<SyncReply>>,
     /// Whether it has never received a JoinGroup response, and so cannot send heartbeats.
     pub(super) is_new: bool,
 }

@@ -34,31 +34,31 @@ pub mod sync;
 
 use strandline_common::ids::Timestamp;
 
-use super::super::machine::Token;
+use super::super::machine::TypedReplyToken;
 use super::super::shard::GroupConfig;
-use super::super::step::{After, Reply, Step, Writes};
+use super::super::step::{DeferredActions, GroupResult, PendingWrites, Reply};
 use super::super::timers::{TimerKey, Timers};
-use crate::records::Record;
+use crate::records::GroupRecord;
 use group::ClassicGroup;
 
 /// How long the JoinGroup request of a new member may wait. The member cannot send heartbeats yet, and may be gone.
 const NEW_MEMBER_JOIN_TIMEOUT_MS: i64 = 5 * 60 * 1000;
 
 /// The state that a transition may use besides the group itself.
-pub(crate) struct Context<'a> {
+pub(crate) struct TransitionContext<'a> {
     pub(crate) config: &'a GroupConfig,
     pub(crate) timers: &'a mut Timers,
-    pub(crate) writes: &'a mut Writes,
-    pub(crate) step: &'a mut Step,
+    pub(crate) writes: &'a mut PendingWrites,
+    pub(crate) step: &'a mut GroupResult,
     pub(crate) now: Timestamp,
 }
 
-impl Context<'_> {
-    fn reply<T: Into<Reply>>(&mut self, token: Token<T>, reply: T) {
+impl TransitionContext<'_> {
+    fn reply<T: Into<Reply>>(&mut self, token: TypedReplyToken<T>, reply: T) {
         self.step.reply(token, reply);
     }
 
-    fn write(&mut self, records: Vec<Record>, after: After) {
+    fn write(&mut self, records: Vec<GroupRecord>, after: DeferredActions) {
         self.writes.begin(self.step, records, after);
     }
 

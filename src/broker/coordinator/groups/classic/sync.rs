@@ -16,10 +16,10 @@ use bytes::Bytes;
 use strandline_protocol::ErrorCode;
 
 use super::group::{ClassicGroup, GroupState};
-use super::{Context, sync_key};
-use crate::machine::Token;
-use crate::records::Record;
-use crate::step::{After, write_error};
+use super::{TransitionContext, sync_key};
+use crate::machine::TypedReplyToken;
+use crate::records::GroupRecord;
+use crate::step::{DeferredActions, write_error};
 
 /// A SyncGroup request.
 #[derive(Debug, Clone)]
@@ -77,7 +77,12 @@ fn check(group: &ClassicGroup, request: &SyncRequest) -> Result<(), ErrorCode> {
 }
 
 /// Handles a SyncGroup request.
-pub(crate) fn sync(group: &mut ClassicGroup, cx: &mut Context<'_>, token: Token<SyncReply>, request: SyncRequest) {
+pub(crate) fn sync(
+    group: &mut ClassicGroup,
+    cx: &mut TransitionContext<'_>,
+    token: TypedReplyToken<SyncReply>,
+    request: SyncRequest,
+) {
     let checked = match group.state {
         GroupState::Empty => Err(ErrorCode::UNKNOWN_MEMBER_ID),
         _ => check(group, &request),
@@ -97,9 +102,9 @@ pub(crate) fn sync(group: &mut ClassicGroup, cx: &mut Context<'_>, token: Token<
             }
             if group.is_leader(&request.member_id) {
                 let assignments: BTreeMap<String, Bytes> = request.assignments.into_iter().collect();
-                let record = Record::group(&group.group_id, group.snapshot(Some(&assignments)));
+                let record = GroupRecord::group(&group.group_id, group.snapshot(Some(&assignments)));
                 let (group_id, generation_id) = (group.group_id.clone(), group.generation_id);
-                cx.write(vec![record], After::AssignmentReceived { group_id, generation_id, assignments });
+                cx.write(vec![record], DeferredActions::AssignmentReceived { group_id, generation_id, assignments });
             }
         }
         GroupState::Stable => {
@@ -113,7 +118,7 @@ pub(crate) fn sync(group: &mut ClassicGroup, cx: &mut Context<'_>, token: Token<
     }
 }
 
-fn forget_pending_sync(group: &mut ClassicGroup, cx: &mut Context<'_>, member_id: &str) {
+fn forget_pending_sync(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>, member_id: &str) {
     group.pending_sync.remove(member_id);
     if group.pending_sync.is_empty() {
         cx.timers.cancel(&sync_key(group));
@@ -132,7 +137,7 @@ fn assigned(group: &ClassicGroup, assignment: Bytes) -> SyncReply {
 /// Handles the result of writing an assignment. It has no effect if the group has begun another rebalance meanwhile.
 pub(crate) fn written(
     group: &mut ClassicGroup,
-    cx: &mut Context<'_>,
+    cx: &mut TransitionContext<'_>,
     generation_id: i32,
     assignments: &BTreeMap<String, Bytes>,
     result: Result<(), ErrorCode>,
@@ -156,7 +161,7 @@ pub(crate) fn written(
 /// Sets each member's assignment, if any, and answers the waiting requests.
 pub(super) fn hand_out(
     group: &mut ClassicGroup,
-    cx: &mut Context<'_>,
+    cx: &mut TransitionContext<'_>,
     assignments: &BTreeMap<String, Bytes>,
     error: ErrorCode,
 ) {

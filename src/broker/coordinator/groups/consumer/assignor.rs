@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use strandline_common::ids::Uuid;
 
-use super::Partitions;
+use super::PartitionsByTopic;
 
 /// The rounds in which `uniform` moves partitions, if members subscribe to different topics.
 const ROUNDS: usize = 16;
@@ -33,7 +33,7 @@ pub struct Subscriber {
     /// The topics that it subscribes to.
     pub topics: BTreeSet<Uuid>,
     /// Its target assignment so far.
-    pub owned: Partitions,
+    pub owned: PartitionsByTopic,
 }
 
 impl Assignor {
@@ -59,7 +59,7 @@ impl Assignor {
         self,
         members: &BTreeMap<String, Subscriber>,
         topics: &BTreeMap<Uuid, i32>,
-    ) -> BTreeMap<String, Partitions> {
+    ) -> BTreeMap<String, PartitionsByTopic> {
         match self {
             Assignor::Range => range(members, topics),
             Assignor::Uniform => uniform(members, topics),
@@ -67,8 +67,9 @@ impl Assignor {
     }
 }
 
-fn range(members: &BTreeMap<String, Subscriber>, topics: &BTreeMap<Uuid, i32>) -> BTreeMap<String, Partitions> {
-    let mut assigned: BTreeMap<String, Partitions> = members.keys().map(|id| (id.clone(), Partitions::new())).collect();
+fn range(members: &BTreeMap<String, Subscriber>, topics: &BTreeMap<Uuid, i32>) -> BTreeMap<String, PartitionsByTopic> {
+    let mut assigned: BTreeMap<String, PartitionsByTopic> =
+        members.keys().map(|id| (id.clone(), PartitionsByTopic::new())).collect();
     let mut order: Vec<(&String, &Subscriber)> = members.iter().collect();
     // Static members come first, so that their partitions do not depend on member ids, which change with each restart.
     order.sort_by_key(|(id, member)| (member.instance_id.is_none(), member.instance_id.clone(), (*id).clone()));
@@ -92,12 +93,12 @@ fn range(members: &BTreeMap<String, Subscriber>, topics: &BTreeMap<Uuid, i32>) -
 }
 
 /// The members in the order of their number of partitions.
-struct Loads<'a> {
-    assigned: BTreeMap<&'a str, Partitions>,
+struct MembersByLoad<'a> {
+    assigned: BTreeMap<&'a str, PartitionsByTopic>,
     loads: BTreeMap<&'a str, usize>,
 }
 
-impl<'a> Loads<'a> {
+impl<'a> MembersByLoad<'a> {
     fn load(&self, member: &str) -> usize {
         self.loads.get(member).copied().unwrap_or(0)
     }
@@ -121,9 +122,12 @@ impl<'a> Loads<'a> {
     }
 }
 
-fn uniform(members: &BTreeMap<String, Subscriber>, topics: &BTreeMap<Uuid, i32>) -> BTreeMap<String, Partitions> {
-    let mut loads = Loads {
-        assigned: members.keys().map(|id| (id.as_str(), Partitions::new())).collect(),
+fn uniform(
+    members: &BTreeMap<String, Subscriber>,
+    topics: &BTreeMap<Uuid, i32>,
+) -> BTreeMap<String, PartitionsByTopic> {
+    let mut loads = MembersByLoad {
+        assigned: members.keys().map(|id| (id.as_str(), PartitionsByTopic::new())).collect(),
         loads: members.keys().map(|id| (id.as_str(), 0)).collect(),
     };
     let mut free: BTreeMap<Uuid, BTreeSet<i32>> =
@@ -195,7 +199,7 @@ mod tests {
         members.iter().map(|(id, member)| ((*id).to_owned(), member.clone())).collect()
     }
 
-    fn count(partitions: &Partitions) -> usize {
+    fn count(partitions: &PartitionsByTopic) -> usize {
         partitions.values().map(BTreeSet::len).sum()
     }
 

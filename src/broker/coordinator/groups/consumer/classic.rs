@@ -13,13 +13,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use strandline_common::ids::Timestamp;
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_protocol::embedded::{self, Assignment, Subscription, TopicIndexes};
 use strandline_protocol::{DecodeError, ErrorCode, Str};
 
-use super::group::{Change, ConsumerGroup, Member};
-use super::heartbeat::{ConsumerConfig, ConsumerHeartbeat, View, advance, by_topic, check_size, take_over};
-use super::reconcile::{self, Owned};
+use super::group::{ConsumerGroup, GroupChange, Member};
+use super::heartbeat::{ConsumerConfig, ConsumerHeartbeat, TopicSnapshot, advance, by_topic, check_size, take_over};
+use super::reconcile::{self, OwnedPartitions};
 use super::records::{ClassicMember, MemberState};
 use super::target;
 use crate::groups::classic::group::CONSUMER_PROTOCOL_TYPE;
@@ -30,7 +30,7 @@ use crate::groups::classic::member::Protocol;
 use crate::groups::classic::sync::{SyncReply, SyncRequest};
 
 /// Returns the ids of partitions that a classic member names. Deleted topics are left out.
-pub(super) fn by_id(topics: &[TopicIndexes], image: &Image) -> Owned {
+pub(super) fn by_id(topics: &[TopicIndexes], image: &MetadataImage) -> OwnedPartitions {
     let known = topics.iter().filter_map(|topic| Some((image.topic(&topic.topic)?.id, &topic.partitions)));
     known.flat_map(|(id, partitions)| partitions.iter().map(move |index| (id, *index))).collect()
 }
@@ -39,7 +39,7 @@ pub(super) fn by_id(topics: &[TopicIndexes], image: &Image) -> Owned {
 ///
 /// # Errors
 /// The subscription cannot be decoded.
-pub fn as_heartbeat(request: &JoinRequest, image: &Image) -> Result<ConsumerHeartbeat, DecodeError> {
+pub fn as_heartbeat(request: &JoinRequest, image: &MetadataImage) -> Result<ConsumerHeartbeat, DecodeError> {
     // All protocols have the same topics and partitions.
     let metadata = request.protocols.first().map(|protocol| protocol.metadata.clone()).unwrap_or_default();
     let (_, subscription): (_, Subscription) = embedded::read(metadata)?;
@@ -72,10 +72,10 @@ pub fn as_heartbeat(request: &JoinRequest, image: &Image) -> Result<ConsumerHear
 /// # Errors
 /// The error code of a refused request, and the member id for its response.
 pub fn join(
-    change: &mut Change,
+    change: &mut GroupChange,
     request: &JoinRequest,
     heartbeat: &ConsumerHeartbeat,
-    view: &View,
+    view: &TopicSnapshot,
     config: &ConsumerConfig,
     now: Timestamp,
 ) -> Result<JoinReply, (ErrorCode, String)> {
@@ -151,7 +151,7 @@ fn find<'a>(
 }
 
 /// Handles SyncGroup.
-pub fn sync(group: &ConsumerGroup, request: &SyncRequest, image: &Image) -> SyncReply {
+pub fn sync(group: &ConsumerGroup, request: &SyncRequest, image: &MetadataImage) -> SyncReply {
     let found = find(group, &request.member_id, request.group_instance_id.as_deref(), request.generation_id);
     let (member, classic) = match found {
         Ok(found) => found,
@@ -216,7 +216,7 @@ pub fn must_rejoin(group: &ConsumerGroup, member_id: &str, member: &Member) -> b
 }
 
 /// Handles LeaveGroup. Administrators also use it to remove members of the consumer protocol.
-pub fn leave(change: &mut Change, members: Vec<LeavingMember>, now: Timestamp) -> Vec<LeftMember> {
+pub fn leave(change: &mut GroupChange, members: Vec<LeavingMember>, now: Timestamp) -> Vec<LeftMember> {
     let mut left = Vec::with_capacity(members.len());
     for LeavingMember { member_id, group_instance_id, .. } in members {
         let holder = group_instance_id.as_deref().map(|instance| change.group.static_member(instance));

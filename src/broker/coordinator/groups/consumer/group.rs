@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use strandline_common::ids::{Timestamp, Uuid};
 
-use super::Partitions;
-use super::records::{ConsumerRecord, Current, Matches, MemberState, Subscription};
+use super::PartitionsByTopic;
+use super::records::{ConsumerRecord, CurrentAssignment, MemberState, ResolvedRegex, Subscription};
 use crate::WriteId;
 
 /// The epoch with which a static member leaves for a while.
@@ -18,12 +18,12 @@ pub struct Member {
     /// Its client and its subscription.
     pub subscription: Subscription,
     /// Its current assignment.
-    pub current: Current,
+    pub current: CurrentAssignment,
 }
 
 /// A topic that the group reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Topic {
+pub struct SubscribedTopic {
     /// Its id.
     pub id: Uuid,
     /// The number of its partitions.
@@ -46,13 +46,13 @@ pub struct ConsumerGroup {
     /// The members by id.
     pub members: BTreeMap<String, Arc<Member>>,
     /// The target assignment by member.
-    pub target: BTreeMap<String, Arc<Partitions>>,
+    pub target: BTreeMap<String, Arc<PartitionsByTopic>>,
     /// The subscribed regular expressions, with the topics that match.
-    pub expressions: BTreeMap<String, Arc<Matches>>,
+    pub expressions: BTreeMap<String, Arc<ResolvedRegex>>,
     /// The members that hold each partition: they may use it, or have not given it up yet.
     holders: BTreeMap<(Uuid, i32), String>,
     /// The subscribed topics as of the last heartbeat. They are not in the log.
-    pub topics: Arc<BTreeMap<String, Topic>>,
+    pub topics: Arc<BTreeMap<String, SubscribedTopic>>,
     /// When the epoch last changed on this broker.
     pub changed_at: Timestamp,
     /// The last write that changed the group and had to wait for replicas.
@@ -92,7 +92,7 @@ impl ConsumerGroup {
                     }
                     Arc::make_mut(self.members.entry(id.clone()).or_default()).current = current.clone();
                 } else if let Some(member) = self.members.get_mut(id) {
-                    Arc::make_mut(member).current = Current::default();
+                    Arc::make_mut(member).current = CurrentAssignment::default();
                 }
             }
             ConsumerRecord::Expression(expression, Some(matches)) => {
@@ -140,7 +140,7 @@ impl ConsumerGroup {
 
     /// Returns whether a member has its whole target assignment.
     pub fn is_settled(&self, member: &Member) -> bool {
-        let Current { epoch, state, .. } = &member.current;
+        let CurrentAssignment { epoch, state, .. } = &member.current;
         *epoch == LEFT_FOR_A_WHILE || (*epoch == self.assignment_epoch && *state == MemberState::Stable)
     }
 
@@ -171,17 +171,17 @@ impl ConsumerGroup {
 
 /// A changed copy of a group, and the records of the changes.
 #[derive(Debug)]
-pub struct Change {
+pub struct GroupChange {
     /// The group with all changes.
     pub group: ConsumerGroup,
     /// The records to write.
     pub records: Vec<ConsumerRecord>,
 }
 
-impl Change {
+impl GroupChange {
     /// Begins with a group as it is in the log.
-    pub fn of(group: &ConsumerGroup) -> Change {
-        Change { group: group.clone(), records: Vec::new() }
+    pub fn of(group: &ConsumerGroup) -> GroupChange {
+        GroupChange { group: group.clone(), records: Vec::new() }
     }
 
     /// Changes the group by a record.

@@ -16,16 +16,16 @@ use std::sync::Arc;
 
 use strandline_common::ids::Timestamp;
 use strandline_config::IntMs;
-use strandline_config::{Key, Values, broker as key, group};
-use strandline_metadata::Image;
+use strandline_config::{ConfigValues, Key, broker as key, group};
+use strandline_metadata::MetadataImage;
 use strandline_metadata::image::Configs;
 use strandline_protocol::ErrorCode;
 
 use super::assignor::Assignor;
-use super::group::{Change, ConsumerGroup, LEFT_FOR_A_WHILE, Member, Topic};
-use super::reconcile::{self, Owned};
-use super::records::{ClassicMember, ConsumerRecord, Current, Matches, Subscription};
-use super::{Partitions, target};
+use super::group::{ConsumerGroup, GroupChange, LEFT_FOR_A_WHILE, Member, SubscribedTopic};
+use super::reconcile::{self, OwnedPartitions};
+use super::records::{ClassicMember, ConsumerRecord, CurrentAssignment, ResolvedRegex, Subscription};
+use super::{PartitionsByTopic, target};
 use crate::groups::times::next_heartbeat_ms;
 use crate::step::write_error;
 
@@ -57,7 +57,7 @@ pub struct ConsumerConfig {
 
 impl ConsumerConfig {
     /// Reads a broker's configuration. Values outside their limits are moved to the limit.
-    pub fn new(values: &Values) -> ConsumerConfig {
+    pub fn new(values: &ConfigValues) -> ConsumerConfig {
         let limits = group::LIMITS.map(|(_, least, most)| (values.get(least), values.get(most)));
         let [session, heartbeat, assignment] = limits;
         let policy = values.get(key::GROUP_CONSUMER_MIGRATION_POLICY);
@@ -125,7 +125,7 @@ pub struct ConsumerHeartbeat {
     /// The assignor that it prefers.
     pub assignor: Option<String>,
     /// The partitions that it owns.
-    pub owned: Option<Owned>,
+    pub owned: Option<OwnedPartitions>,
     /// Its `client.id`.
     pub client_id: String,
     /// The address of the client.
@@ -142,63 +142,63 @@ pub struct ConsumerHeartbeatReply {
     /// When the next heartbeat is due.
     pub interval_ms: i64,
     /// All partitions that the member may use, if they have changed.
-    pub assignment: Option<Partitions>,
+    pub assignment: Option<PartitionsByTopic>,
 }
 
 /// The reason why a heartbeat is refused.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Refused {
+pub struct HeartbeatError {
     /// The error code.
     pub code: ErrorCode,
     /// What was wrong.
     pub reason: String,
 }
 
-impl Refused {
+impl HeartbeatError {
     /// Creates a refusal.
-    pub fn new(code: ErrorCode, reason: impl Into<String>) -> Refused {
-        Refused { code, reason: reason.into() }
+    pub fn new(code: ErrorCode, reason: impl Into<String>) -> HeartbeatError {
+        HeartbeatError { code, reason: reason.into() }
     }
 }
 
 /// Returns the refusal of a heartbeat whose records could not be written.
-pub fn not_written(error: ErrorCode) -> Refused {
-    Refused::new(write_error(error), "The change of the group could not be written.")
+pub fn not_written(error: ErrorCode) -> HeartbeatError {
+    HeartbeatError::new(write_error(error), "The change of the group could not be written.")
 }
 
 /// The result of a heartbeat.
-pub type HeartbeatResult = Result<ConsumerHeartbeatReply, Refused>;
+pub type HeartbeatResult = Result<ConsumerHeartbeatReply, HeartbeatError>;
 
 /// The topics of the cluster, for the client of a heartbeat.
 #[derive(Clone, Copy)]
-pub struct Topics<'a> {
+pub struct TopicResolver<'a> {
     /// The metadata.
-    pub image: &'a Image,
+    pub image: &'a MetadataImage,
     /// Returns whether the client may describe a topic. Regular expressions match only such topics.
     pub may_describe: &'a dyn Fn(&str) -> bool,
 }
 
 /// The topics that a heartbeat may need.
 #[derive(Debug, Clone, Default)]
-pub struct View {
+pub struct TopicSnapshot {
     /// The topics by name; `None` if there is no such topic.
-    topics: BTreeMap<String, Option<Topic>>,
+    topics: BTreeMap<String, Option<SubscribedTopic>>,
     /// The topics that match a regular expression.
     matches: BTreeMap<String, BTreeSet<String>>,
 }
 
-impl View {
+impl TopicSnapshot {
     /// Looks up the topics of a request and of its group.
     ///
     /// # Errors
     /// INVALID_REGULAR_EXPRESSION.
     pub fn of(
-        Topics { image, may_describe }: Topics<'_>,
+        TopicResolver { image, may_describe }: TopicResolver<'_>,
         group: &ConsumerGroup,
         request: &ConsumerHeartbeat,
         now: Timestamp,
-    ) -> Result<View, Refused> {
-        let mut view = View::default();
+    ) -> Result<TopicSnapshot, HeartbeatError> {
+        let mut view = TopicSnapshot::default();
         let is_fresh = |expression: &&String| {
             let matches = group.expressions.get(*expression);
             matches.is_some_and(|matches| now - matches.since < EXPRESSION_AGE_MS)
@@ -209,7 +209,7 @@ impl View {
             // The whole name must match.
             let pattern = regex::Regex::new(&format!("^(?:{expression})$")).map_err(|error| {
                 let reason = format!("SubscribedTopicRegex `{expression}` is not a valid regular expression: {error}");
-                Refused::new(ErrorCode::INVALID_REGULAR_EXPRESSION, reason)
+                HeartbeatError::new(ErrorCode::INVALID_REGULAR_EXPRESSION, reason)
             })?;
             let names = image.topics().map(|topic| topic.name.as_str()).filter(|name| pattern.is_match(name));
             let names = names.filter(|name| may_describe(name));
@@ -218,7 +218,7 @@ impl View {
         let requested = request.topics.iter().flatten();
         let matched = view.matches.values().flatten();
         for name in group.all_subscribed().into_iter().chain(requested.chain(matched).map(String::as_str)) {
-            let topic = image.topic(name).map(|topic| Topic {
+            let topic = image.topic(name).map(|topic| SubscribedTopic {
                 id: topic.id,
                 partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX),
             });
@@ -233,9 +233,9 @@ impl View {
 /// # Errors
 /// The refusal for the client. The change must not be written then.
 pub fn heartbeat(
-    change: &mut Change,
+    change: &mut GroupChange,
     request: &ConsumerHeartbeat,
-    view: &View,
+    view: &TopicSnapshot,
     config: &ConsumerConfig,
     now: Timestamp,
 ) -> HeartbeatResult {
@@ -254,13 +254,13 @@ pub fn heartbeat(
 
 /// Applies the changes that a member reports, and returns its next assignment.
 pub(super) fn advance(
-    change: &mut Change,
+    change: &mut GroupChange,
     request: &ConsumerHeartbeat,
     before: &Member,
-    view: &View,
+    view: &TopicSnapshot,
     config: &ConsumerConfig,
     now: Timestamp,
-) -> Current {
+) -> CurrentAssignment {
     let is_new_epoch = subscribe(change, request, before, view, now);
     refresh_topics(change, view, is_new_epoch, now);
     if target::due_at(&change.group, config.assignment_interval_ms).is_some_and(|due| due <= now) {
@@ -291,8 +291,8 @@ fn is_second_thought(request: &ConsumerHeartbeat, before: &Member) -> bool {
 }
 
 /// Returns the assigned partitions by topic.
-pub(super) fn by_topic(current: &Current) -> Partitions {
-    let mut topics = Partitions::new();
+pub(super) fn by_topic(current: &CurrentAssignment) -> PartitionsByTopic {
+    let mut topics = PartitionsByTopic::new();
     for (topic, partition) in current.assigned.keys() {
         topics.entry(*topic).or_default().insert(*partition);
     }
@@ -307,8 +307,8 @@ fn interval(group: &ConsumerGroup, config: &ConsumerConfig, now: Timestamp) -> i
 }
 
 /// Checks the fields of a request.
-pub(crate) fn check(request: &ConsumerHeartbeat, config: &ConsumerConfig) -> Result<(), Refused> {
-    let invalid = |reason: &str| Err(Refused::new(ErrorCode::INVALID_REQUEST, reason));
+pub(crate) fn check(request: &ConsumerHeartbeat, config: &ConsumerConfig) -> Result<(), HeartbeatError> {
+    let invalid = |reason: &str| Err(HeartbeatError::new(ErrorCode::INVALID_REQUEST, reason));
     let is_blank = |text: &Option<String>| text.as_ref().is_some_and(|text| text.trim().is_empty());
     if request.group_id.trim().is_empty() {
         return invalid("GroupId can't be empty.");
@@ -344,26 +344,30 @@ pub(crate) fn check(request: &ConsumerHeartbeat, config: &ConsumerConfig) -> Res
     {
         let names: Vec<&str> = config.assignors.iter().map(|assignor| assignor.name()).collect();
         let reason = format!("ServerAssignor {name} is not supported. Supported assignors: {}.", names.join(", "));
-        return Err(Refused::new(ErrorCode::UNSUPPORTED_ASSIGNOR, reason));
+        return Err(HeartbeatError::new(ErrorCode::UNSUPPORTED_ASSIGNOR, reason));
     }
     Ok(())
 }
 
 /// Checks whether the group may accept one more member.
-pub(super) fn check_size(group: &ConsumerGroup, config: &ConsumerConfig) -> Result<(), Refused> {
+pub(super) fn check_size(group: &ConsumerGroup, config: &ConsumerConfig) -> Result<(), HeartbeatError> {
     if group.members.len() < config.max_size {
         return Ok(());
     }
     let reason = format!("The consumer group has reached its maximum capacity of {} members.", config.max_size);
-    Err(Refused::new(ErrorCode::GROUP_MAX_SIZE_REACHED, reason))
+    Err(HeartbeatError::new(ErrorCode::GROUP_MAX_SIZE_REACHED, reason))
 }
 
 /// Returns the member that sends the request; a new one if it joins. A static member that returns takes over the
 /// records of its predecessor.
-fn find(change: &mut Change, request: &ConsumerHeartbeat, config: &ConsumerConfig) -> Result<Member, Refused> {
+fn find(
+    change: &mut GroupChange,
+    request: &ConsumerHeartbeat,
+    config: &ConsumerConfig,
+) -> Result<Member, HeartbeatError> {
     let (id, joins) = (&request.member_id, request.epoch == 0);
     let unknown = || {
-        Refused::new(
+        HeartbeatError::new(
             ErrorCode::UNKNOWN_MEMBER_ID,
             format!("Member {id} is not a member of group {}.", request.group_id),
         )
@@ -374,7 +378,7 @@ fn find(change: &mut Change, request: &ConsumerHeartbeat, config: &ConsumerConfi
         (Some((holder, member)), Some(instance)) if holder != *id => {
             if !joins {
                 let reason = format!("Static member {id} with instance id {instance} was fenced by member {holder}.");
-                return Err(Refused::new(ErrorCode::FENCED_INSTANCE_ID, reason));
+                return Err(HeartbeatError::new(ErrorCode::FENCED_INSTANCE_ID, reason));
             }
             // A member that changes from the classic protocol to this one replaces itself.
             if member.current.epoch != LEFT_FOR_A_WHILE && member.subscription.classic.is_none() {
@@ -382,7 +386,7 @@ fn find(change: &mut Change, request: &ConsumerHeartbeat, config: &ConsumerConfi
                     "Static member {id} with instance id {instance} cannot join the group because the instance id is \
                      owned by member {holder}."
                 );
-                return Err(Refused::new(ErrorCode::UNRELEASED_INSTANCE_ID, reason));
+                return Err(HeartbeatError::new(ErrorCode::UNRELEASED_INSTANCE_ID, reason));
             }
             return Ok(take_over(change, &holder, member, id));
         }
@@ -410,14 +414,14 @@ fn find(change: &mut Change, request: &ConsumerHeartbeat, config: &ConsumerConfi
          abandon all its partitions and rejoin.",
         request.epoch
     );
-    Err(Refused::new(ErrorCode::FENCED_MEMBER_EPOCH, reason))
+    Err(HeartbeatError::new(ErrorCode::FENCED_MEMBER_EPOCH, reason))
 }
 
 /// Moves the records of a static member to its successor, which keeps the partitions.
-pub(super) fn take_over(change: &mut Change, holder: &str, member: Member, successor: &str) -> Member {
-    let target = change.group.target.get(holder).map(|target| Partitions::clone(target)).unwrap_or_default();
+pub(super) fn take_over(change: &mut GroupChange, holder: &str, member: Member, successor: &str) -> Member {
+    let target = change.group.target.get(holder).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default();
     change.delete(holder);
-    let current = Current { epoch: 0, previous_epoch: 0, ..member.current };
+    let current = CurrentAssignment { epoch: 0, previous_epoch: 0, ..member.current };
     change.write(ConsumerRecord::Member(successor.to_owned(), Some(member.subscription.clone())));
     change.write(ConsumerRecord::TargetMember(successor.to_owned(), Some(target)));
     change.write(ConsumerRecord::Current(successor.to_owned(), Some(current.clone())));
@@ -425,7 +429,13 @@ pub(super) fn take_over(change: &mut Change, holder: &str, member: Member, succe
 }
 
 /// Updates the member's subscription. Returns whether the group needs a new epoch.
-fn subscribe(change: &mut Change, request: &ConsumerHeartbeat, before: &Member, view: &View, now: Timestamp) -> bool {
+fn subscribe(
+    change: &mut GroupChange,
+    request: &ConsumerHeartbeat,
+    before: &Member,
+    view: &TopicSnapshot,
+    now: Timestamp,
+) -> bool {
     let old = &before.subscription;
     let preferred = target::preferred(&change.group);
     let new = Subscription {
@@ -456,7 +466,7 @@ fn subscribe(change: &mut Change, request: &ConsumerHeartbeat, before: &Member, 
         if !change.group.members.values().any(is_used) {
             continue;
         }
-        let matches = Matches { topics: topics.clone(), since: now };
+        let matches = ResolvedRegex { topics: topics.clone(), since: now };
         let known = change.group.expressions.get(expression).map(|known| &known.topics);
         if known == Some(topics) {
             // Only the time has changed, which is not worth a record.
@@ -470,7 +480,7 @@ fn subscribe(change: &mut Change, request: &ConsumerHeartbeat, before: &Member, 
 }
 
 /// Updates the group's topics, and begins a new epoch if they have changed or `is_new_epoch` is set.
-fn refresh_topics(change: &mut Change, view: &View, is_new_epoch: bool, now: Timestamp) {
+fn refresh_topics(change: &mut GroupChange, view: &TopicSnapshot, is_new_epoch: bool, now: Timestamp) {
     let names = change.group.all_subscribed().into_iter();
     let topics = names.filter_map(|name| Some((name.to_owned(), view.topics.get(name).copied()??)));
     change.group.topics = Arc::new(topics.collect());
@@ -481,7 +491,12 @@ fn refresh_topics(change: &mut Change, view: &View, is_new_epoch: bool, now: Tim
 }
 
 /// Handles the last heartbeat of a member.
-fn leave(change: &mut Change, request: &ConsumerHeartbeat, config: &ConsumerConfig, now: Timestamp) -> HeartbeatResult {
+fn leave(
+    change: &mut GroupChange,
+    request: &ConsumerHeartbeat,
+    config: &ConsumerConfig,
+    now: Timestamp,
+) -> HeartbeatResult {
     let member = find(change, request, config);
     let member = match member {
         // The member may leave with any epoch.
@@ -491,8 +506,11 @@ fn leave(change: &mut Change, request: &ConsumerHeartbeat, config: &ConsumerConf
     if request.epoch == LEAVES {
         change.remove(&request.member_id, now);
     } else {
-        let current =
-            Current { epoch: LEFT_FOR_A_WHILE, previous_epoch: member.current.epoch, ..member.current.clone() };
+        let current = CurrentAssignment {
+            epoch: LEFT_FOR_A_WHILE,
+            previous_epoch: member.current.epoch,
+            ..member.current.clone()
+        };
         change.write(ConsumerRecord::Current(request.member_id.clone(), Some(current)));
     }
     let interval_ms = config.heartbeat_interval_ms;

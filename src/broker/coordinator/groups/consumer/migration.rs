@@ -10,13 +10,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use strandline_common::ids::{Timestamp, Uuid};
-use strandline_metadata::Image;
+use strandline_metadata::MetadataImage;
 use strandline_protocol::embedded;
 
 use super::classic::{assignment, by_id};
-use super::group::{Change, ConsumerGroup, Member, Topic};
+use super::group::{ConsumerGroup, GroupChange, Member, SubscribedTopic};
 use super::heartbeat::{ConsumerConfig, by_topic};
-use super::records::{ClassicMember, ConsumerRecord, Current, MemberState, Subscription};
+use super::records::{ClassicMember, ConsumerRecord, CurrentAssignment, MemberState, Subscription};
 use super::target::{knows_topics, metadata_hash};
 use crate::groups::classic::group::ClassicGroup;
 use crate::groups::classic::member;
@@ -28,10 +28,10 @@ use crate::records::{GroupSnapshot, MemberSnapshot};
 /// The reason why the group must stay classic.
 pub fn upgrade(
     classic: &ClassicGroup,
-    image: &Image,
+    image: &MetadataImage,
     config: &ConsumerConfig,
     now: Timestamp,
-) -> Result<Change, String> {
+) -> Result<GroupChange, String> {
     let id = &classic.group_id;
     let refused = |reason: &str| Err(format!("Group {id} has members with group.protocol=classic. {reason}"));
     if !config.may_upgrade {
@@ -53,15 +53,15 @@ pub fn upgrade(
             }
         };
     }
-    let mut change = Change::of(&ConsumerGroup::new(id));
+    let mut change = GroupChange::of(&ConsumerGroup::new(id));
     let epoch = classic.generation_id().max(1);
     let names: BTreeSet<&String> = members.values().flat_map(|member| &member.subscription.topics).collect();
     let topics = names.into_iter().filter_map(|name| {
         let topic = image.topic(name)?;
         let partitions = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-        Some((name.clone(), Topic { id: topic.id, partitions }))
+        Some((name.clone(), SubscribedTopic { id: topic.id, partitions }))
     });
-    let topics: BTreeMap<String, Topic> = topics.collect();
+    let topics: BTreeMap<String, SubscribedTopic> = topics.collect();
     change.write(ConsumerRecord::Group(Some((epoch, metadata_hash(&topics)))));
     change.group.topics = topics.into();
     change.group.changed_at = now;
@@ -76,7 +76,7 @@ pub fn upgrade(
 }
 
 /// Returns a classic member as a member of a consumer group; `None` if its metadata cannot be converted.
-fn converted(group: &ClassicGroup, member: &member::Member, image: &Image) -> Option<Member> {
+fn converted(group: &ClassicGroup, member: &member::Member, image: &MetadataImage) -> Option<Member> {
     let protocol = match group.protocol_name() {
         Some(name) => member.protocols.iter().find(|protocol| protocol.name == name)?,
         None => member.protocols.first()?,
@@ -109,7 +109,7 @@ fn converted(group: &ClassicGroup, member: &member::Member, image: &Image) -> Op
                 protocols: member.protocols.clone(),
             }),
         },
-        current: Current {
+        current: CurrentAssignment {
             epoch,
             previous_epoch: epoch,
             state: MemberState::Stable,

@@ -3,9 +3,9 @@
 use strandline_protocol::ErrorCode;
 
 use super::group::ConsumerGroup;
-use crate::groups::kind::{Expiry, GroupKind};
+use crate::groups::kind::{GroupKind, OffsetExpiry};
 use crate::groups::offsets::CommitRequest;
-use crate::records::Record;
+use crate::records::GroupRecord;
 
 impl GroupKind for ConsumerGroup {
     fn id(&self) -> &str {
@@ -75,8 +75,8 @@ impl GroupKind for ConsumerGroup {
         self.members.values().any(|member| self.subscribed(&member.subscription).any(|name| name == topic))
     }
 
-    fn expiry(&self) -> Expiry {
-        Expiry::SinceCommit
+    fn expiry(&self) -> OffsetExpiry {
+        OffsetExpiry::SinceCommit
     }
 
     fn member_count(&self) -> usize {
@@ -87,8 +87,8 @@ impl GroupKind for ConsumerGroup {
         self.members.is_empty()
     }
 
-    fn tombstones(&self) -> Vec<Record> {
+    fn tombstones(&self) -> Vec<GroupRecord> {
         let records = ConsumerGroup::tombstones(self).into_iter();
-        records.map(|record| Record::Consumer { group_id: self.group_id.clone(), record }).collect()
+        records.map(|record| GroupRecord::Consumer { group_id: self.group_id.clone(), record }).collect()
     }
 }

@@ -13,13 +13,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use strandline_common::ids::Uuid;
 
 use super::group::{ConsumerGroup, Member};
-use super::records::{Current, MemberState};
+use super::records::{CurrentAssignment, MemberState};
 
 /// Partitions that a member owns.
-pub type Owned = BTreeSet<(Uuid, i32)>;
+pub type OwnedPartitions = BTreeSet<(Uuid, i32)>;
 
 /// Returns the next assignment of a member. `owned` are the partitions that it reports; `None` proves nothing.
-pub fn next(group: &ConsumerGroup, member_id: &str, member: &Member, owned: Option<&Owned>) -> Current {
+pub fn next(
+    group: &ConsumerGroup,
+    member_id: &str,
+    member: &Member,
+    owned: Option<&OwnedPartitions>,
+) -> CurrentAssignment {
     let current = &member.current;
     let is_behind = current.epoch != group.assignment_epoch;
     match current.state {
@@ -44,7 +49,12 @@ fn has_only_subscribed(group: &ConsumerGroup, member: &Member) -> bool {
     member.current.assigned.keys().all(|(topic, _)| topics.contains(topic))
 }
 
-fn towards_target(group: &ConsumerGroup, member_id: &str, member: &Member, owned: Option<&Owned>) -> Current {
+fn towards_target(
+    group: &ConsumerGroup,
+    member_id: &str,
+    member: &Member,
+    owned: Option<&OwnedPartitions>,
+) -> CurrentAssignment {
     let current = &member.current;
     let topics = topics_of(group, member);
     let target: BTreeSet<(Uuid, i32)> = group
@@ -61,7 +71,7 @@ fn towards_target(group: &ConsumerGroup, member_id: &str, member: &Member, owned
     let must_revoke = revoked.keys().any(|lost| owned.is_none_or(|owned| owned.contains(lost)));
     if must_revoke {
         let (epoch, previous_epoch) = (current.epoch, current.epoch);
-        return Current { epoch, previous_epoch, state: MemberState::Unrevoked, assigned, revoked };
+        return CurrentAssignment { epoch, previous_epoch, state: MemberState::Unrevoked, assigned, revoked };
     }
     let mut state = MemberState::Stable;
     for partition in target {
@@ -76,5 +86,5 @@ fn towards_target(group: &ConsumerGroup, member_id: &str, member: &Member, owned
         true => current.previous_epoch,
         false => current.epoch,
     };
-    Current { epoch: group.assignment_epoch, previous_epoch, state, assigned, revoked: BTreeMap::new() }
+    CurrentAssignment { epoch: group.assignment_epoch, previous_epoch, state, assigned, revoked: BTreeMap::new() }
 }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use strandline_common::ids::{Timestamp, Uuid};
 use strandline_protocol::{DecodeError, EncodeError, Str, message};
 
-use super::Partitions;
+use super::PartitionsByTopic;
 use crate::groups::classic::member::Protocol;
 use crate::groups::encoding::{bytes_of, group_key, ids_of, member_key, target_bytes, target_of, value_of};
 
@@ -104,11 +104,11 @@ pub enum ConsumerRecord {
     /// The epoch of the target assignment, and when it was computed.
     Target(Option<(i32, Timestamp)>),
     /// A member's target assignment.
-    TargetMember(String, Option<Partitions>),
+    TargetMember(String, Option<PartitionsByTopic>),
     /// A member's current assignment.
-    Current(String, Option<Current>),
+    Current(String, Option<CurrentAssignment>),
     /// A regular expression.
-    Expression(String, Option<Matches>),
+    Expression(String, Option<ResolvedRegex>),
 }
 
 impl ConsumerRecord {
@@ -160,7 +160,7 @@ pub struct ClassicMember {
 
 /// A member's current assignment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Current {
+pub struct CurrentAssignment {
     /// The assignment epoch that it has reached.
     pub epoch: i32,
     /// The epoch before.
@@ -189,7 +189,7 @@ pub enum MemberState {
 
 /// The topics that match a regular expression.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Matches {
+pub struct ResolvedRegex {
     /// Their names.
     pub topics: BTreeSet<String>,
     /// When they were looked up.
@@ -297,7 +297,7 @@ pub(crate) fn decode(
             ConsumerRecord::TargetMember(part, topics)
         }
         CURRENT => {
-            let current = value_of::<CurrentValue>(value)?.map(|value| Current {
+            let current = value_of::<CurrentValue>(value)?.map(|value| CurrentAssignment {
                 epoch: value.member_epoch,
                 previous_epoch: value.previous_member_epoch,
                 state: MemberState::from_code(value.state, !value.partitions_pending_revocation.is_empty()),
@@ -307,7 +307,7 @@ pub(crate) fn decode(
             ConsumerRecord::Current(part, current)
         }
         _ => {
-            let matches = value_of::<ExpressionValue>(value)?.map(|value| Matches {
+            let matches = value_of::<ExpressionValue>(value)?.map(|value| ResolvedRegex {
                 topics: value.topics.into_iter().map(String::from).collect(),
                 since: value.timestamp,
             });
@@ -403,7 +403,8 @@ mod tests {
         let earlier = [(MemberState::Stable, 1), (MemberState::Unrevoked, 2), (MemberState::Unreleased, 3)];
         for (kafkas, (state, earlier)) in (0..).zip(earlier) {
             let revoked = if state == MemberState::Unrevoked { partitions.clone() } else { BTreeMap::new() };
-            let current = Current { epoch: 3, previous_epoch: 2, state, assigned: partitions.clone(), revoked };
+            let current =
+                CurrentAssignment { epoch: 3, previous_epoch: 2, state, assigned: partitions.clone(), revoked };
             let record = ConsumerRecord::Current("m".to_owned(), Some(current));
             for (codes, code) in [(StateCodes::Kafka, kafkas), (StateCodes::FromOne, earlier)] {
                 let (kind, key, value) = encode("g", &record, codes).unwrap();

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use strandline_common::ids::Timestamp;
 
-use super::Partitions;
+use super::PartitionsByTopic;
 use super::assignor::{Assignor, Subscriber};
-use super::group::{Change, ConsumerGroup, Topic};
+use super::group::{ConsumerGroup, GroupChange, SubscribedTopic};
 use super::records::ConsumerRecord;
 
 /// Returns whether the sizes of the subscribed topics are known. After a restart they are not until a request brings the
@@ -20,7 +20,7 @@ pub fn knows_topics(group: &ConsumerGroup) -> bool {
 }
 
 /// Returns a hash of the subscribed topics: it changes with their ids and numbers of partitions. No topics give 0.
-pub fn metadata_hash(topics: &BTreeMap<String, Topic>) -> i64 {
+pub fn metadata_hash(topics: &BTreeMap<String, SubscribedTopic>) -> i64 {
     if topics.is_empty() {
         return 0;
     }
@@ -63,7 +63,7 @@ pub fn assignor(group: &ConsumerGroup, known: &[Assignor]) -> Assignor {
 }
 
 /// Computes the target assignment for the group's epoch.
-pub fn assign(change: &mut Change, known: &[Assignor], now: Timestamp) {
+pub fn assign(change: &mut GroupChange, known: &[Assignor], now: Timestamp) {
     let group = &change.group;
     let ids = |names: &mut dyn Iterator<Item = &str>| -> BTreeSet<_> {
         names.filter_map(|name| group.topics.get(name)).map(|topic| topic.id).collect()
@@ -72,7 +72,7 @@ pub fn assign(change: &mut Change, known: &[Assignor], now: Timestamp) {
         let member = Subscriber {
             instance_id: member.subscription.instance_id.clone(),
             topics: ids(&mut group.subscribed(&member.subscription)),
-            owned: group.target.get(id).map(|target| Partitions::clone(target)).unwrap_or_default(),
+            owned: group.target.get(id).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default(),
         };
         (id.clone(), member)
     };

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use strandline_common::ids::Uuid;
 
-use crate::groups::consumer::Partitions;
+use crate::groups::consumer::PartitionsByTopic;
 
 /// Kafka's name for it.
 pub const NAME: &str = "simple";
@@ -18,24 +18,28 @@ const MOST: usize = 100;
 
 /// A member for the assignor.
 #[derive(Debug, Clone, Default)]
-pub struct Reader {
+pub struct MemberSpec {
     /// The topics that it subscribes to.
     pub topics: BTreeSet<Uuid>,
     /// Its target assignment so far.
-    pub owned: Partitions,
+    pub owned: PartitionsByTopic,
 }
 
 /// Assigns the given partitions to the members that subscribe to their topics.
-pub fn assign(members: &BTreeMap<String, Reader>, partitions: &Partitions) -> BTreeMap<String, Partitions> {
+pub fn assign(
+    members: &BTreeMap<String, MemberSpec>,
+    partitions: &PartitionsByTopic,
+) -> BTreeMap<String, PartitionsByTopic> {
     assign_up_to(MOST, members, partitions)
 }
 
 fn assign_up_to(
     most: usize,
-    members: &BTreeMap<String, Reader>,
-    partitions: &Partitions,
-) -> BTreeMap<String, Partitions> {
-    let mut assigned: BTreeMap<String, Partitions> = members.keys().map(|id| (id.clone(), Partitions::new())).collect();
+    members: &BTreeMap<String, MemberSpec>,
+    partitions: &PartitionsByTopic,
+) -> BTreeMap<String, PartitionsByTopic> {
+    let mut assigned: BTreeMap<String, PartitionsByTopic> =
+        members.keys().map(|id| (id.clone(), PartitionsByTopic::new())).collect();
     let mut topics = members.values().map(|member| &member.topics);
     let first = topics.next();
     let pools: Vec<Vec<(Uuid, i32)>> = match topics.all(|topics| Some(topics) == first) {
@@ -46,7 +50,7 @@ fn assign_up_to(
         pool.retain(|(topic, _)| members.values().any(|member| member.topics.contains(topic)));
         let Some((topic, _)) = pool.first() else { continue };
         // All topics of a pool have the same subscribers.
-        let readers: Vec<(&String, &Reader)> =
+        let readers: Vec<(&String, &MemberSpec)> =
             members.iter().filter(|(_, member)| member.topics.contains(topic)).collect();
         for (id, (topic, partition)) in share_out(most, &readers, &pool) {
             assigned.entry(id.clone()).or_default().entry(topic).or_default().insert(partition);
@@ -61,7 +65,7 @@ fn flat<'a>(topics: impl Iterator<Item = (&'a Uuid, &'a BTreeSet<i32>)>) -> Vec<
 
 fn share_out<'a>(
     most: usize,
-    readers: &[(&'a String, &Reader)],
+    readers: &[(&'a String, &MemberSpec)],
     pool: &[(Uuid, i32)],
 ) -> Vec<(&'a String, (Uuid, i32))> {
     if readers.is_empty() || pool.is_empty() {
@@ -106,7 +110,7 @@ fn share_out<'a>(
         held[from].remove(&partition);
         held[to].insert(partition);
     }
-    let of_member = |((id, _), held): (&(&'a String, &Reader), BTreeSet<(Uuid, i32)>)| {
+    let of_member = |((id, _), held): (&(&'a String, &MemberSpec), BTreeSet<(Uuid, i32)>)| {
         let id = *id;
         held.into_iter().map(move |partition| (id, partition)).collect::<Vec<_>>()
     };
@@ -121,11 +125,11 @@ mod tests {
 
     const TOPIC: Uuid = Uuid([1; 16]);
 
-    fn readers(count: usize, owned: &BTreeMap<String, Partitions>) -> BTreeMap<String, Reader> {
+    fn readers(count: usize, owned: &BTreeMap<String, PartitionsByTopic>) -> BTreeMap<String, MemberSpec> {
         let reader = |index: usize| {
             let id = format!("m{index:03}");
             let owned = owned.get(&id).cloned().unwrap_or_default();
-            (id, Reader { topics: BTreeSet::from([TOPIC]), owned })
+            (id, MemberSpec { topics: BTreeSet::from([TOPIC]), owned })
         };
         (0..count).map(reader).collect()
     }
@@ -163,7 +167,8 @@ mod tests {
         for (id, member) in &mut members {
             member.owned = before[id].clone();
         }
-        members.insert("m002".to_owned(), Reader { topics: BTreeSet::from([other]), owned: Partitions::new() });
+        members
+            .insert("m002".to_owned(), MemberSpec { topics: BTreeSet::from([other]), owned: PartitionsByTopic::new() });
         let after = assign_up_to(2, &members, &pool);
         assert_eq!((&after["m000"], &after["m001"]), (&before["m000"], &before["m001"]));
         assert_eq!(after["m002"], BTreeMap::from([(other, BTreeSet::from([0]))]));

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use strandline_common::ids::{Timestamp, Uuid};
 use strandline_protocol::ErrorCode;
 
-use super::assignor::{self, Reader};
-use super::records::{Current, ShareRecord, StateTopics, Subscriber};
+use super::assignor::{self, MemberSpec};
+use super::records::{CurrentAssignment, ShareRecord, StateTopics, Subscriber};
 use crate::WriteId;
-use crate::groups::consumer::Partitions;
-use crate::groups::consumer::group::Topic;
+use crate::groups::consumer::PartitionsByTopic;
+use crate::groups::consumer::group::SubscribedTopic;
 use crate::groups::consumer::target::metadata_hash;
-use crate::groups::kind::{Expiry, GroupKind};
+use crate::groups::kind::{GroupKind, OffsetExpiry};
 use crate::groups::offsets::CommitRequest;
-use crate::records::Record;
+use crate::records::GroupRecord;
 
 /// A member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -22,7 +22,7 @@ pub struct ShareMember {
     /// Its client and its topics.
     pub subscriber: Subscriber,
     /// Its current assignment.
-    pub current: Current,
+    pub current: CurrentAssignment,
 }
 
 /// A share group.
@@ -41,11 +41,11 @@ pub struct ShareGroup {
     /// The members by id.
     pub members: BTreeMap<String, Arc<ShareMember>>,
     /// The target assignment by member.
-    pub target: BTreeMap<String, Arc<Partitions>>,
+    pub target: BTreeMap<String, Arc<PartitionsByTopic>>,
     /// The partitions with a state at the share coordinator.
     pub states: Arc<StateTopics>,
     /// The subscribed topics as of the last heartbeat. They are not in the log.
-    pub topics: Arc<BTreeMap<String, Topic>>,
+    pub topics: Arc<BTreeMap<String, SubscribedTopic>>,
     /// The last write that waited for replicas.
     pub changed_by: Option<WriteId>,
 }
@@ -74,7 +74,7 @@ impl ShareGroup {
             }
             ShareRecord::Current(id, None) => {
                 if let Some(member) = self.members.get_mut(id) {
-                    Arc::make_mut(member).current = Current::default();
+                    Arc::make_mut(member).current = CurrentAssignment::default();
                 }
             }
             ShareRecord::States(value) => self.states = Arc::new(value.clone().unwrap_or_default()),
@@ -149,8 +149,8 @@ impl GroupKind for ShareGroup {
         self.members.values().any(|member| member.subscriber.topics.contains(topic))
     }
 
-    fn expiry(&self) -> Expiry {
-        Expiry::Never
+    fn expiry(&self) -> OffsetExpiry {
+        OffsetExpiry::Never
     }
 
     fn member_count(&self) -> usize {
@@ -162,7 +162,7 @@ impl GroupKind for ShareGroup {
         false
     }
 
-    fn tombstones(&self) -> Vec<Record> {
+    fn tombstones(&self) -> Vec<GroupRecord> {
         let mut records = Vec::new();
         records.extend(self.members.keys().map(|id| ShareRecord::Current(id.clone(), None)));
         records.extend(self.target.keys().map(|id| ShareRecord::TargetMember(id.clone(), None)));
@@ -170,7 +170,7 @@ impl GroupKind for ShareGroup {
         records.extend(self.members.keys().map(|id| ShareRecord::Member(id.clone(), None)));
         records.push(ShareRecord::States(None));
         records.push(ShareRecord::Group(None));
-        records.into_iter().map(|record| Record::Share { group_id: self.group_id.clone(), record }).collect()
+        records.into_iter().map(|record| GroupRecord::Share { group_id: self.group_id.clone(), record }).collect()
     }
 }
 
@@ -218,10 +218,10 @@ impl ShareChange {
             return;
         }
         let reader = |(id, member): (&String, &Arc<ShareMember>)| {
-            let owned = self.group.target.get(id).map(|target| Partitions::clone(target)).unwrap_or_default();
-            (id.clone(), Reader { topics: self.group.topics_of(member), owned })
+            let owned = self.group.target.get(id).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default();
+            (id.clone(), MemberSpec { topics: self.group.topics_of(member), owned })
         };
-        let readers: BTreeMap<String, Reader> = self.group.members.iter().map(reader).collect();
+        let readers: BTreeMap<String, MemberSpec> = self.group.members.iter().map(reader).collect();
         let states = &self.group.states;
         let with_state = states.initialized.iter().filter(|(topic, _)| !states.deleting.contains_key(topic));
         let partitions = with_state.map(|(topic, (_, partitions))| (*topic, partitions.clone())).collect();
@@ -237,7 +237,8 @@ impl ShareChange {
     pub fn advance(&mut self, member_id: &str) {
         let Some(member) = self.group.members.get(member_id) else { return };
         let (epoch, known) = (self.group.assignment_epoch, &member.current);
-        let mut assigned = self.group.target.get(member_id).map(|target| Partitions::clone(target)).unwrap_or_default();
+        let mut assigned =
+            self.group.target.get(member_id).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default();
         if epoch != self.group.epoch {
             // The next target waits for the assignment interval, but a topic that the member has left goes at once.
             let names = member.subscriber.topics.iter();
@@ -247,7 +248,7 @@ impl ShareChange {
         }
         if known.epoch != epoch || known.assigned != assigned {
             let previous_epoch = if known.epoch == epoch { known.previous_epoch } else { known.epoch };
-            let current = Current { epoch, previous_epoch, assigned };
+            let current = CurrentAssignment { epoch, previous_epoch, assigned };
             self.write(ShareRecord::Current(member_id.to_owned(), Some(current)));
         }
     }

@@ -12,18 +12,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use strandline_common::ids::Timestamp;
-use strandline_config::{Values, share};
-use strandline_metadata::Image;
+use strandline_config::{ConfigValues, share};
+use strandline_metadata::MetadataImage;
 use strandline_metadata::image::Configs;
 use strandline_protocol::ErrorCode;
 
 use super::group::{ShareChange, ShareGroup};
 use super::records::{ShareRecord, Subscriber};
-use crate::groups::consumer::Partitions;
-use crate::groups::consumer::group::Topic;
-use crate::groups::consumer::heartbeat::Refused;
+use crate::groups::consumer::PartitionsByTopic;
+use crate::groups::consumer::group::SubscribedTopic;
+use crate::groups::consumer::heartbeat::HeartbeatError;
 use crate::groups::consumer::target::metadata_hash;
-use crate::groups::times::GroupTimes;
+use crate::groups::times::GroupTimeouts;
 
 /// The epoch with which a member leaves.
 const LEAVES: i32 = -1;
@@ -32,16 +32,16 @@ const LEAVES: i32 = -1;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShareConfig {
     /// How often members send heartbeats.
-    pub times: GroupTimes,
+    pub times: GroupTimeouts,
     /// group.share.max.size
     pub max_size: usize,
 }
 
 impl ShareConfig {
     /// Reads the configs of a broker.
-    pub fn new(values: &Values) -> ShareConfig {
+    pub fn new(values: &ConfigValues) -> ShareConfig {
         let max_size = usize::try_from(values.get(share::MAX_SIZE)).unwrap_or(usize::MAX);
-        ShareConfig { times: GroupTimes::new(values, share::GROUP_TIMES), max_size }
+        ShareConfig { times: GroupTimeouts::new(values, share::GROUP_TIMES), max_size }
     }
 
     /// Returns the configs of a group with these of its own.
@@ -77,21 +77,21 @@ pub struct ShareHeartbeatReply {
     /// When the next heartbeat is due.
     pub interval_ms: i64,
     /// All partitions that the member reads, if they have changed.
-    pub assignment: Option<Partitions>,
+    pub assignment: Option<PartitionsByTopic>,
 }
 
 /// The result of a heartbeat.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ShareHeartbeatResult(pub Result<ShareHeartbeatReply, Refused>);
+pub struct ShareHeartbeatResult(pub Result<ShareHeartbeatReply, HeartbeatError>);
 
 /// The topics that a heartbeat may need, as of its arrival; `None` if there is no such topic.
-pub type Sizes = BTreeMap<String, Option<Topic>>;
+pub type PartitionCounts = BTreeMap<String, Option<SubscribedTopic>>;
 
 /// Looks up topics.
-pub fn sizes<'a>(image: &Image, names: impl Iterator<Item = &'a str>) -> Sizes {
+pub fn sizes<'a>(image: &MetadataImage, names: impl Iterator<Item = &'a str>) -> PartitionCounts {
     let topic = |name: &str| {
         let topic = image.topic(name)?;
-        Some(Topic { id: topic.id, partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX) })
+        Some(SubscribedTopic { id: topic.id, partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX) })
     };
     names.map(|name| (name.to_owned(), topic(name))).collect()
 }
@@ -103,10 +103,10 @@ pub fn sizes<'a>(image: &Image, names: impl Iterator<Item = &'a str>) -> Sizes {
 pub fn heartbeat(
     change: &mut ShareChange,
     request: &ShareHeartbeat,
-    sizes: &Sizes,
+    sizes: &PartitionCounts,
     config: &ShareConfig,
     now: Timestamp,
-) -> Result<ShareHeartbeatReply, Refused> {
+) -> Result<ShareHeartbeatReply, HeartbeatError> {
     check(request)?;
     let id = &request.member_id;
     let before = change.group.members.get(id).cloned();
@@ -114,11 +114,11 @@ pub fn heartbeat(
     match &before {
         None if request.epoch != 0 => {
             let reason = format!("Member {id} is not a member of group {}.", request.group_id);
-            return Err(Refused::new(ErrorCode::UNKNOWN_MEMBER_ID, reason));
+            return Err(HeartbeatError::new(ErrorCode::UNKNOWN_MEMBER_ID, reason));
         }
         None if change.group.members.len() >= config.max_size => {
             let reason = format!("The share group has reached its maximum capacity of {} members.", config.max_size);
-            return Err(Refused::new(ErrorCode::GROUP_MAX_SIZE_REACHED, reason));
+            return Err(HeartbeatError::new(ErrorCode::GROUP_MAX_SIZE_REACHED, reason));
         }
         Some(_) if request.epoch == LEAVES => {
             change.remove(id);
@@ -131,7 +131,7 @@ pub fn heartbeat(
                  rejoin.",
                 request.epoch, member.current.epoch
             );
-            return Err(Refused::new(ErrorCode::FENCED_MEMBER_EPOCH, reason));
+            return Err(HeartbeatError::new(ErrorCode::FENCED_MEMBER_EPOCH, reason));
         }
         _ => {}
     }
@@ -165,7 +165,7 @@ pub fn late_reply(group: &ShareGroup, member_id: &str, config: &ShareConfig) -> 
 
 /// Updates the group's topics, and begins a new epoch if they have changed or `matters` is set. Partitions without a state
 /// are marked, so that the share coordinator creates it.
-fn refresh_topics(change: &mut ShareChange, sizes: &Sizes, matters: bool) {
+fn refresh_topics(change: &mut ShareChange, sizes: &PartitionCounts, matters: bool) {
     let names = change.group.subscribed();
     // A subscription may have changed after the topics were looked up. The next heartbeat looks again.
     if names.iter().all(|name| sizes.contains_key(*name)) {
@@ -179,8 +179,8 @@ fn refresh_topics(change: &mut ShareChange, sizes: &Sizes, matters: bool) {
 }
 
 /// Checks the fields of a request.
-fn check(request: &ShareHeartbeat) -> Result<(), Refused> {
-    let invalid = |reason: &str| Err(Refused::new(ErrorCode::INVALID_REQUEST, reason));
+fn check(request: &ShareHeartbeat) -> Result<(), HeartbeatError> {
+    let invalid = |reason: &str| Err(HeartbeatError::new(ErrorCode::INVALID_REQUEST, reason));
     if request.group_id.trim().is_empty() {
         return invalid("GroupId can't be empty.");
     }

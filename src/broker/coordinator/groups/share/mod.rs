@@ -20,4 +20,4 @@ pub mod records;
 pub mod states;
 
 pub use group::{ShareChange, ShareGroup};
-pub use states::{ShareAnswer, ShareCall};
+pub use states::{ShareCall, ShareCallResult};

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use strandline_common::ids::{Timestamp, Uuid};
 use strandline_protocol::{DecodeError, EncodeError, Str, message};
 
-use crate::groups::consumer::Partitions;
+use crate::groups::consumer::PartitionsByTopic;
 use crate::groups::encoding::{bytes_of, group_key, ids_of, member_key, target_bytes, target_of, value_of};
 
 message! {
@@ -94,9 +94,9 @@ pub enum ShareRecord {
     /// The epoch of the target assignment, and when it was computed.
     Target(Option<(i32, Timestamp)>),
     /// A member's target assignment.
-    TargetMember(String, Option<Partitions>),
+    TargetMember(String, Option<PartitionsByTopic>),
     /// A member's current assignment.
-    Current(String, Option<Current>),
+    Current(String, Option<CurrentAssignment>),
     /// The partitions with a state.
     States(Option<StateTopics>),
 }
@@ -116,25 +116,25 @@ pub struct Subscriber {
 
 /// A member's current assignment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Current {
+pub struct CurrentAssignment {
     /// The assignment epoch that it has reached.
     pub epoch: i32,
     /// The epoch before.
     pub previous_epoch: i32,
     /// The partitions that it reads.
-    pub assigned: Partitions,
+    pub assigned: PartitionsByTopic,
 }
 
 /// Partitions by topic id, each topic with its name.
-pub type Named = BTreeMap<Uuid, (String, BTreeSet<i32>)>;
+pub type NamedTopicPartitions = BTreeMap<Uuid, (String, BTreeSet<i32>)>;
 
 /// The partitions with a state at the share coordinator.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StateTopics {
     /// Their states are being created.
-    pub initializing: Named,
+    pub initializing: NamedTopicPartitions,
     /// They have a state.
-    pub initialized: Named,
+    pub initialized: NamedTopicPartitions,
     /// The states of these topics are being deleted.
     pub deleting: BTreeMap<Uuid, String>,
 }
@@ -233,7 +233,7 @@ pub(crate) fn decode(
             ShareRecord::TargetMember(id, target)
         }
         CURRENT => {
-            let current = value_of::<CurrentValue>(value)?.map(|value| Current {
+            let current = value_of::<CurrentValue>(value)?.map(|value| CurrentAssignment {
                 epoch: value.member_epoch,
                 previous_epoch: value.previous_member_epoch,
                 assigned: partitions(value.assigned_partitions),
@@ -256,7 +256,7 @@ pub(crate) fn decode(
     Ok(Some((group_id, record)))
 }
 
-fn by_topic(partitions: &Partitions) -> Vec<TopicPartitions> {
+fn by_topic(partitions: &PartitionsByTopic) -> Vec<TopicPartitions> {
     let topic = |(topic_id, partitions): (&Uuid, &BTreeSet<i32>)| TopicPartitions {
         topic_id: *topic_id,
         partitions: partitions.iter().copied().collect(),
@@ -264,11 +264,11 @@ fn by_topic(partitions: &Partitions) -> Vec<TopicPartitions> {
     partitions.iter().map(topic).collect()
 }
 
-fn partitions(topics: Vec<TopicPartitions>) -> Partitions {
+fn partitions(topics: Vec<TopicPartitions>) -> PartitionsByTopic {
     topics.into_iter().map(|topic| (topic.topic_id, topic.partitions.into_iter().collect())).collect()
 }
 
-fn named(topics: &Named) -> Vec<NamedPartitions> {
+fn named(topics: &NamedTopicPartitions) -> Vec<NamedPartitions> {
     let topic = |(topic_id, (name, partitions)): (&Uuid, &(String, BTreeSet<i32>))| NamedPartitions {
         topic_id: *topic_id,
         topic_name: name.as_str().into(),
@@ -277,7 +277,7 @@ fn named(topics: &Named) -> Vec<NamedPartitions> {
     topics.iter().map(topic).collect()
 }
 
-fn unnamed(topics: Vec<NamedPartitions>) -> Named {
+fn unnamed(topics: Vec<NamedPartitions>) -> NamedTopicPartitions {
     let topic = |topic: NamedPartitions| {
         (topic.topic_id, (String::from(topic.topic_name), topic.partitions.into_iter().collect()))
     };

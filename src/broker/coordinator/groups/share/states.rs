@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use strandline_common::ids::{Offset, Uuid};
 
 use super::group::ShareChange;
-use super::records::{Named, ShareRecord, StateTopics};
+use super::records::{NamedTopicPartitions, ShareRecord, StateTopics};
 
 /// What the coordinator asks of the share coordinator.
 #[derive(Debug, Clone, PartialEq)]
@@ -24,7 +24,7 @@ pub enum ShareCall {
         /// Its epoch.
         epoch: i32,
         /// The partitions, each with its first offset.
-        partitions: BTreeMap<(Uuid, i32), Beginning>,
+        partitions: BTreeMap<(Uuid, i32), StartPosition>,
     },
     /// Delete the states of these partitions.
     Delete {
@@ -37,7 +37,7 @@ pub enum ShareCall {
 
 /// Where a share group begins to read a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Beginning {
+pub enum StartPosition {
     /// As `share.auto.offset.reset` says, unless there is a state from an earlier attempt.
     Reset,
     /// At this offset, unless there is a state from an earlier attempt.
@@ -48,7 +48,7 @@ pub enum Beginning {
 
 /// The answer to a call.
 #[derive(Debug, Clone, PartialEq)]
-pub enum ShareAnswer {
+pub enum ShareCallResult {
     /// These partitions have a state.
     Created {
         /// The group.
@@ -65,21 +65,21 @@ pub enum ShareAnswer {
     },
 }
 
-impl ShareAnswer {
+impl ShareCallResult {
     /// Returns the group of the call.
     pub fn group_id(&self) -> &str {
         match self {
-            ShareAnswer::Created { group_id, .. } | ShareAnswer::Deleted { group_id, .. } => group_id,
+            ShareCallResult::Created { group_id, .. } | ShareCallResult::Deleted { group_id, .. } => group_id,
         }
     }
 }
 
 /// Partitions whose offset an admin client sets. If the coordinator moves, they keep their old state.
-pub type Moves = BTreeMap<(Uuid, i32), Offset>;
+pub type OffsetResets = BTreeMap<(Uuid, i32), Offset>;
 
 impl StateTopics {
     /// Returns the next call for the group; `None` if all states are as they should be.
-    pub fn next_call(&self, group_id: &str, epoch: i32, moves: &Moves) -> Option<ShareCall> {
+    pub fn next_call(&self, group_id: &str, epoch: i32, moves: &OffsetResets) -> Option<ShareCall> {
         let group_id = group_id.to_owned();
         if !self.deleting.is_empty() {
             // The partitions of a topic that is being deleted stay in the other lists until then.
@@ -90,16 +90,16 @@ impl StateTopics {
             return Some(ShareCall::Delete { partitions: partitions.collect(), group_id });
         }
         let begins = |topic: &Uuid, partition: i32| match moves.get(&(*topic, partition)) {
-            Some(offset) => Beginning::Moved(*offset),
+            Some(offset) => StartPosition::Moved(*offset),
             // The topic has grown. Its new partitions are read from their first record on, so nothing is left out.
-            None if self.initialized.contains_key(topic) => Beginning::Offset(0),
-            None => Beginning::Reset,
+            None if self.initialized.contains_key(topic) => StartPosition::Offset(0),
+            None => StartPosition::Reset,
         };
         let topic = |(topic, (_, partitions)): (&Uuid, &(String, BTreeSet<i32>))| {
             let topic = *topic;
             partitions.iter().map(|index| ((topic, *index), begins(&topic, *index))).collect::<Vec<_>>()
         };
-        let partitions: BTreeMap<(Uuid, i32), Beginning> = self.initializing.iter().flat_map(topic).collect();
+        let partitions: BTreeMap<(Uuid, i32), StartPosition> = self.initializing.iter().flat_map(topic).collect();
         (!partitions.is_empty()).then_some(ShareCall::Create { group_id, epoch, partitions })
     }
 }
@@ -109,7 +109,7 @@ impl ShareChange {
     pub(super) fn create_missing_states(&mut self) {
         let mut states = StateTopics::clone(&self.group.states);
         for (name, topic) in self.group.topics.iter() {
-            let has = |named: &Named, index: &i32| {
+            let has = |named: &NamedTopicPartitions, index: &i32| {
                 named.get(&topic.id).is_some_and(|(_, partitions)| partitions.contains(index))
             };
             let missing: BTreeSet<i32> = (0..topic.partitions)
@@ -124,10 +124,10 @@ impl ShareChange {
     }
 
     /// Applies the answer of the share coordinator.
-    pub fn answered(&mut self, answer: &ShareAnswer) {
+    pub fn answered(&mut self, answer: &ShareCallResult) {
         let mut states = StateTopics::clone(&self.group.states);
         match answer {
-            ShareAnswer::Created { partitions, .. } => {
+            ShareCallResult::Created { partitions, .. } => {
                 for (topic, index) in partitions {
                     let Some((name, waiting)) = states.initializing.get_mut(topic) else { continue };
                     if waiting.remove(index) {
@@ -137,7 +137,7 @@ impl ShareChange {
                 }
                 states.initializing.retain(|_, (_, partitions)| !partitions.is_empty());
             }
-            ShareAnswer::Deleted { topics, .. } => {
+            ShareCallResult::Deleted { topics, .. } => {
                 for topic in topics {
                     states.deleting.remove(topic);
                     states.initializing.remove(topic);

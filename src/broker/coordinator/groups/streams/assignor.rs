@@ -16,7 +16,7 @@ use super::tasks::{TaskId, TaskSets};
 
 /// A member, as the assignor sees it.
 #[derive(Debug, Clone, Default)]
-pub struct Member {
+pub struct MemberSpec {
     /// Its process.
     pub process: String,
     /// The tasks that it should have had before.
@@ -27,7 +27,7 @@ pub struct Member {
 
 /// Distributes the tasks of each subtopology. Only `stateful` ones get standby tasks.
 pub fn assign(
-    members: &BTreeMap<String, Member>,
+    members: &BTreeMap<String, MemberSpec>,
     subtopologies: &BTreeMap<Arc<str>, i32>,
     stateful: &BTreeSet<Arc<str>>,
     standbys: usize,
@@ -41,9 +41,9 @@ pub fn assign(
     if members.is_empty() {
         return BTreeMap::new();
     }
-    let mut work = Work::new(members);
+    let mut work = AssignmentBuilder::new(members);
 
-    work.share = Share::new(tasks.len(), members.len());
+    work.share = TaskQuota::new(tasks.len(), members.len());
     let left = tasks.iter().filter(|task| !work.keep(task)).collect::<Vec<_>>();
     let mut left: Vec<&TaskId> = left.into_iter().filter(|task| !work.give_by_state(task, true)).collect();
     left.sort();
@@ -52,7 +52,7 @@ pub fn assign(
     let copied = tasks.iter().rev().filter(|task| stateful.contains(&task.subtopology));
     let copied: Vec<&TaskId> = copied.collect();
     // Active tasks count too.
-    work.share = Share::new(tasks.len() + copied.len() * standbys, members.len());
+    work.share = TaskQuota::new(tasks.len() + copied.len() * standbys, members.len());
     work.share.fill(work.members.values().map(|member| member.count()));
     for task in copied {
         for _ in 0..standbys {
@@ -66,15 +66,15 @@ pub fn assign(
 
 /// How many tasks each member gets.
 #[derive(Debug, Default)]
-struct Share {
+struct TaskQuota {
     tasks: usize,
     members: usize,
     each: usize,
 }
 
-impl Share {
-    fn new(tasks: usize, members: usize) -> Share {
-        Share { tasks, members, each: tasks.div_ceil(members.max(1)) }
+impl TaskQuota {
+    fn new(tasks: usize, members: usize) -> TaskQuota {
+        TaskQuota { tasks, members, each: tasks.div_ceil(members.max(1)) }
     }
 
     /// Notes that a member has `count` tasks.
@@ -93,12 +93,12 @@ impl Share {
 }
 
 #[derive(Debug)]
-struct Given<'a> {
+struct MemberTasks<'a> {
     process: &'a str,
     tasks: TaskSets,
 }
 
-impl Given<'_> {
+impl MemberTasks<'_> {
     fn count(&self) -> usize {
         self.tasks.active.len() + self.tasks.standby.len()
     }
@@ -109,17 +109,17 @@ impl Given<'_> {
 }
 
 #[derive(Debug)]
-struct Work<'a> {
-    members: BTreeMap<&'a str, Given<'a>>,
+struct AssignmentBuilder<'a> {
+    members: BTreeMap<&'a str, MemberTasks<'a>>,
     /// The former owner of each active task.
     owners: BTreeMap<&'a TaskId, &'a str>,
     /// The members with the state of a task, those with a standby task first, then by the amount of it.
     states: BTreeMap<&'a TaskId, Vec<(bool, i64, &'a str)>>,
-    share: Share,
+    share: TaskQuota,
 }
 
-impl<'a> Work<'a> {
-    fn new(members: &'a BTreeMap<String, Member>) -> Work<'a> {
+impl<'a> AssignmentBuilder<'a> {
+    fn new(members: &'a BTreeMap<String, MemberSpec>) -> AssignmentBuilder<'a> {
         let (mut owners, mut states) = (BTreeMap::new(), BTreeMap::<&TaskId, Vec<(bool, i64, &str)>>::new());
         for (id, member) in members {
             owners.extend(member.owned.active.iter().map(|task| (task, id.as_str())));
@@ -134,10 +134,10 @@ impl<'a> Work<'a> {
         states
             .values_mut()
             .for_each(|with| with.sort_by_key(|(has_standby, offset, _)| Reverse((*has_standby, *offset))));
-        let given = |(id, member): (&'a String, &'a Member)| {
-            (id.as_str(), Given { process: member.process.as_str(), tasks: TaskSets::default() })
+        let given = |(id, member): (&'a String, &'a MemberSpec)| {
+            (id.as_str(), MemberTasks { process: member.process.as_str(), tasks: TaskSets::default() })
         };
-        Work { members: members.iter().map(given).collect(), owners, states, share: Share::default() }
+        AssignmentBuilder { members: members.iter().map(given).collect(), owners, states, share: TaskQuota::default() }
     }
 
     /// Returns how many tasks a process has for each of its threads, as a fraction.
@@ -234,16 +234,24 @@ mod tests {
         TaskId { subtopology: "0".into(), partition }
     }
 
-    fn member(process: &str, active: &[i32]) -> Member {
+    fn member(process: &str, active: &[i32]) -> MemberSpec {
         let active: Tasks = active.iter().map(|partition| task(*partition)).collect();
-        Member { process: process.to_owned(), owned: TaskSets { active, ..TaskSets::default() }, ..Member::default() }
+        MemberSpec {
+            process: process.to_owned(),
+            owned: TaskSets { active, ..TaskSets::default() },
+            ..MemberSpec::default()
+        }
     }
 
-    fn members(all: &[(&str, Member)]) -> BTreeMap<String, Member> {
+    fn members(all: &[(&str, MemberSpec)]) -> BTreeMap<String, MemberSpec> {
         all.iter().map(|(id, member)| ((*id).to_owned(), member.clone())).collect()
     }
 
-    fn run(members: &BTreeMap<String, Member>, tasks: i32, standbys: usize) -> BTreeMap<String, (Vec<i32>, Vec<i32>)> {
+    fn run(
+        members: &BTreeMap<String, MemberSpec>,
+        tasks: i32,
+        standbys: usize,
+    ) -> BTreeMap<String, (Vec<i32>, Vec<i32>)> {
         let stateful = BTreeSet::from(["0".into()]);
         let assigned = assign(members, &BTreeMap::from([("0".into(), tasks)]), &stateful, standbys);
         let numbers = |tasks: &Tasks| tasks.iter().map(|task| task.partition).collect::<Vec<_>>();

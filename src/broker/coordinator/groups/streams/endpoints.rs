@@ -8,10 +8,10 @@ use super::group::StreamsGroup;
 use super::records;
 use super::tasks::TaskId;
 use super::topology::sources;
-use crate::groups::share::heartbeat::Sizes;
+use crate::groups::share::heartbeat::PartitionCounts;
 
 /// Returns one entry for each member with an endpoint. Threads of one process have the same endpoint, and an entry each.
-pub fn by_endpoint(group: &StreamsGroup, sizes: &Sizes) -> Vec<EndpointToPartitions> {
+pub fn by_endpoint(group: &StreamsGroup, sizes: &PartitionCounts) -> Vec<EndpointToPartitions> {
     let entry = |member: &super::group::StreamsMember| {
         let held = &member.current.assigned;
         Some(EndpointToPartitions {
@@ -24,7 +24,11 @@ pub fn by_endpoint(group: &StreamsGroup, sizes: &Sizes) -> Vec<EndpointToPartiti
 }
 
 /// Returns the partitions that these tasks read.
-fn partitions<'a>(group: &StreamsGroup, sizes: &Sizes, tasks: impl Iterator<Item = &'a TaskId>) -> Vec<TopicPartition> {
+fn partitions<'a>(
+    group: &StreamsGroup,
+    sizes: &PartitionCounts,
+    tasks: impl Iterator<Item = &'a TaskId>,
+) -> Vec<TopicPartition> {
     let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
     let parts = || group.topology.iter().flat_map(|topology| &topology.subtopologies);
     for task in tasks {

@@ -7,27 +7,27 @@ use strandline_common::ids::Timestamp;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::streams_group_heartbeat::Topology;
 
-use super::records::{Current, Epoch, StreamsRecord, Thread, ThreadState};
+use super::records::{CurrentAssignment, GroupEpochMetadata, StreamThread, StreamsRecord, ThreadState};
 use super::tasks::{TaskId, TaskSets};
-use super::topology::{self, Condition, Layout};
+use super::topology::{self, ConfiguredTopology, TopologyStatus};
 use crate::WriteId;
 use crate::groups::consumer::group::LEFT_FOR_A_WHILE;
-use crate::groups::kind::{Expiry, GroupKind};
+use crate::groups::kind::{GroupKind, OffsetExpiry};
 use crate::groups::offsets::CommitRequest;
-use crate::records::Record;
+use crate::records::GroupRecord;
 
 /// A member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StreamsMember {
     /// Its client and its process.
-    pub thread: Thread,
+    pub thread: StreamThread,
     /// Its current assignment.
-    pub current: Current,
+    pub current: CurrentAssignment,
 }
 
 /// How much of the state of its tasks a member has restored, and how much there is: sums of offsets.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Restored {
+pub struct RestoreProgress {
     /// How far it is.
     pub offsets: BTreeMap<TaskId, i64>,
     /// The ends of the changelogs.
@@ -40,7 +40,7 @@ pub struct StreamsGroup {
     /// Its id.
     pub group_id: String,
     /// The group as of its last epoch.
-    pub epoch: Epoch,
+    pub epoch: GroupEpochMetadata,
     /// The epoch for which the target assignment was computed.
     pub assignment_epoch: i32,
     /// When the target assignment was computed.
@@ -52,16 +52,16 @@ pub struct StreamsGroup {
     /// The program. It stays when all members have left.
     pub topology: Option<Arc<Topology>>,
     /// What is not in the log.
-    pub soft: Soft,
+    pub soft: TransientState,
 }
 
 /// The part of a group's state that is not in the log. After a change of the coordinator, the next heartbeats bring it back.
 #[derive(Debug, Clone, Default)]
-pub struct Soft {
+pub struct TransientState {
     /// The tasks of the program, or why it cannot run. `None` until the topics are known.
-    pub layout: Option<Arc<Result<Layout, Condition>>>,
+    pub layout: Option<Arc<Result<ConfiguredTopology, TopologyStatus>>>,
     /// The reports of members about their state.
-    pub restored: BTreeMap<String, Arc<Restored>>,
+    pub restored: BTreeMap<String, Arc<RestoreProgress>>,
     /// Increases when a member's tasks or its endpoint change.
     pub endpoint_epoch: i32,
     /// The member that has asked all to stop.
@@ -78,7 +78,7 @@ impl StreamsGroup {
     /// Creates a group without members.
     pub fn new(group_id: &str) -> StreamsGroup {
         // A member's epoch is never 0 after it has joined, even before the first assignment.
-        let epoch = Epoch { number: 1, ..Epoch::default() };
+        let epoch = GroupEpochMetadata { number: 1, ..GroupEpochMetadata::default() };
         StreamsGroup { group_id: group_id.to_owned(), epoch, assignment_epoch: 1, ..StreamsGroup::default() }
     }
 
@@ -103,7 +103,7 @@ impl StreamsGroup {
             }
             StreamsRecord::Current(id, None) => {
                 if let Some(member) = self.members.get_mut(id) {
-                    Arc::make_mut(member).current = Current::default();
+                    Arc::make_mut(member).current = CurrentAssignment::default();
                 }
             }
             StreamsRecord::Topology(value) => self.topology = value.clone().map(Arc::new),
@@ -117,7 +117,7 @@ impl StreamsGroup {
 
     /// Returns whether a member has its whole target assignment.
     pub fn is_settled(&self, member: &StreamsMember) -> bool {
-        let Current { epoch, state, .. } = &member.current;
+        let CurrentAssignment { epoch, state, .. } = &member.current;
         *epoch == LEFT_FOR_A_WHILE || (*epoch == self.assignment_epoch && *state == ThreadState::Stable)
     }
 
@@ -137,7 +137,7 @@ impl StreamsGroup {
     }
 
     /// Returns the tasks of the program, if all its topics exist and fit.
-    pub fn layout(&self) -> Option<&Layout> {
+    pub fn layout(&self) -> Option<&ConfiguredTopology> {
         let layout = self.soft.layout.as_deref()?.as_ref().ok()?;
         layout.missing.is_empty().then_some(layout)
     }
@@ -222,8 +222,8 @@ impl GroupKind for StreamsGroup {
         !self.members.is_empty() && parts.flat_map(topology::sources).any(|source| source == topic)
     }
 
-    fn expiry(&self) -> Expiry {
-        Expiry::SinceCommit
+    fn expiry(&self) -> OffsetExpiry {
+        OffsetExpiry::SinceCommit
     }
 
     fn member_count(&self) -> usize {
@@ -234,7 +234,7 @@ impl GroupKind for StreamsGroup {
         self.members.is_empty()
     }
 
-    fn tombstones(&self) -> Vec<Record> {
+    fn tombstones(&self) -> Vec<GroupRecord> {
         let mut records = Vec::new();
         records.extend(self.members.keys().map(|id| StreamsRecord::Current(id.clone(), None)));
         records.extend(self.target.keys().map(|id| StreamsRecord::TargetMember(id.clone(), None)));
@@ -242,7 +242,7 @@ impl GroupKind for StreamsGroup {
         records.extend(self.members.keys().map(|id| StreamsRecord::Member(id.clone(), None)));
         records.push(StreamsRecord::Group(None));
         records.push(StreamsRecord::Topology(None));
-        records.into_iter().map(|record| Record::Streams { group_id: self.group_id.clone(), record }).collect()
+        records.into_iter().map(|record| GroupRecord::Streams { group_id: self.group_id.clone(), record }).collect()
     }
 }
 
@@ -268,7 +268,7 @@ impl StreamsChange {
     }
 
     /// Begins a new epoch of the group. `change` may change what else belongs to it.
-    pub fn begin_epoch(&mut self, now: Timestamp, change: impl FnOnce(&mut Epoch)) {
+    pub fn begin_epoch(&mut self, now: Timestamp, change: impl FnOnce(&mut GroupEpochMetadata)) {
         let mut epoch = self.group.epoch.clone();
         epoch.number += 1;
         change(&mut epoch);
@@ -301,10 +301,10 @@ impl StreamsChange {
             let owned = self.group.target.get(id).map(|target| TaskSets::clone(target)).unwrap_or_default();
             let restored =
                 self.group.soft.restored.get(id).map(|restored| restored.offsets.clone()).unwrap_or_default();
-            (id.clone(), super::assignor::Member { process: member.thread.process_id.clone(), owned, restored })
+            (id.clone(), super::assignor::MemberSpec { process: member.thread.process_id.clone(), owned, restored })
         });
-        let members: BTreeMap<String, super::assignor::Member> = members.collect();
-        let none = Layout::default();
+        let members: BTreeMap<String, super::assignor::MemberSpec> = members.collect();
+        let none = ConfiguredTopology::default();
         let layout = self.group.layout().unwrap_or(&none);
         for (id, tasks) in super::assignor::assign(&members, &layout.tasks, &layout.stateful, standbys) {
             if self.group.target.get(&id).is_none_or(|target| **target != tasks) {

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use strandline_common::ids::Timestamp;
-use strandline_config::{Values, split_list, streams as key};
+use strandline_config::{ConfigValues, split_list, streams as key};
 use strandline_metadata::image::Configs;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::streams_group_heartbeat::{EndpointToPartitions, TopicInfo, Topology};
@@ -23,14 +23,14 @@ use strandline_protocol::messages::streams_group_heartbeat::{EndpointToPartition
 use super::endpoints::by_endpoint;
 use super::group::{StreamsChange, StreamsGroup, StreamsMember};
 use super::reconcile;
-use super::records::{Current, StreamsRecord, Thread};
+use super::records::{CurrentAssignment, StreamThread, StreamsRecord};
 use super::tasks::{TaskId, TaskSets, Tasks};
-use super::topology::{self, Condition};
-use crate::groups::consumer::group::{LEFT_FOR_A_WHILE, Topic};
-use crate::groups::consumer::heartbeat::Refused;
+use super::topology::{self, TopologyStatus};
+use crate::groups::consumer::group::{LEFT_FOR_A_WHILE, SubscribedTopic};
+use crate::groups::consumer::heartbeat::HeartbeatError;
 use crate::groups::consumer::target::metadata_hash;
-use crate::groups::share::heartbeat::Sizes;
-use crate::groups::times::{GroupTimes, next_heartbeat_ms};
+use crate::groups::share::heartbeat::PartitionCounts;
+use crate::groups::times::{GroupTimeouts, next_heartbeat_ms};
 
 /// The epoch with which a member leaves.
 const LEAVES: i32 = -1;
@@ -39,7 +39,7 @@ const LEAVES: i32 = -1;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamsConfig {
     /// How often members send heartbeats.
-    pub times: GroupTimes,
+    pub times: GroupTimeouts,
     /// group.streams.max.size
     pub max_size: usize,
     /// How many standby tasks a task has.
@@ -58,9 +58,9 @@ pub struct StreamsConfig {
 
 impl StreamsConfig {
     /// Reads the configs of a broker.
-    pub fn new(values: &Values) -> StreamsConfig {
+    pub fn new(values: &ConfigValues) -> StreamsConfig {
         StreamsConfig {
-            times: GroupTimes::new(values, key::GROUP_TIMES),
+            times: GroupTimeouts::new(values, key::GROUP_TIMES),
             max_size: usize::try_from(values.get(key::MAX_SIZE)).unwrap_or(usize::MAX),
             standbys: usize::try_from(values.get(key::NUM_STANDBY_REPLICAS)).unwrap_or(0),
             most_standbys: usize::try_from(values.get(key::MAX_STANDBY_REPLICAS)).unwrap_or(0),
@@ -150,7 +150,7 @@ pub struct StreamsReply {
     /// How far behind a restored state may be.
     pub recovery_lag: i64,
     /// What keeps the program from running, and what the member should know.
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<TopologyStatus>,
     /// All tasks that the member may run, if they have changed.
     pub tasks: Option<TaskSets>,
     /// Increases when an endpoint or its tasks change.
@@ -163,7 +163,7 @@ pub struct StreamsReply {
 
 /// The result of a heartbeat.
 #[derive(Debug, Clone, PartialEq)]
-pub struct StreamsHeartbeatResult(pub Result<StreamsReply, Refused>);
+pub struct StreamsHeartbeatResult(pub Result<StreamsReply, HeartbeatError>);
 
 /// Handles a heartbeat.
 ///
@@ -172,10 +172,10 @@ pub struct StreamsHeartbeatResult(pub Result<StreamsReply, Refused>);
 pub fn heartbeat(
     change: &mut StreamsChange,
     request: &StreamsHeartbeat,
-    sizes: &Sizes,
+    sizes: &PartitionCounts,
     config: &StreamsConfig,
     now: Timestamp,
-) -> Result<StreamsReply, Refused> {
+) -> Result<StreamsReply, HeartbeatError> {
     check(request)?;
     if request.epoch < 0 {
         return leave(change, request, config, now);
@@ -239,7 +239,7 @@ pub fn heartbeat(
     })
 }
 
-fn tasks_of(current: &Current) -> TaskSets {
+fn tasks_of(current: &CurrentAssignment) -> TaskSets {
     let held = &current.assigned;
     let active: Tasks = held.active.keys().cloned().collect();
     TaskSets { active, standby: held.standby.clone(), warmup: held.warmup.clone() }
@@ -258,8 +258,8 @@ fn interval(group: &StreamsGroup, config: &StreamsConfig, now: Timestamp) -> i64
 }
 
 /// Checks the fields of a request.
-fn check(request: &StreamsHeartbeat) -> Result<(), Refused> {
-    let invalid = |reason: &str| Err(Refused::new(ErrorCode::INVALID_REQUEST, reason));
+fn check(request: &StreamsHeartbeat) -> Result<(), HeartbeatError> {
+    let invalid = |reason: &str| Err(HeartbeatError::new(ErrorCode::INVALID_REQUEST, reason));
     let is_blank = |text: &Option<String>| text.as_ref().is_some_and(|text| text.trim().is_empty());
     if request.member_id.trim().is_empty() {
         return invalid("MemberId can't be empty.");
@@ -292,7 +292,7 @@ fn check(request: &StreamsHeartbeat) -> Result<(), Refused> {
                 "Changelog topic {} must have an undefined partition count, but it is set to {}.",
                 topic.name, topic.partitions
             );
-            return Err(Refused::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, reason));
+            return Err(HeartbeatError::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, reason));
         }
     } else if request.topology.is_some() {
         return invalid("Topology can only be provided when (re-)joining.");
@@ -312,7 +312,7 @@ fn find(
     change: &mut StreamsChange,
     request: &StreamsHeartbeat,
     config: &StreamsConfig,
-) -> Result<StreamsMember, Refused> {
+) -> Result<StreamsMember, HeartbeatError> {
     let (id, joins) = (&request.member_id, request.epoch == 0);
     let predecessor = request.instance_id.as_deref().and_then(|instance| change.group.static_member(instance));
     let predecessor = predecessor.map(|(id, member)| (id.clone(), StreamsMember::clone(member)));
@@ -321,29 +321,29 @@ fn find(
     {
         if !joins {
             let reason = format!("Static member {id} with instance id {instance} was fenced by member {holder}.");
-            return Err(Refused::new(ErrorCode::FENCED_INSTANCE_ID, reason));
+            return Err(HeartbeatError::new(ErrorCode::FENCED_INSTANCE_ID, reason));
         }
         if member.current.epoch != LEFT_FOR_A_WHILE {
             let reason = format!(
                 "Static member {id} with instance id {instance} cannot join the group because the instance id is owned by \
                  member {holder}."
             );
-            return Err(Refused::new(ErrorCode::UNRELEASED_INSTANCE_ID, reason));
+            return Err(HeartbeatError::new(ErrorCode::UNRELEASED_INSTANCE_ID, reason));
         }
         return Ok(take_over(change, &holder, member, id));
     }
     let Some(member) = change.group.members.get(id) else {
         if !joins {
             let reason = format!("Member {id} is not a member of group {}.", request.group_id);
-            return Err(Refused::new(ErrorCode::UNKNOWN_MEMBER_ID, reason));
+            return Err(HeartbeatError::new(ErrorCode::UNKNOWN_MEMBER_ID, reason));
         }
         if change.group.members.len() >= config.max_size {
             let reason = format!("The streams group has reached its maximum capacity of {} members.", config.max_size);
-            return Err(Refused::new(ErrorCode::GROUP_MAX_SIZE_REACHED, reason));
+            return Err(HeartbeatError::new(ErrorCode::GROUP_MAX_SIZE_REACHED, reason));
         }
         return Ok(StreamsMember::default());
     };
-    let Current { epoch, previous_epoch, assigned, .. } = &member.current;
+    let CurrentAssignment { epoch, previous_epoch, assigned, .. } = &member.current;
     let has_lost_response = request.epoch == *previous_epoch
         && request.owned.as_ref().is_some_and(|owned| {
             owned.active.iter().all(|task| assigned.active.contains_key(task))
@@ -358,7 +358,7 @@ fn find(
          abandon all its tasks and rejoin.",
         request.epoch
     );
-    Err(Refused::new(ErrorCode::FENCED_MEMBER_EPOCH, reason))
+    Err(HeartbeatError::new(ErrorCode::FENCED_MEMBER_EPOCH, reason))
 }
 
 /// Moves the records of a static member to its successor, which keeps the tasks.
@@ -366,7 +366,7 @@ fn take_over(change: &mut StreamsChange, holder: &str, member: StreamsMember, su
     let target = change.group.target.get(holder).map(|target| TaskSets::clone(target)).unwrap_or_default();
     let restored = change.group.soft.restored.get(holder).cloned();
     change.delete(holder);
-    let current = Current { epoch: 0, previous_epoch: 0, ..member.current };
+    let current = CurrentAssignment { epoch: 0, previous_epoch: 0, ..member.current };
     change.write(StreamsRecord::Member(successor.to_owned(), Some(member.thread.clone())));
     change.write(StreamsRecord::TargetMember(successor.to_owned(), Some(target)));
     change.write(StreamsRecord::Current(successor.to_owned(), Some(current.clone())));
@@ -377,7 +377,7 @@ fn take_over(change: &mut StreamsChange, holder: &str, member: StreamsMember, su
 /// Updates the description of the member. Returns whether the group needs a new epoch.
 fn describe(change: &mut StreamsChange, request: &StreamsHeartbeat, before: &StreamsMember) -> bool {
     let old = &before.thread;
-    let new = Thread {
+    let new = StreamThread {
         instance_id: request.instance_id.clone().or_else(|| old.instance_id.clone()),
         rack_id: request.rack_id.clone().or_else(|| old.rack_id.clone()),
         client_id: request.client_id.clone(),
@@ -397,8 +397,8 @@ fn describe(change: &mut StreamsChange, request: &StreamsHeartbeat, before: &Str
         tags: request.tags.clone().unwrap_or_else(|| old.tags.clone()),
     };
     let is_new = !change.group.members.contains_key(&request.member_id);
-    let matters = |thread: &Thread| {
-        let Thread { rack_id, tags, process_id, topology_epoch, .. } = thread.clone();
+    let matters = |thread: &StreamThread| {
+        let StreamThread { rack_id, tags, process_id, topology_epoch, .. } = thread.clone();
         (rack_id, tags, process_id, topology_epoch)
     };
     let needs_epoch = is_new || if new.instance_id.is_some() { matters(&new) != matters(old) } else { new != *old };
@@ -409,7 +409,7 @@ fn describe(change: &mut StreamsChange, request: &StreamsHeartbeat, before: &Str
 }
 
 /// Compares the program of a member with that of the group. The first one is stored.
-fn program(change: &mut StreamsChange, topology: &Topology) -> Result<Option<Condition>, Refused> {
+fn program(change: &mut StreamsChange, topology: &Topology) -> Result<Option<TopologyStatus>, HeartbeatError> {
     let own = topology::sorted(topology.clone());
     match change.group.topology.as_deref() {
         None => change.write(StreamsRecord::Topology(Some(own))),
@@ -418,12 +418,12 @@ fn program(change: &mut StreamsChange, topology: &Topology) -> Result<Option<Con
                 "The member's topology epoch {} is behind the group's topology epoch {}.",
                 own.epoch, known.epoch
             );
-            return Ok(Some(Condition { code: topology::STALE_TOPOLOGY, text }));
+            return Ok(Some(TopologyStatus { code: topology::STALE_TOPOLOGY, text }));
         }
         Some(known) if topology::sorted(known.clone()) != own => {
             let reason = "The topology differs from that of the group. To run a changed program, use another \
                           application.id, or delete the group.";
-            return Err(Refused::new(ErrorCode::INVALID_REQUEST, reason));
+            return Err(HeartbeatError::new(ErrorCode::INVALID_REQUEST, reason));
         }
         Some(_) => {}
     }
@@ -431,14 +431,16 @@ fn program(change: &mut StreamsChange, topology: &Topology) -> Result<Option<Con
 }
 
 /// Finds out which tasks the program has now. Returns whether that has changed.
-fn lay_out(change: &mut StreamsChange, sizes: &Sizes) -> Result<bool, Refused> {
+fn lay_out(change: &mut StreamsChange, sizes: &PartitionCounts) -> Result<bool, HeartbeatError> {
     let Some(topology) = change.group.topology.clone() else { return Ok(false) };
     // A program may have come after the topics were looked up. The next heartbeat looks again.
     if !topology::topics(&topology).into_iter().all(|topic| sizes.contains_key(topic)) {
         return Ok(false);
     }
     let layout = topology::lay_out(&topology, sizes)?;
-    let tasks = |layout: &Result<topology::Layout, Condition>| layout.as_ref().ok().map(|layout| layout.tasks.clone());
+    let tasks = |layout: &Result<topology::ConfiguredTopology, TopologyStatus>| {
+        layout.as_ref().ok().map(|layout| layout.tasks.clone())
+    };
     let has_changed = change.group.soft.layout.as_deref().is_some_and(|known| tasks(known) != tasks(&layout));
     change.group.soft.layout = Some(Arc::new(layout));
     Ok(has_changed)
@@ -453,7 +455,7 @@ fn validated_topology(group: &StreamsGroup) -> i32 {
     }
 }
 
-fn topics_hash(change: &StreamsChange, sizes: &Sizes) -> i64 {
+fn topics_hash(change: &StreamsChange, sizes: &PartitionCounts) -> i64 {
     let names = change.topics();
     if !names.iter().all(|name| sizes.contains_key(name)) {
         return change.group.epoch.metadata_hash;
@@ -462,10 +464,10 @@ fn topics_hash(change: &StreamsChange, sizes: &Sizes) -> i64 {
         let topic = sizes.get(&name).copied().flatten()?;
         Some((name, topic))
     });
-    metadata_hash(&topics.collect::<BTreeMap<String, Topic>>())
+    metadata_hash(&topics.collect::<BTreeMap<String, SubscribedTopic>>())
 }
 
-fn check_tasks(group: &StreamsGroup, owned: Option<&TaskSets>) -> Result<(), Refused> {
+fn check_tasks(group: &StreamsGroup, owned: Option<&TaskSets>) -> Result<(), HeartbeatError> {
     let (Some(layout), Some(owned)) = (group.layout(), owned) else { return Ok(()) };
     let exists =
         |task: &&TaskId| layout.tasks.get(&task.subtopology).is_some_and(|count| (0..*count).contains(&task.partition));
@@ -473,7 +475,7 @@ fn check_tasks(group: &StreamsGroup, owned: Option<&TaskSets>) -> Result<(), Ref
     match tasks.find(|task| !exists(task)) {
         Some(task) => {
             let reason = format!("Task {}_{} does not exist in the topology.", task.subtopology, task.partition);
-            Err(Refused::new(ErrorCode::INVALID_REQUEST, reason))
+            Err(HeartbeatError::new(ErrorCode::INVALID_REQUEST, reason))
         }
         None => Ok(()),
     }
@@ -496,26 +498,26 @@ fn report(change: &mut StreamsChange, request: &StreamsHeartbeat) {
     }
 }
 
-fn delayed(group: &StreamsGroup) -> Condition {
+fn delayed(group: &StreamsGroup) -> TopologyStatus {
     let cause =
         if group.soft.first_assignment_at.is_some() { "initial rebalance delay" } else { "assignment interval" };
     let text = format!("Assignment delayed due to the configured {cause}.");
-    Condition { code: topology::ASSIGNMENT_DELAYED, text }
+    TopologyStatus { code: topology::ASSIGNMENT_DELAYED, text }
 }
 
 /// Returns what keeps the program from running, and what the member should know.
 fn obstacles(
     group: &StreamsGroup,
-    thread: &Thread,
+    thread: &StreamThread,
     request: &StreamsHeartbeat,
     config: &StreamsConfig,
-) -> Vec<Condition> {
+) -> Vec<TopologyStatus> {
     let mut conditions = Vec::new();
     match group.soft.layout.as_deref() {
         Some(Ok(layout)) if !layout.missing.is_empty() => {
             let names = topology::few(layout.missing.iter().map(|topic| &*topic.name));
             let text = format!("Internal topics are missing: {names}");
-            conditions.push(Condition { code: topology::MISSING_INTERNAL_TOPICS, text });
+            conditions.push(TopologyStatus { code: topology::MISSING_INTERNAL_TOPICS, text });
         }
         Some(Err(condition)) => conditions.push(condition.clone()),
         _ => {}
@@ -524,7 +526,7 @@ fn obstacles(
         let text = format!(
             "Streams group member {member} encountered a fatal error and requested a shutdown for the entire application."
         );
-        conditions.push(Condition { code: topology::SHUTDOWN_APPLICATION, text });
+        conditions.push(TopologyStatus { code: topology::SHUTDOWN_APPLICATION, text });
     }
     let missing: BTreeSet<&str> =
         config.tags.iter().map(String::as_str).filter(|tag| !thread.tags.contains_key(*tag)).collect();
@@ -534,7 +536,7 @@ fn obstacles(
             "Missing required client tags for rack-aware standby assignment: [{names}]. Configure them via \
              'client.tag.<tagKey>' in your Streams config."
         );
-        conditions.push(Condition { code: topology::MISSING_CLIENT_TAGS, text });
+        conditions.push(TopologyStatus { code: topology::MISSING_CLIENT_TAGS, text });
     }
     conditions
 }
@@ -545,7 +547,7 @@ fn leave(
     request: &StreamsHeartbeat,
     config: &StreamsConfig,
     now: Timestamp,
-) -> Result<StreamsReply, Refused> {
+) -> Result<StreamsReply, HeartbeatError> {
     match find(change, request, config) {
         // The member may leave with any epoch.
         Err(refused) if refused.code != ErrorCode::FENCED_MEMBER_EPOCH => return Err(refused),
@@ -559,7 +561,7 @@ fn leave(
         change.remove(id, now);
     } else if let Some(member) = change.group.members.get(id) {
         let (epoch, previous_epoch) = (LEFT_FOR_A_WHILE, member.current.epoch);
-        let current = Current { epoch, previous_epoch, ..member.current.clone() };
+        let current = CurrentAssignment { epoch, previous_epoch, ..member.current.clone() };
         change.write(StreamsRecord::Current(id.clone(), Some(current)));
     }
     Ok(StreamsReply {

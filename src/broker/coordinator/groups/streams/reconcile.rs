@@ -11,11 +11,16 @@
 //! the state.
 
 use super::group::{StreamsGroup, StreamsMember};
-use super::records::{Current, ThreadState};
-use super::tasks::{Held, TaskId, TaskSets};
+use super::records::{CurrentAssignment, ThreadState};
+use super::tasks::{OwnedTasks, TaskId, TaskSets};
 
 /// Returns the next assignment of a member. `owned` are the tasks that it reports; `None` proves nothing.
-pub fn next(group: &StreamsGroup, member_id: &str, member: &StreamsMember, owned: Option<&TaskSets>) -> Current {
+pub fn next(
+    group: &StreamsGroup,
+    member_id: &str,
+    member: &StreamsMember,
+    owned: Option<&TaskSets>,
+) -> CurrentAssignment {
     let current = &member.current;
     let is_waiting =
         current.state == ThreadState::Unrevoked && owned.is_none_or(|owned| current.revoked.overlaps(owned));
@@ -23,18 +28,23 @@ pub fn next(group: &StreamsGroup, member_id: &str, member: &StreamsMember, owned
     if is_waiting || is_done { current.clone() } else { towards_target(group, member_id, member, owned) }
 }
 
-fn towards_target(group: &StreamsGroup, member_id: &str, member: &StreamsMember, owned: Option<&TaskSets>) -> Current {
+fn towards_target(
+    group: &StreamsGroup,
+    member_id: &str,
+    member: &StreamsMember,
+    owned: Option<&TaskSets>,
+) -> CurrentAssignment {
     let (current, held) = (&member.current, &member.current.assigned);
     let none = TaskSets::default();
     let target = group.target.get(member_id).map_or(&none, |target| &**target);
     let is_kept = |task: &&TaskId| target.standby.contains(*task) || target.active.contains(*task);
-    let mut assigned = Held {
+    let mut assigned = OwnedTasks {
         active: held.active.iter().filter(|(task, _)| target.active.contains(*task)).map(copied).collect(),
         // A standby task that becomes the active one stays until then.
         standby: held.standby.iter().filter(is_kept).cloned().collect(),
         warmup: held.warmup.iter().filter(|task| target.warmup.contains(*task)).cloned().collect(),
     };
-    let revoked = Held {
+    let revoked = OwnedTasks {
         active: held.active.iter().filter(|(task, _)| !target.active.contains(*task)).map(copied).collect(),
         standby: held.standby.iter().filter(|task| !is_kept(task)).cloned().collect(),
         warmup: held.warmup.iter().filter(|task| !target.warmup.contains(*task)).cloned().collect(),
@@ -43,7 +53,7 @@ fn towards_target(group: &StreamsGroup, member_id: &str, member: &StreamsMember,
     assigned.standby.extend(revoked.active.keys().filter(|task| target.standby.contains(*task)).cloned());
     if !revoked.is_empty() && owned.is_none_or(|owned| revoked.overlaps(owned)) {
         let (epoch, previous_epoch) = (current.epoch, current.epoch);
-        return Current { epoch, previous_epoch, state: ThreadState::Unrevoked, assigned, revoked };
+        return CurrentAssignment { epoch, previous_epoch, state: ThreadState::Unrevoked, assigned, revoked };
     }
     let others = || group.members.iter().filter(|(id, _)| *id != member_id).map(|(_, other)| other);
     let has_active = |other: &StreamsMember, task: &TaskId| {
@@ -74,7 +84,7 @@ fn towards_target(group: &StreamsGroup, member_id: &str, member: &StreamsMember,
         }
     }
     let previous_epoch = if current.epoch == group.assignment_epoch { current.previous_epoch } else { current.epoch };
-    Current { epoch: group.assignment_epoch, previous_epoch, state, assigned, revoked: Held::default() }
+    CurrentAssignment { epoch: group.assignment_epoch, previous_epoch, state, assigned, revoked: OwnedTasks::default() }
 }
 
 fn copied((task, epoch): (&TaskId, &i32)) -> (TaskId, i32) {

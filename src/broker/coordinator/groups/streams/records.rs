@@ -17,7 +17,7 @@ use strandline_common::ids::Timestamp;
 use strandline_protocol::messages::streams_group_heartbeat::{Endpoint, KeyValue, Subtopology, TaskIds, Topology};
 use strandline_protocol::{DecodeError, EncodeError, Str, message};
 
-use super::tasks::{ActiveTasks, Held, TaskId, TaskSets, Tasks};
+use super::tasks::{ActiveTasks, OwnedTasks, TaskId, TaskSets, Tasks};
 use crate::groups::encoding::{bytes_of, group_key, ids_of, member_key, target_bytes, target_of, value_of};
 
 message! {
@@ -92,22 +92,22 @@ const TOPOLOGY: i16 = 23;
 #[derive(Debug, Clone, PartialEq)]
 pub enum StreamsRecord {
     /// The group's epoch and its topics.
-    Group(Option<Epoch>),
+    Group(Option<GroupEpochMetadata>),
     /// A member.
-    Member(String, Option<Thread>),
+    Member(String, Option<StreamThread>),
     /// The epoch of the target assignment, and when it was computed.
     Target(Option<(i32, Timestamp)>),
     /// A member's target assignment.
     TargetMember(String, Option<TaskSets>),
     /// A member's current assignment.
-    Current(String, Option<Current>),
+    Current(String, Option<CurrentAssignment>),
     /// The program.
     Topology(Option<Topology>),
 }
 
 /// The group as of an epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Epoch {
+pub struct GroupEpochMetadata {
     /// Increases with each change that matters to the assignment.
     pub number: i32,
     /// A hash of the topics, with their partitions.
@@ -118,15 +118,15 @@ pub struct Epoch {
     pub configs: BTreeMap<String, String>,
 }
 
-impl Default for Epoch {
-    fn default() -> Epoch {
-        Epoch { number: 0, metadata_hash: 0, validated_topology: -1, configs: BTreeMap::new() }
+impl Default for GroupEpochMetadata {
+    fn default() -> GroupEpochMetadata {
+        GroupEpochMetadata { number: 0, metadata_hash: 0, validated_topology: -1, configs: BTreeMap::new() }
     }
 }
 
 /// A member: a thread of an application.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Thread {
+pub struct StreamThread {
     /// Its `group.instance.id`, if it is a static member.
     pub instance_id: Option<String>,
     /// Its `client.rack`.
@@ -174,7 +174,7 @@ impl ThreadState {
 
 /// A member's current assignment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Current {
+pub struct CurrentAssignment {
     /// The assignment epoch that it has reached.
     pub epoch: i32,
     /// The epoch before.
@@ -182,9 +182,9 @@ pub struct Current {
     /// How far it is.
     pub state: ThreadState,
     /// The tasks that it runs.
-    pub assigned: Held,
+    pub assigned: OwnedTasks,
     /// The tasks that it must give up.
-    pub revoked: Held,
+    pub revoked: OwnedTasks,
 }
 
 impl StreamsRecord {
@@ -274,7 +274,7 @@ pub(crate) fn decode(
     }
     let (group_id, id) = ids_of(key, of_member)?;
     let record = match kind {
-        GROUP => StreamsRecord::Group(value_of::<GroupValue>(value)?.map(|value| Epoch {
+        GROUP => StreamsRecord::Group(value_of::<GroupValue>(value)?.map(|value| GroupEpochMetadata {
             number: value.epoch,
             metadata_hash: value.metadata_hash,
             validated_topology: value.validated_topology_epoch,
@@ -282,7 +282,7 @@ pub(crate) fn decode(
         })),
         TARGET => StreamsRecord::Target(target_of(value)?),
         MEMBER => {
-            let thread = value_of::<MemberValue>(value)?.map(|value| Thread {
+            let thread = value_of::<MemberValue>(value)?.map(|value| StreamThread {
                 instance_id: value.instance_id.map(String::from),
                 rack_id: value.rack_id.map(String::from),
                 client_id: value.client_id.into(),
@@ -304,7 +304,7 @@ pub(crate) fn decode(
             StreamsRecord::TargetMember(id, target)
         }
         CURRENT => {
-            let current = value_of::<CurrentValue>(value)?.map(|value| Current {
+            let current = value_of::<CurrentValue>(value)?.map(|value| CurrentAssignment {
                 epoch: value.member_epoch,
                 previous_epoch: value.previous_member_epoch,
                 state: ThreadState::of(value.state),
@@ -369,7 +369,7 @@ fn given_with_epochs(tasks: &ActiveTasks) -> Vec<GivenTasks> {
         .collect()
 }
 
-fn held(active: Vec<GivenTasks>, standby: Vec<GivenTasks>, warmup: Vec<GivenTasks>) -> Held {
+fn held(active: Vec<GivenTasks>, standby: Vec<GivenTasks>, warmup: Vec<GivenTasks>) -> OwnedTasks {
     let with_epochs = |tasks: GivenTasks| {
         let subtopology: std::sync::Arc<str> = (*tasks.subtopology_id).into();
         let epochs = tasks.assignment_epochs.unwrap_or_default().into_iter().chain(std::iter::repeat(0));
@@ -382,7 +382,7 @@ fn held(active: Vec<GivenTasks>, standby: Vec<GivenTasks>, warmup: Vec<GivenTask
         tasks
     };
     let without = |tasks: Vec<GivenTasks>| tasks.into_iter().flat_map(with_epochs).map(|(task, _)| task).collect();
-    Held {
+    OwnedTasks {
         active: active.into_iter().flat_map(with_epochs).collect(),
         standby: without(standby),
         warmup: without(warmup),

@@ -35,7 +35,7 @@ pub struct TaskSets {
 
 /// The tasks that a member has.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Held {
+pub struct OwnedTasks {
     /// They process records.
     pub active: ActiveTasks,
     /// They keep a copy of the state of an active task.
@@ -95,14 +95,14 @@ impl DerefMut for Tasks {
     }
 }
 
-impl Held {
+impl OwnedTasks {
     /// Returns whether there are no tasks.
     pub fn is_empty(&self) -> bool {
         self.active.is_empty() && self.standby.is_empty() && self.warmup.is_empty()
     }
 
     /// Returns whether these are the same tasks, whenever the member got them.
-    pub fn has_same_tasks(&self, other: &Held) -> bool {
+    pub fn has_same_tasks(&self, other: &OwnedTasks) -> bool {
         self.active.keys().eq(other.active.keys()) && self.standby == other.standby && self.warmup == other.warmup
     }
 

@@ -15,12 +15,12 @@ use std::sync::Arc;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::streams_group_heartbeat::{Subtopology, TopicInfo, Topology};
 
-use crate::groups::consumer::heartbeat::Refused;
-use crate::groups::share::heartbeat::Sizes;
+use crate::groups::consumer::heartbeat::HeartbeatError;
+use crate::groups::share::heartbeat::PartitionCounts;
 
 /// Why a program cannot run now. Members receive it, and stay in the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Condition {
+pub struct TopologyStatus {
     /// Kafka's number.
     pub code: i8,
     /// What is wrong.
@@ -42,7 +42,7 @@ pub const MISSING_CLIENT_TAGS: i8 = 6;
 
 /// The tasks of a program, and the topics to create for it.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Layout {
+pub struct ConfiguredTopology {
     /// The number of tasks of each subtopology.
     pub tasks: BTreeMap<Arc<str>, i32>,
     /// The subtopologies whose tasks have a state.
@@ -81,15 +81,18 @@ pub fn sorted(mut topology: Topology) -> Topology {
     topology
 }
 
-fn invalid(reason: impl Into<String>) -> Refused {
-    Refused::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, reason)
+fn invalid(reason: impl Into<String>) -> HeartbeatError {
+    HeartbeatError::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, reason)
 }
 
 /// Returns the tasks of a program, or why it cannot have any now.
 ///
 /// # Errors
 /// STREAMS_INVALID_TOPOLOGY.
-pub fn lay_out(topology: &Topology, sizes: &Sizes) -> Result<Result<Layout, Condition>, Refused> {
+pub fn lay_out(
+    topology: &Topology,
+    sizes: &PartitionCounts,
+) -> Result<Result<ConfiguredTopology, TopologyStatus>, HeartbeatError> {
     let existing = |name: &str| sizes.get(name).copied().flatten().map(|topic| topic.partitions);
     let parts = &topology.subtopologies;
     let missing: BTreeSet<&str> = parts
@@ -100,7 +103,7 @@ pub fn lay_out(topology: &Topology, sizes: &Sizes) -> Result<Result<Layout, Cond
         .collect();
     if !missing.is_empty() {
         let text = format!("Source topics {} are missing.", few(missing.into_iter()));
-        return Ok(Err(Condition { code: MISSING_SOURCE_TOPICS, text }));
+        return Ok(Err(TopologyStatus { code: MISSING_SOURCE_TOPICS, text }));
     }
     let mut decided = repartition_counts(parts, &existing)?;
     for part in parts {
@@ -117,11 +120,11 @@ pub fn lay_out(topology: &Topology, sizes: &Sizes) -> Result<Result<Layout, Cond
             let names =
                 names.ok_or_else(|| invalid("A copartition group names a topic that its subtopology lacks."))?;
             if let Err(text) = copartition(&names, parts, &existing, &mut decided) {
-                return Ok(Err(Condition { code: INCORRECTLY_PARTITIONED_TOPICS, text }));
+                return Ok(Err(TopologyStatus { code: INCORRECTLY_PARTITIONED_TOPICS, text }));
             }
         }
     }
-    let mut layout = Layout::default();
+    let mut layout = ConfiguredTopology::default();
     let mut internal: BTreeMap<&str, TopicInfo> = BTreeMap::new();
     for part in parts {
         let counts = sources(part).filter_map(|name| existing(name).or_else(|| decided.get(name).copied()));
@@ -148,7 +151,7 @@ pub fn lay_out(topology: &Topology, sizes: &Sizes) -> Result<Result<Layout, Cond
                     "Existing topic {name} has different number of partitions: expected {}, found {found}",
                     topic.partitions
                 );
-                return Ok(Err(Condition { code: INCORRECTLY_PARTITIONED_TOPICS, text }));
+                return Ok(Err(TopologyStatus { code: INCORRECTLY_PARTITIONED_TOPICS, text }));
             }
             Some(_) => {}
         }
@@ -160,7 +163,7 @@ pub fn lay_out(topology: &Topology, sizes: &Sizes) -> Result<Result<Layout, Cond
 fn repartition_counts(
     parts: &[Subtopology],
     existing: &impl Fn(&str) -> Option<i32>,
-) -> Result<BTreeMap<String, i32>, Refused> {
+) -> Result<BTreeMap<String, i32>, HeartbeatError> {
     let mut decided: BTreeMap<String, i32> = BTreeMap::new();
     for topic in parts.iter().flat_map(|part| &part.repartition_source_topics).filter(|topic| topic.partitions != 0) {
         decided.insert(topic.name.to_string(), topic.partitions);
@@ -254,15 +257,15 @@ mod tests {
     use strandline_protocol::messages::streams_group_heartbeat::CopartitionGroup;
 
     use super::*;
-    use crate::groups::consumer::group::Topic;
+    use crate::groups::consumer::group::SubscribedTopic;
 
     fn info(name: &str, partitions: i32) -> TopicInfo {
         TopicInfo { name: name.into(), partitions, ..TopicInfo::default() }
     }
 
-    fn sizes(topics: &[(&str, i32)]) -> Sizes {
+    fn sizes(topics: &[(&str, i32)]) -> PartitionCounts {
         let topic = |(name, partitions): &(&str, i32)| {
-            ((*name).to_owned(), Some(Topic { id: Uuid([1; 16]), partitions: *partitions }))
+            ((*name).to_owned(), Some(SubscribedTopic { id: Uuid([1; 16]), partitions: *partitions }))
         };
         topics.iter().map(topic).collect()
     }
@@ -284,7 +287,7 @@ mod tests {
         Topology { epoch: 0, subtopologies: vec![split, count] }
     }
 
-    fn missing(layout: &Layout) -> Vec<(&str, i32)> {
+    fn missing(layout: &ConfiguredTopology) -> Vec<(&str, i32)> {
         layout.missing.iter().map(|topic| (&*topic.name, topic.partitions)).collect()
     }
 
@@ -303,7 +306,7 @@ mod tests {
 
     #[test]
     fn a_program_waits_for_its_topics() {
-        let none = lay_out(&word_count(), &Sizes::new()).unwrap().unwrap_err();
+        let none = lay_out(&word_count(), &PartitionCounts::new()).unwrap().unwrap_err();
         assert_eq!((none.code, &*none.text), (MISSING_SOURCE_TOPICS, "Source topics lines are missing."));
         let wrong = lay_out(&word_count(), &sizes(&[("lines", 3), ("counts", 2)])).unwrap().unwrap_err();
         assert_eq!(wrong.code, INCORRECTLY_PARTITIONED_TOPICS);

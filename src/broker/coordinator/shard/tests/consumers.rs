@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use strandline_metadata::records::{ConfigRecord, PartitionRecord, TopicRecord};
-use strandline_metadata::{Image, MetadataRecord, ResourceType};
+use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType};
 
 use super::*;
-use crate::groups::consumer::heartbeat::{ConsumerHeartbeat, HeartbeatResult, Refused, Topics};
-use crate::groups::consumer::reconcile::Owned;
+use crate::groups::consumer::heartbeat::{ConsumerHeartbeat, HeartbeatError, HeartbeatResult, TopicResolver};
+use crate::groups::consumer::reconcile::OwnedPartitions;
 
 const TOPIC: Uuid = Uuid([1; 16]);
 const OTHER: Uuid = Uuid([2; 16]);
 const INTERVAL: i64 = 5_000;
 
 /// Returns metadata with topics `t` and `u`.
-pub(super) fn image_of_size(partitions: i32, others: i32) -> Image {
-    let mut image = Image::default();
+pub(super) fn image_of_size(partitions: i32, others: i32) -> MetadataImage {
+    let mut image = MetadataImage::default();
     for (name, topic_id, count) in [("t", TOPIC, partitions), ("u", OTHER, others)] {
         image.apply(&MetadataRecord::Topic(TopicRecord { name: name.into(), topic_id })).unwrap();
         for partition_id in 0..count {
@@ -35,7 +35,7 @@ pub(super) struct Reader {
     pub(super) instance: Option<String>,
     epoch: i32,
     topics: BTreeSet<String>,
-    owned: Owned,
+    owned: OwnedPartitions,
     /// Whether the next heartbeat lists the owned partitions.
     reports: bool,
 }
@@ -43,7 +43,7 @@ pub(super) struct Reader {
 impl Reader {
     pub(super) fn new(id: &str, topics: &[&str]) -> Reader {
         let topics = topics.iter().map(|topic| (*topic).to_owned()).collect();
-        Reader { id: id.to_owned(), instance: None, epoch: 0, topics, owned: Owned::new(), reports: true }
+        Reader { id: id.to_owned(), instance: None, epoch: 0, topics, owned: OwnedPartitions::new(), reports: true }
     }
 
     pub(super) fn request(&self) -> ConsumerHeartbeat {
@@ -61,7 +61,7 @@ impl Reader {
     }
 
     /// Sends a heartbeat and follows the response.
-    pub(super) fn beat(&mut self, world: &mut World, image: &Image) -> HeartbeatResult {
+    pub(super) fn beat(&mut self, world: &mut World, image: &MetadataImage) -> HeartbeatResult {
         let result = world.consumer_heartbeat(self.request(), image);
         match &result {
             Ok(reply) => {
@@ -69,7 +69,7 @@ impl Reader {
                 self.reports = false;
                 if let Some(assignment) = &reply.assignment {
                     let partitions = assignment.iter().flat_map(|(id, all)| all.iter().map(|index| (*id, *index)));
-                    let owned: Owned = partitions.collect();
+                    let owned: OwnedPartitions = partitions.collect();
                     self.reports = owned != self.owned;
                     self.owned = owned;
                 }
@@ -86,14 +86,16 @@ impl Reader {
 }
 
 impl World {
-    pub(super) fn consumer_heartbeat(&mut self, request: ConsumerHeartbeat, image: &Image) -> HeartbeatResult {
+    pub(super) fn consumer_heartbeat(&mut self, request: ConsumerHeartbeat, image: &MetadataImage) -> HeartbeatResult {
         let token = self.token();
-        let topics = Topics { image, may_describe: &|_| true };
+        let topics = TopicResolver { image, may_describe: &|_| true };
         let step = self.shard.consumer_heartbeat(token.into(), &request, topics, self.now);
         self.take(step);
         match self.replies.get(&token) {
             Some(Reply::ConsumerHeartbeat(result)) => result.clone(),
-            None if self.unreplicated.is_some() => Err(Refused::new(ErrorCode::REQUEST_TIMED_OUT, "it still waits")),
+            None if self.unreplicated.is_some() => {
+                Err(HeartbeatError::new(ErrorCode::REQUEST_TIMED_OUT, "it still waits"))
+            }
             other => panic!("{other:?} is no answer to ConsumerGroupHeartbeat"),
         }
     }
@@ -104,7 +106,7 @@ impl World {
 }
 
 /// Lets all readers send heartbeats until each has its whole assignment.
-fn settle(world: &mut World, image: &Image, readers: &mut [&mut Reader]) {
+fn settle(world: &mut World, image: &MetadataImage, readers: &mut [&mut Reader]) {
     for _ in 0..20 {
         world.wait(500);
         for reader in readers.iter_mut() {
@@ -271,7 +273,7 @@ fn a_changed_subscription_takes_effect_with_the_next_heartbeat() {
     let changed = world.consumer_heartbeat(ConsumerHeartbeat { topics, ..a.request() }, &image).unwrap();
     assert_eq!(changed.assignment, None, "the client may change its mind at once");
     settle(&mut world, &image, &mut [&mut a]);
-    assert_eq!(a.owned, Owned::from([(OTHER, 0)]));
+    assert_eq!(a.owned, OwnedPartitions::from([(OTHER, 0)]));
 }
 
 #[test]
@@ -367,12 +369,12 @@ proptest! {
                 Event::BeatInVain { reader } => {
                     let _ = world.consumer_heartbeat(readers[reader].request(), &image);
                     // After an error the client sends all fields, and here it simply joins again.
-                    readers[reader] = Reader { epoch: 0, owned: Owned::new(), reports: true, ..readers[reader].clone() };
+                    readers[reader] = Reader { epoch: 0, owned: OwnedPartitions::new(), reports: true, ..readers[reader].clone() };
                     last_beat.insert(reader, world.now);
                 }
                 Event::Leave { reader } => {
                     let _ = world.consumer_heartbeat(ConsumerHeartbeat { epoch: -1, ..readers[reader].request() }, &image);
-                    readers[reader] = Reader { epoch: 0, owned: Owned::new(), reports: true, ..readers[reader].clone() };
+                    readers[reader] = Reader { epoch: 0, owned: OwnedPartitions::new(), reports: true, ..readers[reader].clone() };
                 }
                 Event::Grow => sizes = (sizes.0 + 1, sizes.1 + 1),
                 Event::Wait { ms } => world.wait(ms),

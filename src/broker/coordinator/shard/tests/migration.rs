@@ -95,7 +95,7 @@ impl Classic {
 }
 
 /// Returns what the leader assigns to each member, as text of the bytes.
-fn share_out(image: &Image, members: &[JoinedMember]) -> Vec<(String, String)> {
+fn share_out(image: &MetadataImage, members: &[JoinedMember]) -> Vec<(String, String)> {
     let partitions = image.topic("t").map_or(0, |topic| topic.partitions.len() as i32);
     let share = |(at, member): (usize, &JoinedMember)| {
         let partitions = (0..partitions).filter(|index| *index as usize % members.len() == at).collect();

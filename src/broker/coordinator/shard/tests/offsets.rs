@@ -1,10 +1,10 @@
 //! Tests of committing, fetching, deleting and expiring offsets.
 
 use strandline_metadata::records::TopicRecord;
-use strandline_metadata::{Image, MetadataRecord};
+use strandline_metadata::{MetadataImage, MetadataRecord};
 
 use super::*;
-use crate::Producer;
+use crate::ProducerIdAndEpoch;
 
 pub(super) const RETENTION: i64 = 7 * 24 * 3_600_000;
 pub(super) const CHECK: i64 = 600_000;
@@ -188,8 +188,8 @@ fn the_offsets_of_a_busy_group_of_another_type_are_not_deleted() {
 }
 
 /// Returns an image with only these topics.
-pub(super) fn image_of(topics: &[(&str, Uuid)]) -> Image {
-    let mut image = Image::default();
+pub(super) fn image_of(topics: &[(&str, Uuid)]) -> MetadataImage {
+    let mut image = MetadataImage::default();
     for (name, topic_id) in topics {
         let record = TopicRecord { name: (*name).into(), topic_id: *topic_id };
         image.apply(&MetadataRecord::Topic(record)).unwrap();
@@ -233,7 +233,7 @@ fn offsets_of_a_transaction_hold_once_it_is_committed() {
     world.commit("g", "", -1, "t", 6);
     let (first, second) = (world.log[0].clone(), world.log[1].clone());
     let mut shard = GroupShard::new(config());
-    let [one, other] = [1, 2].map(|id| Producer { id, epoch: 0 });
+    let [one, other] = [1, 2].map(|id| ProducerIdAndEpoch { id, epoch: 0 });
     let offset = |shard: &GroupShard| {
         let fetched = shard.fetch_offsets("g", &FetchTopics::All);
         fetched.first().and_then(|(_, partitions)| partitions[0].1.clone()).map(|committed| committed.offset)
@@ -251,8 +251,9 @@ impl World {
     fn commit_in(&mut self, producer: i64, offset: i64) -> ErrorCode {
         let token = self.token();
         let request = self.commit_of("g", "", -1, "t", offset);
-        let producer = Producer { id: producer, epoch: 0 };
-        let step = self.shard.commit_in_transaction(token.into(), request, (producer, Guard::Open), self.now);
+        let producer = ProducerIdAndEpoch { id: producer, epoch: 0 };
+        let step =
+            self.shard.commit_in_transaction(token.into(), request, (producer, VerificationGuard::Open), self.now);
         self.take(step);
         match &self.replies[&token] {
             Reply::Commit(reply) => reply.topics[0].1[0].1,
@@ -261,7 +262,7 @@ impl World {
     }
 
     fn end(&mut self, producer: i64, committed: bool) {
-        let (token, producer) = (self.token(), Producer { id: producer, epoch: 0 });
+        let (token, producer) = (self.token(), ProducerIdAndEpoch { id: producer, epoch: 0 });
         let end = TransactionEnd { producer, committed, coordinator_epoch: 0, version: 0 };
         let step = self.shard.end_transaction(token.into(), end);
         self.take(step);

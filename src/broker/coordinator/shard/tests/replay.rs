@@ -53,11 +53,11 @@ fn records_have_the_bytes_that_kafka_writes() {
         expire_timestamp: None,
         topic_id: Uuid::ZERO,
     };
-    let (key, bytes) = Record::offset("g", "t", 1, Some(value.clone())).encode().unwrap();
+    let (key, bytes) = GroupRecord::offset("g", "t", 1, Some(value.clone())).encode().unwrap();
     assert_eq!(key, &b"\0\x01\0\x01g\0\x01t\0\0\0\x01"[..]);
     assert_eq!(bytes.unwrap(), &b"\0\x04\0\0\0\0\0\0\0\x07\0\0\0\x02\x02m\0\0\0\0\0\0\0\x09\0"[..]);
     let expiring = CommittedOffset { expire_timestamp: Some(11), leader_epoch: -1, ..value };
-    let (_, bytes) = Record::offset("g", "t", 1, Some(expiring)).encode().unwrap();
+    let (_, bytes) = GroupRecord::offset("g", "t", 1, Some(expiring)).encode().unwrap();
     assert_eq!(bytes.unwrap(), &b"\0\x01\0\0\0\0\0\0\0\x07\0\x01m\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\x0b"[..]);
     let mut world = World::new();
     let request = world.request("g", "");
@@ -123,7 +123,7 @@ fn groups_that_kafka_wrote_are_read_and_written_again_byte_for_byte() {
     let mut shard = GroupShard::new(config());
     for (key, value) in WRITTEN_BY_KAFKA {
         let (key, value) = (bytes_of(key), Some(bytes_of(value)));
-        let record = Record::decode(key.clone(), value.clone()).unwrap().unwrap();
+        let record = GroupRecord::decode(key.clone(), value.clone()).unwrap().unwrap();
         assert_eq!(record.encode().unwrap(), (key.clone(), value.clone()));
         shard.replay(key, value, None).unwrap();
     }

@@ -3,7 +3,7 @@
 use super::consumers::{Reader, image_of_size};
 use super::offsets::{CHECK, RETENTION, image_of};
 use super::*;
-use crate::groups::consumer::heartbeat::{ConsumerHeartbeat, Topics};
+use crate::groups::consumer::heartbeat::{ConsumerHeartbeat, TopicResolver};
 
 /// Returns a world in which group `g` has committed 5, and whose replicas lag behind from then on.
 fn lagging() -> World {
@@ -35,7 +35,7 @@ impl World {
     /// Sends a heartbeat of a consumer. The reply may wait for the replicas.
     fn send_beat(&mut self, request: &ConsumerHeartbeat) -> ReplyToken {
         let (token, image) = (self.token(), self.image.clone());
-        let topics = Topics { image: &image, may_describe: &|_| true };
+        let topics = TopicResolver { image: &image, may_describe: &|_| true };
         let step = self.shard.consumer_heartbeat(token.into(), request, topics, self.now);
         self.take(step);
         token
@@ -76,8 +76,8 @@ fn an_offset_of_a_transaction_that_is_being_written_does_not_expire() {
     let mut world = lagging();
     world.wait(RETENTION - CHECK / 2);
     let (token, request) = (world.token(), world.commit_of("g", "", -1, "t", 10));
-    let producer = Producer { id: 1, epoch: 0 };
-    let step = world.shard.commit_in_transaction(token.into(), request, (producer, Guard::Open), world.now);
+    let producer = ProducerIdAndEpoch { id: 1, epoch: 0 };
+    let step = world.shard.commit_in_transaction(token.into(), request, (producer, VerificationGuard::Open), world.now);
     world.take(step);
     world.wait(2 * CHECK);
     world.replicate();

@@ -10,8 +10,8 @@ use crate::groups::streams::tasks::TaskSets;
 use crate::groups::streams::topology;
 
 /// Returns metadata with these topics, of two partitions each.
-fn image(names: &[&str]) -> Image {
-    let mut image = Image::default();
+fn image(names: &[&str]) -> MetadataImage {
+    let mut image = MetadataImage::default();
     for (number, name) in (1..).zip(names) {
         let topic_id = Uuid([number; 16]);
         image.apply(&MetadataRecord::Topic(TopicRecord { name: (*name).into(), topic_id })).unwrap();
@@ -57,7 +57,7 @@ impl Thread {
     }
 
     /// Sends a heartbeat and follows the response.
-    fn beat(&mut self, world: &mut World, image: &Image) -> Result<StreamsReply, ErrorCode> {
+    fn beat(&mut self, world: &mut World, image: &MetadataImage) -> Result<StreamsReply, ErrorCode> {
         let joins = self.epoch == 0;
         let request = StreamsHeartbeat {
             group_id: "g".to_owned(),
@@ -94,7 +94,7 @@ fn codes(reply: &StreamsReply) -> Vec<i8> {
 }
 
 /// Lets the threads send heartbeats until nothing changes any more.
-fn settle(world: &mut World, image: &Image, threads: &mut [&mut Thread]) {
+fn settle(world: &mut World, image: &MetadataImage, threads: &mut [&mut Thread]) {
     for _ in 0..20 {
         world.wait(500);
         for thread in threads.iter_mut() {
@@ -143,7 +143,7 @@ fn tasks_survive_a_restart_and_move_when_a_thread_leaves() {
     assert_eq!(b.beat(&mut world, &image).unwrap_err(), ErrorCode::UNKNOWN_MEMBER_ID);
 }
 
-fn settle_all(world: &mut World, image: &Image, a: &mut Thread, b: &mut Thread) {
+fn settle_all(world: &mut World, image: &MetadataImage, a: &mut Thread, b: &mut Thread) {
     a.beat(world, image).unwrap();
     b.beat(world, image).unwrap();
     settle(world, image, &mut [a, b]);

@@ -6,13 +6,13 @@
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_protocol::ErrorCode;
 
-use super::{InFlightState, Lock, SharePartition, ShareStep};
+use super::{AcquisitionLock, InFlightState, SharePartition, SharePartitionEffects};
 use crate::machine::ReplyToken;
 use crate::share::states::RecordState;
 
 /// What became of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Decision {
+pub enum AcknowledgeType {
     /// There is no record at this offset: it was compacted away, or is a control record.
     Gap,
     /// It was processed.
@@ -29,15 +29,15 @@ pub enum Decision {
     DeadLetter,
 }
 
-impl Decision {
+impl AcknowledgeType {
     /// Returns the decision with Kafka's number `code`.
-    pub fn from_code(code: i8) -> Option<Decision> {
+    pub fn from_code(code: i8) -> Option<AcknowledgeType> {
         Some(match code {
-            0 => Decision::Gap,
-            1 => Decision::Accept,
-            2 => Decision::Release,
-            3 => Decision::Reject,
-            4 => Decision::Renew,
+            0 => AcknowledgeType::Gap,
+            1 => AcknowledgeType::Accept,
+            2 => AcknowledgeType::Release,
+            3 => AcknowledgeType::Reject,
+            4 => AcknowledgeType::Renew,
             _ => return None,
         })
     }
@@ -51,13 +51,13 @@ pub struct Acknowledgement {
     /// The last offset.
     pub last: Offset,
     /// One decision for all records, or one for each.
-    pub decisions: Vec<Decision>,
+    pub decisions: Vec<AcknowledgeType>,
 }
 
 impl Acknowledgement {
     /// Returns ranges with the same decision.
-    fn ranges(&self) -> Vec<(Offset, Offset, Decision)> {
-        let mut ranges: Vec<(Offset, Offset, Decision)> = Vec::new();
+    fn ranges(&self) -> Vec<(Offset, Offset, AcknowledgeType)> {
+        let mut ranges: Vec<(Offset, Offset, AcknowledgeType)> = Vec::new();
         for (offset, decision) in (self.first..).zip(&self.decisions) {
             match ranges.last_mut() {
                 Some((_, last, known)) if known == decision => *last = offset,
@@ -95,8 +95,8 @@ impl SharePartition {
         member: &str,
         acknowledgements: &[Acknowledgement],
         now: Timestamp,
-    ) -> ShareStep {
-        let mut step = ShareStep::default();
+    ) -> SharePartitionEffects {
+        let mut step = SharePartitionEffects::default();
         self.expire(now);
         if let Err(error) = self.check(member, acknowledgements) {
             step.replies.push((token, Err(error)));
@@ -110,29 +110,29 @@ impl SharePartition {
                 // Retention has deleted these records.
                 continue;
             }
-            if matches!(decision, Decision::Reject | Decision::DeadLetter) {
+            if matches!(decision, AcknowledgeType::Reject | AcknowledgeType::DeadLetter) {
                 self.given_up += last - first + 1;
             }
             let state = match decision {
-                Decision::HandBack => {
+                AcknowledgeType::HandBack => {
                     // The stored count is that of the delivery before, so it does not decrease.
                     self.records.change(first, last, |run| run.value.count -= 1);
                     self.make_available(first, last);
                     has_changes = true;
                     continue;
                 }
-                Decision::Renew => {
+                AcknowledgeType::Renew => {
                     self.renew(first, last, now);
                     continue;
                 }
-                Decision::Release => {
+                AcknowledgeType::Release => {
                     self.make_available(first, last);
                     has_changes = true;
                     continue;
                 }
-                Decision::Accept | Decision::DeadLetter => RecordState::Acknowledged,
-                Decision::Reject if self.rules.has_dead_letters => RecordState::Archiving,
-                Decision::Reject | Decision::Gap => RecordState::Archived,
+                AcknowledgeType::Accept | AcknowledgeType::DeadLetter => RecordState::Acknowledged,
+                AcknowledgeType::Reject if self.rules.has_dead_letters => RecordState::Archiving,
+                AcknowledgeType::Reject | AcknowledgeType::Gap => RecordState::Archived,
             };
             self.records.change(first, last, |run| {
                 if let InFlightState::Acquired(lock) = &run.value.state {
@@ -172,7 +172,7 @@ impl SharePartition {
             if !self.records.within(one.first.max(self.start), one.last).all(|run| is_locked(&run.value.state)) {
                 return Err(ErrorCode::INVALID_RECORD_STATE);
             }
-            if !self.rules.may_renew && one.decisions.contains(&Decision::Renew) {
+            if !self.rules.may_renew && one.decisions.contains(&AcknowledgeType::Renew) {
                 return Err(ErrorCode::INVALID_RECORD_STATE);
             }
         }
@@ -182,7 +182,7 @@ impl SharePartition {
     fn renew(&mut self, first: Offset, last: Offset, now: Timestamp) {
         let until = now.saturating_add(self.rules.lock_ms);
         self.records.change(first, last, |run| {
-            if let InFlightState::Acquired(Lock { until: known, .. }) = &mut run.value.state {
+            if let InFlightState::Acquired(AcquisitionLock { until: known, .. }) = &mut run.value.state {
                 *known = until;
             }
         });

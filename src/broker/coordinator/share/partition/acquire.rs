@@ -14,7 +14,7 @@
 
 use strandline_common::ids::{Offset, Timestamp};
 
-use super::{InFlightState, Lock, MemberId, Record, SharePartition};
+use super::{AcquisitionLock, InFlightRecord, InFlightState, MemberId, SharePartition};
 use crate::share::states::RecordState;
 
 /// A batch of the log.
@@ -48,7 +48,7 @@ pub struct AcquireLimit {
 
 /// Neighbouring records that are locked for a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Acquired {
+pub struct AcquiredRange {
     /// The first offset.
     pub first: Offset,
     /// The last offset.
@@ -59,8 +59,8 @@ pub struct Acquired {
 
 /// The records that a member gets.
 #[derive(Debug, Default)]
-struct Haul {
-    ranges: Vec<Acquired>,
+struct Acquisition {
+    ranges: Vec<AcquiredRange>,
     records: i64,
     /// Whether nothing may be added.
     is_closed: bool,
@@ -88,8 +88,8 @@ impl SharePartition {
         offset: Offset,
         batches: impl IntoIterator<Item = LogBatch>,
         now: Timestamp,
-    ) -> Vec<Acquired> {
-        let mut haul = Haul::default();
+    ) -> Vec<AcquiredRange> {
+        let mut haul = Acquisition::default();
         let mut next = offset.max(self.start);
         if !self.is_decided {
             return haul.ranges;
@@ -135,7 +135,11 @@ impl SharePartition {
         }
         if last >= self.end && self.has_room() {
             let first = first.max(self.end);
-            self.records.set(first, last, Record { count: 0, state: InFlightState::Done(RecordState::Archived) });
+            self.records.set(
+                first,
+                last,
+                InFlightRecord { count: 0, state: InFlightState::Done(RecordState::Archived) },
+            );
             self.end = last + 1;
             done += last - first + 1;
         }
@@ -149,14 +153,14 @@ impl SharePartition {
     /// Locks the available records of a batch.
     fn take(
         &mut self,
-        haul: &mut Haul,
+        haul: &mut Acquisition,
         member: &MemberId,
         wanted: AcquireLimit,
         (first, last): (Offset, Offset),
         now: Timestamp,
     ) {
         let until = now.saturating_add(self.rules.lock_ms);
-        let lock = Lock { member: member.clone(), until, dead_letter_delivery: wanted.dead_letter_delivery };
+        let lock = AcquisitionLock { member: member.clone(), until, dead_letter_delivery: wanted.dead_letter_delivery };
         let limit = self.rules.delivery_limit;
         let suspicious = ((limit + 1) / 2).max(2);
         let mut begins_range = haul.ranges.last().is_none_or(|range| range.last - range.first + 1 >= wanted.range);
@@ -183,9 +187,13 @@ impl SharePartition {
                 last = first + length - 1;
                 haul.is_closed = true;
             }
-            self.records.set(first, last, Record { count: count + 1, state: InFlightState::Acquired(lock.clone()) });
+            self.records.set(
+                first,
+                last,
+                InFlightRecord { count: count + 1, state: InFlightState::Acquired(lock.clone()) },
+            );
             self.next_timeout = self.next_timeout.min(until);
-            haul.add(Acquired { first, last, count: count + 1 }, std::mem::take(&mut begins_range));
+            haul.add(AcquiredRange { first, last, count: count + 1 }, std::mem::take(&mut begins_range));
         }
         if last >= self.end && !haul.is_closed && self.has_room() {
             let (first, mut last) = (first.max(self.end), last);
@@ -194,18 +202,18 @@ impl SharePartition {
                 last = last.min(first + (wanted.records - haul.records).min(room) - 1);
             }
             if first <= last {
-                self.records.set(first, last, Record { count: 1, state: InFlightState::Acquired(lock) });
+                self.records.set(first, last, InFlightRecord { count: 1, state: InFlightState::Acquired(lock) });
                 self.next_timeout = self.next_timeout.min(until);
                 self.end = last + 1;
-                haul.add(Acquired { first, last, count: 1 }, begins_range);
+                haul.add(AcquiredRange { first, last, count: 1 }, begins_range);
             }
         }
     }
 }
 
-impl Haul {
+impl Acquisition {
     /// Adds records, to the last range if they follow it and `begins` is not set.
-    fn add(&mut self, more: Acquired, begins: bool) {
+    fn add(&mut self, more: AcquiredRange, begins: bool) {
         self.records += more.last - more.first + 1;
         match self.ranges.last_mut() {
             Some(range) if !begins && range.last + 1 == more.first && range.count == more.count => {

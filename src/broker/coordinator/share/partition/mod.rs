@@ -39,16 +39,16 @@ pub mod writes;
 use std::sync::Arc;
 
 use strandline_common::ids::{Offset, Timestamp};
-use strandline_common::runs::{Run, Runs};
+use strandline_common::runs::{OffsetRangeMap, OffsetRun};
 use strandline_protocol::ErrorCode;
 
 use super::states::{RecordState, StateBatch};
 use crate::machine::ReplyToken;
-use writes::Writes;
+use writes::StateWriteQueue;
 
 /// The configs of a share group that its share partitions follow.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ShareRules {
+pub struct SharePartitionConfig {
     /// `share.record.lock.duration.ms`
     pub lock_ms: i64,
     /// `share.delivery.count.limit`
@@ -66,7 +66,7 @@ pub type MemberId = Arc<str>;
 
 /// What the leader knows of a record that is under way.
 #[derive(Debug, Clone, PartialEq)]
-struct Record {
+struct InFlightRecord {
     /// How often it was delivered.
     count: i16,
     state: InFlightState,
@@ -76,15 +76,15 @@ struct Record {
 enum InFlightState {
     Available,
     /// Locked by a member.
-    Acquired(Lock),
+    Acquired(AcquisitionLock),
     /// Locked by a member, which has decided about it. The new state is being written.
-    Deciding(Lock, RecordState),
+    Deciding(AcquisitionLock, RecordState),
     /// The new state is in the log.
     Done(RecordState),
 }
 
 #[derive(Debug, Clone, PartialEq)]
-struct Lock {
+struct AcquisitionLock {
     member: MemberId,
     until: Timestamp,
     /// See [`acquire::AcquireLimit::dead_letter_delivery`].
@@ -94,7 +94,7 @@ struct Lock {
 /// What the leader does next.
 #[derive(Debug, Default, PartialEq)]
 #[must_use]
-pub struct ShareStep {
+pub struct SharePartitionEffects {
     /// The change to write; [`SharePartition::on_written`] gets the result.
     pub write: Option<StateChange>,
     /// Replies to acknowledgements.
@@ -130,13 +130,13 @@ pub struct DeadLetters {
 /// The records of a partition that are under way in a share group.
 #[derive(Debug)]
 pub struct SharePartition {
-    rules: ShareRules,
+    rules: SharePartitionConfig,
     /// The first offset that is not done.
     start: Offset,
     /// The offset after the last one that was ever delivered.
     end: Offset,
     /// The records from `start` to `end`.
-    records: Runs<Record>,
+    records: OffsetRangeMap<InFlightRecord>,
     /// How many of them are done.
     done: i64,
     /// How many records were given up since [`SharePartition::take_given_up`].
@@ -145,7 +145,7 @@ pub struct SharePartition {
     first_available: Offset,
     /// No lock ends before this time.
     next_timeout: Timestamp,
-    writes: Writes,
+    writes: StateWriteQueue,
     /// Whether the start offset is in the log. Before that nothing is delivered, because another leader might decide
     /// differently.
     is_decided: bool,
@@ -155,35 +155,39 @@ impl SharePartition {
     /// Creates a share partition from its stored state. `is_decided` is unset if `start` is new, so that it must be written
     /// first.
     pub fn load(
-        rules: ShareRules,
+        rules: SharePartitionConfig,
         start: Offset,
         is_decided: bool,
         batches: impl IntoIterator<Item = StateBatch>,
-    ) -> (SharePartition, ShareStep) {
+    ) -> (SharePartition, SharePartitionEffects) {
         let mut partition = SharePartition {
             rules,
             start,
             end: start,
-            records: Runs::default(),
+            records: OffsetRangeMap::default(),
             done: 0,
             given_up: 0,
             first_available: start,
             next_timeout: Timestamp::MAX,
-            writes: Writes::stored(start),
+            writes: StateWriteQueue::stored(start),
             is_decided,
         };
-        let mut step = ShareStep::default();
-        for Run { first, last, value } in batches.into_iter().filter(|batch| batch.last >= start) {
+        let mut step = SharePartitionEffects::default();
+        for OffsetRun { first, last, value } in batches.into_iter().filter(|batch| batch.last >= start) {
             let first = first.max(start);
             if first > partition.end {
                 // These records were not delivered, or their delivery was never written.
-                partition.records.set(partition.end, first - 1, Record { count: 0, state: InFlightState::Available });
+                partition.records.set(
+                    partition.end,
+                    first - 1,
+                    InFlightRecord { count: 0, state: InFlightState::Available },
+                );
             }
             let state = match value.state {
                 RecordState::Available => InFlightState::Available,
                 state => InFlightState::Done(state),
             };
-            partition.records.set(first, last, Record { count: value.count, state });
+            partition.records.set(first, last, InFlightRecord { count: value.count, state });
             partition.end = partition.end.max(last + 1);
             if value.state.is_done() {
                 partition.done += last - first + 1;
@@ -202,7 +206,7 @@ impl SharePartition {
     }
 
     /// Sets the configs of the group. Locks that members have keep their time.
-    pub fn set_rules(&mut self, rules: ShareRules) {
+    pub fn set_rules(&mut self, rules: SharePartitionConfig) {
         self.rules = rules;
     }
 
@@ -231,24 +235,24 @@ impl SharePartition {
     }
 
     /// Ends the locks whose time is up.
-    pub fn on_time(&mut self, now: Timestamp) -> ShareStep {
-        let mut step = ShareStep::default();
+    pub fn on_time(&mut self, now: Timestamp) -> SharePartitionEffects {
+        let mut step = SharePartitionEffects::default();
         self.expire(now);
         self.write_next(&mut step);
         step
     }
 
     /// Releases all records of a member, because its session has ended.
-    pub fn release(&mut self, member: &str) -> ShareStep {
-        let mut step = ShareStep::default();
+    pub fn release(&mut self, member: &str) -> SharePartitionEffects {
+        let mut step = SharePartitionEffects::default();
         self.release_if(|lock| &*lock.member == member);
         self.write_next(&mut step);
         step
     }
 
     /// Moves the start offset to the start of the log: the records before it were deleted.
-    pub fn on_log_start(&mut self, log_start: Offset) -> ShareStep {
-        let mut step = ShareStep::default();
+    pub fn on_log_start(&mut self, log_start: Offset) -> SharePartitionEffects {
+        let mut step = SharePartitionEffects::default();
         if log_start > self.start {
             let done = self.records.within(self.start, log_start - 1).filter(|run| run.value.is_done());
             self.done -= done.map(|run| run.last - run.first + 1).sum::<i64>();
@@ -272,8 +276,8 @@ impl SharePartition {
         }
     }
 
-    fn release_if(&mut self, is_over: impl Fn(&Lock) -> bool) {
-        let over = |run: &Run<&Record>| matches!(&run.value.state, InFlightState::Acquired(lock) if is_over(lock));
+    fn release_if(&mut self, is_over: impl Fn(&AcquisitionLock) -> bool) {
+        let over = |run: &OffsetRun<&InFlightRecord>| matches!(&run.value.state, InFlightState::Acquired(lock) if is_over(lock));
         let runs: Vec<(Offset, Offset)> =
             self.records.from(self.start).filter(over).map(|run| (run.first, run.last)).collect();
         let limit = self.rules.delivery_limit;
@@ -322,7 +326,7 @@ impl SharePartition {
     }
 }
 
-impl Record {
+impl InFlightRecord {
     fn is_done(&self) -> bool {
         matches!(self.state, InFlightState::Done(state) if state.is_done())
     }

@@ -4,19 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
-use super::acknowledge::{Acknowledgement, Decision, is_well_formed};
-use super::acquire::{AcquireLimit, Acquired, LogBatch};
+use super::acknowledge::{AcknowledgeType, Acknowledgement, is_well_formed};
+use super::acquire::{AcquireLimit, AcquiredRange, LogBatch};
 use super::*;
-use crate::share::states::{Progress, States};
+use crate::share::states::{DeliveryState, DeliveryStates};
 
 const LOCK_MS: i64 = 30_000;
 const ANY: AcquireLimit = AcquireLimit { records: 500, is_strict: false, range: 500, dead_letter_delivery: 0 };
 
-fn rules() -> ShareRules {
-    ShareRules { lock_ms: LOCK_MS, delivery_limit: 5, max_locks: 2_000, may_renew: true, has_dead_letters: false }
+fn rules() -> SharePartitionConfig {
+    SharePartitionConfig {
+        lock_ms: LOCK_MS,
+        delivery_limit: 5,
+        max_locks: 2_000,
+        may_renew: true,
+        has_dead_letters: false,
+    }
 }
 
-fn one(first: Offset, last: Offset, decision: Decision) -> Acknowledgement {
+fn one(first: Offset, last: Offset, decision: AcknowledgeType) -> Acknowledgement {
     Acknowledgement { first, last, decisions: vec![decision] }
 }
 
@@ -33,9 +39,9 @@ struct Story {
 }
 
 impl Story {
-    fn new(rules: ShareRules, batches: &[(Offset, Offset)]) -> Story {
+    fn new(rules: SharePartitionConfig, batches: &[(Offset, Offset)]) -> Story {
         let (partition, step) = SharePartition::load(rules, 0, true, []);
-        assert_eq!(step, ShareStep::default());
+        assert_eq!(step, SharePartitionEffects::default());
         let batch =
             |(first, last): &(Offset, Offset)| LogBatch { first: *first, last: *last, is_skipped: false, size: 100 };
         Story {
@@ -49,7 +55,7 @@ impl Story {
         }
     }
 
-    fn follow(&mut self, step: ShareStep) {
+    fn follow(&mut self, step: SharePartitionEffects) {
         self.replies.extend(step.replies.into_iter().map(|(token, reply)| (token.0, reply)));
         self.letters.extend(step.dead_letters);
         if let Some(write) = step.write {
@@ -69,7 +75,7 @@ impl Story {
         let Some(offset) = self.partition.next_offset() else { return Vec::new() };
         let batches = self.batches.iter().filter(|batch| batch.last >= offset).copied();
         let acquired = self.partition.acquire(&Arc::from(member), wanted, offset, batches, self.now);
-        acquired.into_iter().map(|Acquired { first, last, count }| (first, last, count)).collect()
+        acquired.into_iter().map(|AcquiredRange { first, last, count }| (first, last, count)).collect()
     }
 
     fn acknowledge(&mut self, token: u64, member: &str, acknowledgements: &[Acknowledgement]) {
@@ -83,12 +89,13 @@ fn accepted_records_move_the_start_offset() {
     let mut story = Story::new(rules(), &[(0, 9), (10, 19)]);
     assert_eq!(story.acquire("a", ANY), [(0, 19, 1)]);
     assert!(story.acquire("b", ANY).is_empty());
-    story.acknowledge(1, "a", &[one(5, 19, Decision::Accept)]);
+    story.acknowledge(1, "a", &[one(5, 19, AcknowledgeType::Accept)]);
     assert_eq!(story.partition.start(), 0);
-    story.acknowledge(2, "a", &[one(0, 4, Decision::Accept)]);
+    story.acknowledge(2, "a", &[one(0, 4, AcknowledgeType::Accept)]);
     assert_eq!((story.partition.start(), story.partition.is_idle()), (20, true));
     assert_eq!(story.replies, [(1, Ok(())), (2, Ok(()))]);
-    let accepted = Run { first: 5, last: 19, value: Progress { count: 1, state: RecordState::Acknowledged } };
+    let accepted =
+        OffsetRun { first: 5, last: 19, value: DeliveryState { count: 1, state: RecordState::Acknowledged } };
     let first = StateChange { start: 0, done: 15, batches: vec![accepted] };
     assert_eq!(story.writes, [first, StateChange { start: 20, done: 0, batches: Vec::new() }]);
 }
@@ -113,7 +120,7 @@ fn a_released_record_keeps_its_count_until_it_is_given_up() {
     let mut story = Story::new(rules(), &[(0, 0), (1, 1)]);
     for count in 1..=5 {
         assert_eq!(story.acquire("a", AcquireLimit { records: 1, ..ANY }), [(0, 0, count)]);
-        story.acknowledge(0, "a", &[one(0, 0, Decision::Release)]);
+        story.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::Release)]);
     }
     assert_eq!(story.partition.start(), 1, "it was given up");
     assert_eq!(story.acquire("a", ANY), [(1, 1, 1)]);
@@ -125,11 +132,11 @@ fn a_record_that_is_handed_back_keeps_its_deliveries() {
     for count in 1..=5 {
         for _ in 0..10 {
             assert_eq!(story.acquire("a", ANY), [(0, 0, count)]);
-            story.acknowledge(0, "a", &[one(0, 0, Decision::HandBack)]);
+            story.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::HandBack)]);
         }
         assert_eq!((story.partition.locked(), story.partition.take_given_up()), (0, 0));
         assert_eq!((story.acquire("a", ANY), story.partition.locked()), (vec![(0, 0, count)], 1));
-        story.acknowledge(0, "a", &[one(0, 0, Decision::Release)]);
+        story.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::Release)]);
     }
     assert_eq!((story.partition.start(), story.partition.take_given_up()), (1, 1));
 }
@@ -143,9 +150,17 @@ fn a_bad_record_does_not_take_its_neighbours_with_it() {
         assert!(!ranges.is_empty(), "only {accepted:?}");
         // The member fails at the bad record, and releases all that it got.
         if ranges.iter().any(|(first, last, _)| (*first..=*last).contains(&bad)) {
-            story.acknowledge(0, "a", &ranges.iter().map(|r| one(r.0, r.1, Decision::Release)).collect::<Vec<_>>());
+            story.acknowledge(
+                0,
+                "a",
+                &ranges.iter().map(|r| one(r.0, r.1, AcknowledgeType::Release)).collect::<Vec<_>>(),
+            );
         } else {
-            story.acknowledge(0, "a", &ranges.iter().map(|r| one(r.0, r.1, Decision::Accept)).collect::<Vec<_>>());
+            story.acknowledge(
+                0,
+                "a",
+                &ranges.iter().map(|r| one(r.0, r.1, AcknowledgeType::Accept)).collect::<Vec<_>>(),
+            );
             accepted.extend(ranges.iter().flat_map(|(first, last, _)| *first..=*last));
         }
     }
@@ -156,13 +171,13 @@ fn a_bad_record_does_not_take_its_neighbours_with_it() {
 fn the_lock_of_a_record_that_comes_alone_expires() {
     let mut story = Story::new(rules(), &[(0, 1)]);
     assert_eq!(story.acquire("a", ANY), [(0, 1, 1)]);
-    story.acknowledge(0, "a", &[one(0, 1, Decision::Release)]);
+    story.acknowledge(0, "a", &[one(0, 1, AcknowledgeType::Release)]);
     for count in 2..=3 {
         assert_eq!(
             story.acquire("a", AcquireLimit { records: 1, is_strict: true, range: 500, dead_letter_delivery: 0 }),
             [(0, 0, count)]
         );
-        story.acknowledge(0, "a", &[one(0, 0, Decision::Release)]);
+        story.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::Release)]);
     }
     assert_eq!(story.acquire("a", ANY), [(0, 0, 4)]);
     story.now += LOCK_MS;
@@ -190,17 +205,17 @@ fn a_last_delivery_is_repeated_for_a_member_with_dead_letters() {
 fn only_the_member_with_the_lock_may_acknowledge_and_in_time() {
     let mut story = Story::new(rules(), &[(0, 9)]);
     story.acquire("a", ANY);
-    story.acknowledge(1, "b", &[one(0, 0, Decision::Accept)]);
-    story.acknowledge(2, "a", &[one(0, 10, Decision::Accept)]);
-    story.acknowledge(3, "a", &[one(0, 4, Decision::Renew)]);
+    story.acknowledge(1, "b", &[one(0, 0, AcknowledgeType::Accept)]);
+    story.acknowledge(2, "a", &[one(0, 10, AcknowledgeType::Accept)]);
+    story.acknowledge(3, "a", &[one(0, 4, AcknowledgeType::Renew)]);
     assert_eq!(story.partition.next_deadline(), Some(LOCK_MS));
     story.now = LOCK_MS - 1;
-    story.acknowledge(4, "a", &[one(0, 4, Decision::Renew)]);
+    story.acknowledge(4, "a", &[one(0, 4, AcknowledgeType::Renew)]);
     story.now = LOCK_MS;
     let step = story.partition.on_time(story.now);
     story.follow(step);
-    story.acknowledge(5, "a", &[one(5, 9, Decision::Accept)]);
-    story.acknowledge(6, "a", &[one(0, 4, Decision::Accept)]);
+    story.acknowledge(5, "a", &[one(5, 9, AcknowledgeType::Accept)]);
+    story.acknowledge(6, "a", &[one(0, 4, AcknowledgeType::Accept)]);
     let invalid = Err(ErrorCode::INVALID_RECORD_STATE);
     let expected =
         [(1, invalid), (2, Err(ErrorCode::INVALID_REQUEST)), (3, Ok(())), (4, Ok(())), (5, invalid), (6, Ok(()))];
@@ -213,10 +228,10 @@ fn changes_during_a_write_are_in_the_next_one() {
     let mut story = Story::new(rules(), &[(0, 9)]);
     story.acquire("a", ANY);
     story.holds_writes = true;
-    story.acknowledge(1, "a", &[one(0, 0, Decision::Release), one(1, 1, Decision::Accept)]);
+    story.acknowledge(1, "a", &[one(0, 0, AcknowledgeType::Release), one(1, 1, AcknowledgeType::Accept)]);
     assert_eq!(story.acquire("b", ANY), [(0, 0, 2)], "a released record need not wait for the log");
-    story.acknowledge(2, "b", &[one(0, 0, Decision::Accept)]);
-    story.acknowledge(3, "a", &[one(2, 2, Decision::Accept)]);
+    story.acknowledge(2, "b", &[one(0, 0, AcknowledgeType::Accept)]);
+    story.acknowledge(3, "a", &[one(2, 2, AcknowledgeType::Accept)]);
     assert_eq!((story.writes.len(), story.replies.len()), (1, 0));
     story.written(Ok(()));
     assert_eq!(
@@ -233,11 +248,11 @@ fn a_failed_write_leaves_the_records_locked() {
     let mut story = Story::new(rules(), &[(0, 9)]);
     story.acquire("a", ANY);
     story.holds_writes = true;
-    story.acknowledge(1, "a", &[one(0, 9, Decision::Accept)]);
+    story.acknowledge(1, "a", &[one(0, 9, AcknowledgeType::Accept)]);
     story.written(Err(ErrorCode::COORDINATOR_NOT_AVAILABLE));
     assert_eq!(story.replies, [(1, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE))]);
     assert!(story.acquire("b", ANY).is_empty());
-    story.acknowledge(2, "a", &[one(0, 9, Decision::Accept)]);
+    story.acknowledge(2, "a", &[one(0, 9, AcknowledgeType::Accept)]);
     story.written(Ok(()));
     story.written(Ok(()));
     assert_eq!((story.replies[1], story.partition.start()), ((2, Ok(())), 10));
@@ -245,12 +260,12 @@ fn a_failed_write_leaves_the_records_locked() {
 
 #[test]
 fn the_window_limits_new_records_only() {
-    let mut story = Story::new(ShareRules { max_locks: 100, ..rules() }, &[(0, 59), (60, 119), (120, 179)]);
+    let mut story = Story::new(SharePartitionConfig { max_locks: 100, ..rules() }, &[(0, 59), (60, 119), (120, 179)]);
     assert_eq!(story.acquire("a", ANY), [(0, 119, 1)]);
     assert!(story.acquire("b", ANY).is_empty());
-    story.acknowledge(1, "a", &[one(60, 64, Decision::Release)]);
+    story.acknowledge(1, "a", &[one(60, 64, AcknowledgeType::Release)]);
     assert_eq!(story.acquire("b", ANY), [(60, 64, 2)]);
-    story.acknowledge(2, "a", &[one(0, 59, Decision::Accept)]);
+    story.acknowledge(2, "a", &[one(0, 59, AcknowledgeType::Accept)]);
     assert_eq!(story.acquire("b", ANY), [(120, 179, 1)]);
 }
 
@@ -259,7 +274,7 @@ fn offsets_without_a_record_are_done_by_themselves() {
     let mut story = Story::new(rules(), &[(0, 4), (5, 5), (9, 9)]);
     story.batches[1].is_skipped = true;
     assert_eq!(story.acquire("a", ANY), [(0, 4, 1), (9, 9, 1)]);
-    story.acknowledge(1, "a", &[one(0, 4, Decision::Accept), one(9, 9, Decision::Accept)]);
+    story.acknowledge(1, "a", &[one(0, 4, AcknowledgeType::Accept), one(9, 9, AcknowledgeType::Accept)]);
     assert_eq!(story.partition.start(), 10);
     let step = story.partition.on_log_start(20);
     story.follow(step);
@@ -269,11 +284,12 @@ fn offsets_without_a_record_are_done_by_themselves() {
 
 #[test]
 fn given_up_records_wait_for_the_dead_letter_topic() {
-    let mut story = Story::new(ShareRules { has_dead_letters: true, delivery_limit: 2, ..rules() }, &[(0, 0), (1, 1)]);
+    let mut story =
+        Story::new(SharePartitionConfig { has_dead_letters: true, delivery_limit: 2, ..rules() }, &[(0, 0), (1, 1)]);
     story.acquire("a", ANY);
-    story.acknowledge(1, "a", &[one(0, 0, Decision::Reject), one(1, 1, Decision::Release)]);
+    story.acknowledge(1, "a", &[one(0, 0, AcknowledgeType::Reject), one(1, 1, AcknowledgeType::Release)]);
     story.acquire("a", ANY);
-    story.acknowledge(2, "a", &[one(1, 1, Decision::Release)]);
+    story.acknowledge(2, "a", &[one(1, 1, AcknowledgeType::Release)]);
     let letters = [
         DeadLetters { first: 0, last: 0, count: 1, is_rejected: true },
         DeadLetters { first: 1, last: 1, count: 2, is_rejected: false },
@@ -282,7 +298,7 @@ fn given_up_records_wait_for_the_dead_letter_topic() {
 
     // The next leader continues.
     let stored = story.writes.iter().flat_map(|write| write.batches.clone());
-    let mut states = States::default();
+    let mut states = DeliveryStates::default();
     states.merge(stored);
     let (mut next, step) = SharePartition::load(story.partition.rules.clone(), 0, true, states.batches());
     assert_eq!(step.dead_letters, letters);
@@ -303,7 +319,7 @@ fn nothing_is_delivered_before_the_start_offset_is_in_the_log() {
 
 #[test]
 fn malformed_acknowledgements_are_noticed() {
-    let each = |first, last, count| Acknowledgement { first, last, decisions: vec![Decision::Accept; count] };
+    let each = |first, last, count| Acknowledgement { first, last, decisions: vec![AcknowledgeType::Accept; count] };
     assert!(is_well_formed(&[each(0, 3, 1), each(4, 6, 3)]));
     for wrong in [vec![each(3, 2, 1)], vec![each(0, 3, 3)], vec![each(0, 3, 0)], vec![each(0, 3, 1), each(3, 4, 1)]] {
         assert!(!is_well_formed(&wrong), "{wrong:?}");
@@ -342,7 +358,7 @@ proptest! {
         let batches = [(0, 9), (10, 10), (11, 30), (31, 59)];
         let mut story = Story::new(rules(), &batches);
         story.holds_writes = true;
-        let (mut stored, mut stored_start) = (States::default(), 0);
+        let (mut stored, mut stored_start) = (DeliveryStates::default(), 0);
         let mut locked: BTreeMap<Offset, &str> = BTreeMap::new();
         let mut waiting: BTreeMap<u64, Vec<Offset>> = BTreeMap::new();
         let (mut accepted, mut given_up) = (BTreeSet::new(), BTreeSet::new());
@@ -371,14 +387,14 @@ proptest! {
                         continue;
                     }
                     token += 1;
-                    let decision = [Decision::Accept, Decision::Accept, Decision::Accept, Decision::Release, Decision::Renew,
-                        Decision::Reject][decision];
-                    if decision != Decision::Renew {
+                    let decision = [AcknowledgeType::Accept, AcknowledgeType::Accept, AcknowledgeType::Accept, AcknowledgeType::Release, AcknowledgeType::Renew,
+                        AcknowledgeType::Reject][decision];
+                    if decision != AcknowledgeType::Renew {
                         locked.retain(|offset, _| !own.contains(offset));
                     }
                     match decision {
-                        Decision::Accept => drop(waiting.insert(token, own.clone())),
-                        Decision::Reject => given_up.extend(own.iter().copied()),
+                        AcknowledgeType::Accept => drop(waiting.insert(token, own.clone())),
+                        AcknowledgeType::Reject => given_up.extend(own.iter().copied()),
                         _ => {}
                     }
                     story.acknowledge(token, member, &[one(*first, *last, decision)]);
@@ -452,7 +468,7 @@ proptest! {
         while story.partition.start() < 60 {
             for (first, last, _) in story.acquire("d", ANY) {
                 prop_assert!((first..=last).all(|offset| !accepted.contains(&offset)));
-                story.acknowledge(0, "d", &[one(first, last, Decision::Accept)]);
+                story.acknowledge(0, "d", &[one(first, last, AcknowledgeType::Accept)]);
             }
             rounds += 1;
             prop_assert!(rounds < 200, "stuck at {}", story.partition.start());

@@ -1,16 +1,16 @@
 //! The stored state of a share partition: what is written, and what follows from the result.
 
 use strandline_common::ids::{Offset, Timestamp};
-use strandline_common::runs::Run;
+use strandline_common::runs::OffsetRun;
 use strandline_protocol::ErrorCode;
 
-use super::{DeadLetters, InFlightState, SharePartition, ShareStep, StateChange};
+use super::{DeadLetters, InFlightState, SharePartition, SharePartitionEffects, StateChange};
 use crate::machine::ReplyToken;
-use crate::share::states::{Progress, RecordState};
+use crate::share::states::{DeliveryState, RecordState};
 
 /// Changes of a share partition.
 #[derive(Debug, Default)]
-struct Changes {
+struct StateChanges {
     /// The ranges of records that have changed.
     ranges: Vec<(Offset, Offset)>,
     /// Those of them whose members have decided. The decisions become final with the write.
@@ -21,21 +21,21 @@ struct Changes {
 
 /// The changes that are being written, and those that come next.
 #[derive(Debug)]
-pub(super) struct Writes {
-    current: Option<Changes>,
-    next: Changes,
+pub(super) struct StateWriteQueue {
+    current: Option<StateChanges>,
+    next: StateChanges,
     /// The start offset in the log.
     stored_start: Offset,
     is_forced: bool,
 }
 
 /// The result of a write.
-pub type Written = Result<(), ErrorCode>;
+pub type WriteOutcome = Result<(), ErrorCode>;
 
-impl Writes {
+impl StateWriteQueue {
     /// Begins with a state whose start offset is in the log.
-    pub(super) fn stored(start: Offset) -> Writes {
-        Writes { current: None, next: Changes::default(), stored_start: start, is_forced: false }
+    pub(super) fn stored(start: Offset) -> StateWriteQueue {
+        StateWriteQueue { current: None, next: StateChanges::default(), stored_start: start, is_forced: false }
     }
 
     pub(super) fn add(&mut self, first: Offset, last: Offset) {
@@ -59,7 +59,7 @@ impl Writes {
 
 impl SharePartition {
     /// Begins the next write, if there is anything to write and no other write is under way.
-    pub(super) fn write_next(&mut self, step: &mut ShareStep) {
+    pub(super) fn write_next(&mut self, step: &mut SharePartitionEffects) {
         let has_news = self.start > self.writes.stored_start || self.writes.is_forced;
         if self.writes.current.is_some() || (self.writes.next.ranges.is_empty() && !has_news) {
             return;
@@ -87,12 +87,12 @@ impl SharePartition {
                         *state
                     }
                 };
-                let value = Progress { count, state };
-                batches.push(Run { first: run.first, last: run.last, value });
+                let value = DeliveryState { count, state };
+                batches.push(OffsetRun { first: run.first, last: run.last, value });
             }
         }
         // The start offset after this write. Only one write is under way, so all that is decided is in it.
-        let is_done = |run: &Run<&super::Record>| match &run.value.state {
+        let is_done = |run: &OffsetRun<&super::InFlightRecord>| match &run.value.state {
             InFlightState::Deciding(_, state) | InFlightState::Done(state) => state.is_done(),
             _ => false,
         };
@@ -105,8 +105,8 @@ impl SharePartition {
     }
 
     /// Handles the result of a write. After a failure the records are locked as before.
-    pub fn on_written(&mut self, result: Written, now: Timestamp) -> ShareStep {
-        let mut step = ShareStep::default();
+    pub fn on_written(&mut self, result: WriteOutcome, now: Timestamp) -> SharePartitionEffects {
+        let mut step = SharePartitionEffects::default();
         let Some(changes) = self.writes.current.take() else { return step };
         match result {
             Ok(()) => {
@@ -129,7 +129,7 @@ impl SharePartition {
     }
 
     /// Makes the decisions about these records final.
-    fn settle(&mut self, first: Offset, last: Offset, step: &mut ShareStep) {
+    fn settle(&mut self, first: Offset, last: Offset, step: &mut SharePartitionEffects) {
         let (mut done, limit) = (0, self.rules.delivery_limit);
         self.records.change(first.max(self.start), last, |run| {
             let InFlightState::Deciding(_, state) = run.value.state else { return };
@@ -154,8 +154,8 @@ impl SharePartition {
     }
 
     /// Handles records that are in the dead-letter topic, or that cannot get there any more.
-    pub fn on_buried(&mut self, letters: DeadLetters) -> ShareStep {
-        let mut step = ShareStep::default();
+    pub fn on_buried(&mut self, letters: DeadLetters) -> SharePartitionEffects {
+        let mut step = SharePartitionEffects::default();
         let first = letters.first.max(self.start);
         let mut done = 0;
         if first <= letters.last {

@@ -2,15 +2,17 @@
 
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Timestamp};
-use strandline_config::{Values, share};
-use strandline_metadata::Image;
+use strandline_config::{ConfigValues, share};
+use strandline_metadata::MetadataImage;
 use strandline_protocol::{EncodeError, ErrorCode};
 
-use super::{After, Answer, Call, Changed, Cleaning, ReadState, Reply, ShareShard, Step};
-use crate::machine::{Coordinator, Producer, WriteId};
+use super::{
+    ChangeResult, DeferredActions, LogCall, LogCallResult, LogPruning, ReadState, Reply, ShareResult, ShareShard,
+};
+use crate::machine::{Coordinator, ProducerIdAndEpoch, WriteId};
 use crate::records::RecordError;
 use crate::share::ShareKey;
-use crate::share::records::{Record, StateRecord};
+use crate::share::records::{ShareStateRecord, StateRecord};
 
 /// The log is shortened when it has this many records, and [`LONG`] times as many as there are states.
 const SHORT: usize = 1_000;
@@ -19,70 +21,71 @@ const LONG: usize = 8;
 const MOST: usize = 100;
 
 impl Coordinator for ShareShard {
-    type Record = Record;
+    type Record = ShareStateRecord;
     type Reply = Reply;
-    type Call = Call;
-    type Answer = Answer;
+    type Call = LogCall;
+    type Answer = LogCallResult;
 
-    fn configured(values: &Values) -> ShareShard {
+    fn configured(values: &ConfigValues) -> ShareShard {
         ShareShard::new(values.get(share::UPDATES_PER_SNAPSHOT))
     }
 
-    fn encode(record: &Record) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+    fn encode(record: &ShareStateRecord) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         record.encode()
     }
 
-    fn replay(&mut self, key: Bytes, value: Option<Bytes>, _: Option<Producer>) -> Result<(), RecordError> {
+    fn replay(&mut self, key: Bytes, value: Option<Bytes>, _: Option<ProducerIdAndEpoch>) -> Result<(), RecordError> {
         self.records += 1;
-        if let Some(record) = Record::decode(key, value)? {
+        if let Some(record) = ShareStateRecord::decode(key, value)? {
             self.apply(&record);
         }
         Ok(())
     }
 
-    fn replay_marker(&mut self, _: Producer, _: bool) {}
+    fn replay_marker(&mut self, _: ProducerIdAndEpoch, _: bool) {}
 
-    fn on_loaded(&mut self, _: LeaderEpoch, _: Timestamp) -> Step {
+    fn on_loaded(&mut self, _: LeaderEpoch, _: Timestamp) -> ShareResult {
         let fence =
             |(key, state): (&ShareKey, &super::StoredState)| (key.clone(), (state.leader_epoch, state.state_epoch));
         self.fences = self.states.iter().map(fence).collect();
-        Step::default()
+        ShareResult::default()
     }
 
     /// Deletes the states of deleted topics.
-    fn on_metadata(&mut self, image: &Image, _: &[&str], _: Timestamp) -> Step {
-        let mut step = Step::default();
+    fn on_metadata(&mut self, image: &MetadataImage, _: &[&str], _: Timestamp) -> ShareResult {
+        let mut step = ShareResult::default();
         let gone = self.states.keys().filter(|key| image.topic_by_id(key.topic_id).is_none());
-        let records: Vec<Record> = gone.map(|key| Record { key: key.clone(), value: StateRecord::Deleted }).collect();
+        let records: Vec<ShareStateRecord> =
+            gone.map(|key| ShareStateRecord { key: key.clone(), value: StateRecord::Deleted }).collect();
         for part in records.chunks(MOST) {
-            self.write(&mut step, part.to_vec(), After::Change(None, part.to_vec()));
+            self.write(&mut step, part.to_vec(), DeferredActions::Change(None, part.to_vec()));
         }
         step
     }
 
-    fn on_late(&mut self, id: WriteId, error: ErrorCode, _: Timestamp) -> Step {
-        let mut step = Step::default();
+    fn on_late(&mut self, id: WriteId, error: ErrorCode, _: Timestamp) -> ShareResult {
+        let mut step = ShareResult::default();
         let Some(after) = self.writes.get_mut(&id) else { return step };
         // The change may still take effect, but no request waits for it.
-        match std::mem::replace(after, After::Change(None, Vec::new())) {
-            After::Change(token, records) => {
-                step.replies.extend(token.map(|token| (token, Changed(Err(retriable(error))).into())));
-                *after = After::Change(None, records);
+        match std::mem::replace(after, DeferredActions::Change(None, Vec::new())) {
+            DeferredActions::Change(token, records) => {
+                step.replies.extend(token.map(|token| (token, ChangeResult(Err(retriable(error))).into())));
+                *after = DeferredActions::Change(None, records);
             }
-            After::Read(token, record) => {
+            DeferredActions::Read(token, record) => {
                 step.reply(token, ReadState(Err(retriable(error))));
-                *after = After::Change(None, vec![record]);
+                *after = DeferredActions::Change(None, vec![record]);
             }
         }
         step
     }
 
-    fn on_written(&mut self, id: WriteId, result: Result<(), ErrorCode>, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    fn on_written(&mut self, id: WriteId, result: Result<(), ErrorCode>, now: Timestamp) -> ShareResult {
+        let mut step = ShareResult::default();
         let Some(after) = self.writes.remove(&id) else { return step };
         let records = match &after {
-            After::Change(_, records) => records.as_slice(),
-            After::Read(_, record) => std::slice::from_ref(record),
+            DeferredActions::Change(_, records) => records.as_slice(),
+            DeferredActions::Read(_, record) => std::slice::from_ref(record),
         };
         for record in records {
             if let Some(count) = self.pending.get_mut(&record.key) {
@@ -95,14 +98,16 @@ impl Coordinator for ShareShard {
                 self.apply(record);
             }
         }
-        if result.is_err() && matches!(self.cleaning, Cleaning::Writing { .. }) {
+        if result.is_err() && matches!(self.cleaning, LogPruning::Writing { .. }) {
             // The log is shortened when it has grown further.
-            self.cleaning = Cleaning::Idle;
+            self.cleaning = LogPruning::Idle;
         }
         match after {
-            After::Change(None, _) => {}
-            After::Change(Some(token), _) => step.replies.push((token, Changed(result.map_err(retriable)).into())),
-            After::Read(token, record) => {
+            DeferredActions::Change(None, _) => {}
+            DeferredActions::Change(Some(token), _) => {
+                step.replies.push((token, ChangeResult(result.map_err(retriable)).into()))
+            }
+            DeferredActions::Read(token, record) => {
                 // The state may have been deleted meanwhile.
                 let state = self.states.get(&record.key).cloned().ok_or(ErrorCode::INVALID_REQUEST);
                 step.reply(token, ReadState(result.map_err(retriable).and(state)));
@@ -112,15 +117,15 @@ impl Coordinator for ShareShard {
         step
     }
 
-    fn on_answer(&mut self, answer: Answer, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    fn on_answer(&mut self, answer: LogCallResult, now: Timestamp) -> ShareResult {
+        let mut step = ShareResult::default();
         // A new attempt follows when the log has grown further.
         self.records = 0;
         self.cleaning = match (answer, &self.cleaning) {
-            (Answer::End(Some(end)), Cleaning::Requested) => {
-                Cleaning::Writing { end, missing: self.states.keys().cloned().collect() }
+            (LogCallResult::End(Some(end)), LogPruning::Requested) => {
+                LogPruning::Writing { end, missing: self.states.keys().cloned().collect() }
             }
-            _ => Cleaning::Idle,
+            _ => LogPruning::Idle,
         };
         self.clean(&mut step, now);
         step
@@ -130,19 +135,19 @@ impl Coordinator for ShareShard {
         None
     }
 
-    fn on_time(&mut self, _: Timestamp) -> Step {
-        Step::default()
+    fn on_time(&mut self, _: Timestamp) -> ShareResult {
+        ShareResult::default()
     }
 
-    fn unload(&mut self, _: Timestamp) -> Step {
-        let mut step = Step::default();
+    fn unload(&mut self, _: Timestamp) -> ShareResult {
+        let mut step = ShareResult::default();
         for after in std::mem::take(&mut self.writes).into_values() {
             match after {
-                After::Change(None, _) => {}
-                After::Change(Some(token), _) => {
-                    step.replies.push((token, Changed(Err(ErrorCode::NOT_COORDINATOR)).into()));
+                DeferredActions::Change(None, _) => {}
+                DeferredActions::Change(Some(token), _) => {
+                    step.replies.push((token, ChangeResult(Err(ErrorCode::NOT_COORDINATOR)).into()));
                 }
-                After::Read(token, _) => step.reply(token, ReadState(Err(ErrorCode::NOT_COORDINATOR))),
+                DeferredActions::Read(token, _) => step.reply(token, ReadState(Err(ErrorCode::NOT_COORDINATOR))),
             }
         }
         *self = ShareShard::new(self.updates_per_snapshot);
@@ -152,33 +157,34 @@ impl Coordinator for ShareShard {
 
 impl ShareShard {
     /// Does the next step of shortening the log.
-    fn clean(&mut self, step: &mut Step, now: Timestamp) {
+    fn clean(&mut self, step: &mut ShareResult, now: Timestamp) {
         let Some(any) = self.states.keys().next().cloned() else { return };
         match &self.cleaning {
-            Cleaning::Idle if self.records > SHORT.max(LONG * self.states.len()) => {
-                self.cleaning = Cleaning::Requested;
-                step.calls.push(Call::End(any));
+            LogPruning::Idle if self.records > SHORT.max(LONG * self.states.len()) => {
+                self.cleaning = LogPruning::Requested;
+                step.calls.push(LogCall::End(any));
             }
-            Cleaning::Writing { end, missing } if missing.is_empty() => {
-                step.calls.push(Call::Cut(any, *end));
-                self.cleaning = Cleaning::Cutting;
+            LogPruning::Writing { end, missing } if missing.is_empty() => {
+                step.calls.push(LogCall::Cut(any, *end));
+                self.cleaning = LogPruning::Cutting;
             }
-            Cleaning::Writing { .. } => self.write_states(step, now),
+            LogPruning::Writing { .. } => self.write_states(step, now),
             _ => {}
         }
     }
 
     /// Writes the whole states that are missing. One with a change under way follows when that is in the log.
-    fn write_states(&mut self, step: &mut Step, now: Timestamp) {
-        let Cleaning::Writing { missing, .. } = &self.cleaning else { return };
+    fn write_states(&mut self, step: &mut ShareResult, now: Timestamp) {
+        let LogPruning::Writing { missing, .. } = &self.cleaning else { return };
         let is_settled = |key: &&ShareKey| !self.pending.contains_key(*key);
         let snapshot = |key: &ShareKey| {
             let value = StateRecord::Snapshot(self.states.get(key)?.snapshot(now));
-            Some(Record { key: key.clone(), value })
+            Some(ShareStateRecord { key: key.clone(), value })
         };
-        let records: Vec<Record> = missing.iter().filter(is_settled).take(MOST).filter_map(snapshot).collect();
+        let records: Vec<ShareStateRecord> =
+            missing.iter().filter(is_settled).take(MOST).filter_map(snapshot).collect();
         if !records.is_empty() {
-            self.write(step, records.clone(), After::Change(None, records));
+            self.write(step, records.clone(), DeferredActions::Change(None, records));
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 
-use crate::share::records::{Snapshot, Update};
-use crate::share::states::States;
+use crate::share::records::{ShareSnapshot, ShareUpdate};
+use crate::share::states::DeliveryStates;
 
 /// The stored state of a share partition.
 #[derive(Debug, Clone, PartialEq)]
@@ -17,7 +17,7 @@ pub struct StoredState {
     /// The number of records from the start offset on that are done; -1 if unknown.
     pub done: i32,
     /// The progress of the records from the start offset on.
-    pub states: States,
+    pub states: DeliveryStates,
     /// The start offset with which it was created.
     pub(super) created_start: Offset,
     pub(super) snapshot_epoch: i32,
@@ -33,7 +33,7 @@ impl Default for StoredState {
             leader_epoch: -1,
             start: -1,
             done: -1,
-            states: States::default(),
+            states: DeliveryStates::default(),
             created_start: Offset::MIN,
             snapshot_epoch: 0,
             updates: 0,
@@ -44,7 +44,7 @@ impl Default for StoredState {
 
 impl StoredState {
     /// Returns the state that a record contains.
-    pub(super) fn of(snapshot: &Snapshot) -> StoredState {
+    pub(super) fn of(snapshot: &ShareSnapshot) -> StoredState {
         let mut state = StoredState {
             state_epoch: snapshot.state_epoch,
             snapshot_epoch: snapshot.epoch,
@@ -61,7 +61,7 @@ impl StoredState {
     }
 
     /// Adds changes.
-    pub(super) fn apply(&mut self, update: &Update) {
+    pub(super) fn apply(&mut self, update: &ShareUpdate) {
         self.leader_epoch = self.leader_epoch.max(update.leader_epoch);
         if update.start > self.start {
             (self.start, self.done) = (update.start, update.done);
@@ -79,24 +79,24 @@ impl StoredState {
     }
 
     /// Returns the record that replaces this state by what `other` has of the records before `end`.
-    pub fn replaced_by(&self, other: &StoredState, end: Offset, now: Timestamp) -> Snapshot {
+    pub fn replaced_by(&self, other: &StoredState, end: Offset, now: Timestamp) -> ShareSnapshot {
         let mut batches = other.states.batches();
         batches.retain(|batch| batch.first < end);
         batches.iter_mut().for_each(|batch| batch.last = batch.last.min(end - 1));
         let done = batches.iter().filter(|batch| batch.value.state.is_done()).map(|batch| batch.last - batch.first + 1);
         let done = if other.start < 0 { -1 } else { i32::try_from(done.sum::<i64>()).unwrap_or(i32::MAX) };
-        let update = Update { leader_epoch: self.leader_epoch, start: other.start.min(end), done, batches };
-        Snapshot { state_epoch: other.state_epoch, update, ..self.snapshot(now) }
+        let update = ShareUpdate { leader_epoch: self.leader_epoch, start: other.start.min(end), done, batches };
+        ShareSnapshot { state_epoch: other.state_epoch, update, ..self.snapshot(now) }
     }
 
     /// Returns a record with the whole state.
-    pub(super) fn snapshot(&self, now: Timestamp) -> Snapshot {
-        Snapshot {
+    pub(super) fn snapshot(&self, now: Timestamp) -> ShareSnapshot {
+        ShareSnapshot {
             epoch: self.snapshot_epoch + 1,
             state_epoch: self.state_epoch,
             created_at: self.created_at,
             written_at: now,
-            update: Update {
+            update: ShareUpdate {
                 leader_epoch: self.leader_epoch,
                 start: self.start,
                 done: self.done,

@@ -1,16 +1,16 @@
 //! Tests of the share coordinator with a simulated log.
 
 use strandline_common::ids::Uuid;
-use strandline_common::runs::Run;
+use strandline_common::runs::OffsetRun;
 
 use super::*;
 use crate::machine::Coordinator;
-use crate::share::states::{Progress, RecordState};
+use crate::share::states::{DeliveryState, RecordState};
 
 /// A shard with its log.
 struct World {
     shard: ShareShard,
-    log: Vec<Record>,
+    log: Vec<ShareStateRecord>,
     start: usize,
     replies: Vec<Reply>,
     /// Writes that are not replicated yet.
@@ -24,7 +24,7 @@ impl World {
         World { shard, log: Vec::new(), start: 0, replies: Vec::new(), held: Vec::new(), holds: false }
     }
 
-    fn follow(&mut self, step: Step) {
+    fn follow(&mut self, step: ShareResult) {
         self.replies.extend(step.replies.into_iter().map(|(_, reply)| reply));
         for write in step.writes {
             self.log.extend(write.records);
@@ -32,10 +32,10 @@ impl World {
         }
         for call in step.calls {
             let answer = match call {
-                Call::End(_) => Answer::End(Some(self.log.len() as Offset)),
-                Call::Cut(_, offset) => {
+                LogCall::End(_) => LogCallResult::End(Some(self.log.len() as Offset)),
+                LogCall::Cut(_, offset) => {
                     self.start = offset as usize;
-                    Answer::Cut
+                    LogCallResult::Cut
                 }
             };
             let step = self.shard.on_answer(answer, 0);
@@ -60,7 +60,7 @@ impl World {
     }
 
     fn change(&mut self, partition: i32, (leader, state): (i32, i32), start: Offset) -> Result<(), ErrorCode> {
-        let update = Update { leader_epoch: leader, start, done: 1, batches: vec![accepted(start + 1)] };
+        let update = ShareUpdate { leader_epoch: leader, start, done: 1, batches: vec![accepted(start + 1)] };
         let step = self.shard.change(ReplyToken(0).into(), key(partition), state, update, 0);
         self.follow(step);
         self.changed()
@@ -68,7 +68,7 @@ impl World {
 
     fn changed(&mut self) -> Result<(), ErrorCode> {
         match self.replies.pop() {
-            Some(Reply::Change(Changed(result))) => result,
+            Some(Reply::Change(ChangeResult(result))) => result,
             other => panic!("{other:?}"),
         }
     }
@@ -98,8 +98,8 @@ fn key(partition: i32) -> ShareKey {
     ShareKey { group_id: "g".to_owned(), topic_id: Uuid([1; 16]), partition }
 }
 
-fn accepted(offset: Offset) -> Run<Progress> {
-    Run { first: offset, last: offset, value: Progress { count: 1, state: RecordState::Acknowledged } }
+fn accepted(offset: Offset) -> OffsetRun<DeliveryState> {
+    OffsetRun { first: offset, last: offset, value: DeliveryState { count: 1, state: RecordState::Acknowledged } }
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn a_new_leader_locks_out_the_old_one_and_sees_its_last_write() {
     assert_eq!(world.read(0, 1).map(|state| state.start), Ok(5));
 
     world.holds = true;
-    let update = Update { leader_epoch: 1, start: 6, done: 0, batches: Vec::new() };
+    let update = ShareUpdate { leader_epoch: 1, start: 6, done: 0, batches: Vec::new() };
     let step = world.shard.change(ReplyToken(1).into(), key(0), 3, update.clone(), 0);
     world.follow(step);
     let step = world.shard.read(ReplyToken(2).into(), key(0), 2);

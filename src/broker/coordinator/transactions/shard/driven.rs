@@ -2,16 +2,18 @@
 
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Timestamp};
-use strandline_config::Values;
-use strandline_metadata::Image;
+use strandline_config::ConfigValues;
+use strandline_metadata::MetadataImage;
 use strandline_protocol::{EncodeError, ErrorCode};
 
-use super::{Answer, Call, Reply, Request, Step, TransactionConfig, TransactionShard};
-use crate::machine::{Coordinator, Producer, WriteId};
+use super::{
+    ClusterCall, ClusterCallResult, ProducerIdRequest, Reply, TransactionConfig, TransactionResult, TransactionShard,
+};
+use crate::machine::{Coordinator, ProducerIdAndEpoch, WriteId};
 use crate::records::RecordError;
 use crate::step::write_error;
-use crate::transactions::partitions::JoinReply;
-use crate::transactions::records::Record;
+use crate::transactions::partitions::AddPartitionsReply;
+use crate::transactions::records::TransactionRecord;
 
 /// The feature that sets the protocol of transactions.
 const FEATURE: &str = "transaction.version";
@@ -19,54 +21,54 @@ const FEATURE: &str = "transaction.version";
 const MAX_RECORDS_A_WRITE: usize = 1_000;
 
 impl Coordinator for TransactionShard {
-    type Record = Record;
+    type Record = TransactionRecord;
     type Reply = Reply;
-    type Call = Call;
-    type Answer = Answer;
+    type Call = ClusterCall;
+    type Answer = ClusterCallResult;
 
-    fn configured(values: &Values) -> TransactionShard {
+    fn configured(values: &ConfigValues) -> TransactionShard {
         TransactionShard::new(TransactionConfig::new(values))
     }
 
-    fn encode(record: &Record) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+    fn encode(record: &TransactionRecord) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         record.encode()
     }
 
-    fn replay(&mut self, key: Bytes, value: Option<Bytes>, _: Option<Producer>) -> Result<(), RecordError> {
-        match Record::decode(key, value)? {
+    fn replay(&mut self, key: Bytes, value: Option<Bytes>, _: Option<ProducerIdAndEpoch>) -> Result<(), RecordError> {
+        match TransactionRecord::decode(key, value)? {
             Some((id, value)) => self.apply(&id, value),
             None => tracing::warn!("skipped a record of a later version in __transaction_state"),
         }
         Ok(())
     }
 
-    fn replay_marker(&mut self, _: Producer, _: bool) {}
+    fn replay_marker(&mut self, _: ProducerIdAndEpoch, _: bool) {}
 
-    fn on_loaded(&mut self, epoch: LeaderEpoch, now: Timestamp) -> Step {
+    fn on_loaded(&mut self, epoch: LeaderEpoch, now: Timestamp) -> TransactionResult {
         self.epoch = epoch;
         self.next_expiry = Some(now.saturating_add(self.config.expiration_check_interval_ms));
-        let mut step = Step::default();
+        let mut step = TransactionResult::default();
         // Each partition gets its marker again, because it is not known which have one.
         let ids: Vec<String> = self.entries.keys().cloned().collect();
         ids.iter().for_each(|id| self.send_markers(&mut step, id, now));
         step
     }
 
-    fn on_metadata(&mut self, image: &Image, _deleted: &[&str], _now: Timestamp) -> Step {
+    fn on_metadata(&mut self, image: &MetadataImage, _deleted: &[&str], _now: Timestamp) -> TransactionResult {
         self.level = image.features().get(FEATURE).copied().unwrap_or(0);
-        Step::default()
+        TransactionResult::default()
     }
 
-    fn on_late(&mut self, id: WriteId, error: ErrorCode, _now: Timestamp) -> Step {
-        let mut step = Step::default();
+    fn on_late(&mut self, id: WriteId, error: ErrorCode, _now: Timestamp) -> TransactionResult {
+        let mut step = TransactionResult::default();
         // Until the change is replicated, the repeated request gets CONCURRENT_TRANSACTIONS.
         let reply = self.writes.get_mut(&id).and_then(|after| after.reply.take());
         step.replies.extend(reply.map(|(token, reply)| (token, reply.failed(error))));
         step
     }
 
-    fn on_written(&mut self, id: WriteId, result: Result<(), ErrorCode>, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    fn on_written(&mut self, id: WriteId, result: Result<(), ErrorCode>, now: Timestamp) -> TransactionResult {
+        let mut step = TransactionResult::default();
         let Some(after) = self.writes.remove(&id) else { return step };
         for (id, value) in after.changes {
             if result.is_ok() {
@@ -84,10 +86,10 @@ impl Coordinator for TransactionShard {
         step
     }
 
-    fn on_answer(&mut self, answer: Answer, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    fn on_answer(&mut self, answer: ClusterCallResult, now: Timestamp) -> TransactionResult {
+        let mut step = TransactionResult::default();
         match answer {
-            Answer::ProducerId(allocated) => {
+            ClusterCallResult::ProducerId(allocated) => {
                 self.spare_ids.extend(allocated.ok());
                 let Some(request) = self.waiting.pop_front() else { return step };
                 match allocated {
@@ -95,14 +97,14 @@ impl Coordinator for TransactionShard {
                     Err(code) => self.refuse(&mut step, request, code, now),
                 }
             }
-            Answer::Marked(marker) => {
+            ClusterCallResult::Marked(marker) => {
                 let id = &marker.transactional_id;
                 let Some(entry) = self.entries.get_mut(id) else { return step };
                 if entry.unmarked.remove(&marker.partition) && entry.unmarked.is_empty() {
                     self.send_markers(&mut step, id, now);
                 }
             }
-            Answer::Rested(id) => self.send_markers(&mut step, &id, now),
+            ClusterCallResult::Rested(id) => self.send_markers(&mut step, &id, now),
         }
         step
     }
@@ -112,12 +114,12 @@ impl Coordinator for TransactionShard {
         [open, self.next_expiry].into_iter().flatten().min()
     }
 
-    fn on_time(&mut self, now: Timestamp) -> Step {
-        let mut step = Step::default();
+    fn on_time(&mut self, now: Timestamp) -> TransactionResult {
+        let mut step = TransactionResult::default();
         while let Some((_, id)) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now).cloned() {
             // If the transaction is still open by then, it is aborted once more.
             self.set_deadline(&id, Some(now.saturating_add(self.config.abort_retry_ms.max(1))));
-            step.extend(self.handle(Request::TimeOut(id), now));
+            step.extend(self.handle(ProducerIdRequest::TimeOut(id), now));
         }
         if self.next_expiry.is_some_and(|moment| moment <= now) {
             self.next_expiry = Some(now.saturating_add(self.config.expiration_check_interval_ms));
@@ -132,8 +134,8 @@ impl Coordinator for TransactionShard {
         !open.is_empty()
     }
 
-    fn unload(&mut self, _: Timestamp) -> Step {
-        let mut step = Step::default();
+    fn unload(&mut self, _: Timestamp) -> TransactionResult {
+        let mut step = TransactionResult::default();
         for after in std::mem::take(&mut self.writes).into_values() {
             step.replies.extend(after.reply.map(|(token, reply)| (token, reply.failed(ErrorCode::NOT_COORDINATOR))));
         }
@@ -148,26 +150,26 @@ impl Coordinator for TransactionShard {
 impl TransactionShard {
     /// Allows other changes of an id after a write failed. The end of a transaction is written again, because the client
     /// has its answer already.
-    fn take_back(&mut self, step: &mut Step, id: &str, _now: Timestamp) {
+    fn take_back(&mut self, step: &mut TransactionResult, id: &str, _now: Timestamp) {
         let Some(entry) = self.entries.get_mut(id) else { return };
         match &entry.stored {
             None => drop(self.entries.remove(id)),
-            Some(transaction) if transaction.state.is_prepared() => step.calls.push(Call::Rest(id.to_owned())),
+            Some(transaction) if transaction.state.is_prepared() => step.calls.push(ClusterCall::Rest(id.to_owned())),
             Some(_) => entry.is_changing = false,
         }
     }
 
     /// Answers a request for which there is no producer id.
-    fn refuse(&mut self, step: &mut Step, request: Request, code: ErrorCode, now: Timestamp) {
+    fn refuse(&mut self, step: &mut TransactionResult, request: ProducerIdRequest, code: ErrorCode, now: Timestamp) {
         tracing::warn!(%code, "could not allocate a producer id for a transaction");
-        if let Request::TimeOut(id) = &request {
+        if let ProducerIdRequest::TimeOut(id) = &request {
             self.set_deadline(id, Some(now.saturating_add(self.config.abort_retry_ms.max(1))));
         }
         request.fail(step, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
     }
 
     /// Forgets the ids that were not used for `transactional.id.expiration.ms`.
-    fn expire(&mut self, step: &mut Step, now: Timestamp) {
+    fn expire(&mut self, step: &mut TransactionResult, now: Timestamp) {
         let limit = now.saturating_sub(self.config.expiration_ms);
         let expired = self.entries.iter().filter(|(_, entry)| {
             let is_unused =
@@ -181,13 +183,13 @@ impl TransactionShard {
     }
 }
 
-impl Request {
+impl ProducerIdRequest {
     /// Answers the client, if there is one, with an error.
-    fn fail(self, step: &mut Step, code: ErrorCode) {
+    fn fail(self, step: &mut TransactionResult, code: ErrorCode) {
         match self {
-            Request::Init(token, _) => step.reply(token, Err(code)),
-            Request::End(token, _) => step.reply(token, Err(code)),
-            Request::TimeOut(_) => {}
+            ProducerIdRequest::Init(token, _) => step.reply(token, Err(code)),
+            ProducerIdRequest::End(token, _) => step.reply(token, Err(code)),
+            ProducerIdRequest::TimeOut(_) => {}
         }
     }
 }
@@ -198,7 +200,7 @@ impl Reply {
         let code = write_error(error);
         match self {
             Reply::Init(_) => Reply::Init(Err(code)),
-            Reply::Join(_) => Reply::Join(JoinReply(code)),
+            Reply::Join(_) => Reply::Join(AddPartitionsReply(code)),
             Reply::End(_) => Reply::End(Err(code)),
             Reply::Settle(settled) => Reply::Settle(settled),
         }

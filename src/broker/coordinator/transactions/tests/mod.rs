@@ -17,7 +17,7 @@ const TIMEOUT: i32 = 60_000;
 const COORDINATOR_EPOCH: i32 = 3;
 
 fn config() -> TransactionConfig {
-    TransactionConfig::new(&Values::broker::<_, &str, &str>([]).unwrap().0)
+    TransactionConfig::new(&ConfigValues::broker::<_, &str, &str>([]).unwrap().0)
 }
 
 /// A shard with its log and its clock. Writes and markers succeed at once, unless a test holds them back.
@@ -32,9 +32,9 @@ struct World {
     write_error: Option<ErrorCode>,
     /// Whether markers wait for [`World::deliver`].
     holds_markers: bool,
-    markers: VecDeque<Marker>,
+    markers: VecDeque<TxnMarker>,
     /// The markers that the partitions got, in their order.
-    written: Vec<Marker>,
+    written: Vec<TxnMarker>,
     /// The ids whose end must be written again.
     resting: Vec<String>,
 }
@@ -43,7 +43,7 @@ impl World {
     /// Returns a world at a level of `transaction.version`.
     fn at(level: i16) -> World {
         let mut shard = TransactionShard::new(config());
-        assert_eq!(shard.on_loaded(COORDINATOR_EPOCH, 1_000), Step::default());
+        assert_eq!(shard.on_loaded(COORDINATOR_EPOCH, 1_000), TransactionResult::default());
         shard.level = level;
         World {
             shard,
@@ -65,7 +65,7 @@ impl World {
         ReplyToken(self.next_token)
     }
 
-    fn take(&mut self, step: Step) {
+    fn take(&mut self, step: TransactionResult) {
         for (token, reply) in step.replies {
             assert!(self.replies.insert(token, reply).is_none(), "{token:?} is answered twice");
         }
@@ -80,19 +80,19 @@ impl World {
         }
         for call in step.calls {
             let answer = match call {
-                Call::AllocateProducerId => {
+                ClusterCall::AllocateProducerId => {
                     self.next_id += 1;
-                    Answer::ProducerId(Ok(self.next_id))
+                    ClusterCallResult::ProducerId(Ok(self.next_id))
                 }
-                Call::WriteMarker(marker) if self.holds_markers => {
+                ClusterCall::WriteMarker(marker) if self.holds_markers => {
                     self.markers.push_back(marker);
                     continue;
                 }
-                Call::WriteMarker(marker) => {
+                ClusterCall::WriteMarker(marker) => {
                     self.written.push(marker.clone());
-                    Answer::Marked(marker)
+                    ClusterCallResult::Marked(marker)
                 }
-                Call::Rest(id) => {
+                ClusterCall::Rest(id) => {
                     self.resting.push(id);
                     continue;
                 }
@@ -106,11 +106,11 @@ impl World {
     fn deliver(&mut self) {
         while let Some(marker) = self.markers.pop_front() {
             self.written.push(marker.clone());
-            let step = self.shard.on_answer(Answer::Marked(marker), self.now);
+            let step = self.shard.on_answer(ClusterCallResult::Marked(marker), self.now);
             self.take(step);
         }
         for id in std::mem::take(&mut self.resting) {
-            let step = self.shard.on_answer(Answer::Rested(id), self.now);
+            let step = self.shard.on_answer(ClusterCallResult::Rested(id), self.now);
             self.take(step);
         }
     }
@@ -126,7 +126,7 @@ impl World {
         self.now = end;
     }
 
-    fn init(&mut self, id: &str, current: Option<Producer>) -> InitReply {
+    fn init(&mut self, id: &str, current: Option<ProducerIdAndEpoch>) -> InitReply {
         let token = self.token();
         let request = InitRequest { transactional_id: id.to_owned(), timeout_ms: TIMEOUT, current };
         let step = self.shard.init(token.into(), request, self.now);
@@ -137,18 +137,18 @@ impl World {
         }
     }
 
-    fn join(&mut self, id: &str, producer: Producer, partitions: &[i32], version: i16) -> ErrorCode {
+    fn join(&mut self, id: &str, producer: ProducerIdAndEpoch, partitions: &[i32], version: i16) -> ErrorCode {
         let token = self.token();
         let request = join(id, producer, partitions, version);
         let step = self.shard.join(token.into(), &request, self.now);
         self.take(step);
         match &self.replies[&token] {
-            Reply::Join(JoinReply(code)) => *code,
+            Reply::Join(AddPartitionsReply(code)) => *code,
             other => panic!("{other:?} is no answer to AddPartitionsToTxn"),
         }
     }
 
-    fn end(&mut self, id: &str, producer: Producer, committed: bool, version: i16) -> EndReply {
+    fn end(&mut self, id: &str, producer: ProducerIdAndEpoch, committed: bool, version: i16) -> EndReply {
         let token = self.token();
         let request = EndRequest { transactional_id: id.to_owned(), producer, committed, version };
         let step = self.shard.end(token.into(), request, self.now);
@@ -174,7 +174,7 @@ impl World {
     }
 
     /// Returns a new producer with a transaction over these partitions.
-    fn begin(&mut self, id: &str, partitions: &[i32], version: i16) -> Producer {
+    fn begin(&mut self, id: &str, partitions: &[i32], version: i16) -> ProducerIdAndEpoch {
         let producer = self.init(id, None).unwrap();
         assert_eq!(self.join(id, producer, partitions, version), ErrorCode::NONE);
         producer
@@ -206,11 +206,11 @@ impl World {
     }
 }
 
-fn join(id: &str, producer: Producer, partitions: &[i32], version: i16) -> JoinRequest {
+fn join(id: &str, producer: ProducerIdAndEpoch, partitions: &[i32], version: i16) -> AddPartitionsRequest {
     let partitions = partitions.iter().map(|partition| TopicPartition::new("t", *partition)).collect();
-    JoinRequest { transactional_id: id.to_owned(), producer, partitions, version }
+    AddPartitionsRequest { transactional_id: id.to_owned(), producer, partitions, version }
 }
 
-fn epoch(producer: Producer, epoch: i16) -> Producer {
-    Producer { epoch, ..producer }
+fn epoch(producer: ProducerIdAndEpoch, epoch: i16) -> ProducerIdAndEpoch {
+    ProducerIdAndEpoch { epoch, ..producer }
 }

@@ -19,7 +19,7 @@ fn each_start_of_a_producer_fences_the_one_before() {
 fn invalid_requests_are_refused_before_anything_is_written() {
     let mut world = World::at(2);
     assert_eq!(world.init("", None), Err(ErrorCode::INVALID_REQUEST));
-    let unknown = Producer { id: 5, epoch: 0 };
+    let unknown = ProducerIdAndEpoch { id: 5, epoch: 0 };
     assert_eq!(world.join("a", unknown, &[0], 2), ErrorCode::INVALID_PRODUCER_ID_MAPPING);
     assert_eq!(world.end("a", unknown, true, 2), Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING));
     for (timeout_ms, expected) in [(0, false), (-1, false), (900_000, true), (900_001, false)] {
@@ -60,7 +60,10 @@ fn a_repeated_request_gets_the_producer_that_the_lost_answer_contained() {
     // Another producer has begun since.
     let third = world.init("a", None).unwrap();
     assert_eq!(world.init("a", Some(second)), Err(ErrorCode::PRODUCER_FENCED));
-    assert_eq!(world.init("a", Some(Producer { id: 1, epoch: third.epoch })), Err(ErrorCode::PRODUCER_FENCED));
+    assert_eq!(
+        world.init("a", Some(ProducerIdAndEpoch { id: 1, epoch: third.epoch })),
+        Err(ErrorCode::PRODUCER_FENCED)
+    );
 }
 
 #[test]
@@ -80,8 +83,8 @@ fn without_a_producer_id_at_hand_the_client_asks_again() {
     let mut world = World::at(2);
     let request = InitRequest { transactional_id: "a".to_owned(), timeout_ms: TIMEOUT, current: None };
     let step = world.shard.init(ReplyToken(1).into(), request, world.now);
-    assert_eq!((step.calls, step.replies.len()), (vec![Call::AllocateProducerId], 0));
-    let step = world.shard.on_answer(Answer::ProducerId(Err(ErrorCode::REQUEST_TIMED_OUT)), world.now);
+    assert_eq!((step.calls, step.replies.len()), (vec![ClusterCall::AllocateProducerId], 0));
+    let step = world.shard.on_answer(ClusterCallResult::ProducerId(Err(ErrorCode::REQUEST_TIMED_OUT)), world.now);
     assert_eq!(step.replies, [(ReplyToken(1), Reply::Init(Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)))]);
     assert!(world.shard.stored("a").is_none());
 }

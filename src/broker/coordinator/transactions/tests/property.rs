@@ -36,8 +36,8 @@ fn event() -> impl Strategy<Value = Event> {
 /// A client: its producer, and the one before its last EndTxn.
 #[derive(Clone, Copy)]
 struct Client {
-    producer: Producer,
-    before: Producer,
+    producer: ProducerIdAndEpoch,
+    before: ProducerIdAndEpoch,
 }
 
 fn happen(world: &mut World, clients: &mut [Option<Client>; 2], version: i16, event: &Event) {

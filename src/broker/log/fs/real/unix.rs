@@ -13,16 +13,16 @@ use rustix::io::Errno;
 use rustix::process::{Flock, FlockType};
 
 use crate::fs::map::FileMap;
-use crate::fs::{Map, Stat, Volume};
+use crate::fs::{FileStat, MappedFile, VolumeSpace};
 
 /// The maximum number of parts in one vectored write (Linux's `IOV_MAX`).
 const MAX_PARTS: usize = 1024;
 
-pub(super) fn stat(path: &Path) -> io::Result<Stat> {
+pub(super) fn stat(path: &Path) -> io::Result<FileStat> {
     let data = fs::metadata(path)?;
     let modified = data.mtime().saturating_mul(1000).saturating_add(data.mtime_nsec() / 1_000_000);
     let is_linked = data.is_file() && data.nlink() > 1;
-    Ok(Stat { len: data.len(), modified, is_linked, id: (data.dev(), data.ino()) })
+    Ok(FileStat { len: data.len(), modified, is_linked, id: (data.dev(), data.ino()) })
 }
 
 pub(super) fn set_access(path: &Path, like: Option<&Path>) -> io::Result<()> {
@@ -73,10 +73,10 @@ pub(super) fn link(file: &Path, name: &Path) -> io::Result<()> {
     fs::hard_link(file, name)
 }
 
-pub(super) fn volume(dir: &Path) -> io::Result<Volume> {
+pub(super) fn volume(dir: &Path) -> io::Result<VolumeSpace> {
     let volume = rustix::fs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(volume.f_frsize);
-    Ok(Volume { total: bytes(volume.f_blocks), usable: bytes(volume.f_bavail) })
+    Ok(VolumeSpace { total: bytes(volume.f_blocks), usable: bytes(volume.f_bavail) })
 }
 
 pub(super) fn open_files_limit() -> Option<u64> {
@@ -160,6 +160,6 @@ pub(super) fn write_at(file: &fs::File, mut position: u64, mut parts: &mut [IoSl
     Ok(position)
 }
 
-pub(super) fn map(file: &fs::File, len: u64) -> io::Result<Arc<dyn Map>> {
+pub(super) fn map(file: &fs::File, len: u64) -> io::Result<Arc<dyn MappedFile>> {
     Ok(Arc::new(FileMap::new(file, len)?))
 }

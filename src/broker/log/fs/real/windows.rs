@@ -19,7 +19,7 @@ use windows_sys::Win32::Storage::FileSystem::{
 };
 use windows_sys::Win32::System::IO::OVERLAPPED;
 
-use crate::fs::{Map, Stat, Volume};
+use crate::fs::{FileStat, MappedFile, VolumeSpace};
 
 /// The milliseconds from 1601, when the times of files begin, to 1970.
 const BEFORE_1970: i64 = 11_644_473_600_000;
@@ -34,14 +34,14 @@ fn checked(result: i32) -> io::Result<()> {
     if result == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-pub(super) fn stat(path: &Path) -> io::Result<Stat> {
+pub(super) fn stat(path: &Path) -> io::Result<FileStat> {
     let file =
         fs::OpenOptions::new().access_mode(FILE_READ_ATTRIBUTES).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)?;
     let (data, mut more) = (file.metadata()?, BY_HANDLE_FILE_INFORMATION::default());
     // SAFETY: the file is open, and `more` may be written.
     checked(unsafe { GetFileInformationByHandle(file.as_raw_handle(), &mut more) })?;
     let number = long_number(&file).unwrap_or(u64::from(more.nFileIndexHigh) << 32 | u64::from(more.nFileIndexLow));
-    Ok(Stat {
+    Ok(FileStat {
         len: data.len(),
         modified: (data.last_write_time() / 10_000) as i64 - BEFORE_1970,
         is_linked: data.is_file() && more.nNumberOfLinks > 1,
@@ -77,10 +77,10 @@ pub(super) fn link(file: &Path, name: &Path) -> io::Result<()> {
     fs::hard_link(file, name)
 }
 
-pub(super) fn volume(dir: &Path) -> io::Result<Volume> {
+pub(super) fn volume(dir: &Path) -> io::Result<VolumeSpace> {
     // The name of a shared folder must end with a backslash.
     let name: Vec<u16> = fs::canonicalize(dir)?.join("").as_os_str().encode_wide().chain([0]).collect();
-    let mut volume = Volume { total: 0, usable: 0 };
+    let mut volume = VolumeSpace { total: 0, usable: 0 };
     // SAFETY: the name ends with a zero, the two numbers may be written, and the third is optional.
     checked(unsafe { GetDiskFreeSpaceExW(name.as_ptr(), &mut volume.usable, &mut volume.total, null_mut()) })?;
     Ok(volume)
@@ -152,6 +152,6 @@ pub(super) fn write_at(file: &fs::File, mut position: u64, parts: &mut [IoSlice<
     Ok(position)
 }
 
-pub(super) fn map(_file: &fs::File, _len: u64) -> io::Result<Arc<dyn Map>> {
+pub(super) fn map(_file: &fs::File, _len: u64) -> io::Result<Arc<dyn MappedFile>> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "files are read, not mapped, on Windows: use RealFs::shared()"))
 }

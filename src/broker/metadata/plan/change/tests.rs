@@ -1,7 +1,7 @@
 //! Elections while no replica is in sync (KIP-966), by example.
 
-use strandline_config::Values;
-use strandline_config::alter::Alteration;
+use strandline_config::ConfigValues;
+use strandline_config::alter::AlterConfigOp;
 use strandline_protocol::{ErrorCode, Str};
 
 use super::super::failover::tests::{apply, cluster, fence, isr_request, unfence};
@@ -10,21 +10,21 @@ use crate::plan::{self, Registration};
 use crate::records::{FeatureLevelRecord, MetadataRecord};
 
 /// A partition on brokers 1, 2 and 3 with a minimum of two in-sync replicas. Replicas stay eligible.
-fn eligible() -> Image {
+fn eligible() -> MetadataImage {
     let mut image = cluster(&[&[1, 2, 3]]);
     keep(&mut image);
     image
 }
 
 /// Keeps replicas eligible, with a minimum of two in-sync replicas.
-pub(in crate::plan) fn keep(image: &mut Image) {
+pub(in crate::plan) fn keep(image: &mut MetadataImage) {
     let feature = FeatureLevelRecord { name: Str::from(ELIGIBLE_FEATURE), feature_level: 1 };
     let min = super::super::configs::config_record(ResourceType::Broker, "", MIN_IN_SYNC, Some("2"));
     apply(image, [MetadataRecord::FeatureLevel(feature), min]);
 }
 
 /// Restarts a broker after a clean or unclean shutdown.
-pub(in crate::plan) fn restart(image: &mut Image, id: NodeId, clean: bool) {
+pub(in crate::plan) fn restart(image: &mut MetadataImage, id: NodeId, clean: bool) {
     let known = image.broker(id).unwrap();
     let previous_epoch = if clean { known.epoch } else { -1 };
     let log_dir = known.log_dirs[0];
@@ -34,13 +34,13 @@ pub(in crate::plan) fn restart(image: &mut Image, id: NodeId, clean: bool) {
 }
 
 /// Returns the leader, ISR, eligible replicas, last leader, and whether the partition is recovering.
-fn state(image: &Image) -> (NodeId, &[NodeId], &[NodeId], &[NodeId], bool) {
+fn state(image: &MetadataImage) -> (NodeId, &[NodeId], &[NodeId], &[NodeId], bool) {
     let partition = image.partition("t", 0).unwrap();
     let PartitionImage { leader, isr, eligible, last_known_eligible, recovering, .. } = partition;
     (*leader, isr, eligible, last_known_eligible, *recovering)
 }
 
-fn alter(image: &mut Image, isr: &[NodeId]) {
+fn alter(image: &mut MetadataImage, isr: &[NodeId]) {
     let records = plan::alter_isr(image, &isr_request(image, isr)).unwrap();
     apply(image, records);
 }
@@ -139,16 +139,17 @@ fn changing_min_insync_replicas_clears_eligible_replicas() {
     [3, 2].into_iter().for_each(|id| fence(&mut image, id));
     assert_eq!(state(&image).2, [2]);
     let none: [(&str, &str); 0] = [];
-    let values = std::sync::Arc::new(Values::broker(none).unwrap().0);
-    let set = |value: &str| vec![(MIN_IN_SYNC.to_owned(), Alteration::Set(value.to_owned()))];
-    let altered = |image: &Image, kind, name, changes| plan::alter_configs(image, &values, (kind, name), changes);
+    let values = std::sync::Arc::new(ConfigValues::broker(none).unwrap().0);
+    let set = |value: &str| vec![(MIN_IN_SYNC.to_owned(), AlterConfigOp::Set(value.to_owned()))];
+    let altered =
+        |image: &MetadataImage, kind, name, changes| plan::alter_configs(image, &values, (kind, name), changes);
     // Broker 2 lacks the records that broker 1 acknowledges alone from now on.
     let records = altered(&image, ResourceType::Topic, "t", set("1")).unwrap();
     apply(&mut image, records);
     assert_eq!(state(&image), (1, &[1][..], &[][..], &[][..], false));
     let refused = |name, changes| altered(&image, ResourceType::Broker, name, changes).unwrap_err().code;
     assert_eq!(refused("1", set("1")), ErrorCode::INVALID_CONFIG, "it is one for all brokers");
-    assert_eq!(refused("", vec![(MIN_IN_SYNC.to_owned(), Alteration::Delete)]), ErrorCode::INVALID_CONFIG);
+    assert_eq!(refused("", vec![(MIN_IN_SYNC.to_owned(), AlterConfigOp::Delete)]), ErrorCode::INVALID_CONFIG);
 }
 
 #[test]

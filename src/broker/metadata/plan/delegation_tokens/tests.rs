@@ -16,7 +16,7 @@ fn user(name: &str) -> Principal {
 }
 
 /// Applies records after encoding and decoding them, as if they came from disk.
-fn apply(image: &mut Image, records: Vec<MetadataRecord>) {
+fn apply(image: &mut MetadataImage, records: Vec<MetadataRecord>) {
     for record in records {
         image.apply(&MetadataRecord::decode(record.encode().unwrap()).unwrap()).unwrap();
     }
@@ -24,7 +24,7 @@ fn apply(image: &mut Image, records: Vec<MetadataRecord>) {
 
 /// A cluster with a token that `owner` created at time 0 and `renewer` may renew.
 struct Story {
-    image: Image,
+    image: MetadataImage,
     token: DelegationToken,
     hmac: Vec<u8>,
 }
@@ -34,7 +34,7 @@ impl Story {
         let new_token =
             NewToken { owner: user("owner"), requester: user("owner"), renewers: vec![user("renewer")], max_lifetime };
         let (token, records) = create_token(&rules(), new_token, 0);
-        let mut image = Image::default();
+        let mut image = MetadataImage::default();
         apply(&mut image, records);
         assert_eq!(image.delegation_tokens().get(&token.id), Some(&token));
         let hmac = rules().key.hmac(&token.id);
@@ -51,7 +51,7 @@ impl Story {
         self.done(expired)
     }
 
-    fn done(&mut self, plan: Result<(Timestamp, Vec<MetadataRecord>), Refusal>) -> Result<Timestamp, ErrorCode> {
+    fn done(&mut self, plan: Result<(Timestamp, Vec<MetadataRecord>), ApiError>) -> Result<Timestamp, ErrorCode> {
         let (expires, records) = plan.map_err(|refusal| refusal.code)?;
         apply(&mut self.image, records);
         Ok(expires)
@@ -105,7 +105,7 @@ fn a_token_expires_after_a_period_or_at_once() {
     assert!(story.exists());
     assert_eq!(story.expire("owner", -1, HOUR + 1), Ok(HOUR + 1));
     assert!(!story.exists());
-    assert_eq!(story.image, Image::default());
+    assert_eq!(story.image, MetadataImage::default());
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn expired_tokens_are_removed() {
 #[test]
 fn a_snapshot_has_the_tokens() {
     let story = Story::begin(-1);
-    let mut restored = Image::default();
+    let mut restored = MetadataImage::default();
     apply(&mut restored, story.image.records());
     assert_eq!(restored, story.image);
     assert!(!format!("{restored:?}").contains("hush"));

@@ -8,8 +8,8 @@ use super::*;
 use crate::plan::{Registration, register_broker, unfence_broker};
 
 /// Creates a cluster of this version with brokers 1 and 2, with or without eligible replicas.
-fn cluster(eligible: bool) -> Image {
-    let mut image = Image::default();
+fn cluster(eligible: bool) -> MetadataImage {
+    let mut image = MetadataImage::default();
     apply(&mut image, bootstrap(1).into_iter().take(if eligible { 3 } else { 1 }));
     for id in [1, 2] {
         let registration = Registration::new(id, ("localhost", 9092), Uuid::random());
@@ -34,7 +34,7 @@ fn down(level: i16) -> FeatureUpdate {
 }
 
 /// Returns why an update is rejected.
-fn refusal(image: &Image, update: FeatureUpdate) -> String {
+fn refusal(image: &MetadataImage, update: FeatureUpdate) -> String {
     let refused = update_features(image, 1, &[update], 1).unwrap_err();
     assert_eq!(refused.code, ErrorCode::INVALID_UPDATE_VERSION);
     refused.message
@@ -66,7 +66,7 @@ fn upgrading_enables_eligible_leader_replicas() {
 
 #[test]
 fn an_old_broker_blocks_the_feature_until_it_registers_again() {
-    let mut image = Image::default();
+    let mut image = MetadataImage::default();
     apply(&mut image, bootstrap(1).into_iter().take(1));
     let mut registration = Registration::new(1, ("localhost", 9092), Uuid::random());
     let features = std::mem::take(&mut registration.features);
@@ -131,7 +131,7 @@ fn feature_updates_are_applied_together_or_not_at_all() {
 
 #[test]
 fn an_image_of_an_older_kafka_has_no_eligible_replicas() {
-    let mut image = Image::default();
+    let mut image = MetadataImage::default();
     apply(&mut image, [level_record(METADATA_VERSION_FEATURE, 22), level_record("tiers.version", 1)]);
     let why = "eligible.leader.replicas.version could not be set to 1 because it depends on metadata.version level 23";
     assert_eq!(refusal(&image, up(1)), format!("Invalid update version 1 for feature {ELIGIBLE_FEATURE}. {why}"));
@@ -146,9 +146,9 @@ fn an_image_of_an_older_kafka_has_no_eligible_replicas() {
 
 #[test]
 fn an_upgraded_cluster_serves_share_groups_after_its_last_broker_unless_they_are_disabled() {
-    let mut image = Image::default();
+    let mut image = MetadataImage::default();
     apply(&mut image, bootstrap(1).into_iter().take(3));
-    let register = |image: &mut Image, id: NodeId, features: usize| {
+    let register = |image: &mut MetadataImage, id: NodeId, features: usize| {
         let mut registration = Registration::new(id, ("localhost", 9092), Uuid([id as u8; 16]));
         registration.features.truncate(features);
         let records = register_broker(image, &registration, false).unwrap();
@@ -159,7 +159,7 @@ fn an_upgraded_cluster_serves_share_groups_after_its_last_broker_unless_they_are
     assert_eq!([1, 2].map(|id| register(&mut image, id, FEATURES.len())), [(0, None), (2, Some(2))]);
     let records = update_features(&image, 1, &[update(SHARE_FEATURE, 0, UpgradeType::SafeDowngrade)], 1).unwrap();
     apply(&mut image, records);
-    let mut restored = Image::default();
+    let mut restored = MetadataImage::default();
     apply(&mut restored, image.records());
     assert_eq!(register(&mut restored, 1, FEATURES.len()), (0, None));
 }

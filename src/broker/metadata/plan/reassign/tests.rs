@@ -5,34 +5,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::super::failover::tests::{BROKERS, apply, cluster, fence, isr_request, unfence};
-use super::super::{Election, NO_LEADER, alter_isr, delete_topic, elect_leader, prefer_leaders};
+use super::super::{ElectionType, NO_LEADER, alter_isr, delete_topic, elect_leader, prefer_leaders};
 use super::*;
 
-fn move_to(target: &[NodeId]) -> Reassign {
-    Reassign { topic: "t".into(), partition: 0, target: Some(target.to_vec()), may_change_factor: true }
+fn move_to(target: &[NodeId]) -> ReassignmentTarget {
+    ReassignmentTarget { topic: "t".into(), partition: 0, target: Some(target.to_vec()), may_change_factor: true }
 }
 
-fn cancel() -> Reassign {
-    Reassign { target: None, ..move_to(&[]) }
+fn cancel() -> ReassignmentTarget {
+    ReassignmentTarget { target: None, ..move_to(&[]) }
 }
 
-fn play(image: &mut Image, request: &Reassign) {
+fn play(image: &mut MetadataImage, request: &ReassignmentTarget) {
     let records = reassign(image, request).unwrap();
     apply(image, records);
 }
 
 /// Sets the ISR that the leader requests.
-fn in_sync(image: &mut Image, isr: &[NodeId]) {
+fn in_sync(image: &mut MetadataImage, isr: &[NodeId]) {
     let records = alter_isr(image, &isr_request(image, isr)).unwrap();
     apply(image, records);
 }
 
-fn partition(image: &Image) -> &PartitionImage {
+fn partition(image: &MetadataImage) -> &PartitionImage {
     image.partition("t", 0).unwrap()
 }
 
 /// Returns the replicas, the ISR, the added and removed replicas, and the leader.
-fn state(image: &Image) -> (&[NodeId], &[NodeId], &[NodeId], &[NodeId], NodeId) {
+fn state(image: &MetadataImage) -> (&[NodeId], &[NodeId], &[NodeId], &[NodeId], NodeId) {
     let now = partition(image);
     (&now.replicas, &now.isr, &now.adding, &now.removing, now.leader)
 }
@@ -167,15 +167,15 @@ fn a_topic_can_be_deleted_during_a_move() {
 #[test]
 fn invalid_targets_are_refused() {
     let mut image = cluster(&[&[1, 2]]);
-    let code = |image: &Image, request: &Reassign| reassign(image, request).unwrap_err().code;
+    let code = |image: &MetadataImage, request: &ReassignmentTarget| reassign(image, request).unwrap_err().code;
     for target in [&[][..], &[1, 1], &[1, 9], &[-1]] {
         assert_eq!(code(&image, &move_to(target)), ErrorCode::INVALID_REPLICA_ASSIGNMENT, "{target:?}");
     }
     let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
-    assert_eq!(code(&image, &Reassign { topic: "u".into(), ..move_to(&[1]) }), unknown);
-    assert_eq!(code(&image, &Reassign { partition: 1, ..move_to(&[1]) }), unknown);
-    assert_eq!(code(&image, &Reassign { partition: -1, ..cancel() }), unknown);
-    let same_factor = |target| Reassign { may_change_factor: false, ..move_to(target) };
+    assert_eq!(code(&image, &ReassignmentTarget { topic: "u".into(), ..move_to(&[1]) }), unknown);
+    assert_eq!(code(&image, &ReassignmentTarget { partition: 1, ..move_to(&[1]) }), unknown);
+    assert_eq!(code(&image, &ReassignmentTarget { partition: -1, ..cancel() }), unknown);
+    let same_factor = |target| ReassignmentTarget { may_change_factor: false, ..move_to(target) };
     assert_eq!(code(&image, &same_factor(&[1])), ErrorCode::INVALID_REPLICATION_FACTOR);
     play(&mut image, &same_factor(&[3, 4]));
     assert_eq!(partition(&image).replicas, [3, 4, 1, 2]);
@@ -202,7 +202,7 @@ fn preferred_leaders_are_elected_in_batches() {
     let mut image = cluster(&[&[1, 2], &[1, 3], &[1, 4], &[2, 1]]);
     for partition in 0..3 {
         let target = partition + 2;
-        play(&mut image, &Reassign { partition, ..move_to(&[target, 1]) });
+        play(&mut image, &ReassignmentTarget { partition, ..move_to(&[target, 1]) });
     }
     let (records, all) = (prefer_leaders(&image, 2), prefer_leaders(&image, 9));
     assert_eq!((records.len(), all.len()), (2, 3));
@@ -238,7 +238,7 @@ fn any_event() -> impl Strategy<Value = Event> {
 }
 
 /// Applies an event. Returns whether it was accepted.
-fn happens(image: &mut Image, event: &Event) -> bool {
+fn happens(image: &mut MetadataImage, event: &Event) -> bool {
     let plan = match event {
         Event::Fence(id) => {
             fence(image, *id);
@@ -249,8 +249,8 @@ fn happens(image: &mut Image, event: &Event) -> bool {
             return true;
         }
         Event::Alter(isr) => alter_isr(image, &isr_request(image, isr)),
-        Event::Elect(true) => elect_leader(image, "t", 0, Election::Unclean, &Default::default()),
-        Event::Elect(false) => elect_leader(image, "t", 0, Election::Preferred, &Default::default()),
+        Event::Elect(true) => elect_leader(image, "t", 0, ElectionType::Unclean, &Default::default()),
+        Event::Elect(false) => elect_leader(image, "t", 0, ElectionType::Preferred, &Default::default()),
         Event::Move(target) => reassign(image, &move_to(target)),
         Event::Cancel => reassign(image, &cancel()),
         Event::Prefer => Ok(prefer_leaders(image, 10)),

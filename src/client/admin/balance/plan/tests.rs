@@ -10,7 +10,7 @@ use super::*;
 
 /// Returns open brokers from id 0, with these racks.
 fn brokers(racks: impl IntoIterator<Item = usize>) -> Vec<Broker> {
-    (0..).zip(racks).map(|(id, rack)| Broker { id, rack: Some(rack.to_string()), role: Role::Open }).collect()
+    (0..).zip(racks).map(|(id, rack)| Broker { id, rack: Some(rack.to_string()), role: BrokerRole::Open }).collect()
 }
 
 /// Returns partitions of these sizes, with consecutive replicas on the first `used` brokers.
@@ -20,7 +20,7 @@ fn striped(sizes: impl IntoIterator<Item = u64>, factor: NodeId, used: NodeId) -
     (0..).zip(sizes).map(partition).collect()
 }
 
-fn applied(partitions: &[Partition], plan: &Plan) -> Vec<Partition> {
+fn applied(partitions: &[Partition], plan: &BalancePlan) -> Vec<Partition> {
     let mut after = partitions.to_vec();
     for (index, target) in &plan.moves {
         after[*index].replicas.clone_from(target);
@@ -55,7 +55,7 @@ fn racks(brokers: &[Broker], replicas: &[NodeId]) -> usize {
 }
 
 /// Returns the sum of `of` over all new replicas.
-fn copied(before: &[Partition], plan: &Plan, of: impl Fn(&Partition) -> u64) -> u64 {
+fn copied(before: &[Partition], plan: &BalancePlan, of: impl Fn(&Partition) -> u64) -> u64 {
     let new = |(index, target): &(usize, Vec<NodeId>)| {
         of(&before[*index]) * target.iter().filter(|id| !before[*index].replicas.contains(id)).count() as u64
     };
@@ -83,7 +83,7 @@ proptest! {
     #[test]
     fn a_balance_keeps_factors_and_racks_and_is_final((mut brokers, before) in clusters(4), closed in 0..20_usize) {
         if let Some(broker) = brokers.get_mut(closed) {
-            broker.role = Role::Closed;
+            broker.role = BrokerRole::Closed;
         }
         let plan = balance(&brokers, &before);
         for (index, target) in &plan.moves {
@@ -121,7 +121,7 @@ proptest! {
 
     #[test]
     fn a_drain_moves_exactly_the_replicas_of_its_brokers((mut brokers, before) in clusters(4), count in 1..3_usize) {
-        brokers.iter_mut().take(count).for_each(|broker| broker.role = Role::Leaving);
+        brokers.iter_mut().take(count).for_each(|broker| broker.role = BrokerRole::Leaving);
         let remaining: Vec<NodeId> = brokers.iter().skip(count).map(|broker| broker.id).collect();
         let going = |partition: &Partition| partition.replicas.iter().filter(|id| !remaining.contains(id)).count();
         let plan = match drain(&brokers, &before) {
@@ -148,7 +148,7 @@ proptest! {
 #[test]
 fn a_drain_of_an_even_cluster_leaves_it_even() {
     let (mut brokers, before) = (brokers([0; 6]), striped((0..300).map(|index| 500 + index * 7 % 1_000), 3, 6));
-    brokers[5].role = Role::Leaving;
+    brokers[5].role = BrokerRole::Leaving;
     let after = applied(&before, &drain(&brokers, &before).unwrap());
     for quantity in [bytes, replicas, leaders] {
         let (mean, distance) = spread(&sums(&brokers[..5], &after, quantity));
@@ -167,7 +167,7 @@ fn two_replicas_are_exchanged_if_no_single_one_fits() {
 fn the_lead_passes_along_a_chain_of_brokers() {
     let on = |replicas: [NodeId; 2]| Partition { replicas: replicas.to_vec(), bytes: 0 };
     let (brokers, before) = (brokers([0; 3]), [on([0, 1]), on([0, 1]), on([1, 2])]);
-    let mut layout = Layout::new(&brokers, &before);
+    let mut layout = ReplicaLayout::new(&brokers, &before);
     layout.even_leaders(&[true; 3]);
     assert_eq!(sums(&brokers, &applied(&before, &layout.plan(&before)), leaders), [1, 1, 1]);
 }

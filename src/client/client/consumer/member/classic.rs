@@ -23,17 +23,17 @@ use std::time::Duration;
 
 use strandline_common::ids::TopicPartition;
 use strandline_network::metadata::ClusterView;
-use strandline_network::offsets::{self, Committer};
+use strandline_network::offsets::{self, CommitIdentity};
 use strandline_protocol::embedded::read_assignment;
 use strandline_protocol::messages::heartbeat::HeartbeatRequest;
 use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
 use strandline_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::plan::{Assigned, Plan};
+use super::plan::{AssignmentInput, AssignmentResult};
 use super::{
-    Answer, Common, LEAVE_ATTEMPTS, Leave, Membership, Polls, Removal, Request, Settings, Step, Verdict, earliest,
-    is_unauthorized,
+    CommitErrorAction, CommonMemberState, LEAVE_ATTEMPTS, LeaveRequest, MemberConfig, MemberEffects, MemberRequest,
+    MemberResponse, Membership, PollTimer, RemovalReason, earliest, is_unauthorized,
 };
 use crate::consumer::RebalanceEvent;
 use crate::consumer::assignor::{Assignor, Member};
@@ -51,7 +51,7 @@ enum Rebalance {
     /// The next poll begins one.
     Due,
     /// A request has no answer yet.
-    Requested { stage: Stage, ticket: u64, is_sent: bool },
+    Requested { stage: RebalanceStage, ticket: u64, is_sent: bool },
     /// JoinGroup is sent again at this time.
     Again(Duration),
     /// The next poll returns this assignment.
@@ -59,7 +59,7 @@ enum Rebalance {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum RebalanceStage {
     Join,
     Assign(Assignor),
     Sync,
@@ -67,7 +67,7 @@ enum Stage {
 
 /// A LeaveGroup in progress.
 #[derive(Debug)]
-struct Farewell {
+struct PendingLeave {
     /// The member's id, or the ticket of the JoinGroup whose response has it.
     member_id: std::result::Result<String, u64>,
     reason: &'static str,
@@ -80,7 +80,7 @@ struct Farewell {
 /// A member of a classic group; see the module.
 #[derive(Debug)]
 pub struct ClassicMember {
-    common: Common,
+    common: CommonMemberState,
     /// The id for the next JoinGroup; empty if the coordinator chooses one.
     member_id: String,
     /// The current generation; -1 outside the group.
@@ -108,14 +108,14 @@ pub struct ClassicMember {
     heartbeat_failures: u32,
     /// Whether a heartbeat reported a newer generation while JoinGroup has no answer.
     is_behind: bool,
-    farewells: Vec<Farewell>,
+    farewells: Vec<PendingLeave>,
 }
 
 impl ClassicMember {
     /// Creates a member that joins with the first poll.
-    pub fn new(settings: Settings) -> ClassicMember {
+    pub fn new(settings: MemberConfig) -> ClassicMember {
         ClassicMember {
-            common: Common::new(settings),
+            common: CommonMemberState::new(settings),
             member_id: String::new(),
             generation: -1,
             committer: (String::new(), -1),
@@ -150,10 +150,10 @@ impl ClassicMember {
     }
 
     /// Does what is due, and ends the step.
-    fn advance(&mut self, now: Duration) -> Step {
+    fn advance(&mut self, now: Duration) -> MemberEffects {
         if self.is_active() && self.common.is_forgotten(now) {
             self.begin_leaving("no poll for max.poll.interval.ms", now);
-            self.remove(Removal::NotPolled);
+            self.remove(RemovalReason::NotPolled);
         }
         if matches!(self.rebalance, Rebalance::Again(at) if at <= now) {
             self.join();
@@ -219,10 +219,10 @@ impl ClassicMember {
             reason: None,
         };
         self.is_behind = false;
-        self.ask(Stage::Join, Request::Join(request));
+        self.ask(RebalanceStage::Join, MemberRequest::Join(request));
     }
 
-    fn ask(&mut self, stage: Stage, request: Request) {
+    fn ask(&mut self, stage: RebalanceStage, request: MemberRequest) {
         let ticket = self.common.ask(request);
         self.rebalance = Rebalance::Requested { stage, ticket, is_sent: false };
     }
@@ -244,7 +244,7 @@ impl ClassicMember {
             return self.fail(ClientError::invalid(text));
         };
         let leads = response.leader == response.member_id;
-        let plan = if leads { Plan::read(group, assignor, response).map(Some) } else { Ok(None) };
+        let plan = if leads { AssignmentInput::read(group, assignor, response).map(Some) } else { Ok(None) };
         self.member_id = response.member_id.to_string();
         self.generation = response.generation_id;
         self.committer = (self.member_id.clone(), self.generation);
@@ -255,7 +255,7 @@ impl ClassicMember {
         self.heartbeat_at = now + self.common.settings.heartbeat_interval;
         self.counts = None;
         match plan {
-            Ok(Some(plan)) => self.ask(Stage::Assign(assignor), Request::Assign(plan)),
+            Ok(Some(plan)) => self.ask(RebalanceStage::Assign(assignor), MemberRequest::Assign(plan)),
             Ok(None) => self.sync(assignor, Vec::new()),
             Err(error) => self.fail(error),
         }
@@ -271,7 +271,7 @@ impl ClassicMember {
             protocol_name: Some(Str::from_static(assignor.name())),
             assignments,
         };
-        self.ask(Stage::Sync, Request::Sync(request));
+        self.ask(RebalanceStage::Sync, MemberRequest::Sync(request));
     }
 
     fn synced(&mut self, response: SyncGroupResponse, now: Duration) {
@@ -294,13 +294,13 @@ impl ClassicMember {
         let error = ClientError::kafka(code, format!("{action} group {}", self.common.settings.group));
         match code {
             ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION => {
-                self.remove(Removal::ByCoordinator(code));
+                self.remove(RemovalReason::ByCoordinator(code));
                 if !self.is_lost {
                     self.join_again(now);
                 }
             }
             ErrorCode::FENCED_INSTANCE_ID => {
-                self.remove(Removal::ByCoordinator(code));
+                self.remove(RemovalReason::ByCoordinator(code));
                 self.common.error = Some(error);
             }
             ErrorCode::REBALANCE_IN_PROGRESS => self.join_again(now),
@@ -337,7 +337,7 @@ impl ClassicMember {
     /// Handles a request that the coordinator did not permit. It removes a member whose heartbeats are all refused.
     fn refused(&mut self, code: ErrorCode, now: Duration) {
         if is_unauthorized(code) && self.generation >= 0 && self.common.is_refused_for_long(now) {
-            self.remove(Removal::ByCoordinator(code));
+            self.remove(RemovalReason::ByCoordinator(code));
         }
     }
 
@@ -348,14 +348,14 @@ impl ClassicMember {
             member_id: self.member_id.as_str().into(),
             group_instance_id: self.instance_id(),
         };
-        self.heartbeat = Some(self.common.ask(Request::Heartbeat(request)));
+        self.heartbeat = Some(self.common.ask(MemberRequest::Heartbeat(request)));
         self.heartbeat_at = now + self.common.settings.heartbeat_interval;
     }
 
     /// Handles the answer to the heartbeat of the current generation; `None` if there was none.
     fn heartbeat_answered(&mut self, code: Option<ErrorCode>, now: Duration) {
         self.heartbeat = None;
-        let joins = matches!(self.rebalance, Rebalance::Requested { stage: Stage::Join, .. });
+        let joins = matches!(self.rebalance, Rebalance::Requested { stage: RebalanceStage::Join, .. });
         match code {
             Some(ErrorCode::NONE) => self.accepted(now),
             Some(ErrorCode::REBALANCE_IN_PROGRESS) => {
@@ -368,10 +368,10 @@ impl ClassicMember {
             Some(ErrorCode::ILLEGAL_GENERATION) if joins && !self.is_behind => self.is_behind = true,
             Some(ErrorCode::ILLEGAL_GENERATION) if joins => self.join(),
             Some(code @ (ErrorCode::ILLEGAL_GENERATION | ErrorCode::UNKNOWN_MEMBER_ID)) => {
-                self.remove(Removal::ByCoordinator(code));
+                self.remove(RemovalReason::ByCoordinator(code));
             }
             Some(code @ ErrorCode::FENCED_INSTANCE_ID) => {
-                self.remove(Removal::ByCoordinator(code));
+                self.remove(RemovalReason::ByCoordinator(code));
                 let context = format!("heartbeat to group {}", self.common.settings.group);
                 self.common.error = Some(ClientError::kafka(code, context));
             }
@@ -387,12 +387,12 @@ impl ClassicMember {
     }
 
     /// Handles the end of the membership: the partitions are lost, and commits fail until the member has joined again.
-    fn remove(&mut self, removal: Removal) {
+    fn remove(&mut self, removal: RemovalReason) {
         self.common.removal = Some(removal);
         self.is_lost = !self.owned.is_empty();
         self.generation = -1;
         // Only the generation was wrong: the coordinator may still know the member, and wait for it.
-        if removal != Removal::ByCoordinator(ErrorCode::ILLEGAL_GENERATION) {
+        if removal != RemovalReason::ByCoordinator(ErrorCode::ILLEGAL_GENERATION) {
             self.member_id.clear();
         }
         self.previous = (Vec::new(), -1);
@@ -434,10 +434,10 @@ impl ClassicMember {
         }
         let member_id = match self.rebalance {
             _ if !self.member_id.is_empty() => Ok(self.member_id.clone()),
-            Rebalance::Requested { stage: Stage::Join, ticket, is_sent: true } => Err(ticket),
+            Rebalance::Requested { stage: RebalanceStage::Join, ticket, is_sent: true } => Err(ticket),
             _ => return,
         };
-        self.farewells.push(Farewell { member_id, reason, ticket: None, attempts: 0, at: now });
+        self.farewells.push(PendingLeave { member_id, reason, ticket: None, attempts: 0, at: now });
     }
 
     fn send_farewells(&mut self, now: Duration) {
@@ -447,20 +447,20 @@ impl ClassicMember {
                 && farewell.at <= now
             {
                 let group = self.common.settings.group.clone();
-                let leave = Leave { group, member_id: member_id.clone(), reason: farewell.reason };
-                farewell.ticket = Some(self.common.ask(Request::Leave(leave)));
+                let leave = LeaveRequest { group, member_id: member_id.clone(), reason: farewell.reason };
+                farewell.ticket = Some(self.common.ask(MemberRequest::Leave(leave)));
                 farewell.attempts += 1;
             }
         }
     }
 
     /// Handles an answer that a farewell waits for. Returns whether there is one.
-    fn farewell_answered(&mut self, ticket: u64, answer: &Result<Answer>, now: Duration) -> bool {
-        let is_awaited = |farewell: &Farewell| farewell.ticket == Some(ticket) || farewell.member_id == Err(ticket);
+    fn farewell_answered(&mut self, ticket: u64, answer: &Result<MemberResponse>, now: Duration) -> bool {
+        let is_awaited = |farewell: &PendingLeave| farewell.ticket == Some(ticket) || farewell.member_id == Err(ticket);
         let Some(at) = self.farewells.iter().position(is_awaited) else { return false };
         let farewell = &mut self.farewells[at];
         let is_over = match answer {
-            Ok(Answer::Join(response)) => {
+            Ok(MemberResponse::Join(response)) => {
                 farewell.member_id = Ok(response.member_id.to_string());
                 response.member_id.is_empty()
             }
@@ -479,13 +479,13 @@ impl ClassicMember {
 }
 
 impl Membership for ClassicMember {
-    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> Step {
-        self.common.polls = Polls::Now;
+    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> MemberEffects {
+        self.common.polls = PollTimer::Now;
         for name in std::mem::take(&mut self.revoked) {
             self.owned.remove(&name);
         }
         if let Some(error) = self.common.error.take() {
-            return Step { error: Some(error), ..self.advance(now) };
+            return MemberEffects { error: Some(error), ..self.advance(now) };
         }
         if std::mem::take(&mut self.is_lost) {
             let lost: Vec<_> = std::mem::take(&mut self.owned).into_keys().collect();
@@ -507,10 +507,10 @@ impl Membership for ClassicMember {
     }
 
     fn idle_since(&mut self, end: Option<Duration>) {
-        self.common.polls = Polls::until(end);
+        self.common.polls = PollTimer::until(end);
     }
 
-    fn wake(&mut self, now: Duration) -> Step {
+    fn wake(&mut self, now: Duration) -> MemberEffects {
         self.advance(now)
     }
 
@@ -524,7 +524,7 @@ impl Membership for ClassicMember {
         self.heartbeat == Some(ticket) || self.farewells.iter().any(|farewell| farewell.ticket == Some(ticket))
     }
 
-    fn answered(&mut self, ticket: u64, answer: Result<Answer>, now: Duration) -> Step {
+    fn answered(&mut self, ticket: u64, answer: Result<MemberResponse>, now: Duration) -> MemberEffects {
         if self.farewell_answered(ticket, &answer, now) {
             return self.advance(now);
         }
@@ -537,19 +537,22 @@ impl Membership for ClassicMember {
             return self.advance(now);
         }
         match (stage, answer) {
-            (Stage::Join, Ok(Answer::Join(response))) => self.joined(&response, now),
-            (Stage::Assign(assignor), Ok(Answer::Assigned(Assigned { assignments, counts }))) => {
+            (RebalanceStage::Join, Ok(MemberResponse::Join(response))) => self.joined(&response, now),
+            (
+                RebalanceStage::Assign(assignor),
+                Ok(MemberResponse::Assigned(AssignmentResult { assignments, counts })),
+            ) => {
                 self.counts = Some(counts);
                 self.sync(assignor, assignments);
             }
-            (Stage::Sync, Ok(Answer::Sync(response))) => self.synced(response, now),
+            (RebalanceStage::Sync, Ok(MemberResponse::Sync(response))) => self.synced(response, now),
             (_, Err(error)) if !error.retriable() => self.fail(error),
             _ => self.join_later(now),
         }
         self.advance(now)
     }
 
-    fn leave(&mut self, reason: &'static str, now: Duration) -> Step {
+    fn leave(&mut self, reason: &'static str, now: Duration) -> MemberEffects {
         self.begin_leaving(reason, now);
         let (settings, tickets) = (self.common.settings.clone(), self.common.tickets);
         let farewells = std::mem::take(&mut self.farewells);
@@ -562,10 +565,10 @@ impl Membership for ClassicMember {
         self.farewells.is_empty()
     }
 
-    fn committer(&self) -> Committer {
+    fn committer(&self) -> CommitIdentity {
         let (member_id, generation) = self.committer.clone();
-        let Settings { group, instance_id, .. } = &self.common.settings;
-        Committer { group: group.clone(), generation, member_id, instance_id: instance_id.clone() }
+        let MemberConfig { group, instance_id, .. } = &self.common.settings;
+        CommitIdentity { group: group.clone(), generation, member_id, instance_id: instance_id.clone() }
     }
 
     fn removal(&self) -> Option<ClientError> {
@@ -574,11 +577,11 @@ impl Membership for ClassicMember {
 
     fn commit_refused(
         &mut self,
-        committer: &Committer,
+        committer: &CommitIdentity,
         partitions: &[&TopicPartition],
         error: ClientError,
         now: Duration,
-    ) -> (Verdict, Step) {
+    ) -> (CommitErrorAction, MemberEffects) {
         let is_kept = |name: &&TopicPartition| self.owned.get(name).is_some_and(|since| *since <= committer.generation);
         let keeps_all = !self.is_lost && partitions.iter().all(is_kept);
         let is_current = (committer.member_id.as_str(), committer.generation) == (&*self.committer.0, self.committer.1);
@@ -587,28 +590,28 @@ impl Membership for ClassicMember {
             Some(
                 code @ (ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION | ErrorCode::GROUP_ID_NOT_FOUND),
             ) => match self.common.removal_error() {
-                Some(error) => Verdict::Refused(error),
+                Some(error) => CommitErrorAction::Refused(error),
                 // The member has yet to join.
-                None if committer.generation < 0 => Verdict::Refused(error),
-                None if !is_current && keeps_all => Verdict::Repeat(self.committer()),
-                None if !is_current => Verdict::Refused(offsets::explained(error)),
+                None if committer.generation < 0 => CommitErrorAction::Refused(error),
+                None if !is_current && keeps_all => CommitErrorAction::Repeat(self.committer()),
+                None if !is_current => CommitErrorAction::Refused(offsets::explained(error)),
                 // The response to JoinGroup with the new generation is on its way.
-                None if keeps_all && stage == Some(Stage::Join) && code == ErrorCode::ILLEGAL_GENERATION => {
-                    Verdict::RepeatLater
+                None if keeps_all && stage == Some(RebalanceStage::Join) && code == ErrorCode::ILLEGAL_GENERATION => {
+                    CommitErrorAction::RepeatLater
                 }
                 None => {
-                    self.remove(Removal::ByCoordinator(code));
-                    Verdict::Refused(offsets::explained(error))
+                    self.remove(RemovalReason::ByCoordinator(code));
+                    CommitErrorAction::Refused(offsets::explained(error))
                 }
             },
-            Some(ErrorCode::REBALANCE_IN_PROGRESS) if keeps_all && stage.is_some() => Verdict::RepeatLater,
+            Some(ErrorCode::REBALANCE_IN_PROGRESS) if keeps_all && stage.is_some() => CommitErrorAction::RepeatLater,
             Some(ErrorCode::REBALANCE_IN_PROGRESS) => {
                 if matches!(self.rebalance, Rebalance::Settled) {
                     self.rebalance = Rebalance::Due;
                 }
-                Verdict::Refused(offsets::explained(error))
+                CommitErrorAction::Refused(offsets::explained(error))
             }
-            _ => Verdict::Refused(error),
+            _ => CommitErrorAction::Refused(error),
         };
         (verdict, self.advance(now))
     }

@@ -25,15 +25,15 @@ use std::time::Duration;
 
 use strandline_common::ids::{TopicPartition, Uuid};
 use strandline_network::metadata::ClusterView;
-use strandline_network::offsets::{self, Committer};
+use strandline_network::offsets::{self, CommitIdentity};
 use strandline_protocol::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{
-    Answer, Common, LEAVE_ATTEMPTS, Membership, Polls, Removal, Request, Settings, Step, Verdict, earliest,
-    is_unauthorized,
+    CommitErrorAction, CommonMemberState, LEAVE_ATTEMPTS, MemberConfig, MemberEffects, MemberRequest, MemberResponse,
+    Membership, PollTimer, RemovalReason, earliest, is_unauthorized,
 };
 use crate::consumer::RebalanceEvent;
 use crate::{ClientError, Result};
@@ -50,7 +50,7 @@ type Partition = (Uuid, i32);
 
 /// The state of the membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum MemberPhase {
     /// Outside the group.
     Out,
     /// Its heartbeats have epoch 0.
@@ -63,7 +63,7 @@ enum Phase {
 
 /// The heartbeat without an answer.
 #[derive(Debug, Clone, Copy)]
-struct Heartbeat {
+struct InFlightHeartbeat {
     ticket: u64,
     joins: bool,
     is_sent: bool,
@@ -73,7 +73,7 @@ struct Heartbeat {
 
 /// A partition that the caller reads.
 #[derive(Debug)]
-struct Owned {
+struct OwnedPartition {
     name: TopicPartition,
     /// The epoch in which it was assigned.
     since: i32,
@@ -81,7 +81,7 @@ struct Owned {
 
 /// What the coordinator knows of the member.
 #[derive(Debug, PartialEq, Eq)]
-struct Reported {
+struct ReportedState {
     topics: BTreeSet<String>,
     owned: BTreeSet<Partition>,
 }
@@ -89,9 +89,9 @@ struct Reported {
 /// A member of a consumer group; see the module.
 #[derive(Debug)]
 pub struct ConsumerMember {
-    common: Common,
+    common: CommonMemberState,
     member_id: String,
-    phase: Phase,
+    phase: MemberPhase,
     /// The epoch of the last response, also for commits; -1 if the member was never in the group, or has left.
     epoch: i32,
     /// Whether the caller has polled since the member left or was removed.
@@ -100,16 +100,16 @@ pub struct ConsumerMember {
     may_be_listed: bool,
     topics: BTreeSet<String>,
     /// `None` if the next heartbeat reports everything.
-    reported: Option<Reported>,
+    reported: Option<ReportedState>,
     assigned: BTreeSet<Partition>,
     /// Whether the assignment has changed since the owned partitions were last reported.
     is_unconfirmed: bool,
-    owned: BTreeMap<Partition, Owned>,
+    owned: BTreeMap<Partition, OwnedPartition>,
     /// Owned partitions that were returned as revoked.
     revoked: BTreeSet<Partition>,
     /// Whether the owned partitions are lost.
     is_lost: bool,
-    heartbeat: Option<Heartbeat>,
+    heartbeat: Option<InFlightHeartbeat>,
     heartbeat_at: Duration,
     /// The number of consecutive heartbeats that failed.
     failures: u32,
@@ -117,11 +117,11 @@ pub struct ConsumerMember {
 
 impl ConsumerMember {
     /// Creates a member that joins with the first poll. Its id must be unique.
-    pub fn new(settings: Settings, member_id: String) -> ConsumerMember {
+    pub fn new(settings: MemberConfig, member_id: String) -> ConsumerMember {
         ConsumerMember {
-            common: Common::new(settings),
+            common: CommonMemberState::new(settings),
             member_id,
-            phase: Phase::Out,
+            phase: MemberPhase::Out,
             epoch: -1,
             is_wanted: false,
             may_be_listed: false,
@@ -139,11 +139,11 @@ impl ConsumerMember {
     }
 
     fn is_active(&self) -> bool {
-        matches!(self.phase, Phase::Joining | Phase::Member)
+        matches!(self.phase, MemberPhase::Joining | MemberPhase::Member)
     }
 
-    fn report(&self) -> Reported {
-        Reported { topics: self.topics.clone(), owned: self.owned.keys().copied().collect() }
+    fn report(&self) -> ReportedState {
+        ReportedState { topics: self.topics.clone(), owned: self.owned.keys().copied().collect() }
     }
 
     /// Returns whether the next heartbeat must report the owned partitions, because they are those of a new assignment.
@@ -152,12 +152,12 @@ impl ConsumerMember {
     }
 
     /// Does what is due, and ends the step.
-    fn advance(&mut self, now: Duration) -> Step {
-        if self.phase == Phase::Out && self.is_wanted && !self.is_lost {
-            (self.phase, self.reported) = (Phase::Joining, None);
+    fn advance(&mut self, now: Duration) -> MemberEffects {
+        if self.phase == MemberPhase::Out && self.is_wanted && !self.is_lost {
+            (self.phase, self.reported) = (MemberPhase::Joining, None);
         }
         if self.is_active() && self.common.is_forgotten(now) {
-            self.remove(Removal::NotPolled);
+            self.remove(RemovalReason::NotPolled);
             self.begin_leaving(now);
         }
         if self.is_active() && self.heartbeat.is_none() {
@@ -174,14 +174,14 @@ impl ConsumerMember {
         let heartbeat_at = (self.is_active() && self.heartbeat.is_none()).then_some(self.heartbeat_at);
         let deadline = self.common.poll_deadline(now).filter(|_| self.is_active());
         let leave_at = match self.phase {
-            Phase::Leaving { ticket: None, at, .. } if self.heartbeat.is_none() => Some(at),
+            MemberPhase::Leaving { ticket: None, at, .. } if self.heartbeat.is_none() => Some(at),
             _ => None,
         };
         self.common.step(earliest([heartbeat_at, deadline, leave_at]))
     }
 
     fn send_heartbeat(&mut self) {
-        let (joins, settings) = (self.phase == Phase::Joining, &self.common.settings);
+        let (joins, settings) = (self.phase == MemberPhase::Joining, &self.common.settings);
         let report = self.report();
         let is_complete = self.reported.is_none();
         let last = self.reported.as_ref();
@@ -200,14 +200,14 @@ impl ConsumerMember {
             server_assignor: settings.remote_assignor.as_deref().filter(|_| is_complete).map(Str::from),
             topic_partitions: owned.map(by_topic),
         };
-        let ticket = self.common.ask(Request::ConsumerHeartbeat(request));
-        self.heartbeat = Some(Heartbeat { ticket, joins, is_sent: false, was_listed: self.may_be_listed });
+        let ticket = self.common.ask(MemberRequest::ConsumerHeartbeat(request));
+        self.heartbeat = Some(InFlightHeartbeat { ticket, joins, is_sent: false, was_listed: self.may_be_listed });
         self.reported = Some(report);
         self.is_unconfirmed &= !confirms;
     }
 
     fn heartbeat_answered(&mut self, response: &ConsumerGroupHeartbeatResponse, now: Duration) {
-        (self.phase, self.epoch, self.failures) = (Phase::Member, response.member_epoch, 0);
+        (self.phase, self.epoch, self.failures) = (MemberPhase::Member, response.member_epoch, 0);
         (self.common.accepted_at, self.common.removal, self.common.error) = (now, None, None);
         let interval_ms = u64::try_from(response.heartbeat_interval_ms).unwrap_or_default().max(1);
         self.heartbeat_at = now + Duration::from_millis(interval_ms);
@@ -220,7 +220,12 @@ impl ConsumerMember {
         }
     }
 
-    fn heartbeat_refused(&mut self, response: &ConsumerGroupHeartbeatResponse, heartbeat: Heartbeat, now: Duration) {
+    fn heartbeat_refused(
+        &mut self,
+        response: &ConsumerGroupHeartbeatResponse,
+        heartbeat: InFlightHeartbeat,
+        now: Duration,
+    ) {
         let code = response.error_code;
         let context = format!("heartbeat to group {}", self.common.settings.group);
         let error = ClientError::with_message(code, context, response.error_message.as_deref());
@@ -230,7 +235,7 @@ impl ConsumerMember {
             ErrorCode::FENCED_MEMBER_EPOCH | ErrorCode::UNKNOWN_MEMBER_ID => {
                 tracing::info!(group = self.common.settings.group, %code, "the group has removed this member");
                 self.may_be_listed &= code == ErrorCode::FENCED_MEMBER_EPOCH;
-                self.remove(Removal::ByCoordinator(code));
+                self.remove(RemovalReason::ByCoordinator(code));
                 // The first attempt to join again needs no delay.
                 if self.failures == 1 {
                     self.heartbeat_at = now;
@@ -242,8 +247,8 @@ impl ConsumerMember {
             }
             _ if is_unauthorized(code) => {
                 self.common.error = Some(error);
-                if self.phase == Phase::Member && self.common.is_refused_for_long(now) {
-                    self.remove(Removal::ByCoordinator(code));
+                if self.phase == MemberPhase::Member && self.common.is_refused_for_long(now) {
+                    self.remove(RemovalReason::ByCoordinator(code));
                 }
             }
             _ if error.retriable() => self.may_be_listed = true,
@@ -264,25 +269,25 @@ impl ConsumerMember {
 
     /// Ends the membership after an error that the caller gets. The poll after it joins again.
     fn end(&mut self, code: ErrorCode, now: Duration) {
-        if self.phase == Phase::Member {
-            self.remove(Removal::ByCoordinator(code));
+        if self.phase == MemberPhase::Member {
+            self.remove(RemovalReason::ByCoordinator(code));
             self.begin_leaving(now);
         }
-        if self.phase == Phase::Joining {
-            self.phase = Phase::Out;
+        if self.phase == MemberPhase::Joining {
+            self.phase = MemberPhase::Out;
         }
         self.is_wanted = false;
     }
 
     /// Handles the end of the membership: the partitions are lost, and commits fail until the member has joined again.
-    fn remove(&mut self, removal: Removal) {
+    fn remove(&mut self, removal: RemovalReason) {
         self.common.removal = Some(removal);
         self.is_lost = !self.owned.is_empty();
         self.assigned.clear();
-        if removal != Removal::NotPolled {
-            (self.phase, self.heartbeat) = (Phase::Out, None);
+        if removal != RemovalReason::NotPolled {
+            (self.phase, self.heartbeat) = (MemberPhase::Out, None);
         }
-        self.is_wanted = removal != Removal::NotPolled;
+        self.is_wanted = removal != RemovalReason::NotPolled;
     }
 
     /// Leaves the group if the coordinator may count it as a member.
@@ -294,13 +299,13 @@ impl ConsumerMember {
         }
         self.is_wanted = false;
         self.phase = match joins || self.may_be_listed {
-            true => Phase::Leaving { ticket: None, attempts: 0, at: now },
-            false => Phase::Out,
+            true => MemberPhase::Leaving { ticket: None, attempts: 0, at: now },
+            false => MemberPhase::Out,
         };
     }
 
     fn send_leave(&mut self, now: Duration) {
-        let Phase::Leaving { ticket: None, attempts, at } = self.phase else { return };
+        let MemberPhase::Leaving { ticket: None, attempts, at } = self.phase else { return };
         if self.heartbeat.is_some() || at > now {
             return;
         }
@@ -312,21 +317,21 @@ impl ConsumerMember {
             instance_id: settings.instance_id.as_deref().map(Str::from),
             ..Default::default()
         };
-        let ticket = Some(self.common.ask(Request::ConsumerHeartbeat(request)));
-        self.phase = Phase::Leaving { ticket, attempts: attempts + 1, at };
+        let ticket = Some(self.common.ask(MemberRequest::ConsumerHeartbeat(request)));
+        self.phase = MemberPhase::Leaving { ticket, attempts: attempts + 1, at };
     }
 
-    fn leave_answered(&mut self, answer: &Result<Answer>, attempts: u32, now: Duration) {
+    fn leave_answered(&mut self, answer: &Result<MemberResponse>, attempts: u32, now: Duration) {
         let is_temporary = match answer {
             Ok(answer) => answer.code().retriable(),
             Err(error) => error.retriable(),
         };
         if is_temporary && attempts < LEAVE_ATTEMPTS {
             let at = now + self.common.settings.backoff(attempts);
-            self.phase = Phase::Leaving { ticket: None, attempts, at };
+            self.phase = MemberPhase::Leaving { ticket: None, attempts, at };
         } else {
             // If it was not reached, the coordinator will remove the member after its session timeout.
-            (self.phase, self.may_be_listed) = (Phase::Out, false);
+            (self.phase, self.may_be_listed) = (MemberPhase::Out, false);
         }
     }
 
@@ -353,20 +358,20 @@ impl ConsumerMember {
             let names = added.iter().map(|(_, name)| name.clone()).collect();
             self.common.events.push(RebalanceEvent::Assigned(names));
             let since = self.epoch;
-            self.owned.extend(added.into_iter().map(|(id, name)| (id, Owned { name, since })));
+            self.owned.extend(added.into_iter().map(|(id, name)| (id, OwnedPartition { name, since })));
         }
         names.values().any(Option::is_none)
     }
 }
 
 impl Membership for ConsumerMember {
-    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> Step {
-        self.common.polls = Polls::Now;
+    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> MemberEffects {
+        self.common.polls = PollTimer::Now;
         for id in std::mem::take(&mut self.revoked) {
             self.owned.remove(&id);
         }
         if let Some(error) = self.common.error.take() {
-            return Step { error: Some(error), ..self.advance(now) };
+            return MemberEffects { error: Some(error), ..self.advance(now) };
         }
         if std::mem::take(&mut self.is_lost) {
             let lost: Vec<_> = std::mem::take(&mut self.owned).into_values().map(|owned| owned.name).collect();
@@ -380,15 +385,15 @@ impl Membership for ConsumerMember {
             self.topics.clone_from(topics);
         }
         self.is_wanted = true;
-        let wants_metadata = self.phase == Phase::Member && self.reconcile(view);
-        Step { wants_metadata, ..self.advance(now) }
+        let wants_metadata = self.phase == MemberPhase::Member && self.reconcile(view);
+        MemberEffects { wants_metadata, ..self.advance(now) }
     }
 
     fn idle_since(&mut self, end: Option<Duration>) {
-        self.common.polls = Polls::until(end);
+        self.common.polls = PollTimer::until(end);
     }
 
-    fn wake(&mut self, now: Duration) -> Step {
+    fn wake(&mut self, now: Duration) -> MemberEffects {
         self.advance(now)
     }
 
@@ -398,11 +403,11 @@ impl Membership for ConsumerMember {
             self.may_be_listed = true;
             return true;
         }
-        matches!(self.phase, Phase::Leaving { ticket: Some(current), .. } if current == ticket)
+        matches!(self.phase, MemberPhase::Leaving { ticket: Some(current), .. } if current == ticket)
     }
 
-    fn answered(&mut self, ticket: u64, answer: Result<Answer>, now: Duration) -> Step {
-        if let Phase::Leaving { ticket: Some(current), attempts, .. } = self.phase
+    fn answered(&mut self, ticket: u64, answer: Result<MemberResponse>, now: Duration) -> MemberEffects {
+        if let MemberPhase::Leaving { ticket: Some(current), attempts, .. } = self.phase
             && current == ticket
         {
             self.leave_answered(&answer, attempts, now);
@@ -413,11 +418,11 @@ impl Membership for ConsumerMember {
         };
         match answer {
             // It joined while it was leaving: whatever the answer, it leaves.
-            _ if matches!(self.phase, Phase::Leaving { .. }) => {}
-            Ok(Answer::ConsumerHeartbeat(response)) if response.error_code == ErrorCode::NONE => {
+            _ if matches!(self.phase, MemberPhase::Leaving { .. }) => {}
+            Ok(MemberResponse::ConsumerHeartbeat(response)) if response.error_code == ErrorCode::NONE => {
                 self.heartbeat_answered(&response, now);
             }
-            Ok(Answer::ConsumerHeartbeat(response)) => self.heartbeat_refused(&response, heartbeat, now),
+            Ok(MemberResponse::ConsumerHeartbeat(response)) => self.heartbeat_refused(&response, heartbeat, now),
             Err(error) if !error.retriable() => {
                 self.common.error = Some(error);
                 self.end(ErrorCode::UNKNOWN_SERVER_ERROR, now);
@@ -428,7 +433,7 @@ impl Membership for ConsumerMember {
         self.advance(now)
     }
 
-    fn leave(&mut self, _reason: &'static str, now: Duration) -> Step {
+    fn leave(&mut self, _reason: &'static str, now: Duration) -> MemberEffects {
         if self.is_active() {
             self.begin_leaving(now);
         }
@@ -436,19 +441,19 @@ impl Membership for ConsumerMember {
         self.owned.clear();
         self.revoked.clear();
         self.assigned.clear();
-        (self.is_lost, self.epoch, self.common.polls) = (false, -1, Polls::Never);
+        (self.is_lost, self.epoch, self.common.polls) = (false, -1, PollTimer::Never);
         (self.common.removal, self.common.error) = (None, None);
         self.advance(now)
     }
 
     fn has_left(&self) -> bool {
-        self.phase == Phase::Out
+        self.phase == MemberPhase::Out
     }
 
-    fn committer(&self) -> Committer {
-        let Settings { group, instance_id, .. } = &self.common.settings;
+    fn committer(&self) -> CommitIdentity {
+        let MemberConfig { group, instance_id, .. } = &self.common.settings;
         let member_id = if self.epoch > 0 { self.member_id.clone() } else { String::new() };
-        Committer { group: group.clone(), generation: self.epoch, member_id, instance_id: instance_id.clone() }
+        CommitIdentity { group: group.clone(), generation: self.epoch, member_id, instance_id: instance_id.clone() }
     }
 
     fn removal(&self) -> Option<ClientError> {
@@ -457,33 +462,33 @@ impl Membership for ConsumerMember {
 
     fn commit_refused(
         &mut self,
-        committer: &Committer,
+        committer: &CommitIdentity,
         partitions: &[&TopicPartition],
         error: ClientError,
         now: Duration,
-    ) -> (Verdict, Step) {
+    ) -> (CommitErrorAction, MemberEffects) {
         let kept = self.owned.values().filter(|owned| owned.since <= committer.generation);
         let kept: BTreeSet<&TopicPartition> = kept.map(|owned| &owned.name).collect();
         let keeps_all = !self.is_lost && partitions.iter().all(|name| kept.contains(name));
         let verdict = match error.code() {
             Some(ErrorCode::STALE_MEMBER_EPOCH | ErrorCode::ILLEGAL_GENERATION) if keeps_all => {
                 if committer.generation < self.epoch {
-                    Verdict::Repeat(self.committer())
+                    CommitErrorAction::Repeat(self.committer())
                 } else {
                     // The next heartbeat returns the new epoch.
                     self.heartbeat_at = now;
-                    Verdict::RepeatLater
+                    CommitErrorAction::RepeatLater
                 }
             }
             Some(code @ (ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::GROUP_ID_NOT_FOUND))
-                if self.phase == Phase::Member && committer.generation == self.epoch =>
+                if self.phase == MemberPhase::Member && committer.generation == self.epoch =>
             {
                 self.may_be_listed = false;
-                self.remove(Removal::ByCoordinator(code));
-                Verdict::Refused(offsets::explained(error))
+                self.remove(RemovalReason::ByCoordinator(code));
+                CommitErrorAction::Refused(offsets::explained(error))
             }
-            _ if committer.generation < 0 => Verdict::Refused(error),
-            _ => Verdict::Refused(self.common.removal_error().unwrap_or_else(|| offsets::explained(error))),
+            _ if committer.generation < 0 => CommitErrorAction::Refused(error),
+            _ => CommitErrorAction::Refused(self.common.removal_error().unwrap_or_else(|| offsets::explained(error))),
         };
         (verdict, self.advance(now))
     }

@@ -36,7 +36,7 @@ use std::time::Duration;
 use strandline_common::ids::TopicPartition;
 use strandline_network::config::{Backoff, ConsumerConfig};
 use strandline_network::metadata::ClusterView;
-use strandline_network::offsets::{self, Committer};
+use strandline_network::offsets::{self, CommitIdentity};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
@@ -49,7 +49,7 @@ use strandline_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupRespo
 use super::RebalanceEvent;
 use super::assignor::Assignor;
 use crate::{ClientError, Result};
-use plan::{Assigned, Plan};
+use plan::{AssignmentInput, AssignmentResult};
 
 /// How often a request to leave the group is sent, if the coordinator moves or cannot be reached.
 const LEAVE_ATTEMPTS: u32 = 4;
@@ -60,28 +60,28 @@ const LEAVE_MANY: i16 = 3;
 pub trait Membership: fmt::Debug + Send {
     /// Handles a poll of the caller. `topics` are those that it subscribes to, or `None` if they are not known yet. From
     /// here on, the caller no longer reads the partitions that an earlier poll returned as revoked or lost.
-    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> Step;
+    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> MemberEffects;
 
     /// Notes that the caller is within a poll (`None`), or when its last poll ended.
     fn idle_since(&mut self, end: Option<Duration>);
 
-    /// Handles the passing of time, at [`Step::wake_at`] or at any other moment.
-    fn wake(&mut self, now: Duration) -> Step;
+    /// Handles the passing of time, at [`MemberEffects::wake_at`] or at any other moment.
+    fn wake(&mut self, now: Duration) -> MemberEffects;
 
     /// Marks a request as sent. Returns `false` if it is obsolete and must not be sent.
     fn send(&mut self, ticket: u64) -> bool;
 
     /// Handles the answer to a request, or the error if there was none.
-    fn answered(&mut self, ticket: u64, answer: Result<Answer>, now: Duration) -> Step;
+    fn answered(&mut self, ticket: u64, answer: Result<MemberResponse>, now: Duration) -> MemberEffects;
 
     /// Leaves the group, and gives up all partitions. [`Membership::has_left`] returns when this is done.
-    fn leave(&mut self, reason: &'static str, now: Duration) -> Step;
+    fn leave(&mut self, reason: &'static str, now: Duration) -> MemberEffects;
 
     /// Returns whether no request to leave the group is in progress.
     fn has_left(&self) -> bool;
 
     /// Returns the identity for commits.
-    fn committer(&self) -> Committer;
+    fn committer(&self) -> CommitIdentity;
 
     /// Returns the error for commits of a member that knows that it was removed from its group.
     fn removal(&self) -> Option<ClientError>;
@@ -89,11 +89,11 @@ pub trait Membership: fmt::Debug + Send {
     /// Handles a commit that `committer` sent and the coordinator refused. Returns how to continue.
     fn commit_refused(
         &mut self,
-        committer: &Committer,
+        committer: &CommitIdentity,
         partitions: &[&TopicPartition],
         error: ClientError,
         now: Duration,
-    ) -> (Verdict, Step);
+    ) -> (CommitErrorAction, MemberEffects);
 
     /// Returns topics of other members whose partitions this member must watch.
     fn watched_topics(&self) -> Vec<String> {
@@ -103,9 +103,9 @@ pub trait Membership: fmt::Debug + Send {
 
 /// The result of an event.
 #[derive(Debug, Default)]
-pub struct Step {
+pub struct MemberEffects {
     /// The requests to send, each on its own.
-    pub requests: Vec<Outgoing>,
+    pub requests: Vec<OutgoingRequest>,
     /// When to call [`Membership::wake`], at the latest.
     pub wake_at: Option<Duration>,
     /// Changes of the assignment. Only a poll returns them.
@@ -118,59 +118,59 @@ pub struct Step {
 
 /// A request with its ticket.
 #[derive(Debug)]
-pub struct Outgoing {
+pub struct OutgoingRequest {
     pub ticket: u64,
-    pub request: Request,
+    pub request: MemberRequest,
 }
 
-/// A request of a member. All but [`Request::Assign`] are for the coordinator of its group.
+/// A request of a member. All but [`MemberRequest::Assign`] are for the coordinator of its group.
 #[derive(Debug)]
-pub enum Request {
+pub enum MemberRequest {
     /// The coordinator may hold it back until all members have joined.
     Join(JoinGroupRequest),
-    /// Look up the numbers of partitions in the metadata, and call [`Plan::assign`].
-    Assign(Plan),
+    /// Look up the numbers of partitions in the metadata, and call [`AssignmentInput::assign`].
+    Assign(AssignmentInput),
     /// The coordinator may hold it back until the leader has sent the assignment.
     Sync(SyncGroupRequest),
     Heartbeat(HeartbeatRequest),
-    Leave(Leave),
+    Leave(LeaveRequest),
     ConsumerHeartbeat(ConsumerGroupHeartbeatRequest),
 }
 
 /// The answer to a request of the same name.
 #[derive(Debug)]
-pub enum Answer {
+pub enum MemberResponse {
     Join(JoinGroupResponse),
-    Assigned(Assigned),
+    Assigned(AssignmentResult),
     Sync(SyncGroupResponse),
     Heartbeat(HeartbeatResponse),
     Leave(LeaveGroupResponse),
     ConsumerHeartbeat(ConsumerGroupHeartbeatResponse),
 }
 
-impl Answer {
+impl MemberResponse {
     /// Returns the error code.
     pub fn code(&self) -> ErrorCode {
         match self {
-            Answer::Join(response) => response.error_code,
-            Answer::Assigned(_) => ErrorCode::NONE,
-            Answer::Sync(response) => response.error_code,
-            Answer::Heartbeat(response) => response.error_code,
-            Answer::Leave(response) => response.error_code,
-            Answer::ConsumerHeartbeat(response) => response.error_code,
+            MemberResponse::Join(response) => response.error_code,
+            MemberResponse::Assigned(_) => ErrorCode::NONE,
+            MemberResponse::Sync(response) => response.error_code,
+            MemberResponse::Heartbeat(response) => response.error_code,
+            MemberResponse::Leave(response) => response.error_code,
+            MemberResponse::ConsumerHeartbeat(response) => response.error_code,
         }
     }
 }
 
 /// A request to leave a classic group, whose form depends on its version.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leave {
+pub struct LeaveRequest {
     pub(crate) group: String,
     pub(crate) member_id: String,
     pub(crate) reason: &'static str,
 }
 
-impl Leave {
+impl LeaveRequest {
     /// Returns the request in a version of the API.
     pub fn request(&self, version: i16) -> LeaveGroupRequest {
         let (group_id, member_id) = (self.group.as_str().into(), self.member_id.as_str().into());
@@ -184,9 +184,9 @@ impl Leave {
 
 /// How a caller continues after the coordinator has refused its commit.
 #[derive(Debug)]
-pub enum Verdict {
+pub enum CommitErrorAction {
     /// Commit again, with this identity: the member has a newer generation, and kept these partitions.
-    Repeat(Committer),
+    Repeat(CommitIdentity),
     /// Commit again after a moment, because the group is about to begin a generation.
     RepeatLater,
     /// Give up.
@@ -195,7 +195,7 @@ pub enum Verdict {
 
 /// The configuration of a member.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct MemberConfig {
     /// `group.id`
     pub(crate) group: String,
     /// `group.instance.id`
@@ -219,13 +219,13 @@ pub struct Settings {
     pub(crate) jitter: f64,
 }
 
-impl Settings {
+impl MemberConfig {
     /// Reads the configuration of a consumer in this group.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for an assignor that is unknown or listed twice.
-    pub fn new(config: &ConsumerConfig, group: &str, jitter: f64) -> Result<Settings> {
-        Ok(Settings {
+    pub fn new(config: &ConsumerConfig, group: &str, jitter: f64) -> Result<MemberConfig> {
+        Ok(MemberConfig {
             group: group.to_owned(),
             instance_id: config.group_instance_id.clone(),
             assignors: Assignor::from_names(&config.assignors)?,
@@ -251,7 +251,7 @@ impl Settings {
 
 /// Why a member is no longer in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Removal {
+enum RemovalReason {
     /// It has left, because it was not polled for `max.poll.interval.ms`.
     NotPolled,
     /// The coordinator no longer knows the member or its generation.
@@ -260,7 +260,7 @@ enum Removal {
 
 /// When the caller last polled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Polls {
+enum PollTimer {
     Never,
     Now,
     Until(Duration),
@@ -268,33 +268,33 @@ enum Polls {
 
 /// The part of the state that both protocols have.
 #[derive(Debug)]
-struct Common {
-    settings: Settings,
-    polls: Polls,
+struct CommonMemberState {
+    settings: MemberConfig,
+    polls: PollTimer,
     tickets: u64,
     /// The requests of the current step.
-    requests: Vec<Outgoing>,
+    requests: Vec<OutgoingRequest>,
     /// The events of the current step.
     events: Vec<RebalanceEvent>,
     /// For the next poll.
     error: Option<ClientError>,
     /// Set from a removal until the member has joined again.
-    removal: Option<Removal>,
+    removal: Option<RemovalReason>,
     /// When the coordinator last accepted a request of the member.
     accepted_at: Duration,
 }
 
-impl Polls {
-    fn until(end: Option<Duration>) -> Polls {
-        end.map_or(Polls::Now, Polls::Until)
+impl PollTimer {
+    fn until(end: Option<Duration>) -> PollTimer {
+        end.map_or(PollTimer::Now, PollTimer::Until)
     }
 }
 
-impl Common {
-    fn new(settings: Settings) -> Common {
-        Common {
+impl CommonMemberState {
+    fn new(settings: MemberConfig) -> CommonMemberState {
+        CommonMemberState {
             settings,
-            polls: Polls::Never,
+            polls: PollTimer::Never,
             tickets: 0,
             requests: Vec::new(),
             events: Vec::new(),
@@ -305,18 +305,18 @@ impl Common {
     }
 
     /// Adds a request to the step. Returns its ticket.
-    fn ask(&mut self, request: Request) -> u64 {
+    fn ask(&mut self, request: MemberRequest) -> u64 {
         self.tickets += 1;
-        self.requests.push(Outgoing { ticket: self.tickets, request });
+        self.requests.push(OutgoingRequest { ticket: self.tickets, request });
         self.tickets
     }
 
     /// Returns when the member leaves if no other poll ends until then.
     fn poll_deadline(&self, now: Duration) -> Option<Duration> {
         let since = match self.polls {
-            Polls::Never => return None,
-            Polls::Now => now,
-            Polls::Until(end) => end,
+            PollTimer::Never => return None,
+            PollTimer::Now => now,
+            PollTimer::Until(end) => end,
         };
         Some(since.saturating_add(self.settings.max_poll_interval))
     }
@@ -341,10 +341,10 @@ impl Common {
 
     /// Returns the error for commits after a removal.
     fn removal_error(&self) -> Option<ClientError> {
-        let Settings { group, max_poll_interval, .. } = &self.settings;
+        let MemberConfig { group, max_poll_interval, .. } = &self.settings;
         let context = format!("commit of group {group}");
         Some(match self.removal? {
-            Removal::NotPolled => {
+            RemovalReason::NotPolled => {
                 let advice = format!(
                     "this consumer was not polled for max.poll.interval.ms ({} ms), so it has left the group, and other \
                      members may read its records again. Poll more often, with a lower max.poll.records, or raise \
@@ -353,13 +353,13 @@ impl Common {
                 );
                 ClientError::with_message(ErrorCode::UNKNOWN_MEMBER_ID, context, Some(&advice))
             }
-            Removal::ByCoordinator(code) => offsets::explained(ClientError::kafka(code, context)),
+            RemovalReason::ByCoordinator(code) => offsets::explained(ClientError::kafka(code, context)),
         })
     }
 
     /// Ends the step.
-    fn step(&mut self, wake_at: Option<Duration>) -> Step {
-        Step {
+    fn step(&mut self, wake_at: Option<Duration>) -> MemberEffects {
+        MemberEffects {
             requests: std::mem::take(&mut self.requests),
             wake_at,
             events: std::mem::take(&mut self.events),

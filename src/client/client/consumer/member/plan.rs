@@ -11,28 +11,28 @@ use crate::{ClientError, Result};
 
 /// The members of a new generation, to which the leader assigns the partitions.
 #[derive(Debug)]
-pub struct Plan {
+pub struct AssignmentInput {
     assignor: Assignor,
     members: Vec<Member>,
     /// Whether the group keeps its assignment: its leader is a static member that has returned.
     is_settled: bool,
 }
 
-/// The result of a [`Plan`].
+/// The result of a [`AssignmentInput`].
 #[derive(Debug)]
-pub struct Assigned {
+pub struct AssignmentResult {
     /// The assignment of each member; none if the group keeps its assignment.
     pub(super) assignments: Vec<SyncGroupRequestAssignment>,
     /// The number of partitions of each topic.
     pub(super) counts: BTreeMap<String, usize>,
 }
 
-impl Plan {
+impl AssignmentInput {
     /// Reads the members from the response to the leader's JoinGroup.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] if the subscription of a member cannot be decoded.
-    pub(super) fn read(group: &str, assignor: Assignor, response: &JoinGroupResponse) -> Result<Plan> {
+    pub(super) fn read(group: &str, assignor: Assignor, response: &JoinGroupResponse) -> Result<AssignmentInput> {
         let members = response.members.iter().map(|member| {
             let instance_id = member.group_instance_id.as_deref();
             read_subscription(assignor, &member.member_id, instance_id, member.metadata.clone()).map_err(|cause| {
@@ -42,7 +42,7 @@ impl Plan {
                 ))
             })
         });
-        Ok(Plan { assignor, members: members.collect::<Result<_>>()?, is_settled: response.skip_assignment })
+        Ok(AssignmentInput { assignor, members: members.collect::<Result<_>>()?, is_settled: response.skip_assignment })
     }
 
     /// Returns the topics to which the members subscribe.
@@ -51,15 +51,15 @@ impl Plan {
     }
 
     /// Assigns the partitions. `counts` has the number of partitions of each topic that exists.
-    pub fn assign(&self, counts: BTreeMap<String, usize>) -> Assigned {
+    pub fn assign(&self, counts: BTreeMap<String, usize>) -> AssignmentResult {
         if self.is_settled {
-            return Assigned { assignments: Vec::new(), counts };
+            return AssignmentResult { assignments: Vec::new(), counts };
         }
         let mut shares = self.assignor.assign(&self.members, &counts);
         let assignments = self.members.iter().map(|member| {
             let share = shares.remove(&member.id).unwrap_or_default();
             SyncGroupRequestAssignment { member_id: member.id.as_str().into(), assignment: write_assignment(&share) }
         });
-        Assigned { assignments: assignments.collect(), counts }
+        AssignmentResult { assignments: assignments.collect(), counts }
     }
 }

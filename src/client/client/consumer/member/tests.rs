@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use strandline_common::ids::Uuid;
-use strandline_config::{Scope, Values};
+use strandline_config::{ConfigScope, ConfigValues};
 use strandline_network::metadata::{PartitionView, TopicView};
 
 use super::*;
@@ -21,14 +21,14 @@ struct Story<M> {
     topics: BTreeSet<String>,
     view: ClusterView,
     /// The requests that have not been looked at.
-    requests: VecDeque<Outgoing>,
+    requests: VecDeque<OutgoingRequest>,
     wake_at: Option<Duration>,
 }
 
-fn settings(pairs: &[(&str, &str)]) -> Settings {
+fn settings(pairs: &[(&str, &str)]) -> MemberConfig {
     let fixed = [("bootstrap.servers", "a:1"), ("group.id", "g")];
-    let values = Values::client(Scope::Consumer, fixed.iter().chain(pairs).copied()).unwrap().0;
-    Settings::new(&ConsumerConfig::new(&values).unwrap(), "g", 0.5).unwrap()
+    let values = ConfigValues::client(ConfigScope::Consumer, fixed.iter().chain(pairs).copied()).unwrap().0;
+    MemberConfig::new(&ConsumerConfig::new(&values).unwrap(), "g", 0.5).unwrap()
 }
 
 /// Returns the id of a topic: its first letter.
@@ -67,7 +67,7 @@ impl<M: Membership> Story<M> {
         self.view.topics.insert(topic.into(), Arc::new(view));
     }
 
-    fn take(&mut self, step: Step) -> (Vec<RebalanceEvent>, Option<ClientError>) {
+    fn take(&mut self, step: MemberEffects) -> (Vec<RebalanceEvent>, Option<ClientError>) {
         self.requests.extend(step.requests);
         self.wake_at = step.wake_at;
         assert!(self.wake_at.is_none_or(|at| at > self.now), "it would wake at once, for ever");
@@ -87,13 +87,13 @@ impl<M: Membership> Story<M> {
     }
 
     /// Returns the next request. The client sends it.
-    fn sent(&mut self) -> Outgoing {
+    fn sent(&mut self) -> OutgoingRequest {
         let outgoing = self.requests.pop_front().expect("the member sends a request");
         assert!(self.member.send(outgoing.ticket), "{outgoing:?} is obsolete");
         outgoing
     }
 
-    fn answer(&mut self, ticket: u64, answer: Result<Answer>) {
+    fn answer(&mut self, ticket: u64, answer: Result<MemberResponse>) {
         let step = self.member.answered(ticket, answer, self.now);
         let (events, error) = self.take(step);
         assert!(events.is_empty() && error.is_none(), "only polls return events and errors");
@@ -112,7 +112,7 @@ impl<M: Membership> Story<M> {
     }
 
     /// Handles the refusal of a commit of partitions of `t`.
-    fn refuse_commit(&mut self, committer: &Committer, partitions: &[i32], code: ErrorCode) -> Verdict {
+    fn refuse_commit(&mut self, committer: &CommitIdentity, partitions: &[i32], code: ErrorCode) -> CommitErrorAction {
         let names = names("t", partitions);
         let error = ClientError::kafka(code, "commit");
         let (verdict, step) = self.member.commit_refused(committer, &names.iter().collect::<Vec<_>>(), error, self.now);
@@ -122,8 +122,8 @@ impl<M: Membership> Story<M> {
 }
 
 /// Returns the error of a commit that fails for good.
-fn refusal(verdict: Verdict) -> String {
-    let Verdict::Refused(error) = verdict else { panic!("{verdict:?}") };
+fn refusal(verdict: CommitErrorAction) -> String {
+    let CommitErrorAction::Refused(error) = verdict else { panic!("{verdict:?}") };
     error.to_string()
 }
 
@@ -133,7 +133,7 @@ fn lost_connection() -> ClientError {
 
 #[test]
 fn a_request_to_leave_has_the_form_of_its_version() {
-    let leave = Leave { group: "g".to_owned(), member_id: "m".to_owned(), reason: "closed" };
+    let leave = LeaveRequest { group: "g".to_owned(), member_id: "m".to_owned(), reason: "closed" };
     let (old, new) = (leave.request(2), leave.request(5));
     assert_eq!((&*old.member_id, old.members.len()), ("m", 0));
     assert_eq!((&*new.member_id, &*new.members[0].member_id), ("", "m"));

@@ -20,7 +20,7 @@ async fn a_partition_without_a_leader_holds_up_no_other() {
     broker.on(move |request: MetadataRequest, _| {
         let mut response = metadata(&request, 2);
         response.topics[0].partitions[1].leader_id = leader.load(Ordering::SeqCst);
-        Answer::Reply(response)
+        ScriptedResponse::Reply(response)
     });
     let (connector, clock) = connector(&broker);
     let mut consumer = consumer(&connector, &[("auto.offset.reset", "earliest")]);
@@ -37,14 +37,14 @@ fn truncated(broker: &FakeBroker) -> Arc<AtomicI32> {
     broker.on(move |request: MetadataRequest, _| {
         let mut response = metadata(&request, 1);
         response.topics[0].partitions[0].leader_epoch = leads.load(Ordering::SeqCst);
-        Answer::Reply(response)
+        ScriptedResponse::Reply(response)
     });
     broker.on(|request: OffsetForLeaderEpochRequest, _| {
         let requested = &request.topics[0].partitions[0];
         assert_eq!((request.replica_id, requested.leader_epoch, requested.current_leader_epoch), (-1, 1, 2));
         let end = EpochEndOffset { leader_epoch: 1, end_offset: 4, ..Default::default() };
         let topic = OffsetForLeaderTopicResult { topic: "t".into(), partitions: vec![end] };
-        Answer::Reply(OffsetForLeaderEpochResponse { topics: vec![topic], ..Default::default() })
+        ScriptedResponse::Reply(OffsetForLeaderEpochResponse { topics: vec![topic], ..Default::default() })
     });
     epoch
 }
@@ -93,7 +93,7 @@ async fn a_missing_topic_is_read_once_it_exists() {
             response = metadata(&request, 1);
             response.topics.iter_mut().for_each(|topic| topic.name = Some("t".into()));
         }
-        Answer::Reply(response)
+        ScriptedResponse::Reply(response)
     });
     let (connector, clock) = connector(&broker);
     let mut consumer = consumer(&connector, &[]);
@@ -114,7 +114,7 @@ async fn a_poll_waits_for_a_commit_only_until_its_timeout() {
     consumer.subscribe(["t"]).unwrap();
     poll(&clock, &mut consumer).await;
     read(&clock, &mut consumer, 8).await;
-    broker.on(|_: OffsetCommitRequest, _| Answer::Silence);
+    broker.on(|_: OffsetCommitRequest, _| ScriptedResponse::Silence);
     state.lock().heartbeat.push(ErrorCode::REBALANCE_IN_PROGRESS);
     let began = strandline_common::clock::Clock::monotonic(&*clock);
     while_time_passes(&clock, consumer.poll(None, Duration::from_secs(8))).await.unwrap();

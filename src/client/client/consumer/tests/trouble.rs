@@ -23,7 +23,7 @@ async fn joined(connector: &Connector, clock: &ManualClock, pairs: &[(&str, &str
 
 /// Lets the coordinator hold back each JoinGroup, as if another member did not join.
 fn hold_joins(broker: &FakeBroker) {
-    broker.on(|_: JoinGroupRequest, _| Answer::Later(LONG, JoinGroupResponse::default()));
+    broker.on(|_: JoinGroupRequest, _| ScriptedResponse::Later(LONG, JoinGroupResponse::default()));
 }
 
 /// Begins a rebalance that does not end.
@@ -63,9 +63,9 @@ async fn a_consumer_that_is_closed_during_its_first_join_leaves() {
         "" => {
             let error_code = ErrorCode::MEMBER_ID_REQUIRED;
             let response = JoinGroupResponse { error_code, member_id: "m-1".into(), ..Default::default() };
-            Answer::Later(Duration::from_millis(50), response)
+            ScriptedResponse::Later(Duration::from_millis(50), response)
         }
-        _ => Answer::Later(LONG, JoinGroupResponse::default()),
+        _ => ScriptedResponse::Later(LONG, JoinGroupResponse::default()),
     });
     let (connector, clock) = connector(&broker);
     for timeout in [1, 20, 2000].map(Duration::from_millis) {
@@ -85,7 +85,7 @@ async fn a_consumer_that_is_closed_during_its_first_join_leaves() {
 async fn a_consumer_that_never_reached_its_group_is_closed_at_once() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(0, 8)]));
-    broker.on(|_: FindCoordinatorRequest, _| Answer::Silence);
+    broker.on(|_: FindCoordinatorRequest, _| ScriptedResponse::Silence);
     let (connector, clock) = connector(&broker);
     let mut consumer = consumer(&connector, &[("group.id", "g")]);
     consumer.subscribe(["t"]).unwrap();
@@ -127,7 +127,7 @@ async fn a_refused_commit_ends_the_membership() {
         let error_code = ErrorCode::UNKNOWN_MEMBER_ID;
         let partitions = vec![OffsetCommitResponsePartition { partition_index: 0, error_code }];
         let topic = OffsetCommitResponseTopic { name: "t".into(), partitions, ..Default::default() };
-        Answer::Reply(OffsetCommitResponse { topics: vec![topic], ..Default::default() })
+        ScriptedResponse::Reply(OffsetCommitResponse { topics: vec![topic], ..Default::default() })
     });
     let error = while_time_passes(&clock, consumer.commit(None)).await.unwrap_err();
     assert!(error.to_string().contains("max.poll.interval.ms"), "{error}");
@@ -160,7 +160,7 @@ fn coordinate(broker: &FakeBroker, delay: Duration) -> Arc<Mutex<Vec<(String, i3
             assignment: joins.then(|| Assignment { topic_partitions: vec![topic] }),
             ..Default::default()
         };
-        Answer::Later(delay, response)
+        ScriptedResponse::Later(delay, response)
     });
     heartbeats
 }

@@ -21,21 +21,21 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::produce::{PartitionProduceResponse, ProduceResponse};
 use strandline_record::{BatchOptions, Codec};
 
-use super::super::delivery::{Culprits, Cut, Outcome};
-use super::partition::Ready;
-use super::{Done, Partitions, Sent};
+use super::super::delivery::{BatchOutcome, InvalidRecords, SplitPoint};
+use super::partition::SealedBatch;
+use super::{CompletedBatch, InFlightBatch, ProducerPartitions};
 use crate::{ClientError, Result};
 
-impl Partitions {
+impl ProducerPartitions {
     /// Handles the answer to a request, or the reason why there is none. With `acks` 0 there is an empty answer at once.
-    pub(crate) fn answered(&mut self, now: Duration, sent: Vec<Sent>, answer: Result<ProduceResponse>) {
-        for Sent { slot, at, ready, .. } in &sent {
+    pub(crate) fn answered(&mut self, now: Duration, sent: Vec<InFlightBatch>, answer: Result<ProduceResponse>) {
+        for InFlightBatch { slot, at, ready, .. } in &sent {
             self.all[*slot].landed(ready);
             if let Ok(response) = &answer {
                 self.note_pace(*slot, ready, now.saturating_sub(*at), response.throttle_time_ms > 0);
             }
         }
-        for Sent { slot, topic_id, ready, .. } in sent {
+        for InFlightBatch { slot, topic_id, ready, .. } in sent {
             let response = match &answer {
                 Ok(_) if self.config.acks == 0 => {
                     self.written(slot, ready, None, None);
@@ -66,7 +66,7 @@ impl Partitions {
     }
 
     /// Decides by the time of an answer how large the next batches may be.
-    fn note_pace(&mut self, slot: usize, ready: &Ready, took: Duration, is_throttled: bool) {
+    fn note_pace(&mut self, slot: usize, ready: &SealedBatch, took: Duration, is_throttled: bool) {
         if !self.config.may_grow || self.config.acks == 0 {
             return;
         }
@@ -86,7 +86,7 @@ impl Partitions {
         }
     }
 
-    fn judge(&mut self, now: Duration, slot: usize, ready: Ready, result: &PartitionProduceResponse) {
+    fn judge(&mut self, now: Duration, slot: usize, ready: SealedBatch, result: &PartitionProduceResponse) {
         let code = result.error_code;
         if code == ErrorCode::NONE || code == ErrorCode::DUPLICATE_SEQUENCE_NUMBER {
             // The offset of an old duplicate is not known.
@@ -95,7 +95,7 @@ impl Partitions {
             return self.written(slot, ready, base_offset, append_time);
         }
         if code == ErrorCode::MESSAGE_TOO_LARGE && ready.count > 1 {
-            let half = Cut::Before(ready.count.unsigned_abs() / 2);
+            let half = SplitPoint::Before(ready.count.unsigned_abs() / 2);
             for part in self.split(slot, ready, half).into_iter().flatten() {
                 self.all[slot].repeat(part);
             }
@@ -128,7 +128,7 @@ impl Partitions {
     }
 
     /// Fails the invalid records of a batch. The others are resent if that is safe, and otherwise fail with `collateral`.
-    fn remove_invalid(&mut self, slot: usize, ready: Ready, collateral: ClientError, culprits: Culprits) {
+    fn remove_invalid(&mut self, slot: usize, ready: SealedBatch, collateral: ClientError, culprits: InvalidRecords) {
         if self.config.transactional.is_none() {
             self.all[slot].note_hole(&ready, collateral.clone());
         }
@@ -140,19 +140,19 @@ impl Partitions {
             return self.give_up(slot, ready, collateral, culprits);
         }
         let (indexes, errors): (Vec<_>, Vec<_>) = culprits.iter().cloned().unzip();
-        if let Some([invalid, valid]) = self.split(slot, ready, Cut::Indexes(indexes)) {
+        if let Some([invalid, valid]) = self.split(slot, ready, SplitPoint::Indexes(indexes)) {
             self.give_up(slot, invalid, collateral, (0..).zip(errors).collect());
             self.resend(slot, valid);
         }
     }
 
     /// Queues a batch that was rejected because of other records. This needs no backoff and does not count as a retry.
-    fn resend(&mut self, slot: usize, mut ready: Ready) {
+    fn resend(&mut self, slot: usize, mut ready: SealedBatch) {
         ready.attempts = ready.attempts.saturating_sub(1);
         self.all[slot].repeat(ready);
     }
 
-    fn written(&mut self, slot: usize, ready: Ready, base_offset: Option<i64>, append_time: Option<Timestamp>) {
+    fn written(&mut self, slot: usize, ready: SealedBatch, base_offset: Option<i64>, append_time: Option<Timestamp>) {
         for ((older, error), is_written) in self.all[slot].written(&ready, base_offset) {
             match is_written {
                 true => self.results.written(older, None, None),
@@ -167,7 +167,7 @@ impl Partitions {
     }
 
     /// Splits a batch in two, or fails it if the parts cannot be built.
-    fn split(&mut self, slot: usize, ready: Ready, cut: Cut) -> Option<[Ready; 2]> {
+    fn split(&mut self, slot: usize, ready: SealedBatch, cut: SplitPoint) -> Option<[SealedBatch; 2]> {
         let options = BatchOptions {
             compression: self.config.compression,
             transactional: self.config.transactional.is_some(),
@@ -188,7 +188,7 @@ impl Partitions {
     }
 
     /// Handles an error: repeats the batch if that may help and there is time, and fails it otherwise.
-    fn unwritten(&mut self, now: Duration, slot: usize, mut ready: Ready, mut error: ClientError) {
+    fn unwritten(&mut self, now: Duration, slot: usize, mut ready: SealedBatch, mut error: ClientError) {
         self.results.wants_metadata |= error.wants_metadata();
         ready.may_be_written |= leaves_open(&error);
         let in_time = now < self.expires_at(ready.created);
@@ -224,15 +224,20 @@ impl Partitions {
         partition.repeat(ready);
     }
 
-    fn give_up(&mut self, slot: usize, ready: Ready, error: ClientError, culprits: Culprits) {
+    fn give_up(&mut self, slot: usize, ready: SealedBatch, error: ClientError, culprits: InvalidRecords) {
         self.all[slot].failed(&ready);
         self.has_gaps = true;
-        let outcome = Outcome::Failed { error, culprits };
-        self.results.done.push(Done { delivery: ready.delivery, reserved: ready.reserved, outcome, was_sent: true });
+        let outcome = BatchOutcome::Failed { error, culprits };
+        self.results.done.push(CompletedBatch {
+            delivery: ready.delivery,
+            reserved: ready.reserved,
+            outcome,
+            was_sent: true,
+        });
     }
 
     /// Fails a batch that was set aside and cannot be renumbered.
-    pub(super) fn fail_refused(&mut self, ready: Ready, error: ClientError) {
+    pub(super) fn fail_refused(&mut self, ready: SealedBatch, error: ClientError) {
         let error = if ready.may_be_written { uncertain(&error) } else { error };
         self.results.fail(ready.delivery, ready.reserved, error, true);
     }
@@ -252,10 +257,10 @@ fn uncertain(error: &ClientError) -> ClientError {
     }
 }
 
-impl super::Results {
-    fn written(&mut self, ready: Ready, base_offset: Option<i64>, append_time: Option<Timestamp>) {
-        let outcome = Outcome::Written { base_offset, append_time };
-        self.done.push(Done { delivery: ready.delivery, reserved: ready.reserved, outcome, was_sent: true });
+impl super::SendResults {
+    fn written(&mut self, ready: SealedBatch, base_offset: Option<i64>, append_time: Option<Timestamp>) {
+        let outcome = BatchOutcome::Written { base_offset, append_time };
+        self.done.push(CompletedBatch { delivery: ready.delivery, reserved: ready.reserved, outcome, was_sent: true });
     }
 }
 

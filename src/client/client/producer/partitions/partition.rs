@@ -19,7 +19,7 @@
 //!     because a new leader or a topic that was created again may not know the producer.
 //!   - A broker may have lost the numbers of older batches in a restart, but not that of its last one. So a refusal says
 //!     little about one batch, and the next numbered batch is sent as well:
-//!       - if the log has it, it also has those before it, unless the answers contradict that: see [`Partition::written`];
+//!       - if the log has it, it also has those before it, unless the answers contradict that: see [`PartitionBatches::written`];
 //!       - if all are refused, the log has none of them.
 //!   - A failed batch may leave a gap in the numbers. New batches wait until a newer one is written, or all are refused.
 //!   - If all are refused, the producer continues with a new epoch, whose numbers begin at 0. A refused batch is numbered
@@ -42,24 +42,24 @@ use strandline_common::ids::{NodeId, Offset, ProducerEpoch, ProducerId};
 use strandline_record::batch::increment_sequence;
 use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, ProducerState};
 
-use super::joining::Joining;
+use super::joining::CoalescingLimit;
 use crate::ClientError;
-use crate::producer::delivery::{BatchDelivery, Cut};
-use crate::producer::partition_queue::{PartitionQueue, Waiting};
+use crate::producer::delivery::{BatchDelivery, SplitPoint};
+use crate::producer::partition_queue::{PartitionQueue, UnsentBatch};
 
 /// The id and epoch of a producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Identity {
+pub(crate) struct ProducerIdAndEpoch {
     pub(crate) id: ProducerId,
     pub(crate) epoch: ProducerEpoch,
 }
 
 /// The position of a batch among those of its partition. For a part of a batch that was split, the second number is the
 /// index of its first record.
-type Order = (u64, u32);
+type BatchOrder = (u64, u32);
 
 /// A batch with its final bytes.
-pub(crate) struct Ready {
+pub(crate) struct SealedBatch {
     pub(crate) delivery: Arc<BatchDelivery>,
     pub(crate) bytes: Bytes,
     pub(super) count: i32,
@@ -71,13 +71,13 @@ pub(crate) struct Ready {
     pub(super) attempts: u32,
     /// Whether the log may have it: an attempt had no answer, or one that leaves this open.
     pub(super) may_be_written: bool,
-    order: Order,
+    order: BatchOrder,
     /// The identity that its sequence number belongs to.
-    identity: Option<Identity>,
+    identity: Option<ProducerIdAndEpoch>,
     base_sequence: i32,
 }
 
-impl Ready {
+impl SealedBatch {
     /// Returns whether it has a sequence number.
     pub(super) fn is_numbered(&self) -> bool {
         self.identity.is_some()
@@ -85,10 +85,10 @@ impl Ready {
 }
 
 /// A batch that was refused, and the broker's error.
-pub(super) type Refused = (Ready, ClientError);
+pub(super) type RejectedBatch = (SealedBatch, ClientError);
 
 /// The batches of one partition.
-pub(crate) struct Partition {
+pub(crate) struct PartitionBatches {
     pub(crate) queue: Arc<PartitionQueue>,
     /// Whether it has batches.
     pub(super) active: bool,
@@ -96,34 +96,34 @@ pub(crate) struct Partition {
     pub(super) not_before: Duration,
     /// Why its last batch was not written.
     pub(super) trouble: Option<ClientError>,
-    pub(super) joining: Joining,
+    pub(super) joining: CoalescingLimit,
     /// The batches that were joined to others since they were last taken from here.
     pub(super) joined: Vec<Arc<BatchDelivery>>,
     /// Batches to repeat, in order.
-    again: VecDeque<Ready>,
+    again: VecDeque<SealedBatch>,
     /// Batches that are out of sequence, in order. All others are newer.
-    refused: Vec<Refused>,
-    in_flight: BTreeSet<Order>,
+    refused: Vec<RejectedBatch>,
+    in_flight: BTreeSet<BatchOrder>,
     /// The broker of the batches in flight.
     leader: NodeId,
     next_order: u64,
-    identity: Option<Identity>,
+    identity: Option<ProducerIdAndEpoch>,
     next_sequence: i32,
     /// Whether a batch was written under the identity, and no attempt has failed since.
     is_known: bool,
     /// The newest batch that is written, and the offset after it.
-    newest: Option<(Order, Option<Offset>)>,
+    newest: Option<(BatchOrder, Option<Offset>)>,
     /// The newest numbered batch that has failed, unless a newer one is written.
-    gap: Option<Order>,
+    gap: Option<BatchOrder>,
     /// The oldest batch of this epoch from which invalid records were removed, and the error for records that fail as a result.
-    hole: Option<(Order, ClientError)>,
+    hole: Option<(BatchOrder, ClientError)>,
     /// The newest batch that was ever sent.
-    last_sent: Order,
+    last_sent: BatchOrder,
 }
 
 /// What the next batch depends on, beside the partition.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Moment {
+pub(super) struct DrainContext {
     /// The time on the monotonic clock.
     pub(super) now: Duration,
     /// `linger.ms`
@@ -135,13 +135,13 @@ pub(super) struct Moment {
     /// Whether batches are numbered.
     pub(super) idempotent: bool,
     /// The identity for new batches; `None` if none can be sent.
-    pub(super) identity: Option<Identity>,
+    pub(super) identity: Option<ProducerIdAndEpoch>,
 }
 
 /// The next action for a partition.
-pub(super) enum Next {
+pub(super) enum NextAction {
     /// Send this batch.
-    Batch(Ready),
+    Batch(SealedBatch),
     /// Wait, until this time if it is known.
     Later(Option<Duration>),
     /// A new batch is due, and the producer has no identity.
@@ -150,14 +150,14 @@ pub(super) enum Next {
     Failed(Arc<BatchDelivery>, usize, BatchError),
 }
 
-impl Partition {
-    pub(super) fn new(queue: Arc<PartitionQueue>) -> Partition {
-        Partition {
+impl PartitionBatches {
+    pub(super) fn new(queue: Arc<PartitionQueue>) -> PartitionBatches {
+        PartitionBatches {
             queue,
             active: false,
             not_before: Duration::ZERO,
             trouble: None,
-            joining: Joining::default(),
+            joining: CoalescingLimit::default(),
             joined: Vec::new(),
             again: VecDeque::new(),
             refused: Vec::new(),
@@ -195,55 +195,55 @@ impl Partition {
     }
 
     /// Returns the identity of its last numbered batch.
-    pub(super) fn identity(&self) -> Option<Identity> {
+    pub(super) fn identity(&self) -> Option<ProducerIdAndEpoch> {
         self.identity
     }
 
     /// Returns the next batch to send.
-    pub(super) fn next(&mut self, moment: &Moment) -> Next {
+    pub(super) fn next(&mut self, moment: &DrainContext) -> NextAction {
         if moment.now < self.not_before {
-            return Next::Later(Some(self.not_before));
+            return NextAction::Later(Some(self.not_before));
         }
         // Another broker may lack the batches in flight.
         if moment.idempotent && !self.in_flight.is_empty() && self.leader != moment.leader {
-            return Next::Later(None);
+            return NextAction::Later(None);
         }
         self.leader = moment.leader;
         if let Some(first) = self.again.front() {
             if self.in_flight.first().is_some_and(|oldest| *oldest < first.order) {
-                return Next::Later(None);
+                return NextAction::Later(None);
             }
             if let Some(mut ready) = self.again.pop_front() {
                 ready.attempts += 1;
                 self.last_sent = self.last_sent.max(ready.order);
                 self.in_flight.insert(ready.order);
-                return Next::Batch(ready);
+                return NextAction::Batch(ready);
             }
         }
         if self.has_gap() {
-            return Next::Later(None);
+            return NextAction::Later(None);
         }
         if moment.idempotent {
             match moment.identity {
                 None => {
                     return match self.queue.due(moment.linger, moment.hurry) {
-                        Some(due) if due <= moment.now => Next::NeedsIdentity,
-                        due => Next::Later(due),
+                        Some(due) if due <= moment.now => NextAction::NeedsIdentity,
+                        due => NextAction::Later(due),
                     };
                 }
                 // Batches under another identity are completed first.
                 Some(identity) if self.identity != Some(identity) => {
                     if !self.in_flight.is_empty() {
-                        return Next::Later(None);
+                        return NextAction::Later(None);
                     }
                     (self.identity, self.next_sequence, self.is_known) = (Some(identity), 0, false);
                 }
-                Some(_) if !self.is_known && !self.in_flight.is_empty() => return Next::Later(None),
+                Some(_) if !self.is_known && !self.in_flight.is_empty() => return NextAction::Later(None),
                 Some(_) => {}
             }
         }
         let Some(mut waiting) = self.queue.take(moment.now, moment.linger, moment.hurry) else {
-            return Next::Later(self.queue.due(moment.linger, moment.hurry));
+            return NextAction::Later(self.queue.due(moment.linger, moment.hurry));
         };
         if self.joining.size() > 0 {
             self.joined = self.queue.join(&mut waiting, self.joining.size());
@@ -251,16 +251,16 @@ impl Partition {
         self.build(waiting)
     }
 
-    fn build(&mut self, waiting: Waiting) -> Next {
-        let Waiting { mut builder, delivery, created, reserved, .. } = waiting;
+    fn build(&mut self, waiting: UnsentBatch) -> NextAction {
+        let UnsentBatch { mut builder, delivery, created, reserved, .. } = waiting;
         let (count, uncompressed) = (builder.record_count(), builder.uncompressed_size());
         let (identity, base_sequence) = (self.identity, self.next_sequence);
-        if let Some(Identity { id, epoch }) = identity {
+        if let Some(ProducerIdAndEpoch { id, epoch }) = identity {
             builder.set_producer(ProducerState { id, epoch, base_sequence });
         }
         let bytes = match builder.build() {
             Ok(bytes) => bytes,
-            Err(error) => return Next::Failed(delivery, reserved, error),
+            Err(error) => return NextAction::Failed(delivery, reserved, error),
         };
         self.queue.note_ratio(uncompressed, bytes.len());
         let order = (self.next_order, 0);
@@ -269,7 +269,7 @@ impl Partition {
         self.next_sequence = increment_sequence(base_sequence, count);
         self.in_flight.insert(order);
         let (attempts, may_be_written) = (1, false);
-        Next::Batch(Ready {
+        NextAction::Batch(SealedBatch {
             delivery,
             bytes,
             count,
@@ -284,7 +284,7 @@ impl Partition {
     }
 
     /// Notes that the request of a batch has ended, whatever its result.
-    pub(super) fn landed(&mut self, ready: &Ready) {
+    pub(super) fn landed(&mut self, ready: &SealedBatch) {
         self.in_flight.remove(&ready.order);
     }
 
@@ -293,7 +293,7 @@ impl Partition {
     /// A broker that has forgotten the producer accepts a batch without those before it. So a refused batch counts as
     /// written only if no newer one has overtaken it, and if the offsets leave room for its records. If the broker forgets
     /// the producer while answers are lost, records of other producers in that room can hide the gap.
-    pub(super) fn written(&mut self, ready: &Ready, base_offset: Option<Offset>) -> Vec<(Refused, bool)> {
+    pub(super) fn written(&mut self, ready: &SealedBatch, base_offset: Option<Offset>) -> Vec<(RejectedBatch, bool)> {
         if !ready.is_numbered() {
             return Vec::new();
         }
@@ -303,7 +303,7 @@ impl Partition {
         self.newest = self.newest.max(Some((ready.order, base_offset.map(|it| it.saturating_add(ready.count.into())))));
         let records: i64 = self.refused.iter().map(|(older, _)| i64::from(older.count)).sum();
         let has_room = end.flatten().zip(base_offset).is_none_or(|(end, base)| base - end >= records);
-        let checked = |(older, error): Refused| {
+        let checked = |(older, error): RejectedBatch| {
             let is_written = older.may_be_written && has_room && Some(older.order) > newest;
             ((older, error), is_written)
         };
@@ -311,25 +311,25 @@ impl Partition {
     }
 
     /// Returns whether a batch is the oldest one that is still sent.
-    pub(super) fn is_oldest(&self, ready: &Ready) -> bool {
-        let is_newer = |order: Option<&Order>| order.is_none_or(|order| *order > ready.order);
+    pub(super) fn is_oldest(&self, ready: &SealedBatch) -> bool {
+        let is_newer = |order: Option<&BatchOrder>| order.is_none_or(|order| *order > ready.order);
         is_newer(self.in_flight.first()) && is_newer(self.again.front().map(|first| &first.order))
     }
 
     /// Queues a batch to be sent again.
-    pub(super) fn repeat(&mut self, ready: Ready) {
+    pub(super) fn repeat(&mut self, ready: SealedBatch) {
         let at = self.again.partition_point(|other| other.order < ready.order);
         self.again.insert(at, ready);
         self.is_known = false;
     }
 
     /// Puts the oldest batch aside, because it is out of sequence.
-    pub(super) fn refuse(&mut self, ready: Ready, error: ClientError) {
+    pub(super) fn refuse(&mut self, ready: SealedBatch, error: ClientError) {
         self.refused.push((ready, error));
     }
 
     /// Notes that a batch has failed: its number may be missing in the log.
-    pub(super) fn failed(&mut self, ready: &Ready) {
+    pub(super) fn failed(&mut self, ready: &SealedBatch) {
         if ready.is_numbered() {
             self.gap = self.gap.max(Some(ready.order));
         }
@@ -337,12 +337,12 @@ impl Partition {
 
     /// Continues under another identity, when no batch is sent any more. Numbers the refused batches again, and returns
     /// those that may be in the log or that a newer batch has overtaken.
-    pub(super) fn restart(&mut self, identity: Identity) -> Vec<Refused> {
+    pub(super) fn restart(&mut self, identity: ProducerIdAndEpoch) -> Vec<RejectedBatch> {
         debug_assert!(self.again.is_empty() && self.in_flight.is_empty());
         (self.identity, self.next_sequence, self.is_known, self.gap) = (Some(identity), 0, false, None);
         self.hole = None;
         let newest = self.newest.map(|(order, _)| order);
-        let must_fail = |(ready, _): &Refused| ready.may_be_written || Some(ready.order) < newest;
+        let must_fail = |(ready, _): &RejectedBatch| ready.may_be_written || Some(ready.order) < newest;
         let (failed, absent): (Vec<_>, Vec<_>) = std::mem::take(&mut self.refused).into_iter().partition(must_fail);
         for (mut ready, _) in absent {
             // The bytes were built here, so they are a valid batch.
@@ -357,7 +357,7 @@ impl Partition {
     }
 
     /// Takes the batches that were sent, are not in flight, and were created before `oldest`.
-    pub(super) fn take_older(&mut self, oldest: Duration) -> Vec<Ready> {
+    pub(super) fn take_older(&mut self, oldest: Duration) -> Vec<SealedBatch> {
         let mut old = Vec::new();
         while self.refused.first().is_some_and(|(ready, _)| ready.created < oldest) {
             old.push(self.refused.remove(0).0);
@@ -377,24 +377,24 @@ impl Partition {
     }
 
     /// Returns whether the valid records of a rejected batch can be resent without duplicating or reordering them.
-    pub(super) fn can_resend(&self, ready: &Ready) -> bool {
+    pub(super) fn can_resend(&self, ready: &SealedBatch) -> bool {
         !ready.may_be_written && (ready.is_numbered() || ready.order == self.last_sent)
     }
 
     /// Notes that this batch will not be resent with its sequence numbers, because it contains invalid records.
-    pub(super) fn note_hole(&mut self, ready: &Ready, error: ClientError) {
+    pub(super) fn note_hole(&mut self, ready: &SealedBatch, error: ClientError) {
         if ready.is_numbered() && self.hole_before(ready).is_none() {
             self.hole = Some((ready.order, error));
         }
     }
 
     /// Returns the reason for a hole in the sequence at or before this batch.
-    pub(super) fn hole_before(&self, ready: &Ready) -> Option<&ClientError> {
+    pub(super) fn hole_before(&self, ready: &SealedBatch) -> Option<&ClientError> {
         let (order, error) = self.hole.as_ref()?;
         (*order <= ready.order).then_some(error)
     }
 
-    /// Sets aside the batches behind a hole for the next epoch. Call this before [`Partition::next`]: a broker that does not
+    /// Sets aside the batches behind a hole for the next epoch. Call this before [`PartitionBatches::next`]: a broker that does not
     /// know the producer would accept them out of order.
     pub(super) fn set_aside_behind_hole(&mut self) {
         while let Some(first) = self.again.front()
@@ -408,16 +408,16 @@ impl Partition {
     }
 }
 
-impl Ready {
+impl SealedBatch {
     /// Splits the batch into two that share its position and its sequence numbers. Neither part may be empty. The second part
     /// takes over the reserved memory.
-    pub(super) fn split(&self, cut: Cut, options: BatchOptions) -> Result<[Ready; 2], BatchError> {
+    pub(super) fn split(&self, cut: SplitPoint, options: BatchOptions) -> Result<[SealedBatch; 2], BatchError> {
         let first_count = cut.count() as i32;
         let counts = [first_count, self.count - first_count];
         let sequences = [self.base_sequence, increment_sequence(self.base_sequence, first_count)];
         let mut builders = sequences.map(|base_sequence| {
             let producer = match self.identity {
-                Some(Identity { id, epoch }) => ProducerState { id, epoch, base_sequence },
+                Some(ProducerIdAndEpoch { id, epoch }) => ProducerState { id, epoch, base_sequence },
                 None => ProducerState::NONE,
             };
             BatchBuilder::new(BatchOptions { producer, ..options })
@@ -434,7 +434,7 @@ impl Ready {
         let bytes = [first.build()?, second.build()?];
         let orders = [self.order, (self.order.0, self.order.1 + cut.count())];
         let deliveries = self.delivery.split(cut);
-        Ok([0, 1].map(|part| Ready {
+        Ok([0, 1].map(|part| SealedBatch {
             delivery: deliveries[part].clone(),
             bytes: bytes[part].clone(),
             count: counts[part],

@@ -4,7 +4,7 @@ mod invalid;
 mod log;
 
 use strandline_common::clock::{Clock, ManualClock};
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_connection::testing::{metadata, values};
 use strandline_network::config::ProducerConfig;
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataResponseTopic};
@@ -15,13 +15,13 @@ use strandline_record::Batch;
 
 use super::*;
 use crate::producer::accumulator::Accumulator;
-use crate::producer::{Delivered, Delivery, Record};
+use crate::producer::{DeliveredRecord, Delivery, Record};
 
 /// A producer for the partition `t-0`, whose leader is broker 1.
 struct Bench {
     clock: Arc<ManualClock>,
     accumulator: Accumulator,
-    partitions: Partitions,
+    partitions: ProducerPartitions,
     view: ClusterView,
 }
 
@@ -33,13 +33,13 @@ impl Bench {
     fn new(pairs: &[(&str, &str)]) -> Bench {
         let pairs = [&[("batch.size", "1"), ("linger.ms", "0"), ("delivery.timeout.ms", "5000")], pairs].concat();
         let pairs = [&pairs[..], &[("request.timeout.ms", "1000")]].concat();
-        let config = ProducerConfig::new(&values(Scope::Producer, &pairs)).unwrap();
+        let config = ProducerConfig::new(&values(ConfigScope::Producer, &pairs)).unwrap();
         let clock = ManualClock::new(1_000_000);
         let accumulator = Accumulator::new(config.clone(), clock.clone(), 1);
         accumulator.set_partitions(&"t".into(), Uuid::ZERO, 1);
         let view = ClusterView::default().merged(&metadata(&MetadataRequest::default(), 1), true);
-        let mut bench = Bench { clock, accumulator, partitions: Partitions::new(config, 1), view };
-        bench.partitions.identity = Some(Identity { id: 42, epoch: 0 });
+        let mut bench = Bench { clock, accumulator, partitions: ProducerPartitions::new(config, 1), view };
+        bench.partitions.identity = Some(ProducerIdAndEpoch { id: 42, epoch: 0 });
         bench
     }
 
@@ -59,21 +59,21 @@ impl Bench {
     }
 
     /// Returns the next request to any broker.
-    fn next(&mut self) -> Option<(NodeId, Vec<Sent>)> {
+    fn next(&mut self) -> Option<(NodeId, Vec<InFlightBatch>)> {
         self.partitions.collect(self.accumulator.take_listed());
-        let turn = Turn { now: self.now(), view: &self.view, hurry: false };
+        let turn = SendContext { now: self.now(), view: &self.view, hurry: false };
         let next = self.partitions.requests(&turn, |_| true, |_, _| true).pop();
         self.deliver();
         next
     }
 
     /// Sends all batches that can be sent now.
-    fn all(&mut self) -> Vec<Vec<Sent>> {
+    fn all(&mut self) -> Vec<Vec<InFlightBatch>> {
         std::iter::from_fn(|| self.next()).map(|(_, sent)| sent).collect()
     }
 
     /// Returns the next request after its backoff, and what is in it.
-    fn again(&mut self) -> (Vec<Sent>, Seen) {
+    fn again(&mut self) -> (Vec<InFlightBatch>, Seen) {
         for _ in 0..100 {
             if let Some((_, sent)) = self.next() {
                 let seen = seen(&sent);
@@ -84,13 +84,13 @@ impl Bench {
         panic!("there is no request");
     }
 
-    fn answer(&mut self, sent: Vec<Sent>, result: std::result::Result<i64, ErrorCode>) {
+    fn answer(&mut self, sent: Vec<InFlightBatch>, result: std::result::Result<i64, ErrorCode>) {
         let (error_code, base_offset) = result.map_or_else(|code| (code, -1), |offset| (ErrorCode::NONE, offset));
         self.respond(sent, PartitionProduceResponse { error_code, base_offset, ..Default::default() });
     }
 
     /// Rejects a batch because of the records at these indexes.
-    fn reject(&mut self, sent: Vec<Sent>, indexes: &[i32]) {
+    fn reject(&mut self, sent: Vec<InFlightBatch>, indexes: &[i32]) {
         let culprit = |index: &i32| BatchIndexAndErrorMessage {
             batch_index: *index,
             batch_index_error_message: Some("no key".into()),
@@ -100,7 +100,7 @@ impl Bench {
         self.respond(sent, PartitionProduceResponse { error_code, record_errors, ..Default::default() });
     }
 
-    fn respond(&mut self, sent: Vec<Sent>, partition: PartitionProduceResponse) {
+    fn respond(&mut self, sent: Vec<InFlightBatch>, partition: PartitionProduceResponse) {
         let topic =
             TopicProduceResponse { name: "t".into(), partition_responses: vec![partition], ..Default::default() };
         let response = ProduceResponse { responses: vec![topic], ..Default::default() };
@@ -108,7 +108,7 @@ impl Bench {
         self.deliver();
     }
 
-    fn lose(&mut self, sent: Vec<Sent>) {
+    fn lose(&mut self, sent: Vec<InFlightBatch>) {
         let error = ClientError::disconnected(&"fake:9092".into(), "the connection broke");
         self.partitions.answered(self.now(), sent, Err(error));
         self.deliver();
@@ -132,7 +132,7 @@ impl Bench {
     }
 }
 
-fn seen(sent: &[Sent]) -> Seen {
+fn seen(sent: &[InFlightBatch]) -> Seen {
     let batch = Batch::parse(&sent[0].ready.bytes).unwrap();
     let body = batch.body(1 << 20).unwrap();
     let value = body.iter().next().unwrap().unwrap().value.unwrap().to_vec();

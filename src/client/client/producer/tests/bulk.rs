@@ -10,12 +10,12 @@ fn record(value: &str, partition: i32) -> Record<'_> {
     Record { topic: "t", partition: Some(partition), value: Some(value.as_bytes()), ..Record::default() }
 }
 
-async fn bulk<'a>(clock: &ManualClock, producer: &'a Producer) -> Bulk<'a> {
+async fn bulk<'a>(clock: &ManualClock, producer: &'a Producer) -> BulkSender<'a> {
     let topic = while_time_passes(clock, producer.partitions("t", Duration::from_secs(1))).await.unwrap();
-    Bulk::new(producer, &topic.name).unwrap()
+    BulkSender::new(producer, &topic.name).unwrap()
 }
 
-async fn send_all(clock: &ManualClock, bulk: &mut Bulk<'_>, values: &[String], partitions: usize) {
+async fn send_all(clock: &ManualClock, bulk: &mut BulkSender<'_>, values: &[String], partitions: usize) {
     for (number, value) in values.iter().enumerate() {
         while !bulk.send(number as u64, &record(value, (number % partitions) as i32), NOW).unwrap() {
             while_time_passes(clock, clock.sleep(Duration::from_millis(1))).await;
@@ -26,7 +26,7 @@ async fn send_all(clock: &ManualClock, bulk: &mut Bulk<'_>, values: &[String], p
     }
 }
 
-async fn finish(clock: &ManualClock, mut bulk: Bulk<'_>) -> BulkReport {
+async fn finish(clock: &ManualClock, mut bulk: BulkSender<'_>) -> BulkReport {
     while !bulk.finish(NOW) {
         while_time_passes(clock, clock.sleep(Duration::from_millis(1))).await;
     }
@@ -136,7 +136,7 @@ async fn a_bulk_send_waits_for_buffer_memory_while_batches_are_written() {
     send_all(&clock, &mut first, &numbers(500), 1).await;
     assert_eq!(finish(&clock, first).await.written[&0].count, 500);
     assert_eq!(log.lock().values[&0], numbers(500));
-    broker.on(|_: ProduceRequest, _| Answer::Silence);
+    broker.on(|_: ProduceRequest, _| ScriptedResponse::Silence);
     let mut second = bulk(&clock, &producer).await;
     let start = clock.monotonic();
     let error = loop {

@@ -43,16 +43,21 @@ fn serve_old(
             let old = VERSIONS.iter().find(|(key, _)| *key as i16 == api.api_key);
             api.max_version = old.map_or(api.max_version, |(_, version)| *version);
         }
-        Answer::Reply(versions)
+        ScriptedResponse::Reply(versions)
     });
     broker.on(|_: FindCoordinatorRequest, _| {
-        Answer::Reply(FindCoordinatorResponse { node_id: 1, host: "fake".into(), port: 9092, ..Default::default() })
+        ScriptedResponse::Reply(FindCoordinatorResponse {
+            node_id: 1,
+            host: "fake".into(),
+            port: 9092,
+            ..Default::default()
+        })
     });
     let known = state.clone();
     broker.on(move |_: InitProducerIdRequest, _| {
         let producer_epoch = known.lock().epoch;
         known.lock().epoch += 1;
-        Answer::Reply(InitProducerIdResponse { producer_id: 42, producer_epoch, ..Default::default() })
+        ScriptedResponse::Reply(InitProducerIdResponse { producer_id: 42, producer_epoch, ..Default::default() })
     });
     let known = state.clone();
     broker.on(move |request: AddPartitionsToTxnRequest, _| {
@@ -65,7 +70,7 @@ fn serve_old(
         let results_by_partition = partitions.iter().map(result).collect();
         let topic = AddPartitionsToTxnTopicResult { name: "t".into(), results_by_partition };
         let response = AddPartitionsToTxnResponse { results_by_topic_v3_and_below: vec![topic], ..Default::default() };
-        Answer::Later(after, response)
+        ScriptedResponse::Later(after, response)
     });
     let known = state.clone();
     broker.on(move |request: ProduceRequest, _| {
@@ -81,7 +86,7 @@ fn serve_old(
         };
         let partition_responses = request.topic_data[0].partition_data.iter().map(result).collect();
         let topic = TopicProduceResponse { name: "t".into(), partition_responses, ..Default::default() };
-        Answer::Reply(ProduceResponse { responses: vec![topic], ..Default::default() })
+        ScriptedResponse::Reply(ProduceResponse { responses: vec![topic], ..Default::default() })
     });
     let known = state.clone();
     broker.on(move |request: EndTxnRequest, _| {
@@ -89,7 +94,7 @@ fn serve_old(
         let (added, written) = (std::mem::take(&mut state.added), std::mem::take(&mut state.written));
         let written = written.into_iter().filter(|(partition, _)| request.committed && added.contains(partition));
         state.committed.extend(written.map(|(_, value)| value));
-        Answer::Reply(EndTxnResponse::default())
+        ScriptedResponse::Reply(EndTxnResponse::default())
     });
     state
 }

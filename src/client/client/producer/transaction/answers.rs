@@ -17,7 +17,7 @@ use strandline_network::offsets;
 use strandline_protocol::ErrorCode;
 
 use super::requests::raises_epoch;
-use super::{Identity, Phase, Response, SOON, SOONER, Step, Transaction};
+use super::{InFlightRequest, ProducerIdAndEpoch, SOON, SOONER, Transaction, TransactionPhase, TxnResponse};
 use crate::{ClientError, Result};
 
 /// The errors after an old epoch, and after the coordinator has ended the transaction.
@@ -26,7 +26,7 @@ const OLD_EPOCH: [ErrorCode; 3] =
 
 impl Transaction {
     /// Handles the answer to the request of [`Transaction::next_call`], or the reason why there is none.
-    pub(crate) fn answered(&mut self, now: Duration, answer: Result<Response>) {
+    pub(crate) fn answered(&mut self, now: Duration, answer: Result<TxnResponse>) {
         let Some((step, sent_at)) = self.sent.take() else { return };
         let is_answer = answer.is_ok();
         let answer = answer.and_then(|response| match response.error() {
@@ -54,14 +54,14 @@ impl Transaction {
         self.advance();
     }
 
-    fn context(&self, step: &Step) -> String {
+    fn context(&self, step: &InFlightRequest) -> String {
         let request = match step {
-            Step::Features => "ApiVersions",
-            Step::Init => "InitProducerId",
-            Step::AddPartitions(_) => "AddPartitionsToTxn",
-            Step::AddOffsets => "AddOffsetsToTxn",
-            Step::CommitOffsets => "TxnOffsetCommit",
-            Step::End { .. } => "EndTxn",
+            InFlightRequest::Features => "ApiVersions",
+            InFlightRequest::Init => "InitProducerId",
+            InFlightRequest::AddPartitions(_) => "AddPartitionsToTxn",
+            InFlightRequest::AddOffsets => "AddOffsetsToTxn",
+            InFlightRequest::CommitOffsets => "TxnOffsetCommit",
+            InFlightRequest::End { .. } => "EndTxn",
         };
         format!("{request} of transactional.id {}", self.id)
     }
@@ -70,9 +70,9 @@ impl Transaction {
         (self.failures, self.last_error, self.not_before) = (0, None, Duration::ZERO);
     }
 
-    fn back_off(&mut self, step: &Step, now: Duration, error: ClientError) {
+    fn back_off(&mut self, step: &InFlightRequest, now: Duration, error: ClientError) {
         let first = match (error.code(), step) {
-            (Some(ErrorCode::CONCURRENT_TRANSACTIONS), Step::CommitOffsets) => SOONER.min(self.retry.first),
+            (Some(ErrorCode::CONCURRENT_TRANSACTIONS), InFlightRequest::CommitOffsets) => SOONER.min(self.retry.first),
             (Some(ErrorCode::CONCURRENT_TRANSACTIONS), _) => SOON.min(self.retry.first),
             _ => self.retry.first,
         };
@@ -82,48 +82,49 @@ impl Transaction {
     }
 
     /// Notes that the coordinator may handle a request later.
-    fn note_stray(&mut self, step: &Step, sent_at: Duration) {
+    fn note_stray(&mut self, step: &InFlightRequest, sent_at: Duration) {
         match step {
-            Step::Features | Step::Init => return,
-            Step::AddPartitions(_) | Step::AddOffsets | Step::CommitOffsets => {
+            InFlightRequest::Features | InFlightRequest::Init => return,
+            InFlightRequest::AddPartitions(_) | InFlightRequest::AddOffsets | InFlightRequest::CommitOffsets => {
                 self.current.since.get_or_insert(sent_at);
             }
-            Step::End { .. } => self.current.is_unclear = true,
+            InFlightRequest::End { .. } => self.current.is_unclear = true,
         }
         self.current.has_strays = true;
     }
 
-    fn succeeded(&mut self, step: Step, sent_at: Duration, response: Response) {
+    fn succeeded(&mut self, step: InFlightRequest, sent_at: Duration, response: TxnResponse) {
         match (step, response) {
-            (Step::Features, Response::Features(response)) => {
+            (InFlightRequest::Features, TxnResponse::Features(response)) => {
                 (self.raises_epoch, self.knows_protocol) = (raises_epoch(&response), true);
             }
-            (Step::Init, Response::Init(response)) => {
-                self.identity = Some(Identity { id: response.producer_id, epoch: response.producer_epoch });
+            (InFlightRequest::Init, TxnResponse::Init(response)) => {
+                self.identity = Some(ProducerIdAndEpoch { id: response.producer_id, epoch: response.producer_epoch });
                 (self.is_stale, self.knows_protocol) = (false, false);
             }
-            (Step::AddPartitions(partitions), _) => {
+            (InFlightRequest::AddPartitions(partitions), _) => {
                 self.current.since.get_or_insert(sent_at);
                 self.current.to_add.retain(|partition| !partitions.contains(partition));
                 self.current.added.extend(partitions);
             }
-            (Step::AddOffsets, _) => {
+            (InFlightRequest::AddOffsets, _) => {
                 self.current.since.get_or_insert(sent_at);
                 self.current.offsets.front_mut().into_iter().for_each(|first| first.is_added = true);
             }
-            (Step::CommitOffsets, _) => {
+            (InFlightRequest::CommitOffsets, _) => {
                 self.current.since.get_or_insert(sent_at);
                 if let Some(first) = self.current.offsets.pop_front() {
                     self.done(first.waiting, Ok(()));
                 }
             }
-            (Step::End { .. }, Response::End(response)) => {
+            (InFlightRequest::End { .. }, TxnResponse::End(response)) => {
                 if response.producer_id >= 0 {
-                    self.identity = Some(Identity { id: response.producer_id, epoch: response.producer_epoch });
+                    self.identity =
+                        Some(ProducerIdAndEpoch { id: response.producer_id, epoch: response.producer_epoch });
                 }
                 self.to_settle = None;
                 match self.phase {
-                    Phase::Ending { committed: true, .. } if self.current.is_examined => self.was_late(),
+                    TransactionPhase::Ending { committed: true, .. } if self.current.is_examined => self.was_late(),
                     _ => self.ended(),
                 }
             }
@@ -132,44 +133,46 @@ impl Transaction {
     }
 
     /// Handles a lasting error. `is_answer` says whether it is the coordinator's.
-    fn refused(&mut self, step: Step, error: ClientError, is_answer: bool) {
+    fn refused(&mut self, step: InFlightRequest, error: ClientError, is_answer: bool) {
         let is_fenced = matches!(error.code(), Some(ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH));
         match step {
             // A transaction that has written nothing cannot have timed out.
-            Step::CommitOffsets if is_fenced && self.current.since.is_none() => self.fence(),
-            Step::CommitOffsets => self.fail(error),
-            Step::End { committed: true }
-                if self.raises_epoch && matches!(self.phase, Phase::Ending { .. }) && is_old_epoch(&error) =>
+            InFlightRequest::CommitOffsets if is_fenced && self.current.since.is_none() => self.fence(),
+            InFlightRequest::CommitOffsets => self.fail(error),
+            InFlightRequest::End { committed: true }
+                if self.raises_epoch
+                    && matches!(self.phase, TransactionPhase::Ending { .. })
+                    && is_old_epoch(&error) =>
             {
                 self.fail(error);
                 self.examine();
             }
             _ if is_fenced => self.fence(),
-            Step::AddPartitions(_) | Step::AddOffsets => {
+            InFlightRequest::AddPartitions(_) | InFlightRequest::AddOffsets => {
                 self.is_stale |= is_forgotten(&error);
                 self.fail(error);
             }
-            Step::Features | Step::Init => self.call_failed(error),
-            Step::End { committed } => self.end_refused(committed, error, is_answer),
+            InFlightRequest::Features | InFlightRequest::Init => self.call_failed(error),
+            InFlightRequest::End { committed } => self.end_refused(committed, error, is_answer),
         }
     }
 
     fn end_refused(&mut self, committed: bool, error: ClientError, is_answer: bool) {
         match self.phase {
-            Phase::Ending { committed: true, .. } => {
+            TransactionPhase::Ending { committed: true, .. } => {
                 let is_unclear = match is_answer {
                     true => error.code() == Some(ErrorCode::UNKNOWN_SERVER_ERROR),
                     false => self.current.is_unclear,
                 };
                 if is_unclear { self.call_failed(error) } else { self.commit_refused(error) }
             }
-            Phase::Ending { .. } | Phase::Beginning(_) if has_ended(&error) => {
+            TransactionPhase::Ending { .. } | TransactionPhase::Beginning(_) if has_ended(&error) => {
                 self.to_settle = None;
                 if is_forgotten(&error) {
                     self.is_stale = true;
                 } else if self.raises_epoch {
                     // Only the epoch is not known. If this was committed, a repeated commit returns it.
-                    match matches!(self.phase, Phase::Beginning(_)) && !committed {
+                    match matches!(self.phase, TransactionPhase::Beginning(_)) && !committed {
                         true => self.to_settle = Some(true),
                         false => self.is_stale = true,
                     }
@@ -193,11 +196,11 @@ impl Transaction {
         (self.current.is_late, self.current.is_examined, self.current.since) = (true, false, None);
         match self.waiting() {
             Some(waiting) => {
-                self.phase = Phase::Open;
+                self.phase = TransactionPhase::Open;
                 let error = self.abortable();
                 self.done(waiting, Err(error));
             }
-            None => self.phase = Phase::Ended { committed: false },
+            None => self.phase = TransactionPhase::Ended { committed: false },
         }
     }
 
@@ -205,8 +208,8 @@ impl Transaction {
     fn call_failed(&mut self, error: ClientError) {
         let Some(waiting) = self.waiting() else { return };
         match &mut self.phase {
-            Phase::Ending { waiting, .. } => *waiting = None,
-            _ => self.phase = Phase::Idle,
+            TransactionPhase::Ending { waiting, .. } => *waiting = None,
+            _ => self.phase = TransactionPhase::Idle,
         }
         self.done(waiting, Err(error));
     }
@@ -214,7 +217,7 @@ impl Transaction {
     /// Handles a commit that was refused: the transaction can only be aborted.
     fn commit_refused(&mut self, error: ClientError) {
         let Some(waiting) = self.waiting() else { return };
-        (self.phase, self.current.is_examined) = (Phase::Open, false);
+        (self.phase, self.current.is_examined) = (TransactionPhase::Open, false);
         self.fail(error.clone());
         self.done(waiting, Err(error));
     }
@@ -232,7 +235,7 @@ impl Transaction {
         if let Some(waiting) = self.waiting() {
             self.done(waiting, Err(error.clone()));
         }
-        (self.phase, self.fatal) = (Phase::Idle, Some(error));
+        (self.phase, self.fatal) = (TransactionPhase::Idle, Some(error));
     }
 
     fn lateness(&self) -> String {

@@ -8,13 +8,13 @@
 //! | TxnOffsetCommit | the coordinator of the group | up to version 4 |
 //! | EndTxn | the transaction coordinator | up to version 4 |
 //!
-//! A field that a broker's version lacks is left out ([`Request::fit`]). Then InitProducerId does not name the current
+//! A field that a broker's version lacks is left out ([`TxnRequest::fit`]). Then InitProducerId does not name the current
 //! producer (before Kafka 2.5), and TxnOffsetCommit does not name the member of the group.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use strandline_common::ids::TopicPartition;
-use strandline_network::offsets::{CommittedOffset, Committer};
+use strandline_network::offsets::{CommitIdentity, CommittedOffset};
 use strandline_protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use strandline_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnTopic,
@@ -27,7 +27,7 @@ use strandline_protocol::messages::txn_offset_commit::{
 };
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
-use super::Identity;
+use super::ProducerIdAndEpoch;
 
 /// The feature that sets the protocol.
 const FEATURE: &str = "transaction.version";
@@ -43,7 +43,7 @@ const NAMES_MEMBER: i16 = 3;
 
 /// A request of a transaction.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Request {
+pub enum TxnRequest {
     Features(ApiVersionsRequest),
     Init(InitProducerIdRequest),
     AddPartitions(AddPartitionsToTxnRequest),
@@ -54,7 +54,7 @@ pub enum Request {
 
 /// The answer to a request of the same name.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Response {
+pub enum TxnResponse {
     Features(ApiVersionsResponse),
     Init(InitProducerIdResponse),
     AddPartitions(AddPartitionsToTxnResponse),
@@ -65,29 +65,29 @@ pub enum Response {
 
 /// A request, and the highest version in which it can be sent.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Call {
-    pub request: Request,
+pub struct VersionedRequest {
+    pub request: TxnRequest,
     pub most: i16,
 }
 
-impl Request {
+impl TxnRequest {
     /// Returns its API.
     pub fn key(&self) -> ApiKey {
         match self {
-            Request::Features(_) => ApiKey::ApiVersions,
-            Request::Init(_) => ApiKey::InitProducerId,
-            Request::AddPartitions(_) => ApiKey::AddPartitionsToTxn,
-            Request::AddOffsets(_) => ApiKey::AddOffsetsToTxn,
-            Request::CommitOffsets(_) => ApiKey::TxnOffsetCommit,
-            Request::End(_) => ApiKey::EndTxn,
+            TxnRequest::Features(_) => ApiKey::ApiVersions,
+            TxnRequest::Init(_) => ApiKey::InitProducerId,
+            TxnRequest::AddPartitions(_) => ApiKey::AddPartitionsToTxn,
+            TxnRequest::AddOffsets(_) => ApiKey::AddOffsetsToTxn,
+            TxnRequest::CommitOffsets(_) => ApiKey::TxnOffsetCommit,
+            TxnRequest::End(_) => ApiKey::EndTxn,
         }
     }
 
     /// Leaves out the fields that a version lacks.
     pub fn fit(&mut self, version: i16) {
         match self {
-            Request::Init(init) if version < NAMES_PRODUCER => (init.producer_id, init.producer_epoch) = (-1, -1),
-            Request::CommitOffsets(commit) if version < NAMES_MEMBER => {
+            TxnRequest::Init(init) if version < NAMES_PRODUCER => (init.producer_id, init.producer_epoch) = (-1, -1),
+            TxnRequest::CommitOffsets(commit) if version < NAMES_MEMBER => {
                 (commit.generation_id_or_member_epoch, commit.group_instance_id) = (-1, None);
                 commit.member_id = Str::default();
             }
@@ -96,21 +96,21 @@ impl Request {
     }
 }
 
-impl Response {
+impl TxnResponse {
     /// Returns its error; for several partitions the first one that says why.
     pub fn error(&self) -> ErrorCode {
         let is_reason = |code: &ErrorCode| !matches!(*code, ErrorCode::NONE | ErrorCode::OPERATION_NOT_ATTEMPTED);
         let code = match self {
-            Response::Features(response) => return response.error_code,
-            Response::Init(response) => return response.error_code,
-            Response::AddOffsets(response) => return response.error_code,
-            Response::End(response) => return response.error_code,
-            Response::AddPartitions(response) => {
+            TxnResponse::Features(response) => return response.error_code,
+            TxnResponse::Init(response) => return response.error_code,
+            TxnResponse::AddOffsets(response) => return response.error_code,
+            TxnResponse::End(response) => return response.error_code,
+            TxnResponse::AddPartitions(response) => {
                 let topics = response.results_by_topic_v3_and_below.iter();
                 let results = topics.flat_map(|topic| &topic.results_by_partition);
                 results.map(|result| result.partition_error_code).find(is_reason)
             }
-            Response::CommitOffsets(response) => {
+            TxnResponse::CommitOffsets(response) => {
                 let results = response.topics.iter().flat_map(|topic| &topic.partitions);
                 results.map(|result| result.error_code).find(is_reason)
             }
@@ -120,38 +120,42 @@ impl Response {
 }
 
 /// The offsets of a group.
-pub type Offsets = HashMap<TopicPartition, CommittedOffset>;
+pub type TxnOffsets = HashMap<TopicPartition, CommittedOffset>;
 
 /// Creates the calls of one producer.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Calls<'a> {
+pub(super) struct RequestFactory<'a> {
     pub(super) transactional_id: &'a Str,
-    pub(super) identity: Identity,
+    pub(super) identity: ProducerIdAndEpoch,
     /// Whether the protocol is that of `transaction.version` 2.
     pub(super) raises_epoch: bool,
 }
 
-impl Calls<'_> {
-    pub(super) fn features() -> Call {
+impl RequestFactory<'_> {
+    pub(super) fn features() -> VersionedRequest {
         let request = ApiVersionsRequest {
             client_software_name: Str::from_static("strandline"),
             client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
             ..Default::default()
         };
-        Call { request: Request::Features(request), most: i16::MAX }
+        VersionedRequest { request: TxnRequest::Features(request), most: i16::MAX }
     }
 
-    pub(super) fn init(transactional_id: &Str, transaction_timeout_ms: i32, current: Option<Identity>) -> Call {
+    pub(super) fn init(
+        transactional_id: &Str,
+        transaction_timeout_ms: i32,
+        current: Option<ProducerIdAndEpoch>,
+    ) -> VersionedRequest {
         let request = InitProducerIdRequest {
             transactional_id: Some(transactional_id.clone()),
             transaction_timeout_ms,
             producer_id: current.map_or(-1, |current| current.id),
             producer_epoch: current.map_or(-1, |current| current.epoch),
         };
-        Call { request: Request::Init(request), most: i16::MAX }
+        VersionedRequest { request: TxnRequest::Init(request), most: i16::MAX }
     }
 
-    pub(super) fn add_partitions(&self, partitions: &BTreeSet<TopicPartition>) -> Call {
+    pub(super) fn add_partitions(&self, partitions: &BTreeSet<TopicPartition>) -> VersionedRequest {
         let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
         for partition in partitions {
             topics.entry(&partition.topic).or_default().push(partition.partition);
@@ -164,20 +168,20 @@ impl Calls<'_> {
             v3_and_below_topics: topics.into_iter().map(topic).collect(),
             ..Default::default()
         };
-        Call { request: Request::AddPartitions(request), most: OLD_ADD }
+        VersionedRequest { request: TxnRequest::AddPartitions(request), most: OLD_ADD }
     }
 
-    pub(super) fn add_offsets(&self, group: &str) -> Call {
+    pub(super) fn add_offsets(&self, group: &str) -> VersionedRequest {
         let request = AddOffsetsToTxnRequest {
             transactional_id: self.transactional_id.clone(),
             producer_id: self.identity.id,
             producer_epoch: self.identity.epoch,
             group_id: group.into(),
         };
-        Call { request: Request::AddOffsets(request), most: i16::MAX }
+        VersionedRequest { request: TxnRequest::AddOffsets(request), most: i16::MAX }
     }
 
-    pub(super) fn commit_offsets(&self, committer: &Committer, offsets: &Offsets) -> Call {
+    pub(super) fn commit_offsets(&self, committer: &CommitIdentity, offsets: &TxnOffsets) -> VersionedRequest {
         let mut topics: BTreeMap<&str, Vec<TxnOffsetCommitRequestPartition>> = BTreeMap::new();
         for (partition, committed) in offsets {
             topics.entry(&partition.topic).or_default().push(TxnOffsetCommitRequestPartition {
@@ -202,17 +206,17 @@ impl Calls<'_> {
             topics: topics.into_iter().map(topic).collect(),
         };
         let most = if self.raises_epoch { COMMIT_BY_NAME } else { OLD_COMMIT };
-        Call { request: Request::CommitOffsets(request), most }
+        VersionedRequest { request: TxnRequest::CommitOffsets(request), most }
     }
 
-    pub(super) fn end(&self, committed: bool) -> Call {
+    pub(super) fn end(&self, committed: bool) -> VersionedRequest {
         let request = EndTxnRequest {
             transactional_id: self.transactional_id.clone(),
             producer_id: self.identity.id,
             producer_epoch: self.identity.epoch,
             committed,
         };
-        Call { request: Request::End(request), most: if self.raises_epoch { i16::MAX } else { OLD_END } }
+        VersionedRequest { request: TxnRequest::End(request), most: if self.raises_epoch { i16::MAX } else { OLD_END } }
     }
 }
 

@@ -2,30 +2,32 @@
 
 use std::time::Duration;
 
-use super::requests::{Call, Calls};
-use super::{Current, GroupOffsets, Identity, Phase, Step, Transaction, Waiting};
+use super::requests::{RequestFactory, VersionedRequest};
+use super::{
+    CurrentTransaction, GroupOffsets, InFlightRequest, PendingCall, ProducerIdAndEpoch, Transaction, TransactionPhase,
+};
 use crate::ClientError;
 
 impl Transaction {
     /// Returns the request to send now, if there is one. Its answer must be passed to [`Transaction::answered`].
-    pub(crate) fn next_call(&mut self, now: Duration) -> Option<Call> {
+    pub(crate) fn next_call(&mut self, now: Duration) -> Option<VersionedRequest> {
         self.expire(now);
         if self.sent.is_some() || now < self.not_before {
             return None;
         }
         let step = self.due()?;
-        let identity = self.identity.unwrap_or(Identity { id: -1, epoch: -1 });
-        let calls = Calls { transactional_id: &self.id, identity, raises_epoch: self.raises_epoch };
+        let identity = self.identity.unwrap_or(ProducerIdAndEpoch { id: -1, epoch: -1 });
+        let calls = RequestFactory { transactional_id: &self.id, identity, raises_epoch: self.raises_epoch };
         let call = match &step {
-            Step::Features => Calls::features(),
-            Step::Init => Calls::init(&self.id, self.timeout_ms, self.identity),
-            Step::AddPartitions(partitions) => calls.add_partitions(partitions),
-            Step::AddOffsets => calls.add_offsets(&self.current.offsets.front()?.committer.group),
-            Step::CommitOffsets => {
+            InFlightRequest::Features => RequestFactory::features(),
+            InFlightRequest::Init => RequestFactory::init(&self.id, self.timeout_ms, self.identity),
+            InFlightRequest::AddPartitions(partitions) => calls.add_partitions(partitions),
+            InFlightRequest::AddOffsets => calls.add_offsets(&self.current.offsets.front()?.committer.group),
+            InFlightRequest::CommitOffsets => {
                 let GroupOffsets { committer, offsets, .. } = self.current.offsets.front()?;
                 calls.commit_offsets(committer, offsets)
             }
-            Step::End { committed } => calls.end(*committed),
+            InFlightRequest::End { committed } => calls.end(*committed),
         };
         self.sent = Some((step, now));
         Some(call)
@@ -39,28 +41,32 @@ impl Transaction {
     }
 
     /// Returns the next request.
-    pub(super) fn due(&self) -> Option<Step> {
+    pub(super) fn due(&self) -> Option<InFlightRequest> {
         match self.phase {
-            Phase::Beginning(_) => self.preparation(),
-            Phase::Open if !self.current.to_add.is_empty() => Some(Step::AddPartitions(self.current.to_add.clone())),
-            Phase::Open | Phase::Ending { waiting: Some(_), .. } if !self.current.offsets.is_empty() => {
-                let is_added = self.raises_epoch || self.current.offsets.front().is_some_and(|first| first.is_added);
-                Some(if is_added { Step::CommitOffsets } else { Step::AddOffsets })
+            TransactionPhase::Beginning(_) => self.preparation(),
+            TransactionPhase::Open if !self.current.to_add.is_empty() => {
+                Some(InFlightRequest::AddPartitions(self.current.to_add.clone()))
             }
-            Phase::Ending { committed, waiting: Some(_) } => {
-                Some(Step::End { committed: committed && !self.current.is_examined })
+            TransactionPhase::Open | TransactionPhase::Ending { waiting: Some(_), .. }
+                if !self.current.offsets.is_empty() =>
+            {
+                let is_added = self.raises_epoch || self.current.offsets.front().is_some_and(|first| first.is_added);
+                Some(if is_added { InFlightRequest::CommitOffsets } else { InFlightRequest::AddOffsets })
+            }
+            TransactionPhase::Ending { committed, waiting: Some(_) } => {
+                Some(InFlightRequest::End { committed: committed && !self.current.is_examined })
             }
             _ => None,
         }
     }
 
     /// Returns the next request before a transaction can begin; `None` if it can.
-    fn preparation(&self) -> Option<Step> {
+    fn preparation(&self) -> Option<InFlightRequest> {
         match self.to_settle {
-            Some(committed) => Some(Step::End { committed }),
+            Some(committed) => Some(InFlightRequest::End { committed }),
             None if self.identity.is_some() && !self.is_stale => None,
-            None if !self.knows_protocol => Some(Step::Features),
-            None => Some(Step::Init),
+            None if !self.knows_protocol => Some(InFlightRequest::Features),
+            None => Some(InFlightRequest::Init),
         }
     }
 
@@ -70,42 +76,44 @@ impl Transaction {
             return;
         }
         match self.phase {
-            Phase::Beginning(waiting) if self.preparation().is_none() => {
-                (self.phase, self.current) = (Phase::Open, Current::default());
+            TransactionPhase::Beginning(waiting) if self.preparation().is_none() => {
+                (self.phase, self.current) = (TransactionPhase::Open, CurrentTransaction::default());
                 self.done(waiting, Ok(()));
             }
-            Phase::Ending { committed: true, waiting: Some(waiting) }
+            TransactionPhase::Ending { committed: true, waiting: Some(waiting) }
                 if self.current.failure.is_some() && !self.current.is_examined =>
             {
-                self.phase = Phase::Open;
+                self.phase = TransactionPhase::Open;
                 let error = self.abortable();
                 self.done(waiting, Err(error));
             }
-            Phase::Ending { .. } if self.current.since.is_none() && self.current.offsets.is_empty() => self.ended(),
+            TransactionPhase::Ending { .. } if self.current.since.is_none() && self.current.offsets.is_empty() => {
+                self.ended()
+            }
             _ => {}
         }
     }
 
     /// Handles the end of the transaction.
     pub(super) fn ended(&mut self) {
-        if let Phase::Ending { committed, waiting } = self.phase {
+        if let TransactionPhase::Ending { committed, waiting } = self.phase {
             if self.current.has_strays && !self.raises_epoch {
                 (self.to_settle, self.is_stale) = (Some(false), true);
             }
-            self.current = Current::default();
+            self.current = CurrentTransaction::default();
             match waiting {
                 Some(waiting) => {
-                    self.phase = Phase::Idle;
+                    self.phase = TransactionPhase::Idle;
                     self.done(waiting, Ok(()));
                 }
-                None => self.phase = Phase::Ended { committed },
+                None => self.phase = TransactionPhase::Ended { committed },
             }
         }
     }
 
     /// Ends the calls whose time is over.
     fn expire(&mut self, now: Duration) {
-        let late = |waiting: &Waiting| waiting.deadline <= now;
+        let late = |waiting: &PendingCall| waiting.deadline <= now;
         if self.current.offsets.front().is_some_and(|first| late(&first.waiting)) {
             let error = self.out_of_time();
             self.fail(error);
@@ -113,8 +121,8 @@ impl Transaction {
         let Some(waiting) = self.waiting().filter(late) else { return };
         let error = self.out_of_time();
         match &mut self.phase {
-            Phase::Ending { waiting, .. } => *waiting = None,
-            _ => self.phase = Phase::Idle,
+            TransactionPhase::Ending { waiting, .. } => *waiting = None,
+            _ => self.phase = TransactionPhase::Idle,
         }
         self.done(waiting, Err(error));
     }

@@ -1,6 +1,6 @@
 //! Transactions step by step, with both protocols.
 
-use strandline_config::Scope;
+use strandline_config::ConfigScope;
 use strandline_connection::testing::values;
 use strandline_protocol::messages::add_offsets_to_txn::AddOffsetsToTxnResponse;
 use strandline_protocol::messages::add_partitions_to_txn::{
@@ -27,19 +27,19 @@ struct Program {
 
 impl Program {
     fn new(level: i16) -> Program {
-        let config = ProducerConfig::new(&values(Scope::Producer, &[("max.block.ms", "5000")])).unwrap();
+        let config = ProducerConfig::new(&values(ConfigScope::Producer, &[("max.block.ms", "5000")])).unwrap();
         let transaction = Transaction::new("shop", 60_000, &config, 1);
         Program { transaction, now: Duration::from_secs(100), level, epoch: -1 }
     }
 
     /// Returns the result of a call, if it has ended.
-    fn result(&mut self, ticket: Ticket) -> Option<Result<()>> {
+    fn result(&mut self, ticket: CallId) -> Option<Result<()>> {
         let results = self.transaction.take_results();
         results.into_iter().find(|(ended, _)| *ended == ticket).map(|(_, result)| result)
     }
 
     /// Returns the next request, after its backoff.
-    fn next(&mut self) -> Option<Request> {
+    fn next(&mut self) -> Option<TxnRequest> {
         let mut call = self.transaction.next_call(self.now);
         if call.is_none() && self.transaction.sent.is_none() && self.transaction.due().is_some() {
             self.now += Duration::from_secs(1);
@@ -48,7 +48,7 @@ impl Program {
         call.map(|call| call.request)
     }
 
-    fn answer(&mut self, response: Response) {
+    fn answer(&mut self, response: TxnResponse) {
         self.transaction.answered(self.now, Ok(response));
     }
 
@@ -59,25 +59,29 @@ impl Program {
 
     fn refuse(&mut self, code: ErrorCode) {
         let response = match self.transaction.sent.as_ref().unwrap().0 {
-            Step::Features => Response::Features(ApiVersionsResponse { error_code: code, ..Default::default() }),
-            Step::Init => Response::Init(InitProducerIdResponse { error_code: code, ..Default::default() }),
-            Step::AddOffsets => {
-                Response::AddOffsets(AddOffsetsToTxnResponse { error_code: code, ..Default::default() })
+            InFlightRequest::Features => {
+                TxnResponse::Features(ApiVersionsResponse { error_code: code, ..Default::default() })
             }
-            Step::End { .. } => Response::End(EndTxnResponse { error_code: code, ..Default::default() }),
-            Step::AddPartitions(_) => {
+            InFlightRequest::Init => {
+                TxnResponse::Init(InitProducerIdResponse { error_code: code, ..Default::default() })
+            }
+            InFlightRequest::AddOffsets => {
+                TxnResponse::AddOffsets(AddOffsetsToTxnResponse { error_code: code, ..Default::default() })
+            }
+            InFlightRequest::End { .. } => TxnResponse::End(EndTxnResponse { error_code: code, ..Default::default() }),
+            InFlightRequest::AddPartitions(_) => {
                 let result = AddPartitionsToTxnPartitionResult { partition_error_code: code, ..Default::default() };
                 let topic = AddPartitionsToTxnTopicResult { results_by_partition: vec![result], ..Default::default() };
                 let results_by_topic_v3_and_below = vec![topic];
-                Response::AddPartitions(AddPartitionsToTxnResponse {
+                TxnResponse::AddPartitions(AddPartitionsToTxnResponse {
                     results_by_topic_v3_and_below,
                     ..Default::default()
                 })
             }
-            Step::CommitOffsets => {
+            InFlightRequest::CommitOffsets => {
                 let result = TxnOffsetCommitResponsePartition { error_code: code, ..Default::default() };
                 let topic = TxnOffsetCommitResponseTopic { partitions: vec![result], ..Default::default() };
-                Response::CommitOffsets(TxnOffsetCommitResponse { topics: vec![topic], ..Default::default() })
+                TxnResponse::CommitOffsets(TxnOffsetCommitResponse { topics: vec![topic], ..Default::default() })
             }
         };
         self.answer(response);
@@ -93,36 +97,36 @@ impl Program {
         seen
     }
 
-    fn accept(&mut self, request: &Request) {
+    fn accept(&mut self, request: &TxnRequest) {
         let response = match request {
-            Request::Features(_) => {
+            TxnRequest::Features(_) => {
                 let level = FinalizedFeatureKey {
                     name: "transaction.version".into(),
                     max_version_level: self.level,
                     min_version_level: 0,
                 };
                 let finalized_features = if self.level > 0 { vec![level] } else { Vec::new() };
-                Response::Features(ApiVersionsResponse {
+                TxnResponse::Features(ApiVersionsResponse {
                     finalized_features_epoch: 1,
                     finalized_features,
                     ..Default::default()
                 })
             }
-            Request::Init(_) => {
+            TxnRequest::Init(_) => {
                 self.epoch += 1;
-                Response::Init(InitProducerIdResponse {
+                TxnResponse::Init(InitProducerIdResponse {
                     producer_id: 42,
                     producer_epoch: self.epoch,
                     ..Default::default()
                 })
             }
-            Request::AddPartitions(_) => Response::AddPartitions(AddPartitionsToTxnResponse::default()),
-            Request::AddOffsets(_) => Response::AddOffsets(AddOffsetsToTxnResponse::default()),
-            Request::CommitOffsets(_) => Response::CommitOffsets(TxnOffsetCommitResponse::default()),
-            Request::End(_) if self.level < 2 => Response::End(EndTxnResponse::default()),
-            Request::End(_) => {
+            TxnRequest::AddPartitions(_) => TxnResponse::AddPartitions(AddPartitionsToTxnResponse::default()),
+            TxnRequest::AddOffsets(_) => TxnResponse::AddOffsets(AddOffsetsToTxnResponse::default()),
+            TxnRequest::CommitOffsets(_) => TxnResponse::CommitOffsets(TxnOffsetCommitResponse::default()),
+            TxnRequest::End(_) if self.level < 2 => TxnResponse::End(EndTxnResponse::default()),
+            TxnRequest::End(_) => {
                 self.epoch += 1;
-                Response::End(EndTxnResponse { producer_id: 42, producer_epoch: self.epoch, ..Default::default() })
+                TxnResponse::End(EndTxnResponse { producer_id: 42, producer_epoch: self.epoch, ..Default::default() })
             }
         };
         self.answer(response);
@@ -179,7 +183,7 @@ fn each_end_returns_the_epoch_for_the_next_transaction() {
     program.transaction.batch_sent(program.now);
     program.end(true).unwrap();
     assert!(program.begin().is_empty());
-    assert_eq!(program.transaction.identity(), Some(Identity { id: 42, epoch: 1 }));
+    assert_eq!(program.transaction.identity(), Some(ProducerIdAndEpoch { id: 42, epoch: 1 }));
     program.end(true).unwrap();
     assert_eq!(program.epoch, 1, "nothing was written, so there is nothing to end");
 }
@@ -189,9 +193,9 @@ fn records_wait_until_their_partition_is_added() {
     let mut program = Program::new(0);
     program.begin();
     assert!(!program.transaction.may_write(&partition(0)) && !program.transaction.may_write(&partition(1)));
-    let Some(Request::AddPartitions(request)) = program.next() else { panic!("the partitions are not added") };
+    let Some(TxnRequest::AddPartitions(request)) = program.next() else { panic!("the partitions are not added") };
     assert_eq!(request.v3_and_below_topics[0].partitions, [0, 1]);
-    program.accept(&Request::AddPartitions(request));
+    program.accept(&TxnRequest::AddPartitions(request));
     assert!(program.transaction.may_write(&partition(0)) && program.serve().is_empty());
 }
 
@@ -229,7 +233,7 @@ fn a_request_that_may_arrive_late_is_made_harmless() {
     program.next().unwrap();
     program.lose();
     let aborted = program.transaction.end(false, program.now);
-    assert!(matches!(program.next(), Some(Request::End(_))));
+    assert!(matches!(program.next(), Some(TxnRequest::End(_))));
     program.refuse(ErrorCode::INVALID_TXN_STATE);
     program.result(aborted).unwrap().unwrap();
     assert_eq!(program.begin(), [ApiKey::EndTxn, ApiKey::ApiVersions, ApiKey::InitProducerId]);
@@ -258,7 +262,7 @@ fn a_batch_that_may_arrive_late_gets_an_old_epoch() {
     program.transaction.record_failed(ClientError::timeout("delivery", Duration::ZERO), true, program.now);
     program.end(false).unwrap();
     program.begin();
-    assert_eq!(program.transaction.identity(), Some(Identity { id: 42, epoch: 1 }));
+    assert_eq!(program.transaction.identity(), Some(ProducerIdAndEpoch { id: 42, epoch: 1 }));
 }
 
 #[test]
@@ -300,7 +304,7 @@ fn a_producer_is_fenced_by_another_one_for_good() {
     let committed = program.transaction.end(true, program.now);
     program.next().unwrap();
     program.refuse(ErrorCode::PRODUCER_FENCED);
-    assert!(matches!(program.next(), Some(Request::End(request)) if !request.committed));
+    assert!(matches!(program.next(), Some(TxnRequest::End(request)) if !request.committed));
     program.refuse(ErrorCode::PRODUCER_FENCED);
     let error = program.result(committed).unwrap().unwrap_err();
     assert!(error.to_string().contains("another producer"), "{error}");
@@ -333,11 +337,11 @@ fn the_next_transaction_aborts_a_commit_without_an_answer() {
         program.now += Duration::from_secs(6);
         assert!(program.next().is_none());
         let begun = program.transaction.begin(program.now);
-        assert!(matches!(program.next(), Some(Request::End(request)) if !request.committed));
+        assert!(matches!(program.next(), Some(TxnRequest::End(request)) if !request.committed));
         if was_committed {
             program.refuse(ErrorCode::INVALID_TXN_STATE);
         } else {
-            program.accept(&Request::End(Default::default()));
+            program.accept(&TxnRequest::End(Default::default()));
         }
         let rest = program.serve();
         match (level, was_committed) {
@@ -353,18 +357,18 @@ fn the_next_transaction_aborts_a_commit_without_an_answer() {
 fn a_commit_includes_all_offsets_or_fails() {
     for level in [0, 2] {
         let mut program = Program::new(level);
-        let offsets = Offsets::from([(partition(0), strandline_network::offsets::CommittedOffset::new(7))]);
+        let offsets = TxnOffsets::from([(partition(0), strandline_network::offsets::CommittedOffset::new(7))]);
         program.begin();
-        program.transaction.send_offsets(&Committer::anyone("g"), &offsets, program.now);
+        program.transaction.send_offsets(&CommitIdentity::anyone("g"), &offsets, program.now);
         let committed = program.transaction.end(true, program.now);
         let expected = [ApiKey::AddOffsetsToTxn, ApiKey::TxnOffsetCommit, ApiKey::EndTxn];
         assert_eq!(program.serve(), expected[usize::from(level == 2)..]);
         program.result(committed).unwrap().unwrap();
 
         program.write();
-        let sent = program.transaction.send_offsets(&Committer::anyone("g"), &offsets, program.now);
-        while !matches!(program.next(), Some(Request::CommitOffsets(_))) {
-            program.accept(&Request::AddOffsets(Default::default()));
+        let sent = program.transaction.send_offsets(&CommitIdentity::anyone("g"), &offsets, program.now);
+        while !matches!(program.next(), Some(TxnRequest::CommitOffsets(_))) {
+            program.accept(&TxnRequest::AddOffsets(Default::default()));
         }
         program.refuse(ErrorCode::ILLEGAL_GENERATION);
         assert_eq!(program.result(sent).unwrap().unwrap_err().code(), Some(ErrorCode::ILLEGAL_GENERATION));
@@ -381,7 +385,7 @@ fn older_brokers_can_read_all_requests() {
     for versions in BROKERS {
         let mut program = Program::new(0);
         let committer =
-            Committer { group: "g".into(), generation: 3, member_id: "m".into(), instance_id: Some("i".into()) };
+            CommitIdentity { group: "g".into(), generation: 3, member_id: "m".into(), instance_id: Some("i".into()) };
         let offset = strandline_network::offsets::CommittedOffset {
             leader_epoch: 5,
             ..strandline_network::offsets::CommittedOffset::new(7)
@@ -410,12 +414,12 @@ fn older_brokers_can_read_all_requests() {
                 let version = versions[apis.iter().position(|api| *api == key).unwrap()].min(call.most);
                 request.fit(version);
                 let encoded = match &request {
-                    Request::Features(request) => encode_request(request, version, 1, None),
-                    Request::Init(request) => encode_request(request, version, 1, None),
-                    Request::AddPartitions(request) => encode_request(request, version, 1, None),
-                    Request::AddOffsets(request) => encode_request(request, version, 1, None),
-                    Request::CommitOffsets(request) => encode_request(request, version, 1, None),
-                    Request::End(request) => encode_request(request, version, 1, None),
+                    TxnRequest::Features(request) => encode_request(request, version, 1, None),
+                    TxnRequest::Init(request) => encode_request(request, version, 1, None),
+                    TxnRequest::AddPartitions(request) => encode_request(request, version, 1, None),
+                    TxnRequest::AddOffsets(request) => encode_request(request, version, 1, None),
+                    TxnRequest::CommitOffsets(request) => encode_request(request, version, 1, None),
+                    TxnRequest::End(request) => encode_request(request, version, 1, None),
                 };
                 encoded.unwrap_or_else(|error| panic!("{key} {version}: {error}"));
                 program.accept(&request);

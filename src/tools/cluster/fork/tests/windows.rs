@@ -11,7 +11,7 @@ pub(super) fn windows(disk: &MemoryFs) -> SharedFs {
 }
 
 fn admin(cluster: &LocalCluster) -> Admin {
-    Admin::new(connector(), &values(cluster, Scope::Admin, &[])).unwrap()
+    Admin::new(connector(), &values(cluster, ConfigScope::Admin, &[])).unwrap()
 }
 
 async fn fill(cluster: &LocalCluster, topic: &str, numbers: Range<u32>) {

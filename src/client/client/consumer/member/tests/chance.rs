@@ -39,11 +39,11 @@ impl Chance {
 
 /// The coordinator of a group with one member.
 trait Coordinator {
-    fn handle(&mut self, request: Request, chance: &mut Chance) -> Answer;
+    fn handle(&mut self, request: MemberRequest, chance: &mut Chance) -> MemberResponse;
     /// Removes the member. Others may get its partitions.
     fn remove(&mut self);
     fn rebalance(&mut self);
-    fn commit(&self, committer: &Committer) -> ErrorCode;
+    fn commit(&self, committer: &CommitIdentity) -> ErrorCode;
     /// Returns the partitions that no other member has.
     fn held(&self) -> &BTreeSet<TopicPartition>;
     fn lists_members(&self) -> bool;
@@ -61,9 +61,9 @@ struct Classic {
 }
 
 impl Coordinator for Classic {
-    fn handle(&mut self, request: Request, chance: &mut Chance) -> Answer {
+    fn handle(&mut self, request: MemberRequest, chance: &mut Chance) -> MemberResponse {
         match request {
-            Request::Join(request) => {
+            MemberRequest::Join(request) => {
                 let id = request.member_id.to_string();
                 if id.is_empty() {
                     self.ids += 1;
@@ -71,11 +71,11 @@ impl Coordinator for Classic {
                     self.chosen.insert(member_id.clone());
                     let error_code = ErrorCode::MEMBER_ID_REQUIRED;
                     let member_id = member_id.into();
-                    return Answer::Join(JoinGroupResponse { error_code, member_id, ..Default::default() });
+                    return MemberResponse::Join(JoinGroupResponse { error_code, member_id, ..Default::default() });
                 }
                 if !self.chosen.remove(&id) && !self.members.contains(&id) {
                     let error_code = ErrorCode::UNKNOWN_MEMBER_ID;
-                    return Answer::Join(JoinGroupResponse { error_code, ..Default::default() });
+                    return MemberResponse::Join(JoinGroupResponse { error_code, ..Default::default() });
                 }
                 let (protocol, instance) = (&request.protocols[0], None);
                 let assignor = Assignor::from_name(&protocol.name).unwrap();
@@ -83,7 +83,7 @@ impl Coordinator for Classic {
                 self.members = BTreeSet::from([id.clone()]);
                 (self.generation, self.is_rebalancing) = (self.generation + 1, false);
                 self.held = member.owned.into_iter().filter(|name| self.held.contains(name)).collect();
-                Answer::Join(JoinGroupResponse {
+                MemberResponse::Join(JoinGroupResponse {
                     generation_id: self.generation,
                     protocol_name: Some(protocol.name.clone()),
                     leader: "boss".into(),
@@ -91,25 +91,25 @@ impl Coordinator for Classic {
                     ..Default::default()
                 })
             }
-            Request::Sync(request) => {
+            MemberRequest::Sync(request) => {
                 let error_code = self.check(&request.member_id, request.generation_id);
                 let partitions = if chance.is(70) { names("t", &[0, 1]) } else { names("t", &[1]) };
                 if error_code == ErrorCode::NONE {
                     self.held.extend(partitions.iter().cloned());
                 }
                 let assignment = write_assignment(&partitions);
-                Answer::Sync(SyncGroupResponse { error_code, assignment, ..Default::default() })
+                MemberResponse::Sync(SyncGroupResponse { error_code, assignment, ..Default::default() })
             }
-            Request::Heartbeat(request) => {
+            MemberRequest::Heartbeat(request) => {
                 let error_code = self.check(&request.member_id, request.generation_id);
-                Answer::Heartbeat(HeartbeatResponse { error_code, ..Default::default() })
+                MemberResponse::Heartbeat(HeartbeatResponse { error_code, ..Default::default() })
             }
-            Request::Leave(leave) => {
+            MemberRequest::Leave(leave) => {
                 self.chosen.remove(&leave.member_id);
                 if self.members.remove(&leave.member_id) {
                     self.held.clear();
                 }
-                Answer::Leave(LeaveGroupResponse::default())
+                MemberResponse::Leave(LeaveGroupResponse::default())
             }
             other => panic!("{other:?}"),
         }
@@ -124,7 +124,7 @@ impl Coordinator for Classic {
         self.is_rebalancing = true;
     }
 
-    fn commit(&self, committer: &Committer) -> ErrorCode {
+    fn commit(&self, committer: &CommitIdentity) -> ErrorCode {
         match self.check(&committer.member_id, committer.generation) {
             // A group without members accepts commits from outside.
             _ if committer.generation < 0 && self.members.is_empty() => ErrorCode::NONE,
@@ -164,10 +164,11 @@ struct Consumer {
 }
 
 impl Coordinator for Consumer {
-    fn handle(&mut self, request: Request, chance: &mut Chance) -> Answer {
-        let Request::ConsumerHeartbeat(request) = request else { panic!("{request:?}") };
-        let refused =
-            |error_code| Answer::ConsumerHeartbeat(ConsumerGroupHeartbeatResponse { error_code, ..Default::default() });
+    fn handle(&mut self, request: MemberRequest, chance: &mut Chance) -> MemberResponse {
+        let MemberRequest::ConsumerHeartbeat(request) = request else { panic!("{request:?}") };
+        let refused = |error_code| {
+            MemberResponse::ConsumerHeartbeat(ConsumerGroupHeartbeatResponse { error_code, ..Default::default() })
+        };
         let owned = request
             .topic_partitions
             .as_ref()
@@ -175,7 +176,7 @@ impl Coordinator for Consumer {
         match (request.member_epoch, self.epoch) {
             (-1, _) => {
                 self.remove();
-                return Answer::ConsumerHeartbeat(ConsumerGroupHeartbeatResponse::default());
+                return MemberResponse::ConsumerHeartbeat(ConsumerGroupHeartbeatResponse::default());
             }
             (0, _) => {
                 assert_eq!(owned, Some(BTreeSet::new()), "a member joins without partitions");
@@ -201,7 +202,7 @@ impl Coordinator for Consumer {
         let partitions = self.assigned.iter().map(|name| name.partition).collect();
         let assignment = (is_complete || before != self.assigned)
             .then(|| Assignment { topic_partitions: vec![TopicPartitions { topic_id: id("t"), partitions }] });
-        Answer::ConsumerHeartbeat(ConsumerGroupHeartbeatResponse {
+        MemberResponse::ConsumerHeartbeat(ConsumerGroupHeartbeatResponse {
             member_epoch: self.group_epoch,
             heartbeat_interval_ms: 5_000,
             assignment,
@@ -219,7 +220,7 @@ impl Coordinator for Consumer {
         self.group_epoch += 1;
     }
 
-    fn commit(&self, committer: &Committer) -> ErrorCode {
+    fn commit(&self, committer: &CommitIdentity) -> ErrorCode {
         match self.epoch {
             None if committer.generation < 0 => ErrorCode::NONE,
             None => ErrorCode::UNKNOWN_MEMBER_ID,
@@ -247,8 +248,8 @@ struct World<M, C> {
     view: ClusterView,
     wake_at: Option<Duration>,
     /// Answers that are on their way, and when they arrive.
-    answers: Vec<(Duration, u64, Result<Answer>)>,
-    requests: Vec<Outgoing>,
+    answers: Vec<(Duration, u64, Result<MemberResponse>)>,
+    requests: Vec<OutgoingRequest>,
     /// The partitions that the caller reads, and those of them that it will give up with the next poll.
     owned: BTreeSet<TopicPartition>,
     revoked: Vec<TopicPartition>,
@@ -277,7 +278,7 @@ impl<M: Membership, C: Coordinator> World<M, C> {
         }
     }
 
-    fn take(&mut self, step: Step) {
+    fn take(&mut self, step: MemberEffects) {
         assert!(step.wake_at.is_none_or(|at| at > self.now), "it would wake at once, for ever");
         self.wake_at = step.wake_at;
         for event in step.events {
@@ -297,8 +298,8 @@ impl<M: Membership, C: Coordinator> World<M, C> {
         }
         for outgoing in &step.requests {
             let joins = match &outgoing.request {
-                Request::Join(_) => self.is_eager,
-                Request::ConsumerHeartbeat(request) => request.member_epoch == 0,
+                MemberRequest::Join(_) => self.is_eager,
+                MemberRequest::ConsumerHeartbeat(request) => request.member_epoch == 0,
                 _ => false,
             };
             assert!(!joins || self.owned.is_empty(), "joins while the caller reads {:?}", self.owned);
@@ -308,9 +309,9 @@ impl<M: Membership, C: Coordinator> World<M, C> {
 
     /// Sends the member's unsent requests, or some of them.
     fn send(&mut self) {
-        for Outgoing { ticket, request } in std::mem::take(&mut self.requests) {
+        for OutgoingRequest { ticket, request } in std::mem::take(&mut self.requests) {
             if self.fails && self.chance.is(20) {
-                self.requests.push(Outgoing { ticket, request });
+                self.requests.push(OutgoingRequest { ticket, request });
                 continue;
             }
             if !self.member.send(ticket) {
@@ -375,8 +376,8 @@ impl<M: Membership, C: Coordinator> World<M, C> {
             let (verdict, step) = self.member.commit_refused(&committer, &names, error, self.now);
             self.take(step);
             match verdict {
-                Verdict::Repeat(current) => committer = current,
-                Verdict::RepeatLater | Verdict::Refused(_) => return,
+                CommitErrorAction::Repeat(current) => committer = current,
+                CommitErrorAction::RepeatLater | CommitErrorAction::Refused(_) => return,
             }
         }
         panic!("a commit is repeated for ever");
@@ -438,7 +439,7 @@ enum Wrong {
 struct Odd<M>(M, Wrong);
 
 impl<M: Membership> Membership for Odd<M> {
-    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> Step {
+    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> MemberEffects {
         self.0.poll(topics, view, now)
     }
 
@@ -446,7 +447,7 @@ impl<M: Membership> Membership for Odd<M> {
         self.0.idle_since(end);
     }
 
-    fn wake(&mut self, now: Duration) -> Step {
+    fn wake(&mut self, now: Duration) -> MemberEffects {
         self.0.wake(now)
     }
 
@@ -454,11 +455,11 @@ impl<M: Membership> Membership for Odd<M> {
         self.0.send(ticket)
     }
 
-    fn answered(&mut self, ticket: u64, answer: Result<Answer>, now: Duration) -> Step {
+    fn answered(&mut self, ticket: u64, answer: Result<MemberResponse>, now: Duration) -> MemberEffects {
         self.0.answered(ticket, answer, now)
     }
 
-    fn leave(&mut self, reason: &'static str, now: Duration) -> Step {
+    fn leave(&mut self, reason: &'static str, now: Duration) -> MemberEffects {
         self.0.leave(reason, now)
     }
 
@@ -466,9 +467,9 @@ impl<M: Membership> Membership for Odd<M> {
         self.1 == Wrong::DoesNotWait || self.0.has_left()
     }
 
-    fn committer(&self) -> Committer {
+    fn committer(&self) -> CommitIdentity {
         match self.1 == Wrong::ForgetsItself && self.0.removal().is_some() {
-            true => Committer::anyone("g"),
+            true => CommitIdentity::anyone("g"),
             false => self.0.committer(),
         }
     }
@@ -479,11 +480,11 @@ impl<M: Membership> Membership for Odd<M> {
 
     fn commit_refused(
         &mut self,
-        committer: &Committer,
+        committer: &CommitIdentity,
         partitions: &[&TopicPartition],
         error: ClientError,
         now: Duration,
-    ) -> (Verdict, Step) {
+    ) -> (CommitErrorAction, MemberEffects) {
         self.0.commit_refused(committer, partitions, error, now)
     }
 }

@@ -29,7 +29,7 @@ impl Member {
     /// Returns the next request, which is a JoinGroup.
     fn join(&mut self) -> (u64, JoinGroupRequest) {
         match self.sent() {
-            Outgoing { ticket, request: Request::Join(request) } => (ticket, request),
+            OutgoingRequest { ticket, request: MemberRequest::Join(request) } => (ticket, request),
             other => panic!("{other:?}"),
         }
     }
@@ -37,13 +37,13 @@ impl Member {
     /// Answers the JoinGroup that is sent next: the member follows another one.
     fn joins(&mut self, id: &str, generation: i32) -> JoinGroupRequest {
         let (ticket, request) = self.join();
-        self.answer(ticket, Ok(Answer::Join(joined(id, generation))));
+        self.answer(ticket, Ok(MemberResponse::Join(joined(id, generation))));
         request
     }
 
     fn is_refused(&mut self, code: ErrorCode) {
         let (ticket, _) = self.join();
-        self.answer(ticket, Ok(Answer::Join(JoinGroupResponse { error_code: code, ..Default::default() })));
+        self.answer(ticket, Ok(MemberResponse::Join(JoinGroupResponse { error_code: code, ..Default::default() })));
     }
 
     /// Answers the SyncGroup that is sent next.
@@ -53,8 +53,8 @@ impl Member {
     }
 
     fn sync(&mut self, response: SyncGroupResponse) {
-        let Outgoing { ticket, request: Request::Sync(_) } = self.sent() else { panic!("no SyncGroup") };
-        self.answer(ticket, Ok(Answer::Sync(response)));
+        let OutgoingRequest { ticket, request: MemberRequest::Sync(_) } = self.sent() else { panic!("no SyncGroup") };
+        self.answer(ticket, Ok(MemberResponse::Sync(response)));
     }
 
     /// Waits for the next heartbeat, and answers it. Returns its generation.
@@ -62,15 +62,19 @@ impl Member {
         while self.requests.is_empty() {
             self.wake();
         }
-        let Outgoing { ticket, request: Request::Heartbeat(request) } = self.sent() else { panic!("no heartbeat") };
-        self.answer(ticket, Ok(Answer::Heartbeat(HeartbeatResponse { error_code, ..Default::default() })));
+        let OutgoingRequest { ticket, request: MemberRequest::Heartbeat(request) } = self.sent() else {
+            panic!("no heartbeat")
+        };
+        self.answer(ticket, Ok(MemberResponse::Heartbeat(HeartbeatResponse { error_code, ..Default::default() })));
         request.generation_id
     }
 
     /// Answers the LeaveGroup that is sent next. Returns the member's id.
     fn leaves(&mut self, error_code: ErrorCode) -> String {
-        let Outgoing { ticket, request: Request::Leave(leave) } = self.sent() else { panic!("no LeaveGroup") };
-        self.answer(ticket, Ok(Answer::Leave(LeaveGroupResponse { error_code, ..Default::default() })));
+        let OutgoingRequest { ticket, request: MemberRequest::Leave(leave) } = self.sent() else {
+            panic!("no LeaveGroup")
+        };
+        self.answer(ticket, Ok(MemberResponse::Leave(LeaveGroupResponse { error_code, ..Default::default() })));
         leave.member_id
     }
 
@@ -110,7 +114,7 @@ fn a_member_joins_with_the_id_that_the_coordinator_chose() {
     let error_code = ErrorCode::MEMBER_ID_REQUIRED;
     member.answer(
         ticket,
-        Ok(Answer::Join(JoinGroupResponse { error_code, member_id: "m".into(), ..Default::default() })),
+        Ok(MemberResponse::Join(JoinGroupResponse { error_code, member_id: "m".into(), ..Default::default() })),
     );
     assert_eq!(&*member.joins("m", 1).member_id, "m");
     member.syncs(&[1]);
@@ -130,10 +134,12 @@ fn the_leader_assigns_the_partitions_and_watches_their_number() {
         .map(|(id, metadata)| JoinGroupResponseMember { member_id: id.into(), metadata, ..Default::default() })
         .to_vec();
     let response = JoinGroupResponse { leader: "m".into(), members, ..joined("m", 1) };
-    member.answer(ticket, Ok(Answer::Join(response)));
-    let Outgoing { ticket, request: Request::Assign(plan) } = member.sent() else { panic!("no assignment") };
+    member.answer(ticket, Ok(MemberResponse::Join(response)));
+    let OutgoingRequest { ticket, request: MemberRequest::Assign(plan) } = member.sent() else {
+        panic!("no assignment")
+    };
     assert_eq!(plan.topics(), BTreeSet::from(["t", "u"]));
-    member.answer(ticket, Ok(Answer::Assigned(plan.assign([("t".to_owned(), 2), ("u".to_owned(), 1)].into()))));
+    member.answer(ticket, Ok(MemberResponse::Assigned(plan.assign([("t".to_owned(), 2), ("u".to_owned(), 1)].into()))));
     member.syncs(&[0, 1]);
     member.poll();
     assert!(member.poll().is_empty() && member.requests.is_empty());
@@ -161,7 +167,7 @@ fn a_sticky_member_asks_for_the_partitions_that_it_gave_up() {
     let joined = |generation| JoinGroupResponse { protocol_name: Some("sticky".into()), ..joined("m", generation) };
     member.poll();
     let (ticket, _) = member.join();
-    member.answer(ticket, Ok(Answer::Join(joined(1))));
+    member.answer(ticket, Ok(MemberResponse::Join(joined(1))));
     member.syncs(&[1]);
     member.poll();
     member.beats(ErrorCode::REBALANCE_IN_PROGRESS);
@@ -232,7 +238,7 @@ fn heartbeats_continue_while_the_coordinator_holds_the_join_back() {
     for _ in 0..20 {
         assert_eq!(member.beats(ErrorCode::REBALANCE_IN_PROGRESS), 1);
     }
-    member.answer(ticket, Ok(Answer::Join(joined("coop", 2))));
+    member.answer(ticket, Ok(MemberResponse::Join(joined("coop", 2))));
     member.syncs(&[0, 1]);
     assert_eq!(member.poll(), [RebalanceEvent::Assigned(vec![])]);
 }
@@ -248,7 +254,7 @@ fn a_join_whose_answer_was_lost_is_sent_again() {
     member.beats(ErrorCode::ILLEGAL_GENERATION);
     let again = member.joins("coop", 2);
     assert_eq!(&*again.member_id, "coop");
-    member.answer(lost, Ok(Answer::Join(joined("coop", 9))));
+    member.answer(lost, Ok(MemberResponse::Join(joined("coop", 9))));
     assert_eq!(member.commits_as(), ("coop".to_owned(), 2));
     assert!(member.member.removal().is_none());
 }
@@ -335,7 +341,7 @@ fn a_member_leaves_at_any_moment_of_its_join() {
         let (ticket, _) = member.join();
         member.leave();
         assert!(!member.member.has_left() && member.requests.is_empty());
-        member.answer(ticket, Ok(Answer::Join(JoinGroupResponse { error_code: code, ..joined("m", 1) })));
+        member.answer(ticket, Ok(MemberResponse::Join(JoinGroupResponse { error_code: code, ..joined("m", 1) })));
         assert_eq!(member.leaves(ErrorCode::NONE), "m");
         assert!(member.member.has_left());
     }
@@ -429,12 +435,18 @@ fn a_commit_during_a_cooperative_rebalance_follows_the_generation() {
     member.poll();
     // The coordinator has begun the new generation, and its answer to JoinGroup is still under way.
     let (ticket, _) = member.join();
-    assert!(matches!(member.refuse_commit(&committer, &[0], ErrorCode::ILLEGAL_GENERATION), Verdict::RepeatLater));
-    member.answer(ticket, Ok(Answer::Join(joined("coop", 2))));
+    assert!(matches!(
+        member.refuse_commit(&committer, &[0], ErrorCode::ILLEGAL_GENERATION),
+        CommitErrorAction::RepeatLater
+    ));
+    member.answer(ticket, Ok(MemberResponse::Join(joined("coop", 2))));
     let verdict = member.refuse_commit(&committer, &[0], ErrorCode::ILLEGAL_GENERATION);
-    let Verdict::Repeat(committer) = verdict else { panic!("{verdict:?}") };
+    let CommitErrorAction::Repeat(committer) = verdict else { panic!("{verdict:?}") };
     assert_eq!(committer.generation, 2);
-    assert!(matches!(member.refuse_commit(&committer, &[0], ErrorCode::REBALANCE_IN_PROGRESS), Verdict::RepeatLater));
+    assert!(matches!(
+        member.refuse_commit(&committer, &[0], ErrorCode::REBALANCE_IN_PROGRESS),
+        CommitErrorAction::RepeatLater
+    ));
     member.syncs(&[0, 1]);
     assert!(member.member.removal().is_none());
 }

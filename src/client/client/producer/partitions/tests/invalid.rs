@@ -8,7 +8,7 @@ fn started(pairs: &[(&str, &str)]) -> Bench {
     bench
 }
 
-fn send_batch<const N: usize>(bench: &mut Bench, values: [&str; N]) -> ([Delivery; N], Vec<Sent>) {
+fn send_batch<const N: usize>(bench: &mut Bench, values: [&str; N]) -> ([Delivery; N], Vec<InFlightBatch>) {
     let deliveries = values.map(|value| bench.send(value));
     (deliveries, bench.all().remove(0))
 }

@@ -33,7 +33,7 @@ struct Entry {
 struct Message {
     node: NodeId,
     batch: bytes::Bytes,
-    sent: Option<Vec<Sent>>,
+    sent: Option<Vec<InFlightBatch>>,
 }
 
 impl Message {
@@ -231,7 +231,7 @@ impl Simulation {
         assert!(values.is_sorted_by(|first, next| first < next), "seed {seed}: {values:?}");
         let mut written = 0;
         for (value, delivery) in self.deliveries.iter().enumerate() {
-            if let Ok(Delivered { offset, .. }) = delivery.result().unwrap() {
+            if let Ok(DeliveredRecord { offset, .. }) = delivery.result().unwrap() {
                 let at = values.binary_search(&value);
                 let at = at.unwrap_or_else(|_| panic!("seed {seed}: {value} is not in the log: {values:?}"));
                 assert!(
