@@ -57,7 +57,7 @@ use strandline_protocol::messages::unregister_controller::UnregisterControllerRe
 use strandline_protocol::messages::{ForRequest, for_api};
 use strandline_protocol::primitives::Seed;
 use strandline_protocol::{
-    ApiKey, ErrorCode, Message, Records, Request, Str, decode_response, encode_request, refusal,
+    ApiKey, ErrorCode, Message, Records, Request, Str, decode_response, encode_request, error_response,
 };
 
 use crate::wire::batch;
@@ -364,7 +364,7 @@ impl ForRequest for Sample {
         let samples = (0..64).map(|seed| R::sample(&mut Seed(seed), R::version(self.0)));
         // Some requests without items have no response that could contain an error.
         let samples = samples.filter(|request| {
-            let refused = refusal::refuse(&mut request.clone(), self.0, ErrorCode::REQUEST_TIMED_OUT);
+            let refused = error_response::refuse(&mut request.clone(), self.0, ErrorCode::REQUEST_TIMED_OUT);
             let mut codes = BTreeSet::new();
             refused.into_iter().for_each(|mut response| collect(&mut response, self.0, &mut codes));
             !codes.is_empty()

@@ -38,8 +38,26 @@ pub const PARTS: &[&str] = &[
     "tiered",
 ];
 
-/// The modules whose logger is not named after their crate.
-const RENAMED: [(&str, &str); 13] = [
+/// The modules whose logger name differs from their path. The first matching prefix applies.
+const RENAMED: &[(&str, &str)] = &[
+    ("strandline_admin::topic_readiness", "strandline::client::admin::usable"),
+    ("strandline_broker::coordinators::txn_verification", "strandline::broker::coordinators::first_batches"),
+    ("strandline_broker::coordinators::streams_topics", "strandline::broker::coordinators::program_topics"),
+    ("strandline_broker::snapshot", "strandline::broker::cut"),
+    ("strandline_broker::peers::broker_channel", "strandline::broker::peers::other_brokers"),
+    ("strandline_broker::peers::controller_channel", "strandline::broker::peers::to_controller"),
+    ("strandline_broker::shares::leader", "strandline::broker::shares::led"),
+    ("strandline_broker::tiered::log_start", "strandline::broker::tiered::starting"),
+    ("strandline_client::consumer::idle", "strandline::client::consumer::silence"),
+    ("strandline_client::producer::partitions::responses", "strandline::client::producer::partitions::answers"),
+    ("strandline_controller::handlers", "strandline::controller::answers"),
+    ("strandline_controller::bootstrap", "strandline::controller::founding"),
+    (
+        "strandline_coordinator::transactions::shard::runtime_hooks",
+        "strandline::coordinator::transactions::shard::driven",
+    ),
+    ("strandline_network::connection_errors", "strandline::client::trouble"),
+    ("strandline_security::reloading", "strandline::security::renewed"),
     ("strandline_admin::doctor", "strandline::client::doctor"),
     ("strandline_admin", "strandline::client::admin"),
     ("strandline_mirror", "strandline::client::mirror"),

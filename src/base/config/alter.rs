@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::error::{ConfigError, ConfigOwner};
 use super::key::ConfigType;
-use super::of_listener::is_of_listener;
+use super::listener_overrides::is_of_listener;
 use super::value::split_list;
 use super::values::ConfigValues;
 use super::{find, is_foreign, is_internal, nearest};

@@ -1,5 +1,5 @@
 //! A broker's keys: the supported ones, those that are accepted without effect, with the reason, and (in
-//! [`super::broker_rest`]) Kafka's keys that are not supported yet.
+//! [`super::broker_unsupported`]) Kafka's keys that are not supported yet.
 //!
 //! Defaults are Kafka's, except that `node.id` and `process.roles` have one. Kafka requires them, but here a broker
 //! starts without any configuration.

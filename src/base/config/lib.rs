@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`key`] | the definition of a key: [`key::Key`], its row [`key::KeyDef`], and the macro for tables |
 //! | [`value`] | converts text to a checked value, and to the Rust type of its key |
-//! | [`topic`], [`group`], [`share`], [`streams`], [`broker`], [`client`], [`client_metrics`], [`security`] | the tables of keys; [`broker_rest`] has Kafka's keys that are not supported yet |
+//! | [`topic`], [`group`], [`share`], [`streams`], [`broker`], [`client`], [`client_metrics`], [`security`] | the tables of keys; [`broker_unsupported`] has Kafka's keys that are not supported yet |
 //! | [`names`] | the names that other clients have for the same keys |
 //! | [`adopt`] | the settings that people bring to a client: which count, which are for other programs |
 //! | [`values`] | a checked configuration: the given values over the defaults, each with its source |
@@ -13,7 +13,7 @@
 //! | [`rules`] | rules that involve several keys |
 //! | [`bucket`] | a data dir in an object store |
 //! | [`listener`] | `NAME://host:port` |
-//! | [`of_listener`] | the keys of single listeners |
+//! | [`listener_overrides`] | the keys of single listeners |
 //! | [`properties`] | server.properties |
 //! | [`docs`] | the tables as Markdown |
 //!
@@ -39,7 +39,7 @@ use std::sync::OnceLock;
 pub mod adopt;
 pub mod alter;
 pub mod broker;
-pub mod broker_rest;
+pub mod broker_unsupported;
 pub mod bucket;
 pub mod client;
 pub mod client_metrics;
@@ -48,9 +48,9 @@ mod error;
 pub mod group;
 mod key;
 pub mod listener;
+mod listener_overrides;
 pub mod mirror;
 pub mod names;
-mod of_listener;
 mod origin;
 pub mod properties;
 pub mod rules;
@@ -65,7 +65,7 @@ mod values;
 
 pub use error::{ConfigError, ConfigOwner};
 pub use key::{ConfigScope, ConfigType, Key, KeyDef};
-pub use of_listener::is_of_listener;
+pub use listener_overrides::is_of_listener;
 pub use value::{IntMs, Password, ThrottledReplicas, split_list};
 pub use values::{ConfigSource, ConfigValues, DescribedConfig, DescribedSynonym, check, shown};
 
@@ -80,7 +80,7 @@ fn tables(scope: ConfigScope) -> &'static [&'static [&'static KeyDef]] {
                 ConfigScope::Broker,
                 vec![
                     broker::TABLE,
-                    broker_rest::TABLE,
+                    broker_unsupported::TABLE,
                     share::BROKER,
                     streams::BROKER,
                     security::BROKER_TABLE,
@@ -159,7 +159,7 @@ pub fn misspelt(scope: ConfigScope, name: &str) -> Option<&'static str> {
 /// vendor or an older Kafka.
 pub fn is_foreign(scope: ConfigScope, name: &str) -> bool {
     let is_known =
-        || find(scope, name).is_some() || is_internal(scope, name) || of_listener::is_of_listener(scope, name);
+        || find(scope, name).is_some() || is_internal(scope, name) || listener_overrides::is_of_listener(scope, name);
     scope == ConfigScope::Broker && !is_known() && misspelt(scope, name).is_none()
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use super::adopt::{NormalizedSettings, SettingOrigin, adopt};
 use super::error::{ConfigError, ConfigOwner};
 use super::key::{ConfigScope, ConfigType, Key, KeyDef, SupportLevel, UpdateMode};
-use super::of_listener::{self, ListenerOverrides, find_prefixed, is_of_listener};
+use super::listener_overrides::{self, ListenerOverrides, find_prefixed, is_of_listener};
 use super::value::{Value, ValueType};
 use super::{all, bucket, find, is_foreign, is_internal, nearest, rules};
 
@@ -178,7 +178,7 @@ impl ConfigValues {
             pairs.into_iter().partition(|(name, _)| is_of_listener(scope, name.as_ref()));
         let mut of_listeners = ListenerOverrides::new();
         for (name, text) in prefixed {
-            of_listener::add(&mut of_listeners, &owner, source, (name.as_ref(), text.as_ref()))?;
+            listener_overrides::add(&mut of_listeners, &owner, source, (name.as_ref(), text.as_ref()))?;
         }
         let (mut layer, notices) = check_layer(&owner, pairs)?;
         if scope == ConfigScope::Broker {
@@ -209,7 +209,7 @@ impl ConfigValues {
         let (prefixed, others): (Vec<_>, Vec<_>) =
             pairs.into_iter().partition(|(name, _)| is_of_listener(self.owner.scope, name.as_ref()));
         for (name, text) in prefixed {
-            of_listener::add(&mut of_listeners, &self.owner, source, (name.as_ref(), text.as_ref()))?;
+            listener_overrides::add(&mut of_listeners, &self.owner, source, (name.as_ref(), text.as_ref()))?;
         }
         let (foreign, own): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|(name, _)| is_foreign(self.owner.scope, name.as_ref()));

@@ -34,7 +34,7 @@ use tokio::sync::Notify;
 use super::Connection;
 use super::metadata::ClusterMetadata;
 use super::node::Node;
-use super::peers::other_brokers::InterBrokerChannel;
+use super::peers::broker_channel::InterBrokerChannel;
 use super::peers::probe;
 
 /// How many leaders change at once at most, as in Apache Kafka, because clients must learn of each change.

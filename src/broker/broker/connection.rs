@@ -14,8 +14,8 @@ use strandline_security::listener::SaslSettings;
 use strandline_security::session::SaslSession;
 
 use super::Listener;
-use super::burst::ProduceCoalescer;
-use super::refused_batches::RejectedBatches;
+use super::coalescing::ProduceCoalescer;
+use super::rejected_batches::RejectedBatches;
 
 /// What happens in response to a request.
 #[derive(Debug)]

@@ -23,9 +23,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_config::{ConfigValues, broker as key};
+use strandline_log::disk_space::{DiskReserve, DiskSpace};
 use strandline_log::fs::watched::WatchedFs;
 use strandline_log::fs::{OpenMode, SharedFs};
-use strandline_log::room::{DiskReserve, DiskSpace};
 use tokio::sync::watch;
 
 use super::Broker;

@@ -30,11 +30,10 @@
 
 mod access;
 mod active_controller;
-mod burst;
+mod coalescing;
 mod connection;
 #[doc(hidden)]
 pub mod coordinators;
-mod cut;
 mod disk;
 mod end_session;
 mod fetching;
@@ -48,13 +47,14 @@ mod node;
 mod partitions;
 mod peers;
 mod publisher;
-mod refused_batches;
+mod rejected_batches;
 mod releases;
 mod remote_store;
 mod request_faults;
 mod request_log;
 pub mod schemas;
 mod shares;
+mod snapshot;
 mod start;
 mod store_checkpoint;
 mod tables;
@@ -89,24 +89,24 @@ use lifecycle::BrokerLifecycle;
 use metadata::ClusterMetadata;
 use metrics::GroupLags;
 use partitions::LocalPartitions;
-use peers::other_brokers::InterBrokerChannel;
-use peers::to_controller::{ControllerChannel, LocalController};
+use peers::broker_channel::InterBrokerChannel;
+use peers::controller_channel::{ControllerChannel, LocalController};
 use schemas::SchemaRegistry;
 use shares::SharePartitions;
 use telemetry::Telemetry;
 
-pub use burst::CoalescingGuard;
+pub use coalescing::CoalescingGuard;
 pub use connection::{ClientIdentity, Connection, Reply, ReplyFuture};
-pub use coordinators::settling::{
+pub use coordinators::copy_finalizer::{
     FinalizationReport, FinalizeCopyError, GroupPositions, PointInTime, UnfinalizedCopy, expiring_groups, settle,
     write_positions,
 };
-pub use cut::{BrokerSnapshot, CopiedPartition, is_copied};
 pub use handlers::{can_be_refused, can_be_refused_for_a_topic};
 pub use node::Node;
 pub use releases::{AdvertisedRelease, KafkaRelease};
 pub use request_faults::{FaultEffect, RequestFault, RequestFaults, RequestSelector, TransportFault};
 pub use request_log::{LoggedRequest, RequestLog, RequestPart};
+pub use snapshot::{BrokerSnapshot, CopiedPartition, is_copied};
 pub use start::{BrokerOptions, OpenError, has_started_before};
 pub use store_checkpoint::StoreCheckpoint;
 pub use strandline_config::listener::ListenerRole as Listener;

@@ -36,7 +36,7 @@ use super::health;
 use super::metadata::ClusterMetadata;
 use super::node::Node;
 use super::partitions::LocalPartitions;
-use super::peers::to_controller::ControllerChannel;
+use super::peers::controller_channel::ControllerChannel;
 
 /// How long the broker waits before it registers again, if its previous start may still count as alive.
 const REGISTRATION_REST: Duration = Duration::from_millis(100);

@@ -25,7 +25,7 @@ use super::metadata::ClusterMetadata;
 use super::metadata::configs::{ThrottledLists, log_config, throttle_rates, warn_of_refused};
 use super::node::Node;
 use super::partitions::LocalPartitions;
-use super::peers::other_brokers::InterBrokerChannel;
+use super::peers::broker_channel::InterBrokerChannel;
 use super::telemetry::Telemetry;
 use super::{disk, remote_store};
 

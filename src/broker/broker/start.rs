@@ -16,9 +16,9 @@ use strandline_connection::Connector;
 use strandline_controller::{
     self as controller, Controller, ControllerError, ControllerOptions, QuorumNode, QuorumTiming, SnapshotLimits,
 };
+use strandline_log::disk_space::DiskSpace;
 use strandline_log::fs::FileSystem;
 use strandline_log::meta_properties::MetaProperties;
-use strandline_log::room::DiskSpace;
 use strandline_log::{FileCache, LogDir, StorageError};
 use strandline_metadata::plan;
 use strandline_metrics::Metrics;
@@ -39,8 +39,8 @@ use super::health::HealthMonitor;
 use super::lifecycle::BrokerLifecycle;
 use super::metadata::ClusterMetadata;
 use super::partitions::{LocalPartitions, background, replication};
-use super::peers::other_brokers::InterBrokerChannel;
-use super::peers::to_controller::{ControllerChannel, ControllerConnection};
+use super::peers::broker_channel::InterBrokerChannel;
+use super::peers::controller_channel::{ControllerChannel, ControllerConnection};
 use super::publisher::MetadataPublisher;
 use super::releases::AdvertisedRelease;
 use super::request_faults::RequestFaults;

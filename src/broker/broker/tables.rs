@@ -23,7 +23,7 @@ use strandline_store::Store;
 use crate::access::AccessControl;
 use crate::access::authorizer::Resource;
 use crate::partitions::LocalPartitions;
-use crate::peers::other_brokers::InterBrokerChannel;
+use crate::peers::broker_channel::InterBrokerChannel;
 use crate::{Node, StoreCheckpoint};
 
 /// The service that writes tables, as a broker uses it.

@@ -32,10 +32,10 @@ use crate::files::FileTree;
 use crate::format::{self, EpochOwner};
 use crate::names::ChunkName;
 use crate::options::BucketOptions;
-use crate::pace::RoundScheduler;
 use crate::plan::{ChangeSet, LIMITS};
 use crate::protocol::{self, EpochClaim, ReadAttempt};
 use crate::requests::{RetryPolicy, StoreRequester};
+use crate::scheduler::RoundScheduler;
 use crate::table::FileTable;
 use crate::writer::JournalWriter;
 

@@ -16,8 +16,8 @@ use strandline_log::dir::LOCK;
 use tokio::sync::Notify;
 
 use crate::cache::Inode;
-use crate::pace::PendingChanges;
 use crate::plan::{ChangeSet, ChangedFile};
+use crate::scheduler::PendingChanges;
 use crate::table::{FileId, FileTable, FileTableEntry};
 
 /// What a name stands for.

@@ -29,18 +29,18 @@ mod eviction;
 mod files;
 mod format;
 mod fs;
-mod link;
 mod loading;
 mod names;
 mod options;
-mod pace;
 mod plan;
 mod protocol;
 mod requests;
 mod rounds;
+mod scheduler;
 mod table;
 #[cfg(test)]
 mod tests;
+mod transfer_limiter;
 mod writer;
 
 pub use bucket::{Bucket, read_dir};

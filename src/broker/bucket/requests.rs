@@ -14,10 +14,10 @@ use strandline_store::{RequestFailure, Store};
 
 use crate::clients::StoreClients;
 use crate::error::BucketErrorKind;
-use crate::link::{SLOWEST_RATE, Transfer, TransferLimiter, time_for};
 use crate::names::ObjectName;
 use crate::plan::LIMITS;
 use crate::protocol::{ObjectOperations, StoreReply};
+use crate::transfer_limiter::{SLOWEST_RATE, Transfer, TransferLimiter, time_for};
 
 /// How often the deadline of a slow transfer is recomputed.
 const RECHECK: Duration = Duration::from_secs(1);

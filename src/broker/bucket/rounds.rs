@@ -13,8 +13,8 @@ use tokio::sync::mpsc;
 use crate::bucket::BucketState;
 use crate::error::BucketErrorKind;
 use crate::names::{ChunkName, ObjectName};
-use crate::pace::RoundScheduler;
 use crate::protocol::{self, EpochClaim};
+use crate::scheduler::RoundScheduler;
 use crate::table::FileId;
 use crate::writer::JournalWriter;
 

@@ -26,14 +26,14 @@
 //!
 //! This module does not know who proposes a change, or why.
 
-mod answers;
 mod batches;
+mod bootstrap;
 mod contact;
 mod control;
 mod election;
 mod error;
-mod founding;
 mod from_kafka;
+mod handlers;
 mod identity;
 mod joining;
 mod journal;
@@ -42,9 +42,9 @@ mod membership;
 mod network;
 mod options;
 #[cfg(debug_assertions)]
-mod reading;
+mod read_guard;
 mod replay;
-mod revival;
+mod restart;
 pub mod sessions;
 mod snapshot;
 mod state_machine;
@@ -89,9 +89,9 @@ use storage::SharedMetadataLog;
 use transport::QuorumConnections;
 use types::{ApplyOutcome, Proposal, Raft};
 
+pub use bootstrap::{format_dir, has_lost_metadata, read_metadata, write_metadata};
 pub use contact::QuorumContact;
 pub use error::ControllerError;
-pub use founding::{format_dir, has_lost_metadata, read_metadata, write_metadata};
 pub use leadership::Leadership;
 pub use membership::{QuorumView, ReplicaView};
 pub use options::{ControllerOptions, QuorumTiming, SnapshotLimits};
@@ -221,7 +221,7 @@ impl Controller {
 
             let is_sole_voter = is_initial_voter && voters.len() == 1;
             let config = timing.openraft(is_sole_voter)?;
-            let raft = revival::start_raft(node.id, &config, &peers, &store, &state).await?;
+            let raft = restart::start_raft(node.id, &config, &peers, &store, &state).await?;
 
             let core = Arc::new(ControllerCore {
                 leadership: watch::Sender::new(Leadership::default()),
@@ -268,7 +268,7 @@ impl Controller {
     /// Reads the image, as far as this node has applied it. `reader` must be short, because changes wait for it.
     pub fn read<R>(&self, reader: impl FnOnce(&MetadataImage) -> R) -> R {
         #[cfg(debug_assertions)]
-        let _reading = reading::ImageReadGuard::begin();
+        let _reading = read_guard::ImageReadGuard::begin();
         reader(&self.core.state.image.read())
     }
 

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | [`machine`] | [`Coordinator`]: the interface between a coordinator and its runtime |
 //! | [`shard`] | [`GroupShard`]: the groups and offsets of one partition of `__consumer_offsets`; the entry point of every request |
-//! | [`step`] | the result of a request to the groups: replies, and how a failed write is undone |
+//! | [`result`] | the result of a request to the groups: replies, and how a failed write is undone |
 //! | [`timers`] | the shard's deadlines |
 //! | [`records`] | the records of `__consumer_offsets`, in Kafka's format |
 //! | [`groups`] | the groups: classic ones, their offsets, administrative requests |
@@ -17,9 +17,9 @@
 pub mod groups;
 pub mod machine;
 pub mod records;
+mod result;
 mod shard;
 pub mod share;
-mod step;
 mod timers;
 pub mod transactions;
 
@@ -27,9 +27,9 @@ pub use machine::{
     Coordinator, CoordinatorResultOf, ProducerIdAndEpoch, ReplyToken, TransactionEnd, TransactionalWrite,
     TypedReplyToken, WriteId,
 };
+pub use result::{GroupResult, GroupWrite, Reply, TransactionEnded};
 pub use shard::{GroupConfig, GroupShard, MovedPartition, ShareOffsetsChanged};
 pub use share::ShareShard;
-pub use step::{GroupResult, GroupWrite, Reply, TransactionEnded};
 pub use transactions::TransactionShard;
 
 /// Returns the partition of an internal topic that stores a group or a transactional id: Java's hash of the id, without

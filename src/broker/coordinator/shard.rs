@@ -2,7 +2,7 @@
 //! `driven` handles the log, the time and the cluster's metadata.
 
 mod consumers;
-mod driven;
+mod runtime_hooks;
 mod shares;
 mod streams;
 
@@ -32,7 +32,7 @@ use super::groups::share::heartbeat::ShareConfig;
 use super::groups::streams::heartbeat::StreamsConfig;
 use super::machine::{ProducerIdAndEpoch, TransactionEnd, TransactionalWrite, TypedReplyToken};
 use super::records::GroupRecord;
-use super::step::{DeferredActions, GroupResult, PendingWrites, Reply, TransactionEnded};
+use super::result::{DeferredActions, GroupResult, PendingWrites, Reply, TransactionEnded};
 use super::timers::Timers;
 use shares::ShareGroupsState;
 

@@ -34,7 +34,7 @@ use strandline_common::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
 
 use super::config::LogConfig;
 use super::error::StorageError;
-use super::fs::handles::FileCache;
+use super::fs::file_cache::FileCache;
 use super::fs::{Durability, remove_if_exists, with_suffix};
 use super::log::Log;
 use super::producer_snapshot;

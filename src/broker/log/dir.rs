@@ -24,7 +24,7 @@ use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use super::checkpoint::{self, CheckpointOffsets};
 use super::config::LogConfig;
 use super::error::{RecoveryReport, StorageError};
-use super::fs::handles::FileCache;
+use super::fs::file_cache::FileCache;
 use super::fs::names::NameRules;
 use super::fs::{Durability, FileLock, FileSystem, read_file, read_lock_holder, remove_if_exists, replace_file};
 use super::log::{Log, LogOptions};

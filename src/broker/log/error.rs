@@ -99,7 +99,7 @@ pub enum StorageError {
 impl StorageError {
     /// Returns whether an operation found no space on the disk, and may succeed later.
     pub fn is_out_of_space(&self) -> bool {
-        matches!(self, StorageError::Io { source, .. } if super::room::is_out_of_space(source))
+        matches!(self, StorageError::Io { source, .. } if super::disk_space::is_out_of_space(source))
     }
 
     /// An I/O error while trying `what` on `path`.

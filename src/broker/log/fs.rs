@@ -14,14 +14,14 @@
 //!
 //! It handles paths and bytes and does not know about segments.
 
+mod copying_map;
 pub mod faulty;
-pub mod handles;
+pub mod file_cache;
 mod map;
 #[cfg(any(test, feature = "test-util"))]
 pub mod memory;
 pub mod names;
 mod read_only;
-mod reading_map;
 mod real;
 mod resident;
 #[cfg(any(test, feature = "test-util"))]

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use strandline_common::blocking::DiskRwLock;
 
-use super::fs::handles::{CachedFile, FileCache};
+use super::fs::file_cache::{CachedFile, FileCache};
 use super::fs::{Durability, remove_if_exists, replace_file};
 
 /// An index's file and its entries.

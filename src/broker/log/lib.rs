@@ -21,24 +21,26 @@
 //! This module does not know about sockets, tasks or messages, and does not read a clock: callers pass the time.
 
 mod append;
-mod as_of;
-mod cache;
 pub mod checkpoint;
 mod compact;
 mod config;
-mod cut;
 pub mod dir;
 mod error;
 pub mod fs;
 mod index_file;
 pub mod leader_epoch;
+mod page_cache;
+mod point_in_time;
+mod snapshot;
 // The module is named after the type in it.
+pub mod disk_space;
 #[allow(clippy::module_inception)]
 mod log;
 pub mod meta_properties;
 pub mod offset_index;
 mod order;
 pub mod partition_metadata;
+mod preallocation;
 pub mod producer_history;
 mod producer_recovery;
 pub mod producer_snapshot;
@@ -46,10 +48,8 @@ pub mod producer_state;
 mod read;
 mod read_only;
 mod recovery;
-mod reserve;
 mod retention;
 mod roll;
-pub mod room;
 mod segment;
 mod shared;
 mod tier;
@@ -59,20 +59,20 @@ mod truncate;
 mod verification;
 
 pub use append::{AppendInfo, AppendOptions, AppendOrigin, DECOMPRESSED_LIMIT};
-pub use as_of::PointInTimeError;
 pub use compact::{CleanedSegments, Compaction, CompactionReport, SegmentRewriter};
 pub use config::{LogConfig, TieringConfig};
-pub use cut::{LogSnapshot, copy_log};
 pub use dir::{DeletedLog, LogDir};
 pub use error::{AppendError, ReadError, RecordError, RecoveryReport, StorageError};
-pub use fs::handles::FileCache;
+pub use fs::file_cache::FileCache;
 pub use log::{Log, LogOptions, LogReader};
+pub use point_in_time::PointInTimeError;
 pub use read::{LogRead, TimestampOffset, first_record};
 pub use read_only::{ReadOnlyDir, ReadOnlyLog};
 pub use recovery::damage_in;
 pub use retention::{RemovedSegments, RetentionLimits};
 pub use roll::{FlushJob, FlushResult, RollJob};
 pub use shared::shared_offsets;
+pub use snapshot::{LogSnapshot, copy_log};
 pub use tier::{ClosedSegment, CopyJob, LogStart, SegmentInfo};
 pub use transaction_index::AbortedTxn;
 pub use verification::{FirstTxnBatch, VerificationGuard};

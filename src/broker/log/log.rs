@@ -15,11 +15,11 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
 
-use super::cache::ReaderPositions;
 use super::config::LogConfig;
 use super::error::StorageError;
-use super::fs::handles::FileCache;
+use super::fs::file_cache::FileCache;
 use super::leader_epoch::LeaderEpochs;
+use super::page_cache::ReaderPositions;
 use super::partition_metadata;
 use super::producer_state::ProducerStates;
 use super::segment::{Segment, SegmentConfig};

@@ -10,7 +10,7 @@ use strandline_record::EndTxnMarker;
 
 use super::append::producer_batch;
 use super::error::{Corruption, StorageError};
-use super::fs::handles::FileCache;
+use super::fs::file_cache::FileCache;
 use super::fs::{read_file, remove_if_exists};
 use super::producer_state::ProducerStates;
 use super::segment::{Segment, TXN_INDEX};

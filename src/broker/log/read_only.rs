@@ -26,7 +26,7 @@ use super::checkpoint::{self, CheckpointOffsets};
 use super::config::LogConfig;
 use super::dir::{CLEAN_SHUTDOWN, LOCK, parse_name};
 use super::error::{RecoveryReport, StorageError};
-use super::fs::handles::{DEFAULT_LIMIT, FileCache};
+use super::fs::file_cache::{DEFAULT_LIMIT, FileCache};
 use super::fs::{FileSystem, ReadOnlyFs, SharedFs};
 use super::log::{LogReader, LogView, SharedLogState};
 use super::meta_properties::MetaProperties;

@@ -20,7 +20,7 @@ use strandline_common::ids::Offset;
 use strandline_record::{Batch, batches};
 
 use super::error::{RecoveryReport, StorageError};
-use super::fs::handles::FileCache;
+use super::fs::file_cache::FileCache;
 use super::fs::names::{check_folder, create_folder};
 use super::fs::{DirEntry, FileSystem, OpenMode, remove_if_exists, unshare};
 use super::leader_epoch::LeaderEpochs;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use strandline_common::ids::{Offset, Timestamp};
 
 use super::error::StorageError;
-use super::fs::handles::FileCache;
+use super::fs::file_cache::FileCache;
 use super::fs::{Durability, FileSystem, VolumeSpace, replace_file};
 use super::leader_epoch::{self, LeaderEpochs};
 use super::log::{ActiveSegment, Log};

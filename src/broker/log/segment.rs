@@ -25,7 +25,7 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_record::{Batch, batches};
 
 use super::error::StorageError;
-use super::fs::handles::{CachedFile, FileCache};
+use super::fs::file_cache::{CachedFile, FileCache};
 use super::fs::{Durability, MappedFile, OpenMode, remove_if_exists};
 use super::index_file::IndexFile;
 use super::offset_index::{self, OffsetIndex};

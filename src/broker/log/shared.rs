@@ -11,7 +11,7 @@ use std::path::Path;
 use strandline_common::ids::Offset;
 
 use super::error::StorageError;
-use super::fs::handles::FileCache;
+use super::fs::file_cache::FileCache;
 use super::fs::{FileSystem, SharedFs};
 use super::segment::{self, LOG};
 use super::transaction_index::{self, AbortedTxn};

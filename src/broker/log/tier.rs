@@ -20,7 +20,7 @@ use strandline_record::EndTxnMarker;
 
 use super::append::{AppendOptions, AppendOrigin};
 use super::error::{Corruption, StorageError};
-use super::fs::handles::FileCache;
+use super::fs::file_cache::FileCache;
 use super::fs::{Durability, replace_file};
 use super::leader_epoch::{EpochEntry, LeaderEpochs};
 use super::log::Log;

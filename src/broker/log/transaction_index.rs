@@ -17,7 +17,7 @@ use std::path::Path;
 use strandline_common::ids::{Offset, ProducerId};
 
 use super::error::{Corruption, StorageError};
-use super::fs::handles::FileCache;
+use super::fs::file_cache::FileCache;
 use super::fs::{Durability, OpenMode, read_file, remove_if_exists, replace_file, unshare};
 use super::producer_state::CompletedTxn;
 use super::segment::{self, TXN_INDEX};

@@ -7,7 +7,7 @@
 //! the request.
 
 pub mod acls;
-mod copied;
+mod cluster_copy;
 pub mod delegation_tokens;
 pub mod image;
 pub mod plan;

@@ -9,8 +9,8 @@ use std::sync::{Arc, OnceLock};
 
 use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
 use strandline_log::AppendOrigin;
+use strandline_log::disk_space::DiskSpace;
 use strandline_log::fs::RemoteFs;
-use strandline_log::room::DiskSpace;
 use strandline_metadata::plan::FullReplicas;
 use strandline_metadata::topic_name::is_internal;
 

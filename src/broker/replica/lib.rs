@@ -19,13 +19,12 @@
 //! a channel.
 
 mod cleaner;
-mod cut;
+mod coalescing;
 mod error;
 mod fetcher;
 mod following;
 mod full_disk;
 mod isr;
-mod joined;
 mod link;
 mod log_ends;
 mod lost;
@@ -35,11 +34,12 @@ mod opening;
 mod partition;
 mod pauses;
 mod reading;
+mod remote_dir;
 mod roles;
 mod session;
 mod shared_state;
+mod snapshot;
 mod stalls;
-mod stored;
 mod strays;
 #[cfg(test)]
 mod tests;
@@ -47,7 +47,6 @@ mod throttle;
 mod trash;
 mod waiters;
 
-pub use cut::{PartitionSnapshot, ReplicaSnapshot};
 pub use error::{FetchError, FollowError, LeaderHint, WriteError};
 pub use fetcher::{
     LeaderConnector, LeaderLink, LinkError, LogStartFuture, RemoteLogSource, RemoteLogStart, ResponseFuture,
@@ -61,5 +60,6 @@ pub use reading::{FetchFrom, FetchResult, ReplicaFetch};
 pub use roles::FetcherOptions;
 pub use session::FetchLimits;
 pub use shared_state::{IsrEligibility, IsrRequest};
+pub use snapshot::{PartitionSnapshot, ReplicaSnapshot};
 pub use throttle::{ThrottleRates, ThrottledRoles};
 pub use waiters::{ChangedPartitions, PartitionWatch, Waiter};

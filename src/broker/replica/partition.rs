@@ -32,8 +32,8 @@ use strandline_protocol::ErrorCode;
 use super::PartitionSpec;
 use super::error::LeaderHint;
 use super::isr::{IsrEffects, IsrProposal, IsrState, LeaderAndIsr, LeaderState};
+use super::remote_dir::ON_DISK;
 use super::shared_state::{IsrRequest, SharedState};
-use super::stored::ON_DISK;
 use super::throttle::ThrottledRoles;
 use super::waiters::{PartitionWatches, Waiter, Waiters};
 
@@ -84,7 +84,7 @@ pub struct Partition {
     leader_epoch: AtomicI32,
     partition_epoch: AtomicI32,
     pub(super) high_watermark: AtomicI64,
-    /// How far the log is in the object store ([`stored`](super::stored)).
+    /// How far the log is in the object store ([`remote_dir`](super::remote_dir)).
     pub(super) stored_end: AtomicI64,
     /// The log end offset when the log was opened. The records before it are from earlier runs of the broker.
     pub(super) initial_end: Offset,

@@ -28,14 +28,14 @@ use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::BoxStream;
 use strandline_protocol::Str;
 use strandline_security::listener::{ListenerSecurity, TlsServer};
-use strandline_security::problem;
+use strandline_security::tls_errors;
 use tokio::io::AsyncWriteExt;
 use tracing::{debug, info, warn};
 
+use super::bucket_pipeline::BucketPipeline;
+use super::connection_limiter::ConnectionPermit;
 use super::frame::{FrameError, FrameReader};
-use super::gate::ConnectionPermit;
 use super::pipeline::{InFlightRequest, RequestClass, RequestPipeline, RunningRequest};
-use super::round_pipeline::BucketPipeline;
 
 /// The total request size at which a burst is closed.
 const MAX_BURST_BYTES: usize = 256 << 10;
@@ -140,7 +140,7 @@ async fn accept_tls(
             debug!(%peer, listener, %cause, "connection lost during the TLS handshake");
         }
         _ => {
-            let cause = problem::explain_client(&cause);
+            let cause = tls_errors::explain_client(&cause);
             info!(%peer, listener, cause, "failed authentication: the TLS handshake failed");
         }
     }
@@ -408,7 +408,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::gate::ConnectionLimiter;
+    use crate::connection_limiter::ConnectionLimiter;
 
     #[tokio::test(start_paused = true)]
     async fn in_flight_requests_progress_while_a_response_is_unread() {

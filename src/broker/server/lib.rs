@@ -5,12 +5,12 @@
 //! requests. When the broker's shutdown begins, no more connections are accepted, and the existing ones send their last
 //! responses.
 
-mod alarm;
+mod bucket_pipeline;
 mod connection;
+mod connection_limiter;
 pub mod frame;
-mod gate;
 mod pipeline;
-mod round_pipeline;
+mod wake_tracker;
 
 use std::collections::HashMap;
 use std::io;
@@ -31,8 +31,8 @@ use strandline_security::listener::ListenerSecurity;
 use tracing::{info, warn};
 
 use connection::ConnectionContext;
+use connection_limiter::{ConnectionLimiter, ConnectionPermit};
 use frame::{FrameReader, RequestMemoryPool};
-use gate::{ConnectionLimiter, ConnectionPermit};
 
 /// How many bytes of request buffers are kept for reuse.
 const KEPT_BUFFERS: usize = 16 << 20;

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 use strandline_broker::{Listener, Reply, ReplyFuture};
 use strandline_protocol::ApiKey;
 
-use super::alarm::WakeTracker;
+use super::wake_tracker::WakeTracker;
 
 /// The maximum number of in-flight requests per connection.
 pub(super) const MAX_IN_FLIGHT_REQUESTS: usize = 64;

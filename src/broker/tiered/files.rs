@@ -17,7 +17,7 @@ use strandline_common::buffer::BufferPool;
 use strandline_common::ids::Uuid;
 use strandline_store::{self as store, Store, TABLES};
 
-use super::lives::NumberedState;
+use super::incarnations::NumberedState;
 use super::names::{self, PartitionName};
 use super::object::{CorruptSegment, SegmentFooter, SegmentObject};
 use super::state::{RemoteSegment, RemoteState};

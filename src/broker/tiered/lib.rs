@@ -12,7 +12,7 @@
 //! | which segments belong to a partition | [`state`] |
 //! | what is copied and deleted next | [`manager`], a state machine without I/O |
 //! | how the store is accessed | [`files`] |
-//! | how a fork or a restored topic shares objects | [`lives`] |
+//! | how a fork or a restored topic shares objects | [`incarnations`] |
 //! | which topics a store has | [`topics`] |
 //! | how records are found in the store | [`remote_log`] |
 //!
@@ -22,7 +22,7 @@
 //! This module does not know about brokers and their disks.
 
 pub mod files;
-pub mod lives;
+pub mod incarnations;
 pub mod manager;
 pub mod names;
 pub mod object;

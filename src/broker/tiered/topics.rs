@@ -19,7 +19,7 @@ use strandline_log::meta_properties::MetaProperties;
 use strandline_store::{self as store, Options, Store};
 
 use super::files::{MORE, RemoteFiles, StoreError};
-use super::lives::{NumberedState, is_continued_by};
+use super::incarnations::{NumberedState, is_continued_by};
 use super::names::{PartitionName, topic_of};
 use super::state::{RemoteState, TopicInfo};
 

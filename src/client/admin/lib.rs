@@ -11,7 +11,7 @@
 //! | [`users`] | describe and delete users, set their passwords |
 //! | [`quotas`] | describe and alter quotas |
 //! | [`delegation_tokens`] | create, renew, expire and describe delegation tokens |
-//! | [`over_time`] | the number of records in a topic over time |
+//! | [`timeline`] | the number of records in a topic over time |
 //! | [`record_counts`] | the number of records between two offsets |
 //! | [`reassign`] | move replicas to other brokers |
 //! | [`balance`] | plan and execute the moves that balance a cluster or drain a broker |
@@ -30,6 +30,7 @@
 
 pub mod acls;
 pub mod balance;
+mod best_effort_offsets;
 pub mod cluster;
 pub mod configs;
 mod consumer_groups;
@@ -39,21 +40,20 @@ pub mod groups;
 pub mod health;
 pub mod jobs;
 pub mod nodes;
-pub mod over_time;
 pub mod quorum;
+mod quota_retry;
 pub mod quotas;
 pub mod reassign;
 pub mod record_counts;
 pub mod replicas;
 pub mod share_groups;
-mod soon;
 mod streams_groups;
 pub mod throttle;
+pub mod timeline;
+mod topic_readiness;
 pub mod topics;
 pub mod transactions;
-mod usable;
 pub mod users;
-mod within_quota;
 
 use std::collections::HashMap;
 use std::sync::Arc;

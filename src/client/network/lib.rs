@@ -3,7 +3,7 @@
 //! | topic | module |
 //! |---|---|
 //! | choosing the broker for a request | [`Network`], with the cluster's [`metadata`] |
-//! | failures that keep a client from its cluster | [`trouble`], shown by [`notices`] |
+//! | failures that keep a client from its cluster | [`connection_errors`], shown by [`notices`] |
 //! | config keys as typed values | [`config`] |
 //! | the ends of logs, and the commits of groups | [`offsets`] |
 //! | reading one partition as bytes | [`fetch`] |
@@ -13,6 +13,7 @@
 //! protocol for Apache Kafka and for Strandline alike.
 
 pub mod config;
+pub mod connection_errors;
 #[cfg(test)]
 mod connection_tests;
 pub mod fetch;
@@ -20,6 +21,5 @@ pub mod metadata;
 mod network;
 pub mod notices;
 pub mod offsets;
-pub mod trouble;
 
 pub use network::{ConnectionKind, MetadataScope, Network};

@@ -30,8 +30,8 @@ use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTo
 use strandline_protocol::{ApiKey, ErrorCode, Request, Str};
 
 use super::config::NetworkConfig;
+use super::connection_errors::{ConnectionErrors, EARLY};
 use super::metadata::{BrokerView, ClusterView, TopicView};
-use super::trouble::{ConnectionErrors, EARLY};
 
 /// How long [`Network::any`] waits for an address before it also tries the next one.
 const HEAD_START: Duration = Duration::from_millis(500);

@@ -23,8 +23,8 @@ pub use self::groups::{
     CommitIdentity, CommittedOffset, check_committed, commit, commit_once, commit_request, committed,
     committed_request, explained, group_error, of_current_topics, read_committed,
 };
+use super::connection_errors::{self, EARLY, MISSING};
 use super::network::{MetadataScope, Network};
-use super::trouble::{self, EARLY, MISSING};
 
 /// Requests the offset after the last record.
 pub const LATEST: Timestamp = -1;
@@ -113,7 +113,7 @@ impl RetryState<'_> {
         }
         // Connection failures are logged separately.
         if !self.logged && error.code().is_some() && clock.monotonic() - self.began >= EARLY {
-            trouble::warn(&error);
+            connection_errors::warn(&error);
             self.logged = true;
         }
         self.last = Some(error);

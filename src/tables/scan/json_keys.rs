@@ -9,7 +9,7 @@ use strandline_codecs::catalog::Form;
 use strandline_columns::{DateFields, Inference, Inferred, JsonBuilder, Reason, settled};
 
 use super::ScanError;
-use super::problems::{DecodeFailures, DecodeWarnings};
+use super::decode_failures::{DecodeFailures, DecodeWarnings};
 use super::scan::{INFERRED_FROM, Scan};
 
 impl Scan {

@@ -40,6 +40,7 @@
 //! The values themselves are converted by the crates `columns` and `codecs`.
 
 mod column;
+mod decode_failures;
 mod encode;
 mod error;
 mod fetch;
@@ -58,7 +59,6 @@ mod parts;
 mod paths;
 pub mod plan;
 mod plan_schemas;
-mod problems;
 mod reader;
 mod rows;
 pub mod scan;
@@ -68,9 +68,10 @@ mod send;
 pub mod source;
 pub mod store;
 mod stored;
-mod times;
+mod time_range;
 mod untyped;
 
+pub use decode_failures::DecodeWarnings;
 pub use error::{ScanError, SendError};
 pub use fetch::FetchSource;
 pub use follow::TopicStream;
@@ -79,7 +80,6 @@ pub use pace::ReplayRate;
 pub use parts::ScanParts;
 pub use paths::FieldPath;
 pub use plan::{TableOptions, TablePlan};
-pub use problems::DecodeWarnings;
 pub use reader::{ScanProgress, ScanReader};
 pub use scan::{Scan, ScanOptions};
 pub use schema::{Binary, Column, DateFields, Decoding, ScanSchema};
@@ -88,7 +88,7 @@ pub use send::TableSender;
 pub use source::{LogChunk, LogSource, PartitionCursor, PartitionRange, ScanSource};
 pub use stored::stored_schemas;
 pub use strandline_codecs::catalog::{Form, ValueSchemas};
-pub use times::TimeRange;
+pub use time_range::TimeRange;
 
 #[cfg(test)]
 mod tests;

@@ -11,7 +11,7 @@ use super::scan::Scan;
 use super::schema::{Column, ScanSchema};
 use super::selection::OffsetSelection;
 use super::source::{PartitionRange, SharedSource};
-use super::times::TimeRange;
+use super::time_range::TimeRange;
 
 /// A scan without its source.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -16,14 +16,14 @@ use strandline_record::batches;
 
 use super::ScanError;
 use super::column::compacted;
+use super::decode_failures::DecodeWarnings;
 use super::parallel::{self, BatchSlice, RemainingCapacity};
-use super::problems::DecodeWarnings;
 use super::rows::{FinishedRows, RowsBuilder};
 use super::scan::{BATCH_ROWS, Scan};
 use super::schema::{Binary, OnError, ScanSchema};
 use super::selection::OffsetSelection;
 use super::source::{PartitionCursor, PartitionRange, SharedSource};
-use super::times::TimeRange;
+use super::time_range::TimeRange;
 
 /// About how many bytes are collected for one record batch.
 const BATCH_BYTES: usize = 32 << 20;

@@ -18,12 +18,12 @@ use strandline_record::{Batch, BatchError, RecordView, batches};
 
 use super::ScanError;
 use super::column::ColumnBuilder;
+use super::decode_failures::{DecodeFailures, DecodeWarnings};
 use super::headers::HeadersBuilder;
 use super::json_keys::JsonKeys;
-use super::problems::{DecodeFailures, DecodeWarnings};
 use super::schema::{Column, Inferred, OnError, ScanSchema};
 use super::selection::OffsetSelection;
-use super::times::TimeRange;
+use super::time_range::TimeRange;
 use strandline_codecs::{KEY, SchemaBuilder};
 use strandline_columns::{BadValue, JsonBuilder, Misfit, Reason};
 

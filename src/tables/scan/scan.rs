@@ -15,7 +15,7 @@ use super::parts::ScanParts;
 use super::schema::ScanSchema;
 use super::selection::OffsetSelection;
 use super::source::{PartitionRange, SharedSource};
-use super::times::{LateRecordSearch, TimeRange};
+use super::time_range::{LateRecordSearch, TimeRange};
 
 /// The default of the largest number of rows in a record batch.
 pub const BATCH_ROWS: usize = 1 << 16;

@@ -8,7 +8,7 @@ use strandline_common::ids::{Offset, Timestamp};
 
 use super::scan::Scan;
 use super::source::PartitionRange;
-use super::times::TimeRange;
+use super::time_range::TimeRange;
 
 /// Offsets by partition, in ascending order. Each has had a row, so a reader that finds none reports an error.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

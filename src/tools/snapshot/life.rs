@@ -11,7 +11,7 @@
 //! | positions are inside the logs | those of consumer, streams and share groups are limited to the ends |
 //!
 //! `topics restore` begins a new life of one topic in a running cluster, with the same record ([`origin_in_store`]). Brokers
-//! read the record: [`strandline_tiered::lives`] shares the remote segments, and a table begins with its origin's rows.
+//! read the record: [`strandline_tiered::incarnations`] shares the remote segments, and a table begins with its origin's rows.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -32,7 +32,7 @@ use strandline_protocol::messages::api_versions::{ApiVersionsRequest, ApiVersion
 use strandline_protocol::{
     AnyMessage, ApiKey, ErrorCode, Frame, Request, RequestHeader, Str, Versions, decode_response, encode_any_request,
 };
-use strandline_security::problem;
+use strandline_security::tls_errors;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -538,8 +538,8 @@ fn mutes_from(api: ApiKey) -> i16 {
 
 /// Returns the error for a failed TLS handshake. If the broker only closed the connection, the next try may succeed.
 fn handshake_failed(address: &Arc<str>, host: &str, cause: &io::Error) -> ClientError {
-    let (address, sentence) = (address.clone(), problem::explain(cause, host).into());
-    match problem::is_lasting(cause) {
+    let (address, sentence) = (address.clone(), tls_errors::explain(cause, host).into());
+    match tls_errors::is_lasting(cause) {
         true => ClientError::Tls { address, cause: sentence },
         false => ClientError::Disconnected { address, kind: Some(io::ErrorKind::UnexpectedEof), cause: sentence },
     }
@@ -558,7 +558,7 @@ async fn run(
     let cause = tokio::select! {
         cause = read(reader, &shared, &connector) => {
             shared.is_cut.store(true, Ordering::Relaxed);
-            match problem::after_handshake(&cause) {
+            match tls_errors::after_handshake(&cause) {
                 _ if is_other_server(&cause) => ClientError::invalid(format!("{} {cause}", shared.address)),
                 Some(sentence) => ClientError::Tls { address: shared.address.clone(), cause: sentence.into() },
                 None => closed(&cause.to_string()),

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::{Buf, Bytes, BytesMut};
 use strandline_common::buffer::BufferPool;
-use strandline_security::problem;
+use strandline_security::tls_errors;
 use tokio::io::AsyncReadExt;
 
 use super::ConnectionState;
@@ -76,8 +76,8 @@ async fn read_frame(
         buffer.reserve(READ_AHEAD);
         read_some(reader, buffer).await?;
     };
-    if is_first && buffer.starts_with(&problem::ALERT) {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, problem::UnexpectedTlsResponse));
+    if is_first && buffer.starts_with(&tls_errors::ALERT) {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, tls_errors::UnexpectedTlsResponse));
     }
     if is_first && buffer.starts_with(b"HTTP") {
         return Err(io::Error::new(io::ErrorKind::InvalidData, NonKafkaServer));

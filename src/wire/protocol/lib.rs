@@ -6,7 +6,7 @@
 //! | the fields of one API | its file in [`messages`] |
 //! | how a message's table becomes code | [`mod@message`] |
 //! | ints, strings, arrays, tagged fields and their limits | [`primitives`] |
-//! | code that treats all messages alike | [`fields`], [`refusal`] |
+//! | code that treats all messages alike | [`fields`], [`error_response`] |
 //! | the headers before a message in a frame | [`headers`], [`frame`] |
 //! | the meaning of error codes | [`error`] |
 //! | ACLs and their numbers | [`acl`] |
@@ -21,13 +21,13 @@ pub mod acl;
 pub mod api;
 pub mod embedded;
 mod error;
+pub mod error_response;
 pub mod fields;
 mod frame;
 mod headers;
 pub mod message;
 pub mod messages;
 pub mod primitives;
-pub mod refusal;
 
 pub use api::ApiKey;
 pub use error::ErrorCode;

@@ -13,7 +13,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use strandline_common::transport::{BoxStream, SharedTransport, Stream};
 
 use super::tls::TlsClient;
-use super::{Secret, problem};
+use super::{Secret, tls_errors};
 
 /// The largest response of a token endpoint.
 const LARGEST: usize = 1 << 20;
@@ -170,7 +170,9 @@ async fn secured(stream: BoxStream, tls: Option<&TlsClient>, url: &Url) -> Resul
     match (url.is_secure, tls) {
         (false, _) => Ok(stream),
         (true, None) => Err("it needs TLS".to_owned()),
-        (true, Some(tls)) => tls.connect(stream, &url.host).await.map_err(|cause| problem::explain(&cause, &url.host)),
+        (true, Some(tls)) => {
+            tls.connect(stream, &url.host).await.map_err(|cause| tls_errors::explain(&cause, &url.host))
+        }
     }
 }
 

@@ -11,7 +11,7 @@
 //! | [`trust`] | whether a certificate is accepted, also in a form that rustls refuses ([`rewritten`]) |
 //! | `renewed` | a configuration of TLS that follows its settings and files |
 //! | `ending` | the end of a TLS stream |
-//! | [`problem`] | a failed handshake as a sentence that says what to change |
+//! | [`tls_errors`] | a failed handshake as a sentence that says what to change |
 //! | [`sasl`] | the mechanisms as state machines, both sides: bytes in, bytes out |
 //! | [`kerberos`] | the mechanism GSSAPI, by the system's library |
 //! | [`delegation`] | delegation tokens: their HMACs and passwords |
@@ -33,7 +33,6 @@ mod constraints;
 pub mod delegation;
 pub mod der;
 pub mod encrypted_key;
-mod ending;
 pub mod expiry;
 pub mod files;
 pub mod http;
@@ -47,14 +46,15 @@ pub mod listener;
 pub mod names;
 pub mod nodes;
 pub mod pem;
-pub mod problem;
-mod renewed;
+mod reloading;
 pub mod rewritten;
 pub mod sasl;
 pub mod session;
 mod store;
 mod store_cache;
 pub mod tls;
+mod tls_eof;
+pub mod tls_errors;
 pub mod token;
 mod trust;
 

@@ -19,17 +19,17 @@ use tokio_rustls::rustls::sign::SingleCertAndKey;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::SetupError;
-use super::ending::EofTolerantStream;
 use super::expiry::{Certificate, first_to_expire};
 use super::issuer::Issuer;
 use super::jaas;
 use super::kerberos::Acceptor;
 use super::names::{MappingRules, subject};
-use super::renewed::ReloadingConfig;
+use super::reloading::ReloadingConfig;
 use super::sasl::Mechanism;
 use super::sasl::server::Passwords;
 use super::store;
 use super::tls::{TlsSettings, system};
+use super::tls_eof::EofTolerantStream;
 use super::trust::{ClientTrust, is_for};
 
 /// How often the files of certificates are looked at, at most.

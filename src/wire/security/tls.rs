@@ -14,10 +14,10 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion, version};
 
-use super::ending::EofTolerantStream;
-use super::problem::explain;
-use super::renewed::ReloadingConfig;
+use super::reloading::ReloadingConfig;
 use super::store::{self, KeystoreSource};
+use super::tls_eof::EofTolerantStream;
+use super::tls_errors::explain;
 use super::trust::ServerTrust;
 use super::{Secret, SetupError};
 
@@ -238,7 +238,7 @@ impl TlsClient {
     /// Performs the handshake with the server at `host`.
     ///
     /// # Errors
-    /// The system's errors, and those of TLS, which [`super::problem::explain`] explains.
+    /// The system's errors, and those of TLS, which [`super::tls_errors::explain`] explains.
     pub async fn connect(&self, stream: BoxStream, host: &str) -> io::Result<BoxStream> {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, format!("{host} is not a host name")))?;

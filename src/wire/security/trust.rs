@@ -367,7 +367,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::{pem, problem};
+    use crate::{pem, tls_errors};
 
     /// A CA; a certificate of version 1 and one that may sign others, both signed by it for localhost; one that the
     /// second signed; one that the CA signed with SHA-1; a CA with a short key, and what it signed.
@@ -389,7 +389,7 @@ mod tests {
         let trust = ServerTrust::new(provider(), Some(vec![all[trusted].clone()]), true).unwrap();
         let (name, now) = (ServerName::try_from(host).unwrap(), UnixTime::since_unix_epoch(Duration::from_secs(now)));
         let verified = trust.verify_server_cert(&all[index], &all[1..2], &name, &[], now);
-        verified.map(drop).map_err(|error| problem::explain(&std::io::Error::other(error), host))
+        verified.map(drop).map_err(|error| tls_errors::explain(&std::io::Error::other(error), host))
     }
 
     #[test]

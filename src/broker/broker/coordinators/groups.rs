@@ -7,16 +7,16 @@ use strandline_coordinator::groups::admin::{GroupProgress, ListedGroup};
 use strandline_coordinator::{GroupResult, GroupShard, Reply, TypedReplyToken, partition_for};
 use strandline_protocol::ErrorCode;
 
-use super::newcomers::CoordinatorLookups;
-use super::program_topics::StreamsTopicCreator;
+use super::initial_rebalance::CoordinatorLookups;
 use super::runtime::CoordinatorRuntime;
 use super::share::ShareStates;
 use super::share_groups::ShareGroupCalls;
+use super::streams_topics::StreamsTopicCreator;
 use super::topics::OFFSETS;
 use crate::metadata::ClusterMetadata;
 use crate::partitions::LocalPartitions;
-use crate::peers::other_brokers::InterBrokerChannel;
-use crate::peers::to_controller::ControllerChannel;
+use crate::peers::broker_channel::InterBrokerChannel;
+use crate::peers::controller_channel::ControllerChannel;
 
 /// The groups that this broker coordinates.
 #[derive(Debug)]

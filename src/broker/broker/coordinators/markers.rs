@@ -30,7 +30,7 @@ use super::shard::marker as marker_batch;
 use super::topics::OFFSETS;
 use crate::node::Node;
 use crate::partitions::LocalPartitions;
-use crate::peers::other_brokers::InterBrokerChannel;
+use crate::peers::broker_channel::InterBrokerChannel;
 
 /// The delay before the leader of a partition is looked up again.
 const REST: Duration = Duration::from_millis(20);

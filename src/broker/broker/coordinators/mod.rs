@@ -11,28 +11,28 @@
 //! | [`share_groups`] | carries out what the coordinator of a share group asks of the cluster |
 //! | [`transactions`] | sends requests to the coordinator of a transactional id |
 //! | [`markers`] | writes the markers of transactions to the leaders of their partitions |
-//! | [`settling`] | ends transactions and memberships in the files of a copy |
-//! | [`newcomers`] | waits for members that are about to join a new group |
-//! | [`program_topics`] | creates the internal topics of streams applications |
+//! | [`copy_finalizer`] | ends transactions and memberships in the files of a copy |
+//! | [`initial_rebalance`] | waits for members that are about to join a new group |
+//! | [`streams_topics`] | creates the internal topics of streams applications |
 //!
 //! To add a coordinator, implement [`Coordinator`] and [`CallDispatcher`], add its topic to the table, and a type with its
 //! [`CoordinatorRuntime`](runtime::CoordinatorRuntime) to [`Coordinators`]. The coordinator contains the rules. Only the handlers know the
 //! request formats.
 
-pub mod first_batches;
+pub(crate) mod copy_finalizer;
 mod groups;
+mod initial_rebalance;
 pub mod loading;
 mod markers;
-mod newcomers;
 pub(super) mod producer_ids;
-mod program_topics;
 mod runtime;
-pub(crate) mod settling;
 pub mod shard;
 mod share;
 mod share_groups;
+mod streams_topics;
 pub(super) mod topics;
 mod transactions;
+pub mod txn_verification;
 
 use std::fmt::Debug;
 use std::future::Future;
@@ -43,8 +43,8 @@ use strandline_metadata::image::TopicImage;
 
 use self::topics::InternalTopic;
 use super::partitions::LocalPartitions;
-use super::peers::other_brokers::InterBrokerChannel;
-use super::peers::to_controller::ControllerChannel;
+use super::peers::broker_channel::InterBrokerChannel;
+use super::peers::controller_channel::ControllerChannel;
 
 pub(super) use self::groups::GroupCoordinator;
 pub(super) use self::share::{LoadedState, ShareStates};

@@ -8,7 +8,7 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
 
 use crate::node::Node;
-use crate::peers::to_controller::ControllerChannel;
+use crate::peers::controller_channel::ControllerChannel;
 
 /// The producer ids that the controller allocated to this broker.
 #[derive(Debug)]

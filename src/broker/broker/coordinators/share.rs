@@ -26,8 +26,8 @@ use super::runtime::CoordinatorRuntime;
 use super::topics::SHARE_STATE;
 use crate::metadata::ClusterMetadata;
 use crate::partitions::LocalPartitions;
-use crate::peers::other_brokers::InterBrokerChannel;
-use crate::peers::to_controller::ControllerChannel;
+use crate::peers::broker_channel::InterBrokerChannel;
+use crate::peers::controller_channel::ControllerChannel;
 
 /// The first and the longest delay between two attempts.
 const REST: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));

@@ -16,7 +16,7 @@ use strandline_protocol::{ErrorCode, Str};
 use super::CallDispatcher;
 use super::share::ShareStates;
 use crate::partitions::LocalPartitions;
-use crate::peers::other_brokers::InterBrokerChannel;
+use crate::peers::broker_channel::InterBrokerChannel;
 
 /// The timestamps that stand for the ends of a log.
 const LATEST: Timestamp = -1;

@@ -27,7 +27,7 @@ use strandline_metadata::{ApiError, MetadataImage, MetadataRecord, ResourceType}
 use strandline_protocol::{ErrorCode, Str};
 
 use crate::metadata::ClusterMetadata;
-use crate::peers::to_controller::ControllerChannel;
+use crate::peers::controller_channel::ControllerChannel;
 use crate::schemas::SCHEMAS;
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";

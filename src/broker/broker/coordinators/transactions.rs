@@ -20,8 +20,8 @@ use super::{CallDispatcher, GroupCoordinator};
 use crate::coordinators::producer_ids::ProducerIds;
 use crate::metadata::ClusterMetadata;
 use crate::partitions::LocalPartitions;
-use crate::peers::other_brokers::InterBrokerChannel;
-use crate::peers::to_controller::ControllerChannel;
+use crate::peers::broker_channel::InterBrokerChannel;
+use crate::peers::controller_channel::ControllerChannel;
 
 /// How long the coordinator waits before it writes the end of a transaction again.
 const REST: Duration = Duration::from_millis(100);

@@ -21,7 +21,7 @@ use crate::fetching::follower_sessions::FollowerSessions;
 use crate::metadata::ClusterMetadata;
 use crate::metrics::RequestMeter;
 use crate::partitions::LocalPartitions;
-use crate::peers::to_controller::ControllerChannel;
+use crate::peers::controller_channel::ControllerChannel;
 use crate::schemas::SchemaRegistry;
 use crate::shares::SharePartitions;
 use crate::telemetry::Telemetry;

@@ -20,7 +20,7 @@ use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
 use crate::coordinators::GroupCoordinator;
 use crate::coordinators::topics::{InternalTopic, OFFSETS, SHARE_STATE};
-use crate::peers::to_controller::ControllerChannel;
+use crate::peers::controller_channel::ControllerChannel;
 
 pub(super) async fn handle(
     to_controller: &ControllerChannel,

@@ -53,7 +53,7 @@ use crate::access::authorizer::Resource;
 use crate::coordinators::topics::InternalTopic;
 use crate::metadata::ClusterMetadata;
 use crate::partitions::LocalPartitions;
-use crate::peers::to_controller::ControllerChannel;
+use crate::peers::controller_channel::ControllerChannel;
 
 /// How much later than a client this broker may notice that another broker has ended.
 const HOLD: Duration = Duration::from_millis(10);

@@ -21,7 +21,7 @@ use strandline_protocol::messages::offset_fetch::{
     OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 };
-use strandline_protocol::{ErrorCode, Str, refusal};
+use strandline_protocol::{ErrorCode, Str, error_response};
 
 use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::Resource;
@@ -50,7 +50,7 @@ async fn one_group(
 ) -> OffsetFetchResponse {
     if !context.authorize(Operation::Describe, Resource::group(&request.group_id)) {
         let code = ErrorCode::GROUP_AUTHORIZATION_FAILED;
-        return refusal::refuse(&mut request, context.version, code).unwrap_or_default();
+        return error_response::refuse(&mut request, context.version, code).unwrap_or_default();
     }
     let may_describe = |name: &str| context.may(Operation::Describe, Resource::topic(name));
     let is_for_all = request.topics.is_none();

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use strandline_common::ids::NodeId;
-use strandline_protocol::refusal::{self, RequestItem};
+use strandline_protocol::error_response::{self, RequestItem};
 use strandline_protocol::{ApiKey, RequestHeader, decode_request_header};
 
 use super::parts::{frame_of, merged};
@@ -64,7 +64,7 @@ fn split(node: NodeId, frame: &Bytes) -> Option<SplitRequest> {
     let is_this = |item: &RequestItem| item.kind == Some(BROKER) && item.name.as_deref() == Some(node.as_str());
     let mut own = Vec::new();
     for is_own in [&is_logger as &dyn Fn(&RequestItem) -> bool, &is_this] {
-        let part = refusal::remove(&mut *request, header.api_version, "resources", &mut |item| !is_own(item));
+        let part = error_response::remove(&mut *request, header.api_version, "resources", &mut |item| !is_own(item));
         let Some((part, is_all)) = part else { continue };
         own.push(frame_of(&*part, &header)?);
         if is_all {

@@ -1,7 +1,7 @@
 //! Requests that are answered in parts: the frames of the parts, and the response made of theirs.
 
 use bytes::Bytes;
-use strandline_protocol::{AnyMessage, Frame, RequestHeader, decode_any_response, encode_any_request, refusal};
+use strandline_protocol::{AnyMessage, Frame, RequestHeader, decode_any_response, encode_any_request, error_response};
 
 use super::encode_reply;
 use crate::Reply;
@@ -42,7 +42,7 @@ fn merge(header: &RequestHeader, part: Frame, rest: Frame) -> Reply {
     let decode = |frame| decode_any_response(header.api_key, without_size(frame), header.api_version);
     match (decode(part), decode(rest)) {
         (Ok((_, mut part)), Ok((_, mut rest))) => {
-            refusal::merge(&mut *rest, header.api_version, &mut *part);
+            error_response::merge(&mut *rest, header.api_version, &mut *part);
             encode_reply(header, &*rest)
         }
         (Err(error), _) | (_, Err(error)) => Reply::Close(format!("could not decode the response: {error}")),

@@ -13,8 +13,8 @@
 
 use strandline_protocol::acl::ResourceKind;
 use strandline_protocol::api::{PermissionTarget, RequiredPermission};
+use strandline_protocol::error_response::{self, RequestItem};
 use strandline_protocol::messages::new_response;
-use strandline_protocol::refusal::{self, RequestItem};
 use strandline_protocol::{AnyMessage, ApiKey, ErrorCode};
 
 use super::{ErasedOutcome, HandlerOutcome, RequestContext};
@@ -52,7 +52,7 @@ pub(super) fn check(
                     _ => ("transactional_id", "transactional_id", ResourceKind::TransactionalId),
                 };
                 let code = refusal_code(kind);
-                if let Some(name) = refusal::text(request, context.version, field)
+                if let Some(name) = error_response::text(request, context.version, field)
                     && !context.authorize(need.operation, Resource { kind, name: &name })
                 {
                     return Err(refuse(context, api, request, code));
@@ -77,7 +77,7 @@ pub(super) fn check(
         };
         let Some(DeniedResponse { mut response, is_all }) = part else { continue };
         match &mut denied {
-            Some(denied) => refusal::merge(&mut **denied, context.version, &mut *response),
+            Some(denied) => error_response::merge(&mut **denied, context.version, &mut *response),
             None => denied = Some(response),
         }
         if is_all {
@@ -94,7 +94,7 @@ pub(super) fn check(
 pub(super) fn add(outcome: ErasedOutcome, version: i16, mut denied: Box<dyn AnyMessage>) -> ErasedOutcome {
     match outcome {
         HandlerOutcome::Reply(mut response) => {
-            refusal::merge(&mut *response, version, &mut *denied);
+            error_response::merge(&mut *response, version, &mut *denied);
             HandlerOutcome::Reply(response)
         }
         // The rest was written. The client learns of the removed part only by the end of its connection.
@@ -119,8 +119,8 @@ fn deny(
     code: ErrorCode,
     allows: &mut dyn FnMut(&RequestItem) -> bool,
 ) -> Option<DeniedResponse> {
-    let (mut removed, is_all) = refusal::remove(request, context.version, list, allows)?;
-    let response = refusal::refuse_items(api, &mut *removed, context.version, code);
+    let (mut removed, is_all) = error_response::remove(request, context.version, list, allows)?;
+    let response = error_response::refuse_items(api, &mut *removed, context.version, code);
     let response = response.unwrap_or_else(|| new_response(api));
     Some(DeniedResponse { response, is_all })
 }
@@ -148,7 +148,7 @@ fn deny_configs(
         match (&mut denied, part) {
             (Some(denied), Some(mut part)) => {
                 denied.is_all = part.is_all;
-                refusal::merge(&mut *denied.response, context.version, &mut *part.response);
+                error_response::merge(&mut *denied.response, context.version, &mut *part.response);
             }
             (None, part) => denied = part,
             (Some(_), None) => {}
@@ -168,13 +168,13 @@ pub(super) fn refuse(
         return HandlerOutcome::Close(format!("a Produce request with acks=0 was rejected: {code}"));
     }
     // Without a field for the error the response is merely empty (DescribeLogDirs before version 3).
-    let refused = refusal::refuse_any(api, request, context.version, code);
+    let refused = error_response::refuse_any(api, request, context.version, code);
     HandlerOutcome::Reply(refused.unwrap_or_else(|| new_response(api)))
 }
 
 /// Returns whether a request has no response: a produce request with acks=0.
 pub(super) fn has_no_response(api: ApiKey, request: &mut dyn AnyMessage, version: i16) -> bool {
-    api == ApiKey::Produce && refusal::int(request, version, "acks") == Some(0)
+    api == ApiKey::Produce && error_response::int(request, version, "acks") == Some(0)
 }
 
 /// Returns the error for a denied operation on a resource of this type.

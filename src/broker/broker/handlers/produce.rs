@@ -43,12 +43,12 @@ use strandline_replica::{LeaderHint, Partition, PendingAck, Waiter, WriteError};
 
 use super::{HandlerOutcome, RequestContext};
 use crate::Node;
-use crate::burst::{AppendAction, AppendOutcome, CoalescibleBatches, ProduceCoalescer};
+use crate::coalescing::{AppendAction, AppendOutcome, CoalescibleBatches, ProduceCoalescer};
 use crate::coordinators::TransactionCoordinator;
-use crate::coordinators::first_batches::{TxnVerificationMode, VerificationResult};
+use crate::coordinators::txn_verification::{TxnVerificationMode, VerificationResult};
 use crate::metadata::{ClusterMetadata, TopicRef};
 use crate::partitions::LocalPartitions;
-use crate::refused_batches::{BatchSequence, RejectedBatches, RequestedPartition};
+use crate::rejected_batches::{BatchSequence, RejectedBatches, RequestedPartition};
 
 /// The client id with which Kafka's own tools may write to internal topics.
 const ADMIN_CLIENT_ID: &str = "__admin_client";

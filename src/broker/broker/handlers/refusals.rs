@@ -1,6 +1,6 @@
 //! The error responses for injected faults ([`RequestFaults`](crate::RequestFaults)).
 //!
-//! [`refusal`] makes them from the message tables, so that every API for clients can be refused. If a request leaves no
+//! [`error_response`] makes them from the message tables, so that every API for clients can be refused. If a request leaves no
 //! field for an error (a fetch without partitions, before version 7), it is handled normally. So are the requests of
 //! replicas, because faults are meant for clients. `one_topic` refuses requests for a single topic.
 
@@ -13,7 +13,7 @@ use strandline_protocol::fields::Fields;
 use strandline_protocol::messages::metadata::MetadataRequest;
 use strandline_protocol::{
     AnyMessage, ApiKey, Decoder, ErrorCode, RequestHeader, decode_request_header, decode_response, encode_response,
-    refusal,
+    error_response,
 };
 
 use super::parts::without_size;
@@ -67,13 +67,13 @@ fn refuse_decoded(header: &RequestHeader, request: &mut dyn AnyMessage, code: Er
     if permissions::has_no_response(header.api_key, request, header.api_version) {
         return Some(Reply::Close(format!("a Produce request with acks=0 was rejected: {code}")));
     }
-    let response = refusal::refuse_any(header.api_key, request, header.api_version, code)?;
+    let response = error_response::refuse_any(header.api_key, request, header.api_version, code)?;
     Some(encode_reply(header, &*response))
 }
 
 /// Returns whether a replica sent this request, and not a client.
 fn is_of_a_replica(request: &mut dyn Fields, version: i16) -> bool {
-    refusal::int(request, version, "replica_id").is_some_and(|id| id >= 0)
+    error_response::int(request, version, "replica_id").is_some_and(|id| id >= 0)
 }
 
 /// Returns the normal response with the brokers, but with the error for each topic. A client that knows no brokers
@@ -92,7 +92,7 @@ async fn metadata(
         return reply;
     };
     // Before version 13 the response has no other field for it.
-    if !refusal::refuse_topics(&mut response, version, None, code) && version >= 13 {
+    if !error_response::refuse_topics(&mut response, version, None, code) && version >= 13 {
         response.error_code = code;
     }
     sent(encode_response::<MetadataRequest>(&response, version, correlation_id))

@@ -23,8 +23,8 @@ use strandline_protocol::messages::txn_offset_commit::{
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{HandlerOutcome, RequestContext};
-use crate::coordinators::first_batches::TxnVerificationMode;
 use crate::coordinators::topics::OFFSETS;
+use crate::coordinators::txn_verification::TxnVerificationMode;
 use crate::coordinators::{GroupCoordinator, TransactionCoordinator};
 use crate::metadata::ClusterMetadata;
 use crate::partitions::LocalPartitions;

@@ -23,7 +23,7 @@ use crate::Broker;
 use crate::access::client_quotas::MutationQuota;
 use crate::coordinators::topics::{InternalTopic, registered_brokers};
 use crate::metadata::{ClusterMetadata, ForClient, NotController};
-use crate::peers::to_controller::ControllerChannel;
+use crate::peers::controller_channel::ControllerChannel;
 
 /// How long to wait for a new topic to reach this broker's metadata before the client is asked to retry.
 const HEARING: Duration = Duration::from_millis(500);

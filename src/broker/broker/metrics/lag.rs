@@ -20,7 +20,7 @@ use strandline_protocol::{Request, Str};
 
 use super::unread::{FirstUnreadRecord, first_unread};
 use crate::partitions::LocalPartitions;
-use crate::peers::other_brokers::InterBrokerChannel;
+use crate::peers::broker_channel::InterBrokerChannel;
 
 /// For how long one call reads batches from this broker's disk.
 const READING: Duration = Duration::from_millis(250);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use strandline_common::ids::{NodeId, Offset, TopicPartition, Uuid};
 use strandline_config::{broker as broker_key, topic as topic_key};
-use strandline_log::room::DiskSpace;
+use strandline_log::disk_space::DiskSpace;
 use strandline_log::{LogConfig, LogStart};
 use strandline_metadata::image::BrokerImage;
 use strandline_metadata::{MetadataImage, plan};

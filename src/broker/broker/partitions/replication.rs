@@ -23,8 +23,8 @@ use tokio::sync::mpsc;
 use crate::metadata::ClusterMetadata;
 use crate::metadata::configs::throttle_rates;
 use crate::partitions::LocalPartitions;
-use crate::peers::other_brokers::InterBrokerChannel;
-use crate::peers::to_controller::ControllerChannel;
+use crate::peers::broker_channel::InterBrokerChannel;
+use crate::peers::controller_channel::ControllerChannel;
 
 /// How many ISR changes one request contains at most.
 const TOGETHER: usize = 10_000;

@@ -1,6 +1,6 @@
-//! The other nodes of the cluster: [`to_controller`] sends requests to the active controller, [`other_brokers`] to the
+//! The other nodes of the cluster: [`controller_channel`] sends requests to the active controller, [`broker_channel`] to the
 //! other brokers, and [`probe`] checks whether a node still answers.
 
-pub(super) mod other_brokers;
+pub(super) mod broker_channel;
+pub(super) mod controller_channel;
 pub(super) mod probe;
-pub(super) mod to_controller;

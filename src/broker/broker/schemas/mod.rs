@@ -28,8 +28,8 @@ use strandline_registry::{Answer, Operation, Problem, Surroundings, routes};
 use super::access::AccessControl;
 use super::node::Node;
 use super::partitions::LocalPartitions;
-use super::peers::other_brokers::InterBrokerChannel;
-use super::peers::to_controller::ControllerChannel;
+use super::peers::broker_channel::InterBrokerChannel;
+use super::peers::controller_channel::ControllerChannel;
 use content::RegistryState;
 
 pub(super) use leader::SCHEMAS;

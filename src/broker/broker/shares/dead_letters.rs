@@ -23,7 +23,7 @@ use strandline_protocol::{ErrorCode, Records, Str};
 use strandline_record::{BatchBuilder, BatchOptions, Header, batches};
 
 use super::SharePartitions;
-use super::led::SharePartitionLeader;
+use super::leader::SharePartitionLeader;
 use crate::tiered::RemoteFetch;
 
 /// The first and the longest delay between two attempts.

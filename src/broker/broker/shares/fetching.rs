@@ -10,7 +10,7 @@ use strandline_coordinator::share::partition::acquire::AcquireLimit;
 use strandline_protocol::ErrorCode;
 use strandline_replica::Waiter;
 
-use super::led::{AcquiredBatches, SharePartitionLeader};
+use super::leader::{AcquiredBatches, SharePartitionLeader};
 use super::{SharePartitions, sessions};
 use crate::tiered::WAIT_WITH_OTHERS;
 

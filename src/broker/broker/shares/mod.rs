@@ -4,7 +4,7 @@
 //! ShareFetch, ShareAcknowledge
 //!   session       which partitions a member reads here            [`sessions`]
 //!   membership    a member that the group does not know gets nothing     [`members`]
-//!   locks         `coordinator::share::partition`, driven by      [`led`]
+//!   locks         `coordinator::share::partition`, driven by      [`leader`]
 //!   records       from the log of the partition; a fetch without any waits   [`fetching`]
 //!   dead letters  records that the group gives up                 [`dead_letters`]
 //!   counts        how many records are locked, and were given up  [`counts`]
@@ -15,7 +15,7 @@
 mod counts;
 mod dead_letters;
 mod fetching;
-mod led;
+mod leader;
 mod members;
 pub(super) mod sessions;
 
@@ -36,11 +36,11 @@ use self::sessions::ShareSessions;
 use super::Node;
 use super::coordinators::{Coordinators, GroupCoordinator, ShareStates};
 use super::partitions::LocalPartitions;
-use super::peers::other_brokers::InterBrokerChannel;
-use super::peers::to_controller::ControllerChannel;
+use super::peers::broker_channel::InterBrokerChannel;
+use super::peers::controller_channel::ControllerChannel;
 
 pub(super) use self::fetching::{PartitionDelivery, ShareFetch};
-pub(super) use self::led::SharePartitionLeader;
+pub(super) use self::leader::SharePartitionLeader;
 
 /// The share partitions of this broker, and the members that read them.
 #[derive(Debug)]

@@ -8,10 +8,10 @@
 //!
 //! A folder is read without the chunks, because the system caches its files: see `folder`.
 
-mod ahead;
 mod chunk_files;
-mod folder;
+mod directory;
 mod positions;
+mod read_ahead;
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -30,10 +30,10 @@ use tokio::sync::Semaphore;
 
 use super::loading::{self, SharedLoad};
 use super::traffic::{StoreTraffic, TransferDirection};
-use ahead::Prefetcher;
 use chunk_files::{ChunkFiles, StoredChunk};
-use folder::ReadMemoryBudget;
+use directory::ReadMemoryBudget;
 use positions::ReadPositions;
+use read_ahead::Prefetcher;
 
 /// The size of a chunk.
 const CHUNK: u64 = 8 << 20;

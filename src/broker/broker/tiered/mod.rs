@@ -13,8 +13,8 @@ mod cache;
 mod copying;
 mod deleting;
 mod loading;
+mod log_start;
 mod reading;
-mod starting;
 mod states;
 #[cfg(test)]
 mod tests;
@@ -45,7 +45,7 @@ pub(super) use reading::{RemoteFetch, RemoteRecords, WAIT_WITH_OTHERS};
 pub(crate) use traffic::{StoreTraffic, TransferCounts, TransferDirection};
 
 use cache::SegmentCache;
-use starting::LogStartResolver;
+use log_start::LogStartResolver;
 use states::RemoteStateCache;
 
 /// A partition by topic id and index.

@@ -17,7 +17,7 @@
 
 mod candidacy;
 #[cfg(test)]
-mod orders;
+mod model_check;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -12,4 +12,4 @@ pub(crate) mod pending;
 pub(crate) mod replicated;
 pub mod share;
 pub mod streams;
-pub mod times;
+pub mod timeouts;

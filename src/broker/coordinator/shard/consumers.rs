@@ -22,7 +22,7 @@ use crate::groups::consumer::{ConsumerGroup, GroupChange, classic, migration, ta
 use crate::groups::kind::{Group, GroupKind};
 use crate::machine::{ReplyToken, TypedReplyToken};
 use crate::records::GroupRecord;
-use crate::step::{DeferredActions, GroupResult, Reply};
+use crate::result::{DeferredActions, GroupResult, Reply};
 use crate::timers::TimerKey;
 
 /// How long after a failed write the change that a timer caused is tried again.

@@ -28,7 +28,7 @@ use crate::groups::share::states::OffsetResets;
 use crate::groups::share::{ShareCallResult, ShareChange, ShareGroup};
 use crate::machine::{ReplyToken, TypedReplyToken};
 use crate::records::GroupRecord;
-use crate::step::{DeferredActions, GroupResult, Reply, write_error};
+use crate::result::{DeferredActions, GroupResult, Reply, write_error};
 use crate::timers::TimerKey;
 
 /// How long a heartbeat waits for the states of its partitions at most.

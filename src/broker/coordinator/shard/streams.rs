@@ -17,7 +17,7 @@ use crate::groups::streams::records::{StreamsRecord, ThreadState};
 use crate::groups::streams::{StreamsChange, StreamsGroup, topology};
 use crate::machine::{ReplyToken, TypedReplyToken};
 use crate::records::GroupRecord;
-use crate::step::{DeferredActions, GroupResult, Reply};
+use crate::result::{DeferredActions, GroupResult, Reply};
 use crate::timers::TimerKey;
 
 /// How long after a failed write the change that a timer caused is tried again.

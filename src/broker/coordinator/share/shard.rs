@@ -8,7 +8,7 @@
 //! The log is not compacted. When it has become long, the coordinator writes all states again and deletes what was before
 //! them. `driven` handles the log and the time.
 
-mod driven;
+mod runtime_hooks;
 mod stored;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@
 //! effect when it is in the log, and only then is the client answered. When an outcome is in the log, each partition of
 //! the transaction gets its marker, and after the last one the transaction is complete.
 
-mod driven;
+mod runtime_hooks;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

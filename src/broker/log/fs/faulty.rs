@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use strandline_common::os;
 
 use super::{DirEntry, File, FileLock, FileStat, FileSystem, MapUsage, MappedFile, OpenMode, SharedFs, VolumeSpace};
-use crate::room::is_bulk;
+use crate::disk_space::is_bulk;
 
 /// How a disk is broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,7 +17,7 @@ use strandline_common::os;
 use super::{
     DirEntry, File, FileLock, FileStat, FileSystem, MapUsage, MappedFile, OpenMode, RemoteFs, SharedFs, VolumeSpace,
 };
-use crate::room::{DiskSpace, is_bulk, is_out_of_space};
+use crate::disk_space::{DiskSpace, is_bulk, is_out_of_space};
 
 /// The callback for failures.
 type OnFailure = dyn Fn(&Path, &io::Error) + Send + Sync;

@@ -22,7 +22,7 @@ use parking_lot::{Mutex, RwLock};
 use strandline_common::blocking::in_place;
 use strandline_common::ids::Uuid;
 
-use super::reading_map::CopyingMap;
+use super::copying_map::CopyingMap;
 use super::{
     DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RealFs, SharedFs, VolumeSpace, copy_file,
 };

@@ -20,7 +20,7 @@ use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_record::{BatchBuilder, BatchOptions, Compression, ProducerState, batches};
 
 use super::fs::SharedFs;
-use super::fs::handles::FileCache;
+use super::fs::file_cache::FileCache;
 use super::fs::strict::StrictFs;
 use super::{Log, LogConfig, LogOptions, RecoveryReport};
 

@@ -9,10 +9,10 @@
 //! The cluster has all state. A call that is interrupted leaves its moves running and its throttle set. The next call waits
 //! for these moves, plans from their targets, and removes the throttle.
 
+mod executor;
+mod inventory;
 mod leaders;
-mod mover;
 pub mod plan;
-mod survey;
 mod transfers;
 
 use std::collections::BTreeSet;
@@ -24,8 +24,8 @@ use tokio::sync::watch;
 
 use super::Admin;
 use super::nodes::VoterChange;
-use mover::PlanExecutor;
-use survey::ClusterInventory;
+use executor::PlanExecutor;
+use inventory::ClusterInventory;
 
 /// How often a drain plans at most. It plans again if partitions have changed meanwhile.
 const ROUNDS: usize = 10;

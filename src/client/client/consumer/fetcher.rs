@@ -181,7 +181,7 @@ impl Fetcher {
                 Ok(response) => this.answered(node, &requested, response),
                 Err(error) => {
                     match error {
-                        ClientError::Timeout { .. } => strandline_network::trouble::warn(&error),
+                        ClientError::Timeout { .. } => strandline_network::connection_errors::warn(&error),
                         _ => tracing::debug!(node, %error, "a fetch failed"),
                     }
                     this.sessions.lock().entry(node).or_default().lost();

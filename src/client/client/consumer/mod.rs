@@ -25,6 +25,7 @@ pub mod batch;
 mod commit;
 mod fetcher;
 mod group;
+mod idle;
 mod locate;
 #[doc(hidden)]
 pub mod member;
@@ -32,7 +33,6 @@ mod positions;
 mod protocol;
 mod rebalance;
 mod session;
-mod silence;
 mod subscription;
 mod whole_topics;
 
@@ -56,8 +56,8 @@ pub use batch::FetchedBatch;
 use commit::LastCommit;
 use fetcher::Fetcher;
 use group::Group;
+use idle::IdleTracker;
 use rebalance::PollGuard;
-use silence::IdleTracker;
 use subscription::{Assignment, Position, Subscription};
 
 /// A change of a consumer's assignment.

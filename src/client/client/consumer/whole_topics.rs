@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use strandline_common::ids::TopicPartition;
+use strandline_network::connection_errors::MISSING;
 use strandline_network::offsets::EARLIEST;
-use strandline_network::trouble::MISSING;
 
 use super::Consumer;
 use super::subscription::Position;

@@ -22,9 +22,9 @@
 //!   - A transactional producer gets its identity from its transaction, and has none while no new batch may be sent.
 //!     Batches that are already numbered are still repeated.
 
-mod answers;
-mod joining;
+mod coalescing;
 pub(crate) mod partition;
+mod responses;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -33,11 +33,11 @@
 //!   - Brokers before Kafka 2.5 only raise the epoch for a producer that initializes as a new one. The EndTxn just before
 //!     shows that no other producer has taken over.
 
-mod answers;
 mod requests;
-mod steps;
+mod responses;
 #[cfg(test)]
 mod tests;
+mod transitions;
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::time::Duration;
@@ -220,7 +220,7 @@ impl Transaction {
     /// Returns why the waiting batches of the transaction must fail, if they must.
     pub(crate) fn failure(&self) -> Option<ClientError> {
         let of_record = self.current.failure.clone().filter(|_| self.current.is_failed_by_record);
-        self.fatal.clone().or(of_record.map(answers::for_other_records)).or_else(|| self.current.failure.clone())
+        self.fatal.clone().or(of_record.map(responses::for_other_records)).or_else(|| self.current.failure.clone())
     }
 
     /// Returns whether batches that were sent are still repeated after a failure, until it is known what became of them.

@@ -2,7 +2,7 @@
 //! translation of the requests to groups. The other requests are translated here, without permissions and quotas.
 
 use bytes::Bytes;
-use strandline_broker::coordinators::first_batches::TxnVerificationMode;
+use strandline_broker::coordinators::txn_verification::TxnVerificationMode;
 use strandline_broker::handlers::{consumer_group_heartbeat, join_group, leave_group, sync_group};
 use strandline_common::ids::{TopicPartition, Uuid};
 use strandline_coordinator::groups::classic::heartbeat::HeartbeatRequest as Beat;
@@ -458,7 +458,7 @@ impl Simulation {
     }
 
     /// Verifies the first batch of a transaction in a partition, or adds the partition to the transaction: see
-    /// [`first_batches`](strandline_broker::coordinators::first_batches).
+    /// [`txn_verification`](strandline_broker::coordinators::txn_verification).
     fn guard(
         &mut self,
         transactional_id: &str,

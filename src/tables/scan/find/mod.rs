@@ -30,7 +30,7 @@ use crate::ScanError;
 use crate::formats::SchemaLookup;
 use crate::scan::{Scan, ScanBound, ScanOptions};
 use crate::source::{PartitionCursor, PartitionRange, SharedSource};
-use crate::times::TimeRange;
+use crate::time_range::TimeRange;
 
 /// The default of the largest number of hits.
 pub const LIMIT: usize = 10_000;

@@ -12,8 +12,8 @@
 //!
 //! Collected rows are stored in this struct and not in a future, so cancelling a call loses nothing.
 
-mod gathered;
-mod steering;
+mod control;
+mod row_buffer;
 mod widening;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -30,11 +30,11 @@ use strandline_network::MetadataScope;
 use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 use strandline_protocol::ErrorCode;
 
-use self::gathered::{BatchLimits, RowBuffer};
+use self::row_buffer::{BatchLimits, RowBuffer};
 use super::ScanError;
+use super::decode_failures::DecodeWarnings;
 use super::parts::ScanParts;
 use super::paths::FieldPath;
-use super::problems::DecodeWarnings;
 use super::rows::{FinishedRows, RowsBuilder};
 use super::schema::{Column, ScanSchema};
 use strandline_columns::Inference;

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use strandline_config::security::{self as key, SecurityKeys};
 
+use super::error::{KerberosError, KerberosErrorKind};
 use super::library::{Context, Credential, CredentialUsage, Library, Name};
-use super::problem::{KerberosError, KerberosErrorKind};
 use super::{NO_LAYER, NO_RULE, for_library, has_no_layer, keytab, keytab_of, option};
 use crate::SetupError;
 use crate::jaas::LoginModule;

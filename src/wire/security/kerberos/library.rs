@@ -7,8 +7,8 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr::{null, null_mut};
 use std::sync::OnceLock;
 
+use super::error::KerberosError;
 use super::loader::{load, symbol};
-use super::problem::KerberosError;
 
 /// The file of MIT Kerberos.
 const FILE: &str = "libgssapi_krb5.so.2";

@@ -21,10 +21,10 @@
 //! | `rules` | the user of a principal |
 
 mod client;
+mod error;
 mod exit;
 mod library;
 mod loader;
-mod problem;
 mod rules;
 mod server;
 

@@ -6,8 +6,8 @@ use std::ffi::CString;
 
 use strandline_config::security::{self as key, SecurityKeys};
 
+use super::error::{KerberosError, KerberosErrorKind};
 use super::library::{Context, Credential, CredentialUsage, Library};
-use super::problem::{KerberosError, KerberosErrorKind};
 use super::rules::{Principal, PrincipalRules};
 use super::{NO_LAYER, NO_RULE, has_no_layer, keytab, keytab_of, option};
 use crate::sasl::server::SaslResponse;

@@ -7,13 +7,13 @@
 //!           requests that may mean all topics without listing them, or the content of a fetch session. None of them
 //!           changes anything
 //! ```
-//! An API is divided if its responses have an error for each topic ([`refusal::has_topic_errors`]). An API that is
+//! An API is divided if its responses have an error for each topic ([`error_response::has_topic_errors`]). An API that is
 //! neither divided nor altered has no results per topic.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use strandline_protocol::refusal::{self, NamedTopic};
+use strandline_protocol::error_response::{self, NamedTopic};
 use strandline_protocol::{ApiKey, ErrorCode, Frame, RequestHeader, decode_any_response, decode_request_header};
 
 use super::super::parts::{frame_of, merged, without_size};
@@ -26,7 +26,7 @@ const ALTERED: &[ApiKey] = &[ApiKey::Fetch, ApiKey::Metadata, ApiKey::OffsetFetc
 
 /// Returns whether requests of `api` can be refused for a single topic.
 pub fn can_be_refused_for_a_topic(api: ApiKey) -> bool {
-    ALTERED.contains(&api) || (!api.is_internal() && refusal::has_topic_errors(api))
+    ALTERED.contains(&api) || (!api.is_internal() && error_response::has_topic_errors(api))
 }
 
 /// Returns the response to a client's request if a fault applies to one of its topics.
@@ -67,7 +67,7 @@ struct TopicFault {
 fn divided(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes, due: &TopicFault) -> Option<ReplyFuture> {
     let (header, body) = decode_request_header(frame.clone()).ok()?;
     let request = decode_any(&header, body).ok()?;
-    let (mut part, rest) = refusal::split(&*request, header.api_version, &due.topic)?;
+    let (mut part, rest) = error_response::split(&*request, header.api_version, &due.topic)?;
     let part = refuse_decoded(&header, &mut *part, due.code)?;
     let rest = match rest {
         Some(rest) => Some(frame_of(&*rest, &header)?),
@@ -109,6 +109,6 @@ async fn altered(
 /// Returns the response with the topic's error; `None` if it does not contain the topic.
 fn alter(header: &RequestHeader, answer: Frame, due: &TopicFault) -> Option<Reply> {
     let (_, mut answer) = decode_any_response(header.api_key, without_size(answer), header.api_version).ok()?;
-    let is_refused = refusal::refuse_topics(&mut *answer, header.api_version, Some(&due.topic), due.code);
+    let is_refused = error_response::refuse_topics(&mut *answer, header.api_version, Some(&due.topic), due.code);
     is_refused.then(|| encode_reply(header, &*answer))
 }

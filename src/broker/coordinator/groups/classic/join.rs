@@ -24,7 +24,7 @@ use super::sync::SyncReply;
 use super::{NEW_MEMBER_JOIN_TIMEOUT_MS, TransitionContext};
 use crate::machine::TypedReplyToken;
 use crate::records::GroupRecord;
-use crate::step::{DeferredActions, StaticMemberReplacement};
+use crate::result::{DeferredActions, StaticMemberReplacement};
 
 /// A JoinGroup request.
 #[derive(Debug, Clone)]
@@ -384,7 +384,7 @@ pub(crate) fn replaced(
         group.members.insert(old_id.clone(), replaced.predecessor);
         cx.expect_heartbeat(group, &old_id);
     }
-    let mut reply = JoinReply::error("", crate::step::write_error(error));
+    let mut reply = JoinReply::error("", crate::result::write_error(error));
     reply.generation_id = replaced.success.generation_id;
     reply.protocol_type = replaced.success.protocol_type;
     reply.protocol_name = replaced.success.protocol_name;

@@ -35,8 +35,8 @@ pub mod sync;
 use strandline_common::ids::Timestamp;
 
 use super::super::machine::TypedReplyToken;
+use super::super::result::{DeferredActions, GroupResult, PendingWrites, Reply};
 use super::super::shard::GroupConfig;
-use super::super::step::{DeferredActions, GroupResult, PendingWrites, Reply};
 use super::super::timers::{TimerKey, Timers};
 use crate::records::GroupRecord;
 use group::ClassicGroup;

@@ -10,7 +10,7 @@ use super::member::Member;
 use super::sync::{SyncReply, hand_out};
 use super::{TransitionContext, join_key, sync_key};
 use crate::records::GroupRecord;
-use crate::step::DeferredActions;
+use crate::result::DeferredActions;
 
 /// Starts a rebalance if there is none. Otherwise ends the join phase if all members have joined.
 pub(super) fn prepare_or_complete(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>) {

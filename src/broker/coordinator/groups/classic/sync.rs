@@ -19,7 +19,7 @@ use super::group::{ClassicGroup, GroupState};
 use super::{TransitionContext, sync_key};
 use crate::machine::TypedReplyToken;
 use crate::records::GroupRecord;
-use crate::step::{DeferredActions, write_error};
+use crate::result::{DeferredActions, write_error};
 
 /// A SyncGroup request.
 #[derive(Debug, Clone)]

@@ -26,8 +26,8 @@ use super::group::{ConsumerGroup, GroupChange, LEFT_FOR_A_WHILE, Member, Subscri
 use super::reconcile::{self, OwnedPartitions};
 use super::records::{ClassicMember, ConsumerRecord, CurrentAssignment, ResolvedRegex, Subscription};
 use super::{PartitionsByTopic, target};
-use crate::groups::times::next_heartbeat_ms;
-use crate::step::write_error;
+use crate::groups::timeouts::next_heartbeat_ms;
+use crate::result::write_error;
 
 /// The epoch with which a member leaves.
 const LEAVES: i32 = -1;

@@ -23,7 +23,7 @@ use crate::groups::consumer::PartitionsByTopic;
 use crate::groups::consumer::group::SubscribedTopic;
 use crate::groups::consumer::heartbeat::HeartbeatError;
 use crate::groups::consumer::target::metadata_hash;
-use crate::groups::times::GroupTimeouts;
+use crate::groups::timeouts::GroupTimeouts;
 
 /// The epoch with which a member leaves.
 const LEAVES: i32 = -1;

@@ -30,7 +30,7 @@ use crate::groups::consumer::group::{LEFT_FOR_A_WHILE, SubscribedTopic};
 use crate::groups::consumer::heartbeat::HeartbeatError;
 use crate::groups::consumer::target::metadata_hash;
 use crate::groups::share::heartbeat::PartitionCounts;
-use crate::groups::times::{GroupTimeouts, next_heartbeat_ms};
+use crate::groups::timeouts::{GroupTimeouts, next_heartbeat_ms};
 
 /// The epoch with which a member leaves.
 const LEAVES: i32 = -1;

@@ -42,7 +42,7 @@ use strandline_common::ids::{NodeId, Offset, ProducerEpoch, ProducerId};
 use strandline_record::batch::increment_sequence;
 use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, ProducerState};
 
-use super::joining::CoalescingLimit;
+use super::coalescing::CoalescingLimit;
 use crate::ClientError;
 use crate::producer::delivery::{BatchDelivery, SplitPoint};
 use crate::producer::partition_queue::{PartitionQueue, UnsentBatch};

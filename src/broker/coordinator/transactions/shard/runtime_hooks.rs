@@ -11,7 +11,7 @@ use super::{
 };
 use crate::machine::{Coordinator, ProducerIdAndEpoch, WriteId};
 use crate::records::RecordError;
-use crate::step::write_error;
+use crate::result::write_error;
 use crate::transactions::partitions::AddPartitionsReply;
 use crate::transactions::records::TransactionRecord;
 

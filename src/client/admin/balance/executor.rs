@@ -10,7 +10,7 @@ use strandline_connection::{ClientError, Result};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 
-use super::survey::ClusterInventory;
+use super::inventory::ClusterInventory;
 use super::{MoveOptions, MoveProgress, PartitionMove};
 use crate::configs::ConfigResource;
 use crate::{Admin, PerItemResults, outcome};

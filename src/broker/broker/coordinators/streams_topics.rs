@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use strandline_metadata::plan::CreateTopic;
 use strandline_protocol::ErrorCode;
 
-use crate::peers::to_controller::ControllerChannel;
+use crate::peers::controller_channel::ControllerChannel;
 
 /// The topics that are being created, and those that could not be.
 #[derive(Debug)]

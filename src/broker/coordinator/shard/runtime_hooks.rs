@@ -14,7 +14,7 @@ use crate::groups::kind::Group;
 use crate::groups::share::{ShareCall, ShareCallResult};
 use crate::machine::{Coordinator, ProducerIdAndEpoch, WriteId};
 use crate::records::{GroupRecord, RecordError};
-use crate::step::{DeferredActions, GroupResult, Reply};
+use crate::result::{DeferredActions, GroupResult, Reply};
 use crate::timers::TimerKey;
 
 impl Coordinator for GroupShard {

@@ -15,7 +15,7 @@ use strandline_protocol::messages::produce::PartitionProduceResponse;
 use strandline_replica::{Partition, PendingAck};
 
 use super::Connection;
-use super::refused_batches::RequestedPartition;
+use super::rejected_batches::RequestedPartition;
 
 /// The maximum number of batches in one write. Any further batches are appended separately.
 const MAX_BATCHES: usize = 64;

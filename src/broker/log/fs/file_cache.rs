@@ -16,7 +16,7 @@ use strandline_common::blocking::DiskMutex;
 
 use super::real::open_files_limit;
 use super::{File, MapUsage, MappedFile, OpenMode, SharedFs};
-use crate::cache::PageCacheBudget;
+use crate::page_cache::PageCacheBudget;
 
 /// The default limit of open files. It is low because a notebook's process may only be allowed 1,024 in total.
 pub const DEFAULT_LIMIT: usize = 512;
