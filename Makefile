@@ -97,7 +97,7 @@ test-docs: $(TOOLS) $(INSTALLED) ## check the built site, the notebooks, the typ
 	$(call pytest,docs and not peer and not long)
 
 test-oldest: $(TOOLS) $(INSTALLED) $(VENV)/.oldest/.complete ## run the manual's examples with the oldest supported pyarrow, pandas, polars and DuckDB
-	PYTHONPATH=$(CURDIR)/$(VENV)/.oldest $(PYTEST) tests/python/docs/test_examples.py -k 'tutorial or tables or query or pipelines or joins or send or features or schemas or find'
+	PYTHONPATH=$(CURDIR)/$(VENV)/.oldest $(PYTEST) tests/python/docs/test_examples.py -k 'tutorial or dataframes or stream-processing/sql or pipelines or joins or producing-records or schema or record-search'
 
 test-portable: ## run the log and store tests with the portable (non-Linux) file operations
 	cargo test $(LOCKED) -p strandline-log -p strandline-store --features portable,strandline-log/test-util
@@ -164,7 +164,7 @@ QUIX ?= .peers/quixstreams/bin/python
 BENCH ?= tail views floor broker clients frames questions pipelines exports replicas postgres jobs mirror bucket
 BENCH_PYTHONS = $(if $(filter views,$(BENCH)),$(PATHWAY)) $(if $(filter pipelines exports postgres,$(BENCH)),$(QUIX))
 BENCH_PEERS = $(patsubst %/bin/python,%/.complete,$(filter .peers/%,$(BENCH_PYTHONS)))
-bench: peers $(MIRROR_MAKER) $(BENCH_PEERS) ## regenerate the tables in docs/benchmarks.md, in about an hour; BENCH=frames selects one
+bench: peers $(MIRROR_MAKER) $(BENCH_PEERS) ## regenerate the tables in docs/development/benchmarks.md, in about an hour; BENCH=frames selects one
 	rm -f $(INSTALLED) && $(BIN)/python -m pip install -q '.[frames,demo]'
 	for name in $(BENCH); do \
 	  case $$name in pipelines|exports|postgres) peer='$(if $(QUIX),--quix $(QUIX))';; views) peer='$(if $(PATHWAY),--pathway $(PATHWAY))';; *) peer=;; esac; \

@@ -32,69 +32,69 @@ plugins:
 nav:
   - Overview: index.md
   - Getting started:
-      - install.md
-      - tutorial.md
-      - concepts.md
+      - getting-started/installation.md
+      - getting-started/tutorial.md
+      - getting-started/core-concepts.md
   - Python client:
-      - send.md
-      - consume.md
-      - tables.md
-      - zero-copy.md
-      - notebooks.md
-      - find.md
-      - schemas.md
-      - delivery.md
-      - transactions.md
-      - queues.md
-      - asyncio.md
-      - web-service.md
-      - other-clients.md
-      - big-data.md
+      - python-client/producing-records.md
+      - python-client/consuming-records.md
+      - python-client/dataframes.md
+      - python-client/zero-copy-reads.md
+      - python-client/notebooks.md
+      - python-client/record-search.md
+      - python-client/schema-registry.md
+      - python-client/delivery-guarantees.md
+      - python-client/transactions.md
+      - python-client/work-queues.md
+      - python-client/asyncio.md
+      - python-client/web-services.md
+      - python-client/switching-clients.md
+      - python-client/dask-ray-spark.md
   - Testing:
-      - testing.md
-      - existing-tests.md
-      - faults.md
-      - crash-points.md
-      - forks.md
+      - testing/pytest.md
+      - testing/existing-test-suites.md
+      - testing/fault-injection.md
+      - testing/crash-testing.md
+      - testing/forks-and-replay.md
   - SQL and stream processing:
-      - query.md
-      - views.md
-      - pipelines.md
-      - late-rows.md
-      - joins.md
-      - features.md
-      - export.md
-      - postgres-capture.md
-      - postgres-sink.md
-      - iceberg.md
-      - pipeline-service.md
+      - stream-processing/sql.md
+      - stream-processing/materialized-views.md
+      - stream-processing/pipelines.md
+      - stream-processing/event-time.md
+      - stream-processing/streaming-joins.md
+      - stream-processing/stateful-pipelines.md
+      - stream-processing/exports.md
+      - stream-processing/postgresql-cdc.md
+      - stream-processing/postgresql-sinks.md
+      - stream-processing/iceberg-tables.md
+      - stream-processing/running-jobs.md
   - Deployment:
-      - server.md
-      - containers.md
-      - clusters.md
-      - bucket.md
-      - tiered-storage.md
-      - move.md
-      - secure-clients.md
-      - secure-broker.md
-      - authorization.md
+      - deployment/standalone-broker.md
+      - deployment/docker.md
+      - deployment/replicated-clusters.md
+      - deployment/object-storage.md
+      - deployment/tiered-storage.md
+      - deployment/migrating-from-kafka.md
+      - deployment/client-authentication.md
+      - deployment/broker-tls-and-sasl.md
+      - deployment/acls-users-and-quotas.md
   - Operations:
-      - operations.md
-      - durability.md
-      - backup.md
-      - second-site.md
-      - monitoring.md
-      - console.md
-      - troubleshooting.md
+      - operations/cluster-maintenance.md
+      - operations/durability.md
+      - operations/backup-and-restore.md
+      - operations/disaster-recovery.md
+      - operations/monitoring.md
+      - operations/web-console.md
+      - operations/troubleshooting.md
   - Reference:
-      - command-line.md
-      - configuration.md
-      - reference/types.md
+      - reference/command-line.md
+      - reference/configuration.md
+      - reference/data-types.md
       - reference/limits.md
-      - metrics.md
-      - compatibility.md
+      - reference/metrics.md
+      - reference/compatibility.md
       - reference/platforms.md
-      - glossary.md
+      - reference/glossary.md
       - By feature:
           - reference/clients.md
           - reference/queues.md
@@ -102,21 +102,21 @@ nav:
           - reference/views.md
           - reference/pipelines.md
           - reference/exports.md
-          - reference/postgres.md
+          - reference/postgresql-connectors.md
           - reference/schemas.md
           - reference/iceberg.md
-          - reference/pytest.md
-          - reference/faults.md
+          - reference/pytest-plugin.md
+          - reference/fault-injection.md
           - reference/crash-points.md
           - reference/snapshots.md
           - reference/mirror.md
           - reference/clusters.md
-          - reference/recovery.md
-          - security.md
+          - reference/failure-recovery.md
+          - reference/security.md
           - reference/object-stores.md
-          - reference/bucket.md
+          - reference/object-storage-data-directories.md
           - reference/console.md
-          - doctor.md
+          - reference/doctor-findings.md
   - Python API:
       - reference/python/index.md
       - reference/python/functions.md
@@ -174,7 +174,7 @@ nav:
           - ViewRun: reference/python/view-run.md
           - ViewStatus: reference/python/view-status.md
   - Design and development:
-      - architecture.md
-      - benchmarks.md
-      - releases.md
-      - development.md
+      - development/architecture.md
+      - development/benchmarks.md
+      - development/releases.md
+      - development/development.md

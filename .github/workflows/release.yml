@@ -1,5 +1,5 @@
 # A tag such as v1.2.3 builds and tries everything, and then publishes it. A start by hand publishes nothing.
-# See docs/releases.md.
+# See docs/development/releases.md.
 name: Release
 
 on:

@@ -182,7 +182,7 @@ def main() -> None:
     parser.add_argument("--peers", choices=["both", "kafka", "strandline"], default="both")
     parser.add_argument("--scale", type=float, default=1.0)
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a config of the brokers")
-    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="write the table into the benchmarks page")
     chosen = parser.parse_args()
     os.environ.setdefault("STRANDLINE_BIN", str(Path(sys.executable).with_name("strandline")))
     settings = dict(setting.split("=", 1) for setting in chosen.set)

@@ -216,6 +216,6 @@ if __name__ == "__main__":
     parser.add_argument("--gb", type=int, default=10, help="the size of the large data dir")
     parser.add_argument("--only-large", action="store_true", help="leave out the small writes and their costs")
     parser.add_argument("--only-default-producer", action="store_true", help="print only confluent-kafka's latency")
-    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="write the table into the benchmarks page")
     given = parser.parse_args()
     main(given.mb, given.gb, given.only_large, given.only_default_producer, given.write)

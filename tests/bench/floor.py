@@ -65,7 +65,7 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=RUNS)
     parser.add_argument("--gb", type=float, default=2.0, help="how much each run produces")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a config of the brokers")
-    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="write the table into the benchmarks page")
     chosen = parser.parse_args()
     settings = dict(setting.split("=", 1) for setting in chosen.set)
     rows = []

@@ -217,7 +217,7 @@ if __name__ == "__main__":
     parser.add_argument("--only-pace", action="store_true")
     parser.add_argument("--only", choices=JOBS, action="append")
     parser.add_argument("--runs", type=int, default=RUNS)
-    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="write the table into the benchmarks page")
     parser.add_argument("--job", nargs=5, help=argparse.SUPPRESS)
     given = parser.parse_args()
     if given.job:

@@ -1,4 +1,4 @@
-"""Collects the figures of several runs, and writes their medians and ranges into docs/benchmarks.md."""
+"""Collects the figures of several runs, and writes their medians and ranges into docs/development/benchmarks.md."""
 
 import os
 import re
@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = ROOT / "docs" / "benchmarks.md"
+PAGE = ROOT / "docs" / "development/benchmarks.md"
 #: How often each figure is measured.
 RUNS = 3
 

@@ -84,7 +84,7 @@ def main() -> None:
     parser.add_argument("--peers", choices=["both", *KINDS], default="both")
     parser.add_argument("--seconds", type=int, default=130)
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a config of the brokers")
-    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="write the table into the benchmarks page")
     chosen = parser.parse_args()
     settings = dict(setting.split("=", 1) for setting in chosen.set)
     os.environ.setdefault("STRANDLINE_BIN", str(Path(sys.executable).with_name("strandline")))

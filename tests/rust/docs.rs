@@ -50,10 +50,10 @@ fn check(page: &str, mark: &str, expected: &str) {
 
 #[test]
 fn the_tables_of_the_docs_are_those_of_the_code() {
-    check("compatibility.md", "apis", &apis());
-    check("security.md", "names", &names::markdown());
-    check("metrics.md", "metrics", &table::markdown());
-    check("doctor.md", "findings", &findings());
+    check("reference/compatibility.md", "apis", &apis());
+    check("reference/security.md", "names", &names::markdown());
+    check("reference/metrics.md", "metrics", &table::markdown());
+    check("reference/doctor-findings.md", "findings", &findings());
     let scopes = [
         ("topic", ConfigScope::Topic),
         ("group", ConfigScope::Group),
@@ -64,7 +64,7 @@ fn the_tables_of_the_docs_are_those_of_the_code() {
         ("consumer", ConfigScope::Consumer),
     ];
     for (mark, scope) in scopes {
-        check("configuration.md", mark, &markdown(scope));
+        check("reference/configuration.md", mark, &markdown(scope));
     }
-    check("configuration.md", "without-effect", &without_effect());
+    check("reference/configuration.md", "without-effect", &without_effect());
 }

@@ -198,14 +198,14 @@ fn every_metric_is_reported_and_documented() {
     }
     let reported: BTreeSet<&str> =
         text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
-    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/metrics.md")).unwrap();
+    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/metrics.md")).unwrap();
     for metric in Metric::ALL {
         let name = metric.row().name;
         // These need other nodes, TLS or a mirror, as in `tests/peers/cluster/test_health.py` and `tests/python/mirror`.
         let is_elsewhere = matches!(metric, Metric::VoterSilence | Metric::CertificateExpiry | Metric::MirrorTopic);
         let is_reported = reported.iter().any(|known| known.trim_end_matches("_total") == name);
         assert!(is_reported || is_elsewhere, "{name} is not in\n{text}");
-        assert!(page.contains(&format!("| `{name}")), "{name} is not in docs/metrics.md");
+        assert!(page.contains(&format!("| `{name}")), "{name} is not in docs/reference/metrics.md");
     }
 }
 

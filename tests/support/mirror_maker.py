@@ -19,7 +19,9 @@ def mirror_maker(
     folder: Path, source: str, target: str, topics: str, jvm: Sequence[str] = ("-Xmx512M", *SHORT_JVM)
 ) -> Iterator[subprocess.Popen[bytes]]:
     """Copy the topics that match a pattern during a block."""
-    [guide] = [block.text for block in blocks(DOCS / "move.md") if block.title == "back.properties"]
+    [guide] = [
+        block.text for block in blocks(DOCS / "deployment/migrating-from-kafka.md") if block.title == "back.properties"
+    ]
     own = {"here.bootstrap.servers": source, "kafka.bootstrap.servers": target, "here->kafka.topics": topics}
     (file := folder / "back.properties").write_text(
         guide + properties(own | _ONE_REPLICA | {"replication.factor": "1"})

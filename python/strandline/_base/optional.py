@@ -8,7 +8,7 @@ import sys
 from importlib import import_module
 from typing import Any
 
-# `docs/install.md` and the dependency group `oldest` in pyproject.toml have the same versions.
+# `docs/getting-started/installation.md` and the dependency group `oldest` in pyproject.toml have the same versions.
 OLDEST = {"pyarrow": (18, 0), "pandas": (2, 2), "polars": (1, 35), "duckdb": (1, 5)}
 
 

@@ -230,7 +230,7 @@ def test_promtool_accepts_the_alert_rules_and_the_page_lists_them() -> None:
         raise Missing("promtool is not installed: run `tests/install.sh peers`")
     rules = ROOT / "packaging/alerts.yml"
     subprocess.run([promtool, "check", "rules", "--lint-fatal", str(rules)], check=True, capture_output=True)
-    page = (ROOT / "docs/metrics.md").read_text().replace("\\|", "|")
+    page = (ROOT / "docs/reference/metrics.md").read_text().replace("\\|", "|")
     for expression in re.findall(r"expr: (.*)", rules.read_text()):
         assert f"| `{expression}` |" in page
         assert all(f"| `{name}" in page for name in re.findall(r"\b(?:kafka|strandline)_\w+", expression))

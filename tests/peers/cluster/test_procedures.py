@@ -46,7 +46,10 @@ offsets.topic.num.partitions=3
 
 def commands(heading: str) -> list[str]:
     """Return the commands of the section of the operating pages that has this heading."""
-    pages = "".join((ROOT / "docs" / page).read_text() for page in ("operations.md", "backup.md"))
+    pages = "".join(
+        (ROOT / "docs" / page).read_text()
+        for page in ("operations/cluster-maintenance.md", "operations/backup-and-restore.md")
+    )
     [section] = [text for text in re.split(r"(?m)^#+ ", pages) if text.startswith(heading)]
     blocks = "".join(re.findall(r"```console\n(.*?)```", section, re.DOTALL))
     return re.findall(r"(?m)^\$ (.*)", blocks.replace("\\\n", ""))

@@ -104,7 +104,7 @@ def test_nodes_agree_without_a_cluster_id_and_create_the_named_topics(tmp_path: 
 
 
 def test_the_service_of_the_guide_has_its_topics_and_a_registry(tmp_path: Path) -> None:
-    guide = (PACKAGING.parent / "docs/containers.md").read_text()
+    guide = (PACKAGING.parent / "docs/deployment/docker.md").read_text()
     [text] = re.findall(r"```yaml\n(services:.*?)```", guide, re.DOTALL)
     port = free_port()
     text = text.replace("kafka:909", "node-1:909").replace("0.0.0.0:8081", f"127.0.0.1:{port}")

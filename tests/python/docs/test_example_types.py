@@ -10,12 +10,19 @@ from pathlib import Path
 import pytest
 
 from support import ROOT
-from support.manual import PAGES, blocks
+from support.manual import PAGES, blocks, name_of
 
 pytestmark = pytest.mark.docs
 
 # These pages call Dask, pyiceberg, other Kafka clients or parts of pandas, whose types are incomplete.
-WITH_UNTYPED_LIBRARIES = {"big-data", "existing-tests", "features", "iceberg", "other-clients", "query"}
+WITH_UNTYPED_LIBRARIES = {
+    "python-client/dask-ray-spark",
+    "testing/existing-test-suites",
+    "stream-processing/stateful-pipelines",
+    "stream-processing/iceberg-tables",
+    "python-client/switching-clients",
+    "stream-processing/sql",
+}
 # The types of a package that one example uses, and that only users of Amazon MSK need.
 SIGNER = """class MSKAuthTokenProvider:
     @staticmethod
@@ -50,12 +57,13 @@ def checked(tmp_path: Path) -> Path:
     (tmp_path / "aws_msk_iam_sasl_signer.pyi").write_text(SIGNER)
     for page in PAGES:
         if code := "\n\n".join(block.text for block in blocks(page) if block.language == "python"):
-            if page.stem in WITH_UNTYPED_LIBRARIES:
+            if name_of(page) in WITH_UNTYPED_LIBRARIES:
                 code = f"# pyright: reportUnknownMemberType=false, reportUnknownArgumentType=false\n{code}"
             if "not in globals()" in code:
                 # A notebook cell reuses a variable from its previous run.
                 code = f"# pyright: reportPossiblyUnboundVariable=false\n{code}"
-            (tmp_path / f"page_{page.stem.lower().replace('-', '_')}.py").write_text(code)
+            module = re.sub(r"\W", "_", name_of(page).lower())
+            (tmp_path / f"page_{module}.py").write_text(code)
     return tmp_path
 
 

@@ -26,8 +26,8 @@ from support.manual import FENCE, PAGES, blocks, guides, name_of
 from support.postgres import for_examples
 
 # These pages have tests of their own: `test_explore.py`, `test_secure_cluster.py` and `test_procedures.py`.
-PROGRAMS_ELSEWHERE = {"crash-points"}
-COMMANDS_ELSEWHERE = {"clusters", "operations"}
+PROGRAMS_ELSEWHERE = {"testing/crash-testing"}
+COMMANDS_ELSEWHERE = {"deployment/replicated-clusters", "operations/cluster-maintenance"}
 # `test_procedures.py` also runs the commands from this heading to the end of its page.
 SECTION_ELSEWHERE = "## Back up a secured cluster"
 # These commands connect to no cluster, or get its address in another way than by `-b`.

@@ -11,7 +11,7 @@ from support.manual import DOCS
 
 def test_rerunning_cells_duplicates_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    cells = re.findall(r"(?s)```python\n(.*?)```", (DOCS / "notebooks.md").read_text())
+    cells = re.findall(r"(?s)```python\n(.*?)```", (DOCS / "python-client/notebooks.md").read_text())
     namespace: dict[str, Any] = {}
     for cell in [*cells, *reversed(cells)]:
         exec(cell, namespace)

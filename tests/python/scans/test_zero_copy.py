@@ -16,7 +16,8 @@ from support.manual import DOCS
 MAPS = Path("/proc/self/maps")
 VALUES = [b"%0100d" % number for number in range(500)]
 TABLE = re.findall(
-    r"(?m)^\| `(.+)` \| (zero-copy|copies) \| (zero-copy|copies) \|$", (DOCS / "zero-copy.md").read_text()
+    r"(?m)^\| `(.+)` \| (zero-copy|copies) \| (zero-copy|copies) \|$",
+    (DOCS / "python-client/zero-copy-reads.md").read_text(),
 )
 
 pytestmark = pytest.mark.skipif(not MAPS.exists(), reason="needs Linux's list of memory maps")

@@ -163,7 +163,7 @@ def test_the_same_calls_can_be_awaited(secure: sl.Cluster) -> None:
 
 
 def test_the_documented_commands_run(secure: sl.Cluster, tmp_path: Path) -> None:
-    page = (ROOT / "docs" / "security.md").read_text()
+    page = (ROOT / "docs" / "reference/security.md").read_text()
     commands = re.findall(r"^\$ strandline (tokens .*)$", page, re.MULTILINE)
     assert [command.split()[1] for command in commands] == ["create", "list", "renew", "expire"]
     config = secure.client_config("alice", style="java")

@@ -12,7 +12,7 @@ import pytest
 import strandline as sl
 from support import ROOT
 
-PAGE = ROOT / "docs" / "clusters.md"
+PAGE = ROOT / "docs" / "deployment/replicated-clusters.md"
 BINARY = Path(os.environ.get("STRANDLINE_BIN", "strandline"))
 
 

@@ -16,7 +16,7 @@ import strandline as sl
 from strandline.explore import ExplorationError, Run, explore, replay
 from support import ROOT
 
-PAGE = ROOT / "docs" / "crash-points.md"
+PAGE = ROOT / "docs" / "testing/crash-testing.md"
 # A loaded machine must not make a run stuck.
 PATIENT = {"seed": shop.three_orders, "timeout": 60}
 

@@ -440,7 +440,7 @@ def test_pytest_lists_the_fixtures() -> None:
 
 
 def test_the_options_in_the_guide_apply(pytester: pytest.Pytester) -> None:
-    [toml] = re.findall(r"```toml\n(.*?)```", (ROOT / "docs" / "testing.md").read_text(), re.DOTALL)
+    [toml] = re.findall(r"```toml\n(.*?)```", (ROOT / "docs" / "testing/pytest.md").read_text(), re.DOTALL)
     pytester.makepyprojecttoml(toml)
     pytester.makepyfile("def test_it(kafka_topic):\n    assert kafka_topic.topic.partitions == 4")
     pytester.runpytest_subprocess().assert_outcomes(passed=1)
