@@ -59,7 +59,7 @@ help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
 prerequisites:
-	@PYTHON=$(PYTHON) tests/prerequisites.sh
+	@PYTHON=$(PYTHON) packaging/prerequisites.sh
 
 demo: prerequisites $(INSTALLED) ## stream a year of flight data through three brokers, killing one midway
 	@echo "demo: this build is not optimized, so it is several times slower than the one that pip installs"
@@ -110,7 +110,7 @@ test-peers: $(INSTALLED) $(DUCKDB) $(VENV)/.spark $(RELEASED) peers ## run the t
 POSTGRES_VERSIONS := 14 18
 test-postgres: TIMEOUT := 900
 test-postgres: $(INSTALLED) peers ## run the capture and sink tests with the oldest and newest PostgreSQL, from conda-forge
-	for version in $(POSTGRES_VERSIONS); do tests/install.sh postgres $$version; \
+	for version in $(POSTGRES_VERSIONS); do packaging/install.sh postgres $$version; \
 	  PG_BIN=$(CURDIR)/$(VENV)/.postgres-$$version/bin $(call pytest,peer) tests/peers/postgres; done
 
 # TIMES is the factor for seeds and cases. A step that fails ends no other.
@@ -123,10 +123,10 @@ soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(RELEASED) $(MIRROR_MAKER) peers
 	$(MAKE) --no-print-directory --keep-going doc macos windows test-portable test-postgres licenses workflows || status=1; exit $$status
 
 setup: ## install the system packages for test-peers with apt-get, as root; WINE=1 adds those for wheel-windows
-	tests/install.sh system $(if $(WINE),wine)
+	packaging/install.sh system $(if $(WINE),wine)
 
 peers: $(TOOLS) ## install Apache Kafka, franz-go, Kerberos and SeaweedFS inside the checkout
-	tests/install.sh peers
+	packaging/install.sh peers
 
 # These targets name single parts of the two above.
 engines franz-go kerberos: peers $(DUCKDB)
@@ -197,7 +197,7 @@ clean: ## delete everything that these targets created
 include packaging/release.mk
 
 $(BUILDER): pyproject.toml
-	PYTHON=$(PYTHON) tests/install.sh venv && touch $@
+	PYTHON=$(PYTHON) packaging/install.sh venv && touch $@
 
 # Each of these files stands for the dependency group of its name in pyproject.toml.
 $(addprefix $(VENV)/.,spark big-data notebooks docs): $(TOOLS)
@@ -216,10 +216,10 @@ $(OLD_PYTEST) $(VENV)/.oldest/.complete: $(VENV)/.%/.complete: $(BUILDER)
 $(INSTALLED): BUILD_ARGS := $(LOCKED) --compression-method stored --profile $(or $(WHEEL),dev --features test-util)
 $(INSTALLED): PACKAGE := $(if $(wildcard $(EDITABLE)),--editable) '.[frames,demo]'
 $(INSTALLED): $(BUILDER) $(RUST_SOURCES) $(if $(wildcard $(EDITABLE)),,$(PYTHON_SOURCES)) | prerequisites
-	@$(FAST_RUSTC) tests/install.sh package $(PACKAGE) duckdb -C build-args='$(BUILD_ARGS)' && touch $@
+	@$(FAST_RUSTC) packaging/install.sh package $(PACKAGE) duckdb -C build-args='$(BUILD_ARGS)' && touch $@
 
 $(MIRROR_MAKER): tests/peers/mirror-maker.xml
 	mvn -q -B -f $< dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/$(@D) && touch $@
 
 $(RELEASED):
-	$(FAST_RUSTC) tests/install.sh released $(RELEASE) $@
+	$(FAST_RUSTC) packaging/install.sh released $(RELEASE) $@

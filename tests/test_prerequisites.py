@@ -15,7 +15,7 @@ def make(checkout: Path, target: str, tools: dict[str, str | None]) -> subproces
     """Run make in a minimal checkout. Each tool is a shell script with the given body, or is absent."""
     for directory in ("bin", "packaging", "python", "src", "tests"):
         (checkout / directory).mkdir()
-    for file in ("Makefile", "Cargo.toml", "pyproject.toml", "packaging/release.mk", "tests/prerequisites.sh"):
+    for file in ("Makefile", "Cargo.toml", "pyproject.toml", "packaging/release.mk", "packaging/prerequisites.sh"):
         shutil.copy(ROOT / file, checkout / file)
     for program in ("bash", "find", "make", "sed"):
         (checkout / "bin" / program).symlink_to(str(shutil.which(program)))

@@ -227,7 +227,7 @@ def test_a_limit_below_the_segment_size_keeps_a_small_disk_writable(tmp_path: Pa
 def test_promtool_accepts_the_alert_rules_and_the_page_lists_them() -> None:
     promtool = shutil.which("promtool", path=f"{ROOT / '.venv/.prometheus/bin'}:{os.environ['PATH']}")
     if promtool is None:
-        raise Missing("promtool is not installed: run `tests/install.sh peers`")
+        raise Missing("promtool is not installed: run `packaging/install.sh peers`")
     rules = ROOT / "packaging/alerts.yml"
     subprocess.run([promtool, "check", "rules", "--lint-fatal", str(rules)], check=True, capture_output=True)
     page = (ROOT / "docs/reference/metrics.md").read_text().replace("\\|", "|")

@@ -136,5 +136,5 @@ system() {
 
 case ${1:-} in
   venv | package | released | peers | postgres | system) "$@" ;;
-  *) sed -n '2,9s/^# \?//p' tests/install.sh >&2 && exit 2 ;;
+  *) sed -n '2,9s/^# \?//p' packaging/install.sh >&2 && exit 2 ;;
 esac
