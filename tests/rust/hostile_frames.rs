@@ -18,7 +18,7 @@ use strandline_protocol::primitives::{Entropy, Seed};
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression};
 
-use crate::alone::{Held, alone};
+use crate::process_isolation::{Held, alone};
 use crate::wire::{Wire, batch};
 
 /// The log of this process, as one text.

@@ -7,7 +7,7 @@ use tokio::runtime::{Builder, Runtime};
 use strandline_cluster::{BrokerSettings, RunningBroker};
 use strandline_log::fs::memory::MemoryFs;
 
-use crate::alone::{Held, alone};
+use crate::process_isolation::{Held, alone};
 use crate::wire::{Wire, batch};
 
 /// The number of brokers, and how many of them start before the first measurement, so that pools and arenas are filled.

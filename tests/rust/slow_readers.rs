@@ -14,7 +14,7 @@ use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, De
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use strandline_protocol::{ErrorCode, Request, encode_request};
 
-use crate::alone::{Held, alone};
+use crate::process_isolation::{Held, alone};
 use crate::wire::Wire;
 
 fn start(runtime: &Runtime, clock: Option<Arc<ManualClock>>) -> RunningBroker {

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use strandline_common::log_levels::{PARTS, logger_of};
 
-use super::sources::Source;
+use super::source_parser::Source;
 
 /// How long a file may be, tests included.
 const MAX_LINES: usize = 700;

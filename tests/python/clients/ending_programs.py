@@ -1,4 +1,4 @@
-"""The programs of `test_ends.py`: `python ending_programs.py CLIENT END ADDRESS TOPIC`.
+"""The programs of `test_program_exit.py`: `python ending_programs.py CLIENT END ADDRESS TOPIC`.
 
 A reader prints each offset that it has finished. While offset 3 is in work, the program ends as END says. An END that
 begins with `idle` comes after the last message instead. A producer sends ten records, and then ends.

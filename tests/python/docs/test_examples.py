@@ -25,10 +25,10 @@ from support.brokers import free_port, read_line, strandline_binary, tail
 from support.manual import FENCE, PAGES, blocks, guides, name_of
 from support.postgres import for_examples
 
-# These pages have tests of their own: `test_explore.py`, `test_secure_cluster.py` and `test_procedures.py`.
+# These pages have tests of their own: `test_explore.py`, `test_secure_cluster.py` and `test_operating_procedures.py`.
 PROGRAMS_ELSEWHERE = {"testing/crash-testing"}
 COMMANDS_ELSEWHERE = {"deployment/replicated-clusters", "operations/cluster-maintenance"}
-# `test_procedures.py` also runs the commands from this heading to the end of its page.
+# `test_operating_procedures.py` also runs the commands from this heading to the end of its page.
 SECTION_ELSEWHERE = "## Back up a secured cluster"
 # These commands connect to no cluster, or get its address in another way than by `-b`.
 WITHOUT_BOOTSTRAP = r"strandline (init|restore|verify|run|doctor|console|serve) |--command-config|--data-dir| -b "
