@@ -7,7 +7,7 @@ from typing import Any
 
 import strandline as sl
 from strandline.view._live_query import LiveQuery
-from strandline.view._steps import Steps
+from strandline.view._micro_batch import Steps
 
 
 def put(cluster: sl.Cluster, topic: str, rows: Mapping[Any, Any], **options: Any) -> None:

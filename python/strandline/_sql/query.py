@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, SupportsIndex
 
 from strandline._base.optional import needs
 from strandline._sql import changelogs, hints, job_tables, names, stale, syntax
-from strandline._sql.narrowing import Narrowing
+from strandline._sql.pushdown import Narrowing
 from strandline._strandline import DataDirTopic, Topic
 from strandline.scan import Scan, _latest as latest, _reading as reading
 

@@ -17,7 +17,7 @@ import pyarrow as pa
 from strandline._base.arrow import as_table
 from strandline._base.optional import needs
 from strandline._jobs.log import State, StateFormat
-from strandline._sql.carriers import carrier_of
+from strandline._sql.storage_types import carrier_of
 from strandline._sql.tables import JobTable, NotReady, SortKey, quoted
 from strandline.scan import _latest as latest
 

@@ -25,7 +25,7 @@ from strandline._sql.tables import NotReady
 from strandline.export._files import files_of
 from strandline.export._specs import FORMAT
 from strandline.export._target import Overtaken, UnclassifiedFailure
-from strandline.export._topic_steps import TopicSteps
+from strandline.export._topic_micro_batch import TopicSteps
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -188,7 +188,7 @@ class ExportRunner(BaseRunner[JobStatus]):
             if self._table is None:
                 TopicSteps(self, log).run(arrivals)
             else:
-                from strandline.export._table_steps import TableSteps
+                from strandline.export._table_micro_batch import TableSteps
 
                 TableSteps(self, log, self._table).run(arrivals)
 
@@ -225,7 +225,7 @@ class ExportRunner(BaseRunner[JobStatus]):
 
     def _table_status(self, source: TableSource) -> JobStatus:
         from strandline.export._delta_store import DeltaStore
-        from strandline.export._table_steps import bookmark_of
+        from strandline.export._table_micro_batch import bookmark_of
 
         try:
             version = source.current()
@@ -279,7 +279,7 @@ class ExportRunner(BaseRunner[JobStatus]):
 
     def _check_clearable(self, saved: ExportState) -> None:
         from strandline.export._delta_store import DeltaStore
-        from strandline.export._table_steps import check_written
+        from strandline.export._table_micro_batch import check_written
 
         if not saved.get("fields") or saved["target"] != self.spec.target:
             check_written(self.spec, DeltaStore(self.spec), None)

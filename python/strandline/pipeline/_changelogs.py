@@ -15,7 +15,7 @@ from strandline._base.arrow import as_table
 from strandline._jobs.origins import lineage_of, topic_id
 from strandline._jobs.topics import STATE_CONFIGS
 from strandline._schemas import to_arrow
-from strandline.pipeline._lanes import KEY, TIME, TOMBSTONE
+from strandline.pipeline._partition_buffer import KEY, TIME, TOMBSTONE
 from strandline.pipeline._topics import retention_of
 
 if TYPE_CHECKING:

@@ -16,8 +16,8 @@ import pyarrow.compute as pc
 from strandline._base.arrow import real
 from strandline._sending.frames import written
 from strandline.pipeline._fields import concat
-from strandline.pipeline._lanes import NEVER, TIME, between
 from strandline.pipeline._memory import replayed
+from strandline.pipeline._partition_buffer import NEVER, TIME, between
 from strandline.pipeline._windows import Call, moments
 from strandline.scan._arrays import has, row_numbers
 

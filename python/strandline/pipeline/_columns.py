@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 from strandline._sql.hints import MOVED_COLUMNS
 from strandline.pipeline._fields import at_path
 from strandline.pipeline._keyed import as_bytes, identities
-from strandline.pipeline._lanes import EXACT, KEY, OWN, TEXT, TIME, TOMBSTONE, visible
+from strandline.pipeline._partition_buffer import EXACT, KEY, OWN, TEXT, TIME, TOMBSTONE, visible
 from strandline.pipeline._specs import OF_RECORDS, PipelineError, source_of
 from strandline.pipeline._times import is_text, is_time, millis_of, parse_times
 

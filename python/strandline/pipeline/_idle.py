@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline.pipeline._lanes import NEVER
+from strandline.pipeline._partition_buffer import NEVER
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from strandline.pipeline._lanes import Key
+    from strandline.pipeline._partition_buffer import Key
     from strandline.pipeline._watermarks import Upstream
     from strandline.pipeline._windows import Windows
 

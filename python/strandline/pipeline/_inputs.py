@@ -29,7 +29,7 @@ from strandline.pipeline._fields import (
     paths,
     retyped,
 )
-from strandline.pipeline._lanes import ERROR, KEY, OFFSET, PARTITION, STAMP, TOMBSTONE, count_before
+from strandline.pipeline._partition_buffer import ERROR, KEY, OFFSET, PARTITION, STAMP, TOMBSTONE, count_before
 from strandline.pipeline._specs import OF_RECORDS, PipelineError, Rows, Table, source_of
 from strandline.pipeline._watermarks import Upstream, topic_of
 from strandline.scan import _formats as formats, _reading as reading

@@ -8,7 +8,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import FALSE, TRUE, integer, text
-from strandline.pipeline._lanes import KEY, NEVER, TIME, TOMBSTONE
+from strandline.pipeline._partition_buffer import KEY, NEVER, TIME, TOMBSTONE
 from strandline.scan._last_rows import last_of_each_key
 from strandline.scan._row_store import KeyedTable
 

@@ -14,12 +14,12 @@ import pyarrow.compute as pc
 
 from strandline._base.arrow import integer
 from strandline.pipeline._fields import concat
-from strandline.pipeline._lanes import ENDLESS, NEVER, OFFSET, OWN, count_before, plausible, visible
+from strandline.pipeline._partition_buffer import ENDLESS, NEVER, OFFSET, OWN, count_before, plausible, visible
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
-    from strandline.pipeline._lanes import Key
+    from strandline.pipeline._partition_buffer import Key
 
 RANK = OWN + "rank"
 

@@ -24,9 +24,9 @@ from strandline.pipeline._inputs import (
     search_all,
     watermark_readers,
 )
-from strandline.pipeline._lanes import ERROR, KEY, NEVER, OFFSET, PARTITION, REASON, STAMP, TOMBSTONE
 from strandline.pipeline._memory import replayed
 from strandline.pipeline._merge import ranked
+from strandline.pipeline._partition_buffer import ERROR, KEY, NEVER, OFFSET, PARTITION, REASON, STAMP, TOMBSTONE
 from strandline.pipeline._query import mistakes, to_table
 from strandline.pipeline._sessions import windows_of
 from strandline.pipeline._specs import OF_RECORDS, PipelineError, source_of

@@ -27,8 +27,8 @@ from strandline._strandline import _first_misfit
 from strandline.pipeline import _untyped as untyped
 from strandline.pipeline._duck import durations, for_sql, of_relation
 from strandline.pipeline._fields import at_path, concat
-from strandline.pipeline._lanes import END, EXACT, OWN, START, TIME, floor, visible
 from strandline.pipeline._outputs import with_placeholders
+from strandline.pipeline._partition_buffer import END, EXACT, OWN, START, TIME, floor, visible
 from strandline.pipeline._specs import OF_RECORDS, PipelineError
 from strandline.pipeline._sql import parsed
 from strandline.pipeline._times import as_dates, millis_of

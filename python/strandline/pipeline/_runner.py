@@ -14,15 +14,15 @@ from strandline._jobs.origins import lineage_of_topic
 from strandline._jobs.runner import BaseRunner
 from strandline._jobs.status import PipelineStatus
 from strandline._jobs.topics import exists, unread_records
+from strandline.pipeline._micro_batch import QueryFailed, Steps
 from strandline.pipeline._starts import latest
-from strandline.pipeline._steps import QueryFailed, Steps
 from strandline.pipeline._writer import FORMAT, StepWriter
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline._base.clients import Connected
-    from strandline.pipeline._lanes import Key
+    from strandline.pipeline._partition_buffer import Key
     from strandline.pipeline._query import Query
     from strandline.pipeline._specs import Spec
 

@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline.pipeline._keyed import KeyedRows
-from strandline.pipeline._lanes import END, KEY, NEVER, START, TIME
+from strandline.pipeline._partition_buffer import END, KEY, NEVER, START, TIME
 from strandline.pipeline._windows import Call, Windows
 from strandline.scan._arrays import row_numbers
 

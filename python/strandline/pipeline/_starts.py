@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from strandline._jobs.origins import lineage_of_topic
-from strandline.pipeline._lanes import NEVER
+from strandline.pipeline._partition_buffer import NEVER
 from strandline.pipeline._windows import Start
 
 if TYPE_CHECKING:

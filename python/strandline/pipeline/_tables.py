@@ -6,7 +6,7 @@ import math
 from typing import TYPE_CHECKING
 
 from strandline.pipeline._fields import concat
-from strandline.pipeline._lanes import ERROR, KEY, PARTITION, STAMP, TOMBSTONE
+from strandline.pipeline._partition_buffer import ERROR, KEY, PARTITION, STAMP, TOMBSTONE
 from strandline.scan._index import RowIndex
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
     from strandline.pipeline._idle import Fed
-    from strandline.pipeline._lanes import Key
+    from strandline.pipeline._partition_buffer import Key
     from strandline.pipeline._watermarks import Upstream
     from strandline.pipeline._windows import Windows
 

@@ -28,7 +28,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline.pipeline._fields import at_path
-from strandline.pipeline._lanes import NEVER, Published
+from strandline.pipeline._partition_buffer import NEVER, Published
 from strandline.pipeline._times import is_text, is_time, millis_of
 
 if TYPE_CHECKING:

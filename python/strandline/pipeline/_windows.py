@@ -14,7 +14,8 @@ import pyarrow.compute as pc
 
 from strandline._base.arrow import integer
 from strandline.pipeline._fields import concat
-from strandline.pipeline._lanes import (
+from strandline.pipeline._merge import RANK, merged
+from strandline.pipeline._partition_buffer import (
     CLOCK,
     END,
     ENDLESS,
@@ -35,7 +36,6 @@ from strandline.pipeline._lanes import (
     is_within,
     plausible,
 )
-from strandline.pipeline._merge import RANK, merged
 from strandline.pipeline._specs import PipelineError
 from strandline.scan._arrays import row_numbers
 
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
 
     from strandline.pipeline._grid import Grid
-    from strandline.pipeline._lanes import Key, Published
+    from strandline.pipeline._partition_buffer import Key, Published
     from strandline.pipeline._specs import Spec
 
 # The most windows in a call of a query that also gets the empty ones.

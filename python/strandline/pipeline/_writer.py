@@ -14,8 +14,8 @@ from strandline import errors
 from strandline._base.arrow import FALSE, integers, text
 from strandline._jobs import topics
 from strandline._jobs.log import State, StateFormat, StateLog
-from strandline.pipeline._lanes import OFFSET, PARTITION, REASON, TEXT, visible
 from strandline.pipeline._outputs import for_schema, warn_of_float_keys
+from strandline.pipeline._partition_buffer import OFFSET, PARTITION, REASON, TEXT, visible
 from strandline.pipeline._watermarks import retirement, topic_of
 from strandline.scan import _cleared as cleared
 

@@ -20,8 +20,8 @@ from strandline._sql.capture_state import FORMAT, CaptureState, topic_of
 from strandline.errors import JobError, PipelineError
 from strandline.postgres import _catalog as catalog, _source as source
 from strandline.postgres._database import DatabaseRunner, end_other_backends, one, quoted
+from strandline.postgres._micro_batch import Steps
 from strandline.postgres._session import Session
-from strandline.postgres._steps import Steps
 
 if TYPE_CHECKING:
     from collections.abc import Callable

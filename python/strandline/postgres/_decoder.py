@@ -12,9 +12,9 @@ if TYPE_CHECKING:
 
     from strandline.postgres._catalog import Table
     from strandline.postgres._database import Connection
+    from strandline.postgres._micro_batch import Steps
     from strandline.postgres._reads import Read
     from strandline.postgres._replication import Relation
-    from strandline.postgres._steps import Steps
 
 _KEEPALIVE, _BEGIN, _COMMIT, _RELATION, _TRUNCATE, _INSERT, _UPDATE, _DELETE = b"kBCRTIUD"
 

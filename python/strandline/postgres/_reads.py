@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from strandline._sql.capture_state import SavedTable
     from strandline.postgres._catalog import Table
     from strandline.postgres._database import Connection
-    from strandline.postgres._steps import Steps
+    from strandline.postgres._micro_batch import Steps
 
 # In seconds: the time between tries to get a lock or to see the writers end, and the wait after which the log names it.
 RETRY, SLOW = 0.05, 2.0

@@ -20,7 +20,7 @@ from strandline.postgres._reads import Read
 if TYPE_CHECKING:
     from strandline.postgres._catalog import Table
     from strandline.postgres._database import Connection
-    from strandline.postgres._steps import Steps
+    from strandline.postgres._micro_batch import Steps
 
 # In seconds: the least time between steps, which is also the turn of the reads, and the longest time until the catalog
 # is compared and an LSN without changes is saved.

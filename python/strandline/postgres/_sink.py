@@ -17,8 +17,8 @@ from strandline._sql.table_source import TableSource
 from strandline._sql.table_version import SourceChanged
 from strandline._sql.tables import NotReady
 from strandline.postgres import _replica as replicas, _sink_state as states, _target as targets
-from strandline.postgres._cautions import check_permissions
 from strandline.postgres._database import SCHEMA_OF, DatabaseRunner, end_other_backends, one, table_name
+from strandline.postgres._preflight import check_permissions
 from strandline.postgres._sink_state import Checkpoint, Claim, Saved
 from strandline.postgres._sink_table import TableSteps, bookmark_of
 from strandline.postgres._sink_topic import TopicSteps, describe_target

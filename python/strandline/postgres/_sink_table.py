@@ -16,8 +16,8 @@ from strandline._jobs.pace import StepPace
 from strandline._sql.table_version import Bookmark
 from strandline.errors import PipelineError
 from strandline.postgres import _replica as replicas, _replica_ddl as ddl, _sink_state as states, _target as targets
-from strandline.postgres._cautions import cautions, check_permissions
 from strandline.postgres._database import one, quoted, reason
+from strandline.postgres._preflight import cautions, check_permissions
 from strandline.postgres._replica import Layout, Replica
 from strandline.postgres._replica_values import Values
 from strandline.postgres._sink_state import Checkpoint

@@ -20,8 +20,8 @@ from strandline._jobs.topics import OF_RECORDS
 from strandline._sql.upstream import upstream_of
 from strandline.errors import PipelineError
 from strandline.postgres import _replica as replicas, _target as targets
-from strandline.postgres._cautions import cautions
 from strandline.postgres._database import quoted, reason
+from strandline.postgres._preflight import cautions
 from strandline.postgres._rows import NULL_KEY, UNDECODABLE, UNREADABLE_TOMBSTONE, Reader, chosen_fields, with_formats
 
 if TYPE_CHECKING:

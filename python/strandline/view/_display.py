@@ -14,7 +14,7 @@ from strandline._base.arrow import as_table
 from strandline._base.clock import monotonic
 from strandline._jobs.display import SHOWN_ROWS, html_table
 from strandline._sql import job_tables, view_tables
-from strandline._sql.carriers import carried
+from strandline._sql.storage_types import carried
 
 if TYPE_CHECKING:
     from strandline._base.clients import Connected

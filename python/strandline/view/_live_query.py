@@ -11,7 +11,7 @@ from strandline._base.arrow import as_table
 from strandline._jobs.identity import state_topic_of
 from strandline._jobs.origins import topic_id
 from strandline._sql import hints, job_tables, names, syntax
-from strandline._sql.carriers import carried
+from strandline._sql.storage_types import carried
 from strandline._sql.tables import NotReady, quoted
 from strandline._strandline import Topic
 from strandline.scan import Scan

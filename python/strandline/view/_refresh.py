@@ -8,7 +8,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import integer
-from strandline._sql.carriers import carrier_cast
+from strandline._sql.storage_types import carrier_cast
 from strandline._sql.tables import quoted
 from strandline.view import _grouping as grouping
 from strandline.view._functions import unstable_calls

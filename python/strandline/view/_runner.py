@@ -19,10 +19,10 @@ from strandline._sql.tables import NotReady
 from strandline.scan import Scan
 from strandline.view._display import ResultDisplay
 from strandline.view._live_query import LiveQuery
+from strandline.view._micro_batch import Steps
 from strandline.view._output import ResultTopic
 from strandline.view._ownership import may_overwrite
 from strandline.view._status import ViewStatus
-from strandline.view._steps import Steps
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -10,7 +10,7 @@ import strandline as sl
 from strandline._jobs import monitoring
 from strandline._jobs.run import Run
 from strandline.postgres import _capture as capture, _events as events, _replication as replication, _session as session
-from strandline.postgres._steps import Steps
+from strandline.postgres._micro_batch import Steps
 from support.captures import Case
 from support.waiting import until
 

@@ -202,7 +202,7 @@ def test_a_step_begins_after_every_or_when_it_is_full(lake: Lake, monkeypatch: p
         assert lake.paths() == []
         monkeypatch.setattr("strandline.export._reader.BATCH_ROWS", 3)
         monkeypatch.setattr("strandline.export._reader.STEP_BYTES", 1)
-        monkeypatch.setattr("strandline.export._topic_steps.STEP_BYTES", 1)
+        monkeypatch.setattr("strandline.export._topic_micro_batch.STEP_BYTES", 1)
         until("it has written them", lambda: live.status().written == 4)
     assert len(lake.paths()) == 2
     monkeypatch.undo()

@@ -16,8 +16,8 @@ import pyarrow.compute as pc
 import pytest
 
 import strandline as sl
+from strandline.pipeline._micro_batch import Steps
 from strandline.pipeline._runner import Runner
-from strandline.pipeline._steps import Steps
 from strandline.pipeline._writer import StepWriter
 from support.pipelines import CrashError, settle
 from support.soak import TIMES

@@ -15,7 +15,7 @@ import pytest
 
 import strandline as sl
 from strandline.pipeline._keyed import KeyedRows
-from strandline.pipeline._lanes import KEY, TIME, TOMBSTONE
+from strandline.pipeline._partition_buffer import KEY, TIME, TOMBSTONE
 from strandline.pipeline._runner import Runner
 from strandline.pipeline._writer import StepWriter
 from support.pipelines import pipeline, send, written

@@ -21,10 +21,10 @@ from strandline.pipeline._changelogs import Changelog
 from strandline.pipeline._checks import Trial
 from strandline.pipeline._idle import Idleness, fed_lanes
 from strandline.pipeline._inputs import Reader, by_partition, search_all, watermark_readers
-from strandline.pipeline._lanes import LATE, NEVER
 from strandline.pipeline._memory import Memory
 from strandline.pipeline._merge import Merge
 from strandline.pipeline._outputs import note_key
+from strandline.pipeline._partition_buffer import LATE, NEVER
 from strandline.pipeline._query import NO_TOPIC, mistakes
 from strandline.pipeline._sessions import SessionWindows, windows_of
 from strandline.pipeline._specs import PipelineError
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from strandline._jobs.arrivals import Arrivals
     from strandline._jobs.topics import Ranges
     from strandline.pipeline._idle import Fed
-    from strandline.pipeline._lanes import Key
+    from strandline.pipeline._partition_buffer import Key
     from strandline.pipeline._runner import Runner
     from strandline.pipeline._writer import PipelineState, StepWriter
 
