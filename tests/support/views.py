@@ -7,7 +7,7 @@ from typing import Any
 
 import strandline as sl
 from strandline.view._live_query import LiveQuery
-from strandline.view._micro_batch import Steps
+from strandline.view._micro_batch import MicroBatchLoop
 
 
 def put(cluster: sl.Cluster, topic: str, rows: Mapping[Any, Any], **options: Any) -> None:
@@ -24,7 +24,7 @@ def rows(cluster: sl.Cluster, query: str, **options: Any) -> list[Any]:
 class Stepped:
     """A view that keeps its inputs between steps, as a running one does."""
 
-    def __init__(self, view: sl.View, steps: Steps) -> None:
+    def __init__(self, view: sl.View, steps: MicroBatchLoop) -> None:
         self.view = view
         self.steps = steps
         self._read = 0
@@ -60,4 +60,4 @@ def stepped(view: sl.View) -> Iterator[Stepped]:
     runner = view._new_runner(None)
     query = LiveQuery(view._client, view._spec.query, view._spec.by, runner.pause)
     with closing(query), runner.ownership.new_log() as log:
-        yield Stepped(view, Steps(runner, log, query))
+        yield Stepped(view, MicroBatchLoop(runner, log, query))

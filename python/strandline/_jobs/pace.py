@@ -16,7 +16,7 @@ _MOST = 0.1
 _SAVINGS = 2.0
 
 
-class StepPace:
+class MicroBatchPace:
     """The time at which the next step of a job may begin."""
 
     def __init__(self) -> None:
@@ -24,7 +24,7 @@ class StepPace:
         # The time at which all steps so far are paid for. The time since then is saved.
         self._paid_at = -math.inf
 
-    def note_step(self, began: float, ended: float) -> None:
+    def note_micro_batch(self, began: float, ended: float) -> None:
         """Note a step. One that has begun early, because of a backlog, leaves no debt but its own."""
         saved = min(max(began - self._paid_at, 0.0), _SAVINGS)
         self._paid_at = ended - saved + min(_FACTOR * (ended - began), _MOST)

@@ -42,7 +42,7 @@ _OF_ONE_ROW = {
 _SCALARS: set[str] = set()
 
 
-class Narrowing:
+class Pushdown:
     """Narrows the scans of one query."""
 
     def __init__(self, duckdb: Any, connection: Any, read: syntax.Reads, params: Any, limit: int | None) -> None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, SupportsIndex
 
 from strandline._base.optional import needs
 from strandline._sql import changelogs, hints, job_tables, names, stale, syntax
-from strandline._sql.pushdown import Narrowing
+from strandline._sql.pushdown import Pushdown
 from strandline._strandline import DataDirTopic, Topic
 from strandline.scan import Scan, _latest as latest, _reading as reading
 
@@ -67,8 +67,8 @@ def sql(
         tables[key] = job_tables.relation(connection, client, of_job, read.columns)
     scans = {name: table._native for name, table in tables.items() if isinstance(table, Scan)}
     hints.warn_of_times_as_text(duckdb, query, params, scans.values())
-    narrowing = Narrowing(duckdb, connection, read, params, limit)
-    narrowed = {name: narrowing.applied(name, scan) for name, scan in scans.items()}
+    pushdown = Pushdown(duckdb, connection, read, params, limit)
+    narrowed = {name: pushdown.applied(name, scan) for name, scan in scans.items()}
     if read.columns is not None or narrowed != scans:
         with suppress(duckdb.BinderException):
             needed = {name: Scan(scan) for name, scan in narrowed.items()}

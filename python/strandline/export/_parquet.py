@@ -1,7 +1,7 @@
 """Writes a step as Parquet files: one for each of its folders, named `NAME-STEP.parquet` or `NAME-STEP-HASH.parquet`.
 
 The hash is that of the folder's path, because some file systems take two paths that differ only in case for one.
-After N failovers, the steps count from N * `STEPS_PER_FAILOVER`. So the names show the last failover, and a run that
+After N failovers, the steps count from N * `MICRO_BATCHES_PER_FAILOVER`. So the names show the last failover, and a run that
 continues at the old site never reuses a file name from the new site.
 
 Crash: the state has the offsets of a step before its first file appears, and calls the step unfinished until its last
@@ -22,7 +22,7 @@ from pyarrow import parquet
 from strandline._jobs.cursor import from_saved
 from strandline.export import _columns as columns, _folders as folders
 from strandline.export._files import files_of
-from strandline.export._specs import STEPS_PER_FAILOVER
+from strandline.export._specs import MICRO_BATCHES_PER_FAILOVER
 from strandline.export._target import REBUILD, Target, visible
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ class ParquetTarget(Target):
         self._files = files_of(spec)
         self._own_name = re.compile(rf"(?:.*/)?{re.escape(spec.name)}-(\d{{10,}})(?:-[0-9a-f]{{8}})?\.parquet")
 
-    def _steps_of_files(self, names: list[str]) -> dict[str, int]:
+    def _micro_batches_of_files(self, names: list[str]) -> dict[str, int]:
         """Return the step of each file that has the name of the export."""
         matches = map(self._own_name.fullmatch, names)
         return {match[0]: int(match[1]) for match in matches if match}
@@ -55,30 +55,30 @@ class ParquetTarget(Target):
         """Resume after the last finished step, unless the directory has files of a later one."""
         spec = self.spec
         names = self._files.names()
-        steps = self._steps_of_files(names)
-        last_file = max(steps, key=steps.__getitem__, default="")
-        last_step = steps.get(last_file, 0)
-        cursor.lineage.check_failovers(spec.job, spec.target, last_step // STEPS_PER_FAILOVER)
-        if last_step > state["step"] and (cursor.has_failed_over or startup == "position"):
+        batch_numbers = self._micro_batches_of_files(names)
+        last_file = max(batch_numbers, key=batch_numbers.__getitem__, default="")
+        last_micro_batch = batch_numbers.get(last_file, 0)
+        cursor.lineage.check_failovers(spec.job, spec.target, last_micro_batch // MICRO_BATCHES_PER_FAILOVER)
+        if last_micro_batch > state["step"] and (cursor.has_failed_over or startup == "position"):
             # The user has chosen to keep these files, or the other site wrote them after the checkpoint was copied.
-            state["step"] = last_step
+            state["step"] = last_micro_batch
             state["unfinished"] = None
-        elif last_step > state["step"]:
+        elif last_micro_batch > state["step"]:
             cause = f"its checkpoint ends at micro-batch {state['step']}" if state["step"] else "it has no checkpoint"
             restart = from_saved(state["offsets"]) if state["step"] else "earliest"
             raise self.would_duplicate(f"{spec.target} contains the export's file {last_file}, but {cause}", restart)
-        elif not steps and state["fields"] and state["target"] != spec.target:
+        elif not batch_numbers and state["fields"] and state["target"] != spec.target:
             problem = f"it has written to {state['target']}, and {spec.target} has none of its files"
             raise ValueError(f"{problem}: move the files there, or call reset() to write all rows again")
         if startup in ("new", "reset") and any(name.endswith(".parquet") for name in names):
             self.warn_of_existing_rows()
-        self._count_files(state, steps)
+        self._count_files(state, batch_numbers)
         cursor.positions = cursor.rewound(self.positions(state, cursor.lineage, []))
 
-    def _count_files(self, state: ExportState, steps: dict[str, int]) -> None:
+    def _count_files(self, state: ExportState, batch_numbers: dict[str, int]) -> None:
         """Warn once if files of finished steps are gone. Another tool may have compacted or expired them."""
         is_finished = state["unfinished"] is None
-        found = sum(is_finished or step < state["step"] for step in steps.values())
+        found = sum(is_finished or step < state["step"] for step in batch_numbers.values())
         # A checkpoint without a count shows only whether there was any file.
         expected = state.get("files", 1 if state["fields"] and is_finished else 0)
         if found < expected:
@@ -131,5 +131,5 @@ class ParquetTarget(Target):
 
     def clear(self, lineage: Lineage | None, partitions: list[int]) -> None:
         """Delete the files that have the name of the export."""
-        for name in self._steps_of_files(self._files.names()):
+        for name in self._micro_batches_of_files(self._files.names()):
             self._files.delete(name)

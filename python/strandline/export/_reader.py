@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from strandline.export._specs import ExportSpec
 
 # A step ends early when its rows have so many bytes.
-STEP_BYTES = 128 << 20
+MICRO_BATCH_BYTES = 128 << 20
 # A step can end only after a batch.
 BATCH_ROWS = 1 << 15
 NULL_KEY = "it has no value for the key column"
@@ -40,7 +40,7 @@ _WITH_FIELDS = ("auto", "json", "schema", "debezium")
 _LARGE = 128 << 10
 
 
-class Step(NamedTuple):
+class MicroBatch(NamedTuple):
     """What a step has read."""
 
     # The offsets after its records.
@@ -96,11 +96,11 @@ class Reader:
         rows = visible(self._named(empty_table(reading.schema(scan)), scan))
         return paths(self._without_change_columns(rows).schema)
 
-    def read(self, records: NativeScan, *, is_whole: bool = False, hive_paths: bool = True) -> Step:
-        """Read records until the rows have `STEP_BYTES`; with `is_whole`, all of them."""
+    def read(self, records: NativeScan, *, is_whole: bool = False, hive_paths: bool = True) -> MicroBatch:
+        """Read records until the rows have `MICRO_BATCH_BYTES`; with `is_whole`, all of them."""
         if (scan := self._scan(records)) is None:
             ends = {partition: end for partition, _, end in records.ranges}
-            return Step(ends, records.count(), None, pa.table({}), False)
+            return MicroBatch(ends, records.count(), None, pa.table({}), False)
         batches, ends, has_gaps = self._batches(scan, is_whole)
         if batches is None:
             scan = scan.widened()
@@ -129,7 +129,7 @@ class Reader:
         misfits = misfits.rename_columns(["partition", "offset", "reason"])
         if rows.num_rows and not pc.all(rows[DELETED]).as_py():
             self._warn_of_missing_fields(scanned, scan, records)
-        return Step(ends, count, rows if rows.num_rows else None, misfits, has_gaps)
+        return MicroBatch(ends, count, rows if rows.num_rows else None, misfits, has_gaps)
 
     def _scan(self, records: NativeScan) -> NativeScan | None:
         """Return the scan of the rows; `None` if the schema is the registry's, and the topic has only tombstones."""
@@ -201,7 +201,7 @@ class Reader:
             self._runner.pause(0)
             batches.append(batch)
             size += batch.nbytes
-            if size >= STEP_BYTES and batch.num_rows and not is_whole:
+            if size >= MICRO_BATCH_BYTES and batch.num_rows and not is_whole:
                 last = batch[names["partition"]][-1].as_py()
                 ends = {partition: end for partition, end in ends.items() if partition < last}
                 ends[last] = batch[names["offset"]][-1].as_py() + 1

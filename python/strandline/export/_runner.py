@@ -25,7 +25,7 @@ from strandline._sql.tables import NotReady
 from strandline.export._files import files_of
 from strandline.export._specs import FORMAT
 from strandline.export._target import Overtaken, UnclassifiedFailure
-from strandline.export._topic_micro_batch import TopicSteps
+from strandline.export._topic_micro_batch import TopicMicroBatchLoop
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -186,11 +186,11 @@ class ExportRunner(BaseRunner[JobStatus]):
             closing(Arrivals(self.client, self.pause)) as arrivals,
         ):
             if self._table is None:
-                TopicSteps(self, log).run(arrivals)
+                TopicMicroBatchLoop(self, log).run(arrivals)
             else:
-                from strandline.export._table_micro_batch import TableSteps
+                from strandline.export._table_micro_batch import TableMicroBatchLoop
 
-                TableSteps(self, log, self._table).run(arrivals)
+                TableMicroBatchLoop(self, log, self._table).run(arrivals)
 
     def state_to_resume(self, saved: ExportState | None) -> tuple[ExportState, Startup]:
         """Return the checkpoint from which a topic export starts, and where it comes from."""

@@ -12,7 +12,7 @@ from strandline._jobs.log import State, StateFormat
 OWN = "\x1f"
 PARTITION, OFFSET, TIMESTAMP, DELETED = (OWN + name for name in ("partition", "offset", "timestamp", "deleted"))
 # After N failovers of its topic, the steps of an export count from N times this number.
-STEPS_PER_FAILOVER = 10**10
+MICRO_BATCHES_PER_FAILOVER = 10**10
 
 
 @dataclass(frozen=True)

@@ -47,7 +47,7 @@ def check_written(spec: ExportSpec, store: DeltaStore, version: TableVersion | N
         raise ValueError(f"{problem}: choose an empty target")
 
 
-class TableSteps:
+class TableMicroBatchLoop:
     """The micro-batches of one attempt."""
 
     def __init__(self, runner: ExportRunner, log: StateLog[ExportState], source: TableSource) -> None:

@@ -13,8 +13,8 @@ from strandline._jobs import topics
 from strandline._jobs.cursor import from_saved, to_saved
 from strandline._jobs.display import newest_rows
 from strandline.export import _columns as columns, _deletions as deletions, _folders as folders
-from strandline.export._reader import NULL_KEY, STEP_BYTES, Reader
-from strandline.export._specs import OFFSET, PARTITION, STEPS_PER_FAILOVER
+from strandline.export._reader import MICRO_BATCH_BYTES, NULL_KEY, Reader
+from strandline.export._specs import MICRO_BATCHES_PER_FAILOVER, OFFSET, PARTITION
 from strandline.export._superseded import Superseded
 from strandline.export._target import RELOCATE, RELOCATE_OR_REBUILD, visible
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from strandline._jobs.arrivals import Arrivals
     from strandline._jobs.log import StateLog
     from strandline._strandline import NativeScan
-    from strandline.export._reader import Step
+    from strandline.export._reader import MicroBatch
     from strandline.export._runner import ExportRunner
     from strandline.export._specs import ExportState
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 _POLL = 0.1
 
 
-class TopicSteps:
+class TopicMicroBatchLoop:
     """The micro-batches of one attempt."""
 
     def __init__(self, runner: ExportRunner, log: StateLog[ExportState]) -> None:
@@ -164,29 +164,29 @@ class TopicSteps:
             self._state["unread_since"] = now
             self._runner.idle(self._log)
             arrivals.wait({(self._spec.topic, partition): end for partition, end in ends.items()})
-        self._runner.await_interval(self._log, lambda: self._unread().estimated_size() >= STEP_BYTES)
+        self._runner.await_interval(self._log, lambda: self._unread().estimated_size() >= MICRO_BATCH_BYTES)
 
     def _export_until(self, ends: dict[int, int], ends_at: float) -> None:
         """Write micro-batches up to these offsets, which were the ends of the topic at that time."""
         state = self._state
         while (records := self._unread(ends)).ranges:
-            step = self._reader.read(records)
+            batch = self._reader.read(records)
             if self._spec.key:
-                self._check_tombstones(step)
-                step = self._without_superseded(step, records)
+                self._check_tombstones(batch)
+                batch = self._without_superseded(batch, records)
             state["hive_paths"] = True
-            rows = self._prepared(step)
-            rejected = self._send_rejected(records, step)
-            self._advance_offsets(step.ends)
-            state["unfinished"] = to_saved(dict.fromkeys(step.ends, 0) | self._cursor.positions)
-            steps_of_earlier_sites = len(self._cursor.lineage.failovers) * STEPS_PER_FAILOVER
-            state["step"] = max(state["step"], steps_of_earlier_sites) + 1
+            rows = self._prepared(batch)
+            rejected = self._send_rejected(records, batch)
+            self._advance_offsets(batch.ends)
+            state["unfinished"] = to_saved(dict.fromkeys(batch.ends, 0) | self._cursor.positions)
+            earlier_micro_batches = len(self._cursor.lineage.failovers) * MICRO_BATCHES_PER_FAILOVER
+            state["step"] = max(state["step"], earlier_micro_batches) + 1
             self._commit()
             self._runner.count(rejected=rejected)
-            positions = self._cursor.positions | step.ends
+            positions = self._cursor.positions | batch.ends
             if all(positions.get(partition, 0) >= end for partition, end in ends.items()):
                 state["unread_since"] = ends_at
-            self._write(step, rows)
+            self._write(batch, rows)
         self._superseded = None
 
     def _repeat(self) -> None:
@@ -199,47 +199,49 @@ class TopicSteps:
                     raise self._cursor.truncated(partition, end, log_end)
                 self._runner.pause(_POLL)
         hive_paths = self._state.get("hive_paths", False)
-        step = self._reader.read(self._unread(ends), is_whole=True, hive_paths=hive_paths)
-        self._write(step, self._prepared(step))
+        batch = self._reader.read(self._unread(ends), is_whole=True, hive_paths=hive_paths)
+        self._write(batch, self._prepared(batch))
 
-    def _check_tombstones(self, step: Step) -> None:
+    def _check_tombstones(self, batch: MicroBatch) -> None:
         """Stop if compaction may have removed a tombstone for a key that the table has."""
-        if not step.has_gaps or self._state["fields"] is None:
+        if not batch.has_gaps or self._state["fields"] is None:
             return
         applied = from_saved(self._state["backfill"])
         unseen = {}
-        for partition, (position, end) in self._cursor.unread(step.ends).items():
+        for partition, (position, end) in self._cursor.unread(batch.ends).items():
             first = max(position, applied.get(partition, 0))
             if first < end:
                 unseen[partition] = first, end
         self._cursor.check_tombstones(unseen, self._state["unread_since"])
 
-    def _without_superseded(self, step: Step, records: NativeScan) -> Step:
+    def _without_superseded(self, batch: MicroBatch, records: NativeScan) -> MicroBatch:
         """Drop superseded records that would stop the export, or that a backfill would write over newer rows."""
         backfill = from_saved(self._state["backfill"])
         is_backfill = bool(self._cursor.unread(backfill))
-        would_stop = step.misfits.num_rows > 0 and self._spec.errors == "raise"
+        would_stop = batch.misfits.num_rows > 0 and self._spec.errors == "raise"
         if not is_backfill and not would_stop:
-            return step
+            return batch
         if self._superseded is None:
             self._superseded = Superseded(self._reader.for_keys(), self._spec.key, records)
-        if (misfits := step.misfits).num_rows:
-            mask = self._superseded.mask(misfits["partition"], misfits["offset"], step.ends if would_stop else backfill)
-            step = step._replace(misfits=misfits.filter(pc.invert(mask)))
-        if is_backfill and (rows := step.rows) is not None:
+        if (misfits := batch.misfits).num_rows:
+            mask = self._superseded.mask(
+                misfits["partition"], misfits["offset"], batch.ends if would_stop else backfill
+            )
+            batch = batch._replace(misfits=misfits.filter(pc.invert(mask)))
+        if is_backfill and (rows := batch.rows) is not None:
             rows = rows.filter(pc.invert(self._superseded.mask(rows[PARTITION], rows[OFFSET], backfill)))
-            step = step._replace(rows=rows if rows.num_rows else None)
-        return step
+            batch = batch._replace(rows=rows if rows.num_rows else None)
+        return batch
 
-    def _prepared(self, step: Step) -> pa.Table | None:
+    def _prepared(self, batch: MicroBatch) -> pa.Table | None:
         """Return the rows that a micro-batch writes, and note their columns in the checkpoint."""
-        if step.misfits.num_rows and self._spec.errors == "raise":
-            partition, offset, reason = (column[0].as_py() for column in step.misfits.columns)
+        if batch.misfits.num_rows and self._spec.errors == "raise":
+            partition, offset, reason = (column[0].as_py() for column in batch.misfits.columns)
             record = f"the record at offset {offset} of {self._spec.topic}-{partition}"
             raise errors.JobError(f"{self._runner.title} cannot write {record}, because {self._with_advice(reason)}")
-        if step.rows is None:
+        if batch.rows is None:
             return None
-        rows = self._target.prepared(step.rows, self._state)
+        rows = self._target.prepared(batch.rows, self._state)
         earlier = [field for field in columns.from_text(self._state["fields"]) if field.name not in rows.column_names]
         self._state["fields"] = columns.to_text(pa.schema([*visible(rows).schema, *earlier]))
         self._state["value_format"] = self._reader.decided_format
@@ -259,15 +261,15 @@ class TopicSteps:
             return f"{reason}. Remove the column from partition_by, or pass {reject}"
         return f"{reason}. Change the schema or value_format to match the record, or pass {reject}"
 
-    def _send_rejected(self, records: NativeScan, step: Step) -> int:
+    def _send_rejected(self, records: NativeScan, batch: MicroBatch) -> int:
         """Send the invalid records, unless an earlier attempt has passed them. Return their number."""
-        if not step.misfits.num_rows:
+        if not batch.misfits.num_rows:
             return 0
         saved = from_saved(self._state["offsets"])
-        positions = zip(step.misfits["partition"].to_pylist(), step.misfits["offset"].to_pylist(), strict=True)
-        misfits = step.misfits.filter([offset >= saved.get(partition, 0) for partition, offset in positions])
-        if misfits.num_rows < step.misfits.num_rows:
-            self._runner.log_once("skipped", f"skipped a record on rereading it, because {step.misfits['reason'][0]}")
+        positions = zip(batch.misfits["partition"].to_pylist(), batch.misfits["offset"].to_pylist(), strict=True)
+        misfits = batch.misfits.filter([offset >= saved.get(partition, 0) for partition, offset in positions])
+        if misfits.num_rows < batch.misfits.num_rows:
+            self._runner.log_once("skipped", f"skipped a record on rereading it, because {batch.misfits['reason'][0]}")
         if misfits.num_rows:
             topic = self._spec.rejected_topic
             self._log.create(topic)
@@ -276,9 +278,9 @@ class TopicSteps:
         count: int = misfits.num_rows
         return count
 
-    def _write(self, step: Step, rows: pa.Table | None) -> None:
+    def _write(self, batch: MicroBatch, rows: pa.Table | None) -> None:
         """Write the rows of the checkpointed micro-batch, and record that it is finished."""
-        positions = self._cursor.positions | step.ends
+        positions = self._cursor.positions | batch.ends
         self._target.write(rows, self._state, self._cursor, positions)
         self._cursor.positions = positions
         if not self._target.columns(self._state).names:
@@ -286,7 +288,7 @@ class TopicSteps:
             self._state["first"] = to_saved(positions)
         if rows is not None:
             self._runner.newest = newest_rows(visible(rows))
-        self._runner.count(read=step.record_count, written=0 if rows is None else rows.num_rows)
+        self._runner.count(read=batch.record_count, written=0 if rows is None else rows.num_rows)
         self._state["unfinished"] = None
         self._commit()
         self._runner.note_written()

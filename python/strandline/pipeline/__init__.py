@@ -433,10 +433,10 @@ class Pipeline(BaseJob[PipelineStatus]):
         return topic in self._spec.named_outputs()
 
     def _create_outputs(self, topics: Collection[str]) -> None:
-        from strandline.pipeline._writer import StepWriter
+        from strandline.pipeline._writer import MicroBatchWriter
 
         for output in (it for it in self._spec.named_outputs() if it in topics):
-            with closing(StepWriter(self._spec, self._client)) as writer:
+            with closing(MicroBatchWriter(self._spec, self._client)) as writer:
                 writer.create(output)
 
     def preview(
@@ -569,11 +569,11 @@ class Pipeline(BaseJob[PipelineStatus]):
         """
         from strandline.pipeline import _topics as topics
         from strandline.pipeline._starts import fixed
-        from strandline.pipeline._writer import StepWriter
+        from strandline.pipeline._writer import MicroBatchWriter
 
         self._stop_earlier()
         state: Any = {} if start is None else fixed(self._spec, self._client, start)
-        with closing(StepWriter(self._spec, self._client)) as writer:
+        with closing(MicroBatchWriter(self._spec, self._client)) as writer:
             saved: PipelineState = {}
             with suppress(PipelineError):  # a state in an unknown format is forgotten too
                 saved = writer.load() or {}
@@ -585,7 +585,7 @@ class Pipeline(BaseJob[PipelineStatus]):
                 writer.note_cleared(output)
             # A later reset can still clear the topics that only the function names.
             state["written"] = sorted(outputs)
-            writer.write_step([], [], state, {}, {})
+            writer.write_micro_batch([], [], state, {}, {})
             # These records count for nothing after the commit, so it is no failure if they stay.
             for topic in saved.get("changelogs", {}):
                 with suppress(errors.KafkaError):

@@ -20,7 +20,7 @@ from strandline.pipeline._topics import retention_of
 
 if TYPE_CHECKING:
     from strandline.pipeline._keyed import KeyedRows
-    from strandline.pipeline._writer import StepWriter
+    from strandline.pipeline._writer import MicroBatchWriter
 
 # The field with the time from which `ttl` counts.
 _SINCE = "strandline.time"
@@ -50,7 +50,7 @@ class Changelog:
     """The topic of some rows by key."""
 
     def __init__(
-        self, writer: StepWriter, topic: str, rows: KeyedRows, key: list[Any], saved: dict[str, Any] | None
+        self, writer: MicroBatchWriter, topic: str, rows: KeyedRows, key: list[Any], saved: dict[str, Any] | None
     ) -> None:
         """Load the committed rows. `key` describes their identity, and `saved` is from `state()`."""
         spec, self.topic, self.rows, self.key = writer.spec, writer.client.topic(topic), rows, key

@@ -1,4 +1,4 @@
-"""The steps of a pipeline: each one reads, closes windows, calls the query and commits."""
+"""The micro-batches of a pipeline: each one reads, closes windows, calls the query and commits."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from strandline import errors
 from strandline._base.arrow import empty_table, integer, text
 from strandline._jobs.arrivals import LOOK, MAX_LOOK
 from strandline._jobs.display import newest_rows
-from strandline._jobs.pace import StepPace
+from strandline._jobs.pace import MicroBatchPace
 from strandline._jobs.topics import exists
 from strandline.pipeline import _failovers as failovers, _topics as topics
 from strandline.pipeline._changelogs import Changelog
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from strandline.pipeline._idle import Fed
     from strandline.pipeline._partition_buffer import Key
     from strandline.pipeline._runner import Runner
-    from strandline.pipeline._writer import PipelineState, StepWriter
+    from strandline.pipeline._writer import MicroBatchWriter, PipelineState
 
 LOG = logging.getLogger("strandline")
 # How often to look for what no record announces, such as the end of an idle time, in seconds.
@@ -59,10 +59,10 @@ class QueryFailed(Exception):
     """Carries an error of the user's query past the retries."""
 
 
-class Steps:
-    """The steps of one producer. After any failure it is dropped, because its memory may be ahead of the state."""
+class MicroBatchLoop:
+    """Runs one producer's micro-batches. Discarded after a failure, because it may be ahead of the checkpoint."""
 
-    def __init__(self, runner: Runner, writer: StepWriter, saved: PipelineState | None) -> None:
+    def __init__(self, runner: Runner, writer: MicroBatchWriter, saved: PipelineState | None) -> None:
         """Check that the saved state can be continued and that the topics are fit, and commit the start."""
         self.runner, self.writer, self.until = runner, writer, runner.until
         spec = self.spec = runner.spec
@@ -92,15 +92,15 @@ class Steps:
         self.fed: dict[Key, Fed] = {}
         self.known_ends: dict[Key, int] = {}
         self.drained: list[Key] = []
-        # The offsets of the inputs that the current step has found unchanged, including uncommitted records.
+        # The input offsets that the current micro-batch has found unchanged, including uncommitted records.
         self.unchanged: dict[str, Ranges] = {}
         # What it waits for, its last closed window, and since when both are the same.
         self.stall: tuple[str | None, int, float] = (None, NEVER, 0.0)
         self.has_tried_query = False
         self.committed_at = self.chores_at = self.topic_checked_at = runner.now()
         self.published_wall: int | None = None
-        self.pace = StepPace()
-        # Whether the last step has read all that it could see, in a run that follows its inputs.
+        self.pace = MicroBatchPace()
+        # Whether the last micro-batch has read all that it could see, in a run that follows its inputs.
         self.has_caught_up = False
         topics.check_inputs(spec, runner.client, self.until)
         self.marks: dict[str, Mark | None] = {}
@@ -153,7 +153,7 @@ class Steps:
         return self.marks[topic]
 
     def run(self, arrivals: Arrivals) -> None:
-        """Take steps until the run is stopped, or has reached its end."""
+        """Run micro-batches until the run is stopped, or has reached its end."""
         # An idle time is measured to a tenth of its length.
         longest_wait = math.inf if self.idleness is None else max(POLL, self.idleness.patience / 10)
         is_dormant = False
@@ -170,14 +170,14 @@ class Steps:
                 self.runner.ownership.check()
 
     def _seen_ends(self) -> dict[tuple[str, int], int]:
-        """Return the ends that the last step has seen in the inputs of rows and in their watermarks."""
+        """Return the ends that the last micro-batch has seen in the inputs of rows and in their watermarks."""
         ends = {(self.spec.rows[name].topic, partition): end for (name, partition), end in self.known_ends.items()}
         return ends | {(it.topic.name, 0): it.next for it in self.watermarks.values() if it.exists}
 
     def take(self, *, is_dormant: bool = False) -> float | None:
-        """Take one step. Return the least seconds until the next one, or `None` if the run has reached its end.
+        """Run one micro-batch. Return the minimum seconds until the next one, or `None` at the end of the run.
 
-        `is_dormant` means that no record has arrived for many steps, so this one probably only measures idle time.
+        `is_dormant` means that many micro-batches were empty, so this one probably only measures idle time.
         """
         runner, lanes = self.runner, self.windows.lanes
         began = runner.now()
@@ -190,7 +190,7 @@ class Steps:
         is_due = runner.now() > self.chores_at + CHORES
         readable = self._readable({key: min(end, targets[key]) for key, end in ends.items()}, ends, is_due)
         ranges, was_recovering = self._unread(readable, ends), self.windows.is_recovering
-        has_moved = self._step(ranges, readable, ends)
+        has_moved = self._run_micro_batch(ranges, readable, ends)
         if is_due:
             for name, table in self.tables.items():
                 table.read(self._table_ends(name))
@@ -204,7 +204,7 @@ class Steps:
         if not was_recovering:
             runner.note_success()
         if ranges or has_moved:
-            self.pace.note_step(began, runner.now())
+            self.pace.note_micro_batch(began, runner.now())
         if any(lanes[key].next < target for key, target in targets.items()) or was_recovering:
             return 0 if ranges or has_moved else POLL
         self._try_query()
@@ -298,7 +298,9 @@ class Steps:
     def _progress(self) -> list[tuple[int, int]]:
         return [(lane.next, self.windows.frontier(lane.latest)) for lane in self.windows.lanes.values()]
 
-    def _step(self, ranges: dict[Key, tuple[int, int]], targets: dict[Key, int], ends: dict[Key, int]) -> bool:
+    def _run_micro_batch(
+        self, ranges: dict[Key, tuple[int, int]], targets: dict[Key, int], ends: dict[Key, int]
+    ) -> bool:
         """Read these offsets, and commit what follows. Return whether a lane has advanced."""
         spec, windows = self.spec, self.windows
         windows.recover()
@@ -309,7 +311,7 @@ class Steps:
         if not was_recovering:
             self._move_idle(drained, has_backlog=any(windows.lanes[key].next < end for key, end in targets.items()))
         has_advanced = self._progress() != before
-        # The wall clock moves the frontiers of sessions all the time, which is not worth a commit in each step.
+        # The wall clock advances session frontiers constantly, which is not worth a commit in each micro-batch.
         if ranges or spec.sessions is None or self.until or self.runner.now() >= self.committed_at + CHORES:
             self._close(rejected, has_advanced and not was_recovering, self._whereabouts(ranges))
         if was_recovering:
@@ -533,7 +535,7 @@ class Steps:
         self.committed_at, self.published_wall = runner.now(), self.idleness.wall if self.idleness else None
         self._check_state_topic()
         changes = [it for changelog in self.changelogs.values() for it in changelog.changes()]
-        self.writer.write_step(results, rejected, state, offsets, marks, changes)
+        self.writer.write_micro_batch(results, rejected, state, offsets, marks, changes)
         if results:
             runner.newest = newest_rows(results[-1][1])
         status = runner.status

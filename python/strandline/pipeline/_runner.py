@@ -14,9 +14,9 @@ from strandline._jobs.origins import lineage_of_topic
 from strandline._jobs.runner import BaseRunner
 from strandline._jobs.status import PipelineStatus
 from strandline._jobs.topics import exists, unread_records
-from strandline.pipeline._micro_batch import QueryFailed, Steps
+from strandline.pipeline._micro_batch import MicroBatchLoop, QueryFailed
 from strandline.pipeline._starts import latest
-from strandline.pipeline._writer import FORMAT, StepWriter
+from strandline.pipeline._writer import FORMAT, MicroBatchWriter
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -85,11 +85,11 @@ class Runner(BaseRunner[PipelineStatus]):
             rejected=spec.rejected_topic if spec.may_reject or self.status.rejected else None,
         )
 
-    def begin(self, writer: StepWriter) -> Steps:
+    def begin(self, writer: MicroBatchWriter) -> MicroBatchLoop:
         """Load the state with a new producer, and commit the start of its steps."""
-        steps = Steps(self, writer, self.ownership.load(writer))
+        loop = MicroBatchLoop(self, writer, self.ownership.load(writer))
         self.note_id_saved()
-        return steps
+        return loop
 
     def _await_inputs(self) -> None:
         """Wait until the topics of the inputs exist. All records of a topic that is created later are new."""
@@ -134,11 +134,11 @@ class Runner(BaseRunner[PipelineStatus]):
             self._awaits_inputs = False
         self.ownership.check()
         try:
-            with closing(StepWriter(self.spec, self.client, self.pause)) as writer:
-                steps = self.begin(writer)
+            with closing(MicroBatchWriter(self.spec, self.client, self.pause)) as writer:
+                loop = self.begin(writer)
                 self.note_begun()
                 with closing(Arrivals(self.client, self.pause, self.stopping.future)) as arrivals:
-                    steps.run(arrivals)
+                    loop.run(arrivals)
         except QueryFailed as failed:
             self.has_query_failed = True
             raise failed.args[0] from failed.args[0].__cause__

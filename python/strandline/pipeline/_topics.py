@@ -19,7 +19,7 @@ from strandline.pipeline._watermarks import Mark, topic_of
 if TYPE_CHECKING:
     from strandline._base.clients import Connected
     from strandline.pipeline._specs import Spec
-    from strandline.pipeline._writer import StepWriter
+    from strandline.pipeline._writer import MicroBatchWriter
 
 LOG = logging.getLogger("strandline")
 # Small segments, because only closed ones are compacted, and a reader of the output reads all watermarks at its start.
@@ -66,7 +66,7 @@ def check_tables(spec: Spec, client: Connected) -> None:
             warnings.warn(f"{sentence} loses keys that do not change: set cleanup.policy to compact", stacklevel=1)
 
 
-def clear(writer: StepWriter, topic: str) -> None:
+def clear(writer: MicroBatchWriter, topic: str) -> None:
     """Delete the records of a topic, if it exists. Kafka refuses that while its policy is only `compact`."""
     if not exists(writer.client, topic):
         return
@@ -109,7 +109,7 @@ def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str],
                 warnings.warn(f"{sentence}, so it may count rows twice: {advice}", stacklevel=3)
 
 
-def _problem_of_writing(writer: StepWriter, topic: str, **options: Any) -> str | None:
+def _problem_of_writing(writer: MicroBatchWriter, topic: str, **options: Any) -> str | None:
     """Create a topic unless it exists. Return why the pipeline could not write to it."""
     try:
         writer.create(topic, **options)
@@ -120,13 +120,13 @@ def _problem_of_writing(writer: StepWriter, topic: str, **options: Any) -> str |
     return f"lacks WRITE permission on topic {topic}" if writer.client.topic(topic)._denies_writing() else None
 
 
-def try_rejected(writer: StepWriter) -> None:
+def try_rejected(writer: MicroBatchWriter) -> None:
     """Warn if the first rejected row would stop the pipeline."""
     if (problem := _problem_of_writing(writer, writer.spec.rejected_topic)) is not None:
         warnings.warn(f"pipeline {writer.spec.name!r} {problem}, so its first rejected row will stop it", stacklevel=1)
 
 
-def open_output(writer: StepWriter, topic: str, saved: Mark | None) -> Mark | None:
+def open_output(writer: MicroBatchWriter, topic: str, saved: Mark | None) -> Mark | None:
     """Create an output and the topic of its watermarks. Return the mark to publish there, unless that is impossible."""
     spec, client, marks = writer.spec, writer.client, topic_of(topic)
     writer.create(topic)

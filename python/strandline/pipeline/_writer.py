@@ -79,7 +79,7 @@ def _large(rows: pa.Table) -> list[bool]:
     return _large(rows[: rows.num_rows // 2]) + _large(rows[rows.num_rows // 2 :])
 
 
-class StepWriter(StateLog[PipelineState]):
+class MicroBatchWriter(StateLog[PipelineState]):
     """The log of a pipeline."""
 
     def __init__(self, spec: Spec, client: Connected, pause: Callable[[float], object] = time.sleep) -> None:
@@ -124,7 +124,7 @@ class StepWriter(StateLog[PipelineState]):
             return bool(self.client.admin().list_offsets(self.spec.name))
         return False
 
-    def write_step(
+    def write_micro_batch(
         self,
         results: list[tuple[str, pa.Table]],
         rejected: list[pa.Table],

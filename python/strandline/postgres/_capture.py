@@ -20,7 +20,7 @@ from strandline._sql.capture_state import FORMAT, CaptureState, topic_of
 from strandline.errors import JobError, PipelineError
 from strandline.postgres import _catalog as catalog, _source as source
 from strandline.postgres._database import DatabaseRunner, end_other_backends, one, quoted
-from strandline.postgres._micro_batch import Steps
+from strandline.postgres._micro_batch import CaptureWriter
 from strandline.postgres._session import Session
 
 if TYPE_CHECKING:
@@ -224,13 +224,13 @@ class CaptureRunner(DatabaseRunner):
             earlier = state.get("publication") or self.name
             if state.get("lsn") and earlier != self.spec.publication_name:
                 raise self.lost(f"its publication changed from {earlier} to {self.spec.publication_name}")
-            steps = Steps(self, log, state)
+            writer = CaptureWriter(self, log, state)
             try:
-                with closing(Session(steps, db)) as session:
+                with closing(Session(writer, db)) as session:
                     session.run()
             finally:
                 # Each further attempt may fail alike, so the log names the cause.
-                if steps.began_at is not None and (monotonic() - steps.began_at) * 1000 >= limit_ms:
+                if writer.began_at is not None and (monotonic() - writer.began_at) * 1000 >= limit_ms:
                     problem = f"exceeded the brokers' transaction timeout ({limit_ms} ms)"
                     self.log_once("overdue", f"{problem}: increase their transaction.max.timeout.ms")
 

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
     from strandline.postgres._catalog import Table
     from strandline.postgres._database import Connection
-    from strandline.postgres._micro_batch import Steps
+    from strandline.postgres._micro_batch import CaptureWriter
     from strandline.postgres._reads import Read
     from strandline.postgres._replication import Relation
 
@@ -39,7 +39,7 @@ class Decoder:
 
     def __init__(
         self,
-        steps: Steps,
+        writer: CaptureWriter,
         db: Connection,
         stream: replication.Stream,
         tables: Iterable[Table],
@@ -47,7 +47,7 @@ class Decoder:
         end: int | None,
     ) -> None:
         """Create it. It reads no transaction that commits at the LSN `end` or later."""
-        self._steps = steps
+        self._writer = writer
         self._db = db
         self._stream = stream
         self._reads = reads
@@ -60,10 +60,10 @@ class Decoder:
         # The partitioned table whose Relation has just arrived.
         self._root: int | None = None
         # The LSN before which all transactions are decoded, and the transaction that is open.
-        self.position = steps.lsn
+        self.position = writer.lsn
         self.origin: events.Origin | None = None
         # The position at the last commit.
-        self.committed = steps.lsn
+        self.committed = writer.lsn
         # The bytes of the messages whose events are not sent yet, and whether the open step has changes that are.
         self._size = 0
         self._has_flushed = False
@@ -96,7 +96,7 @@ class Decoder:
                 if changes := self._changes.get(oid) or self._admit(oid, self.origin.lsn):
                     old, new = replication.rows(message)
                     if old is None and kind != _INSERT:
-                        raise self._steps.runner.lost(
+                        raise self._writer.runner.lost(
                             f"table {changes.table.title} was modified without REPLICA IDENTITY FULL"
                         )
                     changes.add(old, new, self.origin)
@@ -119,14 +119,14 @@ class Decoder:
         """Commit the step, which has the transactions before the position."""
         self._flush()
         for table in self.tables.values():
-            saved = self._steps.tables[table.title]
+            saved = self._writer.tables[table.title]
             saved["lsn"] = max(saved["lsn"], self.position)
-        self._steps.commit()
+        self._writer.commit()
         for read in self._reads.values():
             read.file.commit()
         self.committed = self.position
         self._has_flushed = self.is_urgent = False
-        self._stream.confirmed = self._steps.lsn
+        self._stream.confirmed = self._writer.lsn
         self._stream.reply()
 
     def _flush(self) -> None:
@@ -137,7 +137,7 @@ class Decoder:
 
     def _send(self, changes: events.Changes) -> None:
         if (read := self._reads.get(changes.table.title)) is None:
-            self._steps.send(changes.table, changes.take_events())
+            self._writer.send(changes.table, changes.take_events())
         elif taken := changes.take_rows():
             read.take(taken)
 
@@ -158,7 +158,7 @@ class Decoder:
         read = self._reads.get(table.title)
         if read is not None and read.is_held and not read.is_fresh(lsn):
             return True
-        return lsn < self._steps.tables[table.title]["lsn"]
+        return lsn < self._writer.tables[table.title]["lsn"]
 
     def _admit(self, oid: int, lsn: int) -> events.Changes | None:
         """Check a table at its first change after a Relation. Return its collector, unless the change is skipped."""
@@ -174,14 +174,14 @@ class Decoder:
         spelling = spelling_of(table.key, relation.columns)
         is_usable = has_whole_rows and spelling is not None
         if (read := self._reads.get(table.title)) is None:
-            if not self._steps.follow_shape(table) or is_doubtful or not is_usable:
+            if not self._writer.follow_shape(table) or is_doubtful or not is_usable:
                 raise Doubt([table])
         else:
             read.review(table, is_doubtful=is_doubtful)
             if not has_whole_rows:
                 problem = f"found changes to table {table.title} without REPLICA IDENTITY FULL"
-                self._steps.runner.log_once(problem, f"{problem}, so it writes only the resulting rows")
-            if not is_usable or self._steps.tables[table.title]["spelling"] not in (None, spelling):
+                self._writer.runner.log_once(problem, f"{problem}, so it writes only the resulting rows")
+            if not is_usable or self._writer.tables[table.title]["spelling"] not in (None, spelling):
                 read.hold()
             if self._skips(table, lsn):
                 return None
@@ -193,14 +193,14 @@ class Decoder:
 
         The Relation alone would not do, because `ALTER ... USING` to the same type leaves it as it was.
         """
-        spec = self._steps.runner.spec
+        spec = self._writer.runner.spec
         try:
             found, _ = catalog.describe_locked(self._db, spec, table)
         except catalog.OUT_OF_REACH:
             found = None
         described = found or catalog.describe(self._db, spec, table.given)
         if described.title != table.title:
-            raise self._steps.runner.lost(f"table {table.title} was replaced by a different table")
+            raise self._writer.runner.lost(f"table {table.title} was replaced by a different table")
         return described, found is None
 
     def _truncate(self, oids: Iterable[int], origin: events.Origin) -> None:

@@ -1,4 +1,4 @@
-"""Writes the events of a capture and its state, in one Kafka transaction for each step."""
+"""Writes the events of a capture and its state, in one Kafka transaction for each micro-batch."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from strandline.postgres._catalog import Table
 
 
-class Steps:
-    """The state of one attempt, with the changes of its open step."""
+class CaptureWriter:
+    """The state of one attempt, with the changes of its open micro-batch."""
 
     def __init__(self, runner: CaptureRunner, log: StateLog[CaptureState], state: CaptureState) -> None:
         """Continue a state."""
@@ -31,12 +31,12 @@ class Steps:
         self.lsn = state.get("lsn", 0)
         self.state_topic_id = state.get("topic_id")
         self.saved_at = monotonic()
-        # When the open step began, and how many records it has.
+        # When the open micro-batch began, and how many records it has.
         self.began_at: float | None = None
         self._count = 0
 
     def send(self, table: Table, records: pa.Table | None) -> None:
-        """Write keys and values within the open step."""
+        """Write keys and values within the open micro-batch."""
         runner = self.runner
         runner.pause(0)
         if records is None or not records.num_rows:
@@ -60,7 +60,7 @@ class Steps:
         runner.newest = newest_rows(records)
 
     def commit(self) -> None:
-        """Write the state, and commit the step."""
+        """Write the state, and commit the micro-batch."""
         runner = self.runner
         self.lsn = min((table["lsn"] for table in self.tables.values()), default=self.lsn)
         state = CaptureState(run=runner.id, lsn=self.lsn, tables=self.tables, publication=runner.spec.publication)
@@ -79,7 +79,7 @@ class Steps:
         self._count = 0
 
     def abort(self) -> None:
-        """Drop the events of the open step, and go back to the last state."""
+        """Drop the events of the open micro-batch, and go back to the last state."""
         self.log.abort()
         state = self.runner.ownership.load(self.log)
         self.tables = saved_tables(state or {})

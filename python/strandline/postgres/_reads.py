@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from strandline._sql.capture_state import SavedTable
     from strandline.postgres._catalog import Table
     from strandline.postgres._database import Connection
-    from strandline.postgres._micro_batch import Steps
+    from strandline.postgres._micro_batch import CaptureWriter
 
 # In seconds: the time between tries to get a lock or to see the writers end, and the wait after which the log names it.
 RETRY, SLOW = 0.05, 2.0
@@ -48,10 +48,10 @@ _LOADED_ROWS = 8192
 class Read:
     """The read of one table. Its generators do one part of the work at a time, and yield whether they can go on."""
 
-    def __init__(self, steps: Steps, db: Connection, table: Table) -> None:
+    def __init__(self, writer: CaptureWriter, db: Connection, table: Table) -> None:
         """Begin with the load."""
-        self._steps = steps
-        self._runner = steps.runner
+        self._writer = writer
+        self._runner = writer.runner
         self._db = db
         self.table = table
         self.file = RowFile()
@@ -66,7 +66,7 @@ class Read:
 
     @property
     def _saved(self) -> SavedTable:
-        return self._steps.tables[self.table.title]
+        return self._writer.tables[self.table.title]
 
     @property
     def is_held(self) -> bool:
@@ -92,7 +92,7 @@ class Read:
 
     def review(self, table: Table, *, is_doubtful: bool = False) -> None:
         """Take a new description of the table, and begin again unless its rows are the same."""
-        has_same_rows = self._steps.follow_shape(table)
+        has_same_rows = self._writer.follow_shape(table)
         self.table = table
         if is_doubtful or not has_same_rows:
             self._saved["shape"] = table.shape
@@ -128,7 +128,7 @@ class Read:
     def _write(self, changes: Sequence[Change]) -> None:
         out = events.Events(self.table)
         self.file.apply(changes, out)
-        self._steps.send(self.table, out.take())
+        self._writer.send(self.table, out.take())
 
     def _load(self) -> Iterator[bool]:
         topic = self._runner.client.topic(self.table.topic)
@@ -142,7 +142,7 @@ class Read:
             self.file.store({key: events.row_of(value) for key, value in latest.items() if key is not None})
             yield True
         self._saved["ends"] = {str(partition): offset + 1 for partition, offset in ends.items()}
-        self._steps.commit()
+        self._writer.commit()
         self.file.release_memory()
         self.is_loaded = True
         self._begin_again()
@@ -157,7 +157,7 @@ class Read:
         yield from self._write_rows()
         self._saved["reading"] = False
         self._saved["spelling"] = self.table.spelling
-        self._steps.commit()
+        self._writer.commit()
 
     def _wait(self, since: float, reason: str) -> bool:
         """Put off the next try, and name the reason of a wait that is long. Returns what a waiting generator yields."""
@@ -185,9 +185,9 @@ class Read:
                 break
             except catalog.OUT_OF_REACH:
                 yield self._wait_for_lock(since)
-        self._steps.follow_shape(self.table)
+        self._writer.follow_shape(self.table)
         self._saved["shape"] = self.table.shape
-        self._steps.commit()
+        self._writer.commit()
         self.marker = source.flushed_end(self._db)
         writers = source.writers(self._db, self.table)
         yield from self._await_stream(self.marker)
@@ -198,7 +198,7 @@ class Read:
         # The stream shows another spelling only if the table has changed since the migration.
         if self._saved["spelling"] != self.table.spelling and not self.is_held:
             self._saved["spelling"] = None
-            self._steps.commit()
+            self._writer.commit()
 
     def _still_open(self, writers: dict[str, int | None]) -> dict[str, int | None]:
         found = source.writers(self._db, self.table) if writers else {}
@@ -223,30 +223,30 @@ class Read:
     def _origin(self) -> events.Origin:
         return events.origin(self._saved["lsn"], int(time.time() * 1000))
 
-    def _write_step(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
+    def _write_micro_batch(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
         origin = self._origin()
         self._write([Change("r", key, row, origin) for key, row in rows])
-        if self._steps.log.is_open:
-            self._steps.commit()
+        if self._writer.log.is_open:
+            self._writer.commit()
 
     def _write_deletions(self) -> Iterator[bool]:
         for keys in self.file.keys(only_gone=True):
             self._saved["respelled"] |= self.is_held and bool(keys)
-            self._write_step([(key, None) for key in keys])
+            self._write_micro_batch([(key, None) for key in keys])
             yield True
         while self.is_held:
             rows, are_last = self.file.held(only_deleted=True)
-            self._write_step(rows)
+            self._write_micro_batch(rows)
             if are_last:
                 self._saved["spelling"] = self.table.spelling
-                self._steps.commit()
+                self._writer.commit()
             yield True
 
     def _write_rows(self) -> Iterator[bool]:
         while rows := self.file.held(only_deleted=False)[0]:
-            self._write_step(rows)
+            self._write_micro_batch(rows)
             yield True
         while (part := self.file.take_part()) is not None:
-            self._steps.send(self.table, events.of_part(self.table, part, self._origin()))
-            self._steps.commit()
+            self._writer.send(self.table, events.of_part(self.table, part, self._origin()))
+            self._writer.commit()
             yield True

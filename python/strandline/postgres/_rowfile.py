@@ -35,7 +35,7 @@ CREATE TABLE seen (id INTEGER PRIMARY KEY);
 CREATE TABLE parts (id INTEGER PRIMARY KEY, rows BLOB);"""
 _UPSERT = "INSERT INTO topic (key, row) VALUES {} ON CONFLICT (key) DO UPDATE SET row = excluded.row"
 # An even number of parameters that an old SQLite takes in a statement, and the most rows of a step.
-_PARAMETERS, STEP_ROWS = 998, 20_000
+_PARAMETERS, MICRO_BATCH_ROWS = 998, 20_000
 
 
 def _limited(rows: Iterable[Any]) -> list[Any]:
@@ -45,7 +45,7 @@ def _limited(rows: Iterable[Any]) -> list[Any]:
     for row in rows:
         taken.append(row)
         size += sum(len(part) for part in row if isinstance(part, bytes))
-        if size >= events.BATCH_BYTES or len(taken) >= STEP_ROWS:
+        if size >= events.BATCH_BYTES or len(taken) >= MICRO_BATCH_ROWS:
             break
     return taken
 
@@ -149,8 +149,8 @@ class RowFile:
             [(first,)] = self._db.execute("SELECT min(id) FROM topic WHERE id > ? AND id <= ?", [last, end])
             if first is None:
                 return
-            rows = _limited(self._db.execute(f"{query} ORDER BY id", [first, first + STEP_ROWS]))
-            last = rows[-1][2] if rows else first + STEP_ROWS
+            rows = _limited(self._db.execute(f"{query} ORDER BY id", [first, first + MICRO_BATCH_ROWS]))
+            last = rows[-1][2] if rows else first + MICRO_BATCH_ROWS
             yield [key for key, _, _ in rows]
 
     def held(self, *, only_deleted: bool) -> tuple[list[tuple[bytes, bytes | None]], bool]:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from strandline.scan import Scan
 
 # A step ends early when its rows have so many bytes.
-STEP_BYTES = 128 << 20
+MICRO_BATCH_BYTES = 128 << 20
 _SCANNED_ROWS = 8192
 # The columns that a scan adds to the row of a change.
 _OF_CHANGES = ("op", "source_time")
@@ -148,7 +148,7 @@ class Reader:
         for batch in map(pa.record_batch, reader):
             if batch.num_rows:
                 batches.append(self._converted(batch, sources, operation))
-            if (size := size + batch.nbytes) > STEP_BYTES:
+            if (size := size + batch.nbytes) > MICRO_BATCH_BYTES:
                 last, offset = batch["partition"][-1].as_py(), batch["offset"][-1].as_py()
                 ends = {partition: end for partition, end in ends.items() if partition < last} | {last: offset + 1}
                 break

@@ -20,11 +20,11 @@ from strandline.postgres._reads import Read
 if TYPE_CHECKING:
     from strandline.postgres._catalog import Table
     from strandline.postgres._database import Connection
-    from strandline.postgres._micro_batch import Steps
+    from strandline.postgres._micro_batch import CaptureWriter
 
 # In seconds: the least time between steps, which is also the turn of the reads, and the longest time until the catalog
 # is compared and an LSN without changes is saved.
-STEP, CHORES = 0.2, 10.0
+MICRO_BATCH_SECONDS, CHORES = 0.2, 10.0
 # Compaction leaves a week of changes alone, so that a reader which lags gets each of them.
 _TOPIC_CONFIGS = {"cleanup.policy": "compact", "min.compaction.lag.ms": 7 * 86_400_000}
 
@@ -32,12 +32,12 @@ _TOPIC_CONFIGS = {"cleanup.policy": "compact", "min.compaction.lag.ms": 7 * 86_4
 class Session:
     """See the module."""
 
-    def __init__(self, steps: Steps, db: Connection) -> None:
+    def __init__(self, writer: CaptureWriter, db: Connection) -> None:
         """Create it; sends no request yet."""
-        self.steps = steps
+        self.writer = writer
         self.db = db
-        self.runner = steps.runner
-        self.name = steps.runner.name
+        self.runner = writer.runner
+        self.name = writer.runner.name
         self.tables: dict[str, Table] = {}
         self.reads: dict[str, Read] = {}
         self._compared_at = monotonic()
@@ -52,12 +52,12 @@ class Session:
     def run(self) -> None:
         """Take over the state, and follow the stream until the goal is reached."""
         runner = self.runner
-        self.steps.commit()
-        self.steps.log.settle(runner.job.state_topic)
+        self.writer.commit()
+        self.writer.log.settle(runner.job.state_topic)
         runner.note_id_saved()
         end_other_backends(self.db)
         source.free_slot(self.db, self.name)
-        if not self.steps.lsn:
+        if not self.writer.lsn:
             self._create_slot()
         self._follow_move()
         self._check_slot()
@@ -70,17 +70,17 @@ class Session:
             try:
                 self._follow()
             except Doubt as doubt:
-                self.steps.abort()
+                self.writer.abort()
                 for read in self.reads.values():
                     read.file.rollback()
                 for table in doubt.tables:
                     self._start_read(table)
-                self.steps.commit()
-        self.steps.log.settle_all()
+                self.writer.commit()
+        self.writer.log.settle_all()
         runner.measure(self.db)
 
     def _has_ended(self) -> bool:
-        return self.runner.goal is not None and self.steps.lsn >= self.runner.goal and not self.reads
+        return self.runner.goal is not None and self.writer.lsn >= self.runner.goal and not self.reads
 
     def _create_slot(self) -> None:
         """Create the publication and then the slot, which fails on changes from before its publication."""
@@ -88,8 +88,8 @@ class Session:
         if source.slot(self.db, self.name) is None:
             self.db.execute("SELECT pg_create_logical_replication_slot($1, 'pgoutput')", [self.name])
         if (slot := source.slot(self.db, self.name)) is not None:
-            self.steps.lsn = slot.confirmed or 0
-        self.steps.commit()
+            self.writer.lsn = slot.confirmed or 0
+        self.writer.commit()
 
     def _check_slot(self) -> None:
         slot = self.runner.measure(self.db)
@@ -97,11 +97,11 @@ class Session:
             raise self.runner.lost(f"the database has no replication slot {self.name}")
         if slot.is_lost:
             raise self.runner.lost(f"the server has removed WAL that slot {self.name} needs (max_slot_wal_keep_size)")
-        if slot.confirmed is None or slot.confirmed > self.steps.lsn:
+        if slot.confirmed is None or slot.confirmed > self.writer.lsn:
             raise self.runner.lost(
                 f"slot {self.name} is ahead of the capture's checkpoint, so changes are missing from its topics"
             )
-        if slot.current < self.steps.lsn:
+        if slot.current < self.writer.lsn:
             raise self.runner.lost("the server's WAL ends before the saved LSN, as after a restore")
 
     def _follow_move(self) -> None:
@@ -110,14 +110,14 @@ class Session:
         The state may then be older than the slot, and each topic may be ahead of the state or behind it. The changes
         that the slot still has continue whatever rows the topic has.
         """
-        steps, client = self.steps, self.runner.client
+        writer, client = self.writer, self.runner.client
         state_topic = self.runner.job.state_topic
         lineage = lineage_of_topic(client, state_topic)
-        failed_over = state_topic if lineage.has_failed_over(steps.state_topic_id) else None
-        steps.state_topic_id = lineage.saved_id
-        tables = [it for it in catalog.describe_all(self.db, self.runner.spec) if it.title in steps.tables]
+        failed_over = state_topic if lineage.has_failed_over(writer.state_topic_id) else None
+        writer.state_topic_id = lineage.saved_id
+        tables = [it for it in catalog.describe_all(self.db, self.runner.spec) if it.title in writer.tables]
         for table in tables:
-            saved = steps.tables[table.title]
+            saved = writer.tables[table.title]
             if topics.exists(client, table.topic):
                 lineage = lineage_of_topic(client, table.topic)
                 if lineage.continues(saved["topic_id"]):
@@ -127,12 +127,12 @@ class Session:
         if failed_over is None or slot is None or slot.confirmed is None:
             return
         self.runner.warn_of_failover(failed_over)
-        steps.lsn = slot.confirmed
-        for saved in steps.tables.values():
+        writer.lsn = slot.confirmed
+        for saved in writer.tables.values():
             saved["lsn"] = slot.confirmed
             saved["reading"] = True
         for table in tables:
-            saved = steps.tables[table.title]
+            saved = writer.tables[table.title]
             # The topic may be before or after a change of the keys' spelling, on the other side than the state.
             if saved["respelled"] or saved["spelling"] != table.spelling:
                 saved["spelling"] = None
@@ -144,11 +144,11 @@ class Session:
         if spec.publication is None:
             options = source.publication(db, self.name)
             is_whole = options is not None and source.has_all_changes(options) and options.get("pubgencols") != "n"
-            if self.steps.lsn and not is_whole:
+            if self.writer.lsn and not is_whole:
                 raise self.runner.lost(f"publication {self.name} was dropped or altered")
             if statements := source.statements_to_publish(db, self.name, tables):
                 # This commit fails if another run has taken over, whose tables may be others.
-                self.steps.commit()
+                self.writer.commit()
                 for statement in statements:
                     db.execute(statement)
                 tables = catalog.describe_all(db, spec)
@@ -157,27 +157,27 @@ class Session:
 
     def _compare(self) -> bool:
         """Compare the catalog and the topics with the state. Return whether the stream must be started again."""
-        steps = self.steps
+        writer = self.writer
         self.runner.ownership.check_topic()
         earlier = set(self.tables)
         self.tables = {table.title: table for table in self._published_tables()}
         starts_again = earlier != set(self.tables)
-        for title in steps.tables.keys() - self.tables.keys():
+        for title in writer.tables.keys() - self.tables.keys():
             self._end_read(title)
-            del steps.tables[title]
+            del writer.tables[title]
         for title, table in self.tables.items():
             self._warn_of_omissions(table)
-            has_same_rows = title in steps.tables and steps.follow_shape(table)
+            has_same_rows = title in writer.tables and writer.follow_shape(table)
             if not self._has_same_topic(table):
                 self._add(table)
             elif title in self.reads:
                 self.reads[title].review(table)
                 continue
-            elif has_same_rows and not steps.tables[title]["reading"]:
+            elif has_same_rows and not writer.tables[title]["reading"]:
                 continue
             self._start_read(table)
             starts_again = True
-        steps.commit()
+        writer.commit()
         self._compared_at = monotonic()
         return starts_again
 
@@ -200,25 +200,25 @@ class Session:
         """Create the topic of a table unless it exists, and return whether it is the one that the state describes."""
         client = self.runner.client
         if not topics.exists(client, table.topic):
-            self.steps.log.forget(table.topic)
-        self.steps.log.create(table.topic, partitions=1, config=_TOPIC_CONFIGS)
-        if (saved := self.steps.tables.get(table.title)) is None:
+            self.writer.log.forget(table.topic)
+        self.writer.log.create(table.topic, partitions=1, config=_TOPIC_CONFIGS)
+        if (saved := self.writer.tables.get(table.title)) is None:
             return False
         scan = topics.once_known(lambda: client.topic(table.topic).scan(columns=["offset"]), self.runner.pause)
         return saved["topic_id"] is None or saved["topic_id"].rpartition("/")[2] == topic_id(scan)
 
     def _add(self, table: Table) -> None:
         """Put a table into the state, for a topic of which nothing is known."""
-        steps, client = self.steps, self.runner.client
+        writer, client = self.writer, self.runner.client
         self._end_read(table.title)
-        steps.log.forget(table.topic)
+        writer.log.forget(table.topic)
         ends = topics.once_known(lambda: topics.ends(client.topic(table.topic)), self.runner.pause)
-        steps.tables[table.title] = SavedTable(
+        writer.tables[table.title] = SavedTable(
             oid=table.oid,
             key=table.key,
             topic_id=lineage_of_topic(client, table.topic).saved_id,
             ends={},
-            lsn=max((saved["lsn"] for saved in steps.tables.values()), default=steps.lsn),
+            lsn=max((saved["lsn"] for saved in writer.tables.values()), default=writer.lsn),
             shape=table.shape,
             reading=True,
             # An empty topic has no key of another spelling.
@@ -227,11 +227,11 @@ class Session:
         )
 
     def _start_read(self, table: Table) -> None:
-        saved = self.steps.tables[table.title]
+        saved = self.writer.tables[table.title]
         saved["reading"] = True
         saved["shape"] = table.shape
         self.tables[table.title] = table
-        self.reads[table.title] = Read(self.steps, self.db, table)
+        self.reads[table.title] = Read(self.writer, self.db, table)
 
     def _end_read(self, title: str) -> None:
         if (read := self.reads.pop(title, None)) is not None:
@@ -239,19 +239,19 @@ class Session:
 
     def _advance_reads(self) -> None:
         """Give the reads their turn. Loads come first, because the slot cannot advance until they have ended."""
-        deadline = monotonic() + STEP
+        deadline = monotonic() + MICRO_BATCH_SECONDS
         self._has_work = False
         for title, read in sorted(self.reads.items(), key=lambda it: it[1].is_loaded):
             while not self._has_work and read.advance():
                 self.runner.pause(0)
                 self._has_work = monotonic() >= deadline
-            if not self.steps.tables[title]["reading"]:
+            if not self.writer.tables[title]["reading"]:
                 self._end_read(title)
         self.runner.report(waits_for=next((it.waits_for for it in self.reads.values() if it.waits_for), None))
 
     def _follow(self) -> None:
         """Follow one stream from the lowest LSN, until the goal is reached or another stream is needed."""
-        runner, steps = self.runner, self.steps
+        runner, writer = self.runner, self.writer
         # A small topic is loaded at once, so that its table need not stand still.
         self._advance_reads()
         standing = {title: read for title, read in self.reads.items() if not read.can_follow}
@@ -259,12 +259,12 @@ class Session:
         source.free_slot(self.db, self.name)
         self._check_slot()
         with runner.connect(replication="database") as db:
-            stream = replication.Stream(db, self.name, runner.spec.publication_name, steps.lsn)
+            stream = replication.Stream(db, self.name, runner.spec.publication_name, writer.lsn)
             # The server would skip to the slot's LSN without a word, if another reader had just advanced it.
             self._check_slot()
-            decoder = Decoder(steps, self.db, stream, followed, self.reads, None if self.reads else runner.goal)
+            decoder = Decoder(writer, self.db, stream, followed, self.reads, None if self.reads else runner.goal)
             while not self._has_ended():
-                self._step(decoder)
+                self._run_micro_batch(decoder)
                 if not self.reads:
                     runner.note_success()
                 if monotonic() >= self._compared_at + CHORES and self._compare():
@@ -274,17 +274,17 @@ class Session:
                 if standing and all(read.is_loaded for read in standing.values()):
                     return
 
-    def _step(self, decoder: Decoder) -> None:
+    def _run_micro_batch(self, decoder: Decoder) -> None:
         """Decode whole transactions until it is time for a commit or for the reads, and commit what needs it."""
-        steps, runner = self.steps, self.runner
+        writer, runner = self.writer, self.runner
         awaited = [read.awaited for read in self.reads.values()] if self.reads else [runner.goal, *runner.awaited]
         marks = [lsn for lsn in awaited if lsn is not None and lsn > decoder.committed]
-        due_at = (monotonic() if self._has_work else steps.saved_at) + STEP
+        due_at = (monotonic() if self._has_work else writer.saved_at) + MICRO_BATCH_SECONDS
         while True:
             runner.pause(0)
             is_due = monotonic() >= due_at
             is_hurried = self._has_work and decoder.origin is None
-            has_read = decoder.read(0 if is_hurried else STEP / 2, stops_at_commit=is_due)
+            has_read = decoder.read(0 if is_hurried else MICRO_BATCH_SECONDS / 2, stops_at_commit=is_due)
             if decoder.origin is None:
                 is_at_mark = bool(marks) and decoder.position >= min(marks)
                 if is_due or is_at_mark or (is_hurried and not has_read):

@@ -20,8 +20,8 @@ from strandline.postgres import _replica as replicas, _sink_state as states, _ta
 from strandline.postgres._database import SCHEMA_OF, DatabaseRunner, end_other_backends, one, table_name
 from strandline.postgres._preflight import check_permissions
 from strandline.postgres._sink_state import Checkpoint, Claim, Saved
-from strandline.postgres._sink_table import TableSteps, bookmark_of
-from strandline.postgres._sink_topic import TopicSteps, describe_target
+from strandline.postgres._sink_table import TableMicroBatchLoop, bookmark_of
+from strandline.postgres._sink_topic import TopicMicroBatchLoop, describe_target
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -131,10 +131,10 @@ class SinkRunner(DatabaseRunner):
             self._input_topic = self._table.await_current().table.topic
         with self.connect() as db, closing(Arrivals(self.client, self.pause)) as arrivals:
             if self._table is None:
-                TopicSteps(self, db).run(arrivals)
+                TopicMicroBatchLoop(self, db).run(arrivals)
             else:
-                with closing(TableSteps(self, db, self._table)) as steps:
-                    steps.run(arrivals)
+                with closing(TableMicroBatchLoop(self, db, self._table)) as loop:
+                    loop.run(arrivals)
 
     def _schema(self, db: Connection) -> str:
         """Return the schema that contains the sink's bookkeeping tables, even if its own table is missing."""

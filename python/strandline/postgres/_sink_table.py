@@ -12,7 +12,7 @@ import psycopg
 from strandline._base.clock import monotonic
 from strandline._jobs.display import newest_rows
 from strandline._jobs.origins import failovers_in
-from strandline._jobs.pace import StepPace
+from strandline._jobs.pace import MicroBatchPace
 from strandline._sql.table_version import Bookmark
 from strandline.errors import PipelineError
 from strandline.postgres import _replica as replicas, _replica_ddl as ddl, _sink_state as states, _target as targets
@@ -39,7 +39,7 @@ def bookmark_of(checkpoint: Checkpoint | None, layout: Layout | None) -> Bookmar
     return Bookmark(checkpoint.offsets, layout["digest"])
 
 
-class TableSteps:
+class TableMicroBatchLoop:
     """The micro-batches of one connection."""
 
     def __init__(self, runner: SinkRunner, db: Connection, source: TableSource) -> None:
@@ -61,7 +61,7 @@ class TableSteps:
     def run(self, arrivals: Arrivals) -> None:
         """Replicate each new version until the run stops."""
         runner = self._runner
-        pace = StepPace()
+        pace = MicroBatchPace()
         written = None
         while True:
             began = monotonic()
@@ -69,7 +69,7 @@ class TableSteps:
             if not version.is_same(written):
                 self._replicate(version)
                 written = version
-                pace.note_step(began, monotonic())
+                pace.note_micro_batch(began, monotonic())
             elif self._target is not None:
                 runner.check_claim(self._db, self._target)
             runner.note_success()

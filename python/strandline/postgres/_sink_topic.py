@@ -15,7 +15,7 @@ from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs.display import newest_rows
 from strandline._jobs.origins import failovers_in
-from strandline._jobs.pace import StepPace
+from strandline._jobs.pace import MicroBatchPace
 from strandline._jobs.topics import OF_RECORDS
 from strandline._sql.upstream import upstream_of
 from strandline.errors import PipelineError
@@ -89,7 +89,7 @@ def describe_target(runner: SinkRunner, db: Connection) -> Target:
     raise PipelineError(f"table {spec.table} of {runner.title} does not exist: complete and run {statement}")
 
 
-class TopicSteps:
+class TopicMicroBatchLoop:
     """The micro-batches of one connection."""
 
     def __init__(self, runner: SinkRunner, db: Connection) -> None:
@@ -129,7 +129,7 @@ class TopicSteps:
         for sentence in cautions(self._db, runner.spec, self._target):
             runner.log_once(sentence, sentence)
         runner.note_begun()
-        pace = StepPace()
+        pace = MicroBatchPace()
         while True:
             began = monotonic()
             now = time.time()
@@ -140,8 +140,8 @@ class TopicSteps:
             if runner.until is not None:
                 ends = runner.goal = runner.goal or ends
             if unread := cursor.unread(ends):
-                self._step(unread, milestone)
-                pace.note_step(began, monotonic())
+                self._run_micro_batch(unread, milestone)
+                pace.note_micro_batch(began, monotonic())
             elif runner.until is None:
                 runner.check_claim(self._db, self._target)
             runner.note_success()
@@ -159,7 +159,7 @@ class TopicSteps:
         if oid != self._target.oid:
             raise self._needs_reset(f"table {self._runner.spec.table} was recreated")
 
-    def _step(self, unread: Ranges, milestone: tuple[float, dict[int, int]]) -> None:
+    def _run_micro_batch(self, unread: Ranges, milestone: tuple[float, dict[int, int]]) -> None:
         runner = self._runner
         db = self._db
         target = describe_target(runner, db)

@@ -32,7 +32,7 @@ LOG = logging.getLogger("strandline")
 _CHORES = 1.0
 
 
-class Steps:
+class MicroBatchLoop:
     """The refreshes of one producer. Discard it after any failure, because its memory may be ahead of the topic."""
 
     def __init__(self, runner: ViewRunner, log: StateLog[ViewState], query: LiveQuery) -> None:
@@ -128,7 +128,7 @@ class Steps:
         for warning in self._type_changes.detect(self._query):
             LOG.warning("%s: %s", self._runner.title, warning)
         if not is_full and self._refresh_groups():
-            self._pace.note_step(began, monotonic(), None)
+            self._pace.note_micro_batch(began, monotonic(), None)
             return
         query_began = monotonic()
         try:
@@ -137,7 +137,7 @@ class Steps:
             raise duckdb.BinderException("\n".join([str(error), *self._type_changes.current])) from None
         duration = monotonic() - query_began
         self._write_whole(result)
-        self._pace.note_step(began, monotonic(), duration)
+        self._pace.note_micro_batch(began, monotonic(), duration)
         if not self._spec.by:
             # A full refresh leaves nothing to verify, and shows how long a check would take.
             self._pace.note_check(query_began, monotonic())

@@ -19,7 +19,7 @@ from strandline._sql.tables import NotReady
 from strandline.scan import Scan
 from strandline.view._display import ResultDisplay
 from strandline.view._live_query import LiveQuery
-from strandline.view._micro_batch import Steps
+from strandline.view._micro_batch import MicroBatchLoop
 from strandline.view._output import ResultTopic
 from strandline.view._ownership import may_overwrite
 from strandline.view._status import ViewStatus
@@ -148,7 +148,7 @@ class ViewRunner(BaseRunner[ViewStatus]):
                 self.ownership.new_log(inputs, transaction_timeout_ms=longest_transaction(self.client)) as log,
                 closing(Arrivals(self.client, self.pause, self.stopping.future)) as arrivals,
             ):
-                Steps(self, log, query).run(arrivals)
+                MicroBatchLoop(self, log, query).run(arrivals)
 
     def _resolved_query(self) -> LiveQuery:
         """Return the query, once all its tables exist."""

@@ -55,7 +55,7 @@ def results_of(client: Connected, spec: QuerySpec, limit: int | None) -> Iterato
                         warnings.warn(warning, stacklevel=1)
                     query_began = monotonic()
                     rows = query.whole().rows.slice(0, limit)
-                    pace.note_step(began, monotonic(), monotonic() - query_began)
+                    pace.note_micro_batch(began, monotonic(), monotonic() - query_began)
                     if shown is None or not rows.equals(shown):
                         shown = rows
                         yield rows

@@ -10,7 +10,7 @@ import strandline as sl
 from strandline._jobs import monitoring
 from strandline._jobs.run import Run
 from strandline.postgres import _capture as capture, _events as events, _replication as replication, _session as session
-from strandline.postgres._micro_batch import Steps
+from strandline.postgres._micro_batch import CaptureWriter
 from support.captures import Case
 from support.waiting import until
 
@@ -142,15 +142,15 @@ def test_a_transaction_may_take_longer_than_the_senders_timeout(
 ) -> None:
     monkeypatch.setattr(replication, "SENDER_TIMEOUT", "3s")
     monkeypatch.setattr(events, "BATCH_BYTES", 100_000)
-    send, sizes = Steps.send, []
+    send, sizes = CaptureWriter.send, []
 
-    def slowly(self: Steps, table: Any, records: Any) -> None:
+    def slowly(self: CaptureWriter, table: Any, records: Any) -> None:
         if records is not None:
             sizes.append(records.num_rows)
             threading.Event().wait(0.15)
         send(self, table, records)
 
-    monkeypatch.setattr(Steps, "send", slowly)
+    monkeypatch.setattr(CaptureWriter, "send", slowly)
     assert small.after("INSERT INTO t SELECT generate_series(3, 20002)") == "c" * 20_000
     assert (len(sizes) > 25, max(sizes) < 1000, caplog.messages) == (True, True, [])
 
@@ -158,30 +158,30 @@ def test_a_transaction_may_take_longer_than_the_senders_timeout(
 def test_a_step_that_outlasts_the_brokers_limit_names_it(
     case: Case, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    send = Steps.send
+    send = CaptureWriter.send
 
-    def expiring(self: Steps, *arguments: Any) -> None:
+    def expiring(self: CaptureWriter, *arguments: Any) -> None:
         send(self, *arguments)
         monkeypatch.undo()
         monkeypatch.setattr(capture, "monotonic", lambda: math.inf)
         raise sl.errors.InvalidProducerEpochError("the coordinator has aborted the transaction")
 
     case.db.table("t", "id int PRIMARY KEY, v int")
-    monkeypatch.setattr(Steps, "send", expiring)
+    monkeypatch.setattr(CaptureWriter, "send", expiring)
     assert case.after("INSERT INTO t VALUES (1, 1)") == "r"
     assert "increase their transaction.max.timeout.ms" in caplog.text
 
 
 def test_a_frozen_capture_that_was_replaced_stops(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
-    frozen, thawed, send = threading.Event(), threading.Event(), Steps.send
+    frozen, thawed, send = threading.Event(), threading.Event(), CaptureWriter.send
 
     def freezing(*arguments: Any) -> None:
-        monkeypatch.setattr(Steps, "send", send)
+        monkeypatch.setattr(CaptureWriter, "send", send)
         send(*arguments)
         frozen.set()
         thawed.wait(60)
 
-    monkeypatch.setattr(Steps, "send", freezing)
+    monkeypatch.setattr(CaptureWriter, "send", freezing)
     first = small.capture().start()
     small.db("INSERT INTO t VALUES (3)")
     assert frozen.wait(60)

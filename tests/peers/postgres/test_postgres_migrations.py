@@ -163,7 +163,7 @@ def test_a_short_lived_row_during_a_load_has_its_events(small: Case, monkeypatch
     # Each turn has one batch of one record, so the load outlasts some steps, in which the other table goes on.
     small.db.table("u", "id int PRIMARY KEY")
     small.after(tables=["t", "u"])
-    monkeypatch.setattr(session, "STEP", 0.0)
+    monkeypatch.setattr(session, "MICRO_BATCH_SECONDS", 0.0)
     monkeypatch.setattr(reads, "_LOADED_ROWS", 1)
     outbox = "INSERT INTO t VALUES (3); DELETE FROM t WHERE id = 3; INSERT INTO u VALUES (1)"
     advance = Read.advance

@@ -172,10 +172,10 @@ def interleave(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replication.Stream, "messages", lagging)
     monkeypatch.setattr(reads.Read, "advance", advancing)
     for module, sizes in [
-        (session, {"STEP": 0.02}),
+        (session, {"MICRO_BATCH_SECONDS": 0.02}),
         (reads, {"RETRY": 0, "SLOW": 0.1, "_LOADED_ROWS": 200}),
         (pieces, {"FIRST_PAGES": 1, "MOST_PAGES": 2}),
-        (rowfile, {"STEP_ROWS": 100}),
+        (rowfile, {"MICRO_BATCH_ROWS": 100}),
         (events, {"BATCH_BYTES": 20_000}),
     ]:
         for name, size in sizes.items():

@@ -150,7 +150,7 @@ def test_a_new_field_in_one_record_of_many_stops_it(case: Case) -> None:
 
 
 def test_a_step_that_ends_early_skips_nothing(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rows, "STEP_BYTES", 1)
+    monkeypatch.setattr(rows, "MICRO_BATCH_BYTES", 1)
     monkeypatch.setattr(rows, "_SCANNED_ROWS", 7)
     case.db("CREATE TABLE t (id int)")
     case.cluster.create_topic(case.name, num_partitions=3)

@@ -201,8 +201,8 @@ def test_a_step_begins_after_every_or_when_it_is_full(lake: Lake, monkeypatch: p
         until("it has seen the records", lambda: live.status().lag == 4)
         assert lake.paths() == []
         monkeypatch.setattr("strandline.export._reader.BATCH_ROWS", 3)
-        monkeypatch.setattr("strandline.export._reader.STEP_BYTES", 1)
-        monkeypatch.setattr("strandline.export._topic_micro_batch.STEP_BYTES", 1)
+        monkeypatch.setattr("strandline.export._reader.MICRO_BATCH_BYTES", 1)
+        monkeypatch.setattr("strandline.export._topic_micro_batch.MICRO_BATCH_BYTES", 1)
         until("it has written them", lambda: live.status().written == 4)
     assert len(lake.paths()) == 2
     monkeypatch.undo()

@@ -50,7 +50,7 @@ def test_crashes_before_and_after_each_commit_and_file(lake: Lake, monkeypatch: 
     monkeypatch.setattr("strandline.export._reader.BATCH_ROWS", 3)
     for turn in range(12):
         lake.send([*sales(range(6 * turn, 6 * turn + 6)), {"n": f"misfit {turn}"}])
-        monkeypatch.setattr("strandline.export._reader.STEP_BYTES", chance.choice([1, 1 << 20]))
+        monkeypatch.setattr("strandline.export._reader.MICRO_BATCH_BYTES", chance.choice([1, 1 << 20]))
         with suppress(CrashError):
             lake.run(**BY_SHOP, errors="reject")
     monkeypatch.undo()

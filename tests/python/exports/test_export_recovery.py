@@ -26,7 +26,7 @@ each_reset = pytest.mark.parametrize("argument", ["start", "clear"])
 @pytest.fixture
 def tiny_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("strandline.export._reader.BATCH_ROWS", 1)
-    monkeypatch.setattr("strandline.export._reader.STEP_BYTES", 1)
+    monkeypatch.setattr("strandline.export._reader.MICRO_BATCH_BYTES", 1)
 
 
 @each_reset

@@ -9,9 +9,9 @@ import pytest
 
 import strandline as sl
 from strandline._jobs.arrivals import Arrivals
-from strandline._jobs.pace import StepPace
+from strandline._jobs.pace import MicroBatchPace
 from strandline.pipeline._runner import Runner
-from strandline.pipeline._writer import StepWriter
+from strandline.pipeline._writer import MicroBatchWriter
 from support import pipelines
 
 # Longer than the timeout of a test, so only a record can end such a wait.
@@ -20,11 +20,11 @@ FOR_EVER = 1000.0
 
 def rests(duration: float, gap: float, count: int) -> list[float]:
     """Return the rest after each step of a job whose next record arrives `gap` after a step."""
-    pace = StepPace()
+    pace = MicroBatchPace()
     now = 0.0
     found = []
     for _ in range(count):
-        pace.note_step(now, now + duration)
+        pace.note_micro_batch(now, now + duration)
         found.append(pace.rest(now + duration))
         now += duration + max(gap, found[-1])
     return found
@@ -42,9 +42,9 @@ def test_a_steady_stream_is_paced_by_the_cost_of_its_steps(duration: float, rest
 
 
 def test_a_backlog_leaves_no_debt() -> None:
-    pace = StepPace()
+    pace = MicroBatchPace()
     for second in range(100):
-        pace.note_step(second, second + 1)
+        pace.note_micro_batch(second, second + 1)
     assert pace.rest(100) == pytest.approx(0.1)
 
 
@@ -114,7 +114,7 @@ def test_a_dormant_pipeline_sees_the_same_changes(cluster: sl.Cluster, is_dorman
             now += 3
             steps.take(is_dormant=is_dormant)
 
-    with closing(StepWriter(pipeline._spec, cluster)) as writer:
+    with closing(MicroBatchWriter(pipeline._spec, cluster)) as writer:
         steps = runner.begin(writer)
         advance(6)
         pipelines.send(cluster, [100])

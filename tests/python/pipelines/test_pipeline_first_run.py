@@ -13,7 +13,7 @@ import pytest
 import strandline as sl
 from strandline.pipeline._runner import Runner
 from strandline.pipeline._sql import parsed
-from strandline.pipeline._writer import StepWriter
+from strandline.pipeline._writer import MicroBatchWriter
 from strandline.types import Acl
 from support.pipelines import TIMES, pipeline, run, send, written
 from support.waiting import until
@@ -237,14 +237,14 @@ def test_only_the_first_request_of_a_run_needs_an_answer(monkeypatch: pytest.Mon
     timeouts: dict[str, Any] = {"default_api_timeout_ms": 500, "request_timeout_ms": 500, "max_block_ms": 500}
     with sl.Cluster(isolation="process") as cluster, sl.connect(cluster.bootstrap_servers, **timeouts) as client:
         send(cluster, [1])
-        broker, original = cluster.brokers[0], getattr(StepWriter, before)
+        broker, original = cluster.brokers[0], getattr(MicroBatchWriter, before)
 
-        def paused_once(store: StepWriter, *args: str) -> Any:
-            monkeypatch.setattr(StepWriter, before, original)
+        def paused_once(store: MicroBatchWriter, *args: str) -> Any:
+            monkeypatch.setattr(MicroBatchWriter, before, original)
             broker.pause()
             return original(store, *args)
 
-        monkeypatch.setattr(StepWriter, before, paused_once)
+        monkeypatch.setattr(MicroBatchWriter, before, paused_once)
         monkeypatch.setattr(Runner, "pause", lambda *_: broker.resume())
         made = client.pipeline("p", "SELECT ts FROM events", inputs=INFERRED, output="out")
         assert made.run(until="end").written == 1

@@ -16,9 +16,9 @@ import pyarrow.compute as pc
 import pytest
 
 import strandline as sl
-from strandline.pipeline._micro_batch import Steps
+from strandline.pipeline._micro_batch import MicroBatchLoop
 from strandline.pipeline._runner import Runner
-from strandline.pipeline._writer import StepWriter
+from strandline.pipeline._writer import MicroBatchWriter
 from support.pipelines import CrashError, settle
 from support.soak import TIMES
 from support.waiting import until
@@ -83,23 +83,23 @@ def feed(cluster: sl.Cluster, topics: list[str], chance: random.Random, pieces: 
 
 def crash_often(monkeypatch: pytest.MonkeyPatch, chance: random.Random, rate: float = 0.25) -> None:
     """Let steps fail before their transaction, in it, and after it."""
-    commit, send = StepWriter.write_step, StepWriter.send
+    commit, send = MicroBatchWriter.write_micro_batch, MicroBatchWriter.send
 
     def maybe(probability: float) -> None:
         if chance.random() < probability:
             raise CrashError
 
-    def committing(store: StepWriter, *arguments: Any) -> None:
+    def committing(store: MicroBatchWriter, *arguments: Any) -> None:
         maybe(rate / 5)
         commit(store, *arguments)
         maybe(rate)
 
-    def sending(store: StepWriter, *arguments: Any, **options: Any) -> None:
+    def sending(store: MicroBatchWriter, *arguments: Any, **options: Any) -> None:
         send(store, *arguments, **options)
         maybe(rate)
 
-    monkeypatch.setattr(StepWriter, "write_step", committing)
-    monkeypatch.setattr(StepWriter, "send", sending)
+    monkeypatch.setattr(MicroBatchWriter, "write_micro_batch", committing)
+    monkeypatch.setattr(MicroBatchWriter, "send", sending)
 
 
 def run_through(cluster: sl.Cluster, chance: random.Random, topics: list[str], query: Any, **options: Any) -> None:
@@ -264,14 +264,14 @@ class Process:
     def __init__(self, pipeline: sl.Pipeline, clock: list[int]) -> None:
         self.pipeline, self.clock = pipeline, clock
         self.open = ExitStack()
-        self.steps: Steps | None = None
+        self.steps: MicroBatchLoop | None = None
 
     def take(self) -> None:
         spec, client = self.pipeline._spec, self.pipeline._client
         try:
             if self.steps is None:
                 runner = Runner(spec, self.pipeline._query(), client, now=lambda: self.clock[0] / 1000)
-                self.steps = runner.begin(self.open.enter_context(closing(StepWriter(spec, client))))
+                self.steps = runner.begin(self.open.enter_context(closing(MicroBatchWriter(spec, client))))
             self.steps.take()
         except CrashError:
             self.steps = None

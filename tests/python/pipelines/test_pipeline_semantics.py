@@ -9,7 +9,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline.pipeline._writer import StepWriter
+from strandline.pipeline._writer import MicroBatchWriter
 from support.pipelines import TIMES, CrashError, copy, pipeline, run, send, settle, written
 from support.waiting import until
 
@@ -252,15 +252,15 @@ def test_starting_again_leaves_one_pipeline_with_the_same_columns(cluster: sl.Cl
 
 
 def test_a_transaction_that_has_timed_out_is_no_takeover(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    send_table = StepWriter.send
+    send_table = MicroBatchWriter.send
 
-    def timing_out(store: StepWriter, *arguments: Any, **options: Any) -> None:
+    def timing_out(store: MicroBatchWriter, *arguments: Any, **options: Any) -> None:
         monkeypatch.undo()
         send_table(store, *arguments, **options)
         assert cluster.admin().abort_transaction("p")
 
     send(cluster, [100, 1500])
-    monkeypatch.setattr(StepWriter, "send", timing_out)
+    monkeypatch.setattr(MicroBatchWriter, "send", timing_out)
     assert run(cluster) == [100]
 
 

@@ -17,7 +17,7 @@ import strandline as sl
 from strandline.pipeline._keyed import KeyedRows
 from strandline.pipeline._partition_buffer import KEY, TIME, TOMBSTONE
 from strandline.pipeline._runner import Runner
-from strandline.pipeline._writer import StepWriter
+from strandline.pipeline._writer import MicroBatchWriter
 from support.pipelines import pipeline, send, written
 
 TOTAL = {"user": pa.string(), "n": pa.int64()}
@@ -319,7 +319,7 @@ def test_a_pipeline_names_the_partition_that_it_waits_for(own: sl.Cluster, caplo
     send(own, [0, 5000])
     waiting, clock = pipeline(own, idle="30s"), [0.0]
     runner = Runner(waiting._spec, waiting._query(), own, now=lambda: clock[0])
-    with closing(StepWriter(waiting._spec, own)) as store:
+    with closing(MicroBatchWriter(waiting._spec, own)) as store:
         steps = runner.begin(store)
         for clock[0] in (0.0, 6.0):
             steps.take()

@@ -195,13 +195,13 @@ def test_every_runs_the_query_without_new_records(cluster: sl.Cluster) -> None:
 
 def test_a_step_rests_as_long_as_its_query_and_a_check_takes_a_tenth() -> None:
     pace = Pace(None)
-    pace.note_step(10.0, 10.01, 0.005)
+    pace.note_micro_batch(10.0, 10.01, 0.005)
     assert math.isclose(pace.rest(10.01), 0.005)
-    pace.note_step(20.0, 23.0, 2.0)
+    pace.note_micro_batch(20.0, 23.0, 2.0)
     assert pace.rest(23.0) == 2.0
     pace.note_check(30.0, 32.0)
     assert not pace.is_check_due(99.0)
-    pace.note_step(40.0, 43.0, None)
+    pace.note_micro_batch(40.0, 43.0, None)
     assert pace.rest(43.0) == 0
     assert not pace.is_check_due(49.9)
     assert pace.is_check_due(50.0)
