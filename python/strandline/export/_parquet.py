@@ -1,7 +1,7 @@
 """Writes a step as Parquet files: one for each of its folders, named `NAME-STEP.parquet` or `NAME-STEP-HASH.parquet`.
 
-The hash is that of the folder's path, because some file systems take two paths that differ only in case for one.
-After N failovers, the steps count from N * `MICRO_BATCHES_PER_FAILOVER`. So the names show the last failover, and a run that
+The hash is that of the folder's path, because some file systems take two paths that differ only in case for one. After
+N failovers, the steps count from N * `MICRO_BATCHES_PER_FAILOVER`. So the names show the last failover, and a run that
 continues at the old site never reuses a file name from the new site.
 
 Crash: the state has the offsets of a step before its first file appears, and calls the step unfinished until its last

@@ -18,8 +18,6 @@ Examples
 
 from __future__ import annotations
 
-import warnings
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, SupportsIndex
 
 from strandline._base import advice
@@ -28,6 +26,8 @@ from strandline._base.optional import needs
 from strandline._base.progress import Progress
 from strandline.errors import KafkaError
 from strandline.scan import _ends as ends, _preview as preview, _reading as reading
+from strandline.scan._committed import Committed, committed
+from strandline.scan._warnings import _left_out as _left_out, warn_case_collision
 
 if TYPE_CHECKING:
     import datetime
@@ -50,44 +50,6 @@ __all__ = ["Committed", "Preview", "Progress", "Scan", "committed"]
 _SHOWN = 1000
 # About how many offsets a task of another engine reads.
 _SPLIT_OFFSETS = 1_000_000
-
-
-@dataclass(frozen=True)
-class Committed:
-    """A scan position that refers to a group's committed offsets, returned by `committed`.
-
-    Attributes
-    ----------
-    group_id : str
-        Consumer group ID.
-    """
-
-    group_id: str
-
-
-def committed(group_id: str) -> Committed:
-    """Refer to a group's committed offsets as the `start` or `end` of a scan.
-
-    Use it as `start`, together with `Scan.commit`, to read only new records on each run. In a partition
-    without a committed offset, `start` falls back to the beginning and `end` to the end.
-
-    Parameters
-    ----------
-    group_id : str
-        Consumer group ID.
-
-    Returns
-    -------
-    Committed
-        A position to pass to `Topic.scan`.
-
-    Examples
-    --------
-    >>> from strandline import committed
-    >>> committed("billing")
-    Committed(group_id='billing')
-    """
-    return Committed(group_id)
 
 
 class Scan:
@@ -349,14 +311,10 @@ class Scan:
         """
         module = needs("duckdb", "Scan.to_duckdb")
         needs("pyarrow.dataset", "Scan.to_duckdb")
-        from strandline.scan._arrays import alike_names
         from strandline.scan._dataset import DuckDataset
 
         dataset = DuckDataset(reading.for_queries(self._native))
-        if alike := next(alike_names(dataset.schema), None):
-            warnings.warn(
-                f"DuckDB ignores case, so {alike[1]} refers to the column {alike[0]}: rename or drop one", stacklevel=2
-            )
+        warn_case_collision(dataset.schema)
         relation: duckdb.DuckDBPyRelation = (connection or module).from_arrow(dataset)
         return relation
 
@@ -702,11 +660,7 @@ class Scan:
 
     def __repr__(self) -> str:
         """Show the number of offsets and partitions, and the columns."""
-        ranges = self._native.ranges
-        offsets = sum(end - start for _, start, end in ranges)
-        plural = "" if len(ranges) == 1 else "s"
-        columns = ", ".join(self.columns)
-        return f"<Scan of '{self.topic}': {offsets:,} offsets in {len(ranges)} partition{plural}; {columns}>"
+        return preview.summary(self._native)
 
 
 class Preview(Scan):
@@ -737,18 +691,6 @@ class Preview(Scan):
 
 def _names(columns: str | Sequence[str]) -> list[str]:
     return [columns] if isinstance(columns, str) else list(columns)
-
-
-def _left_out(topic: str, fields: list[tuple[str, int]]) -> None:
-    """Warn about fields that have no column."""
-    reported = ", ".join(f"{name} ({count:,} record{'' if count == 1 else 's'})" for name, count in fields[:10])
-    more = f" and {len(fields) - 10:,} more" if len(fields) > 10 else ""
-    warnings.warn(
-        f"records in {topic} contain fields that are missing from the inferred schema: {reported}{more}; pass a "
-        "schema that includes them, or read everything in one call (to_pyarrow, to_polars, to_pandas). With a "
-        "schema registry, a new stream uses the latest schema version",
-        stacklevel=3,
-    )
 
 
 def _restore(state: dict[str, Any]) -> Scan:

@@ -70,3 +70,12 @@ def _cell(scalar: pyarrow.Scalar) -> str:
     text = "null" if value is None else str(value)
     text = text if text.isprintable() else repr(text)
     return text if len(text) <= _WIDTH else text[: _WIDTH - 3] + "..."
+
+
+def summary(scan: NativeScan) -> str:
+    """Describe a scan in one line, without reading its rows."""
+    ranges = scan.ranges
+    offsets = sum(end - start for _, start, end in ranges)
+    plural = "" if len(ranges) == 1 else "s"
+    columns = ", ".join(name for name, _ in scan.columns)
+    return f"<Scan of '{scan.topic}': {offsets:,} offsets in {len(ranges)} partition{plural}; {columns}>"

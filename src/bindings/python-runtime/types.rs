@@ -1,4 +1,4 @@
-//! Creates the named tuples that `strandline/types.py` defines.
+//! Creates the named tuples that `strandline.types` defines.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! ACLs: the calls of the admin client, and the named tuple `Acl` of `types.py`.
+//! ACLs: the calls of the admin client, and the named tuple `Acl` of `strandline.types`.
 
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;

@@ -1,5 +1,5 @@
 //! The admin client: each call is defined once, for [`Admin`] and [`AsyncAdmin`], and returns named tuples of
-//! `types.py`.
+//! `strandline.types`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The calls of the admin client on delegation tokens, and the tokens as the named tuple `DelegationToken` of `types.py`.
+//! The calls of the admin client on delegation tokens, and the tokens as the named tuple `DelegationToken` of `strandline.types`.
 
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;

@@ -1,4 +1,4 @@
-//! Converts the results of the admin client to the named tuples of `types.py`.
+//! Converts the results of the admin client to the named tuples of `strandline.types`.
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList};

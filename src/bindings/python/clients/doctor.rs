@@ -1,4 +1,4 @@
-//! `doctor`: examines a cluster and returns a `Diagnosis` of `types.py`.
+//! `doctor`: examines a cluster and returns a `Diagnosis` of `strandline.types`.
 
 use std::sync::Arc;
 

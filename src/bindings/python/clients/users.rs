@@ -1,4 +1,4 @@
-//! The calls of the admin client on users and quotas, and the named tuples `User` and `Quota` of `types.py`.
+//! The calls of the admin client on users and quotas, and the named tuples `User` and `Quota` of `strandline.types`.
 
 use std::num::NonZeroU32;
 
