@@ -1,4 +1,4 @@
-# Builds, tests and measures this repository: see `make help`. It needs Rust >= 1.94 and Python >= 3.11. Each target creates
+# Builds, tests and measures this repository: see `make help`. It needs Rust >= 1.95 and Python >= 3.11. Each target creates
 # what it needs inside the checkout; only `make setup` installs system packages.
 
 SHELL := bash
