@@ -67,7 +67,7 @@ impl Ending {
 #[derive(Default)]
 pub struct Taker {
     thread: AtomicU64,
-    /// A `TaskEnd` of `_closing.py`.
+    /// A `TaskEnd` of `_base/closing.py`.
     task: Mutex<Option<Py<PyAny>>>,
     /// The loops over the list of the last poll, which count only if no message was taken since.
     loops: Mutex<Option<Py<PyList>>>,

@@ -36,7 +36,7 @@ struct Turn {
     job: Option<Py<Job>>,
     /// The code and the instruction that have asked for the job.
     caller: Option<(usize, i64)>,
-    /// The `Loop` of `_workers/loops.py` for that caller. An explicit loop has none.
+    /// The `Loop` of `queue/_loops.py` for that caller. An explicit loop has none.
     watcher: Option<Py<PyAny>>,
     /// Whether a `for` over a kept iterator has ended without an exception while it had this job.
     has_left: bool,
