@@ -41,7 +41,7 @@ EXAMPLES := --line-length 88 README.md docs
 # `cargo fmt` does not find these files, because the API table declares their modules.
 API_FILES = src/wire/protocol/messages/*.rs src/broker/broker/handlers/*.rs
 # The commit of the last release, whose binary the rolling upgrade starts from.
-RELEASE := 54639d9
+RELEASE := 65697ea
 RELEASED := $(CARGO_TARGET_DIR)/released/strandline-$(RELEASE)
 MIRROR_MAKER := .peers/mirror-maker/.complete
 RUST_REPORT := $(CARGO_TARGET_DIR)/test-rust.log

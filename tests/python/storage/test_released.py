@@ -153,6 +153,10 @@ def test_views_and_exports_of_a_released_version_resume(version: str, tmp_path: 
             cluster.export("files", "orders", lake / "files", schema=schema, partition_by="user"),
             cluster.export("copy", "orders", lake / "copy", schema=schema, format="delta", key="id"),
         ]
+        if "replica" in expected:
+            jobs.append(cluster.export("replica", "views.revenue", lake / "replica", format="delta"))
+        if "jobs" in expected:
+            assert sorted(job["name"] for job in cluster.jobs()) == expected["jobs"]
         assert [job.run(until="latest").written for job in jobs] == expected["idle"]
         with cluster.producer() as producer:
             for n in range(50, 100):
@@ -164,3 +168,6 @@ def test_views_and_exports_of_a_released_version_resume(version: str, tmp_path: 
     assert sorted(pq.read_table(lake / "files")["amount"].to_pylist()) == expected["files"]
     copy = deltalake.DeltaTable(lake / "copy").to_pyarrow_table(engine="datafusion")
     assert sorted(copy["amount"].to_pylist()) == expected["copy"]
+    if "replica" in expected:
+        replica = deltalake.DeltaTable(lake / "replica").to_pyarrow_table(engine="datafusion")
+        assert sorted([row["user"], str(row["total"])] for row in replica.to_pylist()) == expected["replica"]
