@@ -1,4 +1,4 @@
-//! The calls of the admin client on delegation tokens, and the tokens as the named tuple `DelegationToken` of `strandline.types`.
+//! Admin client calls for delegation tokens, which they return as `strandline.types.DelegationToken`.
 
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
