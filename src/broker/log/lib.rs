@@ -3,7 +3,7 @@
 //! ```text
 //! root/                                    LogDir: dir.rs
 //!   .lock  meta.properties  *-checkpoint  .kafka_cleanshutdown
-//!   .disk-reserve                          room.rs
+//!   .disk-reserve                          disk_space.rs
 //!   flights-0/                             Log: log.rs and the files named after what they do
 //!     00000000000000000000.log             segment.rs
 //!     00000000000000000000.index           offset_index.rs, kept by index_file.rs

@@ -16,7 +16,7 @@
 //!   bursts    requests that have arrived together share one write for each partition: `burst.rs`
 //!   quotas    a client over its `producer_byte_rate` is served, and its connection is muted after the response
 //!   in a transaction   the first batch in each partition is verified with the coordinator, or from version 12 on added
-//!             to the transaction: `coordinators/first_batches.rs`. The request must have a transactional id
+//!             to the transaction: `coordinators/txn_verification.rs`. The request must have a transactional id
 //!             (TRANSACTIONAL_ID_AUTHORIZATION_FAILED), and all must come from one producer (INVALID_PRODUCER_ID_MAPPING)
 //!   mirrors   a mirror topic rejects producers with POLICY_VIOLATION. A mirror's append has tag 10000, and always waits
 //!             for the replicas: `replica/mirroring.rs`

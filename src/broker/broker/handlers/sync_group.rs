@@ -4,7 +4,7 @@
 //!   3  static members     4  flexible     5  protocol type and name, which must match
 //!
 //! The coordinator has the rules: `coordinator/groups/classic/sync.rs`. The first assignment of a group is delayed for
-//! a moment: `broker/coordinators/newcomers.rs`.
+//! a moment: `broker/coordinators/initial_rebalance.rs`.
 
 use bytes::Bytes;
 use strandline_coordinator::groups::classic::sync::{SyncReply, SyncRequest};

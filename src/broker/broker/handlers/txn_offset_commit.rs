@@ -8,7 +8,7 @@
 //!   unknown topics       UNKNOWN_TOPIC_OR_PARTITION (UNKNOWN_TOPIC_ID) for these only; the others are committed
 //!   unknown group        ILLEGAL_GENERATION for a member's commit; from version 6 on GROUP_ID_NOT_FOUND
 //!   an old member epoch  ILLEGAL_GENERATION; from version 6 on STALE_MEMBER_EPOCH
-//!   the transaction      must contain the group's partition of `__consumer_offsets`: `coordinators/first_batches.rs`
+//!   the transaction      must contain the group's partition of `__consumer_offsets`: `coordinators/txn_verification.rs`
 //!   the rest             in the coordinator: `coordinator/groups/offsets.rs`
 
 use std::collections::HashMap;
