@@ -18,8 +18,13 @@ use super::real::open_files_limit;
 use super::{File, MapUsage, MappedFile, OpenMode, SharedFs};
 use crate::page_cache::PageCacheBudget;
 
-/// The default limit of open files. It is low because a notebook's process may only be allowed 1,024 in total.
+/// The limit for readers of a data directory, which use few files at a time.
 pub const DEFAULT_LIMIT: usize = 512;
+/// The most files that a process caches, whatever its file limit. Each may be mapped, so this is about half of Linux's
+/// default `vm.max_map_count`.
+pub const PROCESS_LIMIT: usize = 32_000;
+/// How many closed files may be listed before a nearly empty cache prunes its list.
+const MAX_STALE_ENTRIES: usize = 64;
 /// How long a pool waits for the lock of [`OF_PROCESS`]. In a forked child, a thread that no longer exists may hold it.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 
@@ -40,6 +45,7 @@ struct FileCacheInner {
     is_of_process: bool,
     open: AtomicUsize,
     tick: AtomicU64,
+    /// Every open file, once. Closed and dropped files stay listed until the next eviction.
     known: Mutex<Vec<Weak<CachedFile>>>,
     removed: Mutex<Vec<UnlinkedFile>>,
     budget: Mutex<PageCacheBudget>,
@@ -124,56 +130,67 @@ impl FileCache {
 
     /// Returns a handle for the file at `path`, without opening it.
     pub fn handle(&self, path: PathBuf) -> Arc<CachedFile> {
-        let state = DiskMutex::new(FileState { path, open: None, maps: Vec::new() });
+        let state = DiskMutex::new(FileState { path, open: None, maps: Vec::new(), is_listed: false });
         Arc::new(CachedFile { pool: Arc::clone(&self.pool), used: AtomicU64::new(0), state })
     }
 }
 
 impl FileCacheInner {
     /// Records that `handle` is open, and closes the least recently used quarter if too many are open.
-    fn opened(&self, handle: &Arc<CachedFile>) {
+    fn opened(&self, handle: &Arc<CachedFile>, is_listed: bool) {
         let mut known = self.known.lock();
-        known.push(Arc::downgrade(handle));
-        if self.open.fetch_add(1, Ordering::Relaxed) >= self.limit {
-            FileCacheInner::close_oldest(&mut known, self.limit);
-        } else if known.len() > 2 * self.limit {
-            // The list of dropped handles grows only as fast as files are opened.
-            known.retain(|handle| handle.strong_count() > 0);
+        if !is_listed {
+            known.push(Arc::downgrade(handle));
+        }
+
+        let open = self.open.fetch_add(1, Ordering::Relaxed) + 1;
+        if open > self.limit {
+            self.evict(&mut known, self.limit - self.limit / 4);
+        } else if known.len() > 2 * open + MAX_STALE_ENTRIES {
+            self.evict(&mut known, self.limit);
         }
         drop(known);
+
         if self.is_of_process {
-            FileCacheInner::keep_within_process();
+            FileCacheInner::enforce_process_limit();
         }
     }
 
-    /// Closes files of the fullest pool if the pools of the process have more than their half of its limit open.
-    fn keep_within_process() {
-        let (Some(limit), Some(all)) = (open_files_limit(), OF_PROCESS.try_lock_for(LOCK_TIMEOUT)) else { return };
-        let pools: Vec<Arc<FileCacheInner>> = all.iter().filter_map(Weak::upgrade).collect();
-        drop(all);
-        let open = |pool: &Arc<FileCacheInner>| pool.open.load(Ordering::Relaxed);
-        if pools.iter().map(open).sum::<usize>() > limit / 2
-            && let Some(fullest) = pools.iter().max_by_key(|pool| open(pool))
+    /// Evicts from the fullest cache if all caches together exceed half of the process's file limit.
+    fn enforce_process_limit() {
+        let Some(registered) = OF_PROCESS.try_lock_for(LOCK_TIMEOUT) else { return };
+        let caches: Vec<Arc<FileCacheInner>> = registered.iter().filter_map(Weak::upgrade).collect();
+        drop(registered);
+
+        let limit = open_files_limit().map_or(PROCESS_LIMIT, |limit| PROCESS_LIMIT.min(limit / 2));
+        let open = |cache: &Arc<FileCacheInner>| cache.open.load(Ordering::Relaxed);
+        if caches.iter().map(open).sum::<usize>() > limit
+            && let Some(fullest) = caches.iter().max_by_key(|cache| open(cache))
             // A thread that holds this lock makes the same check afterwards.
             && let Some(mut known) = fullest.known.try_lock()
         {
-            FileCacheInner::close_oldest(&mut known, open(fullest));
+            fullest.evict(&mut known, open(fullest) * 3 / 4);
         }
     }
 
-    /// Closes the least recently used files, until three quarters of `limit` are open.
-    fn close_oldest(known: &mut Vec<Weak<CachedFile>>, limit: usize) {
-        let mut alive: Vec<Arc<CachedFile>> = known.drain(..).filter_map(|handle| handle.upgrade()).collect();
-        alive.sort_unstable_by_key(|handle| handle.used.load(Ordering::Relaxed));
-        let mut excess = (alive.len() + limit / 4).saturating_sub(limit).max(1);
-        for other in alive {
-            // Files that are in use right now stay open, including the new one.
-            let closed = excess > 0 && other.state.try_lock().is_some_and(|mut state| other.close_locked(&mut state));
-            if closed {
-                excess -= 1;
-            } else {
-                known.push(Arc::downgrade(&other));
+    /// Closes the least recently used files until `target` are open, and removes closed files from `known`.
+    fn evict(&self, known: &mut Vec<Weak<CachedFile>>, target: usize) {
+        let mut files: Vec<Arc<CachedFile>> = known.drain(..).filter_map(|file| file.upgrade()).collect();
+        // Other threads keep using the files, and a sort panics if its keys change, so each key is read only once.
+        files.sort_by_cached_key(|file| file.used.load(Ordering::Relaxed));
+
+        for file in files {
+            // Files that are in use stay open, including the new one.
+            if let Some(mut state) = file.state.try_lock() {
+                if self.open.load(Ordering::Relaxed) > target {
+                    file.close_locked(&mut state);
+                }
+                if state.open.is_none() {
+                    state.is_listed = false;
+                    continue;
+                }
             }
+            known.push(Arc::downgrade(&file));
         }
     }
 }
@@ -190,6 +207,8 @@ pub struct CachedFile {
 struct FileState {
     path: PathBuf,
     open: Option<OpenFile>,
+    /// Whether the file is in [`FileCacheInner::known`].
+    is_listed: bool,
     /// Weak references to the file's maps, kept as long as the maps or slices of them exist.
     maps: Vec<MapUsage>,
 }
@@ -231,14 +250,18 @@ impl CachedFile {
         })
     }
 
+    fn touch(&self) {
+        self.used.store(self.pool.tick.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
+    }
+
     fn with_open<T>(
         self: &Arc<Self>,
         write: bool,
         f: impl FnOnce(&mut OpenFile, &mut Vec<MapUsage>) -> io::Result<T>,
     ) -> io::Result<T> {
-        self.used.store(self.pool.tick.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
+        self.touch();
         let mut state = self.state.lock();
-        let FileState { path, open, maps } = &mut *state;
+        let FileState { path, open, maps, is_listed } = &mut *state;
         if let Some(open) = open
             && (open.writable || !write)
         {
@@ -253,7 +276,7 @@ impl CachedFile {
         }
         let result = f(open.insert(OpenFile { file, writable: write, map: None }), maps);
         // The state is still locked, so `opened` does not close this file.
-        self.pool.opened(self);
+        self.pool.opened(self, std::mem::replace(is_listed, true));
         result
     }
 
@@ -294,12 +317,10 @@ impl CachedFile {
         }
     }
 
-    fn close_locked(&self, state: &mut FileState) -> bool {
-        let was_open = state.open.take().is_some();
-        if was_open {
+    fn close_locked(&self, state: &mut FileState) {
+        if state.open.take().is_some() {
             self.pool.open.fetch_sub(1, Ordering::Relaxed);
         }
-        was_open
     }
 }
 
@@ -367,5 +388,43 @@ mod tests {
         assert_eq!(pool.held_bytes(), 200);
         drop((one, two));
         assert_eq!(pool.held_bytes(), 0);
+    }
+
+    #[test]
+    fn eviction_tolerates_concurrent_use() {
+        // A shorter list would be sorted by insertion, which does not notice changing keys.
+        const LIMIT: usize = 48;
+        const THREADS: usize = 4;
+        let dir = tempfile::tempdir().unwrap();
+        let cache = FileCache::new(RealFs::shared(), LIMIT);
+        let files: Vec<_> = (0..4 * LIMIT).map(|n| cache.handle(dir.path().join(n.to_string()))).collect();
+
+        std::thread::scope(|scope| {
+            let open_all = || {
+                for file in files.iter().cycle().take(10_000) {
+                    file.file().unwrap();
+                    assert!(cache.open_count() <= LIMIT + THREADS);
+                }
+            };
+            let openers = [(); THREADS - 1].map(|()| scope.spawn(open_all));
+            // Changes the sort keys as cache hits do, but without ever waiting for an eviction.
+            while !openers.iter().all(|opener| opener.is_finished()) {
+                files.iter().for_each(|file| file.touch());
+            }
+        });
+    }
+
+    #[test]
+    fn reopening_a_file_evicts_no_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let cache = FileCache::new(RealFs::shared(), 8);
+        let [kept, reopened] = ["kept", "reopened"].map(|name| cache.handle(dir.path().join(name)));
+        kept.file().unwrap();
+        for _ in 0..1_000 {
+            reopened.file().unwrap();
+            reopened.close();
+        }
+        assert_eq!(cache.open_count(), 1);
+        assert_eq!(cache.pool.known.lock().len(), 2);
     }
 }
