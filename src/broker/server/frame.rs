@@ -15,6 +15,9 @@
 //! If `queued.max.request.bytes` limits the memory for the requests of all connections, a frame first waits for its
 //! share of that, in the order in which the frames arrived. Its connection is not read meanwhile. The share is released
 //! when the last slice of the frame is dropped, at the latest with the response.
+//!
+//! Client writes hold their share while they wait for followers. All other requests therefore have a second budget of the
+//! same size, so that the fetches and heartbeats that complete those writes never queue behind them.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -26,6 +29,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use strandline_common::buffer::{Buffer, BufferPool};
+use strandline_protocol::ApiKey;
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
@@ -35,6 +39,11 @@ const SCRATCH: usize = 4096;
 const LARGE: usize = 64 << 10;
 /// The size of the length field before each request.
 const PREFIX: usize = 4;
+/// The size of the API key, with which a request begins.
+const API_KEY_LEN: usize = 2;
+/// The requests that can be large and wait for replication.
+const CLIENT_WRITES: [ApiKey; 5] =
+    [ApiKey::Produce, ApiKey::OffsetCommit, ApiKey::TxnOffsetCommit, ApiKey::JoinGroup, ApiKey::SyncGroup];
 
 /// The reason why the next frame of a connection cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -66,8 +75,15 @@ pub enum FrameError {
 pub struct RequestMemoryPool {
     pool: BufferPool,
     limit: usize,
-    /// The remaining budget for all frames together, and its initial size.
-    budget: Option<(Arc<Semaphore>, usize)>,
+    budgets: Option<MemoryBudgets>,
+}
+
+#[derive(Debug, Clone)]
+struct MemoryBudgets {
+    /// The size of each budget.
+    bytes: usize,
+    client_writes: Arc<Semaphore>,
+    other_requests: Arc<Semaphore>,
 }
 
 impl RequestMemoryPool {
@@ -75,14 +91,23 @@ impl RequestMemoryPool {
     /// frames together to `budget` bytes.
     pub fn new(pool: BufferPool, limit: usize, budget: Option<usize>) -> RequestMemoryPool {
         let budget = budget.map(|bytes| bytes.min(Semaphore::MAX_PERMITS));
-        RequestMemoryPool { pool, limit, budget: budget.map(|bytes| (Arc::new(Semaphore::new(bytes)), bytes)) }
+        let semaphore = |bytes| Arc::new(Semaphore::new(bytes));
+        let budgets = budget.map(|bytes| MemoryBudgets {
+            bytes,
+            client_writes: semaphore(bytes),
+            other_requests: semaphore(bytes),
+        });
+        RequestMemoryPool { pool, limit, budgets }
     }
 
-    /// Returns the wait for the share of a frame of `length` bytes; `None` if there is no limit.
-    fn share(&self, length: usize) -> Option<PermitFuture> {
-        let (budget, all) = self.budget.as_ref()?;
+    /// Returns the wait for the share of a request of `length` bytes that begins with `head`; `None` if there is no limit.
+    fn share(&self, length: usize, head: &[u8]) -> Option<PermitFuture> {
+        let budgets = self.budgets.as_ref()?;
+        let is_write = CLIENT_WRITES.iter().any(|api| head.starts_with(&(*api as i16).to_be_bytes()));
+        let budget = if is_write { &budgets.client_writes } else { &budgets.other_requests };
+
         // A frame that is larger than the whole budget gets the whole budget, because otherwise it would wait forever.
-        let bytes = u32::try_from(length.min(*all)).unwrap_or(u32::MAX);
+        let bytes = u32::try_from(length.min(budgets.bytes)).unwrap_or(u32::MAX);
         Some(PermitFuture(Box::pin(budget.clone().acquire_many_owned(bytes))))
     }
 }
@@ -220,7 +245,10 @@ impl FrameReader {
             ready!(stream.as_mut().poll_read(context, &mut scratch))?;
             match (scratch.filled(), self.stash.len()) {
                 ([], 0) => return Poll::Ready(Ok(None)),
-                ([], some) => return Poll::Ready(Err(FrameError::Truncated { missing: PREFIX - some })),
+                ([], received) => {
+                    let length = self.stash.first_chunk().map_or(0, |prefix| u32::from_be_bytes(*prefix) as usize);
+                    return Poll::Ready(Err(FrameError::Truncated { missing: PREFIX + length - received }));
+                }
                 (read, _) => self.stash.extend_from_slice(read),
             }
         }
@@ -237,8 +265,11 @@ impl FrameReader {
             Ok(length) if length <= limit => PREFIX + length,
             _ => return Poll::Ready(Err(FrameError::Length { length, limit })),
         };
+        if self.intake.budgets.is_some() && self.stash.len() < whole.min(PREFIX + API_KEY_LEN) {
+            return Poll::Ready(Ok(false));
+        }
         if self.share.is_none() {
-            self.share = self.intake.share(whole - PREFIX);
+            self.share = self.intake.share(whole - PREFIX, &self.stash[PREFIX..]);
         }
         let share = match &mut self.share {
             // The semaphore is never closed.
@@ -372,5 +403,22 @@ mod tests {
         let large = readers[2].next(&mut &bytes[2][..]).await.unwrap().unwrap();
         assert_eq!(large.len(), 1000);
         assert!(readers[0].next(&mut &bytes[0][..]).now_or_never().is_none());
+    }
+
+    #[tokio::test]
+    async fn a_fetch_does_not_wait_for_the_memory_of_produce_requests() {
+        let pool = RequestMemoryPool::new(BufferPool::new(1 << 20), 1 << 20, Some(100));
+        let read = |api: ApiKey| {
+            let frame = framed(&[(api as i16).to_be_bytes().repeat(50)]);
+            // The API key arrives in two parts.
+            let mut stream = AsyncReadExt::chain(&frame[..5], &frame[5..]);
+            FrameReader::new(pool.clone()).next(&mut stream).now_or_never()
+        };
+
+        let _waiting_for_followers = read(ApiKey::Produce).unwrap().unwrap();
+        assert!(read(ApiKey::Produce).is_none());
+        for api in [ApiKey::Fetch, ApiKey::ApiVersions, ApiKey::Heartbeat, ApiKey::BrokerHeartbeat] {
+            assert!(matches!(read(api), Some(Ok(Some(_)))), "{api}");
+        }
     }
 }
