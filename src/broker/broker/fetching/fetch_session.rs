@@ -23,6 +23,7 @@
 //! Nothing in this module reads a log or waits.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -120,9 +121,29 @@ struct FetchSession {
     last_used: Duration,
     /// The waiter of the last request, if it still waits.
     waiter: Weak<Waiter>,
+    /// [`SessionCache::partition_count`], which includes this session's partitions until it is dropped.
+    partition_count: Arc<AtomicUsize>,
+}
+
+impl Drop for FetchSession {
+    fn drop(&mut self) {
+        self.partition_count.fetch_sub(self.order.len(), Ordering::Relaxed);
+    }
 }
 
 impl FetchSession {
+    /// Applies the changes of a request.
+    fn update(&mut self, targets: Vec<FetchTarget>, forgotten: &[(TopicKey, i32)]) {
+        self.partition_count.fetch_sub(self.order.len(), Ordering::Relaxed);
+        self.put_all(targets);
+        if !forgotten.is_empty() {
+            let forgotten: HashSet<(&TopicKey, i32)> =
+                forgotten.iter().map(|(topic, partition)| (topic, *partition)).collect();
+            self.order.retain(|CachedPartition { target, .. }| !forgotten.contains(&(&target.topic, target.partition)));
+        }
+        self.partition_count.fetch_add(self.order.len(), Ordering::Relaxed);
+    }
+
     fn put(&mut self, target: FetchTarget) {
         let same = |entry: &&mut CachedPartition| {
             entry.target.topic == target.topic && entry.target.partition == target.partition
@@ -179,12 +200,26 @@ pub(crate) struct FetchContext {
 #[derive(Debug, Default)]
 struct SessionCache {
     sessions: HashMap<i32, Arc<Mutex<FetchSession>>>,
+    partition_count: Arc<AtomicUsize>,
+    /// No session can be evicted before this time, so a full cache need not lock them all for each request.
+    next_eviction: Duration,
 }
 
 impl SessionCache {
     /// Returns how many partitions all sessions hold.
     fn partitions(&self) -> usize {
-        self.sessions.values().map(|session| session.lock().order.len()).sum()
+        self.partition_count.load(Ordering::Relaxed)
+    }
+
+    /// Removes the sessions that have been idle for [`EVICTABLE_AFTER`].
+    fn evict_idle(&mut self, now: Duration) {
+        if now <= self.next_eviction {
+            return;
+        }
+
+        self.sessions.retain(|_, session| now.saturating_sub(session.lock().last_used) <= EVICTABLE_AFTER);
+        let oldest = self.sessions.values().map(|session| session.lock().last_used).min();
+        self.next_eviction = oldest.unwrap_or(now) + EVICTABLE_AFTER;
     }
 }
 
@@ -237,14 +272,7 @@ impl FetchSessions {
         if let Some(waiter) = std::mem::take(&mut session.waiter).upgrade() {
             waiter.wake();
         }
-        session.put_all(targets);
-        if !forgotten.is_empty() {
-            let forgotten: HashSet<(&TopicKey, i32)> =
-                forgotten.iter().map(|(topic, partition)| (topic, *partition)).collect();
-            session
-                .order
-                .retain(|CachedPartition { target, .. }| !forgotten.contains(&(&target.topic, target.partition)));
-        }
+        session.update(targets, forgotten);
         let targets = session.order.iter().map(CachedPartition::wanted).collect();
         Ok(FetchContext { session_id, next_epoch: session.epoch, incremental: true, targets })
     }
@@ -300,26 +328,30 @@ impl FetchSessions {
 
     fn open(&self, targets: &[FetchTarget], now: Duration) -> i32 {
         let mut cache = self.cache.lock();
-        if cache.partitions() + targets.len() > self.most_partitions {
+        let is_full = |cache: &SessionCache| {
+            cache.sessions.len() >= self.slots || cache.partitions() + targets.len() > self.most_partitions
+        };
+        if is_full(&cache) {
+            cache.evict_idle(now);
+        }
+        if is_full(&cache) {
             return 0;
         }
-        if cache.sessions.len() >= self.slots {
-            let oldest = cache.sessions.iter().map(|(id, session)| (session.lock().last_used, *id)).min();
-            match oldest {
-                Some((last_used, id)) if now.saturating_sub(last_used) > EVICTABLE_AFTER => {
-                    cache.sessions.remove(&id);
-                }
-                _ => return 0,
-            }
-        }
+
         let id = loop {
             let id = rand::random_range(1..=i32::MAX);
             if !cache.sessions.contains_key(&id) {
                 break id;
             }
         };
-        let mut session = FetchSession { epoch: 1, order: Vec::new(), last_used: now, waiter: Weak::new() };
-        session.put_all(targets.to_vec());
+        let mut session = FetchSession {
+            epoch: 1,
+            order: Vec::new(),
+            last_used: now,
+            waiter: Weak::new(),
+            partition_count: cache.partition_count.clone(),
+        };
+        session.update(targets.to_vec(), &[]);
         cache.sessions.insert(id, Arc::new(Mutex::new(session)));
         id
     }
@@ -435,5 +467,28 @@ mod tests {
         let error = sessions.step((first, 2), many(4), &[], NOW).unwrap_err();
         assert_eq!(error, ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
         assert!(sessions.step((0, 0), many(5), &[], NOW).unwrap().session_id != 0);
+    }
+
+    #[test]
+    fn concurrent_clients_beyond_the_partition_limit_leak_no_capacity() {
+        let sessions = FetchSessions { most_partitions: 5, ..FetchSessions::new(3) };
+        let targets = |count| (0..count).map(|n| target(n, 0)).collect::<Vec<_>>();
+        let client = || {
+            for _ in 0..500 {
+                let opened = sessions.step((0, 0), targets(2), &[], NOW).unwrap();
+                assert_eq!(opened.targets.len(), 2);
+                match sessions.step((opened.session_id, 1), targets(3), &[], NOW) {
+                    Ok(grown) => assert_eq!(grown.targets.len(), 3),
+                    Err(code) => assert_eq!(code, ErrorCode::FETCH_SESSION_ID_NOT_FOUND),
+                }
+                sessions.step((opened.session_id, -1), Vec::new(), &[], NOW).unwrap();
+            }
+        };
+        std::thread::scope(|scope| (0..6).for_each(|_| drop(scope.spawn(client))));
+        assert_eq!(sessions.cache.lock().partitions(), 0);
+
+        assert_ne!(sessions.step((0, 0), targets(5), &[], NOW).unwrap().session_id, 0);
+        let later = NOW + 2 * EVICTABLE_AFTER;
+        assert_ne!(sessions.step((0, 0), targets(5), &[], later).unwrap().session_id, 0, "the idle session is evicted");
     }
 }
