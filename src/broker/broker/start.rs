@@ -17,7 +17,7 @@ use strandline_controller::{
     self as controller, Controller, ControllerError, ControllerOptions, QuorumNode, QuorumTiming, SnapshotLimits,
 };
 use strandline_log::disk_space::DiskSpace;
-use strandline_log::fs::FileSystem;
+use strandline_log::fs::{FileSystem, file_cache};
 use strandline_log::meta_properties::MetaProperties;
 use strandline_log::{FileCache, LogDir, StorageError};
 use strandline_metadata::plan;
@@ -52,8 +52,6 @@ use super::telemetry::Telemetry;
 use super::tiered::{self, RemoteSegments};
 use super::{Broker, Node, active_controller, disk, remote_store, takeover};
 
-/// How many files and maps of logs stay open at most.
-const MAX_OPEN_FILES: usize = 512;
 /// How often a slow stop logs what it waits for.
 const LONG: Duration = Duration::from_secs(5);
 /// How long a stopping broker waits for its tasks, and for those and the disk together. With the handover of its
@@ -485,7 +483,9 @@ impl OpenParams {
     ) -> Result<(LogDir, MetaProperties), OpenError> {
         let OpenParams { node_id, cluster_id, alone, may_vote, itself, cache_budget, now } = self;
         let dir = only_data_dir(dirs).map_err(OpenError::Unsupported)?;
-        let handles = FileCache::of_process(file_system, MAX_OPEN_FILES).with_cache_budget(cache_budget);
+        let max_files =
+            if file_system.remote().is_some() { file_cache::DEFAULT_LIMIT } else { file_cache::PROCESS_LIMIT };
+        let handles = FileCache::of_process(file_system, max_files).with_cache_budget(cache_budget);
         let root = PathBuf::from(dir);
         let is_new = MetaProperties::read(handles.fs().as_ref(), &root)?.is_none();
         if is_new && !alone && itself.is_none() && cluster_id.is_none() {

@@ -449,6 +449,11 @@ impl Log {
             StorageError::io("appending to", &segment.path())(failure.source)
         })?;
 
+        // The file is ahead of the state in memory. If an error or a panic leaves it that way, the log must be reopened
+        // before anything else is appended.
+        self.failed = true;
+
+        let mut has_new_index_entry = false;
         let start = segment.size();
         let mut position = start;
         if position == 0 {
@@ -465,13 +470,12 @@ impl Log {
                 max_timestamp: batch.max_timestamp,
             };
             segment.index_batch(&info, needs_index_entry);
+            has_new_index_entry |= needs_index_entry;
             self.active.since_index = if needs_index_entry { size } else { self.active.since_index + size };
             position += size as u64;
 
             self.epochs.assign(batch.leader_epoch, batch.base_offset);
-            // The batch is written, but its producer state is not: the log must be reopened before anything else is
-            // appended.
-            self.update_producer_state(batch, now).inspect_err(|_| self.failed = true)?;
+            self.update_producer_state(batch, now)?;
         }
         debug_assert_eq!(position - start, size as u64, "every written byte belongs to a batch");
 
@@ -479,7 +483,11 @@ impl Log {
         self.log_end = last.last_offset + 1;
         segment.publish(position);
         self.publish();
+        self.failed = false;
 
+        if has_new_index_entry {
+            segment.spill_indexes();
+        }
         self.reserve_active_segment(start, now);
         self.reserve_next_segment(now);
         self.count_appended(&segment, start);

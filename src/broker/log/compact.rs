@@ -25,7 +25,7 @@ mod markers;
 mod rewrite;
 mod trim;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -57,6 +57,8 @@ pub struct Compaction {
     handles: FileCache,
     dir: PathBuf,
     aborted: Vec<AbortedTxn>,
+    /// The first offset of each aborted transaction, by its producer and last offset.
+    aborted_starts: BTreeMap<(ProducerId, Offset), Offset>,
     /// The batches that hold the state of the active producers.
     last_batches: HashMap<ProducerId, LastBatch>,
     high_watermark: Offset,
@@ -145,6 +147,7 @@ impl Log {
         if dirty == 0 || (ratio <= self.config.min_cleanable_dirty_ratio && !overdue) {
             return Ok(None);
         }
+        let aborted = self.shared.aborted.read().clone();
         Ok(Some(Compaction {
             dirty: (begin, self.segments[end].base_offset()),
             ratio,
@@ -152,7 +155,8 @@ impl Log {
             config: self.config.clone(),
             handles: self.handles.clone(),
             dir: self.dir.clone(),
-            aborted: self.shared.aborted.read().clone(),
+            aborted_starts: aborted.iter().map(|txn| ((txn.producer_id, txn.last_offset), txn.first_offset)).collect(),
+            aborted,
             last_batches: self.last_batches(),
             high_watermark,
             now,

@@ -32,6 +32,7 @@ use super::meta_properties::MetaProperties;
 use super::partition_metadata;
 use super::recovery::base_of;
 use super::segment::{self, LOG, Segment, SegmentConfig};
+use super::segment_checkpoint::SegmentCheckpoint;
 
 /// The clean-shutdown file's name.
 pub const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
@@ -358,6 +359,7 @@ impl LogDir {
         config: LogConfig,
         now: Timestamp,
     ) -> Result<(Log, RecoveryReport), StorageError> {
+        SegmentCheckpoint::remove(self.fs(), &self.path_of(&partition))?;
         Log::open(LogOptions { clean: false, ..self.options(partition, config, now) })
     }
 

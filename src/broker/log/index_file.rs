@@ -1,54 +1,106 @@
-//! The content of an index file: in memory while its segment grows, mapped on demand after the segment is closed.
+//! The storage of an index: a file of fixed-size entries, with only the newest ones in memory.
 //!
-//! Entries are appended in memory and written to the file when the index is flushed. So an append to the log costs no
-//! disk call for the index. The file grows at its end or is replaced by a new one. It never shrinks, because a reader
-//! may have mapped it, and it is replaced if a copy of the log shares it. This module does not interpret the entries.
+//! ```text
+//! |<------------- in the file ------------->|
+//! |<--- evicted --->|<------------- tail, in memory ------------->|
+//! ```
+//! Appends and tailing readers use only the tail, which is written out and trimmed once it reaches [`MAX_TAIL_BYTES`].
+//! Older entries are found by a binary search of the file. An index therefore needs no memory map, and its heap usage
+//! does not depend on the size of its segment. This module does not interpret the entries.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
-use strandline_common::blocking::DiskRwLock;
+use strandline_common::blocking::{DiskMutex, DiskRwLock};
 
 use super::fs::file_cache::{CachedFile, FileCache};
-use super::fs::{Durability, remove_if_exists, replace_file};
+use super::fs::{Durability, remove_if_exists, replace_file, unshare};
 
-/// An index's file and its entries.
+/// The size at which the tail is written out. Unit tests use tiny limits, so that they all exceed them.
+const MAX_TAIL_BYTES: usize = if cfg!(test) { 48 } else { 2_000 };
+/// How many entries stay in memory after that, for readers that are slightly behind.
+const RETAINED_ENTRIES: usize = if cfg!(test) { 2 } else { 32 };
+/// A binary search reads this many remaining entries with one call.
+const ENTRIES_PER_READ: usize = if cfg!(test) { 2 } else { 512 };
+
+/// An index with entries of `N` bytes.
 #[derive(Debug)]
-pub(crate) struct IndexFile {
-    handles: FileCache,
+pub(crate) struct IndexFile<const N: usize> {
+    cache: FileCache,
     file: Arc<CachedFile>,
-    state: DiskRwLock<IndexState>,
+    /// `None` until the file has been validated.
+    entries: DiskRwLock<Option<IndexEntries<N>>>,
     /// Whether the file has content that was never synced.
-    unsynced: AtomicBool,
+    is_unsynced: AtomicBool,
+    /// Held during a sync, which must not block appends and lookups.
+    sync_lock: DiskMutex<()>,
+    /// Whether the file was removed, or belongs to another segment.
+    is_retired: AtomicBool,
+}
+
+/// Identifies a prefix of a file by its length and CRC-32C.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Fingerprint {
+    pub(crate) len: usize,
+    pub(crate) crc: u32,
+}
+
+impl Fingerprint {
+    fn extended(self, bytes: &[u8]) -> Fingerprint {
+        Fingerprint { len: self.len + bytes.len(), crc: crc32c::crc32c_append(self.crc, bytes) }
+    }
 }
 
 #[derive(Debug)]
-enum IndexState {
-    /// Not read yet.
-    Unread,
-    /// The content of the file.
-    Closed(Bytes),
-    /// Growing: the first `written` bytes are in the file. `None`: the file's content is invalid and must be replaced.
-    Open { entries: Vec<u8>, written: Option<usize> },
+struct IndexEntries<const N: usize> {
+    /// The entries that are only in the file.
+    evicted: Fingerprint,
+    tail: Vec<u8>,
+    /// How many bytes are in the file. `None` if the file must be replaced, in which case nothing is evicted.
+    written: Option<usize>,
 }
 
-impl IndexFile {
-    /// Creates the index for the file of `handle`. The file is read on first use.
-    pub(crate) fn closed(handles: &FileCache, file: Arc<CachedFile>) -> IndexFile {
-        IndexFile {
-            handles: handles.clone(),
-            file,
-            state: DiskRwLock::new(IndexState::Unread),
-            unsynced: AtomicBool::new(false),
-        }
+impl<const N: usize> IndexEntries<N> {
+    fn unwritten(bytes: Vec<u8>) -> Self {
+        IndexEntries { evicted: Fingerprint::default(), tail: bytes, written: None }
     }
 
-    /// Creates an index without entries and ignores the file's content.
-    pub(crate) fn fresh(handles: &FileCache, file: Arc<CachedFile>) -> IndexFile {
-        let state = DiskRwLock::new(IndexState::Open { entries: Vec::new(), written: None });
-        IndexFile { handles: handles.clone(), file, state, unsynced: AtomicBool::new(false) }
+    fn from_file(bytes: Vec<u8>) -> Self {
+        let mut entries = IndexEntries::unwritten(bytes);
+        entries.mark_written();
+        entries
+    }
+
+    fn len(&self) -> usize {
+        self.evicted.len + self.tail.len()
+    }
+
+    fn is_written(&self) -> bool {
+        self.written == Some(self.len())
+    }
+
+    /// Records that the file contains every entry, and trims the tail.
+    fn mark_written(&mut self) {
+        self.written = Some(self.len());
+
+        let excess = self.tail.len().saturating_sub(RETAINED_ENTRIES * N);
+        self.evicted = self.evicted.extended(&self.tail[..excess]);
+        self.tail = self.tail[excess..].to_vec();
+    }
+}
+
+impl<const N: usize> IndexFile<N> {
+    /// Creates an index that reads `file` on first use or, if `is_empty`, ignores its content.
+    pub(crate) fn new(cache: &FileCache, file: Arc<CachedFile>, is_empty: bool) -> Self {
+        IndexFile {
+            cache: cache.clone(),
+            file,
+            entries: DiskRwLock::new(is_empty.then(|| IndexEntries::unwritten(Vec::new()))),
+            is_unsynced: AtomicBool::new(false),
+            sync_lock: DiskMutex::new(()),
+            is_retired: AtomicBool::new(false),
+        }
     }
 
     /// The handle of the index file.
@@ -56,125 +108,248 @@ impl IndexFile {
         &self.file
     }
 
-    /// Runs `f` on the entries. On first use, `check` decides whether the file's content is valid. If it is not, or if
-    /// the file is missing, `rebuild` returns the entries.
-    pub(crate) fn with<T>(
+    /// Returns the last entry that satisfies `is_before`, which must hold for a prefix of the entries.
+    ///
+    /// On first use, `is_valid` checks the file's content. If the file is invalid, missing or has shrunk, `rebuild`
+    /// provides the entries.
+    pub(crate) fn floor(
         &self,
-        check: impl FnOnce(&[u8]) -> bool,
+        is_valid: impl FnOnce(&[u8]) -> bool,
         rebuild: impl FnOnce() -> io::Result<Vec<u8>>,
-        f: impl FnOnce(&[u8]) -> T,
-    ) -> io::Result<T> {
-        match &*self.state.read() {
-            IndexState::Closed(bytes) => return Ok(f(bytes)),
-            IndexState::Open { entries, .. } => return Ok(f(entries)),
-            IndexState::Unread => {}
-        }
-        let mut state = self.state.write();
-        if let IndexState::Unread = &*state {
-            let loaded = self.load()?.filter(|bytes| check(bytes));
-            *state = match loaded {
-                Some(bytes) => IndexState::Closed(bytes),
-                None => IndexState::Open { entries: rebuild()?, written: None },
-            };
-        }
-        Ok(match &*state {
-            IndexState::Closed(bytes) => f(bytes),
-            IndexState::Open { entries, .. } => f(entries),
-            IndexState::Unread => f(&[]),
-        })
-    }
-
-    #[allow(unsafe_code)]
-    fn load(&self) -> io::Result<Option<Bytes>> {
-        let len = match self.file.reader() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            file => file?.len()?,
-        };
-        match len {
-            0 => Ok(Some(Bytes::new())),
-            // SAFETY: the file has `len` bytes, and an index file is only appended to or replaced by a rename.
-            _ => Ok(Some(unsafe { self.file.map(len, len)?.slice(0, len as usize) }?)),
-        }
-    }
-
-    /// Appends an entry. The index must have been read by [`IndexFile::with`], or be new.
-    pub(crate) fn push(&self, entry: &[u8]) {
-        let mut state = self.state.write();
-        match &mut *state {
-            IndexState::Open { entries, .. } => entries.extend_from_slice(entry),
-            IndexState::Closed(bytes) => {
-                let mut entries = bytes.to_vec();
-                let written = Some(entries.len());
-                entries.extend_from_slice(entry);
-                *state = IndexState::Open { entries, written };
+        is_before: impl Fn(&[u8; N]) -> bool,
+    ) -> io::Result<Option<[u8; N]>> {
+        let mut is_lost = false;
+        if let Some(entries) = &*self.entries.read() {
+            match self.search(entries, &is_before) {
+                Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => {
+                    is_lost = true;
+                }
+                result => return result,
             }
-            IndexState::Unread => debug_assert!(false, "an entry for an index that was not read"),
+        }
+
+        let mut state = self.entries.write();
+        let entries = match &mut *state {
+            Some(entries) if !is_lost => entries,
+            state => {
+                let stored = if is_lost { None } else { self.read_file()? };
+                state.insert(match stored.filter(|bytes| is_valid(bytes)) {
+                    Some(bytes) => IndexEntries::from_file(bytes),
+                    None => IndexEntries::unwritten(rebuild()?),
+                })
+            }
+        };
+        self.search(entries, &is_before)
+    }
+
+    fn search(&self, entries: &IndexEntries<N>, is_before: &impl Fn(&[u8; N]) -> bool) -> io::Result<Option<[u8; N]>> {
+        let floor_in = |entries: &[[u8; N]]| entries[..entries.partition_point(is_before)].last().copied();
+
+        let in_tail = floor_in(entries.tail.as_chunks().0);
+        if in_tail.is_some() || entries.evicted.len == 0 {
+            return Ok(in_tail);
+        }
+
+        let file = self.file.reader()?;
+        let read = |first_entry: usize, buffer: &mut [u8]| -> io::Result<()> {
+            let len = file.read_at((first_entry * N) as u64, buffer)?;
+            if len == buffer.len() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+        };
+
+        // The result, if there is one, is among the candidates.
+        let mut candidates = 0..entries.evicted.len / N;
+        while candidates.len() > ENTRIES_PER_READ {
+            let middle = candidates.start.midpoint(candidates.end);
+            let mut entry = [0; N];
+            read(middle, &mut entry)?;
+            candidates = if is_before(&entry) { middle..candidates.end } else { candidates.start..middle };
+        }
+
+        let mut remaining = vec![[0; N]; candidates.len()];
+        read(candidates.start, remaining.as_flattened_mut())?;
+        Ok(floor_in(&remaining))
+    }
+
+    fn read_file(&self) -> io::Result<Option<Vec<u8>>> {
+        let file = match self.file.reader() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            file => file?,
+        };
+        self.file.close();
+
+        // `segment.index.bytes` is an `i32`, so a longer file is not an index.
+        let Ok(len) = i32::try_from(file.len()?) else { return Ok(None) };
+        let mut bytes = vec![0; len as usize];
+        let len = file.read_at(0, &mut bytes)?;
+        bytes.truncate(len);
+        Ok(Some(bytes))
+    }
+
+    /// Appends an entry. The index must be new, or have been loaded by [`IndexFile::floor`].
+    pub(crate) fn push(&self, entry: &[u8; N]) {
+        match &mut *self.entries.write() {
+            Some(entries) => entries.tail.extend_from_slice(entry),
+            None => debug_assert!(false, "an entry for an index that was not read"),
         }
     }
 
     /// Replaces all entries.
     pub(crate) fn set(&self, entries: Vec<u8>) {
-        *self.state.write() = IndexState::Open { entries, written: None };
+        *self.entries.write() = Some(IndexEntries::unwritten(entries));
     }
 
-    /// Returns the size of the entries in bytes, or 0 if they were not read yet.
+    /// Returns the size of the entries in bytes, or 0 if they were not loaded yet.
     pub(crate) fn len(&self) -> usize {
-        match &*self.state.read() {
-            IndexState::Open { entries, .. } => entries.len(),
-            IndexState::Closed(bytes) => bytes.len(),
-            IndexState::Unread => 0,
+        self.entries.read().as_ref().map_or(0, IndexEntries::len)
+    }
+
+    /// Returns the fingerprint of all entries, or `None` if they were not loaded yet.
+    pub(crate) fn fingerprint(&self) -> Option<Fingerprint> {
+        self.entries.read().as_ref().map(|entries| entries.evicted.extended(&entries.tail))
+    }
+
+    /// Truncates the index to `prefix`. Returns `false`, and changes nothing, if the file does not begin with it.
+    pub(crate) fn restore(&self, prefix: Fingerprint) -> io::Result<bool> {
+        let Some(mut bytes) = self.read_file()? else { return Ok(false) };
+        let is_longer = bytes.len() > prefix.len;
+        bytes.truncate(prefix.len / N * N);
+
+        let entries = IndexEntries::from_file(bytes);
+        if entries.evicted.extended(&entries.tail) != prefix {
+            return Ok(false);
         }
+
+        if is_longer {
+            unshare(self.cache.fs().as_ref(), &self.file.path())?;
+            self.file.file()?.set_len(prefix.len as u64)?;
+            self.file.close();
+        }
+        // An earlier recovery may have truncated the file without syncing it.
+        self.is_unsynced.store(true, Ordering::Release);
+        *self.entries.write() = Some(entries);
+        Ok(true)
+    }
+
+    /// Writes the tail to the file if it has outgrown its limit.
+    pub(crate) fn spill(&self) -> io::Result<()> {
+        let is_full = self.entries.read().as_ref().is_some_and(|entries| entries.tail.len() >= MAX_TAIL_BYTES);
+        if is_full { self.write_tail() } else { Ok(()) }
     }
 
     /// Writes the missing entries to the file, and syncs it if `durability` requires that.
     pub(crate) fn flush(&self, durability: Durability) -> io::Result<()> {
-        let mut state = self.state.write();
-        if let IndexState::Open { entries, written } = &mut *state
-            && *written != Some(entries.len())
-        {
-            self.unsynced.store(true, Ordering::Release);
-            let is_shared =
-                || self.handles.fs().stat(&self.file.path()).map(|stat| stat.is_some_and(|it| it.is_linked));
-            match written {
-                Some(written) if !is_shared()? => {
-                    let file = self.file.file()?;
-                    file.write_at(*written as u64, &mut [IoSlice::new(&entries[*written..])])?;
-                }
-                _ => {
-                    self.file.close();
-                    replace_file(self.handles.fs().as_ref(), &self.file.path(), entries, Durability::Lazy)?;
-                }
+        self.write_tail()?;
+        if durability == Durability::Lazy {
+            return Ok(());
+        }
+
+        let _syncing = self.sync_lock.lock();
+        let file = {
+            // `retire` waits for this lock, so a removed file is not recreated.
+            let _entries = self.entries.read();
+            if self.is_retired.load(Ordering::Acquire) || !self.is_unsynced.swap(false, Ordering::AcqRel) {
+                return Ok(());
             }
-            *written = Some(entries.len());
+            self.file.file()
+        };
+        self.file.close();
+        file.and_then(|file| file.sync()).inspect_err(|_| self.is_unsynced.store(true, Ordering::Release))
+    }
+
+    fn write_tail(&self) -> io::Result<()> {
+        let mut state = self.entries.write();
+        let Some(entries) = &mut *state else { return Ok(()) };
+        if entries.is_written() || self.is_retired.load(Ordering::Acquire) {
+            return Ok(());
         }
-        if durability == Durability::Synced && self.unsynced.load(Ordering::Acquire) {
-            self.file.file()?.sync()?;
-            self.unsynced.store(false, Ordering::Release);
+
+        // Both branches may put another file at this path.
+        self.file.close();
+        let fs = self.cache.fs().as_ref();
+        let path = self.file.path();
+        match entries.written {
+            Some(written) => {
+                unshare(fs, &path)?;
+                let missing = &entries.tail[written - entries.evicted.len..];
+                self.file.file()?.write_at(written as u64, &mut [IoSlice::new(missing)])?;
+                // Index writes are rare, so leave the file cache to the segments.
+                self.file.close();
+            }
+            None => replace_file(fs, &path, &entries.tail, Durability::Lazy)?,
         }
+
+        self.is_unsynced.store(true, Ordering::Release);
+        entries.mark_written();
         Ok(())
     }
 
-    /// Releases the memory of entries that are in the file. They are mapped on the next use.
+    /// Releases the memory and the file, unless entries are unwritten. The next use validates the file again.
     pub(crate) fn close(&self) {
-        let mut state = self.state.write();
-        if !matches!(&*state, IndexState::Open { entries, written } if *written != Some(entries.len())) {
-            *state = IndexState::Unread;
-            self.file.close();
-        }
+        self.entries.write().take_if(|entries| entries.is_written());
+        self.file.close();
     }
 
-    /// Marks all entries as written, so that none is written to the file any more.
+    /// Prevents any further writes to the file.
     pub(crate) fn retire(&self) {
-        let mut state = self.state.write();
-        if let IndexState::Open { entries, written } = &mut *state {
-            *written = Some(entries.len());
-        }
-        self.unsynced.store(false, Ordering::Release);
+        let _entries = self.entries.write();
+        self.is_retired.store(true, Ordering::Release);
     }
 
     /// Removes the file.
     pub(crate) fn remove(&self) -> io::Result<()> {
         self.file.close();
-        remove_if_exists(self.handles.fs().as_ref(), &self.file.path())
+        remove_if_exists(self.cache.fs().as_ref(), &self.file.path())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicU32;
+
+    use super::*;
+    use crate::fs::RealFs;
+
+    fn floor(index: &IndexFile<4>, target: u32, rebuilt: &[u8]) -> Option<u32> {
+        let entry = index.floor(|_| true, || Ok(rebuilt.to_vec()), |entry| u32::from_be_bytes(*entry) <= target);
+        entry.unwrap().map(u32::from_be_bytes)
+    }
+
+    #[test]
+    fn concurrent_lookups_find_evicted_entries_while_the_tail_stays_bounded() {
+        let dir = tempfile::tempdir().unwrap();
+        let cache = FileCache::new(RealFs::shared(), 1);
+        let index = IndexFile::<4>::new(&cache, cache.handle(dir.path().join("index")), true);
+        let newest = AtomicU32::new(0);
+
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                for entry in (2..=4_000u32).step_by(2) {
+                    index.push(&entry.to_be_bytes());
+                    index.spill().unwrap();
+                    newest.store(entry, Ordering::Release);
+                    assert!(index.entries.read().as_ref().unwrap().tail.len() < MAX_TAIL_BYTES);
+                }
+            });
+            let mut is_last_pass = false;
+            while !is_last_pass {
+                is_last_pass = writer.is_finished();
+                for target in 0..newest.load(Ordering::Acquire) {
+                    assert_eq!(floor(&index, target, &[]), (target >= 2).then_some(target / 2 * 2));
+                }
+            }
+        });
+    }
+
+    #[test]
+    fn an_index_is_rebuilt_if_its_file_disappears() {
+        let dir = tempfile::tempdir().unwrap();
+        let cache = FileCache::new(RealFs::shared(), 1);
+        let index = IndexFile::<4>::new(&cache, cache.handle(dir.path().join("index")), true);
+        let entries: Vec<u8> = (0..100u32).flat_map(u32::to_be_bytes).collect();
+        index.set(entries.clone());
+        index.spill().unwrap();
+
+        std::fs::remove_file(dir.path().join("index")).unwrap();
+        assert_eq!(floor(&index, 7, &entries), Some(7));
     }
 }

@@ -13,6 +13,7 @@
 //!     00000000000000001234.producers       producer_history.rs; producer_recovery.rs reads both
 //!     leader-epoch-checkpoint              leader_epoch.rs
 //!     partition.metadata                   partition_metadata.rs
+//!     segment-checkpoint                   segment_checkpoint.rs
 //! ```
 //! A [`Log`] has one writer and any number of [`LogReader`]s. Reads return slices of the mapped segment. All disk
 //! access goes through a [`FileSystem`](fs::FileSystem), and each format documents in its own file what a crash leaves.
@@ -25,6 +26,7 @@ pub mod checkpoint;
 mod compact;
 mod config;
 pub mod dir;
+pub mod disk_space;
 mod error;
 pub mod fs;
 mod index_file;
@@ -33,7 +35,6 @@ mod page_cache;
 mod point_in_time;
 mod snapshot;
 // The module is named after the type in it.
-pub mod disk_space;
 #[allow(clippy::module_inception)]
 mod log;
 pub mod meta_properties;
@@ -51,6 +52,7 @@ mod recovery;
 mod retention;
 mod roll;
 mod segment;
+mod segment_checkpoint;
 mod shared;
 mod tier;
 pub mod time_index;

@@ -78,6 +78,20 @@ pub(super) struct ActiveSegment {
     pub(super) created: Timestamp,
     /// Whether the space of the next segment was reserved.
     pub(super) reserved: bool,
+    /// The segment's size at its last checkpoint.
+    pub(super) checkpointed_size: u64,
+}
+
+impl ActiveSegment {
+    /// Returns the state of an empty segment.
+    pub(super) fn new(created: Timestamp) -> ActiveSegment {
+        ActiveSegment { since_index: 0, first_timestamp: None, created, reserved: false, checkpointed_size: 0 }
+    }
+
+    /// Returns the state of an existing segment. The distance to its last index entry is unknown, so the next batch gets one.
+    pub(super) fn reopened(created: Timestamp) -> ActiveSegment {
+        ActiveSegment { since_index: usize::MAX / 2, ..ActiveSegment::new(created) }
+    }
 }
 
 /// The state that the writer publishes to readers.

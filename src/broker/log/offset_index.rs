@@ -9,10 +9,8 @@
 //! An entry contains the *last* offset of a batch, relative to the segment's base offset, and the position in the file
 //! where that batch begins. The index of `base.log` is `base.index`.
 //!
-//! Crash: the file is written when the segment is flushed, rolled or closed. Until then its entries are in memory only.
-//! After a crash, the file may lack entries or end in garbage. Segments after the recovery point are scanned and their
-//! indexes rebuilt; before the recovery point, the indexes are synced. An index that is missing, or not ascending
-//! within its segment, is rebuilt on first use.
+//! Crash: the file may lack entries or end in garbage. Entries before the recovery point are synced, and later ones are
+//! rebuilt from the batches. An index that is missing, or not ascending within its segment, is rebuilt on first use.
 
 use strandline_common::ids::Offset;
 
@@ -34,6 +32,13 @@ pub fn encode(base: Offset, entry: OffsetIndexEntry) -> [u8; ENTRY_LEN] {
     bytes[..4].copy_from_slice(&((entry.offset - base) as u32).to_be_bytes());
     bytes[4..].copy_from_slice(&entry.position.to_be_bytes());
     bytes
+}
+
+/// Parses an entry of the segment that begins at offset `base`.
+pub(crate) fn decode(base: Offset, bytes: &[u8; ENTRY_LEN]) -> OffsetIndexEntry {
+    let [o0, o1, o2, o3, p0, p1, p2, p3] = *bytes;
+    let offset = base + i64::from(u32::from_be_bytes([o0, o1, o2, o3]));
+    OffsetIndexEntry { offset, position: u32::from_be_bytes([p0, p1, p2, p3]) }
 }
 
 /// A view of an index's bytes as entries.
@@ -68,21 +73,13 @@ impl<'a> OffsetIndex<'a> {
     }
 
     fn decode(&self, bytes: &[u8; ENTRY_LEN]) -> OffsetIndexEntry {
-        let [o0, o1, o2, o3, p0, p1, p2, p3] = *bytes;
-        let offset = self.base + i64::from(u32::from_be_bytes([o0, o1, o2, o3]));
-        OffsetIndexEntry { offset, position: u32::from_be_bytes([p0, p1, p2, p3]) }
+        decode(self.base, bytes)
     }
 
     /// Returns the position from which to search for `offset`: the batch of the last entry at or before it, or the
     /// segment's start.
     pub fn floor(&self, offset: Offset) -> u32 {
         let after = self.entries.partition_point(|entry| self.decode(entry).offset <= offset);
-        self.get(after.wrapping_sub(1)).map_or(0, |entry| entry.position)
-    }
-
-    /// Returns the largest indexed batch position that is at most `position`.
-    pub(crate) fn floor_position(&self, position: u32) -> u32 {
-        let after = self.entries.partition_point(|entry| self.decode(entry).position <= position);
         self.get(after.wrapping_sub(1)).map_or(0, |entry| entry.position)
     }
 
@@ -114,7 +111,6 @@ mod tests {
         let bytes = index(&[(104, 0), (110, 5000), (190, 9000)]);
         let index = OffsetIndex::new(100, &bytes);
         assert_eq!([100, 104, 109, 110, 500].map(|offset| index.floor(offset)), [0, 0, 0, 5000, 9000]);
-        assert_eq!([0, 4999, 5000, 20_000].map(|position| index.floor_position(position)), [0, 0, 5000, 9000]);
     }
 
     #[test]

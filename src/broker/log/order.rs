@@ -21,6 +21,11 @@ impl OffsetOrderCheck {
         OffsetOrderCheck { base, next: base }
     }
 
+    /// Resumes a walk at the batch that begins at or after offset `next`.
+    pub(super) fn resume(base: Offset, next: Offset) -> OffsetOrderCheck {
+        OffsetOrderCheck { base, next }
+    }
+
     /// Returns the offset after the last accepted batch.
     pub(super) fn next(&self) -> Offset {
         self.next

@@ -4,7 +4,7 @@
 //! records. Appends to that file wait meanwhile: on ext4, at 150 MB/s, for up to 0.4 s. So a log that fills half of its
 //! segment within a minute gets a file that has all its space already, made in the background. It becomes the next
 //! segment. A segment that began without such a file gets its space in one call, if it fills its first sixteenth at that rate.
-//! Other logs take no space in advance.
+//! Other logs take no space in advance. A log that slows down returns the space.
 //!
 //! Crash: the name of a reserved file ends in `.tmp`, so opening the log removes it. The space that a segment does not use
 //! is freed when the segment is closed before it is full, also if that happens only after a crash.
@@ -13,6 +13,7 @@ use std::path::PathBuf;
 
 use strandline_common::ids::Timestamp;
 
+use super::error::StorageError;
 use super::fs::remove_if_exists;
 use super::log::Log;
 use super::segment::Segment;
@@ -47,6 +48,22 @@ impl Log {
             self.active.reserved = true;
             self.handles.fs().reserve(&self.reserved_file(), limit);
         }
+    }
+
+    /// Returns preallocated space if the active segment is older than a fast log's would be at `now`.
+    ///
+    /// # Errors
+    /// The segment cannot be truncated to its size.
+    pub fn release_preallocation(&mut self, now: Timestamp) -> Result<(), StorageError> {
+        let is_fast = now.saturating_sub(self.active.created) < 2 * FAST_MS;
+        if is_fast || self.closed || self.failed || self.handles.fs().remote().is_some() {
+            return Ok(());
+        }
+
+        self.free_reserved_file();
+        self.active.reserved = false;
+        let segment = self.active_segment();
+        segment.release_preallocation().map_err(StorageError::io("releasing the unused space of", &segment.path()))
     }
 
     /// Gives a segment that has no file yet the reserved one, if it is ready.

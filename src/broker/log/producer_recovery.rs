@@ -14,6 +14,7 @@ use super::fs::file_cache::FileCache;
 use super::fs::{read_file, remove_if_exists};
 use super::producer_state::ProducerStates;
 use super::segment::{Segment, TXN_INDEX};
+use super::segment_checkpoint::SegmentCheckpoint;
 use super::transaction_index::{self, AbortedTxn};
 use super::{producer_history, producer_snapshot};
 
@@ -28,9 +29,10 @@ pub(super) fn load_producers(
     segments: &[Arc<Segment>],
     log_end: Offset,
     trust_absence: bool,
+    checkpoint: Option<SegmentCheckpoint>,
     notes: &mut Vec<String>,
 ) -> Result<(ProducerStates, Vec<AbortedTxn>, Offset), StorageError> {
-    let found = find_producers(handles, dir, segments, log_end, trust_absence, notes)?;
+    let found = find_producers_from(handles, dir, segments, log_end, trust_absence, checkpoint, notes)?;
     for path in &found.bad {
         remove_if_exists(handles.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
     }
@@ -72,6 +74,19 @@ pub(super) fn find_producers(
     trust_absence: bool,
     notes: &mut Vec<String>,
 ) -> Result<RecoveredProducers, StorageError> {
+    find_producers_from(handles, dir, segments, log_end, trust_absence, None, notes)
+}
+
+/// As [`find_producers`], but starts from `checkpoint` if there is one.
+fn find_producers_from(
+    handles: &FileCache,
+    dir: &Path,
+    segments: &[Arc<Segment>],
+    log_end: Offset,
+    trust_absence: bool,
+    checkpoint: Option<SegmentCheckpoint>,
+    notes: &mut Vec<String>,
+) -> Result<RecoveredProducers, StorageError> {
     let fs = handles.fs().as_ref();
     let mut bad = Vec::new();
     let names = fs.list(dir).map_err(StorageError::io("listing", dir))?;
@@ -106,7 +121,8 @@ pub(super) fn find_producers(
         }
     }
     let snapshot_at = found.as_ref().map_or(-1, |(offset, _)| *offset);
-    let (from, mut states) = match found {
+    let checkpoint = checkpoint.map(|checkpoint| (checkpoint.end_offset, checkpoint.producers));
+    let (from, mut states) = match checkpoint.or(found) {
         Some(found) => found,
         None if trust_absence => (log_end, ProducerStates::new()),
         None => (0, ProducerStates::new()),

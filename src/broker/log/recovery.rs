@@ -4,7 +4,7 @@
 //! it. Otherwise the segments that reach past the recovery point are scanned, and each batch's length and CRC is
 //! checked. At the first bad batch the log is truncated, and everything after it is dropped. The indexes of scanned
 //! segments are rebuilt. The producer state is restored from the last snapshot and the batches after it, and the leader
-//! epochs from their file and the batches.
+//! epochs from their file and the batches. A [`SegmentCheckpoint`] lets all of this begin in the middle of a segment.
 //!
 //! Leftover files have Kafka's names. `.deleted` (a removed segment), `.cleaned` and `.tmp` (unfinished files) are
 //! removed. A `.swap` file (a complete compacted segment) replaces the segments that it was made of.
@@ -30,6 +30,7 @@ use super::producer_recovery::load_producers;
 use super::producer_snapshot;
 use super::producer_state::ProducerStates;
 use super::segment::{self, INDEX, LOG, SUFFIXES, Segment, SegmentConfig, TIME_INDEX, TXN_INDEX};
+use super::segment_checkpoint::{self, SegmentCheckpoint};
 use super::transaction_index::AbortedTxn;
 use super::verification::Verifications;
 
@@ -39,7 +40,8 @@ impl Log {
     /// # Errors
     /// File system errors. Damage is repaired.
     pub fn open(options: LogOptions) -> Result<(Log, RecoveryReport), StorageError> {
-        LogLoader { report: RecoveryReport::default(), options, snapshot_at: -1, is_new: false }.open()
+        LogLoader { report: RecoveryReport::default(), options, snapshot_at: -1, is_new: false, checkpoint: None }
+            .open()
     }
 }
 
@@ -48,6 +50,8 @@ struct LogLoader {
     report: RecoveryReport,
     snapshot_at: Offset,
     is_new: bool,
+    /// The checkpoint from which recovery has resumed.
+    checkpoint: Option<SegmentCheckpoint>,
 }
 
 impl LogLoader {
@@ -84,8 +88,11 @@ impl LogLoader {
         epochs.truncate_from_end(log_end);
         epochs.truncate_from_start(log_start);
         let clean = self.options.clean;
+        // A later segment begins with a newer producer snapshot.
+        let active_base = segments.last().map(|segment| segment.base_offset());
+        let checkpoint = self.checkpoint.take().filter(|checkpoint| Some(checkpoint.base_offset) == active_base);
         let (mut producers, aborted, snapshot_at) =
-            load_producers(&self.options.handles, &dir, &segments, log_end, clean, &mut self.report.notes)?;
+            load_producers(&self.options.handles, &dir, &segments, log_end, clean, checkpoint, &mut self.report.notes)?;
         // The newest files are certain to be synced only after a clean shutdown.
         if clean {
             self.snapshot_at = snapshot_at;
@@ -142,8 +149,7 @@ impl LogLoader {
             config,
             shared: Arc::new(shared),
             segments,
-            // The distance to the last index entry is unknown, so the next batch gets an entry.
-            active: ActiveSegment { since_index: usize::MAX / 2, first_timestamp: None, created, reserved: false },
+            active: ActiveSegment::reopened(created),
             producers,
             verifications: Verifications::default(),
             epochs,
@@ -258,6 +264,10 @@ impl LogLoader {
         let bases: Vec<(Offset, u64)> = sizes.into_iter().collect();
         let mut segments = Vec::with_capacity(bases.len());
         let mut cut = false;
+        let has_checkpoint = !self.options.clean && names.iter().any(|name| name == segment_checkpoint::FILE);
+        // Without their file, the leader epochs must be read from all batches.
+        let mut checkpoint =
+            if has_checkpoint && !is_missing { SegmentCheckpoint::read(self.fs(), &dir)? } else { None };
         for (index, (base, size)) in bases.iter().copied().enumerate() {
             let shape = shape(&self.options.config);
             let safe = bases.get(index + 1).is_some_and(|(next, _)| *next <= self.options.recovery_point);
@@ -271,7 +281,9 @@ impl LogLoader {
                 let segment = Segment::open(&self.options.handles, &dir, base, size, shape);
                 segments.push(Arc::new(segment));
             } else {
-                let (segment, end, whole) = self.scan(base, size, epochs)?;
+                let is_partly_synced = base < self.options.recovery_point;
+                let checkpoint = checkpoint.take_if(|checkpoint| is_partly_synced && checkpoint.base_offset == base);
+                let (segment, end, whole) = self.scan(base, size, checkpoint, epochs)?;
                 cut = !whole;
                 segments.push(Arc::new(segment));
                 // A segment begins where the previous one ends, so a gap is data lost in a power loss. Compaction
@@ -286,6 +298,9 @@ impl LogLoader {
                     cut = true;
                 }
             }
+        }
+        if has_checkpoint && self.checkpoint.is_none() {
+            SegmentCheckpoint::remove(self.fs(), &dir)?;
         }
         if let Some(last) = segments.last() {
             self.unshare_file(last)?;
@@ -318,23 +333,39 @@ impl LogLoader {
         Ok(())
     }
 
-    /// Checks each batch of a segment, truncates it at the first bad one, and rebuilds its indexes. Returns the
-    /// segment, its end offset, and whether it was complete.
+    /// Checks and indexes each batch of a segment after `checkpoint`, and truncates the segment at the first bad one. Returns
+    /// the segment, its end offset, and whether it was complete.
     fn scan(
         &mut self,
         base: Offset,
         size: u64,
+        checkpoint: Option<SegmentCheckpoint>,
         epochs: &mut LeaderEpochs,
     ) -> Result<(Segment, Offset, bool), StorageError> {
         let (dir, shape) = (self.options.dir.clone(), shape(&self.options.config));
-        let segment = Segment::open_unindexed(&self.options.handles, &dir, base, size, shape);
+        let mut segment = Segment::open_unindexed(&self.options.handles, &dir, base, size, shape);
         let path = segment.path();
-        let bytes = segment.slice(0, size).map_err(StorageError::io("reading", &path))?;
+
+        let mut start = 0;
+        let mut order = OffsetOrderCheck::new(base);
+        if let Some(checkpoint) = checkpoint
+            && checkpoint
+                .restore(&self.options.handles, &dir, &mut segment)
+                .map_err(StorageError::io("reading", &path))?
+        {
+            start = checkpoint.size;
+            order = OffsetOrderCheck::resume(base, checkpoint.end_offset);
+            self.checkpoint = Some(checkpoint);
+        }
+
+        let bytes = segment.slice(start.into(), size).map_err(StorageError::io("reading", &path))?;
         let SegmentCheck { good, next, bad } =
-            check(&bytes, base, |batch| epochs.found(batch.partition_leader_epoch(), batch.base_offset()));
+            check_in_order(&bytes, order, |batch| epochs.found(batch.partition_leader_epoch(), batch.base_offset()));
+        let good = u64::from(start) + good;
         drop(bytes);
         self.report.segments_scanned += 1;
-        self.report.bytes_scanned += size;
+        self.report.bytes_scanned += size - u64::from(start);
+
         if let Some(text) = &bad {
             self.report.truncated_at = Some(next);
             self.report.dropped_bytes += size - good;
@@ -349,7 +380,9 @@ impl LogLoader {
             epochs.truncate_from_end(next);
         }
         segment.publish(good);
-        segment.rebuild_indexes().map_err(StorageError::io("reading", &path))?;
+        let indexed = if start == 0 { segment.rebuild_indexes() } else { segment.extend_indexes(start) };
+        indexed.map_err(StorageError::io("reading", &path))?;
+        segment.spill_indexes();
         Ok((segment, next, bad.is_none()))
     }
 
@@ -421,8 +454,12 @@ pub(super) struct SegmentCheck {
 
 /// Checks the batches in `bytes`, a segment that begins at `base`, and calls `visit` for each one before the first bad
 /// one.
-pub(super) fn check(bytes: &[u8], base: Offset, mut visit: impl FnMut(&Batch<'_>)) -> SegmentCheck {
-    let (mut order, mut good) = (OffsetOrderCheck::new(base), 0);
+pub(super) fn check(bytes: &[u8], base: Offset, visit: impl FnMut(&Batch<'_>)) -> SegmentCheck {
+    check_in_order(bytes, OffsetOrderCheck::new(base), visit)
+}
+
+fn check_in_order(bytes: &[u8], mut order: OffsetOrderCheck, mut visit: impl FnMut(&Batch<'_>)) -> SegmentCheck {
+    let mut good = 0;
     for batch in batches(bytes) {
         let whole = batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(|error| error.to_string());
         match whole.and_then(|batch| order.take(&batch).map(|()| batch)) {

@@ -6,8 +6,7 @@
 //!
 //! Crash: a roll syncs nothing. The recovery point moves only after a flush has synced batches, indexes, epochs and
 //! names up to it, in that order. Opening the log scans everything after the recovery point. To keep this part small,
-//! the replica manager regularly flushes closed segments ([`Log::flush_closed_job`]), as Apache Kafka does after each
-//! roll.
+//! the replica manager regularly runs a [`Log::checkpoint_job`].
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,6 +19,7 @@ use super::fs::{Durability, FileSystem, VolumeSpace, replace_file};
 use super::leader_epoch::{self, LeaderEpochs};
 use super::log::{ActiveSegment, Log};
 use super::segment::Segment;
+use super::segment_checkpoint::SegmentCheckpoint;
 use super::{producer_history, producer_snapshot};
 
 const MIB: u64 = 1 << 20;
@@ -47,6 +47,8 @@ pub struct FlushResult {
     cuts: u64,
     /// The leader epochs, if their file had been written but not synced.
     epochs: Option<LeaderEpochs>,
+    /// The checkpoint to write, once its records are synced.
+    checkpoint: Option<Box<SegmentCheckpoint>>,
 }
 
 /// Syncs the names in a log's folder, and the name of the folder itself, which may be just as new.
@@ -255,7 +257,7 @@ impl Log {
             self.count_rest(&old);
         }
         self.segments.push(Arc::new(segment));
-        self.active = ActiveSegment { since_index: 0, first_timestamp: None, created: now, reserved: false };
+        self.active = ActiveSegment::new(now);
         self.publish_segments();
         Ok(())
     }
@@ -285,26 +287,41 @@ impl Log {
         if self.failed { None } else { self.flush_job_up_to(grows_from) }
     }
 
+    /// Returns the job that bounds the work of crash recovery. It syncs the closed segments, and also syncs and checkpoints the
+    /// active segment if that has grown enough.
+    ///
+    /// # Errors
+    /// The active segment cannot be read.
+    pub fn checkpoint_job(&self) -> Result<Option<FlushJob>, StorageError> {
+        let Some(checkpoint) = self.capture_checkpoint()? else { return Ok(self.flush_closed_job()) };
+        let mut job = self.new_flush_job(self.log_end);
+        job.synced.checkpoint = Some(Box::new(checkpoint));
+        Ok(Some(job))
+    }
+
     fn flush_job_up_to(&self, up_to: Offset) -> Option<FlushJob> {
-        (self.recovery_point < up_to).then(|| {
-            let concerned = |segment: &&Arc<Segment>| segment.size() > 0 && segment.base_offset() < up_to;
-            // Includes the segment that ends at the recovery point. It may have been closed, and its indexes completed,
-            // after its batches were synced.
-            let first = self.segments.partition_point(|segment| segment.base_offset() < self.recovery_point);
-            let segments = self.segments[first.saturating_sub(1)..].iter().filter(concerned).cloned().collect();
-            FlushJob {
-                segments,
-                handles: self.handles.clone(),
-                dir: self.dir.clone(),
-                removed: self.recovery_point < self.segments[0].base_offset(),
-                is_first: self.recovery_point <= self.segments[0].base_offset(),
-                synced: FlushResult {
-                    up_to,
-                    cuts: self.cuts,
-                    epochs: self.epochs.is_only_unsynced().then(|| self.epochs.clone()),
-                },
-            }
-        })
+        (self.recovery_point < up_to).then(|| self.new_flush_job(up_to))
+    }
+
+    fn new_flush_job(&self, up_to: Offset) -> FlushJob {
+        let concerned = |segment: &&Arc<Segment>| segment.size() > 0 && segment.base_offset() < up_to;
+        // Includes the segment that ends at the recovery point. It may have been closed, and its indexes completed,
+        // after its batches were synced.
+        let first = self.segments.partition_point(|segment| segment.base_offset() < self.recovery_point);
+        let segments = self.segments[first.saturating_sub(1)..].iter().filter(concerned).cloned().collect();
+        FlushJob {
+            segments,
+            handles: self.handles.clone(),
+            dir: self.dir.clone(),
+            removed: self.recovery_point < self.segments[0].base_offset(),
+            is_first: self.recovery_point <= self.segments[0].base_offset(),
+            synced: FlushResult {
+                up_to,
+                cuts: self.cuts,
+                epochs: self.epochs.is_only_unsynced().then(|| self.epochs.clone()),
+                checkpoint: None,
+            },
+        }
     }
 
     /// Moves the recovery point to the offset that [`FlushJob::run`] returned. If the log was truncated in the
@@ -318,7 +335,7 @@ impl Log {
     /// point stays.
     pub fn flushed(&mut self, ran: Result<FlushResult, StorageError>, now: Timestamp) -> Result<(), StorageError> {
         self.failed |= matches!(ran, Err(StorageError::SyncFailed { .. }));
-        let FlushResult { up_to, cuts, epochs } = ran?;
+        let FlushResult { up_to, cuts, epochs, checkpoint } = ran?;
         self.check_synced()?;
         if cuts != self.cuts {
             return Ok(());
@@ -332,7 +349,7 @@ impl Log {
         if up_to > self.active_segment().base_offset() || up_to == self.log_end {
             self.last_flush = now;
         }
-        Ok(())
+        checkpoint.filter(|_| !self.closed).map_or(Ok(()), |checkpoint| self.write_checkpoint(&checkpoint))
     }
 
     /// Syncs everything that was appended.

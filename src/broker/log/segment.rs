@@ -14,6 +14,8 @@
 //!
 //! This module does not know about producers, leader epochs and retention.
 
+mod indexes;
+
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,9 +30,9 @@ use super::error::StorageError;
 use super::fs::file_cache::{CachedFile, FileCache};
 use super::fs::{Durability, MappedFile, OpenMode, remove_if_exists};
 use super::index_file::IndexFile;
-use super::offset_index::{self, OffsetIndex};
+use super::offset_index;
 use super::order::OffsetOrderCheck;
-use super::time_index::{self, TimeIndex};
+use super::time_index;
 
 /// The suffixes of a segment's files, after the base offset.
 pub(crate) const SUFFIXES: [&str; 4] = [LOG, INDEX, TIME_INDEX, TXN_INDEX];
@@ -60,8 +62,8 @@ pub(crate) struct Segment {
     base_offset: Offset,
     log: Arc<CachedFile>,
     handles: FileCache,
-    offset_index: IndexFile,
-    time_index: IndexFile,
+    offset_index: IndexFile<{ offset_index::ENTRY_LEN }>,
+    time_index: IndexFile<{ time_index::ENTRY_LEN }>,
     /// The published size of the file.
     size: AtomicU64,
     /// The largest timestamp and the last offset of its batch, if known.
@@ -106,18 +108,16 @@ impl Segment {
         shape: SegmentConfig,
         fresh: bool,
     ) -> Segment {
-        let index = |suffix| {
-            let handle = handles.handle(path(dir, base_offset, suffix));
-            // The index files of an empty segment may be those from before a truncation.
-            if fresh || size == 0 { IndexFile::fresh(handles, handle) } else { IndexFile::closed(handles, handle) }
-        };
+        let file = |suffix| handles.handle(path(dir, base_offset, suffix));
+        // The index files of an empty segment may be those from before a truncation.
+        let is_unindexed = fresh || size == 0;
 
         Segment {
             base_offset,
-            log: handles.handle(path(dir, base_offset, LOG)),
+            log: file(LOG),
             handles: handles.clone(),
-            offset_index: index(INDEX),
-            time_index: index(TIME_INDEX),
+            offset_index: IndexFile::new(handles, file(INDEX), is_unindexed),
+            time_index: IndexFile::new(handles, file(TIME_INDEX), is_unindexed),
             size: AtomicU64::new(size),
             max_timestamp: Mutex::new(None),
             map_len: shape.map_len,
@@ -269,94 +269,6 @@ impl Segment {
         self.size.store(size, Ordering::Release);
     }
 
-    /// Updates the indexes with a batch. `needs_entry` says whether it gets an entry.
-    pub(crate) fn index_batch(&self, batch: &BatchInfo, needs_entry: bool) {
-        let mut max = self.max_timestamp.lock();
-        if max.is_none_or(|max| batch.max_timestamp > max.timestamp) {
-            *max = Some(time_index::TimeIndexEntry { timestamp: batch.max_timestamp, offset: batch.last_offset });
-        }
-
-        if needs_entry {
-            let entry = offset_index::OffsetIndexEntry { offset: batch.last_offset, position: batch.position };
-            self.offset_index.push(&offset_index::encode(self.base_offset, entry));
-            if let Some(max) = *max {
-                self.push_time_entry(max);
-            }
-        }
-    }
-
-    /// Adds a time index entry, unless the last entry has the same or a later timestamp.
-    fn push_time_entry(&self, entry: time_index::TimeIndexEntry) {
-        let last_entry =
-            self.time_index.with(|_| true, || Ok(Vec::new()), |bytes| TimeIndex::new(self.base_offset, bytes).last());
-        if entry.timestamp >= 0 && !matches!(last_entry, Ok(Some(last)) if last.timestamp >= entry.timestamp) {
-            self.time_index.push(&time_index::encode(self.base_offset, entry));
-        }
-    }
-
-    /// Returns the size of the larger index in bytes.
-    pub(crate) fn index_len(&self) -> usize {
-        self.offset_index.len().max(self.time_index.len())
-    }
-
-    /// Calls `lookup` with the offset index, rebuilding it first if its file is missing or invalid.
-    fn with_offset_index<T>(&self, lookup: impl FnOnce(OffsetIndex<'_>) -> T) -> io::Result<T> {
-        let base = self.base_offset;
-        let is_valid = |bytes: &[u8]| {
-            let index = OffsetIndex::new(base, bytes);
-            index.is_sound(self.size()) && index.last().is_none_or(|last| self.entry_matches_log(last))
-        };
-        self.offset_index.with(is_valid, || Ok(self.build_indexes()?.0), |bytes| lookup(OffsetIndex::new(base, bytes)))
-    }
-
-    /// Returns whether the batch of an index entry is at the entry's position.
-    fn entry_matches_log(&self, entry: offset_index::OffsetIndexEntry) -> bool {
-        let bytes = self.sparse_slice(entry.position.into(), self.size(), INITIAL_WINDOW_BYTES);
-        bytes.is_ok_and(|bytes| Batch::parse(&bytes).is_ok_and(|batch| batch.last_offset() == entry.offset))
-    }
-
-    /// Calls `lookup` with the time index, rebuilding it first if its file is missing or invalid.
-    fn with_time_index<T>(&self, lookup: impl FnOnce(TimeIndex<'_>) -> T) -> io::Result<T> {
-        let base = self.base_offset;
-        let is_valid =
-            |bytes: &[u8]| TimeIndex::new(base, bytes).is_sound(i64::MAX) && (!bytes.is_empty() || self.size() == 0);
-        self.time_index.with(is_valid, || Ok(self.build_indexes()?.1), |bytes| lookup(TimeIndex::new(base, bytes)))
-    }
-
-    /// Walks all batches and returns the entries of both indexes.
-    pub(crate) fn build_indexes(&self) -> io::Result<(Vec<u8>, Vec<u8>)> {
-        let mut offset_index = Vec::new();
-        let mut time_index = Vec::new();
-        let mut bytes_since_entry = 0;
-        let mut max = time_index::TimeIndexEntry { timestamp: -1, offset: self.base_offset };
-        let mut last_indexed_timestamp = -1;
-
-        let mut push_time_entry = |max: time_index::TimeIndexEntry| {
-            if max.timestamp > last_indexed_timestamp {
-                last_indexed_timestamp = max.timestamp;
-                time_index.extend_from_slice(&time_index::encode(self.base_offset, max));
-            }
-        };
-
-        self.walk(0, |info| {
-            if info.max_timestamp > max.timestamp {
-                max = time_index::TimeIndexEntry { timestamp: info.max_timestamp, offset: info.last_offset };
-            }
-            if bytes_since_entry > self.index_interval {
-                bytes_since_entry = 0;
-                let entry = offset_index::OffsetIndexEntry { offset: info.last_offset, position: info.position };
-                offset_index.extend_from_slice(&offset_index::encode(self.base_offset, entry));
-                push_time_entry(max);
-            }
-            bytes_since_entry += info.size;
-            true
-        })?;
-
-        // The last entry must hold the segment's largest timestamp, because `max_timestamp` reads it from there.
-        push_time_entry(max);
-        Ok((offset_index, time_index))
-    }
-
     /// Calls `visit` for each batch from `position` on, until it returns `false`. A batch must begin at `position`.
     pub(crate) fn walk(&self, position: u32, mut visit: impl FnMut(BatchInfo) -> bool) -> io::Result<()> {
         self.walk_batches(position, |batch_position, batch| visit(BatchInfo::new(batch, batch_position)))
@@ -400,7 +312,7 @@ impl Segment {
 
     /// Returns the batch that contains `offset`, or the next one after it.
     pub(crate) fn find(&self, offset: Offset) -> io::Result<Option<BatchInfo>> {
-        let start_position = self.with_offset_index(|index| index.floor(offset))?;
+        let start_position = self.position_before(offset)?;
 
         let mut matching_batch = None;
         let mut seek = |start_position| {
@@ -421,20 +333,10 @@ impl Segment {
         Ok(matching_batch)
     }
 
-    /// Returns the position from which to walk to reach `offset`.
-    pub(crate) fn position_before(&self, offset: Offset) -> io::Result<u32> {
-        self.with_offset_index(|index| index.floor(offset))
-    }
-
-    /// Returns a position at or before `position` where a batch begins, according to the index alone.
-    pub(crate) fn floor_position(&self, position: u32) -> io::Result<u32> {
-        self.with_offset_index(|index| index.floor_position(position))
-    }
-
     /// Returns the offset after the last batch.
     pub(crate) fn next_offset(&self) -> io::Result<Offset> {
         let mut next_offset = self.base_offset;
-        let start_position = self.with_offset_index(|index| index.floor(Offset::MAX))?;
+        let start_position = self.position_before(Offset::MAX)?;
         self.walk(start_position, |info| {
             next_offset = info.last_offset + 1;
             true
@@ -449,15 +351,16 @@ impl Segment {
             return Ok(Some(max));
         }
 
-        let last = self.with_time_index(|index| index.last())?;
+        let last = self.last_time_entry(|_| true)?;
         *self.max_timestamp.lock() = last;
         Ok(last)
     }
 
     /// Returns the first batch at or after `offset` that has a timestamp at or after `timestamp`.
     pub(crate) fn find_timestamp(&self, timestamp: Timestamp, offset: Offset) -> io::Result<Option<BatchInfo>> {
-        let floor = self.with_time_index(|index| index.floor(timestamp))?.max(offset);
-        let start_position = self.with_offset_index(|index| index.floor(floor))?;
+        let earlier = self.last_time_entry(|indexed| indexed < timestamp)?;
+        let floor = earlier.map_or(self.base_offset, |entry| entry.offset).max(offset);
+        let start_position = self.position_before(floor)?;
 
         let mut matching_batch = None;
         self.walk(start_position, |info| {
@@ -502,12 +405,6 @@ impl Segment {
         Ok(())
     }
 
-    /// Writes the missing entries to the index files.
-    pub(crate) fn flush_indexes(&self, durability: Durability) -> io::Result<()> {
-        self.offset_index.flush(durability)?;
-        self.time_index.flush(durability)
-    }
-
     /// Records that the segment's index of aborted transactions has an entry.
     pub(crate) fn mark_has_aborted(&self) {
         self.has_aborted.store(true, Ordering::Release);
@@ -526,13 +423,18 @@ impl Segment {
         }
     }
 
+    /// Returns preallocated disk space to the file system.
+    pub(crate) fn release_preallocation(&self) -> io::Result<()> {
+        if self.is_preallocated.swap(false, Ordering::AcqRel) { self.truncate_unpublished() } else { Ok(()) }
+    }
+
     /// Closes the segment for appends: completes the time index and releases the in-memory indexes.
     ///
     /// Preallocated space is released unless the segment is full, where the gain would not justify stalling the next append.
     pub(crate) fn seal(&self, durability: Durability) -> io::Result<()> {
         let is_full = self.size() >= self.map_len - self.map_len / FULL_SLACK_DIVISOR;
-        if self.is_preallocated.swap(false, Ordering::AcqRel) && !is_full {
-            self.truncate_unpublished()?;
+        if !is_full {
+            self.release_preallocation()?;
         }
 
         self.index_max_timestamp()?;
@@ -542,18 +444,10 @@ impl Segment {
         Ok(())
     }
 
-    /// Adds the entry of the largest timestamp so far to the time index.
-    pub(crate) fn index_max_timestamp(&self) -> io::Result<()> {
-        if let Some(max) = self.max_timestamp()? {
-            self.push_time_entry(max);
-        }
-        Ok(())
-    }
-
     /// Loads the index state that a closed segment needs to accept appends again.
     pub(crate) fn reopen(&self) -> io::Result<()> {
         self.max_timestamp()?;
-        self.with_offset_index(|_| ())
+        self.position_before(Offset::MAX).map(drop)
     }
 
     /// Closes all files. The next use reopens them.
@@ -602,21 +496,6 @@ impl Segment {
                 handle.moved(dir.join(name));
             }
         }
-    }
-
-    /// Rebuilds both indexes after the file's content was found to differ from them.
-    pub(crate) fn rebuild_indexes(&self) -> io::Result<()> {
-        let (offset_index, time_index) = self.build_indexes()?;
-        self.set_indexes(offset_index, time_index);
-        Ok(())
-    }
-
-    /// Replaces the entries of both indexes with those from [`Segment::build_indexes`].
-    pub(crate) fn set_indexes(&self, offset_index: Vec<u8>, time_index: Vec<u8>) {
-        let last = TimeIndex::new(self.base_offset, &time_index).last();
-        self.offset_index.set(offset_index);
-        self.time_index.set(time_index);
-        *self.max_timestamp.lock() = last;
     }
 
     /// Returns the largest timestamp of the first batch, or `None` if the segment is empty.

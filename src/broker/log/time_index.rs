@@ -34,6 +34,13 @@ pub fn encode(base: Offset, entry: TimeIndexEntry) -> [u8; ENTRY_LEN] {
     bytes
 }
 
+/// Parses an entry of the segment that begins at offset `base`.
+pub(crate) fn decode(base: Offset, bytes: &[u8; ENTRY_LEN]) -> TimeIndexEntry {
+    let [t0, t1, t2, t3, t4, t5, t6, t7, o0, o1, o2, o3] = *bytes;
+    let offset = base + i64::from(u32::from_be_bytes([o0, o1, o2, o3]));
+    TimeIndexEntry { timestamp: i64::from_be_bytes([t0, t1, t2, t3, t4, t5, t6, t7]), offset }
+}
+
 /// A view of an index's bytes as entries.
 #[derive(Debug, Clone, Copy)]
 pub struct TimeIndex<'a> {
@@ -78,9 +85,7 @@ impl<'a> TimeIndex<'a> {
     }
 
     fn decode(&self, bytes: &[u8; ENTRY_LEN]) -> TimeIndexEntry {
-        let [t0, t1, t2, t3, t4, t5, t6, t7, o0, o1, o2, o3] = *bytes;
-        let offset = self.base + i64::from(u32::from_be_bytes([o0, o1, o2, o3]));
-        TimeIndexEntry { timestamp: i64::from_be_bytes([t0, t1, t2, t3, t4, t5, t6, t7]), offset }
+        decode(self.base, bytes)
     }
 }
 

@@ -18,6 +18,7 @@ use super::log::{ActiveSegment, Log};
 use super::producer_recovery::{find_producers, load_producers};
 use super::producer_state::ProducerStates;
 use super::segment::{self, LOG, Segment};
+use super::segment_checkpoint::SegmentCheckpoint;
 
 impl Log {
     /// Truncates the log so that it ends at `offset`. Returns `false` if it already ended there or before. A batch that
@@ -44,6 +45,7 @@ impl Log {
             let log_start = if self.config.tiered.is_some() { self.log_start.min(offset) } else { offset };
             self.restart(offset, log_start, now)?;
         } else {
+            SegmentCheckpoint::remove(self.handles.fs().as_ref(), &self.dir)?;
             let copy = self.copy_before(offset)?;
             self.cut(offset, copy, now).inspect_err(|_| self.failed = true)?;
         }
@@ -102,8 +104,7 @@ impl Log {
             return self.truncate_fully_and_start_at(self.local_log_start, now);
         }
         self.free_reserved_file();
-        self.active =
-            ActiveSegment { since_index: usize::MAX / 2, first_timestamp: None, created: now, reserved: false };
+        self.active = ActiveSegment::reopened(now);
         self.forget_from(end, now)
     }
 
@@ -115,6 +116,7 @@ impl Log {
         let base = old.base_offset();
         let segment = Segment::open_unindexed(&self.handles, &self.dir, base, keep, self.shape());
         segment.rebuild_indexes()?;
+        segment.spill_indexes();
         Ok(segment)
     }
 
@@ -142,6 +144,7 @@ impl Log {
     /// Removes all segments and continues at `offset`. Earlier records, from `log_start` on, are in the object store.
     pub(super) fn restart(&mut self, offset: Offset, log_start: Offset, now: Timestamp) -> Result<(), StorageError> {
         self.prepare_for_write()?;
+        SegmentCheckpoint::remove(self.handles.fs().as_ref(), &self.dir)?;
         while let Some(segment) = self.segments.pop() {
             let removed = segment.remove_all(self.handles.fs().as_ref(), &self.dir);
             if let Err(source) = removed {
@@ -153,7 +156,7 @@ impl Log {
         self.segments.push(Arc::new(Segment::create(&self.handles, &self.dir, offset, self.shape())));
         self.make_active_file().and_then(|()| self.sync_names()).inspect_err(|_| self.failed = true)?;
         self.free_reserved_file();
-        self.active = ActiveSegment { since_index: 0, first_timestamp: None, created: now, reserved: false };
+        self.active = ActiveSegment::new(now);
         (self.log_start, self.local_log_start, self.log_end) = (log_start, offset, offset);
         if log_start == offset {
             self.epochs.clear();
@@ -177,7 +180,7 @@ impl Log {
         self.snapshot_at = -1;
         let (mut notes, end) = (Vec::new(), self.log_end);
         let (mut producers, aborted, _) =
-            load_producers(&self.handles, &self.dir, &self.segments, end, false, &mut notes)?;
+            load_producers(&self.handles, &self.dir, &self.segments, end, false, None, &mut notes)?;
         producers.expire(now, self.config.producer_id_expiration_ms);
         self.producers = producers;
         *self.shared.aborted.write() = aborted;

@@ -378,15 +378,17 @@ impl ReplicaManager {
         self.trash.empty(now);
     }
 
-    /// Syncs the closed segments, one log after the other, without locking it. After a crash, recovery then only scans
-    /// the unsynced part. Apache Kafka does this after each roll. By the time of this call, the system has already
-    /// written most of the data.
-    pub fn flush_closed(&self, now: Timestamp) {
-        for partition in self.all_open() {
-            let Some(job) = partition.with_log(|log| log.flush_closed_job()) else { continue };
-            let ran = self.shared_state.stalls.sync(partition.id(), || job.run());
-            if let Err(error) = partition.with_log(|log| log.flushed(ran, now)) {
-                tracing::warn!(partition = %partition.id(), %error, "could not sync closed segments");
+    /// Syncs one log after another, so that crash recovery has little to scan, until `should_stop` returns `true`. A log is
+    /// not locked during its sync.
+    pub fn advance_recovery_points(&self, now: Timestamp, should_stop: impl Fn() -> bool) {
+        let sync = |partition: &Partition| {
+            let Some(job) = partition.with_log(|log| log.checkpoint_job())? else { return Ok(()) };
+            let result = self.shared_state.stalls.sync(partition.id(), || job.run());
+            partition.with_log(|log| log.flushed(result, now))
+        };
+        for partition in self.all_open().iter().take_while(|_| !should_stop()) {
+            if let Err(error) = sync(partition) {
+                tracing::warn!(partition = %partition.id(), %error, "could not sync a log");
             }
         }
     }
@@ -448,6 +450,11 @@ impl ReplicaManager {
         if at_once {
             self.dir.sync()?;
             all.iter().for_each(|partition| partition.with_log(|log| log.closed_safely()));
+        }
+        for partition in &all {
+            if let Err(error) = partition.with_log(|log| log.checkpoint_closed()) {
+                tracing::warn!(partition = %partition.id(), %error, "could not write a checkpoint");
+            }
         }
         self.checkpoint()?;
         match failed {

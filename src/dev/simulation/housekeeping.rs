@@ -37,8 +37,8 @@ impl World {
             0 => ("synced", partition.with_log(|log| log.flush(now))),
             1 => ("written down", manager.checkpoint()),
             2 => {
-                manager.flush_closed(now);
-                ("synced but for its last segment", Ok(()))
+                manager.advance_recovery_points(now, || false);
+                ("checkpointed", Ok(()))
             }
             3 => {
                 manager.enforce_retention(now);

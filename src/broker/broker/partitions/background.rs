@@ -7,13 +7,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_common::ids::TopicPartition;
+use strandline_common::ids::{Timestamp, TopicPartition};
 use strandline_config::broker as key;
 
 use crate::partitions::LocalPartitions;
 
 /// How often the trash of removed files is emptied, and log start offsets that have moved are saved.
 const TIDY_INTERVAL_MS: i64 = 1_000;
+/// How often logs that have slowed down return their preallocated space.
+const PREALLOCATION_INTERVAL_MS: i64 = 30_000;
 
 /// Starts all jobs.
 pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
@@ -23,6 +25,11 @@ pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
     every(partitions, |values| values.get(key::LOG_FLUSH_OFFSET_CHECKPOINT_INTERVAL_MS), LocalPartitions::checkpoint);
     every(partitions, |values| values.get(key::LOG_CLEANER_BACKOFF_MS), LocalPartitions::clean_logs);
     every(partitions, |_| TIDY_INTERVAL_MS, LocalPartitions::tidy);
+    every(
+        partitions,
+        |_| PREALLOCATION_INTERVAL_MS,
+        |partitions| partitions.release_preallocation(partitions.node.clock.now()),
+    );
     every(partitions, |values| values.get(key::REPLICA_LAG_TIME_MAX_MS) / 2, LocalPartitions::shrink_isrs);
     // 0 means never.
     let snapshots =
@@ -126,7 +133,16 @@ impl LocalPartitions {
     pub(crate) fn free_space(&self) {
         let spec = |id: &TopicPartition| self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
         self.replicas.open_stored(spec);
+        self.release_preallocation(Timestamp::MAX);
         self.replicas.free_space(self.node.clock.now());
+    }
+
+    fn release_preallocation(&self, now: Timestamp) {
+        for partition in self.replicas.all_open() {
+            if let Err(error) = partition.with_log(|log| log.release_preallocation(now)) {
+                tracing::warn!(partition = %partition.id(), %error, "could not release preallocated disk space");
+            }
+        }
     }
 
     /// Unlinks the removed files whose delay is over, and saves log start offsets and the numbers in the object store.
@@ -148,9 +164,9 @@ impl LocalPartitions {
         }
     }
 
-    /// Syncs closed segments and writes the recovery checkpoint, so that recovery after a crash begins there.
+    /// Syncs the logs and writes the recovery checkpoint, so that recovery after a crash begins there.
     fn checkpoint(&self) {
-        self.replicas.flush_closed(self.node.clock.now());
+        self.replicas.advance_recovery_points(self.node.clock.now(), || self.node.shutdown.has_begun());
         if let Err(error) = self.replicas.checkpoint() {
             tracing::warn!(%error, "could not write a checkpoint");
         }

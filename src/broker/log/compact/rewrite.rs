@@ -27,10 +27,10 @@ use crate::error::StorageError;
 use crate::fs::{File, OpenMode, remove_if_exists, with_suffix};
 use crate::log::shape;
 use crate::segment::{self, LOG, Segment};
-use crate::transaction_index::AbortedTxn;
 
-/// The memory overhead of a map entry, in bytes.
-const MAP_ENTRY: usize = 64;
+/// The peak memory overhead of a map entry, in bytes. While the table doubles, an entry accounts for 3 × 8/7 slots of 25
+/// bytes. The rest is the allocator's overhead for the key.
+const MAP_ENTRY: usize = 112;
 /// How many bytes are buffered before they are written.
 const WRITE_BYTES: usize = 1 << 20;
 
@@ -105,8 +105,10 @@ impl Compaction {
     }
 
     fn is_aborted(&self, batch: &Batch<'_>) -> bool {
-        let within = |txn: &AbortedTxn| (txn.first_offset..=txn.last_offset).contains(&batch.base_offset());
-        batch.is_transactional() && self.aborted.iter().any(|txn| txn.producer_id == batch.producer_id() && within(txn))
+        let producer = batch.producer_id();
+        let mut ending_later = self.aborted_starts.range((producer, batch.base_offset())..=(producer, Offset::MAX));
+        // A producer's transactions do not overlap, so only the next one to end can contain the batch.
+        batch.is_transactional() && ending_later.next().is_some_and(|(_, first)| *first <= batch.base_offset())
     }
 
     /// Groups adjacent segments that fit into one segment even if no record is removed.

@@ -15,6 +15,8 @@ use parking_lot::Mutex;
 const MOST: usize = 64 << 20;
 /// When there are more, ranges are unmapped until this many bytes are left.
 const LEAST: usize = 32 << 20;
+/// The granularity of ranges: a multiple of every page size, and what Linux maps on one page fault.
+const BLOCK: usize = 64 << 10;
 
 /// The ranges of this process that readers are done with and that may still be mapped.
 static RANGES: Mutex<ResidentRanges> = Mutex::new(ResidentRanges { queue: VecDeque::new(), bytes: 0 });
@@ -46,6 +48,15 @@ impl ResidentRange {
 
 /// Records that a reader of `start..start + len` is done.
 pub(super) fn left(map: &Arc<MmapRaw>, start: usize, len: usize) {
+    // Only the blocks that the reader has passed count. Otherwise every small batch would cost a queue entry and a system
+    // call, and would unmap the page that the next fetch needs.
+    let end = (start + len) / BLOCK * BLOCK;
+    let start = start / BLOCK * BLOCK;
+    let len = end - start;
+    if len == 0 {
+        return;
+    }
+
     // Not `lock`: a process that was forked while another thread held the lock would wait for ever.
     let Some(mut ranges) = RANGES.try_lock() else { return unmap(map, start, len) };
     ranges.add(ResidentRange { map: Arc::downgrade(map), start, end: start + len });

@@ -1,6 +1,7 @@
 //! Tests of the log's guarantees: by example, against a model, and with a crash at each write.
 
 mod basics;
+mod checkpoints;
 mod compaction;
 mod copies;
 mod crash;

@@ -19,8 +19,8 @@ enum Step {
     },
     Roll,
     Flush,
-    /// Flushes all but the active segment. In the meantime, the log may be truncated and appended to.
-    FlushClosed {
+    /// Runs the periodic sync. In the meantime, the log may be truncated and appended to.
+    PeriodicSync {
         cut: Option<usize>,
     },
     Truncate {
@@ -53,7 +53,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (0i64..50).prop_map(|leap| Step::Follow { leap }),
         1 => Just(Step::Roll),
         1 => Just(Step::Flush),
-        2 => prop::option::of(0usize..100).prop_map(|cut| Step::FlushClosed { cut }),
+        2 => prop::option::of(0usize..100).prop_map(|cut| Step::PeriodicSync { cut }),
         1 => (0usize..100).prop_map(|part| Step::Truncate { part }),
         1 => (0usize..100).prop_map(|part| Step::DeleteRecords { part }),
         1 => (0u64..20_000).prop_map(|bytes| Step::Retain { bytes }),
@@ -137,8 +137,8 @@ impl Model {
                 self.log.flush(NOW).unwrap();
                 self.safe = self.log.recovery_point();
             }
-            Step::FlushClosed { cut } => {
-                if let Some(job) = self.log.flush_closed_job() {
+            Step::PeriodicSync { cut } => {
+                if let Some(job) = self.log.checkpoint_job().unwrap() {
                     let ran = job.run();
                     if let Some(part) = cut {
                         self.apply(Step::Truncate { part });

@@ -470,7 +470,7 @@ async fn closed_segments_are_synced() {
         }
     }
     let manager = &trio.brokers[&2].manager;
-    manager.flush_closed(NOW);
+    manager.advance_recovery_points(NOW, || false);
     assert_eq!(partition.with_log(|log| log.recovery_point()), 7);
 }
 
