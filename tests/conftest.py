@@ -10,6 +10,8 @@ import gc
 import os
 import signal
 import sys
+import tempfile
+import uuid
 from collections import defaultdict
 from collections.abc import Generator
 from pathlib import Path
@@ -25,6 +27,10 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target")
 
 # No test may find the AWS profiles of the developer who runs it.
 os.environ.update(AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull)
+
+# Debug builds append every unexpected panic in a task or request to this file, even from a child process.
+PANIC_LOG = Path(tempfile.gettempdir(), f"panics-{uuid.uuid4()}.log")
+os.environ["STRANDLINE_PANIC_LOG"] = str(PANIC_LOG)
 
 # The scripts of the wheels run these tests, with the wheel for another system.
 collect_ignore = ["wheels"]
@@ -128,6 +134,16 @@ def pytest_runtest_setup(item: pytest.Item) -> Generator[None, None, None]:
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
     """Skip a test if it finds that its peer is not installed."""
     return (yield from _skip_if_missing(item))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown() -> Generator[None, None, None]:
+    """Fail a test during which a broker or client panicked, even if retries hid the panic."""
+    yield
+    if PANIC_LOG.exists():
+        panics = PANIC_LOG.read_text()
+        PANIC_LOG.unlink()
+        pytest.fail(panics, pytrace=False)
 
 
 def _fail_if_skipped_in_ci(report: Any) -> Any:

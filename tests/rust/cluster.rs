@@ -32,7 +32,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 pub(crate) struct Shore {
     pub(crate) cluster: LocalCluster,
     pub(crate) disk: Arc<MemoryFs>,
-    connector: Connector,
+    pub(crate) connector: Connector,
 }
 
 impl Shore {
@@ -64,7 +64,7 @@ impl Shore {
         Shore { cluster, disk, connector }
     }
 
-    fn values(&self, scope: ConfigScope, own: &[(&str, &str)]) -> ConfigValues {
+    pub(crate) fn values(&self, scope: ConfigScope, own: &[(&str, &str)]) -> ConfigValues {
         let bootstrap = self.cluster.bootstrap_servers();
         let all = [("bootstrap.servers", bootstrap.as_str())];
         ConfigValues::client(scope, all.into_iter().chain(own.iter().copied())).unwrap().0

@@ -35,6 +35,7 @@ mod slow_readers;
 mod source_parser;
 mod source_rules;
 mod storage_failures;
+mod supervision;
 mod throttle;
 mod transactions;
 mod wait_helpers;

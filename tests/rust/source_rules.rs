@@ -70,6 +70,7 @@ const RESTRICTIONS: &[Restriction] = &[
         files: &[
             "src/broker/log/fs",
             "src/base/common/os/",
+            "src/base/common/supervisor.rs",
             "src/base/store/",
             "src/tools/cli/",
             "src/formats/load/packed.rs",
@@ -87,7 +88,6 @@ const UNSAFE: &[&str] = &[
     "src/broker/bucket/fs.rs",
     "src/broker/bucket/tests/small_disk.rs",
     "src/broker/log/fs",
-    "src/broker/log/index_file.rs",
     "src/broker/log/recovery.rs",
     "src/broker/log/segment.rs",
     "src/broker/log/tests/windows.rs",

@@ -3,7 +3,7 @@
 //! It contains ids and plain aliases ([`ids`]), page-aligned buffers ([`buffer`]), timestamps in text form
 //! ([`datetime`]), limits on rates ([`quota`] for replication, [`token_bucket`] for clients), ranges of offsets ([`runs`]), the identity of clients
 //! ([`principal`]), the [`clock`], the [`transport`] and
-//! the [`shutdown`] signal, and what differs between Unix and Windows for several crates ([`os`]).
+//! the [`shutdown`] signal, the task [`supervisor`], and what differs between Unix and Windows for several crates ([`os`]).
 //! Two of the three traits for access to the outside are defined here, so that a simulator or a
 //! test can replace them. Nothing here depends on brokers, logs or messages.
 
@@ -20,6 +20,7 @@ pub mod quota;
 pub mod runs;
 pub mod shutdown;
 pub mod soak;
+pub mod supervisor;
 pub mod token_bucket;
 pub mod transport;
 pub mod units;

@@ -1,6 +1,7 @@
 //! A signal that ends all tasks of a broker, and a wait until they have ended.
 
 use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use futures_util::FutureExt;
@@ -9,6 +10,8 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
+use crate::supervisor::Supervisor;
+
 /// Signals the shutdown to all clones, and tracks the tasks that must end.
 ///
 /// Clones share one signal. [`Shutdown::finish`] waits for the tasks that were started with [`Shutdown::spawn`].
@@ -16,6 +19,7 @@ use tokio::task::JoinSet;
 pub struct Shutdown {
     signal: Arc<watch::Sender<bool>>,
     tasks: Arc<Mutex<JoinSet<()>>>,
+    supervisor: Supervisor,
 }
 
 /// Sends its signal when it is dropped.
@@ -30,7 +34,7 @@ impl Drop for ShutdownOnDrop {
 
 impl Default for Shutdown {
     fn default() -> Shutdown {
-        Shutdown { signal: Arc::new(watch::channel(false).0), tasks: Arc::default() }
+        Shutdown::supervised_by(Supervisor::default())
     }
 }
 
@@ -38,6 +42,16 @@ impl Shutdown {
     /// Creates a signal that is not sent yet.
     pub fn new() -> Shutdown {
         Shutdown::default()
+    }
+
+    /// Creates a signal whose tasks report their panics to `supervisor`.
+    pub fn supervised_by(supervisor: Supervisor) -> Shutdown {
+        Shutdown { signal: Arc::new(watch::channel(false).0), tasks: Arc::default(), supervisor }
+    }
+
+    /// Returns the supervisor of its tasks.
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
     }
 
     /// Creates a signal that is sent when the guard is dropped. A task that waits for blocking work keeps the guard, so
@@ -72,34 +86,40 @@ impl Shutdown {
         let _ = receiver.wait_for(|begun| *begun).await;
     }
 
-    /// Starts a task that [`Shutdown::finish`] waits for. The task must end soon after the signal.
+    /// Starts a supervised task that [`Shutdown::finish`] waits for. The task must end soon after the signal.
+    #[track_caller]
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         // Boxed, because the runtime's code for a task is compiled for each type of future.
         self.spawn_boxed(task.boxed());
     }
 
+    #[track_caller]
     fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         let mut tasks = self.tasks.lock();
         // Removes finished tasks, so that short tasks do not accumulate.
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(task);
+        tasks.spawn(self.supervisor.supervise(task));
     }
 
-    /// Runs blocking work on its own thread; `None` if it panics, or if the runtime ends before it could begin.
+    /// Runs blocking work on its own thread; `None` if the runtime ends before it could begin. A panic resumes in the caller.
     ///
     /// [`Shutdown::finish`] waits for this work even if the caller no longer waits for its result, because it may hold
     /// files open.
     pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let (sender, receiver) = oneshot::channel();
-        // The receiver may have been dropped.
-        self.spawn_blocking(Box::new(move || drop(sender.send(work()))));
-        receiver.await.ok()
+        self.spawn_blocking(Box::new(move || {
+            // If the caller has stopped waiting, only the supervisor can report a panic.
+            if let Err(Err(panic)) = sender.send(catch_unwind(AssertUnwindSafe(work))) {
+                resume_unwind(panic);
+            }
+        }));
+        receiver.await.ok().map(|result| result.unwrap_or_else(|panic| resume_unwind(panic)))
     }
 
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
         let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
-        tasks.spawn_blocking(work);
+        tasks.spawn_blocking(self.supervisor.supervise_blocking(work));
     }
 
     /// Ends every task at once, as the end of the process would, and waits until none is left. Blocking work cannot be

@@ -147,8 +147,8 @@ keys! {
     CONNECTIONS_MAX_IDLE_MS: Ms = "connections.max.idle.ms", (10 * MINUTE), Any, Medium, Honoured;
     /// Maximum request size. The broker closes any connection that sends a larger request.
     SOCKET_REQUEST_MAX_BYTES: Bytes = "socket.request.max.bytes", (100 * MIB), AtLeast(1), High, Honoured;
-    /// Maximum total size of in-flight requests. At the limit, the broker applies backpressure by pausing socket reads.
-    /// Must be at least `socket.request.max.bytes`.
+    /// Maximum total size of in-flight client writes per listener. At the limit, the broker pauses socket reads. Fetches,
+    /// heartbeats and other requests have a separate budget of this size. Must be at least `socket.request.max.bytes`.
     QUEUED_MAX_REQUEST_BYTES: LongBytes = "queued.max.request.bytes", (-1), SpecialOrAtLeast(-1, "no limit", 1), Medium, Honoured;
     /// Maximum number of queued requests.
     QUEUED_MAX_REQUESTS: Int = "queued.max.requests", (500), AtLeast(1), High, NoEffect("there is no shared request queue");
@@ -277,6 +277,8 @@ keys! {
     TELEMETRY_MAX_BYTES: Bytes = "telemetry.max.bytes", (MIB), AtLeast(1), Low, Honoured;
     /// Default `min.insync.replicas` for topics.
     MIN_INSYNC_REPLICAS: Int = "min.insync.replicas", (1), AtLeast(1), High, Honoured, ClusterWide;
+    /// Whether to report each group's offset and lag per partition. Per-topic sums are always reported. Strandline only.
+    METRICS_GROUP_PARTITIONS_ENABLE: Bool = "metrics.group.partitions.enable", (true), Any, Low, Honoured;
     /// Amount of recently written data to keep in the page cache on Linux. Older pages are evicted once they are on
     /// disk and readers have moved past them. Strandline only.
     LOG_PAGE_CACHE_BYTES: LongBytes = "log.page.cache.bytes", (1 << 30), SpecialOrAtLeast(-1, "no limit", 0), Medium, Honoured;

@@ -10,14 +10,21 @@ use super::table::Metric;
 /// A partition with its committed offset, and the number of records after that if it is known.
 pub type PartitionLag<'a> = (&'a TopicPartition, Offset, Option<Offset>);
 
-/// Adds the offsets and the lag of a group, for each partition and as sums for each topic.
-pub fn add_progress<'a>(group_id: &str, progress: impl Iterator<Item = PartitionLag<'a>>, samples: &mut Samples) {
+/// Adds the offsets and the lag of a group, as sums for each topic and, if `per_partition`, for each partition.
+pub fn add_progress<'a>(
+    group_id: &str,
+    progress: impl Iterator<Item = PartitionLag<'a>>,
+    per_partition: bool,
+    samples: &mut Samples,
+) {
     let mut sums: BTreeMap<&str, (Offset, Option<Offset>)> = BTreeMap::new();
     for (name, committed, lag) in progress {
-        let labels: [&str; 3] = [group_id, &name.topic, &name.partition.to_string()];
-        samples.add(Metric::CommittedOffset, &labels, committed);
-        if let Some(lag) = lag {
-            samples.add(Metric::Lag, &labels, lag);
+        if per_partition {
+            let labels: [&str; 3] = [group_id, &name.topic, &name.partition.to_string()];
+            samples.add(Metric::CommittedOffset, &labels, committed);
+            if let Some(lag) = lag {
+                samples.add(Metric::Lag, &labels, lag);
+            }
         }
         let (offsets, lags) = sums.entry(&name.topic).or_insert((0, Some(0)));
         *offsets += committed;

@@ -65,7 +65,7 @@ pub struct Counters {
     pub isr_expands: Count,
     /// The appends that took longer than [`STALL`].
     pub append_stalls: Count,
-    /// The syncs of closed segments that took longer than [`STALL`].
+    /// The syncs of segments that took longer than [`STALL`].
     pub sync_stalls: Count,
     /// How often a request kept its thread for longer than [`STALL`].
     pub request_stalls: Count,

@@ -135,9 +135,11 @@ metrics! {
     AppendStalls Counter "strandline_append_stalls" []
         "Appends that took more than 50 ms. The broker logs the cause.";
     SyncStalls Counter "strandline_sync_stalls" []
-        "Slow fsync calls (over 50 ms) on closed segments. These can block other disk I/O.";
+        "Slow fsync calls (over 50 ms) on segments. These can block other disk I/O.";
     RequestStalls Counter "strandline_request_stalls" []
         "Number of times a request blocked a thread for more than 50 ms. The broker logs the request type.";
+    RequestPanics Counter "strandline_request_panics" []
+        "Requests that failed because of a bug in the broker. The broker logs the cause.";
 
     // Logs.
     LogSize Gauge "kafka_log_log_size" [topic partition]

@@ -94,7 +94,7 @@ impl Brokers {
 
     /// Stops the brokers, then deletes a temporary data dir.
     pub async fn stop(local: Arc<LocalCluster>, temporary: Option<Temporary>) -> Result<(), String> {
-        let failure = local.failure();
+        let failure = local.failure().or_else(|| local.panic());
         let stopped = match temporary.as_ref().is_some_and(|temporary| temporary.is_fork) {
             true => local.discard().await,
             false => local.stop_all().await,

@@ -28,6 +28,8 @@
 //! returns the state of all this as numbers, `disk` decides what happens if the disk fails or is full, and `request_faults`,
 //! `request_log`, `releases` and `end_session` are for tests of clients.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod access;
 mod active_controller;
 mod coalescing;

@@ -112,6 +112,9 @@ pub enum OpenError {
     /// The metadata cannot be read.
     #[error(transparent)]
     Controller(#[from] ControllerError),
+    /// A task has panicked.
+    #[error("{0}")]
+    Panicked(String),
     /// A stop took too long.
     #[error("unclean shutdown: gave up waiting for {0} after {CLOSING:?}; check the disk or the object store")]
     StopTimedOut(&'static str),
@@ -240,7 +243,7 @@ impl Broker {
                 clock,
                 socket_clock,
                 metrics,
-                shutdown: Shutdown::new(),
+                shutdown: Shutdown::supervised_by(controller.supervisor().clone()),
                 tables: options.tables,
                 bucket,
             });
@@ -413,6 +416,11 @@ impl Broker {
             let tasks = self.node.socket_clock.monotonic() + ENDING_TASKS;
             // Tasks that do not end are aborted when the future is dropped. The logs can be closed all the same.
             let _ = self.step("running tasks", tasks, self.node.shutdown.finish()).await;
+            // The state in memory cannot be trusted after a panic, so the next startup must recover the logs.
+            if let Some(cause) = self.node.shutdown.supervisor().failure() {
+                self.metadata.controller.kill().await;
+                return Err(OpenError::Panicked(cause));
+            }
             // The metadata closes first: a stop is only clean if this succeeds.
             self.step("the quorum", deadline, self.metadata.controller.close()).await??;
             let partitions = self.partitions.clone();
@@ -483,9 +491,7 @@ impl OpenParams {
     ) -> Result<(LogDir, MetaProperties), OpenError> {
         let OpenParams { node_id, cluster_id, alone, may_vote, itself, cache_budget, now } = self;
         let dir = only_data_dir(dirs).map_err(OpenError::Unsupported)?;
-        let max_files =
-            if file_system.remote().is_some() { file_cache::DEFAULT_LIMIT } else { file_cache::PROCESS_LIMIT };
-        let handles = FileCache::of_process(file_system, max_files).with_cache_budget(cache_budget);
+        let handles = FileCache::of_process(file_system, file_cache::PROCESS_LIMIT).with_cache_budget(cache_budget);
         let root = PathBuf::from(dir);
         let is_new = MetaProperties::read(handles.fs().as_ref(), &root)?.is_none();
         if is_new && !alone && itself.is_none() && cluster_id.is_none() {
@@ -535,6 +541,7 @@ pub fn has_started_before(properties: &ConfigValues, file_system: &dyn FileSyste
 }
 
 /// Runs work that waits for the disk on a blocking thread.
+#[allow(clippy::disallowed_methods, reason = "the caller receives a panic as an error")]
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, OpenError> + Send + 'static,
 ) -> Result<T, OpenError> {

@@ -63,7 +63,7 @@ pub(crate) struct BucketState {
     pub(crate) url: String,
     pub(crate) clock: SharedClock,
     pub(crate) runtime: Handle,
-    tasks: Shutdown,
+    pub(crate) tasks: Shutdown,
     cancel: Shutdown,
     clients: Arc<StoreClients>,
     /// Whether the data directory was claimed, so that `table` is its newest state.
@@ -196,7 +196,15 @@ impl Bucket {
             cache_bytes,
             wake,
         };
-        Ok(Arc::new(Bucket { shared: Arc::new(shared), runtime: Mutex::new(Some(runtime)) }))
+        let shared = Arc::new(shared);
+
+        let weak = Arc::downgrade(&shared);
+        shared.tasks.supervisor().on_failure(move |cause| {
+            if let Some(shared) = weak.upgrade() {
+                shared.end(Err(BucketErrorKind::Failed(cause.to_owned())));
+            }
+        });
+        Ok(Arc::new(Bucket { shared, runtime: Mutex::new(Some(runtime)) }))
     }
 
     /// Returns the URL of the data dir, with which the paths of its files begin.
@@ -269,7 +277,10 @@ impl Bucket {
         self.shared.end(Err(BucketErrorKind::Closed));
         let tasks = self.shared.tasks.clone();
         // The tasks end first, because one that has waited in place would go on without the timers of its runtime.
-        std::thread::spawn(move || runtime.block_on(tasks.abort()));
+        let abort = move || runtime.block_on(tasks.abort());
+        if let Err(error) = self.shared.tasks.supervisor().spawn_thread("bucket-stop", abort) {
+            tracing::warn!(%error, "could not start the thread that cancels object store requests");
+        }
         in_place(|| self.shared.cache.remove());
     }
 }

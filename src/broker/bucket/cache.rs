@@ -18,6 +18,7 @@ use std::thread::JoinHandle;
 use parking_lot::Mutex;
 use strandline_common::blocking::DiskMutex;
 use strandline_common::ids::{Timestamp, Uuid};
+use strandline_common::supervisor::Supervisor;
 use strandline_log::dir::LOCK;
 use strandline_log::fs::{FileLock, FileSystem, SharedFs};
 
@@ -110,7 +111,7 @@ fn remove_in_background(fs: SharedFs, folders: Vec<PathBuf>) -> Option<JoinHandl
             let _ = fs.remove_dir_all(&folder);
         }
     };
-    std::thread::Builder::new().name("bucket-tidying".to_owned()).spawn(remove).ok()
+    Supervisor::default().spawn_thread("bucket-tidying", remove).ok()
 }
 
 /// A file. Its numbers change only under the lock of [`FileTree`](crate::files::FileTree).

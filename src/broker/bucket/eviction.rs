@@ -63,7 +63,7 @@ impl BucketState {
             // The table has the bytes of a smaller file.
             if inode.len() >= LIMITS.resting_tail && !inode.is_cached.swap(true, Relaxed) {
                 let (shared, inode, other) = (self.clone(), inode.clone(), other.clone());
-                self.runtime.spawn_blocking(move || shared.load_in_advance(&inode, &other));
+                self.tasks.supervisor().spawn_blocking(&self.runtime, move || shared.load_in_advance(&inode, &other));
             }
         }
     }

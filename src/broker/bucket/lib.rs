@@ -20,6 +20,8 @@
 //! The modules up to `pace` have no I/O and no clock. `tests/simulation` runs them with several writers
 //! and readers.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod bucket;
 mod cache;
 mod clients;

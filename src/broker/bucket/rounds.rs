@@ -92,7 +92,7 @@ impl BucketState {
             }
             // This waits for the locks of partitions, whose holders may wait for the next round.
             let shared = self.clone();
-            tokio::task::spawn_blocking(move || {
+            self.tasks.supervisor().spawn_blocking(&self.runtime, move || {
                 confirm.into_iter().for_each(|confirm| confirm());
                 drop(inodes);
                 shared.evict();

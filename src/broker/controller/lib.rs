@@ -26,6 +26,8 @@
 //!
 //! This module does not know who proposes a change, or why.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod batches;
 mod bootstrap;
 mod contact;
@@ -45,6 +47,7 @@ mod options;
 mod read_guard;
 mod replay;
 mod restart;
+mod runtime;
 pub mod sessions;
 mod snapshot;
 mod state_machine;
@@ -74,6 +77,7 @@ use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Offset, Uuid};
 use strandline_common::os::host_name;
 use strandline_common::shutdown::Shutdown;
+use strandline_common::supervisor::Supervisor;
 use strandline_log::LogDir;
 use strandline_metadata::{ApiError, MetadataImage, MetadataRecord};
 use strandline_protocol::ErrorCode;
@@ -272,6 +276,11 @@ impl Controller {
         reader(&self.core.state.image.read())
     }
 
+    /// Returns the supervisor of its tasks, which the rest of the node shares.
+    pub fn supervisor(&self) -> &Supervisor {
+        self.core.tasks.supervisor()
+    }
+
     /// Returns the offset of the last record in the image; -1 if there is none.
     pub fn last_applied(&self) -> Offset {
         self.core.state.end() - 1
@@ -303,6 +312,12 @@ impl Controller {
             // A separate task survives cancellation of the caller. Otherwise the next change could be computed from an
             // image that lacks this one.
             self.core.spawn(async move {
+                // The decision is part of a request. If it stopped the node, the client's retries would stop every controller.
+                let decide = |image: &MetadataImage| {
+                    let panicked =
+                        || ApiError::new(ErrorCode::UNKNOWN_SERVER_ERROR, "internal error: see the controller's log");
+                    core.tasks.supervisor().isolate_call(|| decide(image)).ok_or_else(panicked)?
+                };
                 let result = core.commit_change(decide).await;
                 let _ = sender.send(result);
             });
@@ -404,6 +419,7 @@ impl ControllerCore {
 
     /// Spawns a task that is cancelled at shutdown, when the responses it awaits may never arrive. Cancellation takes
     /// priority, so that a queued change cannot run after an earlier one was abandoned.
+    #[track_caller]
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let tasks = self.tasks.clone();
         let task = task.boxed();
@@ -417,6 +433,7 @@ impl ControllerCore {
     }
 
     /// Sends a request in the background, and waits for its response for a limited time.
+    #[track_caller]
     fn spawn_request(&self, request: impl Future<Output = ()> + Send + 'static) {
         let timeout = self.clock.sleep(self.timing.answer);
         self.spawn(async move {

@@ -16,6 +16,7 @@ use strandline_common::ids::NodeId;
 
 use super::error::ControllerError;
 use super::network::{PeerConnectionFactory, QuorumPeers};
+use super::runtime::SUPERVISOR;
 use super::state_machine::{AppliedState, StateMachine};
 use super::storage::{LogStore, SharedMetadataLog};
 use super::types::Raft;
@@ -34,8 +35,9 @@ pub(super) async fn start_raft(
         synced.inspect_err(|error| drop(store.failed(error)))?;
     }
     let machine = StateMachine { state: state.clone(), store: store.clone() };
-    let raft =
-        Raft::new(node, config.clone(), PeerConnectionFactory(peers.clone()), LogStore(store.clone()), machine).await;
+    let starting =
+        Raft::new(node, config.clone(), PeerConnectionFactory(peers.clone()), LogStore(store.clone()), machine);
+    let raft = SUPERVISOR.scope(store.tasks.supervisor().clone(), starting).await;
     raft.map_err(|error| quorum_stopped_error(store, &error))
 }
 

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use openraft::CommittedLeaderId;
 use openraft::entry::{FromAppData, RaftEntry, RaftPayload};
 use openraft::log_id::RaftLogId;
-use openraft::{CommittedLeaderId, TokioRuntime};
 use strandline_common::ids::{LeaderEpoch, NodeId, Uuid};
 use strandline_metadata::MetadataRecord;
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
@@ -62,7 +62,7 @@ impl openraft::RaftTypeConfig for RaftTypeConfig {
     type Node = QuorumNode;
     type Entry = LogEntry;
     type SnapshotData = SnapshotBytes;
-    type AsyncRuntime = TokioRuntime;
+    type AsyncRuntime = super::runtime::SupervisedRuntime;
     type Responder = openraft::impls::OneshotResponder<RaftTypeConfig>;
 }
 

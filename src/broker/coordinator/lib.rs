@@ -14,6 +14,8 @@
 //!
 //! These modules do not depend on sockets, protocol versions or the location of the log.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 pub mod groups;
 pub mod machine;
 pub mod records;

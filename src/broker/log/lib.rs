@@ -21,6 +21,8 @@
 //!
 //! This module does not know about sockets, tasks or messages, and does not read a clock: callers pass the time.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod append;
 pub mod checkpoint;
 mod compact;

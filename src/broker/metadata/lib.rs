@@ -6,6 +6,8 @@
 //! image to the smallest list of records that creates it. None of them knows where the records are stored, or who sends
 //! the request.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 pub mod acls;
 mod cluster_copy;
 pub mod delegation_tokens;

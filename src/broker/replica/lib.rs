@@ -18,6 +18,8 @@
 //! This module does not know about groups, authorization or the controller. Requests to change the ISR are sent through
 //! a channel.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod cleaner;
 mod coalescing;
 mod error;

@@ -13,6 +13,7 @@ use parking_lot::MutexGuard;
 use strandline_common::blocking::DiskMutex;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::TopicPartition;
+use strandline_common::supervisor::Supervisor;
 use strandline_log::Log;
 use strandline_metrics::{Metrics, STALL};
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -125,11 +126,12 @@ fn watch(runtime: Handle, appends: Arc<AppendActivity>) -> Option<Thread> {
             thread::sleep(TICK);
             match appends.in_progress.load(Ordering::SeqCst) {
                 0 => thread::park(),
+                #[allow(clippy::disallowed_methods, reason = "the empty task only wakes a worker")]
                 _ => drop(runtime.spawn(async {})),
             }
         }
     };
-    thread::Builder::new().name("watchdog".to_owned()).spawn(run).ok().map(|started| started.thread().clone())
+    Supervisor::default().spawn_thread("watchdog", run).ok().map(|started| started.thread().clone())
 }
 
 /// Returns what a roll and a sync change: the number of segments, and the recovery point.

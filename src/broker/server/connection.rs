@@ -16,7 +16,7 @@ use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -75,15 +75,19 @@ enum CloseReason {
     Evicted,
     #[error("the client did not read its responses while the broker was stopping")]
     DrainTimeout,
+    #[error("one of its requests panicked")]
+    Panicked,
 }
 
 /// Serves one connection until it ends. Large, rarely used futures are boxed to keep idle connections small.
 pub(super) async fn serve(mut session: ConnectionContext, stream: BoxStream, peer: SocketAddr) {
+    let supervisor = session.shutdown.supervisor().clone();
     let mut identity = ClientIdentity { user: None, logins: session.security.logins.clone() };
     let mut stream = match &session.security.tls {
         None => stream,
         Some(tls) => {
-            match Box::pin(accept_tls(tls, stream, peer, &session.name, ResponseWriter::new(&session))).await {
+            let handshake = Box::pin(accept_tls(tls, stream, peer, &session.name, ResponseWriter::new(&session)));
+            match supervisor.isolate(handshake).await.flatten() {
                 Some((stream, user)) => {
                     identity.user = user;
                     stream
@@ -94,15 +98,16 @@ pub(super) async fn serve(mut session: ConnectionContext, stream: BoxStream, pee
     };
 
     let connection = session.broker.connect_as(identity, peer, session.listener, session.name.clone());
-    let result = match session.broker.node().bucket.is_some() {
-        true => Box::pin(process_requests::<BucketPipeline>(&mut session, &connection, &mut stream)).await,
-        false => process_requests::<VecDeque<InFlightRequest>>(&mut session, &connection, &mut stream).await,
+    let requests: Pin<Box<dyn Future<Output = _> + Send>> = match session.broker.node().bucket.is_some() {
+        true => Box::pin(process_requests::<BucketPipeline>(&mut session, &connection, &mut stream)),
+        false => Box::pin(process_requests::<VecDeque<InFlightRequest>>(&mut session, &connection, &mut stream)),
     };
+    let result = supervisor.isolate(requests).await.unwrap_or(Err(CloseReason::Panicked));
     session.broker.disconnected(&connection);
 
     match result {
         Ok(()) => debug!(%peer, "connection closed"),
-        Err(CloseReason::Io(reason) | CloseReason::Frame(FrameError::Io(reason))) => {
+        Err(CloseReason::Io(reason) | CloseReason::Frame(FrameError::Io(reason))) if is_disconnect(&reason) => {
             debug!(%peer, %reason, "connection lost")
         }
         Err(reason @ (CloseReason::Idle(_) | CloseReason::Evicted | CloseReason::DrainTimeout)) => {
@@ -113,6 +118,23 @@ pub(super) async fn serve(mut session: ConnectionContext, stream: BoxStream, pee
 
     // Notify the client immediately. An error only means that the connection is already closed.
     let _ = stream.shutdown().await;
+}
+
+/// Returns whether an error only means that the client has gone, as opposed to a problem such as a lack of memory.
+fn is_disconnect(error: &io::Error) -> bool {
+    use io::ErrorKind::*;
+    matches!(
+        error.kind(),
+        BrokenPipe
+            | ConnectionAborted
+            | ConnectionReset
+            | HostUnreachable
+            | NetworkUnreachable
+            | NotConnected
+            | TimedOut
+            | UnexpectedEof
+            | WriteZero
+    )
 }
 
 /// Performs the TLS handshake. Returns the encrypted stream and the authenticated user, or `None` on failure or

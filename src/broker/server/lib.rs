@@ -5,6 +5,8 @@
 //! requests. When the broker's shutdown begins, no more connections are accepted, and the existing ones send their last
 //! responses.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod bucket_pipeline;
 mod connection;
 mod connection_limiter;

@@ -21,6 +21,8 @@
 //!
 //! This module does not know about brokers and their disks.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 pub mod files;
 pub mod incarnations;
 pub mod manager;

@@ -28,6 +28,8 @@
 //! A call on several items returns a result for each, in the order of the arguments: one failure does not hide the
 //! other results. Retriable errors are retried until `default.api.timeout.ms` is over.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 pub mod acls;
 pub mod balance;
 mod best_effort_offsets;

@@ -9,6 +9,8 @@
 //! They reach the brokers through [`strandline_network`]. Each record passes this crate, so it is always optimized;
 //! clients that manage a cluster belong in [`strandline_admin`].
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 pub mod consumer;
 pub mod producer;
 pub mod queue;

@@ -12,6 +12,8 @@
 //! ([`Connector`](strandline_connection::Connector)). This crate does not depend on the broker's code: it uses the Kafka
 //! protocol for Apache Kafka and for Strandline alike.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 pub mod config;
 pub mod connection_errors;
 #[cfg(test)]

@@ -22,12 +22,14 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::{Mutex, RwLock};
 use strandline_common::ids::{LeaderEpoch, NodeId};
+use strandline_common::supervisor::Supervisor;
 use strandline_connection::Connector;
 use strandline_connection::{ClientError, Result};
 use strandline_connection::{ConnectStage, Connection};
 use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use strandline_protocol::{ApiKey, ErrorCode, Request, Str};
+use tokio::task::JoinHandle;
 
 use super::config::NetworkConfig;
 use super::connection_errors::{ConnectionErrors, EARLY};
@@ -67,6 +69,7 @@ pub enum ConnectionKind {
 #[derive(Debug)]
 pub struct Network {
     connector: Connector,
+    supervisor: Supervisor,
     config: NetworkConfig,
     view: RwLock<Arc<ClusterView>>,
     slots: Mutex<HashMap<(String, u16, ConnectionKind), Arc<ConnectionSlot>>>,
@@ -104,6 +107,7 @@ impl Network {
         let connector = Connector { security: config.security.clone(), ..connector };
         Arc::new(Network {
             connector,
+            supervisor: Supervisor::default(),
             config,
             view: RwLock::default(),
             slots: Mutex::default(),
@@ -119,6 +123,17 @@ impl Network {
     /// Returns its clock, transport and runtime.
     pub fn connector(&self) -> &Connector {
         &self.connector
+    }
+
+    /// Returns the supervisor of the client's tasks.
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
+    }
+
+    /// Starts a task whose panic fails the client.
+    #[track_caller]
+    pub fn spawn<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+        self.supervisor.spawn(&self.connector.runtime, Box::pin(task))
     }
 
     /// Returns its configuration.

@@ -16,6 +16,8 @@
 //! The leader of partition 0 of a topic commits its table, every `iceberg.target.lag.ms`. Any broker answers for the
 //! catalog, because it reads the store. Without an object store, nothing of this runs.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 #[cfg(test)]
 mod broker_tests;
 mod catalog;

@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 pub(super) use rustix::process::Signal;
 use rustix::process::{Pid, WaitId, WaitIdOptions, getpid, kill_process, waitid};
+use strandline_common::supervisor::Supervisor;
 use tokio::sync::{oneshot, watch};
 
 use super::orders::{FromChild, ProcessLine, ToChild};
@@ -89,7 +90,7 @@ impl Child {
         command.args(arguments).process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let (started, starting) = oneshot::channel();
-        std::thread::Builder::new().name("strandline-child".to_owned()).spawn(move || {
+        Supervisor::default().spawn_thread("strandline-child", move || {
             // If the caller no longer waits, the process is dropped, and so killed, at once.
             match command.spawn() {
                 Ok(process) => keep(process, started, changed),

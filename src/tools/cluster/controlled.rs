@@ -9,7 +9,9 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use strandline_broker::BrokerSnapshot;
+use strandline_common::supervisor::Supervisor;
 use strandline_log::fs::faulty::DiskFaults;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::network::Network;
@@ -42,7 +44,7 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
     let (sender, mut orders) = mpsc::unbounded_channel();
     let subject = Arc::new(Mutex::default());
     let listening = subject.clone();
-    std::thread::Builder::new().name("strandline-orders".to_owned()).spawn(move || listen(&sender, &listening))?;
+    Supervisor::default().spawn_thread("strandline-orders", move || listen(&sender, &listening))?;
     let settings = BrokerSettings::new();
     let network = Network::new(settings.transport.clone(), settings.socket_clock.clone());
     let mut child =
@@ -206,15 +208,17 @@ impl Controlled {
         let Stage::Runs(_, subject) = &self.stage else {
             return reply(id, StartError::Listeners("it is not running yet".to_owned()).report());
         };
+        let supervisor = subject.broker.node().shutdown.supervisor().clone();
         let subject = subject.clone();
         let mut obeying = Box::pin(async move { subject.obey(order).await });
         if let Some(answer) = (&mut obeying).now_or_never() {
             return reply(id, FromChild::Did(answer));
         }
-        tokio::spawn(async move {
+        let replying = async move {
             // If the parent does not read the answer, it has ended.
             let _ = reply(id, FromChild::Did(obeying.await));
-        });
+        };
+        supervisor.spawn(&Handle::current(), replying.boxed());
         Ok(())
     }
 }

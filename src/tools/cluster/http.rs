@@ -15,15 +15,18 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::Router;
+use axum::extract::Request;
 use axum::extract::State;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
+use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use strandline_admin::Admin;
 use strandline_broker::Broker;
 use strandline_client::Connector;
 use strandline_common::ids::NodeId;
+use strandline_common::supervisor::Supervisor;
 use strandline_common::transport::{self, BoxStream, Listener, SharedTransport, Transport};
 use strandline_config::listener::{self, Endpoint, SecurityProtocol};
 use strandline_config::{ConfigScope, ConfigValues, broker as key};
@@ -105,7 +108,8 @@ impl HttpServer {
             }
             None => Router::new().fallback(async || (StatusCode::NOT_FOUND, NEEDS_LOGIN)),
         };
-        let router = router(&Arc::downgrade(broker)).merge(pages);
+        let isolation = middleware::from_fn_with_state(shutdown.supervisor().clone(), isolate_panics);
+        let router = router(&Arc::downgrade(broker)).merge(pages).layer(isolation);
         tracing::info!(node = broker.node().id, at = %self.address, "serving metrics and health checks over HTTP");
         let (ending, ended) = (shutdown.clone(), shutdown.clone());
         shutdown.spawn(async move {
@@ -124,6 +128,15 @@ impl HttpServer {
             }
         });
     }
+}
+
+/// Logs and counts a request that panics, and answers it with status 500.
+async fn isolate_panics(
+    State(supervisor): State<Supervisor>,
+    request: Request,
+    next: Next,
+) -> Result<Response, StatusCode> {
+    supervisor.isolate(Box::pin(next.run(request))).await.ok_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
 const NEEDS_LOGIN: &str = "the console is disabled because this node requires authentication: run `strandline console \

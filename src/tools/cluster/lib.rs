@@ -24,6 +24,8 @@
 //! | `schema_registry`, `iceberg_catalog` | the services |
 //! | `tables`, `metrics` | topics, and the metrics of all brokers, as tables |
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod access;
 mod ca;
 #[cfg_attr(windows, path = "child_windows.rs")]

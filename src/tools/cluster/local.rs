@@ -17,6 +17,7 @@ use strandline_broker::{Broker, can_be_refused_for_a_topic};
 use strandline_client::ClientError;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Uuid};
+use strandline_common::supervisor::TASK_PANICKED;
 use strandline_config::{bucket, listener};
 use strandline_controller::QuorumNode;
 use strandline_log::fs::FileSystem;
@@ -442,9 +443,22 @@ impl LocalCluster {
         self.members.first().settings.is_in_bucket()
     }
 
-    /// Returns why the broker has ended, if its data dir is in an object store. Nothing of that cluster works then.
+    /// Returns the cause, if a broker is down because one of its tasks panicked.
+    pub fn panic(&self) -> Option<String> {
+        self.members.iter().find_map(|member| match member.state() {
+            // The log is all that remains of a broker in another process.
+            BrokerState::Died { reason } if reason.contains(TASK_PANICKED) => Some(reason),
+            _ => None,
+        })
+    }
+
+    /// Returns why the whole cluster has failed: a panic left no broker running, or the broker of a data dir in an object
+    /// store has ended.
     pub fn failure(&self) -> Option<String> {
-        match self.is_in_bucket().then(|| self.members.first().state())? {
+        if !self.is_in_bucket() {
+            return self.panic().filter(|_| !self.members.iter().any(|member| member.state().is_up()));
+        }
+        match self.members.first().state() {
             BrokerState::Died { reason } => Some(reason),
             _ => None,
         }

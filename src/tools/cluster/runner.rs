@@ -15,8 +15,10 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use strandline_broker::Broker;
 use strandline_common::ids::NodeId;
+use strandline_common::supervisor::Supervisor;
 use strandline_log::fs::faulty::{DiskFault, DiskFaults};
 use strandline_protocol::ErrorCode;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::child::{Child, Gone, Signal};
@@ -259,11 +261,12 @@ impl Here {
         let bootstrap = running.bootstrap_servers();
         let (died, here) = (running.died(), Arc::downgrade(self));
         *self.stage.lock() = Stage::Running(running);
-        tokio::spawn(async move {
+        let monitor = async move {
             if let (Some(reason), Some(here)) = (died.await, here.upgrade()) {
                 here.bury(reason);
             }
-        });
+        };
+        Supervisor::default().spawn(&Handle::current(), monitor.boxed());
         Ok(bootstrap)
     }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use strandline_broker::{Broker, BrokerOptions, OpenError, has_started_before};
 use strandline_common::ids::NodeId;
 use strandline_common::os::host_name;
+use strandline_common::supervisor::Supervisor;
 use strandline_config::listener::{self, Endpoint, ListenerRole, ListenerSpec, advertised, bound};
 use strandline_config::{ConfigError, ConfigValues, broker as key, rules};
 use strandline_controller::QuorumNode;
@@ -22,6 +23,7 @@ use strandline_protocol::{ErrorCode, Str};
 use strandline_security::listener::ListenerSecurity;
 use strandline_security::nodes;
 use strandline_server::Server;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::BrokerSettings;
@@ -285,6 +287,7 @@ impl BoundBroker {
             Some(reason) = broker.controller().superseded() => {
                 Err(StartError::Join(ApiError::new(ErrorCode::INCONSISTENT_VOTER_SET, reason)))
             }
+            cause = broker.node().shutdown.supervisor().failed() => Err(OpenError::Panicked(cause).into()),
             () = stopped => Err(StartError::Stopped),
         };
         let checked = joined.and_then(|()| {
@@ -311,21 +314,29 @@ impl BoundBroker {
     }
 }
 
-/// Ends a broker whose disk fails while other brokers can lead, that leads a second cluster, or that has lost its data dir in an
-/// object store. Returns the reason.
+/// Ends a broker whose task has panicked, whose disk fails while other brokers can lead, that leads a second cluster, or that
+/// has lost its data dir in an object store. Returns the reason.
 fn end_if_unfit(broker: &Arc<Broker>) -> watch::Receiver<Option<String>> {
     let death = watch::Sender::new(None);
     let died = death.subscribe();
     let (failing, superseded, failed) =
         (broker.disk_failed(), broker.controller().superseded(), Arc::downgrade(broker));
     let lost = broker.node().bucket.as_ref().map(|bucket| bucket.failed());
-    tokio::spawn(async move {
-        let reason = match lost {
+    let supervisor = broker.node().shutdown.supervisor().clone();
+    let unfit = async move {
+        match lost {
             Some(lost) => lost.await.map(|error| error.to_string()),
             None => tokio::select! {
                 failure = failing => failure.map(|failure| format!("its disk failed, and other brokers can take over: {failure}")),
                 reason = superseded => reason,
             },
+        }
+    };
+    let monitor = async move {
+        let reason = tokio::select! {
+            biased;
+            cause = supervisor.failed() => Some(cause),
+            reason = unfit => reason,
         };
         let Some(reason) = reason else { return };
         tracing::error!("broker failed: {reason}");
@@ -333,7 +344,9 @@ fn end_if_unfit(broker: &Arc<Broker>) -> watch::Receiver<Option<String>> {
             broker.kill().await;
         }
         death.send_replace(Some(reason));
-    });
+    };
+    // The monitor outlives the broker's own tasks.
+    Supervisor::default().spawn(&Handle::current(), Box::pin(monitor));
     died
 }
 

@@ -175,7 +175,9 @@ async fn accept(listener: Box<dyn Listener>, served: Arc<Served>, shutdown: Shut
                 }
             }
         };
-        shutdown.spawn(serve(stream, peer, served.clone(), shutdown.clone()));
+        let requests = Box::pin(serve(stream, peer, served.clone(), shutdown.clone()));
+        let supervisor = shutdown.supervisor().clone();
+        shutdown.spawn(async move { supervisor.isolate(requests).await.unwrap_or_default() });
     }
 }
 

@@ -116,7 +116,7 @@ async fn add_groups(
                 let lag = offsets.share_lag(name).or_else(|| Some((ends.get(name)? - committed.offset).max(0)));
                 (name, committed.offset, lag)
             });
-            add_progress(id, progress, samples);
+            add_progress(id, progress, true, samples);
         }
     }
     Ok(())

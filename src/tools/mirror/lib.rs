@@ -22,6 +22,8 @@
 //! | `promote`, `failover` | make the topics writable, with and without the source |
 //! | `writable` | what those two share |
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod access;
 mod configs;
 mod copier;

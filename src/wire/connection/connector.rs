@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use strandline_common::clock::SharedClock;
+use strandline_common::supervisor::Supervisor;
 use strandline_common::transport::SharedTransport;
 use strandline_security::ClientSecurity;
 use strandline_security::token::TokenSource;
@@ -26,9 +27,9 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Starts a task of the client.
+    /// Starts a task that no client owns. A panic is only logged, so the task must release its waiters when it is dropped.
+    #[track_caller]
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        // Boxed, because the runtime's code for a task is compiled for each type of future.
-        self.runtime.spawn(task.boxed())
+        Supervisor::default().spawn(&self.runtime, task.boxed())
     }
 }

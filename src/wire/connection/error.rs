@@ -169,6 +169,15 @@ impl ClientError {
         ClientError::with_message(code, format!("topic {topics}"), Some(&sentence))
     }
 
+    /// Creates the error of a client whose background task has panicked.
+    pub fn panicked(cause: &str) -> ClientError {
+        ClientError::with_message(
+            ErrorCode::UNKNOWN_SERVER_ERROR,
+            "this client has failed and must be recreated",
+            Some(cause),
+        )
+    }
+
     /// Creates the error of a connection that has ended.
     pub fn disconnected(address: &Arc<str>, cause: impl Into<Arc<str>>) -> ClientError {
         ClientError::Disconnected { address: address.clone(), kind: None, cause: cause.into() }

@@ -8,6 +8,8 @@
 //! versions; the request is then repeated in one of these. Each later request uses the highest version that both sides
 //! support. If the client's configuration has TLS or authentication, these come first (`login`).
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod connector;
 mod error;
 mod login;
@@ -552,7 +554,7 @@ async fn run(
     connector: Connector,
     options: ConnectionOptions,
 ) {
-    let _release = FailPendingOnDrop(&shared.waiting);
+    let _release = FailPendingOnDrop(&shared);
     let (reader, writer) = tokio::io::split(stream);
     let closed = |cause: &str| ClientError::disconnected(&shared.address, cause);
     let cause = tokio::select! {
@@ -577,12 +579,13 @@ async fn run(
     // Dropping the senders in `waiting` and in the queue returns an error to every caller.
 }
 
-/// Drops the senders of the waiting callers when the task of a connection ends, also if its runtime cancels it.
-struct FailPendingOnDrop<'a>(&'a InFlightRequests);
+/// Closes a connection and fails its waiting callers when its task ends, even by a panic or cancellation.
+struct FailPendingOnDrop<'a>(&'a ConnectionState);
 
 impl Drop for FailPendingOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.lock().clear();
+        self.0.fail(ClientError::disconnected(&self.0.address, "its task ended unexpectedly"));
+        self.0.waiting.lock().clear();
     }
 }
 

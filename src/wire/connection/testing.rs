@@ -153,6 +153,7 @@ impl Transport for FakeTransport {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
             let (ours, theirs) = tokio::io::duplex(1 << 16);
+            #[allow(clippy::disallowed_methods, reason = "a test double")]
             tokio::spawn(broker.serve(theirs));
             Ok(Box::new(ours) as BoxStream)
         })

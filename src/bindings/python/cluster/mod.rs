@@ -181,7 +181,7 @@ impl Cluster {
     }
 }
 
-/// Closes the clients of a cluster if it loses its data dir, because they would wait for its broker for ever.
+/// Closes the clients of a cluster if it fails, because they would wait for its brokers forever.
 fn close_clients_if_lost(local: &Arc<LocalCluster>, source: &Arc<Source>) -> PyResult<()> {
     let (failed, source) = (local.failed(), Arc::downgrade(source));
     runtime::handle()?.spawn(async move {
@@ -346,9 +346,7 @@ impl Cluster {
         })?);
         let brokers = Brokers::new(started, temporary, data_dir, access, time)?;
         let source = Source::of_brokers(&brokers, py)?;
-        if is_in_bucket {
-            close_clients_if_lost(brokers.local(), &source)?;
-        }
+        close_clients_if_lost(brokers.local(), &source)?;
 
         let acls: Vec<_> = acls.into_iter().flatten().map(|given| given.0).collect();
         if !acls.is_empty() {

@@ -51,9 +51,9 @@ impl StreamsTopicCreator {
         }
         if !wanted.is_empty() {
             let this = self.clone();
-            tokio::spawn(async move {
+            self.to_controller.node.shutdown.spawn(async move {
                 for topic in wanted {
-                    this.create_one(topic, rest).await;
+                    this.to_controller.node.shutdown.unless_begun(this.create_one(topic, rest)).await;
                 }
             });
         }

@@ -55,7 +55,13 @@ impl Broker {
     }
 }
 
-pub(super) fn add(groups: &[GroupProgress], lags: &GroupLags, done: &CompletedRecordCounts, samples: &mut Samples) {
+pub(super) fn add(
+    groups: &[GroupProgress],
+    lags: &GroupLags,
+    done: &CompletedRecordCounts,
+    per_partition: bool,
+    samples: &mut Samples,
+) {
     samples.add(Metric::Groups, &[], groups.len());
     let committing = groups.iter().filter(|group| !done.contains_key(&group.group_id));
     samples.add(Metric::GroupOffsets, &[], committing.map(|group| group.offsets.len()).sum::<usize>());
@@ -66,7 +72,10 @@ pub(super) fn add(groups: &[GroupProgress], lags: &GroupLags, done: &CompletedRe
             let done = done.get(group_id).and_then(|done| done.get(name)).copied().unwrap_or(0);
             (name, *offset, lags.records(name, *offset).map(|lag| (lag - done).max(0)))
         });
-        add_progress(group_id, progress, samples);
+        add_progress(group_id, progress, per_partition, samples);
+        if !per_partition {
+            continue;
+        }
         for (name, offset) in offsets {
             if let Some(seconds) = lags.seconds(name, *offset) {
                 samples.add(Metric::LagSeconds, &[group_id, &name.topic, &name.partition.to_string()], seconds);

@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use strandline_config::broker as key;
 use strandline_metrics::Counters;
 use strandline_metrics::requests::RequestCounts;
 use strandline_metrics::samples::{Samples, Value};
@@ -74,6 +75,7 @@ impl Broker {
                 if let Some(counters) = node.metrics.counters() {
                     add_requests(counters, node.socket_clock.monotonic(), &mut samples);
                     add_counters(counters, &mut samples);
+                    samples.add(Metric::RequestPanics, &[], node.shutdown.supervisor().request_panics());
                 }
                 partitions.add_metrics(health.is_current, &mut samples);
                 crate::health::add_metrics(&health, &mut samples);
@@ -83,7 +85,8 @@ impl Broker {
                 if let Some(tables) = tables {
                     tables.add_metrics(&mut samples);
                 }
-                groups::add(&groups, &lags, &done, &mut samples);
+                let per_partition = node.values().get(key::METRICS_GROUP_PARTITIONS_ENABLE);
+                groups::add(&groups, &lags, &done, per_partition, &mut samples);
                 shares.add_metrics(&mut samples);
                 telemetry.add_metrics(&mut samples);
                 process::add(&mut samples);

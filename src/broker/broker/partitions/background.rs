@@ -40,8 +40,7 @@ pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
     every(partitions, snapshots, |partitions| partitions.metadata.controller.snapshot_if_due());
     let recovering = partitions.clone();
     partitions.node.shutdown.spawn(async move {
-        // This fails only if the runtime ends.
-        let _ = tokio::task::spawn_blocking(move || recovering.recover_logs()).await;
+        recovering.node.shutdown.clone().blocking(move || recovering.recover_logs()).await;
     });
 }
 
@@ -69,6 +68,7 @@ fn start_initial_pass(partitions: &Arc<LocalPartitions>) {
 }
 
 /// Runs `job` each time the interval has passed. The interval may change between runs.
+#[track_caller]
 fn every(
     partitions: &Arc<LocalPartitions>,
     interval_ms: fn(&strandline_config::ConfigValues) -> i64,
@@ -89,8 +89,7 @@ fn every(
                 () = shutdown.begun() => return,
             };
             let working = partitions.clone();
-            // This fails only if the runtime ends.
-            let _ = tokio::task::spawn_blocking(move || job(&working)).await;
+            shutdown.blocking(move || job(&working)).await;
         }
     });
 }

@@ -107,7 +107,8 @@ impl FileSystem for RealFs {
     fn reserve(&self, path: &Path, len: u64) {
         let path = path.to_owned();
         // Without a thread, the file gets its space while it grows.
-        let _ = std::thread::Builder::new().name("reserve".to_owned()).spawn(move || system::reserve(&path, len));
+        let supervisor = strandline_common::supervisor::Supervisor::default();
+        let _ = supervisor.spawn_thread("reserve", move || system::reserve(&path, len));
     }
 
     fn drop_pages(&self, path: PathBuf, bytes: Range<u64>) {

@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use strandline_common::os::sync_dir;
+use strandline_common::supervisor::Supervisor;
 
 /// How much is written at a time.
 const STEP: u64 = 4 << 20;
@@ -118,7 +119,8 @@ fn queue() -> Option<&'static SyncSender<WritebackTask>> {
                 }
             }
         };
-        std::thread::Builder::new().name("writeback".to_owned()).spawn(run).ok().map(|_| sender)
+        // The thread serves the whole process, and the kernel takes over its work, so a panic stops no broker.
+        Supervisor::default().spawn_thread("writeback", run).ok().map(|_| sender)
     };
     QUEUE.get_or_init(start).as_ref()
 }

@@ -75,7 +75,7 @@ impl Consumer {
             return;
         }
         let network = self.network.clone();
-        self.network.connector().spawn(async move {
+        self.network.spawn(async move {
             let _turn = turn;
             let committed = match member {
                 Some(member) => member.commit_once(&committer, &offsets).await,
@@ -114,7 +114,7 @@ impl Consumer {
         let (commit, arrived) = (self.commit_now(), self.arrived.clone());
         let ended = Arc::new(AtomicBool::new(false));
         let over = ended.clone();
-        let task = self.network.connector().spawn(async move {
+        let task = self.network.spawn(async move {
             commit.await;
             over.store(true, Ordering::Release);
             arrived.notify_one();

@@ -72,7 +72,7 @@ impl Fetcher {
             return;
         }
         let this = self.clone();
-        self.network.connector().spawn(async move {
+        self.network.spawn(async move {
             let wanted = topics.as_deref().map_or(MetadataScope::All, MetadataScope::Topics);
             if let Err(error) = this.network.refresh(wanted, this.config.allow_auto_create).await {
                 tracing::debug!(%error, "could not refresh the metadata");
@@ -175,7 +175,7 @@ impl Fetcher {
             return;
         }
         let this = self.clone();
-        self.network.connector().spawn(async move {
+        self.network.spawn(async move {
             let result = this.exchange(node, &requested).await;
             match result {
                 Ok(response) => this.answered(node, &requested, response),

@@ -88,7 +88,7 @@ impl Group {
     /// Advances the membership during a poll: see [`Membership::poll`].
     pub(super) fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView) -> MemberEffects {
         if self.task.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.task = Some(self.link.network.connector().spawn(self.link.clone().run()));
+            self.task = Some(self.link.network.spawn(self.link.clone().run()));
         }
         self.link.handle(|member, now| member.poll(topics, view, now))
     }
@@ -96,7 +96,7 @@ impl Group {
     /// Leaves the group, and waits until this is done.
     pub(super) async fn leave(&self, reason: &'static str) {
         self.link.handle(|member, now| member.leave(reason, now));
-        while !self.link.state.lock().member.has_left() {
+        while !self.link.state.lock().member.has_left() && self.link.network.supervisor().failure().is_none() {
             self.link.arrived.notified().await;
         }
     }

@@ -138,7 +138,7 @@ impl Consumer {
         topics.dedup();
         let group = self.config.group_id.clone().filter(|_| self.subscription.is_shared());
         let (connector, config) = (self.network.connector().clone(), self.network.config().clone());
-        self.network.connector().spawn(async move {
+        self.network.spawn(async move {
             let question = DiagnosisScope { topics, group, reader: Some(reader.clone()) };
             let report = examine(&connector, &config, &question).await;
             let reasons: Vec<_> = report.findings.iter().filter(|finding| explains(finding, &reader)).collect();

@@ -84,7 +84,7 @@ impl Fetcher {
         F: Future<Output = ()> + Send + 'static,
     {
         let (this, search) = (self.clone(), search(self.clone()));
-        self.network.connector().spawn(async move {
+        self.network.spawn(async move {
             search.await;
             for (name, stamp) in &sought {
                 if let Some(partition) = this.assignment.lock().unchanged(name, *stamp) {

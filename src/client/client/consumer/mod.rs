@@ -120,6 +120,8 @@ impl Consumer {
         let connections = NetworkConfig::new(&connector, values)?;
         let network = Network::new(connector, connections);
         let (assignment, arrived) = (Arc::new(Mutex::new(Assignment::default())), Arc::new(Notify::new()));
+        let waiting_call = arrived.clone();
+        network.supervisor().on_failure(move |_| waiting_call.notify_one());
         let group = config
             .group_id
             .as_deref()
@@ -259,7 +261,10 @@ impl Consumer {
     }
 
     fn check_open(&self) -> Result<()> {
-        if self.closed { Err(ClientError::Closed("consumer")) } else { Ok(()) }
+        if self.closed {
+            return Err(ClientError::Closed("consumer"));
+        }
+        self.network.supervisor().failure().map_or(Ok(()), |cause| Err(ClientError::panicked(&cause)))
     }
 
     /// Returns the subscribed topics; for a pattern, the topics that match now.
@@ -326,6 +331,7 @@ impl Consumer {
                     () = self.arrived.notified() => {}
                     () = self.network.connector().clock.sleep(rest) => {}
                 }
+                self.check_open()?;
             }
         })
     }

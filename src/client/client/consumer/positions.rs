@@ -151,6 +151,7 @@ impl Consumer {
                     () = self.arrived.notified() => {}
                     () = self.network.connector().clock.sleep(left.min(Duration::from_millis(100))) => {}
                 }
+                self.check_open()?;
             }
         })
     }

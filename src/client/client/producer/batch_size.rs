@@ -62,7 +62,7 @@ impl BatchSize {
         match &mut self.state {
             BatchSizeState::Small if batches >= MANY_BATCHES => {
                 let admin = Admin::with_network(producer.network.clone(), producer.config.request_timeout);
-                let ask = |brokers| producer.network.connector().runtime.spawn(limits(admin, topic.clone(), brokers));
+                let ask = |brokers| producer.network.spawn(limits(admin, topic.clone(), brokers));
                 self.state = brokers(&producer.network.view(), topic)
                     .map(ask)
                     .map_or(BatchSizeState::Settled, BatchSizeState::Asking);

@@ -110,8 +110,18 @@ impl Producer {
         let connections = NetworkConfig::new(&connector, values)?;
         let network = Network::new(connector.clone(), connections);
         let accumulator = Arc::new(Accumulator::new(config.clone(), connector.clock.clone(), rand::random()));
+
+        let weak = Arc::downgrade(&accumulator);
+        network.supervisor().on_failure(move |cause| {
+            if let Some(accumulator) = weak.upgrade() {
+                accumulator.close_cause.get_or_init(|| cause.into());
+                accumulator.closed.store(true, Ordering::Release);
+                accumulator.shut_down();
+            }
+        });
+
         let sender = Sender::new(accumulator.clone(), network.clone(), config.clone());
-        let sender = connector.spawn(sender.run());
+        let sender = network.spawn(sender.run());
         Ok(Producer { accumulator, network, config, stop: sender.abort_handle(), sender: Mutex::new(Some(sender)) })
     }
 

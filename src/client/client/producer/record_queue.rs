@@ -10,9 +10,11 @@
 //! once, because the caller sends without ever waiting.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use strandline_common::ids::Timestamp;
 use strandline_record::Header;
@@ -127,7 +129,7 @@ impl RecordQueue {
         }
         lines.by_topic.insert(record.topic.to_owned(), VecDeque::from([held]));
         drop(lines);
-        network.connector().spawn(self.clone().drain(record.topic.to_owned()));
+        network.spawn(self.clone().drain(record.topic.to_owned()));
         Ok(())
     }
 
@@ -153,12 +155,18 @@ impl RecordQueue {
                 value: held.value.as_deref(),
                 headers: &headers,
             };
+            // A panic closes the producer. This task must survive it, so that every queued record gets that error.
+            let supervisor = self.producer.network.supervisor();
+            let sending = supervisor.supervise(self.producer.send_by(&record, held.deadline).boxed());
             let result = tokio::select! {
-                result = self.producer.send_by(&record, held.deadline) => result,
+                result = AssertUnwindSafe(sending).catch_unwind() => {
+                    result.unwrap_or_else(|_| Err(self.producer.accumulator.closed_error()))
+                }
                 _ = ended.wait_for(|ended| *ended) => Err(self.producer.accumulator.closed_error()),
             };
             self.lines.lock().bytes -= held.size();
-            (held.taken)(result.unwrap_or_else(|error| self.producer.failed(&topic, held.partition, error)));
+            let delivery = result.unwrap_or_else(|error| self.producer.failed(&topic, held.partition, error));
+            supervisor.isolate_call(|| (held.taken)(delivery));
         }
         self.emptied.notify_waiters();
     }

@@ -323,6 +323,11 @@ impl Sender {
 impl Drop for Sender {
     /// All deliveries and calls get a result, even if the sender ended unexpectedly.
     fn drop(&mut self) {
+        // After a panic, the supervisor does this, with the cause.
+        if std::thread::panicking() {
+            return;
+        }
+
         self.accumulator.closed.store(true, std::sync::atomic::Ordering::Release);
         self.accumulator.shut_down();
     }

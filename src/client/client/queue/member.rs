@@ -26,14 +26,14 @@ const BRIEF: Duration = Duration::from_millis(100);
 pub(super) fn start(inner: &Arc<QueueInner>) -> JoinHandle<()> {
     let (weak, network) = (Arc::downgrade(inner), inner.network.clone());
     let what = format!("group {}", inner.config.group_id);
-    inner.network.connector().spawn(async move {
+    inner.network.spawn(async move {
         let (mut member, mut failures) = (Member::default(), 0);
         while let Some(inner) = Weak::upgrade(&weak) {
             let mut news = inner.news.subscribe();
             if inner.state.lock().is_over() {
                 // A broker releases the records of a member that has left, so the last reports come first.
                 let readers = std::mem::take(&mut inner.state.lock().readers);
-                // These tasks do not panic.
+                // The supervisor reports their panics.
                 futures_util::future::join_all(readers.into_values()).await;
                 inner.leave(&member).await;
                 inner.has_left.send_replace(true);

@@ -185,7 +185,22 @@ impl Queue {
             has_left: watch::Sender::new(false),
             news: watch::Sender::new(0),
         };
-        Ok(Queue { inner: Arc::new(inner) })
+        let inner = Arc::new(inner);
+
+        let weak = Arc::downgrade(&inner);
+        inner.network.supervisor().on_failure(move |cause| {
+            if let Some(inner) = weak.upgrade() {
+                inner.fail(ClientError::panicked(cause));
+                // The task that leaves the group may be the one that panicked.
+                inner.has_left.send_replace(true);
+            }
+        });
+        Ok(Queue { inner })
+    }
+
+    /// Returns the connections to its cluster.
+    pub fn network(&self) -> &Arc<Network> {
+        &self.inner.network
     }
 
     /// Waits for the next job. Returns `None` after the queue was closed.

@@ -32,7 +32,7 @@ type InFlightRequest<T> = Option<BoxFuture<'static, Result<T>>>;
 pub(super) fn start(inner: &Arc<QueueInner>, node: NodeId) -> JoinHandle<()> {
     let (weak, network) = (Arc::downgrade(inner), inner.network.clone());
     let what = format!("group {} at broker {node}", inner.config.group_id);
-    inner.network.connector().spawn(async move {
+    inner.network.spawn(async move {
         let mut failures = 0;
         loop {
             let began = network.connector().clock.monotonic();
