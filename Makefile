@@ -82,10 +82,12 @@ test: prerequisites $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) test-binaries 
 # Their report comes last, so that the lines of the two runs are not mixed. The trap lets Ctrl-C end the background job.
 test-rust: export RUST_TEST_THREADS ?= 3
 test-rust: export PROPTEST_RNG_SEED ?= 1
+test-rust: export STRANDLINE_PANIC_LOG = $(abspath $(CARGO_TARGET_DIR))/test-rust-panics.log
 test-rust: test-binaries ## run the Rust tests
+	: >$$STRANDLINE_PANIC_LOG
 	(trap - INT; exec cargo test $(LOCKED) $(ALL) --test '*' --no-fail-fast -- $(SKIP)) >$(WHOLE_REPORT) 2>&1 & \
 	status=0; cargo test $(LOCKED) $(ALL) --exclude strandline --no-fail-fast || status=1; \
-	wait $$! || status=1; cat $(WHOLE_REPORT); exit $$status
+	wait $$! || status=1; cat $(WHOLE_REPORT); if grep . $$STRANDLINE_PANIC_LOG; then status=1; fi; exit $$status
 
 test-binaries:
 	$(FAST_RUSTC) cargo test $(LOCKED) $(ALL) --no-run
@@ -161,7 +163,7 @@ fix: $(TOOLS) ## format the code, and apply lint fixes
 # those peers; an empty value omits the peer's rows.
 PATHWAY ?= .peers/pathway/bin/python
 QUIX ?= .peers/quixstreams/bin/python
-BENCH ?= tail views floor broker clients frames questions pipelines exports replicas postgres jobs mirror bucket
+BENCH ?= tail views floor broker scaling clients frames questions pipelines exports replicas postgres jobs mirror bucket
 BENCH_PYTHONS = $(if $(filter views,$(BENCH)),$(PATHWAY)) $(if $(filter pipelines exports postgres,$(BENCH)),$(QUIX))
 BENCH_PEERS = $(patsubst %/bin/python,%/.complete,$(filter .peers/%,$(BENCH_PYTHONS)))
 bench: peers $(MIRROR_MAKER) $(BENCH_PEERS) ## regenerate the tables in docs/development/benchmarks.md, in about an hour; BENCH=frames selects one
