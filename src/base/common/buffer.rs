@@ -90,7 +90,9 @@ impl AsRef<[u8]> for PooledBuffer {
 impl Drop for PooledBuffer {
     fn drop(&mut self) {
         if let (Some(map), Some(home)) = (self.map.take(), self.home.upgrade()) {
-            home.lock().put(map);
+            let evicted = home.lock().put(map);
+            // Unmap outside the lock.
+            drop(evicted);
         }
     }
 }
@@ -104,12 +106,24 @@ struct FreeLists {
 }
 
 impl FreeLists {
-    fn put(&mut self, map: MmapMut) {
-        let fits = self.kept + map.len() <= self.limit;
-        if let (true, Some(class)) = (fits, class_of(map.len())) {
-            self.kept += map.len();
-            self.classes[class].push(map);
+    /// Adds a map, and returns the maps that exceed the limit. Other sizes are evicted first, so that a size that has
+    /// fallen out of use cannot occupy the pool permanently.
+    fn put(&mut self, map: MmapMut) -> Vec<MmapMut> {
+        let len = map.len();
+        let class = class_of(len).filter(|class| (self.classes[*class].len() + 1) * len <= self.limit);
+        let Some(class) = class else { return vec![map] };
+        self.kept += len;
+        self.classes[class].push(map);
+
+        let mut evicted = Vec::new();
+        for other in (0..self.classes.len()).rev().filter(|other| *other != class) {
+            while self.kept > self.limit
+                && let Some(unused) = self.take(other)
+            {
+                evicted.push(unused);
+            }
         }
+        evicted
     }
 
     fn take(&mut self, class: usize) -> Option<MmapMut> {
@@ -145,10 +159,13 @@ impl BufferPool {
             return Ok(Buffer { memory: BufferStorage::Small(vec![0; len]), len });
         }
         let map = match class_of(len) {
-            Some(class) => match self.shelf.lock().take(class) {
-                Some(map) => map,
-                None => MmapMut::map_anon(POOLED_FROM << class)?,
-            },
+            Some(class) => {
+                let unused = self.shelf.lock().take(class);
+                match unused {
+                    Some(map) => map,
+                    None => MmapMut::map_anon(POOLED_FROM << class)?,
+                }
+            }
             None => MmapMut::map_anon(len.next_multiple_of(HUGE_PAGE))?,
         };
         let pooled = PooledBuffer { map: Some(map), home: Arc::downgrade(&self.shelf) };
@@ -198,5 +215,40 @@ mod tests {
         let bytes = pool.take(1 << 17).unwrap().freeze();
         drop(pool);
         assert_eq!(bytes.len(), 1 << 17);
+    }
+
+    #[test]
+    fn a_full_pool_evicts_buffers_of_other_sizes() {
+        let pool = BufferPool::new(1 << 20);
+        drop(pool.take(1 << 20).unwrap());
+        assert_eq!(pool.kept(), 1 << 20);
+        drop(pool.take(POOLED_FROM).unwrap());
+        assert_eq!(pool.kept(), POOLED_FROM);
+    }
+
+    #[test]
+    fn concurrent_users_beyond_the_limit_never_share_a_buffer() {
+        const LIMIT: usize = 4 * POOLED_FROM;
+        let pool = &BufferPool::new(LIMIT);
+        std::thread::scope(|scope| {
+            for user in 0..4_u8 {
+                scope.spawn(move || {
+                    for _ in 0..50 {
+                        let held = [1_usize, 2, 4].map(|factor| {
+                            let mut buffer = pool.take(factor * POOLED_FROM).unwrap();
+                            buffer.bytes_mut()[0] = user;
+                            buffer.freeze()
+                        });
+                        for bytes in held {
+                            assert_eq!(bytes[0], user);
+                            assert!(pool.kept() <= LIMIT);
+                        }
+                    }
+                });
+            }
+        });
+
+        let pooled: usize = pool.shelf.lock().classes.iter().flatten().map(|map| map.len()).sum();
+        assert_eq!(pool.kept(), pooled);
     }
 }
