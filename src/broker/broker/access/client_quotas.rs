@@ -5,7 +5,6 @@
 //! only when the quota allows them, and requests that create or delete partitions may be refused ([`MutationQuota`]).
 //! Clients that share an entity share its limit. While there are no quotas, nothing is counted.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,13 +16,11 @@ use strandline_metadata::quotas::{CLIENT_ID, CONTROLLER_MUTATION_RATE, USER};
 use strandline_protocol::ErrorCode;
 
 use crate::access::AccessControl;
+use crate::access::quota_buckets::QuotaBuckets;
 use crate::{Connection, Listener};
 
 /// The clients that share a bucket: the key of the quota, and the user and client id if the entity has them.
 type QuotaBucketKey = (&'static str, Option<String>, Option<String>);
-
-/// The number of buckets from which the full ones are dropped.
-pub(crate) const MANY: usize = 1000;
 
 /// How many seconds' worth of its limit a client may use at once after a quiet time: as long as Apache Kafka measures
 /// a rate.
@@ -72,7 +69,7 @@ impl ClientLimit {
 /// What the clients with a quota have used.
 #[derive(Debug, Default)]
 pub(crate) struct ClientQuotas {
-    buckets: Mutex<HashMap<QuotaBucketKey, TokenBucket>>,
+    buckets: Mutex<QuotaBuckets<QuotaBucketKey>>,
 }
 
 impl ClientQuotas {
@@ -80,11 +77,7 @@ impl ClientQuotas {
     fn with<T>(&self, limit: &ClientLimit, now: Duration, code: impl FnOnce(&mut TokenBucket) -> T) -> T {
         let ClientLimit { sharers, rate, burst } = limit;
         let mut buckets = self.buckets.lock();
-        if buckets.len() >= MANY && !buckets.contains_key(sharers) {
-            buckets.retain(|_, bucket| !bucket.is_full(now));
-        }
-        let bucket = buckets.entry(sharers.clone()).or_insert_with(|| TokenBucket::new(*rate, *burst, now));
-        bucket.set_rate(*rate, now);
+        let bucket = buckets.bucket(sharers.clone(), *rate, *burst, now);
         code(bucket)
     }
 }

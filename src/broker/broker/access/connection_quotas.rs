@@ -7,7 +7,6 @@
 //!
 //! Each pause is at most [`LONGEST_PAUSE`], as in Apache Kafka. The listeners for other nodes have no such limits.
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use strandline_common::token_bucket::TokenBucket;
 use strandline_config::broker as key;
 
 use crate::access::AccessControl;
-use crate::access::client_quotas::MANY;
+use crate::access::quota_buckets::QuotaBuckets;
 
 /// The longest pause because of a connection.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
@@ -25,7 +24,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionQuotas {
     all: Mutex<Option<TokenBucket>>,
-    by_address: Mutex<HashMap<IpAddr, TokenBucket>>,
+    by_address: Mutex<QuotaBuckets<IpAddr>>,
 }
 
 impl AccessControl {
@@ -48,11 +47,7 @@ impl AccessControl {
         let rate = self.metadata.read(|image| image.quotas().connection_rate(address))?;
         let now = self.node.socket_clock.monotonic();
         let mut by_address = self.connection_quotas.by_address.lock();
-        if by_address.len() >= MANY && !by_address.contains_key(&address) {
-            by_address.retain(|_, bucket| !bucket.is_full(now));
-        }
-        let bucket = by_address.entry(address).or_insert_with(|| TokenBucket::new(rate, self.bursts.traffic, now));
-        bucket.set_rate(rate, now);
+        let bucket = by_address.bucket(address, rate, self.bursts.traffic, now);
         bucket.try_spend(1.0, now).err().map(|wait| wait.min(LONGEST_PAUSE))
     }
 }

@@ -5,6 +5,7 @@ pub(super) mod client_quotas;
 pub(super) mod connection_quotas;
 pub(super) mod delegation_tokens;
 pub(super) mod logins;
+mod quota_buckets;
 
 use std::sync::Arc;
 
