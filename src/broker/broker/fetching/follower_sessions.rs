@@ -25,7 +25,7 @@ use crate::fetching::fetch_session::{FetchTarget, SentOffsets};
 /// A session that was idle this long may be evicted.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(120);
 /// How many partitions all sessions together may hold at most.
-const MAX_PARTITIONS: usize = 1_000_000;
+const MAX_PARTITIONS: usize = if cfg!(test) { 1_000 } else { 1_000_000 };
 
 /// The key of a partition in a session.
 pub(crate) type PartitionKey = (Uuid, i32);
@@ -235,18 +235,17 @@ impl FollowerSessions {
     /// Opens a session; `None` if there is no space.
     pub(crate) fn open(&self, named: RequestedPartitions, now: Duration) -> Option<FollowerFetchContext> {
         let mut sessions = self.sessions.lock();
-        let held: usize = sessions.values().map(|session| session.lock().places.len()).sum();
-        if held + named.len() > MAX_PARTITIONS {
-            return None;
-        }
-        if sessions.len() >= self.slots {
-            let oldest = sessions.iter().map(|(id, session)| (session.lock().last_used, *id)).min();
-            let (last_used, id) = oldest?;
-            if now.saturating_sub(last_used) <= EVICTABLE_AFTER {
+        let is_full = |sessions: &HashMap<i32, Arc<Mutex<FollowerSession>>>| {
+            let held: usize = sessions.values().map(|session| session.lock().places.len()).sum();
+            sessions.len() >= self.slots || held + named.len() > MAX_PARTITIONS
+        };
+        if is_full(&sessions) {
+            sessions.retain(|_, session| now.saturating_sub(session.lock().last_used) <= EVICTABLE_AFTER);
+            if is_full(&sessions) {
                 return None;
             }
-            sessions.remove(&id);
         }
+
         let session_id = loop {
             let id = rand::random_range(1..=i32::MAX);
             if !sessions.contains_key(&id) {
@@ -447,5 +446,30 @@ mod tests {
         assert!(sessions.open(Vec::new(), NOW + EVICTABLE_AFTER).is_none());
         let later = NOW + EVICTABLE_AFTER + Duration::from_secs(1);
         assert!(sessions.open(Vec::new(), later).is_some() && !sessions.has(id));
+    }
+
+    #[test]
+    fn concurrent_followers_beyond_either_limit_evict_only_idle_sessions() {
+        let (_, target, _) = named(&partitions(), 0).remove(0);
+        let entry = |index: usize| ((TOPIC, index as i32), target.clone(), Err(ErrorCode::UNKNOWN_TOPIC_ID));
+        for (slots, partition_count) in [(2, 1), (10, MAX_PARTITIONS / 2)] {
+            let requested: &RequestedPartitions = &(0..partition_count).map(entry).collect();
+            let sessions = &FollowerSessions::new(slots);
+            for now in [NOW, NOW + 2 * EVICTABLE_AFTER] {
+                std::thread::scope(|scope| {
+                    for _ in 0..4 {
+                        scope.spawn(move || {
+                            if let Some(context) = sessions.open(requested.clone(), now) {
+                                sessions.step((context.session_id, 1), Vec::new(), &[], now).unwrap();
+                            }
+                        });
+                    }
+                });
+
+                let open = sessions.sessions.lock();
+                let last_used: Vec<Duration> = open.values().map(|session| session.lock().last_used).collect();
+                assert_eq!(last_used, [now; 2]);
+            }
+        }
     }
 }
