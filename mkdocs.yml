@@ -176,5 +176,6 @@ nav:
   - Design and development:
       - development/architecture.md
       - development/benchmarks.md
+      - development/capacities.md
       - development/releases.md
       - development/development.md

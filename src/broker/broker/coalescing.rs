@@ -143,3 +143,33 @@ impl Connection {
         is_added.then_some(burst)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use strandline_common::ids::Uuid;
+    use strandline_protocol::Str;
+
+    use super::*;
+
+    #[test]
+    fn batches_beyond_the_limit_are_appended_separately() {
+        let partition = (Str::from("flights"), Uuid::ZERO, 0);
+        let sent: Vec<Bytes> = (0..MAX_BATCHES + 2).map(|number| Bytes::from(number.to_string())).collect();
+        let mut coalescer = ProduceCoalescer::default();
+        for batch in &sent {
+            let batches = vec![(partition.clone(), batch.clone())];
+            assert!(coalescer.try_add(CoalescibleBatches { version_and_acks: (9, 1), batches }));
+        }
+
+        let AppendAction::AppendCoalesced(batches) = coalescer.next_step(&partition) else { panic!("not coalesced") };
+        assert_eq!(batches, sent[..MAX_BATCHES]);
+        let results = batches.iter().map(|_| (PartitionProduceResponse::default(), None)).collect();
+        assert!(coalescer.store_results(&partition, results).is_some());
+        for _ in 1..MAX_BATCHES {
+            assert!(matches!(coalescer.next_step(&partition), AppendAction::AlreadyAppended(_)));
+        }
+        for _ in 0..2 {
+            assert!(matches!(coalescer.next_step(&partition), AppendAction::AppendAlone));
+        }
+    }
+}

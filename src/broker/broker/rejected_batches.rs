@@ -106,4 +106,20 @@ mod tests {
         send(refused, 0, (0, 2), NOT_LEADER);
         assert_eq!(send(refused, 0, (1, 3), ErrorCode::NONE), ErrorCode::NONE);
     }
+
+    #[test]
+    fn partitions_beyond_the_limit_are_tracked_once_a_retry_frees_an_entry() {
+        let rejected = &mut RejectedBatches::default();
+        let extra = MAX_PARTITIONS as i32;
+        for index in 0..=extra {
+            send(rejected, index, (0, 0), NOT_LEADER);
+        }
+        assert_eq!(send(rejected, extra, (0, 1), ErrorCode::NONE), ErrorCode::NONE);
+        assert_eq!(send(rejected, 0, (0, 1), ErrorCode::NONE), NOT_LEADER);
+        assert_eq!(rejected.0.len(), MAX_PARTITIONS);
+
+        send(rejected, 0, (0, 0), ErrorCode::NONE);
+        send(rejected, extra, (0, 2), NOT_LEADER);
+        assert_eq!(send(rejected, extra, (0, 3), ErrorCode::NONE), NOT_LEADER);
+    }
 }

@@ -251,4 +251,30 @@ mod tests {
         let done = |start| log.since(start).unwrap().iter().map(|request| request.is_done).collect::<Vec<_>>();
         assert_eq!((done(0), done(1), done(9)), (vec![false, true], vec![true], vec![]));
     }
+
+    #[test]
+    fn concurrent_requests_beyond_the_limit_evict_the_oldest() {
+        let log = &RequestLog::default();
+        log.record(true);
+        let evicted = log.add(LoggedRequest::default()).unwrap();
+        for _ in 1..KEPT {
+            log.add(LoggedRequest::default()).unwrap();
+        }
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(move || {
+                    for _ in 0..100 {
+                        let id = log.add(LoggedRequest::default()).unwrap();
+                        log.finish(id, None);
+                        log.finish(evicted, None);
+                    }
+                });
+            }
+        });
+
+        let recording = log.recording.lock();
+        assert_eq!(recording.requests.len(), KEPT);
+        assert_eq!(recording.requests[0].number, 400);
+        assert_eq!(recording.requests.iter().filter(|request| request.is_done).count(), 400);
+    }
 }

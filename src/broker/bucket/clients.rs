@@ -49,3 +49,26 @@ impl StoreClients {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn concurrent_offers_beyond_the_limit_keep_the_client_in_use() {
+        let store = Store::open("memory://bucket/data", &Options::default()).unwrap();
+        let clients = &StoreClients::new(store);
+        let in_use = clients.current();
+        std::thread::scope(|scope| {
+            for number in 0..2 * MAX_CLIENTS {
+                scope.spawn(move || {
+                    let options = Options::from_iter([("access_key_id".to_owned(), format!("key-{number}"))]);
+                    clients.offer(options).unwrap();
+                });
+            }
+        });
+
+        assert_eq!(clients.queue.lock().len(), MAX_CLIENTS);
+        assert!(Arc::ptr_eq(&clients.current(), &in_use));
+    }
+}

@@ -145,4 +145,20 @@ mod tests {
         admit(&link, LIMITS.chunk).finish(START, Duration::from_secs(1), true);
         assert_eq!(hung.deadline(START), Duration::from_secs(5));
     }
+
+    #[test]
+    fn transfers_beyond_the_window_wait_in_order() {
+        let link = TransferLimiter::new();
+        let running: Vec<_> = (0..PERMITS).map(|_| admit(&link, 1)).collect();
+        let mut oversized = Box::pin(link.admit(2 * MAX_WINDOW));
+        let mut small = Box::pin(link.admit(1));
+        assert!(oversized.as_mut().now_or_never().is_none());
+        assert!(small.as_mut().now_or_never().is_none());
+
+        drop(running);
+        assert!(small.as_mut().now_or_never().is_none());
+        drop(oversized.now_or_never().unwrap());
+        drop(small.now_or_never().unwrap());
+        assert_eq!(link.state.lock().bytes_in_flight, 0);
+    }
 }

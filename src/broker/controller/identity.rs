@@ -219,3 +219,24 @@ impl Controller {
         async move { superseded.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()) }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn concurrent_unknown_nodes_beyond_the_limit_are_ignored() {
+        let identity = &QuorumIdentity::default();
+        std::thread::scope(|scope| {
+            for port in 0..4 {
+                scope.spawn(move || {
+                    for number in 0..MAX_STRANGERS {
+                        identity.ask_next(format!("node-{number}"), port);
+                    }
+                });
+            }
+        });
+
+        assert_eq!(identity.strangers.lock().len(), MAX_STRANGERS);
+    }
+}

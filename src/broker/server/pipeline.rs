@@ -234,3 +234,30 @@ fn may_begin<'a>(mut earlier: impl Iterator<Item = &'a InFlightRequest>, next: R
         InFlightRequest::Done(_) => true,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_pipeline_resumes_reading_after_its_requests_complete() {
+        for (request_bytes, capacity) in [(1, MAX_IN_FLIGHT_REQUESTS), (MAX_BUFFERED_BYTES / 4, 4)] {
+            let mut pipeline = VecDeque::<InFlightRequest>::new();
+            for round in 0..3 {
+                let numbers = round * capacity..(round + 1) * capacity;
+                for number in numbers.clone() {
+                    assert!(pipeline.may_read());
+                    let reply: ReplyFuture = Box::pin(std::future::ready(Reply::Close(number.to_string())));
+                    let request = RunningRequest::new(reply, request_bytes, RequestClass::Fetch, false);
+                    pipeline.push(InFlightRequest::Working(request));
+                }
+                assert!(!pipeline.may_read());
+
+                pipeline.advance(&mut Context::from_waker(Waker::noop()));
+                for number in numbers {
+                    assert!(matches!(pipeline.pop_reply(), Some(Reply::Close(text)) if text == number.to_string()));
+                }
+            }
+        }
+    }
+}

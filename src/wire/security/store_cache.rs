@@ -81,4 +81,23 @@ mod tests {
         }
         assert!(!is_cached(&cache, "0", None));
     }
+
+    #[test]
+    fn concurrent_readers_of_a_full_cache_get_their_own_store() {
+        let cache = &StoreCache::<usize>::new();
+        let read = move |number: usize| {
+            let store = number.to_string();
+            assert_eq!(cache.get(&[Some(store.as_bytes())], || Ok::<usize, ()>(number)), Ok(number));
+        };
+        (0..CAPACITY).for_each(read);
+        std::thread::scope(|scope| {
+            for reader in 0..4 {
+                scope.spawn(move || {
+                    (reader..4 * CAPACITY).for_each(read);
+                });
+            }
+        });
+
+        assert_eq!(cache.0.lock().len(), CAPACITY);
+    }
 }

@@ -113,4 +113,22 @@ mod tests {
         }
         assert_eq!(lookups.latest.lock().len(), MOST);
     }
+
+    #[test]
+    fn concurrent_lookups_beyond_the_limit_evict_the_oldest() {
+        let lookups = &CoordinatorLookups::default();
+        lookups.note("oldest", 0, Duration::ZERO);
+        std::thread::scope(|scope| {
+            for thread in 0..4_usize {
+                scope.spawn(move || {
+                    for number in 0..MOST {
+                        lookups.note("g", (thread * MOST + number) as u64, Duration::ZERO);
+                    }
+                });
+            }
+        });
+
+        assert_eq!(lookups.clients("oldest", Duration::ZERO), 0);
+        assert_eq!(lookups.clients("g", Duration::ZERO), MOST);
+    }
 }

@@ -231,4 +231,23 @@ mod tests {
         sessions.end("g", "c");
         assert!(!sessions.has_group("g"));
     }
+
+    #[test]
+    fn concurrent_members_cannot_exceed_the_session_limit() {
+        let sessions = &ShareSessions::default();
+        std::thread::scope(|scope| {
+            for connection in 0..4 {
+                scope.spawn(move || {
+                    for number in 0..10 {
+                        let member = format!("{connection}-{number}");
+                        let result = sessions.fetch(("g", member.as_str()), 0, added(&[0]), (connection, 8));
+                        assert!(result.err().is_none_or(|code| code == ErrorCode::SHARE_SESSION_LIMIT_REACHED));
+                    }
+                });
+            }
+        });
+
+        let ended: usize = (0..4).map(|connection| sessions.end_of(connection).len()).sum();
+        assert_eq!(ended, 8);
+    }
 }

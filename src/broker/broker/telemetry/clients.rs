@@ -266,3 +266,37 @@ pub(super) fn joined(mut attributes: super::otlp::Attributes<'_>) -> String {
     let pairs: Vec<String> = attributes.iter().map(|(key, value)| format!("{key}={value}")).collect();
     pairs.join(",")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_beyond_the_limit_evict_the_oldest_and_free_its_values() {
+        let subscriptions = Subscriptions::default();
+        let mut clients = TelemetryClients::default();
+        let point = |metric: &'static str| DataPoint {
+            metric,
+            attributes: Vec::new(),
+            value: 1.0,
+            is_delta: false,
+            is_counter: false,
+        };
+        for number in 0..MOST + 10 {
+            let instance = Uuid((number as u128).to_be_bytes());
+            let sender = ClientAttributes {
+                client_id: String::new(),
+                software: Default::default(),
+                address: ([127, 0, 0, 1], 4_000).into(),
+                connection: number as u64,
+            };
+            clients.get(instance, &sender, &subscriptions, Duration::ZERO).unwrap();
+            let dropped = clients.store(instance, String::new(), vec![point("a"), point("b")]);
+            let is_full = (MAX_VALUES / 2..MOST).contains(&number);
+            assert_eq!(dropped, if is_full { 2 } else { 0 }, "client {number}");
+        }
+
+        assert_eq!([clients.clients.len(), clients.by_age.len(), clients.connections.len()], [MOST; 3]);
+        assert_eq!(clients.values, MAX_VALUES);
+    }
+}

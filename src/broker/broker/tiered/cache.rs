@@ -221,3 +221,36 @@ impl SegmentReader for SegmentCache {
         self.shared.positions.add(&segment.object, offset, position);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use strandline_log::fs::RealFs;
+    use strandline_store::{Options, Store};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn concurrent_loads_beyond_the_limits_complete_despite_eviction() {
+        let remote = tempfile::tempdir().unwrap();
+        let local = tempfile::tempdir().unwrap();
+        let content: Vec<u8> = (0..16).collect();
+        std::fs::write(remote.path().join("segment"), content).unwrap();
+        let store = Store::open(remote.path().to_str().unwrap(), &Options::default()).unwrap();
+        let disk: SharedFs = Arc::new(RealFs);
+        let location = (disk, local.path().to_owned());
+        let cache = SegmentCache::new(RemoteFiles::new(store), location, (4, 2), Shutdown::new(), Arc::default());
+
+        let mut loads = Vec::new();
+        for position in (0..16_u64).chain(0..16) {
+            loads.push((position, cache.load("segment", position..position + 1)));
+        }
+        for (position, load) in loads {
+            let bytes = load.await.unwrap().read(0..1).unwrap();
+            assert_eq!(u64::from(bytes[0]), position);
+        }
+
+        assert_eq!(cache.shared.kept.lock().bytes, 4);
+        assert_eq!(cache.shared.kept.lock().chunks.len(), 4);
+        assert_eq!(cache.shared.permits.available_permits(), 2);
+    }
+}

@@ -133,4 +133,19 @@ mod tests {
         drop(third);
         assert_eq!(count(), 0);
     }
+
+    #[test]
+    fn concurrently_released_files_beyond_the_spare_limit_are_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = ChunkFiles::new(Arc::new(RealFs), dir.path().to_owned());
+        let bytes = vec![0; CHUNK as usize];
+        let chunks = [(); MAX_SPARE + 1].map(|()| files.store(&bytes).unwrap());
+        std::thread::scope(|scope| {
+            for chunk in chunks {
+                scope.spawn(move || drop(chunk));
+            }
+        });
+
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), MAX_SPARE);
+    }
 }

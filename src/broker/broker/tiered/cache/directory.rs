@@ -136,4 +136,17 @@ mod tests {
         drop(slice);
         assert!(memory.take(1).is_some());
     }
+
+    #[test]
+    fn concurrent_readers_cannot_exceed_the_memory_budget() {
+        let memory = ReadMemoryBudget::default();
+        let permits = std::thread::scope(|scope| {
+            let readers = [(); 4].map(|()| scope.spawn(|| memory.take(MOST as u64 / 2)));
+            readers.map(|reader| reader.join().unwrap())
+        });
+        assert_eq!(permits.iter().flatten().count(), 2);
+
+        drop(permits);
+        assert_eq!(memory.free.available_permits(), MOST);
+    }
 }

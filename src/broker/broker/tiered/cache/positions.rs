@@ -55,4 +55,22 @@ mod tests {
         assert_eq!((positions.find("a", 299), positions.find("a", 44)), (Some(2990), Some(440)));
         assert_eq!((positions.find("a", 43), positions.find("b", 299)), (None, None));
     }
+
+    #[test]
+    fn concurrent_readers_beyond_the_limit_find_only_their_own_positions() {
+        let positions = &ReadPositions::default();
+        std::thread::scope(|scope| {
+            for reader in 0..4_u64 {
+                scope.spawn(move || {
+                    let object = reader.to_string();
+                    for offset in 0..KEPT as Offset {
+                        positions.add(&object, offset, reader);
+                        assert!(positions.find(&object, offset).is_none_or(|position| position == reader));
+                    }
+                });
+            }
+        });
+
+        assert_eq!(positions.known.lock().len(), KEPT);
+    }
 }

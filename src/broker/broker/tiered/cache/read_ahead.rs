@@ -82,4 +82,26 @@ mod tests {
         assert!(senders[0].is_closed() && !senders[1].is_closed());
         assert!(ahead.take("a", 0).is_none() && ahead.take("a", MOST).is_some());
     }
+
+    #[test]
+    fn concurrent_prefetches_beyond_the_limit_leak_no_capacity() {
+        let ahead = &Prefetcher::default();
+        std::thread::scope(|scope| {
+            for reader in 0..4_u64 {
+                scope.spawn(move || {
+                    let object = reader.to_string();
+                    for position in 0..100 {
+                        drop(ahead.begin(&object, position, MOST / 4).unwrap());
+                        if position < 50 {
+                            drop(ahead.take(&object, position));
+                        }
+                    }
+                });
+            }
+        });
+
+        let queue = ahead.begun.lock();
+        assert_eq!(queue.reads.len(), 4);
+        assert_eq!(queue.bytes, MOST);
+    }
 }
