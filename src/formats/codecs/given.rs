@@ -221,6 +221,11 @@ pub fn declaration(columns: &[Field], format: SchemaType) -> String {
             }
         };
     }
+    if format == SchemaType::Avro
+        && let Some(name) = column_with(|kind| matches!(kind, DataType::Duration(_)))
+    {
+        return format!("Avro cannot store durations: cast the durations in column {name:?} to integers first");
+    }
     if let Some(name) = column_with(DataType::is_null) {
         return format!(
             "Or declare the types with {argument}=. The type of column {name:?} cannot be inferred from nulls: declare \

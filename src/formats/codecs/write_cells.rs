@@ -34,6 +34,8 @@ pub(crate) fn widest(kind: &DataType) -> DataType {
         _ if kind.is_integer() => Int64,
         _ if kind.is_floating() => Float64,
         _ => match item_of(&kind) {
+            // Vectors are written in bulk, so widening them would cost more than writing them.
+            Some(item) if *item.data_type() == Float32 => LargeList(Arc::new(Field::new("item", Float32, true))),
             Some(item) => LargeList(Arc::new(Field::new("item", widest(item.data_type()), true))),
             None => with_children(&kind, |_, field| widest(field.data_type())),
         },

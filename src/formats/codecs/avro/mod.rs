@@ -132,6 +132,10 @@ impl<'a, 's> Input<'a, 's> {
             (Read::Integer, Store::I32(values)) => {
                 values.push(i32::try_from(self.long()?).map_err(|_| "an int is too large")?);
             }
+            (Read::Integer, Store::U64(values)) => {
+                values
+                    .push(u64::try_from(self.long()?).map_err(|_| "a number is negative, but its column is unsigned")?);
+            }
             (Read::Integer, Store::F64(values)) => match self.long()? {
                 number if number as f64 as i128 == i128::from(number) => values.push(number as f64),
                 _ => return cells.overflow(&self.budget),

@@ -256,7 +256,9 @@ fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
     }
     Ok(match (&known.kind, &mut cells.store) {
         (Kind::Boolean, Store::Bool(_)) => Read::Boolean,
-        (Kind::Int, Store::I32(_)) | (Kind::Int | Kind::Long, Store::I64(_) | Store::F64(_)) => Read::Integer,
+        (Kind::Int, Store::I32(_)) | (Kind::Int | Kind::Long, Store::I64(_) | Store::U64(_) | Store::F64(_)) => {
+            Read::Integer
+        }
         (Kind::Float, Store::F32(_) | Store::F64(_)) => Read::Float,
         (Kind::Double, Store::F64(_)) => Read::Double,
         (Kind::Bytes, Store::Binary(_)) if id == schema.root() => Read::Rest,

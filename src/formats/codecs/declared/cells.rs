@@ -3,7 +3,9 @@
 use std::ops::Range;
 
 use arrow_array::cast::AsArray;
-use arrow_array::types::{Decimal128Type, Float64Type, Int32Type, Int64Type, IntervalMonthDayNanoType, UInt64Type};
+use arrow_array::types::{
+    Decimal128Type, Float32Type, Float64Type, Int32Type, Int64Type, IntervalMonthDayNanoType, UInt64Type,
+};
 use arrow_array::{Array, ArrayRef, BooleanArray, LargeBinaryArray, LargeStringArray, UnionArray};
 use arrow_buffer::NullBuffer;
 use arrow_cast::display::array_value_to_string;
@@ -11,6 +13,7 @@ use arrow_schema::{DataType, IntervalUnit, TimeUnit};
 use strandline_columns::types::absent_id;
 
 use super::datum::{DAY, Datum, Each, Parts, short_float};
+use super::vectors::Vector;
 use super::view::{Member, View};
 use crate::Written;
 use crate::texts::nanos;
@@ -33,6 +36,7 @@ enum Values<'a> {
     Bool(&'a BooleanArray),
     Int(&'a [i64]),
     Float(&'a [f64]),
+    Float32(&'a [f32]),
     Text(&'a LargeStringArray),
     Bytes(&'a LargeBinaryArray),
     Decimal(&'a [i128], i8),
@@ -89,6 +93,7 @@ impl<'a> Cells<'a> {
             Values::Bool(values) => Datum::Bool(values.value(row)),
             Values::Int(values) => Datum::Int(values[row].into()),
             Values::Float(values) => Datum::Float(values[row]),
+            Values::Float32(values) => Datum::Float(values[row].into()),
             Values::Text(values) => Datum::Text(values.value(row)),
             Values::Bytes(values) => Datum::Bytes(values.value(row)),
             Values::Decimal(values, scale) => Datum::Decimal(values[row], *scale),
@@ -128,6 +133,19 @@ impl<'a> Cells<'a> {
         }
     }
 
+    /// Returns these rows as one slice, if they are floats and none is null or NaN.
+    fn vector(&self, rows: Range<usize>) -> Option<Vector<'a>> {
+        let vector = match &self.values {
+            Values::Float32(values) => Vector::Float32(&values[rows.clone()]),
+            Values::Float(values) => Vector::Float64(&values[rows.clone()]),
+            Values::NanAsNull(cells) => return cells.vector(rows),
+            Values::Choices(choices) => return choices.first()?.1.vector(rows),
+            _ => return None,
+        };
+        let has_null = self.nulls.is_some_and(|nulls| nulls.slice(rows.start, rows.len()).null_count() > 0);
+        (!has_null && !vector.has_nan()).then_some(vector)
+    }
+
     fn rare(&self, view: &View, row: usize, take: Take<'_>) -> Written {
         use DataType::*;
         let column = self.column;
@@ -153,6 +171,7 @@ impl<'a> Cells<'a> {
             (View::Json, LargeUtf8) => take(Datum::Json(column.as_string::<i64>().value(row))),
             (View::Uuid, LargeBinary) => take(Datum::Uuid(column.as_binary::<i64>().value(row))),
             (View::ShortFloat, Float64) => take(short_float(column.as_primitive::<Float64Type>().value(row) as f32)),
+            (View::ShortFloat, Float32) => take(short_float(column.as_primitive::<Float32Type>().value(row))),
             (View::Utf8, LargeBinary) => match str::from_utf8(column.as_binary::<i64>().value(row)) {
                 Ok(text) => take(Datum::Text(text)),
                 Err(_) => take(Datum::Other("not UTF-8")),
@@ -205,6 +224,7 @@ impl<'a> Values<'a> {
             (View::Single(_) | View::Key, Boolean) => Values::Bool(column.as_boolean()),
             (View::Single(_) | View::Key, Int64) => Values::Int(longs()),
             (View::Single(_) | View::Key, Float64) => Values::Float(column.as_primitive::<Float64Type>().values()),
+            (View::Single(_) | View::Key, Float32) => Values::Float32(column.as_primitive::<Float32Type>().values()),
             (View::Single(_) | View::Key, LargeUtf8) => Values::Text(column.as_string()),
             (View::Single(_) | View::Key, LargeBinary) => Values::Bytes(column.as_binary()),
             (View::Single(_) | View::Key, Decimal128(_, scale)) => {
@@ -268,6 +288,10 @@ impl Parts for Row<'_, '_> {
 struct Items<'a, 'c>(&'a Cells<'c>, Range<usize>);
 
 impl Parts for Items<'_, '_> {
+    fn vector(&self) -> Option<Vector<'_>> {
+        self.0.vector(self.1.clone())
+    }
+
     fn each(&self, each: Each<'_>) -> Written {
         self.1.clone().try_for_each(|row| self.0.cell(row, |item| each(Datum::Null, item)))
     }

@@ -6,6 +6,7 @@ use arrow_array::types::{Decimal128Type, DecimalType};
 use strandline_json::write::{self, Style};
 use strandline_json::{number, raw, time};
 
+use super::vectors::Vector;
 use crate::Written;
 
 pub(super) const SECOND: i128 = 1_000_000_000;
@@ -74,6 +75,11 @@ pub trait Parts {
     /// The first error of `each`.
     fn each_field(&self, _place: &dyn Fn(&str) -> Place, each: Each<'_>) -> Written {
         self.each(each)
+    }
+
+    /// Returns a list's items as one slice, if they are floats and none is null or NaN.
+    fn vector(&self) -> Option<Vector<'_>> {
+        None
     }
 }
 

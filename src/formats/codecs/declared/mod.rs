@@ -17,6 +17,7 @@ mod model;
 mod rows;
 mod scalars;
 mod types;
+mod vectors;
 pub(crate) mod view;
 mod write;
 
@@ -37,6 +38,7 @@ use self::types::{Compiled, Node, Type};
 pub use self::write::Fit;
 use crate::avro::recipe::record_name;
 use crate::{Error, Written};
+pub use vectors::Vector;
 
 /// The warning for each field with a value that was written, and that probably means something else.
 pub type Warnings = BTreeMap<String, String>;

@@ -13,7 +13,7 @@ use strandline_registry::protobuf::wire::put_varint;
 use super::cells::Cells;
 use super::datum::{DAY, Datum, Parts, Place, decimal_digits, of_json};
 use super::types::{ANY, Field, Missing, Node, Record, TEXT, Type};
-use super::{Declared, Warnings};
+use super::{Declared, Warnings, vectors};
 use crate::Written;
 use crate::avro::wire::{long, put_decimal};
 use crate::decoded::VALUE;
@@ -183,6 +183,13 @@ impl<'a> Writer<'a> {
             (Type::Wrapper(inner), _) => self.tagged(1, false, *inner, datum),
             (Type::Record(record), Datum::Map(parts, _)) => self.record(id, record, parts),
             (Type::List(item), Datum::List(parts)) => {
+                if self.form == Avro
+                    && self.fit != Fit::Own
+                    && let Some(vector) = parts.vector()
+                    && vectors::write_avro(self.nodes, *item, vector, self.out)
+                {
+                    return Ok(());
+                }
                 self.several(*b"[]", parts, &mut |this, _, part| this.value(*item, part))
             }
             (Type::Any, Datum::List(parts)) => self.several(*b"[]", parts, &mut |this, _, part| this.value(ANY, part)),
