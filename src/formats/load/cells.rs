@@ -34,6 +34,7 @@ impl Decimal {
         let (sign, digits) = cell.strip_prefix('-').map_or(("", cell), |digits| ("-", digits));
         let (whole, fraction) = digits.split_once(decimal).map_or((digits, None), |(w, f)| (w, Some(f)));
         let whole = match whole.split_once(thousands) {
+            None if whole.is_empty() && fraction.is_some() => "0".to_owned(),
             None => whole.to_owned(),
             Some((first, groups)) => {
                 let sound = (1..=3).contains(&first.len()) && !first.starts_with('0');
@@ -241,6 +242,9 @@ mod tests {
             ("1.234,56", None, Some("1234.56")),
             ("1,234,567.8", Some("1234567.8"), None),
             ("0.123", Some("0.123"), None),
+            (".144", Some("0.144"), None),
+            ("-,5", None, Some("-0.5")),
+            (".", None, None),
             ("1e5", Some("1e5"), Some("1e5")),
             ("007", None, None),
             ("1 234", None, None),
