@@ -17,6 +17,7 @@ use arrow_schema::{ArrowError, DataType};
 use arrow_select::take::take;
 use strandline_client::ClientError;
 use strandline_client::producer::Record;
+use strandline_common::datetime::parse_nanos;
 use strandline_record::Header;
 use strandline_registry::framing::{KEY_HEADER, VALUE_HEADER};
 
@@ -390,6 +391,7 @@ fn millis(column: &ArrayRef, plan: &TablePlan) -> Result<Int64Array, ArrowError>
         DataType::Date32 => {
             return Ok(flat.as_primitive::<Date32Type>().unary(|days| i64::from(days) * MILLIS_OF_A_DAY));
         }
+        kind if kind.is_string() => return parse_millis(&flat, plan),
         _ => 1_000,
     };
     let (numbers, divisor) = (recast(&flat, &DataType::Int64)?, per_second / 1_000);
@@ -407,6 +409,25 @@ fn millis(column: &ArrayRef, plan: &TablePlan) -> Result<Int64Array, ArrowError>
         _ => {}
     }
     Ok(numbers.unary(|number| number.div_euclid(divisor)))
+}
+
+/// Parses ISO 8601 strings as milliseconds since 1970.
+fn parse_millis(column: &ArrayRef, plan: &TablePlan) -> Result<Int64Array, ArrowError> {
+    let parse = |text: &str| {
+        let Some(nanos) = parse_nanos(text) else {
+            let problem = format!("timestamp is {text:?}: expected ISO 8601, such as \"2026-01-31T12:00:00Z\"");
+            return Err(ArrowError::ParseError(problem));
+        };
+        if let Some((_, is_cut)) = &plan.only_timestamp
+            && nanos % 1_000_000 != 0
+        {
+            is_cut.get_or_init(|| ());
+        }
+        // A year has four digits, so the result fits.
+        Ok(nanos.div_euclid(1_000_000) as i64)
+    };
+    let texts = recast(column, &DataType::LargeUtf8)?;
+    texts.as_string::<i64>().iter().map(|text| text.map(parse).transpose()).collect()
 }
 
 /// Converts numbers to the format of Kafka's serializers.

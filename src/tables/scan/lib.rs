@@ -40,6 +40,7 @@
 //! The values themselves are converted by the crates `columns` and `codecs`.
 
 mod column;
+mod declared_types;
 mod decode_failures;
 mod encode;
 mod error;

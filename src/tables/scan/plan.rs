@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | key, value | bytes or text, unchanged; numbers, big-endian | several columns: a JSON object |
 //! | partition | integers; if null, the key selects the partition | one number for all |
-//! | timestamp | timestamps (without a zone: UTC), dates, int64 milliseconds; if null, the current time | |
+//! | timestamp | timestamps (without a zone: UTC), dates, ISO 8601 strings, int64 milliseconds; if null, the current time | |
 //! | headers | list<struct<key, value>> or map, of text and bytes | |
 //!
 //! A number has the size of Kafka's serializer for its type: int16, int32, int64, float32 or float64. Other types use
@@ -219,10 +219,11 @@ impl TablePlan {
                 DataType::Timestamp(..) | DataType::Date32 | DataType::Date64 | DataType::Int64 | DataType::Null => {
                     Ok(index)
                 }
+                kind if kind.is_string() => Ok(index),
                 _ => Err(refused(
                     "timestamp",
                     field,
-                    "it must contain timestamps, dates, or milliseconds since 1970 as int64",
+                    "it must contain timestamps, dates, ISO 8601 strings, or milliseconds since 1970 as int64",
                 )),
             }
         });

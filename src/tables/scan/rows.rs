@@ -18,6 +18,7 @@ use strandline_record::{Batch, BatchError, RecordView, batches};
 
 use super::ScanError;
 use super::column::ColumnBuilder;
+use super::declared_types;
 use super::decode_failures::{DecodeFailures, DecodeWarnings};
 use super::headers::HeadersBuilder;
 use super::json_keys::JsonKeys;
@@ -50,6 +51,8 @@ pub(super) struct RowsBuilder<'a> {
     json: Option<(Vec<usize>, JsonBuilder)>,
     /// The indices of the projected fields of schema-encoded values, and their builder.
     schema_values: Option<(Vec<usize>, SchemaBuilder)>,
+    /// The raw values, if the error column needs them for a cast that fails after decoding.
+    uncast_values: Option<Vec<Vec<u8>>>,
     /// The builder for schema-encoded keys.
     schema_keys: Option<SchemaBuilder>,
     json_keys: Option<JsonKeys>,
@@ -90,8 +93,13 @@ impl<'a> RowsBuilder<'a> {
         strict_nulls: bool,
     ) -> RowsBuilder<'a> {
         let is_projected = |column| shape.columns.iter().any(|(_, projected)| *projected == column);
+        let mut uncast_values = None;
         let (json, schema_values) = match (shape.json_wanted(strict_nulls), &shape.schemas) {
             (Some((projected, schema)), Some(schemas)) => {
+                let casts = shape.inferred == Inferred::No
+                    && schema.fields().iter().any(|field| declared_types::needs_cast(field));
+                uncast_values = (casts && shape.on_error == OnError::Column).then(Vec::new);
+                let schema = if casts { declared_types::decodable(&schema) } else { schema };
                 (None, Some((projected, SchemaBuilder::new(schemas, schema, shape.inferred))))
             }
             (wanted, _) => {
@@ -119,6 +127,7 @@ impl<'a> RowsBuilder<'a> {
             tombstones: is_projected(Column::Tombstone).then(|| BooleanBufferBuilder::new(0)),
             json,
             schema_values,
+            uncast_values,
             schema_keys,
             json_keys,
             has_values: false,
@@ -334,6 +343,9 @@ impl<'a> RowsBuilder<'a> {
         }
         if let Some((_, values)) = &mut self.schema_values {
             values.push(record.value, record.headers);
+            if let Some(uncast) = &mut self.uncast_values {
+                uncast.push(record.value.unwrap_or_default().to_vec());
+            }
         }
         if let Some(keys) = &mut self.schema_keys {
             keys.push(record.key, record.headers);
@@ -403,7 +415,17 @@ impl<'a> RowsBuilder<'a> {
         }
 
         if let Some((projected, values)) = self.schema_values.take() {
-            let decoded = values.finish()?;
+            let mut decoded = values.finish()?;
+            if self.shape.inferred == Inferred::No
+                && let Some((_, declared)) = self.shape.json_wanted(false)
+            {
+                for (column, field) in decoded.columns.iter_mut().zip(declared.fields()) {
+                    if declared_types::needs_cast(field) {
+                        let raw = self.uncast_values.as_deref().unwrap_or_default();
+                        *column = declared_types::narrow(column, field, raw, &mut decoded.bad)?;
+                    }
+                }
+            }
             problems.note("value", "valid for its schema", decoded.bad);
             fields = projected.into_iter().zip(decoded.columns).collect();
             misfits = decoded.outgrown;

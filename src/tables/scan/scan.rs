@@ -206,6 +206,17 @@ impl Scan {
         Scan { ranges: narrowed.collect(), ..self.clone() }
     }
 
+    /// Counts the offsets in the scan's ranges that have no row, because of compaction or transactions.
+    ///
+    /// # Errors
+    /// The errors of [`Scan::count`].
+    pub fn offsets_without_rows(&self) -> Result<u64, ScanError> {
+        let times = TimeRange { start: None, end: None };
+        let rows = Scan { limit: None, selection: None, times, ..self.clone() }.count()?;
+        let offsets: u64 = self.ranges.iter().map(|range| range.end.abs_diff(range.start)).sum();
+        Ok(offsets.saturating_sub(rows))
+    }
+
     /// Returns the same scan without the records that are older than `timestamp`.
     ///
     /// # Errors

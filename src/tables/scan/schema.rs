@@ -288,8 +288,8 @@ impl ScanSchema {
                         let records = Column::ALL.iter().map(|column| column.name());
                         let names: Vec<&str> = records.chain(fields.iter().map(String::as_str)).collect();
                         let names = names.join(", ");
-                        let advice = if self.json.is_some() { format!(". {MOVED_COLUMNS}") } else { String::new() };
-                        ScanError::Invalid(format!("there is no column {shown:?}: the columns are {names}{advice}"))
+                        let advice = self.missing_column_advice();
+                        ScanError::Invalid(format!("there is no column {shown:?}: the columns are {names}. {advice}"))
                     })?;
                     columns.push((name.clone(), column));
                 }
@@ -314,6 +314,14 @@ impl ScanSchema {
         let shape = ScanSchema { columns, inferred, ..self };
         shape.check()?;
         Ok(shape)
+    }
+
+    /// Returns the advice for a column name that does not exist.
+    pub fn missing_column_advice(&self) -> &'static str {
+        match self.json {
+            Some(_) => MOVED_COLUMNS,
+            None => "To select fields, decode the values: scan with value_format=\"json\" or \"schema\"",
+        }
     }
 
     /// Returns whether the types of columns were inferred from a sample.
@@ -391,7 +399,12 @@ impl ScanSchema {
             } else {
                 None
             };
-            let metadata = of_value.map(|field| marks::metadata(field)).unwrap_or_default();
+            let mut metadata = of_value.map(|field| marks::metadata(field)).unwrap_or_default();
+            // polars describes its Enum and Categorical types in a declared field's metadata.
+            let declared = of_value.into_iter().flat_map(|field| field.metadata().iter());
+            for (key, value) in declared.filter(|(key, _)| key.starts_with("_PL_")) {
+                metadata.insert(key.clone(), value.clone());
+            }
             Field::new(name, data_type, nullable).with_metadata(metadata)
         });
         Arc::new(Schema::new(fields.collect::<Fields>()))

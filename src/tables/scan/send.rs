@@ -89,8 +89,10 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
                 self.ended = true;
                 break;
             }
+            let oldest = self.oldest;
             self.send(deadline)?;
-            if self.slice.is_some() || self.clock.monotonic() >= deadline {
+            // The caller checks an older timestamp against retention before the stream can block.
+            if self.slice.is_some() || self.oldest != oldest || self.clock.monotonic() >= deadline {
                 return Ok(false);
             }
         }
@@ -183,7 +185,8 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
                             return false;
                         }
                     }
-                    self.oldest = self.oldest.into_iter().chain(record.timestamp).min();
+                    let valid_timestamp = record.timestamp.filter(|timestamp| *timestamp >= 0);
+                    self.oldest = self.oldest.into_iter().chain(valid_timestamp).min();
                     let record = Record { timestamp: record.timestamp.or(Some(now)), ..record };
                     bulk.send(number, &record, deadline)
                 }

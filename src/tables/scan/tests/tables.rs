@@ -353,8 +353,8 @@ fn invalid_options_are_refused_before_any_row_is_read() {
         "partition: column \"a\" is Utf8: it must contain integers"
     );
     assert!(
-        refused(&batch, TableOptions { timestamp: Some("a".to_owned()), ..default() })
-            .starts_with("timestamp: column \"a\" is Utf8: it must contain timestamps, dates")
+        refused(&batch, TableOptions { timestamp: Some("yes".to_owned()), ..default() })
+            .starts_with("timestamp: column \"yes\" is Boolean: it must contain timestamps, dates")
     );
     assert!(
         refused(&batch, TableOptions { headers: Some("numbers".to_owned()), ..default() })

@@ -1,0 +1,62 @@
+//! Reads values with a schema into declared types that the Avro and Protobuf decoders do not produce.
+//!
+//! A DataFrame's schema contains such types: small integers, categoricals, and large or fixed-size lists. They are decoded
+//! as a wider type, and then cast without loss.
+
+use std::sync::Arc;
+
+use arrow_array::{ArrayRef, UInt64Array};
+use arrow_schema::{ArrowError, DataType, Field, Fields, Schema, SchemaRef};
+use arrow_select::take::take;
+use strandline_codecs::recast;
+use strandline_columns::types::{item_of, names, retyped, with_children};
+use strandline_columns::{BadValue, Reason};
+
+/// Returns the columns to decode for these declared columns.
+pub(super) fn decodable(declared: &Schema) -> SchemaRef {
+    let fields: Fields =
+        declared.fields().iter().map(|field| retyped(field, decodable_type(field.data_type()))).collect();
+    Arc::new(Schema::new(fields))
+}
+
+/// Returns whether a declared column is decoded as another type.
+pub(super) fn needs_cast(declared: &Field) -> bool {
+    decodable_type(declared.data_type()) != *declared.data_type()
+}
+
+fn decodable_type(kind: &DataType) -> DataType {
+    use DataType::*;
+    match (kind, item_of(kind)) {
+        (Int8 | Int16 | UInt8 | UInt16 | UInt32, _) => Int64,
+        (Dictionary(_, values), _) if *kind != names() => decodable_type(values),
+        (_, Some(item)) => List(retyped(item, decodable_type(item.data_type()))),
+        _ => with_children(kind, |_, child| decodable_type(child.data_type())),
+    }
+}
+
+/// Casts a decoded column to its declared type. A value that does not fit becomes null, and is added to `bad` with
+/// its `raw` bytes.
+pub(super) fn narrow(
+    column: &ArrayRef,
+    declared: &Field,
+    raw: &[Vec<u8>],
+    bad: &mut Vec<BadValue>,
+) -> Result<ArrayRef, ArrowError> {
+    let kind = declared.data_type();
+    if let Ok(cast) = recast(column, kind) {
+        return Ok(cast);
+    }
+
+    let mut kept = Vec::with_capacity(column.len());
+    for row in 0..column.len() {
+        // A slice of a list would still contain the other rows' items.
+        let cell = take(column, &UInt64Array::from(vec![row as u64]), None)?;
+        let cast = recast(&cell, kind);
+        kept.push(cast.is_ok().then_some(row as u64));
+        if let Err(error) = cast {
+            let reason = Reason::Value(format!("field {} does not fit its declared type: {error}", declared.name()));
+            bad.push(BadValue { row, bytes: raw.get(row).cloned().unwrap_or_default(), reason });
+        }
+    }
+    recast(&take(column, &UInt64Array::from(kept), None)?, kind)
+}
