@@ -46,6 +46,7 @@ pub mod quotas;
 pub mod reassign;
 pub mod record_counts;
 pub mod replicas;
+pub mod retention;
 pub mod share_groups;
 mod streams_groups;
 pub mod throttle;

@@ -18,6 +18,16 @@ const NAMED_POSITIONALS: [(&str, &str, &[&str]); 4] = [
     ("groups", "group", &["group", "groups"]),
 ];
 
+/// Options that users guess: the subcommand, the guesses, and what to write instead.
+const HINTS: [(&str, &[&str], &str); 2] = [
+    ("consume", &["-n", "--limit"], "to stop after N records, use '--count N'"),
+    (
+        "produce",
+        &["--file", "-f"],
+        "to send a file's rows, use 'strandline load TOPIC FILE'; to send its lines, redirect stdin with '< FILE'",
+    ),
+];
+
 /// Returns the definition of the command line.
 pub(super) fn command() -> Command {
     with_ls(Cli::command())
@@ -35,7 +45,7 @@ pub(super) fn parse(mut args: Vec<OsString>) -> Result<Cli, Error> {
             parsed = named.try_get_matches_from(&args);
         }
     }
-    Cli::from_arg_matches_mut(&mut parsed.map_err(without_escape_tip)?)
+    Cli::from_arg_matches_mut(&mut parsed.map_err(|error| with_hint(without_escape_tip(error), &args))?)
 }
 
 fn with_ls(command: Command) -> Command {
@@ -63,6 +73,22 @@ fn unknown_option(error: &Error) -> Option<&str> {
 fn without_escape_tip(mut error: Error) -> Error {
     if unknown_option(&error).is_some() {
         error.remove(ContextKind::Suggested);
+    }
+    error
+}
+
+/// Replaces clap's spelling suggestion for an option in [`HINTS`].
+fn with_hint(mut error: Error, args: &[OsString]) -> Error {
+    let (ErrorKind::UnknownArgument, Some(ContextValue::String(option))) =
+        (error.kind(), error.get(ContextKind::InvalidArg))
+    else {
+        return error;
+    };
+    let is_subcommand = |name: &str| args.get(1).is_some_and(|given| given == name);
+    let found = HINTS.into_iter().find(|(name, guesses, _)| is_subcommand(name) && guesses.contains(&option.as_str()));
+    if let Some((_, _, hint)) = found {
+        error.remove(ContextKind::SuggestedArg);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
     }
     error
 }

@@ -15,8 +15,6 @@ use strandline_common::clock::SystemClock;
 use strandline_common::numbers::grouped;
 use strandline_common::shutdown::Shutdown;
 use strandline_config::{ConfigScope, bucket};
-use strandline_log::ReadOnlyDir;
-use strandline_log::fs::RealFs;
 use strandline_scan::find::{GroupOffsetsByTopic, LIMIT, OFFSETS_TOPIC, SearchResult, TopicSearcher};
 use strandline_scan::scan::ScanBound;
 use strandline_scan::store::data_dir::OfflineTopic;
@@ -122,7 +120,7 @@ impl Find {
     ) -> Result<(), Failure> {
         let dir = match dir.to_str().filter(|dir| bucket::is_url(dir)) {
             Some(url) => read_dir(url, Options::default())?.ok_or_else(|| format!("{url} is not a data directory"))?,
-            None => ReadOnlyDir::open(RealFs::shared(), dir)?,
+            None => super::open_data_dir(dir)?,
         };
         let mut names = self.topics.clone();
         if names.is_empty() {

@@ -42,6 +42,7 @@ mod serve;
 mod snapshot;
 mod sql;
 mod table;
+mod timestamps;
 mod tokens;
 mod topic_list;
 mod topics;
@@ -52,10 +53,13 @@ mod wrapped;
 
 use std::ffi::OsString;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
+use strandline_cluster::owner::blocking_address;
+use strandline_log::ReadOnlyDir;
+use strandline_log::fs::RealFs;
 
 pub use jobs::DeleteWithDatabase;
 pub use sql::{Engine, Query, Results, Rows};
@@ -179,6 +183,14 @@ fn local_path() -> impl TypedValueParser<Value = PathBuf> {
 /// Parses the data dir of a broker, which may be the URL of an object store.
 fn data_dir() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| strandline_config::rules::check_data_dir("it", &path).map(|()| path))
+}
+
+/// Opens a stopped broker's data directory. If the broker is running, the error names its address.
+fn open_data_dir(dir: &Path) -> Result<ReadOnlyDir, String> {
+    ReadOnlyDir::open(RealFs::shared(), dir).map_err(|error| match blocking_address(&error) {
+        Some(address) => format!("{error}. Replace --data-dir with -b {address}"),
+        None => error.to_string(),
+    })
 }
 
 fn parse_and_run(args: Vec<OsString>, python: Option<PythonCommands>) -> i32 {

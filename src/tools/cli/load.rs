@@ -12,11 +12,13 @@ use arrow_array::{RecordBatch, RecordBatchIterator, RecordBatchReader};
 use arrow_ipc::reader::{FileReader, StreamReader};
 use arrow_schema::{ArrowError, DataType, Field, Schema};
 use clap::{Args, ValueEnum};
+use strandline_admin::Admin;
 use strandline_client::Connector;
 use strandline_client::producer::{BulkSender, Producer};
 use strandline_codecs::declared::Declared;
 use strandline_columns::encoder::{JSON, is_uuid};
 use strandline_columns::types::flat;
+use strandline_common::ids::Timestamp;
 use strandline_config::ConfigScope;
 use strandline_load::csv::Decimal;
 use strandline_load::{self as files, Csv, CsvOptions, Source, Utf8, lines, text};
@@ -30,6 +32,7 @@ use super::output::{Output, counted};
 use super::pandas_index::with_index;
 use super::parquet;
 use super::schema_file::SchemaFile;
+use super::timestamps::{warn_if_expired, with_timestamps};
 
 /// How long one step of sending may take.
 const STEP: Duration = Duration::from_secs(1);
@@ -58,6 +61,9 @@ pub(super) struct Load {
     /// Exclude the key column from the value
     #[arg(long, requires = "key")]
     no_keep_key: bool,
+    /// Column to use as the record timestamp: ISO 8601, or milliseconds since 1970. It stays in the value
+    #[arg(long, value_name = "COLUMN")]
+    timestamp: Option<String>,
     /// File format [default: detected from the file extension]
     #[arg(long, value_enum, value_name = "FORMAT")]
     format: Option<Format>,
@@ -142,7 +148,8 @@ impl Load {
                 let rows = rows.map_err(|error| fail(error.to_string()))?;
                 let table = || self.table(with_index(read().map_err(fail)?, rows));
                 declared.as_ref().map(|_| self.check(table()?, &declared)).transpose()?;
-                self.send(table()?, declared)
+                let oldest = self.oldest_timestamp(table)?;
+                self.send(table()?, declared, oldest)
             }
             Format::Jsonl => {
                 let mut all =
@@ -155,7 +162,9 @@ impl Load {
                     self.check(self.pairs(Box::new(all), true), &declared)?;
                 }
                 let all = lines::records(Utf8::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
-                self.send(self.pairs(Box::new(all), declared.is_some()), declared)
+                let oldest = self.oldest_timestamp(|| Ok(self.pairs(Box::new(all), false)))?;
+                let all = lines::records(Utf8::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
+                self.send(self.pairs(Box::new(all), declared.is_some()), declared, oldest)
             }
             Format::Csv => {
                 let options = CsvOptions {
@@ -176,7 +185,9 @@ impl Load {
                     self.check(self.pairs(Box::new(records), true), &declared)?;
                 }
                 let records = csv.records(Utf8::new(file.read()?, self.encoding)).map_err(fail)?;
-                self.send(self.pairs(Box::new(records), declared.is_some()), declared)
+                let oldest = self.oldest_timestamp(|| Ok(self.pairs(Box::new(records), false)))?;
+                let records = csv.records(Utf8::new(file.read()?, self.encoding)).map_err(fail)?;
+                self.send(self.pairs(Box::new(records), declared.is_some()), declared, oldest)
             }
         }
     }
@@ -217,7 +228,13 @@ impl Load {
 
     /// Returns the rows of a table. The key is sent as text, unless its column has bytes.
     fn table(&self, reader: Box<dyn RecordBatchReader>) -> Result<Rows<'static>, Failure> {
-        let (schema, options) = (reader.schema(), TableOptions { value: FieldSource::Rest, ..TableOptions::default() });
+        let schema = reader.schema();
+        let options = TableOptions {
+            value: FieldSource::Rest,
+            timestamp: self.timestamp.clone(),
+            keeps_timestamp: true,
+            ..TableOptions::default()
+        };
         let Some(key) = &self.key else { return Ok((reader, options)) };
         let index = schema.index_of(key).map_err(|error| format!("{}: {error}", self.file.display()))?;
         let bytes = flat(schema.field(index).data_type()).is_binary() && !is_uuid(schema.field(index));
@@ -232,7 +249,7 @@ impl Load {
     /// Returns the rows of keys and values. Under a schema, the values are read as JSON.
     fn pairs<'a>(
         &self,
-        batches: Box<dyn Iterator<Item = Result<RecordBatch, ArrowError>> + 'a>,
+        mut batches: Box<dyn Iterator<Item = Result<RecordBatch, ArrowError>> + 'a>,
         is_json: bool,
     ) -> Rows<'a> {
         let key = if self.key.is_some() { FieldSource::Column(files::KEY.to_owned()) } else { FieldSource::Null };
@@ -240,7 +257,12 @@ impl Load {
         // The name of no field of a schema, so that the column is the value itself.
         fields[1].set_name("\0");
         fields[1].metadata_mut().extend(is_json.then(|| ("ARROW:extension:name".to_owned(), JSON.to_owned())));
-        let options = TableOptions { key, value: FieldSource::Column("\0".to_owned()), ..TableOptions::default() };
+        let mut options = TableOptions { key, value: FieldSource::Column("\0".to_owned()), ..TableOptions::default() };
+        if let Some(field) = self.timestamp.clone() {
+            fields.push(Field::new("timestamp", DataType::Int64, true));
+            options.timestamp = Some("timestamp".to_owned());
+            batches = Box::new(batches.map(move |batch| with_timestamps(&batch?, &field)));
+        }
         (Box::new(RecordBatchIterator::new(batches, Arc::new(Schema::new(fields)))), options)
     }
 
@@ -251,7 +273,41 @@ impl Load {
         Err(Failure::Sentence(format!("{}: record {}: {problem}; nothing was sent", self.file.display(), row + 1)))
     }
 
-    fn send(&self, (batches, options): Rows<'_>, declared: Declaration) -> Result<(), Failure> {
+    /// Checks the `--timestamp` column, and returns its oldest value.
+    fn oldest_timestamp<'a>(
+        &self,
+        read: impl FnOnce() -> Result<Rows<'a>, Failure>,
+    ) -> Result<Option<Timestamp>, Failure> {
+        let Some(column) = &self.timestamp else { return Ok(None) };
+        let fail = |problem: String| Failure::Sentence(format!("{}: {problem}; nothing was sent", self.file.display()));
+        let (batches, options) = read()?;
+        let options = TableOptions { timestamp: options.timestamp, ..TableOptions::default() };
+        let plan = TablePlan::new(&batches.schema(), &options)?;
+
+        let mut oldest: Option<Timestamp> = None;
+        let mut has_rows = false;
+        for batch in batches {
+            let batch = batch.map_err(|error| fail(plain(&error)))?;
+            let visited = plan.each_record(&batch, &self.topic, |_, record| {
+                has_rows = true;
+                oldest = oldest.into_iter().chain(record.ok().and_then(|record| record.timestamp)).min();
+            });
+            visited.map_err(|error| fail(plain(&error)))?;
+        }
+
+        match oldest {
+            None if has_rows => Err(fail(format!("--timestamp: no row has a value in column {column:?}"))),
+            Some(..0) => Err(fail(format!("--timestamp: column {column:?} contains a time before 1970"))),
+            _ => Ok(oldest),
+        }
+    }
+
+    fn send(
+        &self,
+        (batches, options): Rows<'_>,
+        declared: Declaration,
+        oldest: Option<Timestamp>,
+    ) -> Result<(), Failure> {
         let plan = TablePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
         let own: Vec<_> = self.compression.iter().map(|codec| ("compression.type", codec.as_str())).collect();
         let values = self.connect.values(ConfigScope::Producer, &own)?;
@@ -260,6 +316,10 @@ impl Load {
             runtime.block_on(self.schema.register(declared.as_deref(), &self.topic, (&self.connect, &connector)))?;
             let producer = Producer::new(connector, &values)?;
             let topic = runtime.block_on(producer.partitions(&self.topic, producer.config().max_block))?;
+            if let Some(oldest) = oldest {
+                let admin = Admin::with_network(producer.network().clone(), producer.config().max_block);
+                runtime.block_on(warn_if_expired(&admin, &self.topic, oldest));
+            }
             let mut sender = TableSender::new(plan, batches, BulkSender::new(&producer, &topic.name)?)?;
             while !sender.advance(STEP)? {}
             sender.warnings().iter().for_each(|warning| eprintln!("strandline: {}: {warning}", self.file.display()));
@@ -306,7 +366,7 @@ fn open(path: &Path) -> io::Result<File> {
 /// Returns the message of an error, without the name of its kind.
 fn plain(error: &ArrowError) -> String {
     match error {
-        ArrowError::JsonError(text) | ArrowError::CsvError(text) => text.clone(),
+        ArrowError::JsonError(text) | ArrowError::CsvError(text) | ArrowError::ParseError(text) => text.clone(),
         error => error.to_string(),
     }
 }

@@ -29,7 +29,7 @@ use strandline_scan::source::SharedSource;
 use strandline_scan::store::StoreSource;
 use strandline_scan::store::data_dir::OfflineTopic;
 use strandline_scan::{
-    Binary, Decoding, FetchSource, Form, LogSource, Scan, ScanError, ScanOptions, ScanSchema, ValueSchemas,
+    Binary, Column, Decoding, FetchSource, Form, LogSource, Scan, ScanError, ScanOptions, ScanSchema, ValueSchemas,
 };
 
 use super::Failure;
@@ -160,7 +160,7 @@ impl ScanTopic {
         let url = self.data_dir.as_ref().and_then(|dir| dir.to_str()).filter(is_store);
         let opened = match (url, &self.data_dir) {
             (Some(url), _) => self.store.data_dir(url)?,
-            (None, Some(dir)) => Some(ReadOnlyDir::open(RealFs::shared(), dir)?),
+            (None, Some(dir)) => Some(super::open_data_dir(dir)?),
             (None, None) => None,
         };
         if let Some(opened) = opened {
@@ -202,9 +202,12 @@ impl ScanTopic {
         })
     }
 
-    /// Returns the formats of keys and values; `binary` for one that is not named.
+    /// Returns the formats of keys and values. The default is `binary`, or `auto` if `--columns` selects a field.
     fn formats(&self) -> [&str; 2] {
-        [&self.key_format, &self.value_format].map(|name| for_reading(name.as_deref().unwrap_or("binary")))
+        let is_field = |column: &String| Column::ALL.iter().all(|known| known.name() != named(column).1);
+        let default = if self.columns.iter().flatten().any(is_field) { "auto" } else { "binary" };
+        [self.key_format.as_deref().unwrap_or("binary"), self.value_format.as_deref().unwrap_or(default)]
+            .map(for_reading)
     }
 
     /// Returns the schemas of keys and values, if they have any.
@@ -280,7 +283,18 @@ impl ScanTopic {
         catalog: &SchemaLookup,
     ) -> Result<(), Failure> {
         let shape = options.shape.clone();
+        let pinned = (options.start.clone(), options.end.clone());
         let scan = Scan::searching(source, options, self.read_to_end)?;
+        if let (start, ScanBound::Offset(end)) = pinned {
+            let first = scan.ranges().iter().map(|range| range.start).max().unwrap_or(0);
+            let last = scan.ranges().iter().map(|range| range.end).max().unwrap_or(0);
+            if matches!(start, ScanBound::Offset(start) if start < first) {
+                eprintln!("strandline: rows are missing: records before offset {first} were deleted");
+            }
+            if last < end {
+                eprintln!("strandline: rows may be missing: --end is {end}, but the topic ends at offset {last}");
+            }
+        }
         if scan.may_lack_rows() {
             eprintln!(
                 "strandline: rows may be missing if timestamps are not sorted: pass --read-to-end to include them"
@@ -309,7 +323,7 @@ impl ScanTopic {
         if self.format == Format::Table {
             match scan.auto_shape(
                 shape.clone(),
-                [self.key_format.is_none(), self.value_format.is_none()],
+                [self.key_format.is_none(), self.value_format.is_none() && value == "binary"],
                 catalog,
                 None,
             ) {

@@ -43,6 +43,7 @@ mod metrics;
 mod network;
 mod new_cluster;
 mod orders;
+pub mod owner;
 mod properties;
 mod providers;
 mod resize;

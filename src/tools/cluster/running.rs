@@ -27,6 +27,7 @@ use tokio::sync::watch;
 use super::BrokerSettings;
 use super::http::HttpServer;
 use super::orders::Bound;
+use super::owner::{DirectoryOwner, clear_stale_address};
 use super::services::{Service, ServiceServer};
 
 /// The delay between two attempts to bind a port that may still be in use.
@@ -246,6 +247,7 @@ impl BoundBroker {
             true => Vec::new(),
             false => advertised_endpoints(&properties, &clients).map_err(StartError::Listeners)?,
         };
+        clear_stale_address(&properties);
         let opening = Broker::open(BrokerOptions {
             properties: properties.clone(),
             clock: settings.clock.clone(),
@@ -280,6 +282,8 @@ impl BoundBroker {
             return Ok(RunningBroker::of(broker, (address, http_address), advertised));
         }
         let advertised = endpoints.iter().map(|endpoint| (endpoint.host.to_string(), endpoint.port)).collect();
+        let plaintext = listener::SecurityProtocol::Plaintext.code();
+        let is_plaintext = endpoints.first().is_some_and(|endpoint| endpoint.security_protocol == plaintext);
         let joined = tokio::select! {
             joined = broker.join(endpoints) => joined.map_err(StartError::Join),
             Some(reason) = broker.controller().superseded() => {
@@ -307,7 +311,17 @@ impl BoundBroker {
             server.start(broker.clone(), settings.socket_clock.clone());
         }
         broker.create_first_topics(settings.first_topics).await;
-        Ok(RunningBroker { schema_registry_url, ..RunningBroker::of(broker, (address, http_address), advertised) })
+
+        let running =
+            RunningBroker { schema_registry_url, ..RunningBroker::of(broker, (address, http_address), advertised) };
+        let owner = DirectoryOwner {
+            process: std::process::id().to_string(),
+            bootstrap_servers: running.bootstrap_servers(),
+            is_plaintext,
+            schema_registry: running.schema_registry_url.clone(),
+        };
+        owner.publish(&properties);
+        Ok(running)
     }
 }
 

@@ -128,6 +128,11 @@ impl BrokerSettings {
         self.properties.push((key.to_owned(), value.to_owned()));
     }
 
+    /// Returns the configured data directories, or none if the configuration is invalid.
+    pub fn data_dirs(&self) -> Vec<String> {
+        self.values().map(|values| strandline_config::rules::data_dirs(&values)).unwrap_or_default()
+    }
+
     /// Returns whether a key is set.
     pub fn is_set(&self, key: &str) -> bool {
         self.properties.iter().any(|(known, _)| known == key)

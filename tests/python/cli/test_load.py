@@ -253,3 +253,45 @@ def test_a_last_row_is_left_out_only_if_it_is_a_total(
     done = command("load", "-", "--format", "csv", *arguments, stdin=text.encode())
     assert re.search(notice, done.stderr.decode())
     assert [str(it) for it in topic.to_polars(value_format="json")["name"]] == names.split()
+
+
+Command = Callable[..., subprocess.CompletedProcess[bytes]]
+
+
+@pytest.mark.parametrize("form", ["csv", "jsonl", "parquet"])
+def test_a_column_can_be_the_timestamp(command: Command, topic: sl.Topic, form: str) -> None:
+    row = {"at": "1970-01-02", "rate": 0.144, "name": "gull"}
+    parquet = io.BytesIO()
+    pq.write_table(pa.Table.from_pylist([row]), parquet)
+    files = {
+        "csv": b"at,rate,name\n1970-01-02,.144,gull\n",
+        "jsonl": json.dumps(row).encode(),
+        "parquet": parquet.getvalue(),
+    }
+    for column, code, message in [
+        ("name", 1, b"expected ISO 8601"),
+        ("nope", 1, b'"nope"'),
+        ("at", 0, b"retention.ms=-1"),
+    ]:
+        done = command("load", "-", "--format", form, "--timestamp", column, stdin=files[form])
+        assert done.returncode == code, done.stderr
+        assert message in done.stderr
+    records = topic.to_pyarrow()
+    assert records["timestamp"].cast(pa.int64()).to_pylist() == [86_400_000]
+    assert json.loads(records["value"][0].as_py()) == row
+
+
+@pytest.mark.parametrize(
+    ("name", "guess", "hint"), [("consume", "-n", b"--count N"), ("produce", "--file", b"load TOPIC FILE")]
+)
+def test_a_guessed_option_gets_a_hint(command: Command, name: str, guess: str, hint: bytes) -> None:
+    done = command(name, guess, "5")
+    assert done.returncode == 2
+    assert hint in done.stderr
+
+
+def test_scan_decodes_a_selected_field_and_reports_a_short_range(command: Command) -> None:
+    command("produce", stdin=b'{"mass": 900}\n')
+    done = command("scan", "--columns", "mass", "--format", "csv", "--end", "5")
+    assert done.stdout.split() == [b"mass", b"900"]
+    assert b"ends at offset 1" in done.stderr

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use strandline_admin::doctor::{Code, DiagnosisScope, Finding, IdleConsumer, Severity, examine};
+use strandline_common::ids::TopicPartition;
 use strandline_network::config::OffsetReset;
 use tokio::task::JoinHandle;
 
@@ -109,6 +110,14 @@ impl Consumer {
     fn has_skipped(&self, partition: &AssignedPartition) -> bool {
         let began_at_end = self.config.offset_reset_is_default && partition.reset_by == Some(OffsetReset::Latest);
         began_at_end && !self.silence.has_received
+    }
+
+    /// Returns the partitions that started at their end because `auto.offset.reset` is not set, unless the consumer
+    /// has received a record.
+    pub fn skipped_partitions(&self) -> Vec<TopicPartition> {
+        let assignment = self.assignment.lock();
+        let skipped = assignment.iter().filter(|partition| self.has_skipped(partition));
+        skipped.map(|partition| (*partition.name).clone()).collect()
     }
 
     /// Returns the state of the consumer for an examination.

@@ -1,0 +1,39 @@
+//! Looks up whether a topic's configuration lets brokers remove its records.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use crate::Admin;
+use crate::configs::ConfigResource;
+
+/// The default of `retention.ms`.
+pub const DEFAULT_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
+/// The timeout for a lookup that serves only a warning.
+pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How a topic's records are removed.
+#[derive(Debug, Clone, Copy)]
+pub struct TopicRetention {
+    /// `retention.ms`, or `i64::MAX` unless records expire by their producers' timestamps.
+    pub max_age_ms: i64,
+    /// Whether `cleanup.policy` includes compaction.
+    pub is_compacted: bool,
+}
+
+impl Admin {
+    /// Returns a topic's retention, or `None` if its configs cannot be read, for example without permission.
+    pub fn topic_retention<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, Option<TopicRetention>> {
+        Box::pin(async move {
+            let described = self.describe_configs(&[ConfigResource::Topic(topic.to_owned())], false).await.ok()?;
+            let configs = described.into_iter().next()?.1.ok()?;
+            let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
+
+            let policy = value("cleanup.policy")?;
+            let limit: i64 = value("retention.ms")?.parse().ok()?;
+            let expires = limit >= 0 && policy.contains("delete") && value("message.timestamp.type")? == "CreateTime";
+            let max_age_ms = if expires { limit } else { i64::MAX };
+            Some(TopicRetention { max_age_ms, is_compacted: policy.contains("compact") })
+        })
+    }
+}
