@@ -41,6 +41,7 @@ nav:
       - python-client/dataframes.md
       - python-client/zero-copy-reads.md
       - python-client/notebooks.md
+      - python-client/numpy.md
       - python-client/record-search.md
       - python-client/schema-registry.md
       - python-client/delivery-guarantees.md

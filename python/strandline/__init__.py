@@ -1,8 +1,9 @@
 """A Kafka-compatible event streaming system, written in Rust and installed as a single wheel.
 
-There are three entry points:
+There are four entry points:
 
 - `Cluster()` starts an embedded broker in this process.
+- `open_cluster("data")` starts or joins the broker of a persistent directory, as in a notebook.
 - `connect("kafka.example:9092")` provides the same client APIs for any running Kafka cluster.
 - `open_log("/var/lib/kafka")` reads topics directly from a stopped broker's data directory.
 
@@ -34,7 +35,7 @@ b'UA' b'EWR-IAH'
 from typing import TYPE_CHECKING
 
 from strandline import errors, types
-from strandline._base import aliases as _aliases
+from strandline._base import advice as _advice, aliases as _aliases
 from strandline._strandline import (
     Admin,
     AsyncAdmin,
@@ -75,6 +76,7 @@ from strandline.types import TopicPartition, Worked
 _aliases.install()
 
 if TYPE_CHECKING:
+    from strandline._directory.sharing import open_cluster
     from strandline._jobs.run import Run
     from strandline._jobs.status import JobStatus
     from strandline.export import Export, day, hour
@@ -83,8 +85,9 @@ if TYPE_CHECKING:
     from strandline.postgres import Capture, Sink
     from strandline.view import View, ViewRun, ViewStatus
 else:
-    # The modules of jobs, with their names.
-    _JOBS = {
+    # The modules that are imported on first use, with their names.
+    _LAZY = {
+        "_directory.sharing": ("open_cluster",),
         "_jobs.run": ("Run",),
         "_jobs.status": ("JobStatus",),
         "export": ("Export", "day", "hour"),
@@ -95,19 +98,21 @@ else:
     }
 
     def __getattr__(name: str) -> object:
-        """Import a job at its first use, so that other programs start faster."""
+        """Import a name at its first use, so that other programs start faster."""
         from importlib import import_module
 
         if name in ("differences", "hits", "metrics", "requests"):
             return import_module(f"strandline.{name}")
-        for module, names in _JOBS.items():
+        for module, names in _LAZY.items():
             if name in names:
                 return getattr(import_module(f"strandline.{module}"), name)
-        raise AttributeError(f"module 'strandline' has no attribute {name!r}", name=name)
+        raise AttributeError(
+            f"module 'strandline' has no attribute {name!r}{_advice.hint('strandline', name)}", name=name
+        )
 
     def __dir__() -> list[str]:
-        """List the names of jobs too."""
-        return [*globals(), *(name for names in _JOBS.values() for name in names)]
+        """List the lazily imported names too."""
+        return [*globals(), *(name for names in _LAZY.values() for name in names)]
 
 
 __all__ = [
@@ -173,6 +178,7 @@ __all__ = [
     "errors",
     "hour",
     "merge",
+    "open_cluster",
     "open_log",
     "rows",
     "sessions",

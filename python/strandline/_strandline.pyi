@@ -25,6 +25,7 @@ import duckdb
 import pandas
 import polars
 import pyarrow
+from numpy.typing import NDArray
 from typing_extensions import Self, Unpack, disjoint_base
 
 from strandline.errors import KafkaError
@@ -1125,7 +1126,7 @@ class _Connected:
             `auto.offset.reset`.
         stop_at_end : bool, default False
             Stop iterating after the messages that existed when iteration began, instead of waiting for new
-            ones.
+            ones. Pass `start="earliest"` too, or partitions without a committed offset return nothing.
         config : dict or path-like, optional
             Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
             path to a properties file.
@@ -1143,7 +1144,8 @@ class _Connected:
         InvalidConfigError
             If a config name is unknown or its value is invalid.
         UnknownTopicOrPartitionError
-            If a topic does not exist and `stop_at_end` is set without a `group_id`.
+            If `stop_at_end` is set without a `group_id`, a topic does not exist, and automatic topic
+            creation is disabled. By default, the topic is created and a warning is logged.
 
         Examples
         --------
@@ -1368,7 +1370,7 @@ class _Connected:
             `auto.offset.reset`.
         stop_at_end : bool, default False
             Stop iterating after the messages that existed when iteration began, instead of waiting for new
-            ones.
+            ones. Pass `start="earliest"` too, or partitions without a committed offset return nothing.
         config : dict or path-like, optional
             Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
             path to a properties file.
@@ -1881,6 +1883,11 @@ class Cluster(_Connected):
         ...     cluster.brokers[0].state
         'running'
         """
+    def _share(self) -> Client | None: ...
+    @staticmethod
+    def _lock_holder(directory: Path) -> str | None: ...
+    @staticmethod
+    def _connect_to_owner(directory: Path) -> Client | None: ...
     def wait_healthy(self, timeout: Duration = 30.0) -> None:
         """Wait until the cluster is healthy.
 
@@ -2788,6 +2795,7 @@ class Producer(_Producers):
         value : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
             Record value. Bytes-like objects are sent unchanged. Strings and UUIDs are sent as UTF-8 text.
             Other objects are serialized according to `value_format`. `None` sends a tombstone.
+            A NumPy array is sent as its raw bytes unless you pass `value_format` or `schema`.
         key : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
             Record key. Bytes-like objects are sent unchanged. Strings and UUIDs are sent as UTF-8 text.
             Other objects are serialized according to `key_format`.
@@ -2847,7 +2855,10 @@ class Producer(_Producers):
     def send_table(
         self,
         topic: TopicName,
-        data: ArrowStream | ArrowArray | Sequence[Mapping[str, Any] | Dataclass | Model | ProtobufMessage],
+        data: ArrowStream
+        | ArrowArray
+        | NDArray[Any]
+        | Sequence[Mapping[str, Any] | Dataclass | Model | ProtobufMessage],
         *,
         key: str | list[str] | None = None,
         key_format: Literal["binary", "text", "utf8"] | ValueFormat | None = None,
@@ -2874,19 +2885,22 @@ class Producer(_Producers):
         ----------
         topic : str or Topic
             Topic to write to.
-        data : DataFrame, Arrow-compatible object or list of dict
+        data : DataFrame, Arrow-compatible object, list of dict or numpy.ndarray
             Rows to send. Accepts any object that implements the Arrow PyCapsule interface, including pandas
             and polars DataFrames, pyarrow tables, batches and readers, DuckDB relations and scans.
 
             A list of dicts requires pyarrow. Fields missing from a dict are set to their default or to
             null. With `schema`, the list can also contain models, dataclasses or Protobuf messages.
+
+            A numeric NumPy array also requires pyarrow. Each row is sent with the same bytes as `send(row)`.
         key : str or list of str, optional
             Column to use as the record key. Binary and string columns are sent unchanged. Numbers are
             encoded big-endian, as Kafka's serializers do (`strandline load` sends them as text). A list of
             columns is encoded as a JSON object. By default, records have no key.
         key_format : {"binary", "text", "json", "json-schema", "avro", "protobuf"}, optional
             Serialization format for the key. `"text"` sends the number 42 as `b"42"`. `"json-schema"`,
-            `"avro"` and `"protobuf"` require a schema registry.
+            `"avro"` and `"protobuf"` require a schema registry. UUIDs are sent as 16 bytes unless you pass
+            `"text"`, which matches `send`.
         key_schema : Schema, optional
             Key schema. Accepts the same types as `schema`.
         keep : bool, default False
@@ -2910,8 +2924,8 @@ class Producer(_Producers):
             determines the partition, and records without a key are spread across partitions.
         timestamp : str, optional
             Column to use as the record timestamp. It can contain timestamps (UTC unless they have a time
-            zone), dates, or int64 milliseconds since the Unix epoch. If omitted or null, the current time
-            is used.
+            zone), dates, ISO 8601 strings, or int64 milliseconds since the Unix epoch. If omitted or null,
+            the current time is used.
         headers : str, optional
             Column to use as the record headers. It can contain maps, dicts, lists of pairs, or the
             `list<struct<key, value>>` type that scans return.
@@ -3084,6 +3098,7 @@ class AsyncProducer(_Producers):
         value : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
             Record value. Bytes-like objects are sent unchanged. Strings and UUIDs are sent as UTF-8 text.
             Other objects are serialized according to `value_format`. `None` sends a tombstone.
+            A NumPy array is sent as its raw bytes unless you pass `value_format` or `schema`.
         key : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
             Record key. Bytes-like objects are sent unchanged. Strings and UUIDs are sent as UTF-8 text.
             Other objects are serialized according to `key_format`.
@@ -3139,7 +3154,10 @@ class AsyncProducer(_Producers):
     def send_table(
         self,
         topic: TopicName,
-        data: ArrowStream | ArrowArray | Sequence[Mapping[str, Any] | Dataclass | Model | ProtobufMessage],
+        data: ArrowStream
+        | ArrowArray
+        | NDArray[Any]
+        | Sequence[Mapping[str, Any] | Dataclass | Model | ProtobufMessage],
         *,
         key: str | list[str] | None = None,
         key_format: Literal["binary", "text", "utf8"] | ValueFormat | None = None,
@@ -3165,19 +3183,22 @@ class AsyncProducer(_Producers):
         ----------
         topic : str or Topic
             Topic to write to.
-        data : DataFrame, Arrow-compatible object or list of dict
+        data : DataFrame, Arrow-compatible object, list of dict or numpy.ndarray
             Rows to send. Accepts any object that implements the Arrow PyCapsule interface, including pandas
             and polars DataFrames, pyarrow tables, batches and readers, DuckDB relations and scans.
 
             A list of dicts requires pyarrow. Fields missing from a dict are set to their default or to
             null. With `schema`, the list can also contain models, dataclasses or Protobuf messages.
+
+            A numeric NumPy array also requires pyarrow. Each row is sent with the same bytes as `send(row)`.
         key : str or list of str, optional
             Column to use as the record key. Binary and string columns are sent unchanged. Numbers are
             encoded big-endian, as Kafka's serializers do (`strandline load` sends them as text). A list of
             columns is encoded as a JSON object. By default, records have no key.
         key_format : {"binary", "text", "json", "json-schema", "avro", "protobuf"}, optional
             Serialization format for the key. `"text"` sends the number 42 as `b"42"`. `"json-schema"`,
-            `"avro"` and `"protobuf"` require a schema registry.
+            `"avro"` and `"protobuf"` require a schema registry. UUIDs are sent as 16 bytes unless you pass
+            `"text"`, which matches `send`.
         key_schema : Schema, optional
             Key schema. Accepts the same types as `schema`.
         keep : bool, default False
@@ -3201,8 +3222,8 @@ class AsyncProducer(_Producers):
             determines the partition, and records without a key are spread across partitions.
         timestamp : str, optional
             Column to use as the record timestamp. It can contain timestamps (UTC unless they have a time
-            zone), dates, or int64 milliseconds since the Unix epoch. If omitted or null, the current time
-            is used.
+            zone), dates, ISO 8601 strings, or int64 milliseconds since the Unix epoch. If omitted or null,
+            the current time is used.
         headers : str, optional
             Column to use as the record headers. It can contain maps, dicts, lists of pairs, or the
             `list<struct<key, value>>` type that scans return.
@@ -4131,7 +4152,7 @@ class Consumer(_Consumers):
         `auto.offset.reset`.
     stop_at_end : bool, default False
         Stop iterating after the messages that existed when iteration began, instead of waiting for new
-        ones.
+        ones. Pass `start="earliest"` too, or partitions without a committed offset return nothing.
     config : dict or path-like, optional
         Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
         path to a properties file.
@@ -4315,7 +4336,7 @@ class AsyncConsumer(_Consumers):
         `auto.offset.reset`.
     stop_at_end : bool, default False
         Stop iterating after the messages that existed when iteration began, instead of waiting for new
-        ones.
+        ones. Pass `start="earliest"` too, or partitions without a committed offset return nothing.
     config : dict or path-like, optional
         Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
         path to a properties file.
@@ -4505,7 +4526,7 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if `start` is out of range, instead of using the nearest offset.
+            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
 
         Returns
         -------
@@ -4569,7 +4590,7 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if `start` is out of range, instead of using the nearest offset.
+            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
 
         Returns
         -------
@@ -4633,7 +4654,7 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if `start` is out of range, instead of using the nearest offset.
+            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
 
         Returns
         -------
@@ -4683,7 +4704,7 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if `start` is out of range, instead of using the nearest offset.
+            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
         progress : bool or callable, default False
             Pass `True` to show a progress bar (requires tqdm), or a function to be called as
             `progress(offsets_read, total)` after each batch.
@@ -4749,7 +4770,7 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if `start` is out of range, instead of using the nearest offset.
+            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
         progress : bool or callable, default False
             Pass `True` to show a progress bar (requires tqdm), or a function to be called as
             `progress(offsets_read, total)` after each batch.
@@ -4813,7 +4834,7 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if `start` is out of range, instead of using the nearest offset.
+            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
         progress : bool or callable, default False
             Pass `True` to show a progress bar (requires tqdm), or a function to be called as
             `progress(offsets_read, total)` after each batch.
@@ -4870,7 +4891,7 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if `start` is out of range, instead of using the nearest offset.
+            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
 
         Returns
         -------
@@ -4922,7 +4943,7 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if `start` is out of range, instead of using the nearest offset.
+            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
         progress : bool or callable, default False
             Pass `True` to show a progress bar (requires tqdm), or a function to be called as
             `progress(offsets_read, total)` after each batch.
@@ -5036,7 +5057,7 @@ class _Scannable:
             Add a boolean column with this name that is `True` for records with a null value. Without it, a
             tombstone looks the same as an empty JSON object.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if `start` is out of range, instead of using the nearest offset.
+            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
 
         Returns
         -------
@@ -7012,6 +7033,12 @@ class NativeScan:
         """Return the same scan with at most this many rows."""
     def within(self, ranges: Sequence[tuple[int, int, int]]) -> NativeScan:
         """Return the same scan with only these offsets: partition, first offset, and the offset after the last."""
+    def check_ranges(self, ranges: Sequence[tuple[int, int, int]]) -> None:
+        """Warn, or raise if the scan is strict, unless the topic contains these offsets."""
+    def stacked(self, unit: int, row_size: int | None) -> NDArray[Any]:
+        """Return the values as the rows of a byte array. Without `row_size`, the first record decides."""
+    def declared_metadata(self, key: str) -> str | None:
+        """Return an entry of the declared schema's metadata."""
     def since(self, timestamp: Moment) -> NativeScan:
         """Return the same scan without the records before this time."""
     def splits(self, count: int) -> list[NativeScan]:

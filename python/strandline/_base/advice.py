@@ -18,7 +18,20 @@ _OF_TABLES = {
     "to_csv": f"use topic.{_CSV}.to_pandas().to_csv(path)",
     "write_csv": f"use topic.{_CSV}.to_polars().write_csv(path)",
 }
+_READERS = ("read_kafka", "read_topic", "scan_kafka", "read")
+_OF_CLIENTS = {
+    "list_topics": "use topics()",
+    **dict.fromkeys(_READERS, 'use topic(name).to_pandas(value_format="auto"), or topic(name).scan()'),
+    **dict.fromkeys(("send", "produce"), "use producer().send(topic, value)"),
+    **dict.fromkeys(("write", "send_table"), "use producer().send_table(topic, frame)"),
+}
 _ADVICE = {
+    "strandline": {
+        "list_topics": "use connect(address).topics()",
+        **dict.fromkeys(_READERS, 'use connect(address).topic(name).to_pandas(value_format="auto")'),
+    },
+    "Client": _OF_CLIENTS,
+    "Cluster": _OF_CLIENTS,
     "Producer": {
         "produce": "use send(topic, value, key=...); it returns a Delivery, whose result() replaces the callback",
         "poll": "remove the call: records are sent in the background, and flush() waits for delivery",
@@ -39,16 +52,23 @@ _ADVICE = {
     "Topic": {
         **_OF_TABLES,
         **{name: f"use scan().{name}" for name in ("columns", "schema")},
-        **{name: f"use scan().{name}(...)" for name in ("count", "select")},
+        **{name: f"use scan().{name}(...)" for name in ("count", "select", "to_numpy")},
         **dict.fromkeys(
             ("messages", "wait_for"), "in a test, use strandline.testing.KafkaTopic(name, cluster).messages(count)"
         ),
         **dict.fromkeys(("send", "produce"), "use client.producer().send(topic.name, value)"),
+        **dict.fromkeys(("write", "append", "send_table"), "use client.producer().send_table(topic, frame)"),
+        "read": 'use to_pandas(value_format="auto"), or scan()',
     },
 }
 
 
 def missing(kind: str, name: str) -> str:
     """Return the text of the `AttributeError` for a name that a class lacks."""
+    return f"{kind!r} object has no attribute {name!r}{hint(kind, name)}"
+
+
+def hint(kind: str, name: str) -> str:
+    """Return the advice to append to an `AttributeError`, if there is any."""
     advice = _ADVICE[kind].get(name)
-    return f"{kind!r} object has no attribute {name!r}" + (f": {advice}" if advice else "")
+    return f": {advice}" if advice else ""

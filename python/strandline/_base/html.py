@@ -59,7 +59,9 @@ def in_time(ask: Callable[[], _T]) -> _T:
 def page(sentence: str, heads: Sequence[str], rows: Iterable[Sequence[object]], note: str = "") -> str:
     """Render a summary line, an optional note and the first `MAX_ROWS` rows as HTML."""
     rows = list(rows)
-    content = f"<div>{escape(sentence)}</div>" + (f"<div>{escape(note)}</div>" if note else "")
+    content = f"<div>{escape(sentence)}</div>" + (
+        f'<div style="white-space: pre-wrap; font-family: monospace">{escape(note)}</div>' if note else ""
+    )
     if not rows:
         return content
     more = f"<div>and {len(rows) - MAX_ROWS:,} more</div>" if len(rows) > MAX_ROWS else ""

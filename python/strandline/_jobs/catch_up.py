@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs import topics
+from strandline.scan._ends import UncheckedEnds
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -34,7 +35,9 @@ def await_positions(
         topics.await_markers(topic, wanted, pause)
         for partition, end in wanted.items():
             while (position := positions().get((name, partition), 0)) < end:
-                unread = topic.scan(position, end, partitions=[partition], columns=["offset"])
+                unread = topic.scan(
+                    position, UncheckedEnds({partition: end}), partitions=[partition], columns=["offset"]
+                )
                 if not unread.limit(1).count():
                     break
                 while positions().get((name, partition), 0) == position:

@@ -103,7 +103,7 @@ class InputCursor:
     def scan(self, ranges: Ranges, *, allow_expired: bool = False, **options: Any) -> Scan:
         """Return a scan of exactly these offsets, with the given options of `Topic.scan`."""
         starts = {partition: first for partition, (first, _) in ranges.items()}
-        ends = {partition: end for partition, (_, end) in ranges.items()}
+        ends = scan_ends.UncheckedEnds({partition: end for partition, (_, end) in ranges.items()})
         scan = self._verified(self.topic.scan(starts, ends, partitions=sorted(ranges), **options))
         if allow_expired:
             return scan

@@ -26,6 +26,7 @@ from strandline._jobs.origins import lineage_of, topic_id
 from strandline._jobs.registry import STATUS_KEY, by_partition, by_topic
 from strandline._jobs.runner import OF_PRODUCER
 from strandline._jobs.topics import SETTLING, STATE_CONFIGS
+from strandline.scan._ends import UncheckedEnds
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -68,7 +69,7 @@ def last_record(topic: Topic | DataDirTopic) -> dict[str, Any] | None:
     count = 16
     while first < end:
         start = max(first, end - count)
-        records = topic.scan(start, end, partitions=[0], columns=["key", "value"]).to_pyarrow()
+        records = topic.scan(start, UncheckedEnds({0: end}), partitions=[0], columns=["key", "value"]).to_pyarrow()
         end = start
         count = min(4 * count, 4096)
         for index in reversed(range(records.num_rows)):
@@ -288,6 +289,9 @@ class StateLog(Generic[StateT]):
     def send_rows(self, topic: str, table: pa.Table, **options: Any) -> None:
         """Send rows with these options of `send_table`. Raises `RefusedRow` if one of them can never be written."""
         self._begin()
+        if not options.get("key_schema"):
+            # A job's key encoding is fixed, so the producer's advice about UUID keys does not apply.
+            options.setdefault("key_format", "binary")
         sent = self._producer.send_table(topic, table, **options)
         if sent.failed:
             causes = ((row, error) for row, error in sent.failed if not error.collateral)

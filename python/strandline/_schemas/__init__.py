@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from strandline._base.optional import needs
-from strandline._schemas import columns, kinds, texts
+from strandline._schemas import columns, dtypes, kinds, texts
 
 if TYPE_CHECKING:
     import pyarrow
@@ -39,7 +39,7 @@ def is_by_topic(schema: object) -> bool:
 
 def has_columns(schema: object) -> bool:
     """Return whether a schema is one of Arrow or a model, which name the types of columns."""
-    is_arrow = hasattr(schema, "__arrow_c_schema__") or isinstance(schema, Mapping)
+    is_arrow = hasattr(schema, "__arrow_c_schema__") or isinstance(schema, Mapping) or dtypes.is_dtypes(schema)
     return kinds.is_model(schema) or (is_arrow and not is_parsed_text(schema))
 
 
@@ -49,6 +49,8 @@ def to_arrow(schema: Any, *, has_notes: bool = False) -> pyarrow.Schema:
     With `has_notes`, the metadata of a model's fields has their aliases and defaults.
     """
     pa = needs("pyarrow", "this kind of schema")
+    if dtypes.is_dtypes(schema):
+        return dtypes.to_arrow(schema)
     for name, kind in schema.items() if isinstance(schema, dict) else ():
         if isinstance(kind, type):
             raise TypeError(
@@ -65,7 +67,7 @@ def for_scan(schema: object) -> object:
         return schema
     if not has_columns(schema):
         expected = "a pyarrow.Schema, an object with __arrow_c_schema__, a pydantic model or a dataclass"
-        raise TypeError(f"schema is {type(schema).__name__}: it must be {expected}")
+        raise TypeError(f"schema is {type(schema).__name__}: it must be {expected}{_list_hint(schema)}")
     return to_arrow(schema, has_notes=True)
 
 
@@ -83,13 +85,19 @@ def declaration(schema: Any, form: str | None, topic: str, is_key: bool) -> Decl
         kind = kinds.of_arrow(schema if is_type else needs("pyarrow", "").struct([*to_arrow(schema)]), name)
     else:
         expected = "an Arrow schema, a pydantic model, a dataclass, a schema string, or a generated Protobuf class"
-        raise TypeError(f"{'key_' * is_key}schema is {type(schema).__name__}: it must be {expected}")
+        raise TypeError(
+            f"{'key_' * is_key}schema is {type(schema).__name__}: it must be {expected}{_list_hint(schema)}"
+        )
     model = json.dumps(texts.model(kind)) if isinstance(schema, type) or form == "protobuf" else None
     if form == "protobuf":
         text, defaults = texts.protobuf(kind)
         return text, form, None, [], json.dumps(defaults), model
     described = texts.avro(kind, set()) if form == "avro" else texts.json_schema(kind)
     return json.dumps(described, separators=(",", ":")), form or "json", None, [], "{}", model
+
+
+def _list_hint(schema: object) -> str:
+    return ". A polars DataFrame's dtypes lack the column names: pass frame.schema" if isinstance(schema, list) else ""
 
 
 def _of_message(message: Any, form: str | None) -> Declaration:

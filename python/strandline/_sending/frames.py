@@ -18,6 +18,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from strandline._base.optional import imported, needs
+from strandline._sending.arrays import as_vectors
 from strandline._sending.declared import suggestion
 from strandline._sending.duck import wrong_exports
 from strandline._sending.keys import check_key, check_key_cells, warn_of_whole_floats, warn_of_widened_keys
@@ -37,6 +38,7 @@ from strandline._sending.objects import (
     single,
     with_more_digits,
 )
+from strandline._sending.timestamps import check_iso_strings
 from strandline._strandline import _json_texts
 from strandline.scan import Scan, _reading as reading
 
@@ -118,6 +120,9 @@ class _Columns:
                 found = f"column {name!r} contains objects of mixed types, so they are written as JSON strings"
                 warnings.warn(f"{found}: convert it to an Arrow type", stacklevel=1)
         elif self.value_format != "json":
+            if name not in self.notes and (vectors := as_vectors(cells)) is not None:
+                self.notes[name] = "objects"
+                return vectors
             if any(issubclass(kind, pa.Scalar) for kind in set(map(type, cells))):
                 cells = [it.as_py() if isinstance(it, pa.Scalar) else it for it in cells]
             try:
@@ -214,6 +219,8 @@ def exported(
             check_key_cells([row.get(name) for row in data], name)
     else:
         table = _of_frame(data, columns)
+    if timestamp is not None and value_format is not None and not is_for_query:
+        check_iso_strings(table, timestamp)
     if not values:
         warn_of_range_index(table)
     check_names(table, {*keys, *values} if values else None)

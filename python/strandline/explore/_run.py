@@ -137,6 +137,7 @@ def committed(bootstrap_servers: str, topic: str) -> list[Message]:
             auto_offset_reset="earliest",
             isolation_level="read_committed",
             fetch_max_wait_ms=10,
+            allow_auto_create_topics=False,
             stop_at_end=True,
         ) as consumer:
             return sorted(consumer, key=lambda message: (message.partition, message.offset))

@@ -17,6 +17,7 @@ from strandline._jobs.topics import STATE_CONFIGS
 from strandline._schemas import to_arrow
 from strandline.pipeline._partition_buffer import KEY, TIME, TOMBSTONE
 from strandline.pipeline._topics import retention_of
+from strandline.scan._ends import UncheckedEnds
 
 if TYPE_CHECKING:
     from strandline.pipeline._keyed import KeyedRows
@@ -74,7 +75,9 @@ class Changelog:
         rows.clock = saved["clock"]
         columns = {it: f"value.{it}" for it in rows.fields.names} | {KEY: "key", TIME: _SINCE}
         options = {"value_format": "json", "schema": pa.schema([*rows.fields, (_SINCE, pa.int64())])}
-        scan = self.topic.scan(self.first, end, partitions=[0], columns=columns, tombstones=TOMBSTONE, **options)
+        scan = self.topic.scan(
+            self.first, UncheckedEnds({0: end}), partitions=[0], columns=columns, tombstones=TOMBSTONE, **options
+        )
         for batch in scan.to_batches():
             rows.restore(as_table(batch).cast(rows.schema.append(pa.field(TOMBSTONE, pa.bool_()))))
 

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     import polars
     import pyarrow
     import pyarrow.dataset
+    from numpy.typing import DTypeLike, NDArray
     from typing_extensions import Self
 
     from strandline._strandline import NativeScan
@@ -227,9 +228,13 @@ class Scan:
         """
         needs("pandas", "Scan.to_pandas")
         needs("pyarrow", "Scan.to_pandas")
-        from strandline.scan._for_pandas import to_frame
+        from strandline.scan._for_pandas import restore_dtypes, to_frame
 
-        return to_frame(reading.table(self._native, True, progress), **options)
+        if "nrows" in options:
+            raise TypeError(f"unexpected keyword argument 'nrows': use limit({options['nrows']}).to_pandas()")
+        table = reading.table(self._native, True, progress)
+        frame = to_frame(table, **options)
+        return frame if options.get("types_mapper") else restore_dtypes(frame, table, self._native)
 
     def to_polars(self, *, progress: Progress = False) -> polars.DataFrame:
         """Read the scan into a polars DataFrame.
@@ -260,6 +265,41 @@ class Scan:
         from strandline.scan._for_polars import to_polars
 
         return to_polars(self._native, progress)
+
+    def to_numpy(self, dtype: DTypeLike, shape: int | Sequence[int] | None = None) -> NDArray[Any]:
+        """Read the raw record values into one NumPy array, with a single copy.
+
+        Parameters
+        ----------
+        dtype : numpy.dtype or str
+            Numeric type that the values were sent with. The bytes are reinterpreted, not converted.
+        shape : int or tuple of int, optional
+            Shape of one record, such as `(28, 28)`, or `()` for a single number. One dimension can be -1.
+            Defaults to a vector as long as the first record.
+
+        Returns
+        -------
+        numpy.ndarray
+            A writable array of shape `(records, *shape)`, ordered by partition and then by offset.
+
+        Raises
+        ------
+        ValueError
+            If a record has the wrong size or is a tombstone, or if the scan decodes its values.
+
+        Examples
+        --------
+        >>> import numpy as np, strandline as sl
+        >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        ...     _ = producer.send_table("vectors", np.ones((2, 3), "float32"))
+        ...     cluster.topic("vectors").scan().to_numpy("float32").shape
+        (2, 3)
+        """
+        needs("numpy", "Scan.to_numpy")
+        from strandline.scan._for_numpy import to_numpy
+
+        array: NDArray[Any] = to_numpy(self._native, dtype, shape)
+        return array
 
     def scan_polars(self) -> polars.LazyFrame:
         """Expose the scan as a polars LazyFrame.
@@ -585,8 +625,14 @@ class Scan:
         -------
         Scan
             A new scan of the records in those ranges.
+
+        Raises
+        ------
+        OffsetOutOfRangeError
+            If the topic lacks some of the offsets and the scan has `strict=True`. Other scans warn.
         """
         offsets = [(int(key) if isinstance(key, str) else key, start, end) for key, (start, end) in ranges.items()]
+        self._native.check_ranges(offsets)
         return Scan(ends.pinned(self._native).within(offsets))
 
     def since(self, timestamp: int | datetime.date | str) -> Scan:

@@ -16,6 +16,10 @@ if TYPE_CHECKING:
 _Range = tuple[int, int, int]
 
 
+class UncheckedEnds(dict[int, int]):
+    """End offsets for a reader that handles missing records itself, so the scan does not check them as a pin."""
+
+
 def counted(rows: SupportsIndex) -> int:
     """Check a number of rows."""
     number = operator.index(rows)

@@ -7,16 +7,20 @@ each row, which takes longer than everything else. If no row has headers, one em
 
 from __future__ import annotations
 
+import json
 import warnings
 from contextlib import suppress
 from itertools import repeat
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 import pandas as pd
 import pyarrow as pa
 
 from strandline.scan._arrays import has, is_view, replaced, without_views
+
+if TYPE_CHECKING:
+    from strandline._strandline import NativeScan
 
 
 def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
@@ -45,6 +49,33 @@ def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
         if has(field.type, _is_list_of_numbers) and frame[field.name].dtype == object:
             columns[field.name] = np.fromiter(map(_writable, frame[field.name]), dtype=object, count=len(frame))
     return pd.DataFrame(columns, index=frame.index, copy=True)
+
+
+def restore_dtypes(frame: pd.DataFrame, table: pa.Table, scan: NativeScan) -> pd.DataFrame:
+    """Apply the pandas dtypes that a declared schema records beyond its Arrow types, as `read_parquet` does."""
+    described = json.loads(scan.declared_metadata("pandas") or "{}")
+    contents = dict(scan.columns)
+    for column in described.get("columns", ()):
+        name = column["field_name"]
+        # A field with the name of a metadata column has a prefix.
+        if contents.get(name) == name and f"value.{name}" in contents:
+            name = f"value.{name}"
+        if name not in contents:
+            continue
+        if isinstance(frame[name].dtype, pd.CategoricalDtype):
+            details = column["metadata"] or {}
+            # Values outside the declared categories are kept.
+            categories = dict.fromkeys([*details.get("categories", ()), *frame[name].cat.categories])
+            is_ordered = "categories" in details and details["ordered"]
+            frame[name] = frame[name].cat.set_categories(list(categories), ordered=is_ordered)
+        elif column["numpy_type"].endswith("[pyarrow]"):
+            frame[name] = pd.arrays.ArrowExtensionArray(without_views(table.select([name]))[name])
+        elif column["numpy_type"].startswith(("Int", "UInt", "Float", "boolean", "string")):
+            # The metadata is stale if the schema was edited, and then the Arrow type counts.
+            dtype = pd.api.types.pandas_dtype(column["numpy_type"])
+            if getattr(dtype, "numpy_dtype", None) == frame[name].dtype or frame[name].dtype.kind == "O":
+                frame[name] = frame[name].astype(dtype)
+    return frame
 
 
 class _ExactArray(pd.arrays.ArrowExtensionArray):  # type: ignore[misc]  # pandas brings no types

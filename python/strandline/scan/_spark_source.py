@@ -18,6 +18,7 @@ from pyspark.sql.pandas.types import from_arrow_schema, to_arrow_schema
 import strandline as sl
 from strandline._base.arguments import convert
 from strandline.scan import _reading as reading
+from strandline.scan._ends import UncheckedEnds
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -123,7 +124,7 @@ class _StreamReader(_Reader, DataSourceStreamReader):  # type: ignore[misc]
 
     def partitions(self, start: dict[str, Any], end: dict[str, Any]) -> list[Any]:
         first, last = ({int(key): at for key, at in it.items() if key != "topic_id"} for it in (start, end))
-        scan = self.request.scan(first, last, self.schema, partitions=sorted(last), strict=True)
+        scan = self.request.scan(first, UncheckedEnds(last), self.schema, partitions=sorted(last), strict=True)
         is_cut = any(scan.ranges[index][1] < at or at < first.get(index, 0) for index, at in last.items())
         if is_cut or start["topic_id"] != scan._native.state()["topic_id"]:
             raise ValueError(

@@ -413,6 +413,8 @@ class KafkaTopic(str):
         if isolation_level in (None, "read_uncommitted"):
             return _last_messages(self.cluster, self.name)
         config = {"auto.offset.reset": "earliest", "isolation.level": isolation_level, "fetch.max.wait.ms": 10}
+        # An existing topic may well be empty, which needs no warning about its name.
+        config["allow.auto.create.topics"] = self.name not in self.cluster.topics()
         with self.cluster.consumer(self.name, stop_at_end=True, config=config) as consumer:
             return sorted(consumer, key=lambda message: (message.partition, message.offset))
 

@@ -52,6 +52,7 @@ macro_rules! names {
 names! {
     advice = "strandline._base.advice": missing;
     arguments = "strandline._base.arguments": ArgumentError;
+    arrays = "strandline._sending.arrays": as_json, as_table;
     closing = "strandline._base.closing": Polled, has_program_returned, has_stopped_early, is_orderly_call, task_end,
         watch_exit;
     declared = "strandline._sending.declared": reduced, split, undeclared;
@@ -76,6 +77,8 @@ names! {
     progress = "strandline._base.progress": of_moves;
     queue = "strandline.queue": AsyncQueue, Queue;
     requests = "strandline.requests": Requests;
+    retention = "strandline._directory.retention": warn_of_expired;
+    scan_ends = "strandline.scan._ends": UncheckedEnds;
     schemas = "strandline._schemas": declaration, for_scan;
     scan = "strandline.scan": Committed, Scan, _left_out;
     scan_html = "strandline.scan._html": cluster, topic;

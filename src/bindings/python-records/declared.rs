@@ -7,6 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyList, PyString};
 use strandline_codecs::declared::{Declaration, Declared, Fit, Warnings, language, latest_format};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
@@ -138,6 +139,12 @@ impl Schemas {
         encoding: Encoding<'_, '_>,
     ) -> PyResult<Option<Cow<'a, [u8]>>> {
         let Some(value) = value else { return Ok(None) };
+        if encoding.format.is_some()
+            && encoding.is_plain()
+            && let Some(json) = array_as_json(value, encoding.is_key)?
+        {
+            return Ok(Some(Cow::Owned(json.into_bytes())));
+        }
         match encoding.is_plain() {
             true => runtime::convert::payload(value, if encoding.is_key { "key" } else { "value" }).map(Some),
             false => Ok(Some(Cow::Owned(self.encode(&inner.source, topic, encoding, value)?))),
@@ -186,4 +193,13 @@ impl Schemas {
         self.keep(topic, encoding, &latest);
         write(&latest)?
     }
+}
+
+/// Returns the JSON of an array, whose memory would otherwise be sent. Returns `None` for any other value.
+fn array_as_json(value: &Bound<'_, PyAny>, is_key: bool) -> PyResult<Option<String>> {
+    let is_builtin = value.is_instance_of::<PyDict>()
+        || value.is_instance_of::<PyList>()
+        || value.is_instance_of::<PyBytes>()
+        || value.is_instance_of::<PyString>();
+    if is_builtin { Ok(None) } else { names::arrays::as_json.call(value.py(), (value, is_key))?.extract() }
 }

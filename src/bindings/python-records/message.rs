@@ -5,12 +5,12 @@
 //! on access. So a message keeps its whole batch in memory.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use pyo3::exceptions::{PyArithmeticError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyList, PyString, PyTuple, PyType};
+use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
 use strandline_client::consumer::FetchedBatch;
 use strandline_codecs::alone::{json_type, single};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
@@ -103,6 +103,8 @@ pub struct MessageBatch {
     places: Vec<Position>,
     /// The registry with the schemas of the values, if the client has one.
     registry: Option<Arc<RegistryClient>>,
+    /// The registry's URLs, if the message was unpickled.
+    registry_urls: OnceLock<String>,
 }
 
 impl MessageBatch {
@@ -119,6 +121,7 @@ impl MessageBatch {
             body: Home::new("message", body.clone()),
             places,
             registry,
+            registry_urls: OnceLock::new(),
         }
     }
 
@@ -246,12 +249,13 @@ impl Message {
             body: Home::new("message", body.0.into()),
             places: vec![Position { offset, timestamp, key, value, headers }],
             registry: None,
+            registry_urls: OnceLock::new(),
         };
         Ok(Message { batch: Arc::new(batch), index: 0 })
     }
 
     /// A pickled copy has only its own bytes, not those of the whole batch. A copy of a job is a plain message.
-    fn __reduce__<'py>(slf: &Bound<'py, Self>) -> PyResult<(Bound<'py, PyType>, Bound<'py, PyTuple>)> {
+    fn __reduce__<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyTuple>> {
         let (py, this) = (slf.py(), slf.get());
         let (topic, partition, offset) = this.parts();
         let fields = (
@@ -264,7 +268,13 @@ impl Message {
             this.headers(py)?,
             this.leader_epoch(),
         );
-        Ok((py.get_type::<Message>(), fields.into_pyobject(py)?))
+        let registry_urls = this.batch.registry.as_deref().map(source::registries::urls);
+        let state = registry_urls.or_else(|| this.batch.registry_urls.get().cloned());
+        (py.get_type::<Message>(), fields, state).into_pyobject(py)
+    }
+
+    fn __setstate__(&self, registry_urls: String) {
+        self.batch.registry_urls.get_or_init(|| registry_urls);
     }
 
     /// The topic name.
@@ -395,7 +405,8 @@ impl Message {
             "key" => (place.key, KEY_HEADER),
             other => return Err(PyValueError::new_err(format!("part is {other:?}: it must be 'value' or 'key'"))),
         };
-        let registry = self.batch.registry.clone().ok_or_else(source::no_registry)?;
+        let unpickled = || source::registries::find(self.batch.registry_urls.get()?);
+        let registry = self.batch.registry.clone().or_else(unpickled).ok_or_else(source::no_registry)?;
         let Some(value) = data.in_body(body) else { return Ok(py.None().into_bound(py)) };
         let header = place.headers.iter().find(|(key, _)| key.in_body(body) == Some(name));
         let (topic, partition, offset) = self.parts();

@@ -284,6 +284,7 @@ faces! {
         /// value : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
         ///     Record value. Bytes-like objects are sent unchanged. Strings and UUIDs are sent as UTF-8 text.
         ///     Other objects are serialized according to `value_format`. `None` sends a tombstone.
+        ///     A NumPy array is sent as its raw bytes unless you pass `value_format` or `schema`.
         /// key : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
         ///     Record key. Bytes-like objects are sent unchanged. Strings and UUIDs are sent as UTF-8 text.
         ///     Other objects are serialized according to `key_format`.
@@ -455,6 +456,7 @@ faces! {
         /// value : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
         ///     Record value. Bytes-like objects are sent unchanged. Strings and UUIDs are sent as UTF-8 text.
         ///     Other objects are serialized according to `value_format`. `None` sends a tombstone.
+        ///     A NumPy array is sent as its raw bytes unless you pass `value_format` or `schema`.
         /// key : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
         ///     Record key. Bytes-like objects are sent unchanged. Strings and UUIDs are sent as UTF-8 text.
         ///     Other objects are serialized according to `key_format`.

@@ -4,25 +4,19 @@
 //! change. If they are not available, for example without the permission, the default retention is assumed.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
 use parking_lot::Mutex;
-use strandline_admin::Admin;
-use strandline_admin::configs::ConfigResource;
+use strandline_admin::retention::{DEFAULT_RETENTION_MS, LOOKUP_TIMEOUT, TopicRetention};
 use strandline_common::ids::Timestamp;
 use strandline_python_source::Source;
 
 /// The age in milliseconds below which a record is not checked.
 const RECENT: i64 = 60_000;
-/// How long the request for the configs may take.
-const PATIENCE: Duration = Duration::from_secs(2);
 /// How many milliseconds the configs of a topic count as known.
 const KNOWN: i64 = 2_000;
 /// After how many milliseconds configs that were not available are requested again.
 const UNKNOWN: i64 = 60_000;
 const HOUR: i64 = 3_600_000;
-/// The default of `retention.ms`.
-const WEEK: i64 = 7 * 24 * HOUR;
 
 /// For each topic, the age and the time from which its records are checked; `i64::MAX` if no more are.
 #[derive(Default)]
@@ -49,9 +43,9 @@ impl Retention {
     /// Returns the warning, if retention deletes a record of this age.
     pub(crate) async fn check(&self, source: &Source, topic: &str, age: i64) -> Option<String> {
         let admin = source.admin().ok()?;
-        let (limit, lasts, setting) = match tokio::time::timeout(PATIENCE, limit(admin, topic)).await {
-            Ok(Some(limit)) => (limit, KNOWN, format!("is {limit}")),
-            _ => (WEEK, UNKNOWN, "could not be read (its default is 7 days)".to_owned()),
+        let (limit, lasts, setting) = match tokio::time::timeout(LOOKUP_TIMEOUT, admin.topic_retention(topic)).await {
+            Ok(Some(TopicRetention { max_age_ms: limit, .. })) => (limit, KNOWN, format!("is {limit}")),
+            _ => (DEFAULT_RETENTION_MS, UNKNOWN, "could not be read (its default is 7 days)".to_owned()),
         };
         if age <= limit {
             self.0.lock().insert(topic.to_owned(), (limit, source.now().saturating_add(lasts)));
@@ -68,13 +62,4 @@ impl Retention {
              call admin.alter_configs(topic={topic:?}, set={{\"retention.ms\": -1}}). Timestamps are in milliseconds."
         ))
     }
-}
-
-/// Returns `retention.ms` of a topic; `i64::MAX` unless it deletes records by the timestamps of their producers.
-async fn limit(admin: &Admin, topic: &str) -> Option<i64> {
-    let described = admin.describe_configs(&[ConfigResource::Topic(topic.to_owned())], false).await.ok()?;
-    let configs = described.into_iter().next()?.1.ok()?;
-    let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
-    let applies = value("cleanup.policy")?.contains("delete") && value("message.timestamp.type")? == "CreateTime";
-    value("retention.ms")?.parse().ok().map(|limit| if applies && limit >= 0 { limit } else { i64::MAX })
 }

@@ -21,7 +21,7 @@ use strandline_python_runtime::signals::Raised;
 use strandline_python_runtime::{convert, errors, log};
 use strandline_python_scan::arrow_input;
 use strandline_python_scan::arrow_input::Interrupted;
-use strandline_python_scan::table_spec::{Batches, TableSpec};
+use strandline_python_scan::table_spec::{Batches, TableSpec, uuid_key_warning};
 use strandline_python_source as source;
 use strandline_registry::SchemaType;
 use strandline_registry::client::RegistryError;
@@ -130,6 +130,7 @@ pub(crate) struct Table {
     /// The records of the topic, which inference may read.
     records: Option<SharedSource>,
     pace: Option<ReplayRate>,
+    has_default_key_format: bool,
 }
 
 /// The arguments of `send_table`, beside its data.
@@ -151,7 +152,16 @@ impl Table {
         arguments: Arguments<'_, '_>,
         waits: bool,
     ) -> PyResult<Table> {
-        let (py, Arguments { topic, options, keep_key, mut key, value, pace }) = (data.py(), arguments);
+        let (py, Arguments { topic, mut options, keep_key, mut key, value, pace }) = (data.py(), arguments);
+        let names_columns = !options.used().is_empty() || options.keeps_timestamp;
+        let array_arguments = (data, value.format, value.schema.is_some() || names_columns, options.allow_nan, !waits);
+        let array_table: Option<Bound<'_, PyAny>> = names::arrays::as_table.call(py, array_arguments)?.extract()?;
+        if array_table.is_some() {
+            options.value = FieldSource::Column("value".to_owned());
+        }
+        let data = array_table.as_ref().unwrap_or(data);
+
+        let has_default_key_format = key.format.is_none() && key.schema.is_none();
         let is_framed = matches!(key.format, Some("json-schema" | "avro" | "protobuf")) || key.schema.is_some();
         if is_framed && options.key == FieldSource::Null {
             return Err(PyValueError::new_err("key_format and key_schema need a key: name its columns with key="));
@@ -210,7 +220,7 @@ impl Table {
         let admin = matches!(schemas[1], Schema::OfTopic(_)).then(|| inner.source.admin()).transpose()?;
         let records =
             admin.map(|it| Arc::new(FetchSource::new(it.network().clone(), &topic, it.timeout())) as SharedSource);
-        Ok(Table { inner: inner.clone(), topic, rows, schemas, records, pace: spec.pace })
+        Ok(Table { inner: inner.clone(), topic, rows, schemas, records, pace: spec.pace, has_default_key_format })
     }
 
     /// Sends the table from the caller's thread. Ctrl-C ends it, and the rows that were accepted by then are sent.
@@ -235,7 +245,7 @@ impl Table {
     }
 
     fn send(self, thread: &Thread<'_>) -> Result<Sent, Stopped> {
-        let Table { inner, topic, rows, mut schemas, records, pace } = self;
+        let Table { inner, topic, rows, mut schemas, records, pace, has_default_key_format } = self;
         let registry = || inner.source.registry().ok_or_else(|| SendError::Invalid("there is no registry".to_owned()));
         let Read { batches, options, values } = match rows {
             Rows::Read(read) => read,
@@ -295,10 +305,29 @@ impl Table {
             .map_err(SendError::from)?;
         let bulk = BulkSender::new(producer, &topic.name).map_err(SendError::from)?;
         let mut sender = TableSender::new(plan, batches, bulk)?.at_pace(pace);
-        thread.steps(&mut |within| sender.advance(within).map(|is_done| is_done.then_some(())).transpose())?;
-        let (oldest, mut warnings) = (sender.oldest(), sender.warnings());
-        if let Some(age) = inner.retention.claim(&inner.source, &topic.name, oldest) {
-            warnings.splice(..0, thread.wait(Box::pin(inner.retention.check(&inner.source, &topic.name, age)))?);
+
+        let mut oldest = None;
+        let mut is_done = false;
+        let mut raised_warning = Ok(());
+        while !is_done {
+            thread.steps(&mut |within| match sender.advance(within) {
+                Ok(false) if sender.oldest() == oldest => None,
+                advanced => Some(advanced.map(|has_ended| is_done = has_ended)),
+            })?;
+            // Retention may delete the first rows long before the last row is sent.
+            if std::mem::replace(&mut oldest, sender.oldest()) != oldest
+                && let Some(age) = inner.retention.claim(&inner.source, &topic.name, oldest)
+                && let Some(warning) = thread.wait(Box::pin(inner.retention.check(&inner.source, &topic.name, age)))?
+            {
+                raised_warning = Python::attach(|py| source::warn(py, &[warning]));
+            }
+        }
+        // A filter that turns warnings into errors must not leave the table half sent.
+        raised_warning?;
+
+        let mut warnings = sender.warnings();
+        if has_default_key_format {
+            warnings.extend(uuid_key_warning(&columns, &options));
         }
         let report = sender.into_report();
         let now = producer.network().connector().clock.monotonic();

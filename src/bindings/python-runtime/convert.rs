@@ -122,6 +122,13 @@ fn other_bytes(value: &Bound<'_, PyAny>, what: &str, takes: &str) -> PyResult<Ve
     };
     // A number of numpy has a buffer, with the bytes in the order of this machine.
     let number = plain(value)?;
+    if what == "key" && number.is_instance_of::<PyInt>() {
+        return Err(PyTypeError::new_err(format!(
+            "{}. Write struct.pack('>q', {number}) to match the int64 keys of send_table and Kafka's serializers ('>i' \
+             for int32). A text key matches only `strandline load` and send_table(key_format=\"text\")",
+            refused().value(value.py()),
+        )));
+    }
     if number.is_instance_of::<PyInt>() || number.is_instance_of::<PyFloat>() {
         return Err(PyTypeError::new_err(format!(
             "{}. Write str({number}) for text, or struct.pack('>{}', {number}) for the bytes of Kafka's serializers",

@@ -197,7 +197,8 @@ pub fn scan(error: ScanError) -> PyErr {
 
 /// Returns the exception for an error of a log's files.
 pub fn storage(error: StorageError) -> PyErr {
-    let sentence = error.to_string();
+    let mut sentence = error.to_string();
+    sentence.extend(connect_advice(&error));
     match error {
         StorageError::Io { source, .. } => os_error(source.raw_os_error(), sentence),
         StorageError::NoDataDir { .. } => PyValueError::new_err(sentence),
@@ -208,6 +209,9 @@ pub fn storage(error: StorageError) -> PyErr {
 /// Converts the error of a broker's start to an exception.
 pub fn started(mut sentence: String, error: &StartError) -> PyErr {
     sentence.extend(of_earlier_cluster(error));
+    if let StartError::Open(OpenError::Log(cause)) = error {
+        sentence.extend(connect_advice(cause));
+    }
     match error.errno() {
         Some(errno) => os_error(Some(errno), sentence),
         None => coded(error.code(), sentence),
@@ -228,4 +232,15 @@ fn of_earlier_cluster(error: &StartError) -> Option<&'static str> {
         }
         _ => None,
     }
+}
+
+/// Returns how to reach the broker whose lock caused an error.
+fn connect_advice(error: &StorageError) -> Option<String> {
+    let address = strandline_cluster::owner::blocking_address(error)?;
+    Some(format!(". To use the running broker, call connect({address:?}), or open_cluster() with the directory"))
+}
+
+/// Creates the exception for a client from `open_cluster` whose broker has stopped.
+pub fn owner_stopped(sentence: String) -> PyErr {
+    named(&names::errors::ClusterFailedError, sentence)
 }

@@ -3,15 +3,18 @@
 pub mod arrow_input;
 pub mod batches;
 pub(crate) mod capsules;
+mod columns;
 pub mod data_dir;
 pub mod find;
 pub mod index;
 pub mod join;
 pub mod json_rows;
+mod numpy;
 pub mod objects;
 pub mod origin;
 mod parse_dates;
 pub(crate) mod pickling;
+mod pins;
 pub mod position;
 pub mod queryable;
 pub mod scan;

@@ -9,6 +9,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyString};
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{Offset, TopicPartition};
+use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::kinds;
@@ -183,7 +184,7 @@ fn check_not_time(scan: &Scan, offset: Offset, what: &str) -> PyResult<()> {
 }
 
 /// Refuses a start that was moved because it is outside the log. A start after another `end` only makes a scan empty.
-pub(crate) fn check_inside(scan: &Scan, start: &ScanBound, end: &ScanBound) -> Result<(), ScanError> {
+pub(crate) fn check_inside(scan: &Scan, start: &ScanBound, end: &ScanBound) -> PyResult<()> {
     scan.ranges().iter().try_for_each(|range| {
         let partition = TopicPartition::new(scan.topic(), range.partition);
         let from = match start {
@@ -191,10 +192,17 @@ pub(crate) fn check_inside(scan: &Scan, start: &ScanBound, end: &ScanBound) -> R
             ScanBound::Offsets(offsets) => offsets.get(&range.partition).copied().unwrap_or(range.start),
             ScanBound::Earliest | ScanBound::Latest | ScanBound::Time(_) => range.start,
         };
+        let out_of_range = |bound: String| {
+            let problem = format!("start offset {from} is out of range for {partition}, which {bound}");
+            errors::coded(ErrorCode::OFFSET_OUT_OF_RANGE, format!("{problem}; pass an available offset or 'earliest'"))
+        };
         if from < range.start {
-            Err(ScanError::Gone { partition, from, log_start: range.start })
+            Err(out_of_range(format!(
+                "starts at offset {}: retention or DeleteRecords deleted the earlier records",
+                range.start
+            )))
         } else if from > range.end && *end == ScanBound::Latest {
-            Err(ScanError::Cut { partition, end: from, log_end: range.end })
+            Err(out_of_range(format!("ends at offset {}", range.end)))
         } else {
             Ok(())
         }

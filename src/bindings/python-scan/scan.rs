@@ -10,9 +10,9 @@ use arrow_array::RecordBatchReader;
 use arrow_array::ffi_stream::FFI_ArrowArrayStream;
 use arrow_schema::Schema;
 use arrow_schema::ffi::FFI_ArrowSchema;
-use pyo3::exceptions::{PyTypeError, PyValueError};
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::{PyCapsule, PyDict, PyString};
+use pyo3::types::{PyCapsule, PyDict};
 use strandline_common::ids::{Offset, TopicPartition, Uuid};
 use strandline_network::offsets::{CommittedOffset, LATEST};
 use strandline_protocol::ErrorCode;
@@ -23,17 +23,19 @@ use strandline_python_source as source;
 use strandline_python_source::Source;
 use strandline_scan::formats::{Format, SchemaLookup, for_reading};
 use strandline_scan::scan::{BATCH_ROWS, INFERRED_FROM, ScanBound};
-use strandline_scan::schema::{Inferred, MOVED_COLUMNS, OnError};
+use strandline_scan::schema::{Inferred, OnError};
 use strandline_scan::source::SharedSource;
 use strandline_scan::{
-    Binary, Column, Decoding, FetchSource, FieldPath, Form, LastRecords, Scan, ScanError, ScanOptions, ScanSchema,
+    Binary, Column, Decoding, FetchSource, Form, LastRecords, Scan, ScanError, ScanOptions, ScanSchema,
 };
 
 use crate::batches::{NativeBatches, Warning};
-use crate::capsules::{self, SCHEMA, STREAM};
+use crate::capsules::{SCHEMA, STREAM};
+use crate::columns::{columns, imported, lacks, misspelled, parse_schema, selects_field, with_field_value};
 use crate::origin::{Location, Origin, layout};
+use crate::pins::RangeCheck;
 use crate::position::Resumed;
-use crate::{parse_dates, pickling, position, store_logs};
+use crate::{numpy, parse_dates, pickling, position, store_logs};
 
 /// The arguments of `Topic.scan`, unchecked.
 #[allow(missing_docs, reason = "the fields are the Python arguments of the same names")]
@@ -84,8 +86,10 @@ pub fn make<'py>(
         (Origin::Cluster(source), Some(group)) => Some(Home::new("scan", (Arc::clone(source), group))),
         _ => None,
     };
-    let unnamed = Some(([given.key.is_none(), given.value.is_none()], origin.catalog()?));
+    let [is_key_unnamed, is_value_unnamed] = [given.key.is_none(), given.value.is_none()];
+    let range_check = RangeCheck::new(origin, given.strict);
     let Fixed { scan, auto, least, .. } = fix(py, origin, topic, given)?;
+    let unnamed = Some(([is_key_unnamed, is_value_unnamed && scan.shape().json.is_none()], origin.catalog()?));
     let native = NativeScan {
         scan: Home::new("scan", scan),
         auto,
@@ -93,6 +97,7 @@ pub fn make<'py>(
         group: group.map(Arc::new),
         least,
         unnamed,
+        range_check,
     };
     names::scan::Scan.call(py, (native,))
 }
@@ -105,7 +110,9 @@ pub(crate) fn fix<'py>(
     given: ScanArguments<'_, 'py>,
 ) -> PyResult<Fixed> {
     let auto = given.binary == "auto";
-    let (key, value) = (for_reading(given.key.unwrap_or("binary")), for_reading(given.value.unwrap_or("binary")));
+    let columns = given.columns.map(columns).transpose()?;
+    let key = for_reading(given.key.unwrap_or("binary"));
+    let value = for_reading(given.value.unwrap_or(if selects_field(columns.as_deref()) { "auto" } else { "binary" }));
     let mut shape = ScanSchema {
         key: match key {
             "auto" | "json" | "schema" => Decoding::Binary,
@@ -147,7 +154,7 @@ pub(crate) fn fix<'py>(
             }
         },
     };
-    let columns = given.columns.map(columns).transpose()?;
+    let checks_spelling = given.schema.is_some_and(|schema| schema.is_instance_of::<PyDict>());
     let schema = match (value, given.schema) {
         ("json" | "schema" | "debezium" | "auto", Some(schema)) => Some(parse_schema(schema)?),
         (_, None) => None,
@@ -171,7 +178,7 @@ pub(crate) fn fix<'py>(
     let source = base.as_ref().map_or_else(|| open(py, origin, topic), |base| Ok(base.source().clone()))?;
     let mut fixing = runtime::apart(move || {
         let partitions = options.partitions.clone();
-        let Resumed { scan, ahead, least } = match base {
+        let Resumed { scan, ahead: mut warnings, least } = match base {
             Some(base) => Resumed { scan: base.read_with(options)?, ahead: Vec::new(), least: BTreeMap::new() },
             None => position::resumed(&source, options, read_to_end)?,
         };
@@ -206,6 +213,14 @@ pub(crate) fn fix<'py>(
             Some(schemas) => scan.infer_schemas(schemas, rows),
             None => scan.infer_json(rows.unwrap_or(usize::MAX)),
         };
+        if let Some(declared) = schema.as_ref().filter(|_| checks_spelling) {
+            // Records that cannot be decoded are reported when they are read.
+            let check = |scan: &Scan, rows| {
+                fields_of(scan, rows).map(|found| misspelled(declared.fields(), found.fields())).unwrap_or_default()
+            };
+            let sampled = check(&sample()?, Some(INFERRED_FROM));
+            warnings.extend(if follows || sampled.is_empty() { sampled } else { check(&scan, None) });
+        }
         let (mut json, inferred) = match (schema, &schemas) {
             (Some(fields), Some(schemas)) => (Some(schemas.declared(fields)), Inferred::No),
             (None, _) if infer => (Some(fields_of(&sample()?, Some(INFERRED_FROM))?), Inferred::Fields),
@@ -232,19 +247,22 @@ pub(crate) fn fix<'py>(
         let shape = ScanSchema { json: json.map(Arc::new), schemas, inferred, ..shape };
         let mut shape = shape.choose(columns.as_deref())?;
         shape.columns.retain(|(_, column)| headers || *column != Column::Headers);
-        Ok((scan.with_shape(shape)?, lacks_fields, columns, ahead, least))
+        Ok((scan.with_shape(shape)?, lacks_fields, columns, warnings, least))
     })?;
-    let (scan, lacks_fields, columns, ahead, least) = runtime::join(py, &mut fixing)?.map_err(errors::scan)?;
+    let (scan, lacks_fields, columns, warnings, least) = runtime::join(py, &mut fixing)?.map_err(errors::scan)?;
     position::check_offset(&scan, &end, "end")?;
     if end == ScanBound::Latest {
         position::check_offset(&scan, &start, "start")?;
     }
     if given.strict {
-        position::check_inside(&scan, &start, &end).map_err(errors::scan)?;
+        position::check_inside(&scan, &start, &end)?;
+    }
+    if let Some(given_end) = given.end {
+        RangeCheck::new(origin, given.strict).check_end(&scan, given.start.map(|_| &start), &end, given_end)?;
     }
     let group = given.start.map(position::group).transpose()?.flatten();
     position::warn_of_deleted(py, &scan, group.as_deref(), &start)?;
-    source::warn(py, &ahead)?;
+    source::warn(py, &warnings)?;
     source::warn(py, &parse_dates::warnings(&scan, is_derived))?;
     if scan.may_lack_rows() {
         let sentence = format!(
@@ -260,30 +278,6 @@ pub(crate) fn fix<'py>(
 /// Parses the format of plain bytes. The error names the `others` too.
 fn decoding(what: &str, name: &str, others: &str) -> PyResult<Decoding> {
     Decoding::parse(what, name).map_err(|error| errors::scan(ScanError::Invalid(format!("{error}, {others}"))))
-}
-
-/// Returns the columns with `value` as the field of that name, if another field is named: it cannot mean all fields then.
-fn with_field_value(mut columns: Vec<(String, String)>) -> Vec<(String, String)> {
-    let is_field = |shown: &str| shown != "value.value" && Column::ALL.iter().all(|column| column.name() != shown);
-    if columns.iter().any(|(_, shown)| is_field(shown)) {
-        columns.iter_mut().filter(|(_, shown)| shown == "value").for_each(|(_, shown)| shown.push_str(".value"));
-    }
-    columns
-}
-
-/// Returns whether a column is named that is neither a column of records nor one of these fields.
-fn lacks(fields: Option<&Schema>, columns: Option<&[(String, String)]>) -> bool {
-    let is_field = |name: &str| fields.is_some_and(|fields| FieldPath::find(fields.fields(), name).is_some());
-    columns.unwrap_or_default().iter().any(|(_, name)| {
-        let is_known = Column::ALL.iter().any(|column| column.name() == name) || is_field(name);
-        !is_known && !name.strip_prefix("value.").is_some_and(is_field)
-    })
-}
-
-/// Imports the schema of a model, or of any object with Arrow's PyCapsule interface, including polars' schemas.
-fn parse_schema(given: &Bound<'_, PyAny>) -> PyResult<Schema> {
-    let given = &strandline_python_names::schemas::for_scan.call(given.py(), (given,))?;
-    imported(given.call_method0("__arrow_c_schema__")?.cast::<PyCapsule>()?)
 }
 
 /// Opens the source of a topic's records: the logs of a cluster in this process or of a data dir, otherwise fetch
@@ -312,25 +306,6 @@ pub(crate) fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult
     store_logs::checked(py, source, FetchSource::new(admin.network().clone(), topic, admin.timeout()))
 }
 
-/// Returns the columns: from a list of column names, or from a dict of new names and column names.
-fn columns(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
-    if given.is_instance_of::<PyString>() {
-        return Err(PyTypeError::new_err("columns is a str: it must be a list of names, or a dict of name: column"));
-    }
-    match given.cast::<PyDict>() {
-        Ok(dict) => dict.iter().map(|(name, column)| Ok((name.extract()?, column.extract()?))).collect(),
-        Err(_) => {
-            let names: Vec<String> = given.try_iter()?.map(|name| name?.extract()).collect::<PyResult<_>>()?;
-            // A field keeps its prefix only if another column has its name.
-            let named = |name: &String| {
-                let short = name.strip_prefix("value.").filter(|short| names.iter().all(|other| other != short));
-                (short.unwrap_or(name).to_owned(), name.clone())
-            };
-            Ok(names.iter().map(named).collect())
-        }
-    }
-}
-
 /// A scan with fixed offsets and columns; the native part of `strandline.Scan`.
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeScan {
@@ -344,6 +319,7 @@ pub struct NativeScan {
     least: BTreeMap<i32, Offset>,
     /// Whether the user named no format for the keys, and for the values; and the schemas with which they are displayed.
     unnamed: Option<([bool; 2], SchemaLookup)>,
+    range_check: RangeCheck,
 }
 
 /// The cluster and the group at whose committed offsets a scan starts.
@@ -358,6 +334,7 @@ impl NativeScan {
             group: None,
             least: self.least.clone(),
             unnamed: self.unnamed.clone(),
+            range_check: self.range_check.clone(),
         }
     }
 
@@ -458,8 +435,8 @@ impl NativeScan {
             column.cloned().ok_or_else(|| {
                 let known: Vec<_> = own.iter().map(|(known, _)| known.as_str()).collect();
                 let known = known.join(", ");
-                let advice = if scan.shape().json.is_some() { format!(". {MOVED_COLUMNS}") } else { String::new() };
-                PyValueError::new_err(format!("there is no column {name:?}: the columns are {known}{advice}"))
+                let advice = scan.shape().missing_column_advice();
+                PyValueError::new_err(format!("there is no column {name:?}: the columns are {known}. {advice}"))
             })
         });
         let columns = found.collect::<PyResult<_>>()?;
@@ -646,6 +623,21 @@ impl NativeScan {
         Ok(self.with(self.scan.get()?.within(&ranges.into_iter().map(range).collect::<Vec<_>>())))
     }
 
+    /// Warn, or raise if the scan is strict, unless the topic contains these offsets.
+    fn check_ranges(&self, py: Python<'_>, ranges: Vec<(i32, Offset, Offset)>) -> PyResult<()> {
+        self.range_check.check_within(py, self.scan.get()?, &ranges)
+    }
+
+    /// Return the values as the rows of a byte array. Without `row_size`, the first record decides.
+    fn stacked<'py>(&self, py: Python<'py>, unit: usize, row_size: Option<usize>) -> PyResult<Bound<'py, PyAny>> {
+        numpy::stack(py, self.scan.get()?, unit, row_size)
+    }
+
+    /// Return an entry of the declared schema's metadata.
+    fn declared_metadata(&self, key: &str) -> PyResult<Option<String>> {
+        Ok(self.scan.get()?.shape().json.as_ref().and_then(|schema| schema.metadata().get(key).cloned()))
+    }
+
     /// Return the same scan without the records before this time.
     fn since(&self, py: Python<'_>, timestamp: &Bound<'_, PyAny>) -> PyResult<NativeScan> {
         let (scan, timestamp) = (self.scan.get()?.clone(), convert::timestamp(timestamp)?);
@@ -670,7 +662,7 @@ impl NativeScan {
 
     /// Return everything that another process needs for the same scan, as plain values.
     fn state<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
-        pickling::write(py, &self.place, self.scan.get()?, self.auto)
+        self.range_check.save(pickling::write(py, &self.place, self.scan.get()?, self.auto)?)
     }
 
     /// Restore a scan from the result of `state`.
@@ -684,11 +676,7 @@ impl NativeScan {
             group: None,
             least: BTreeMap::new(),
             unnamed: None,
+            range_check: RangeCheck::restore(state)?,
         })
     }
-}
-
-/// Reads the schema in a capsule. The capsule keeps ownership.
-fn imported(capsule: &Bound<'_, PyCapsule>) -> PyResult<Schema> {
-    Schema::try_from(capsules::schema(capsule)?).map_err(|cause| errors::scan(ScanError::Arrow(cause)))
 }

@@ -43,7 +43,7 @@ read_to_end : bool, default False
 tombstones : str, optional
     Add a boolean column with this name that is `True` for records with a null value.
 strict : bool, default False
-    Raise `OffsetOutOfRangeError` if `start` is out of range, instead of using the nearest offset."#
+    Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`."#
     };
 }
 
@@ -136,7 +136,7 @@ macro_rules! scannable {
             ///     Add a boolean column with this name that is `True` for records with a null value. Without it, a
             ///     tombstone looks the same as an empty JSON object.
             /// strict : bool, default False
-            ///     Raise `OffsetOutOfRangeError` if `start` is out of range, instead of using the nearest offset.
+            ///     Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
             ///
             /// Returns
             /// -------
@@ -165,7 +165,8 @@ macro_rules! scannable {
                 signature = (
                     start=None, end=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None,
                     schema=None, parse_dates=None, binary="auto", errors="raise", batch_rows=None, limit=None,
-                    isolation_level=None, read_to_end=false, tombstones=None, strict=false, key=None, value=None, isolation=None
+                    isolation_level=None, read_to_end=false, tombstones=None, strict=false, key=None, value=None, isolation=None,
+                    nrows=None, n_rows=None
                 ),
                 text_signature = "($self, start='earliest', end='latest', *, partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
@@ -196,7 +197,15 @@ macro_rules! scannable {
                 key: Option<&str>,
                 value: Option<&str>,
                 isolation: Option<&str>,
+                nrows: Option<&Bound<'py, PyAny>>,
+                n_rows: Option<&Bound<'py, PyAny>>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                for (name, rows) in [("nrows", nrows), ("n_rows", n_rows)] {
+                    if let Some(rows) = rows {
+                        let hint = format!("unexpected keyword argument '{name}': use limit={rows}");
+                        return Err(pyo3::exceptions::PyTypeError::new_err(hint));
+                    }
+                }
                 // `key`, `value` and `isolation` are older names, which the signature does not show.
                 let (origin, name) = self.origin()?;
                 let given = ScanArguments {

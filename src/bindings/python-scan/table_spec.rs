@@ -2,7 +2,7 @@
 
 use arrow_array::RecordBatchReader;
 use arrow_cast::can_cast_types;
-use arrow_schema::{DataType, Field};
+use arrow_schema::{DataType, Field, Schema};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use strandline_columns::encoder::is_uuid;
@@ -94,4 +94,16 @@ impl TableSpec {
         let key = Field::new(TEXT_KEY, DataType::LargeUtf8, true);
         Ok((Box::new(with_key(batches, (index, stays), key)), options))
     }
+}
+
+/// Returns the warning for a key column of UUIDs, which `send` encodes differently.
+pub fn uuid_key_warning(columns: &Schema, options: &TableOptions) -> Option<String> {
+    let FieldSource::Column(name) = &options.key else { return None };
+    is_uuid(columns.field_with_name(name).ok()?).then(|| {
+        format!(
+            "key: the UUIDs in column {name:?} are sent as 16 bytes, but send() writes a UUID as text, so its updates \
+             and deletes miss these rows: pass key_format=\"text\" to match send(), or pass key_format=\"binary\" and \
+             use send(key=uuid.bytes)"
+        )
+    })
 }

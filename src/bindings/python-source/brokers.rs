@@ -1,8 +1,8 @@
 //! The brokers of a cluster, which stop with the cluster or with the interpreter.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -35,6 +35,8 @@ pub struct Brokers {
     pub(crate) time: Time,
     /// The faults that refuse requests, each with its broker.
     pub refusals: Mutex<Vec<(NodeId, u64)>>,
+    /// The clients from `open_cluster` that keep the brokers running.
+    pub(crate) sharers: Mutex<Vec<Weak<dyn Send + Sync>>>,
     closed: AtomicBool,
 }
 
@@ -49,8 +51,16 @@ impl Brokers {
     ) -> PyResult<Arc<Brokers>> {
         let temporary = temporary.map(|dir| Temporary { dir, is_fork: false });
         let (temporary, closed) = (Mutex::new(temporary), AtomicBool::new(false));
-        let brokers =
-            Arc::new(Brokers { local, temporary, data_dir, access, time, refusals: Mutex::default(), closed });
+        let brokers = Arc::new(Brokers {
+            local,
+            temporary,
+            data_dir,
+            access,
+            time,
+            refusals: Mutex::default(),
+            sharers: Mutex::default(),
+            closed,
+        });
         runtime::close_at_exit(&brokers)?;
         Ok(brokers)
     }

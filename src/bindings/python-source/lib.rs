@@ -2,7 +2,9 @@
 //! with it.
 
 pub mod brokers;
+pub mod registries;
 pub mod settings;
+mod sharing;
 pub mod store_keys;
 pub mod temporary;
 pub mod time;
@@ -20,7 +22,6 @@ use strandline_client::Connector;
 use strandline_cluster::log_source;
 use strandline_common::clock::{SharedClock, SystemClock};
 use strandline_common::ids::Timestamp;
-use strandline_common::transport::Tcp;
 use strandline_config::adopt::NormalizedSettings;
 use strandline_config::{ConfigScope, ConfigValues, find};
 use strandline_console::Served;
@@ -38,6 +39,7 @@ use strandline_security::token::TokenSource;
 use strandline_tiered::RemoteFiles;
 
 use crate::brokers::Brokers;
+use crate::sharing::WatchedTcp;
 
 static COMMITS_SOON: AtomicBool = AtomicBool::new(false);
 
@@ -63,6 +65,7 @@ pub struct Source {
     registry: Option<Arc<RegistryClient>>,
     /// The object store with remote records of the topics, if it is known.
     store: Option<RemoteFiles>,
+    transport: Arc<WatchedTcp>,
 }
 
 /// The [`Source`] of a `Cluster` or a `Client`, for functions that take either.
@@ -107,13 +110,25 @@ impl Source {
         let (values, notices) = values(ConfigScope::Admin)?;
         warn(py, &notices)?;
         let clock = brokers.as_ref().map_or_else(SystemClock::shared, |brokers| brokers.time().of_clients());
-        let admin = Admin::new(connector(&clock, &tokens)?, &values).map_err(errors::client)?;
+        let transport = Arc::default();
+        let admin = Admin::new(connector(&transport, &clock, &tokens)?, &values).map_err(errors::client)?;
         let settings = Settings::of([], &config).map_err(|error| errors::coded(ErrorCode::INVALID_CONFIG, error.0))?;
         warn(py, settings.as_ref().map_or(&[][..], |settings| &settings.notices))?;
-        let registry =
-            settings.map(|settings| Arc::new(RegistryClient::new(settings, Tcp::shared(), SystemClock::shared())));
+        let registry = settings.map(registries::open);
         let (clients, consoles, store) = (Registry::default(), Mutex::default(), store_keys::of_client(&config)?);
-        Ok(Arc::new(Source { bootstrap, config, brokers, clock, clients, consoles, admin, tokens, registry, store }))
+        Ok(Arc::new(Source {
+            bootstrap,
+            config,
+            brokers,
+            clock,
+            clients,
+            consoles,
+            admin,
+            tokens,
+            registry,
+            store,
+            transport,
+        }))
     }
 
     /// Creates the state for a cluster from the arguments of Python callers. The settings are those of one kind of client, or
@@ -201,7 +216,8 @@ impl Source {
         if self.is_cluster_closed() {
             return Err(errors::closed("cluster"));
         }
-        connector(&self.clock, &self.tokens)
+        self.check_owner()?;
+        connector(&self.transport, &self.clock, &self.tokens)
     }
 
     /// Returns the brokers, if they run in this process.
@@ -232,6 +248,7 @@ impl Source {
             }
             brokers.local().doubt_unheard(self.admin.network());
         }
+        self.check_owner()?;
         Ok(&self.admin)
     }
 
@@ -326,10 +343,10 @@ pub fn no_registry() -> PyErr {
     errors::invalid(sentence)
 }
 
-fn connector(clock: &SharedClock, tokens: &Option<Arc<Provider>>) -> PyResult<Connector> {
+fn connector(transport: &Arc<WatchedTcp>, clock: &SharedClock, tokens: &Option<Arc<Provider>>) -> PyResult<Connector> {
     let tokens = tokens.clone().map(|tokens| tokens as Arc<dyn TokenSource>);
     Ok(Connector {
-        transport: Tcp::shared(),
+        transport: transport.clone(),
         clock: clock.clone(),
         runtime: runtime::handle()?.clone(),
         tokens,

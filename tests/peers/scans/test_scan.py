@@ -4,6 +4,7 @@ import datetime as dt
 import json
 
 import pyarrow as pa
+import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
@@ -11,6 +12,9 @@ import strandline as sl
 from support.compare import Transcript, side_by_side
 from support.scans import CODECS, FIRST, plain, produce, rows, transact
 from support.topics import at, create, fill, wake_groups
+
+# These tests compare how ranges outside the log are clamped. `test_pinned_ranges.py` covers the warnings.
+pytestmark = pytest.mark.filterwarnings("ignore:end offset|end has no offset|.*the requested range is incomplete")
 
 
 @side_by_side

@@ -94,6 +94,8 @@ def test_integers_of_libraries_are_integers(cluster: sl.Cluster, ten: sl.Topic, 
     with cluster.producer(linger_ms=zero) as producer:
         assert producer.send_table(ten.name, [{"n": seven}], partition=zero).rows == 1
         with pytest.raises(TypeError, match=r"str\(7\) for text, or struct.pack\('>q', 7\)"):
+            producer.send(ten.name, seven)
+        with pytest.raises(TypeError, match=r"Write struct.pack\('>q', 7\) to match the int64 keys of send_table"):
             producer.send(ten.name, key=seven)
     with sl.Cluster(clock="manual", auto_create_topics_enable=np.False_) as manual:
         before = manual.clock.timestamp

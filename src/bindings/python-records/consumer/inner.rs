@@ -11,7 +11,7 @@
 //! | concurrent use | one thread at a time, otherwise an error | any task; waits for messages yield to other calls |
 //! | topics without a group | partitions looked up at once | by the first task that waits: see [`Inner::resolve`] |
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -25,7 +25,7 @@ use strandline_network::offsets::{CommittedOffset, LATEST};
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::closing::Taker;
-use strandline_python_runtime::{errors, types};
+use strandline_python_runtime::{errors, log, types};
 use strandline_python_source::Source;
 use tokio::sync::{MutexGuard, Notify};
 
@@ -86,6 +86,8 @@ pub(crate) struct Ends {
     /// Whether the group has assigned its partitions.
     pub(crate) shared: bool,
     pub(crate) at: HashMap<TopicPartition, Offset>,
+    /// The warnings that are not logged yet; `None` until an iteration has reached its end.
+    pub(crate) warnings: Option<Vec<String>>,
 }
 
 /// Why [`Inner::advance`] returned.
@@ -98,12 +100,17 @@ pub(crate) enum Advanced {
 
 impl Inner {
     pub(crate) fn check_open(&self) -> PyResult<()> {
-        if self.closed.load(Ordering::Acquire) { Err(errors::closed("consumer")) } else { Ok(()) }
+        if self.closed.load(Ordering::Acquire) { Err(self.closed_error()) } else { Ok(()) }
     }
 
     /// Fails unless the consumer may return messages.
     pub(crate) fn check_reading(&self) -> PyResult<()> {
-        if self.is_ending.load(Ordering::Acquire) { Err(errors::closed("consumer")) } else { Ok(()) }
+        if self.is_ending.load(Ordering::Acquire) { Err(self.closed_error()) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn closed_error(&self) -> PyErr {
+        self.source.check_owner().err().unwrap_or_else(|| errors::closed("consumer"))
     }
 
     /// Returns whether several tasks or threads may use the consumer. The handlers of `process` may, and so may
@@ -261,6 +268,7 @@ impl Inner {
             let work = async {
                 self.resolve(&mut reader).await?;
                 if to_end && self.is_empty() && self.at_end(&mut reader).await? {
+                    self.explain_end(&reader);
                     return Ok(Advanced::AtEnd);
                 }
                 self.fetch(&mut reader, most, if to_end { LOOK } else { left }).await?;
@@ -300,6 +308,42 @@ impl Inner {
             }
         }
         Ok(true)
+    }
+
+    /// Records why the first iteration returned nothing from a topic, if that is probably a mistake.
+    fn explain_end(&self, reader: &Reader) {
+        let mut ends = self.ends.lock();
+        if ends.warnings.is_some() {
+            return;
+        }
+        let topics: BTreeSet<_> = ends.at.keys().map(|name| &name.topic).collect();
+        let written: BTreeSet<_> = ends.at.iter().filter(|(_, end)| **end > 0).map(|(name, _)| &name.topic).collect();
+        let mut skipped = reader.skipped_partitions();
+        skipped.retain(|name| ends.at.get(name).is_some_and(|end| *end > 0));
+
+        let mut warnings = Vec::new();
+        for topic in topics {
+            let cause = if skipped.iter().any(|name| name.topic == *topic) {
+                "a consumer starts at the end by default: pass start=\"earliest\" to read the existing records"
+            } else if reader.config().allow_auto_create && !written.contains(topic) {
+                "the assigned partitions are empty: check the topic's name. A consumer creates a missing topic unless \
+                 you pass allow_auto_create_topics=False"
+            } else {
+                continue;
+            };
+            let warning = format!("stop_at_end returned no records from topic {topic:?}, because {cause}");
+            match self.processing.borrow().is_some() {
+                true => log::soon(log::Level::Warning, warning),
+                false => warnings.push(warning),
+            }
+        }
+        ends.warnings = Some(warnings);
+    }
+
+    /// Logs the warnings of [`Inner::explain_end`] on the caller's thread, so that they appear before its loop ends.
+    pub(crate) fn log_end_warnings(&self, py: Python<'_>) -> PyResult<()> {
+        let warnings = self.ends.lock().warnings.as_mut().map(std::mem::take);
+        warnings.iter().flatten().try_for_each(|warning| log::now(py, log::Level::Warning, warning))
     }
 
     /// Returns Python's position in a partition; waits until it is known.

@@ -83,7 +83,7 @@ pub use shared::{found_offset, found_time, wanted_times, with_start};
 ///     `auto.offset.reset`.
 /// stop_at_end : bool, default False
 ///     Stop iterating after the messages that existed when iteration began, instead of waiting for new
-///     ones.
+///     ones. Pass `start="earliest"` too, or partitions without a committed offset return nothing.
 /// config : dict or path-like, optional
 ///     Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
 ///     path to a properties file.
@@ -129,7 +129,7 @@ pub struct Consumer(Shared);
 ///     `auto.offset.reset`.
 /// stop_at_end : bool, default False
 ///     Stop iterating after the messages that existed when iteration began, instead of waiting for new
-///     ones.
+///     ones. Pass `start="earliest"` too, or partitions without a committed offset return nothing.
 /// config : dict or path-like, optional
 ///     Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
 ///     path to a properties file.

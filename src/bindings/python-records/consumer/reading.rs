@@ -66,6 +66,7 @@ fn wait_for_next(py: Python<'_>, inner: &Arc<Inner>) -> PyResult<Option<Message>
             return Ok(Some(message));
         }
         if let Advanced::AtEnd = Inner::wait(py, inner.clone().advance(None, WAIT, inner.stop_at_end))? {
+            inner.log_end_warnings(py)?;
             return Ok(None);
         }
     }
@@ -89,6 +90,7 @@ pub(super) fn later(
         if let Some(ended) = running.take()
             && let Advanced::AtEnd = ended.output()?.map_err(errors::client)?
         {
+            inner.log_end_warnings(py)?;
             return Err(PyStopAsyncIteration::new_err(()));
         }
         if std::mem::take(&mut is_new) {

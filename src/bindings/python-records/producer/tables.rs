@@ -21,19 +21,22 @@ impl Producer {
     /// ----------
     /// topic : str or Topic
     ///     Topic to write to.
-    /// data : DataFrame, Arrow-compatible object or list of dict
+    /// data : DataFrame, Arrow-compatible object, list of dict or numpy.ndarray
     ///     Rows to send. Accepts any object that implements the Arrow PyCapsule interface, including pandas
     ///     and polars DataFrames, pyarrow tables, batches and readers, DuckDB relations and scans.
     ///
     ///     A list of dicts requires pyarrow. Fields missing from a dict are set to their default or to
     ///     null. With `schema`, the list can also contain models, dataclasses or Protobuf messages.
+    ///
+    ///     A numeric NumPy array also requires pyarrow. Each row is sent with the same bytes as `send(row)`.
     /// key : str or list of str, optional
     ///     Column to use as the record key. Binary and string columns are sent unchanged. Numbers are
     ///     encoded big-endian, as Kafka's serializers do (`strandline load` sends them as text). A list of
     ///     columns is encoded as a JSON object. By default, records have no key.
     /// key_format : {"binary", "text", "json", "json-schema", "avro", "protobuf"}, optional
     ///     Serialization format for the key. `"text"` sends the number 42 as `b"42"`. `"json-schema"`,
-    ///     `"avro"` and `"protobuf"` require a schema registry.
+    ///     `"avro"` and `"protobuf"` require a schema registry. UUIDs are sent as 16 bytes unless you pass
+    ///     `"text"`, which matches `send`.
     /// key_schema : Schema, optional
     ///     Key schema. Accepts the same types as `schema`.
     /// keep : bool, default False
@@ -57,8 +60,8 @@ impl Producer {
     ///     determines the partition, and records without a key are spread across partitions.
     /// timestamp : str, optional
     ///     Column to use as the record timestamp. It can contain timestamps (UTC unless they have a time
-    ///     zone), dates, or int64 milliseconds since the Unix epoch. If omitted or null, the current time
-    ///     is used.
+    ///     zone), dates, ISO 8601 strings, or int64 milliseconds since the Unix epoch. If omitted or null,
+    ///     the current time is used.
     /// headers : str, optional
     ///     Column to use as the record headers. It can contain maps, dicts, lists of pairs, or the
     ///     `list<struct<key, value>>` type that scans return.
@@ -153,19 +156,22 @@ impl AsyncProducer {
     /// ----------
     /// topic : str or Topic
     ///     Topic to write to.
-    /// data : DataFrame, Arrow-compatible object or list of dict
+    /// data : DataFrame, Arrow-compatible object, list of dict or numpy.ndarray
     ///     Rows to send. Accepts any object that implements the Arrow PyCapsule interface, including pandas
     ///     and polars DataFrames, pyarrow tables, batches and readers, DuckDB relations and scans.
     ///
     ///     A list of dicts requires pyarrow. Fields missing from a dict are set to their default or to
     ///     null. With `schema`, the list can also contain models, dataclasses or Protobuf messages.
+    ///
+    ///     A numeric NumPy array also requires pyarrow. Each row is sent with the same bytes as `send(row)`.
     /// key : str or list of str, optional
     ///     Column to use as the record key. Binary and string columns are sent unchanged. Numbers are
     ///     encoded big-endian, as Kafka's serializers do (`strandline load` sends them as text). A list of
     ///     columns is encoded as a JSON object. By default, records have no key.
     /// key_format : {"binary", "text", "json", "json-schema", "avro", "protobuf"}, optional
     ///     Serialization format for the key. `"text"` sends the number 42 as `b"42"`. `"json-schema"`,
-    ///     `"avro"` and `"protobuf"` require a schema registry.
+    ///     `"avro"` and `"protobuf"` require a schema registry. UUIDs are sent as 16 bytes unless you pass
+    ///     `"text"`, which matches `send`.
     /// key_schema : Schema, optional
     ///     Key schema. Accepts the same types as `schema`.
     /// keep : bool, default False
@@ -189,8 +195,8 @@ impl AsyncProducer {
     ///     determines the partition, and records without a key are spread across partitions.
     /// timestamp : str, optional
     ///     Column to use as the record timestamp. It can contain timestamps (UTC unless they have a time
-    ///     zone), dates, or int64 milliseconds since the Unix epoch. If omitted or null, the current time
-    ///     is used.
+    ///     zone), dates, ISO 8601 strings, or int64 milliseconds since the Unix epoch. If omitted or null,
+    ///     the current time is used.
     /// headers : str, optional
     ///     Column to use as the record headers. It can contain maps, dicts, lists of pairs, or the
     ///     `list<struct<key, value>>` type that scans return.

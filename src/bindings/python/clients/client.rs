@@ -10,16 +10,17 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple, PyType};
 use strandline_config::ConfigScope;
+use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
 use strandline_python_records::consumer::{AsyncConsumer, Consumer, ConsumerSpec};
 use strandline_python_records::producer::{AsyncProducer, Producer};
 use strandline_python_records::queue;
-use strandline_python_runtime::call::{Call, nothing};
+use strandline_python_runtime::call::Call;
 use strandline_python_runtime::closing::Ending;
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::kinds::Topics;
 use strandline_python_runtime::tokens::Provider;
-use strandline_python_runtime::{Home, arg, convert, kinds};
+use strandline_python_runtime::{Home, arg, convert, errors, kinds};
 use strandline_python_source::settings::Config;
 use strandline_python_source::{CLOSE_CLIENTS, Reduced, Source, SourceHandle, store_keys};
 
@@ -106,7 +107,7 @@ pub(crate) fn connect(
     services.extend(store.map(store_keys).transpose()?.unwrap_or_default());
     let source =
         Source::with_services(py, ConfigScope::Client, bootstrap_servers, services, config.as_deref(), configs)?;
-    Ok(Client { source: Home::new("client", source) })
+    Ok(Client::new(source))
 }
 
 /// Returns the config keys of a schema registry from the forms that Python callers use.
@@ -139,6 +140,10 @@ fn store_keys(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
 }
 
 impl Client {
+    pub(crate) fn new(source: Arc<Source>) -> Client {
+        Client { source: Home::new("client", source) }
+    }
+
     pub(crate) fn source(&self) -> PyResult<&Arc<Source>> {
         self.source.get()
     }
@@ -146,7 +151,15 @@ impl Client {
     fn closing(&self, py: Python<'_>, ending: Ending) -> PyResult<Call> {
         let source = self.source.get()?.clone();
         let callbacks = source.begin_close(py, ending)?;
-        Ok(Call::raw(async move { source.close(CLOSE_CLIENTS).await }, nothing).whole().after(callbacks))
+        let closing = async move {
+            source.close(CLOSE_CLIENTS).await;
+            source.release().await
+        };
+        let closing = Call::raw(closing, |py, released: Result<(), String>| match released {
+            Ok(()) => Ok(py.None()),
+            Err(problem) => Err(errors::coded(ErrorCode::KAFKA_STORAGE_ERROR, problem)),
+        });
+        Ok(closing.whole().after(callbacks))
     }
 }
 
@@ -208,6 +221,10 @@ impl Client {
     #[pyo3(signature = (*_exception))]
     fn __aexit__(slf: &Bound<'_, Self>, _exception: &Bound<'_, PyTuple>) -> PyResult<Coroutine> {
         Ok(slf.get().closing(slf.py(), Ending::of_block(_exception))?.later("Client.__aexit__", slf))
+    }
+
+    fn __getattr__(&self, py: Python<'_>, name: &str) -> PyResult<()> {
+        strandline_python_records::advice::missing(py, "Client", name)
     }
 
     fn __repr__(&self) -> PyResult<String> {

@@ -262,7 +262,7 @@ macro_rules! creates_clients {
             ///     `auto.offset.reset`.
             /// stop_at_end : bool, default False
             ///     Stop iterating after the messages that existed when iteration began, instead of waiting for new
-            ///     ones.
+            ///     ones. Pass `start="earliest"` too, or partitions without a committed offset return nothing.
             /// config : dict or path-like, optional
             ///     Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
             ///     path to a properties file.
@@ -280,7 +280,8 @@ macro_rules! creates_clients {
             /// InvalidConfigError
             ///     If a config name is unknown or its value is invalid.
             /// UnknownTopicOrPartitionError
-            ///     If a topic does not exist and `stop_at_end` is set without a `group_id`.
+            ///     If `stop_at_end` is set without a `group_id`, a topic does not exist, and automatic topic
+            ///     creation is disabled. By default, the topic is created and a warning is logged.
             ///
             /// Examples
             /// --------
@@ -556,7 +557,7 @@ macro_rules! creates_clients {
             ///     `auto.offset.reset`.
             /// stop_at_end : bool, default False
             ///     Stop iterating after the messages that existed when iteration began, instead of waiting for new
-            ///     ones.
+            ///     ones. Pass `start="earliest"` too, or partitions without a committed offset return nothing.
             /// config : dict or path-like, optional
             ///     Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
             ///     path to a properties file.

@@ -11,7 +11,9 @@ pub(crate) mod process;
 pub(crate) mod request_fault;
 pub(crate) mod resize;
 pub(crate) mod restore;
+mod sharing;
 pub(crate) mod snapshot;
+mod startup;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -181,19 +183,6 @@ impl Cluster {
     }
 }
 
-/// Closes the clients of a cluster if it loses its data dir, because they would wait for its broker for ever.
-fn close_clients_if_lost(local: &Arc<LocalCluster>, source: &Arc<Source>) -> PyResult<()> {
-    let (failed, source) = (local.failed(), Arc::downgrade(source));
-    runtime::handle()?.spawn(async move {
-        if let Some(cause) = failed.await
-            && let Some(source) = source.upgrade()
-        {
-            source.fail(&cause).await;
-        }
-    });
-    Ok(())
-}
-
 impl Cluster {
     fn closing(&self, py: Python<'_>, ending: Ending) -> PyResult<Call> {
         let (brokers, source) = self.inner.get()?;
@@ -320,6 +309,7 @@ impl Cluster {
         if temporary.is_some() {
             settings = settings.without_sync();
         }
+        let durable_dirs = temporary.is_none().then(|| startup::dirs_with_default_retention(&settings));
         // Some clients need their certificates in files.
         let temporary = if is_in_bucket { Some(TemporaryDir::new()?) } else { temporary };
         if let Some(from) = from_snapshot {
@@ -347,7 +337,7 @@ impl Cluster {
         let brokers = Brokers::new(started, temporary, data_dir, access, time)?;
         let source = Source::of_brokers(&brokers, py)?;
         if is_in_bucket {
-            close_clients_if_lost(brokers.local(), &source)?;
+            startup::close_clients_if_lost(brokers.local(), &source)?;
         }
 
         let acls: Vec<_> = acls.into_iter().flatten().map(|given| given.0).collect();
@@ -355,7 +345,12 @@ impl Cluster {
             let admin = source.asker()?;
             runtime::wait(py, async move { admin.create_acls(&acls).await })?.map_err(errors::client)?;
         }
-        Ok(Cluster::of(brokers, source))
+        let cluster = Cluster::of(brokers, source.clone());
+        if let Some(Err(raised)) = durable_dirs.map(|dirs| startup::warn_of_expired(py, &source, dirs)) {
+            cluster.close(py)?;
+            return Err(raised);
+        }
+        Ok(cluster)
     }
 
     /// The comma-separated `host:port` addresses that any Kafka client can connect to.
@@ -677,6 +672,10 @@ impl Cluster {
     #[pyo3(signature = (*_exception))]
     fn __aexit__(slf: &Bound<'_, Self>, _exception: &Bound<'_, PyTuple>) -> PyResult<Coroutine> {
         Ok(slf.get().closing(slf.py(), Ending::of_block(_exception))?.later("Cluster.__aexit__", slf))
+    }
+
+    fn __getattr__(&self, py: Python<'_>, name: &str) -> PyResult<()> {
+        strandline_python_records::advice::missing(py, "Cluster", name)
     }
 
     fn __repr__(&self) -> PyResult<String> {

@@ -1,0 +1,37 @@
+"""A scan as one NumPy array."""
+
+from __future__ import annotations
+
+import math
+import operator
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from strandline._strandline import NativeScan
+
+
+def to_numpy(scan: NativeScan, dtype: Any, shape: int | Sequence[int] | None) -> Any:
+    """Interpret each record's value as one row."""
+    dtype = np.dtype(dtype)
+    if dtype.kind not in "biufc":
+        raise TypeError(f"dtype is {dtype}: expected a numeric type, such as 'float32'")
+    if scan.formats[1] != "binary" or all(content != "value" for _, content in scan.columns):
+        raise ValueError(
+            "to_numpy reads raw record values, but this scan decodes or omits them: scan without value_format and "
+            "columns, or use numpy.stack(scan.to_pandas()[column]) for a decoded column"
+        )
+
+    row_shape = [-1] if shape is None else [operator.index(size) for size in np.atleast_1d(shape)]
+    is_open = -1 in row_shape
+    known_size = dtype.itemsize * math.prod(size for size in row_shape if size != -1)
+    if min(row_shape, default=0) < -1 or row_shape.count(-1) > 1 or (is_open and not known_size):
+        raise ValueError(f"shape is {shape}: expected the sizes of one record's dimensions, with at most one -1")
+
+    rows = scan.stacked(known_size, None if is_open else known_size)
+    if is_open:
+        row_shape[row_shape.index(-1)] = rows.shape[1] // known_size
+    return rows.reshape(-1).view(dtype).reshape(len(rows), *row_shape)

@@ -1,0 +1,73 @@
+//! Copies record values into one NumPy array. The values are read as views, so this is the only copy.
+
+use std::mem::MaybeUninit;
+
+use arrow_array::RecordBatch;
+use arrow_array::cast::AsArray;
+use arrow_array::types::{Int32Type, Int64Type};
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use strandline_python_runtime::{self as runtime, errors};
+use strandline_scan::{Column, Scan, ScanSchema};
+
+/// Returns a `uint8` array with one row per record. All values must have the same size, a multiple of `unit`.
+pub(crate) fn stack<'py>(
+    py: Python<'py>,
+    scan: &Scan,
+    unit: usize,
+    mut row_size: Option<usize>,
+) -> PyResult<Bound<'py, PyAny>> {
+    let shape = ScanSchema::of(&[Column::Value, Column::Partition, Column::Offset]);
+    let mut reader = scan.with_shape(shape).map_err(errors::scan)?.reader();
+    let mut batches = Vec::new();
+    loop {
+        // Each batch is a separate call, so that Ctrl-C interrupts the read.
+        let mut step = runtime::apart(move || (reader.next_batch(), reader))?;
+        let next;
+        (next, reader) = runtime::join(py, &mut step)?;
+        let Some(batch) = next.map_err(errors::scan)? else { break };
+        check_sizes(scan.topic(), &batch, unit, &mut row_size)?;
+        batches.push(batch);
+    }
+
+    let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
+    let row_size = row_size.unwrap_or(0);
+    let array = py.import("numpy")?.call_method1("empty", ((rows, row_size), "uint8"))?;
+    if rows == 0 || row_size == 0 {
+        return Ok(array);
+    }
+
+    let (address, _): (usize, bool) = array.getattr("__array_interface__")?.get_item("data")?.extract()?;
+    // SAFETY: `numpy.empty` has allocated this many contiguous, writable bytes. `array` outlives the slice, and no other
+    // code has a reference to it yet.
+    #[allow(unsafe_code)]
+    let memory = unsafe { std::slice::from_raw_parts_mut(address as *mut MaybeUninit<u8>, rows * row_size) };
+    runtime::outside(py, move || {
+        let mut slots = memory.chunks_exact_mut(row_size);
+        for batch in batches {
+            for (value, slot) in batch.column(0).as_binary_view().bytes_iter().zip(&mut slots) {
+                slot.write_copy_of_slice(value);
+            }
+        }
+    });
+    Ok(array)
+}
+
+fn check_sizes(topic: &str, batch: &RecordBatch, unit: usize, row_size: &mut Option<usize>) -> PyResult<()> {
+    for (row, value) in batch.column(0).as_binary_view().iter().enumerate() {
+        let problem = match (value.map(<[u8]>::len), *row_size) {
+            (Some(size), Some(expected)) if size == expected => continue,
+            (Some(size), None) if size.is_multiple_of(unit) => {
+                *row_size = Some(size);
+                continue;
+            }
+            (Some(size), Some(expected)) => format!("has {size} bytes, expected {expected}: check dtype and shape"),
+            (Some(size), None) => format!("has {size} bytes, expected a multiple of {unit}: check dtype and shape"),
+            (None, _) => "is a tombstone: use Topic.latest() to skip deleted keys".to_owned(),
+        };
+        let partition = batch.column(1).as_primitive::<Int32Type>().value(row);
+        let offset = batch.column(2).as_primitive::<Int64Type>().value(row);
+        return Err(PyValueError::new_err(format!("the record at offset {offset} of {topic}-{partition} {problem}")));
+    }
+    Ok(())
+}

@@ -1,0 +1,177 @@
+//! Checks that a range pinned with `end=` or `within` still selects the same rows.
+//!
+//! Offsets that the topic lacks are an error for a strict scan, and a warning otherwise. A change that may predate the
+//! pin, such as compaction, is always a warning.
+
+use std::sync::{Arc, Weak};
+
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+use strandline_admin::retention::LOOKUP_TIMEOUT;
+use strandline_common::ids::Offset;
+use strandline_protocol::ErrorCode;
+use strandline_python_names as names;
+use strandline_python_runtime::{self as runtime, errors};
+use strandline_python_source::{self as source, Source};
+use strandline_scan::scan::ScanBound;
+use strandline_scan::{PartitionRange, Scan};
+
+use crate::origin::Origin;
+use crate::position;
+
+/// The largest integers of common types, which programs pass to mean "no end".
+const UNBOUNDED: [Offset; 3] = [i32::MAX as Offset, u32::MAX as Offset, Offset::MAX];
+
+/// How a scan checks pinned ranges.
+#[derive(Clone)]
+pub(crate) struct RangeCheck {
+    is_strict: bool,
+    /// The cluster that knows the topic's cleanup policy, if there is one.
+    cluster: Weak<Source>,
+}
+
+impl RangeCheck {
+    pub(crate) fn new(origin: &Origin<'_>, is_strict: bool) -> RangeCheck {
+        let cluster = if let Origin::Cluster(source) = origin { Arc::downgrade(source) } else { Weak::new() };
+        RangeCheck { is_strict, cluster }
+    }
+
+    /// Adds the strictness to a pickled scan's state.
+    pub(crate) fn save<'py>(&self, state: Bound<'py, PyDict>) -> PyResult<Bound<'py, PyDict>> {
+        if self.is_strict {
+            state.set_item("strict", true)?;
+        }
+        Ok(state)
+    }
+
+    pub(crate) fn restore(state: &Bound<'_, PyDict>) -> PyResult<RangeCheck> {
+        Ok(RangeCheck { is_strict: state.contains("strict")?, cluster: Weak::new() })
+    }
+
+    /// Checks a new scan that ends at offsets. `start` is `None` if the argument was omitted.
+    pub(crate) fn check_end(
+        &self,
+        scan: &Scan,
+        start: Option<&ScanBound>,
+        end: &ScanBound,
+        given_end: &Bound<'_, PyAny>,
+    ) -> PyResult<()> {
+        let py = given_end.py();
+        if given_end.is_instance(names::scan_ends::UncheckedEnds.get(py)?)? || position::group(given_end)?.is_some() {
+            return Ok(());
+        }
+
+        let topic = scan.topic();
+        let mut problems = Vec::new();
+        let mut wanted = Vec::new();
+        match end {
+            // One offset for all partitions is an upper bound for the shorter ones.
+            ScanBound::Offset(end) if !UNBOUNDED.contains(end) => {
+                let longest = scan.ranges().iter().max_by_key(|range| range.end);
+                wanted.extend(longest.map(|range| PartitionRange { end: *end, ..*range }));
+            }
+            ScanBound::Offsets(ends) => {
+                for range in scan.ranges() {
+                    match ends.get(&range.partition) {
+                        Some(end) => wanted.push(PartitionRange { end: *end, ..*range }),
+                        None if range.start == range.end => {}
+                        None => problems.push(format!(
+                            "end has no offset for {topic}-{}, so all its records are included: pass partitions={:?} \
+                             to read only the pinned partitions",
+                            range.partition,
+                            Vec::from_iter(ends.keys())
+                        )),
+                    }
+                }
+            }
+            _ => return Ok(()),
+        }
+        problems.extend(missing_offsets(py, scan, &wanted)?);
+        if let Some(ScanBound::Offset(start)) = start {
+            problems
+                .extend(scan.ranges().iter().filter(|range| *start < range.start).map(|range| deleted(topic, range)));
+        }
+        self.report(py, &problems)?;
+
+        if start.is_none()
+            && let Some(range) = scan.ranges().iter().find(|range| range.start > 0)
+        {
+            let warning = format!("{}, or pass start=\"earliest\" to read what remains", deleted(topic, range));
+            source::warn(py, &[warning])?;
+        }
+        self.warn_of_compaction(py, scan.clone())
+    }
+
+    /// Checks the argument of `Scan.within`.
+    pub(crate) fn check_within(&self, py: Python<'_>, scan: &Scan, ranges: &[(i32, Offset, Offset)]) -> PyResult<()> {
+        let wanted: Vec<_> =
+            ranges.iter().map(|&(partition, start, end)| PartitionRange { partition, start, end }).collect();
+        self.report(py, &missing_offsets(py, scan, &wanted)?)?;
+        self.warn_of_compaction(py, scan.within(&wanted))
+    }
+
+    fn report(&self, py: Python<'_>, problems: &[String]) -> PyResult<()> {
+        match problems.first() {
+            Some(problem) if self.is_strict => Err(errors::coded(ErrorCode::OFFSET_OUT_OF_RANGE, problem.clone())),
+            _ => source::warn(py, problems),
+        }
+    }
+
+    fn warn_of_compaction(&self, py: Python<'_>, scan: Scan) -> PyResult<()> {
+        let Some(cluster) = self.cluster.upgrade().filter(|cluster| !cluster.is_cluster_closed()) else {
+            return Ok(());
+        };
+        let admin = cluster.admin()?;
+        let topic = scan.topic().to_owned();
+        let lookup = async { tokio::time::timeout(LOOKUP_TIMEOUT, admin.topic_retention(&topic)).await };
+        if !runtime::wait(py, lookup)?.ok().flatten().is_some_and(|retention| retention.is_compacted) {
+            return Ok(());
+        }
+
+        let gaps =
+            runtime::join(py, &mut runtime::apart(move || scan.offsets_without_rows())?)?.map_err(errors::scan)?;
+        let warning = (gaps > 0).then(|| format!(
+            "topic {topic} is compacted, and {gaps} of the requested offsets have no record, so compaction may have \
+             removed rows: for reproducible reads, copy the rows to a topic without compaction"
+        ));
+        source::warn(py, warning.as_slice())
+    }
+}
+
+/// Describes the wanted offsets that the topic lacks. Offsets that only the scan excludes are not missing.
+fn missing_offsets(py: Python<'_>, scan: &Scan, wanted: &[PartitionRange]) -> PyResult<Vec<String>> {
+    let is_covered = |range: &PartitionRange| {
+        let own = scan.ranges().iter().find(|own| own.partition == range.partition);
+        range.start >= range.end || own.is_some_and(|own| own.start <= range.start && range.end <= own.end)
+    };
+    let uncovered: Vec<_> = wanted.iter().filter(|range| !is_covered(range)).collect();
+    if uncovered.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let source = scan.source().clone();
+    let logs = runtime::join(py, &mut runtime::apart(move || source.bounds(false))?)?.map_err(errors::scan)?;
+    let topic = scan.topic();
+    let advice = "if the topic was recreated, saved offsets belong to the old topic, so save the ranges of a new scan";
+    let mut problems = Vec::new();
+    for &PartitionRange { partition, start, end } in uncovered {
+        match logs.iter().find(|log| log.partition == partition) {
+            None => problems.push(format!("topic {topic} has no partition {partition}: {advice}")),
+            Some(log) if start.max(0) < log.start => problems.push(deleted(topic, log)),
+            Some(log) if end > log.end && !UNBOUNDED.contains(&end) => problems.push(format!(
+                "end offset {end} is out of range for {topic}-{partition}, which ends at offset {}: {advice}",
+                log.end
+            )),
+            Some(_) => {}
+        }
+    }
+    Ok(problems)
+}
+
+fn deleted(topic: &str, log: &PartitionRange) -> String {
+    format!(
+        "retention or DeleteRecords deleted the records of {topic}-{} before offset {}, so the requested range is \
+         incomplete: set retention.ms to -1 to keep records",
+        log.partition, log.start
+    )
+}

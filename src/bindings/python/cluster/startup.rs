@@ -1,0 +1,34 @@
+//! The checks that follow a cluster's startup.
+
+use std::sync::Arc;
+
+use pyo3::prelude::*;
+use strandline_cluster::{BrokerSettings, LocalCluster};
+use strandline_python_names as names;
+use strandline_python_runtime as runtime;
+use strandline_python_source::{Source, SourceHandle};
+
+/// Closes the clients of a cluster if it loses its data dir, because they would wait for its broker for ever.
+pub(super) fn close_clients_if_lost(local: &Arc<LocalCluster>, source: &Arc<Source>) -> PyResult<()> {
+    let (failed, source) = (local.failed(), Arc::downgrade(source));
+    runtime::handle()?.spawn(async move {
+        if let Some(cause) = failed.await
+            && let Some(source) = source.upgrade()
+        {
+            source.fail(&cause).await;
+        }
+    });
+    Ok(())
+}
+
+/// Returns the data directories, unless the settings configure retention.
+pub(super) fn dirs_with_default_retention(settings: &BrokerSettings) -> Vec<String> {
+    let keys = ["log.retention.ms", "log.retention.minutes", "log.retention.hours"];
+    if keys.iter().any(|key| settings.is_set(key)) { Vec::new() } else { settings.data_dirs() }
+}
+
+/// Warns if default retention is about to delete records in these data directories.
+pub(super) fn warn_of_expired(py: Python<'_>, source: &Arc<Source>, data_dirs: Vec<String>) -> PyResult<()> {
+    let client = names::extension::Client.get(py)?.call_method1("_of", (SourceHandle(source.clone()),))?;
+    names::retention::warn_of_expired.call(py, (client, data_dirs, source.now())).map(drop)
+}

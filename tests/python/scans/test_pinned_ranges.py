@@ -1,0 +1,77 @@
+"""A range pinned by offsets returns the same rows, or says why not."""
+
+import json
+import pickle
+from collections.abc import Callable
+
+import pytest
+
+import strandline as sl
+from strandline.errors import OffsetOutOfRangeError
+
+
+def load(cluster: sl.Cluster, name: str, rows: int, partition: int = 0) -> None:
+    with cluster.producer() as producer:
+        producer.send_table(name, [{"n": n} for n in range(rows)], partition=partition)
+
+
+def assert_reported(read: Callable[[bool], sl.Scan], rows: int, message: str) -> None:
+    with pytest.raises(OffsetOutOfRangeError, match=message):
+        read(True)
+    with pytest.warns(UserWarning, match=message):
+        assert read(False).count() == rows
+
+
+@pytest.mark.parametrize("pin", ["within", "pickled", "positions", "offset"])
+def test_missing_offsets_are_reported(cluster: sl.Cluster, topic: sl.Topic, pin: str) -> None:
+    load(cluster, topic.name, 20)
+    ranges, positions = json.loads(json.dumps([topic.scan().ranges, topic.scan().positions]))
+
+    def read(strict: bool) -> sl.Scan:
+        if pin in ("positions", "offset"):
+            return topic.scan(0, positions if pin == "positions" else 20, strict=strict)
+        scan = topic.scan(strict=strict).select("offset")
+        return (pickle.loads(pickle.dumps(scan)) if pin == "pickled" else scan).within(ranges)
+
+    load(cluster, topic.name, 3)
+    assert read(True).count() == 20
+    cluster.admin().delete_records({(topic.name, 0): 5})
+    assert_reported(read, 15, "DeleteRecords deleted")
+    topic.delete()
+    load(cluster, topic.name, 8)
+    assert_reported(read, 8, "end offset 20 is out of range .* ends at offset 8")
+
+
+def test_changed_partitions_are_reported(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    load(cluster, topic.name, 2)
+    assert_reported(lambda strict: topic.scan(strict=strict).within({1: (0, 3)}), 0, "has no partition 1")
+    cluster.admin().create_partitions(topic.name, 2)
+    load(cluster, topic.name, 3, partition=1)
+    assert_reported(lambda strict: topic.scan(end={0: 2}, strict=strict), 5, r"pass partitions=\[0\]")
+    assert topic.scan(end={0: 2}, partitions=[0], strict=True).count() == 2
+
+
+def test_an_end_without_a_start_warns_of_deleted_records(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    load(cluster, topic.name, 4)
+    cluster.admin().delete_records({(topic.name, 0): 1})
+    with pytest.warns(UserWarning, match='pass start="earliest"'):
+        topic.scan(end={0: 4})
+    assert topic.scan("earliest", {0: 4}, strict=True).count() == 3
+
+
+def test_compaction_is_reported() -> None:
+    with sl.Cluster(clock="manual") as cluster, cluster.producer() as producer:
+        topic = cluster.create_topic("users", cleanup_policy="compact", segment_ms=60_000)
+        for plan in ("old", "new"):
+            producer.send(topic, plan, key="ann").result()
+        assert topic.scan().within({0: (0, 2)}).count() == 2
+        cluster.clock.advance("2m")
+        producer.send(topic, "new", key="bob").result()
+        cluster.clock.advance("2m")
+        with pytest.warns(UserWarning, match="compaction may have removed rows"):
+            assert topic.scan().within({0: (0, 2)}).count() == 1
+
+
+def test_a_start_past_the_end_is_not_a_truncation(topic: sl.Topic) -> None:
+    with pytest.raises(OffsetOutOfRangeError, match=r"start offset 50 is out of range .* ends at offset 0"):
+        topic.scan(50, strict=True)
