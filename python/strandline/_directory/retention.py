@@ -23,16 +23,17 @@ _FIRST_TIMESTAMP = struct.Struct(">27xq")
 def warn_of_expired(client: Client, data_dirs: list[str], now: int) -> None:
     """Name the topics that begin with an expired record, unless their retention is configured."""
     cutoff = now - _DEFAULT_RETENTION_MS
-    is_remote = any("://" in data_dir for data_dir in data_dirs)
-    candidates = {name for data_dir in data_dirs for name in _with_old_segments(Path(data_dir), cutoff)}
-    if not candidates and not is_remote:
+    # In an object store, the check would download a chunk of every partition at each startup.
+    local_dirs = [Path(data_dir) for data_dir in data_dirs if "://" not in data_dir]
+    candidates = {name for data_dir in local_dirs for name in _with_old_segments(data_dir, cutoff)}
+    if not candidates:
         return
 
     expired: list[str] = []
 
     def search() -> None:
         for name in client.topics():
-            if (is_remote or name in candidates) and _is_expiring(client, client.topic(name), cutoff):
+            if name in candidates and _is_expiring(client, client.topic(name), cutoff):
                 expired.append(name)
 
     try:

@@ -11,6 +11,7 @@ import pyarrow as pa
 
 from strandline._base.arrow import empty_table
 from strandline._jobs.origins import topic_id
+from strandline._schemas import for_scan
 from strandline.errors import TopicAuthorizationFailedError
 from strandline.scan import Scan, _formats as formats, _latest as latest, _reading as reading
 
@@ -92,6 +93,9 @@ class TopicSource(Source):
         super().__init__(topic, is_keyed=is_keyed)
         self._start = None if is_keyed else start
         self._options = {"key_format": "auto", "value_format": "auto", **options}
+        if isinstance(options.get("schema"), dict):
+            # A dict's field names would be checked against every micro-batch, which may lack optional fields.
+            self._options["schema"] = for_scan(options["schema"])
         self.partitions = self._options.pop("partitions", None)
         # A start that is no time, as offsets, because "latest" would move with each step; and the id of their topic.
         self._first_offsets: tuple[str, dict[int, int]] | None = None

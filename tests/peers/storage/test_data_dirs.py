@@ -5,6 +5,7 @@ import hashlib
 import os
 import shutil
 import signal
+import warnings
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -69,7 +70,10 @@ def tables(topic: sl.Topic | sl.DataDirTopic) -> list[object]:
         start = dt.datetime.fromtimestamp(FIRST / 1000 + seconds, dt.timezone.utc)
         scan = topic.scan(start=start, limit=3, columns=["partition", "offset", "timestamp", "key"])
         found += [scan.ranges, scan.to_pyarrow()]
-    scan = topic.scan(start=2_345, end=2_350, columns=["offset", "key"])
+    with warnings.catch_warnings():
+        # Some topics lack these offsets.
+        warnings.filterwarnings("ignore", "end offset|.*the requested range is incomplete|topic .* is compacted")
+        scan = topic.scan(start=2_345, end=2_350, columns=["offset", "key"])
     found += [scan.ranges, scan.to_pyarrow()]
     return found
 
