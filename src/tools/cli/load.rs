@@ -13,6 +13,7 @@ use arrow_ipc::reader::{FileReader, StreamReader};
 use arrow_schema::{ArrowError, DataType, Field, Schema};
 use clap::{Args, ValueEnum};
 use strandline_admin::Admin;
+use strandline_admin::retention::LOOKUP_TIMEOUT;
 use strandline_client::Connector;
 use strandline_client::producer::{BulkSender, Producer};
 use strandline_codecs::declared::Declared;
@@ -317,7 +318,7 @@ impl Load {
             let producer = Producer::new(connector, &values)?;
             let topic = runtime.block_on(producer.partitions(&self.topic, producer.config().max_block))?;
             if let Some(oldest) = oldest {
-                let admin = Admin::with_network(producer.network().clone(), producer.config().max_block);
+                let admin = Admin::with_network(producer.network().clone(), LOOKUP_TIMEOUT);
                 runtime.block_on(warn_if_expired(&admin, &self.topic, oldest));
             }
             let mut sender = TableSender::new(plan, batches, BulkSender::new(&producer, &topic.name)?)?;

@@ -6,7 +6,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use arrow_schema::ArrowError;
 use strandline_admin::Admin;
-use strandline_admin::retention::{DEFAULT_RETENTION_MS, LOOKUP_TIMEOUT};
+use strandline_admin::retention::DEFAULT_RETENTION_MS;
 use strandline_common::datetime;
 use strandline_common::ids::Timestamp;
 use strandline_json::raw;
@@ -35,7 +35,7 @@ fn timestamp_of(object: &str, field: &str) -> Result<Option<Timestamp>, ArrowErr
 
 /// Warns if a record with this timestamp is already past the topic's retention period.
 pub(super) async fn warn_if_expired(admin: &Admin, topic: &str, timestamp: Timestamp) {
-    let retention = tokio::time::timeout(LOOKUP_TIMEOUT, admin.topic_retention(topic)).await.ok().flatten();
+    let retention = admin.topic_retention(topic).await;
     let max_age = retention.map_or(DEFAULT_RETENTION_MS, |retention| retention.max_age_ms);
     let age = admin.network().connector().clock.now().saturating_sub(timestamp);
     if age > max_age {
