@@ -59,9 +59,6 @@ def checked(tmp_path: Path) -> Path:
         if code := "\n\n".join(block.text for block in blocks(page) if block.language == "python"):
             if name_of(page) in WITH_UNTYPED_LIBRARIES:
                 code = f"# pyright: reportUnknownMemberType=false, reportUnknownArgumentType=false\n{code}"
-            if "not in globals()" in code:
-                # A notebook cell reuses a variable from its previous run.
-                code = f"# pyright: reportPossiblyUnboundVariable=false\n{code}"
             module = re.sub(r"\W", "_", name_of(page).lower())
             (tmp_path / f"page_{module}.py").write_text(code)
     return tmp_path
