@@ -1,6 +1,7 @@
 """A minimal in-memory S3 server on loopback. It serves any bucket name, and does not verify signatures."""
 
 import contextlib
+import json
 import re
 import threading
 from collections.abc import Iterator
@@ -36,13 +37,20 @@ class _Handler(BaseHTTPRequestHandler):
     def serve(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         with self.server.lock:
-            status, content = self.rejection() or self.execute(body)
+            status, content = self.credentials() or self.rejection() or self.execute(body)
         self.send_response_only(status)
         self.send_header("Content-Length", str(len(content)))
         self.send_header("ETag", "1")
         with contextlib.suppress(ConnectionError):
             self.end_headers()
             self.wfile.write(b"" if self.command == "HEAD" else content)
+
+    def credentials(self) -> tuple[int, bytes] | None:
+        """Serve `/credentials` as a container's credential endpoint, with a key that is named after the token."""
+        if self.path != "/credentials":
+            return None
+        key = {"AccessKeyId": f"key-for-{self.headers['Authorization']}", "SecretAccessKey": "fake"}
+        return 200, json.dumps({**key, "Token": "fake", "Expiration": "2099-01-01T00:00:00Z"}).encode()
 
     def rejection(self) -> tuple[int, bytes] | None:
         [(key, region)] = re.findall(r"Credential=([^/]+)/\d+/([^/]+)/", self.headers["Authorization"])

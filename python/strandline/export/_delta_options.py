@@ -10,6 +10,15 @@ from strandline._strandline import NativeObjects
 _TRUE = ("1", "true", "on", "yes", "y")
 #: The variables of deltalake features that require its AWS SDK.
 _SDK_VARIABLES = ("AWS_IAM_ROLE_ARN", "AWS_S3_ASSUME_ROLE_ARN", "AWS_FORCE_CREDENTIAL_LOAD", "AWS_S3_LOCKING_PROVIDER")
+_ACCESS_KEY = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token")
+#: The options of each credential source that deltalake refreshes during a commit, in order of precedence.
+_REFRESHED_SOURCES = (
+    ("aws_web_identity_token_file", "aws_role_arn"),
+    ("aws_container_credentials_relative_uri",),
+    ("aws_container_credentials_full_uri", "aws_container_authorization_token_file"),
+)
+#: How long a request is retried. One attempt may take 30 s, so a silent store is reported within a minute.
+_RETRY_TIMEOUT = "25s"
 
 
 class DeltaOptions:
@@ -20,12 +29,15 @@ class DeltaOptions:
         self._target = urlsplit(url) if url else None
         self._objects = NativeObjects(url, storage_options) if url else None
         self._allows_metadata = storage_options.get("machine_identity") == "true"
+        self._has_given_key = any(name.lower().endswith("access_key_id") for name in storage_options)
 
     def current(self) -> dict[str, str] | None:
         """Return the options with credentials that are valid now, or `None` for a local table."""
         if self._target is None or self._objects is None:
             return None
         options = self._objects.resolved_options()
+        if options.keys().isdisjoint(("timeout", "azure_timeout", "google_timeout")):
+            options["retry_timeout"] = _RETRY_TIMEOUT
         if self._allows_metadata or not self._target.scheme.startswith("s3"):
             return options
         sdk_features = [name for name in _SDK_VARIABLES if name in os.environ]
@@ -39,7 +51,23 @@ class DeltaOptions:
             if _is_true(options, "aws_virtual_hosted_style_request"):
                 host = f"{self._target.netloc}.{host}"
             options.setdefault("aws_endpoint", f"https://{host}")
+            if not self._has_given_key and _is_refreshed_by_deltalake(options):
+                # A fixed key could expire during a long commit.
+                for name in _ACCESS_KEY:
+                    options.pop(name, None)
         return options
+
+
+def _is_refreshed_by_deltalake(options: dict[str, str]) -> bool:
+    """Return whether deltalake, which also reads the environment, would choose the same source and refresh it."""
+    if any(name.upper() in os.environ for name in _ACCESS_KEY):
+        return False
+    for names in _REFRESHED_SOURCES:
+        if all(name in options for name in names):
+            return True
+        if names[0].upper() in os.environ:
+            return False
+    return False
 
 
 def _check_sdk_avoids_metadata(feature: str) -> None:

@@ -1,6 +1,7 @@
 //! The options of an object store: comma-separated `name=value` pairs, or a JSON object of strings.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use object_store::{ClientOptions, RetryConfig};
 
@@ -8,12 +9,18 @@ use super::StoreError;
 
 /// The option that lets a store get its keys from the machine that it runs on.
 const MACHINE_IDENTITY: &str = "machine_identity";
+/// How long a request is retried. One attempt may take 30 s, so a silent store is reported within a minute.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(25);
 /// The names of the option that selects an AWS profile.
 const PROFILE: [&str; 3] = ["aws_profile", "AWS_PROFILE", "profile"];
 
 /// Returns whether an option selects a source of credentials that `object_store` has no option for.
 fn is_own(name: &str) -> bool {
     name == MACHINE_IDENTITY || PROFILE.contains(&name)
+}
+
+fn is_request_timeout(name: &str) -> bool {
+    ["timeout", "aws_timeout", "azure_timeout", "google_timeout"].contains(&name.to_ascii_lowercase().as_str())
 }
 
 /// The options of a store: the given ones over those in the environment.
@@ -83,7 +90,10 @@ impl Options {
 
     /// Returns how the client repeats a request.
     pub(super) fn retries(&self) -> RetryConfig {
-        let default = RetryConfig::default();
+        let mut default = RetryConfig::default();
+        if !self.given.keys().any(|name| is_request_timeout(name)) {
+            default.retry_timeout = RETRY_TIMEOUT;
+        }
         if self.without_retries { RetryConfig { max_retries: 0, ..default } } else { default }
     }
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Literal
 
+import deltalake
 import pyarrow.parquet
 import pytest
 
@@ -65,7 +66,7 @@ def test_the_environment_overrides_a_profile_unless_an_option_selects_it(
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "environment")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "fake")
     sl.open_log(URL)
-    assert s3.signers[-1] == ("environment", "us-east-1")
+    assert s3.signers[-1] == ("environment", "eu-north-1")
     sl.open_log(URL, aws_profile="work")
     assert s3.signers[-1] == ("profile", "eu-north-1")
 
@@ -112,7 +113,7 @@ def test_a_delta_export_uses_a_credential_process(s3: MemoryS3) -> None:
     assert set(s3.signers) == {("process", "us-east-1")}
 
 
-@pytest.mark.parametrize("incomplete", [None, "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_CREDENTIALS_FULL_URI"])
+@pytest.mark.parametrize("incomplete", [None, "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_AUTHORIZATION_TOKEN"])
 def test_deltalake_gets_no_options_without_credentials(
     s3: MemoryS3, monkeypatch: pytest.MonkeyPatch, incomplete: str | None
 ) -> None:
@@ -129,12 +130,48 @@ def test_the_options_for_deltalake_leave_nothing_to_instance_metadata(monkeypatc
     monkeypatch.delenv("AWS_EC2_METADATA_DISABLED")
     options = DeltaOptions(URL, {})
     expected = {"aws_access_key_id": "first", "aws_secret_access_key": "fake", "aws_region": "us-east-1"}
+    expected["retry_timeout"] = "25s"
     assert options.current() == {**expected, "aws_endpoint": "https://s3.us-east-1.amazonaws.com"}
     monkeypatch.setenv("AWS_IAM_ROLE_ARN", "role")
     with pytest.raises(ValueError, match="set AWS_EC2_METADATA_DISABLED=true"):
         options.current()
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     assert options.current() == expected
+
+
+@pytest.mark.parametrize(("is_virtual", "host"), [("false", "s3"), ("true", "shop.s3")])
+def test_regions_in_china_have_their_own_domain(monkeypatch: pytest.MonkeyPatch, is_virtual: str, host: str) -> None:
+    # This only computes options, and sends no request.
+    write_profile("first")
+    monkeypatch.delenv("AWS_ENDPOINT_URL")
+    given = {"aws_region": "cn-north-1", "aws_virtual_hosted_style_request": is_virtual}
+    options = DeltaOptions(URL, given).current() or {}
+    assert options["aws_endpoint"] == f"https://{host}.cn-north-1.amazonaws.com.cn"
+    assert "https://sts.cn-north-1.amazonaws.com.cn" in options.values()
+
+
+@pytest.mark.parametrize("format", ["parquet", "delta"])
+def test_container_credentials_use_the_token_in_the_environment(
+    s3: MemoryS3, monkeypatch: pytest.MonkeyPatch, format: str
+) -> None:
+    monkeypatch.setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", f"{s3.url}/credentials")
+    monkeypatch.setenv("AWS_CONTAINER_AUTHORIZATION_TOKEN", "token")
+    with sl.Cluster() as cluster:
+        lake = Lake(cluster, "s3://shop/lake", format)
+        lake.send([1])
+        assert lake.run().written == 1
+    assert set(s3.signers) == {("key-for-token", "us-east-1")}
+
+
+def test_deltalake_gets_container_credentials_from_their_source(s3: MemoryS3, monkeypatch: pytest.MonkeyPatch) -> None:
+    token = Path.home() / "token"
+    token.write_text("first")
+    monkeypatch.setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", f"{s3.url}/credentials")
+    monkeypatch.setenv("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", str(token))
+    options = DeltaOptions(URL, {"aws_metadata_endpoint": s3.url}).current()
+    token.write_text("second")
+    deltalake.write_deltalake(URL, pyarrow.table({"n": [1]}), storage_options=options)
+    assert set(s3.signers) == {("key-for-second", "us-east-1")}
 
 
 def test_machine_identity_permits_the_sdk_features_of_deltalake(s3: MemoryS3, monkeypatch: pytest.MonkeyPatch) -> None:

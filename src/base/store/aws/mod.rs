@@ -1,5 +1,6 @@
 //! The S3 client and its credentials.
 
+mod container;
 mod process;
 mod profile;
 mod refresh;
@@ -38,7 +39,16 @@ impl S3Client {
         let requested = requested.or_else(|| options.variable("AWS_DEFAULT_PROFILE"));
         let name = requested.as_deref().unwrap_or("default");
         let source = match source::from_settings(&settings, options.allows_machine_identity()) {
-            Some(source) => source,
+            Some(source) => {
+                if !settings.has(Key::Region) && !settings.has(Key::DefaultRegion) {
+                    match files.read(name) {
+                        Ok(profile) => settings
+                            .set_default(Key::Region, profile.as_ref().and_then(|profile| profile.get("region"))),
+                        Err(error) => tracing::warn!(error, "ignoring the AWS profile's region: set aws_region"),
+                    }
+                }
+                source
+            }
             None => {
                 let profile = files.read(name).map_err(no_keys)?;
                 source::from_profile(&mut settings, requested.as_deref(), profile.as_ref()).map_err(no_keys)?
@@ -51,6 +61,12 @@ impl S3Client {
                 Some(RefreshingProvider::new(ReloadPolicy::WhenRejected, SystemClock::shared(), move || {
                     process::run(&command)
                 }))
+            }
+            CredentialSource::ContainerEndpoint(uri) => {
+                let uri = container::parse_uri(&uri).map_err(no_keys)?;
+                let token = options.variable("AWS_CONTAINER_AUTHORIZATION_TOKEN");
+                let load = move || container::load(&uri, token.as_deref());
+                Some(RefreshingProvider::new(ReloadPolicy::WhenRejected, SystemClock::shared(), load))
             }
             // `object_store` implements these.
             CredentialSource::Anonymous
@@ -66,6 +82,7 @@ impl S3Client {
         }
         let region = settings.get(Key::DefaultRegion).unwrap_or("us-east-1").to_owned();
         settings.set_default(Key::Region, Some(&region));
+        set_china_endpoints(&mut settings, url);
 
         let mut builder = AmazonS3Builder::new()
             .with_url(url)
@@ -107,6 +124,19 @@ impl fmt::Debug for S3Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("S3Client").finish_non_exhaustive()
     }
+}
+
+/// Sets the default endpoints of China's regions, whose domain `object_store` does not know.
+fn set_china_endpoints(settings: &mut Settings<Key>, url: &str) {
+    let Some(region) = settings.get(Key::Region).filter(|region| region.starts_with("cn-")) else { return };
+    let domain = format!("{region}.amazonaws.com.cn");
+    let mut host = format!("s3.{domain}");
+    if settings.is_true(Key::VirtualHostedStyleRequest) {
+        let bucket = url.split('/').nth(2).unwrap_or_default();
+        host = format!("{bucket}.{host}");
+    }
+    settings.set_default(Key::Endpoint, Some(&format!("https://{host}")));
+    settings.set_default(Key::StsEndpoint, Some(&format!("https://sts.{domain}")));
 }
 
 /// Returns a provider for the access key in the options or the environment. The environment is only read again after a

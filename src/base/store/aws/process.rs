@@ -5,9 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use object_store::aws::AwsCredential;
 use serde_json::Value;
-use strandline_common::datetime;
 
 use super::refresh::LoadedCredentials;
 
@@ -88,16 +86,7 @@ fn parse(output: &[u8]) -> Result<LoadedCredentials, String> {
     if document["Version"] != 1 {
         return Err("its output must contain \"Version\": 1".to_owned());
     }
-    let optional = |name: &str| document[name].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
-    let required = |name: &str| optional(name).ok_or_else(|| format!("its output is missing {name}"));
-    let credential = AwsCredential {
-        key_id: required("AccessKeyId")?,
-        secret_key: required("SecretAccessKey")?,
-        token: optional("SessionToken"),
-    };
-    let parse_time = |text: String| datetime::parse(&text).ok_or("its Expiration is not an ISO 8601 timestamp");
-    let expires_at = optional("Expiration").map(parse_time).transpose()?;
-    Ok(LoadedCredentials { credential, expires_at })
+    LoadedCredentials::from_json(&document, "SessionToken")
 }
 
 #[cfg(test)]

@@ -22,6 +22,22 @@ pub(super) struct LoadedCredentials {
     pub(super) expires_at: Option<Timestamp>,
 }
 
+impl LoadedCredentials {
+    /// Reads AWS's JSON format. Sources differ in the field that contains the session token.
+    pub(super) fn from_json(document: &serde_json::Value, token_field: &str) -> Result<LoadedCredentials, String> {
+        let optional = |name: &str| document[name].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
+        let required = |name: &str| optional(name).ok_or_else(|| format!("its output is missing {name}"));
+        let credential = AwsCredential {
+            key_id: required("AccessKeyId")?,
+            secret_key: required("SecretAccessKey")?,
+            token: optional(token_field),
+        };
+        let parse_time = |text: String| datetime::parse(&text).ok_or("its Expiration is not an ISO 8601 timestamp");
+        let expires_at = optional("Expiration").map(parse_time).transpose()?;
+        Ok(LoadedCredentials { credential, expires_at })
+    }
+}
+
 /// When credentials without an expiry time are reloaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReloadPolicy {

@@ -22,6 +22,8 @@ pub(super) enum CredentialSource {
     Profile,
     /// The command line of a `credential_process`.
     Process(String),
+    /// The URI of a container credentials endpoint that has no token file.
+    ContainerEndpoint(String),
 }
 
 /// Returns the source that the options and the environment select; `None` if it is up to the profile.
@@ -36,7 +38,7 @@ pub(super) fn from_settings(settings: &Settings<Key>, machine_identity: bool) ->
     } else if settings.has(Key::ContainerCredentialsRelativeUri) || has_pod_identity {
         Some(CredentialSource::Container)
     } else {
-        machine_identity.then_some(CredentialSource::InstanceMetadata)
+        machine_identity.then(|| without_profile(settings).unwrap_or(CredentialSource::InstanceMetadata))
     }
 }
 
@@ -50,13 +52,13 @@ pub(super) fn from_profile(
     profile: Option<&Profile>,
 ) -> Result<CredentialSource, String> {
     let Some(profile) = profile else {
-        return Err(match name {
-            Some(name) => format!(
+        return match name {
+            Some(name) => Err(format!(
                 "AWS profile {name:?} was not found in the shared credentials and config files: correct AWS_PROFILE \
                  or aws_profile"
-            ),
-            None => missing(settings),
-        });
+            )),
+            None => without_profile(settings),
+        };
     };
     if !settings.has(Key::DefaultRegion) {
         settings.set_default(Key::Region, profile.get("region"));
@@ -88,19 +90,23 @@ pub(super) fn from_profile(
     if profile.get("sso_session").or(profile.get("sso_start_url")).is_some() {
         return Err(unsupported("SSO"));
     }
-    Err(match name {
-        Some(name) => {
-            format!("add aws_access_key_id and aws_secret_access_key, or credential_process, to AWS profile {name:?}")
-        }
-        None => missing(settings),
-    })
+    match name {
+        Some(name) => Err(format!(
+            "add aws_access_key_id and aws_secret_access_key, or credential_process, to AWS profile {name:?}"
+        )),
+        None => without_profile(settings),
+    }
+}
+
+/// Returns the source that applies if no profile has credentials.
+fn without_profile(settings: &Settings<Key>) -> Result<CredentialSource, String> {
+    let uri = settings.get(Key::ContainerCredentialsFullUri).ok_or_else(|| missing(settings))?;
+    Ok(CredentialSource::ContainerEndpoint(uri.to_owned()))
 }
 
 fn missing(settings: &Settings<Key>) -> String {
     let incomplete = if settings.has(Key::WebIdentityTokenFile) {
         "AWS_WEB_IDENTITY_TOKEN_FILE also requires AWS_ROLE_ARN. Alternatively, "
-    } else if settings.has(Key::ContainerCredentialsFullUri) {
-        "AWS_CONTAINER_CREDENTIALS_FULL_URI also requires AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE. Alternatively, "
     } else {
         ""
     };
@@ -137,7 +143,6 @@ mod tests {
             ("skip_signature=0", "machine_identity=true"),
             ("access_key_id=,secret_access_key=", "machine_identity=true"),
             ("web_identity_token_file=f", "requires AWS_ROLE_ARN"),
-            ("container_credentials_full_uri=u", "requires AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"),
         ] {
             let mut settings = Settings::parse(options);
             assert_eq!(from_settings(&settings, false), None, "{options}");
