@@ -3073,9 +3073,9 @@ class AsyncProducer(_Producers):
         The call itself enqueues the record, so records are sent in call order whether or not you await
         them. Cancelling the awaitable does not cancel the record.
 
-        This method blocks only the first time a schema is used, to contact the registry. If the topic's
-        metadata is not yet available or the buffer is full (`buffer_memory`, 32 MiB by default), records
-        wait for up to `max_block_ms` in an overflow queue, which is as large as the buffer.
+        Schema registry requests run in the background, and the awaitable raises their errors. If the
+        topic's metadata is not yet available or the buffer is full (`buffer_memory`, 32 MiB by default),
+        records wait for up to `max_block_ms` in an overflow queue, which is as large as the buffer.
 
         Parameters
         ----------

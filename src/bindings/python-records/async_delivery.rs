@@ -60,6 +60,8 @@ struct DeliveryState {
     /// Whether a group will settle this delivery.
     joined: bool,
     callbacks: Vec<Callback>,
+    /// The exception that encoding the record in the background raised.
+    encoding_error: Option<Py<PyAny>>,
 }
 
 struct Callback {
@@ -115,6 +117,18 @@ impl AsyncDelivery {
                 join(it);
             }
         })
+    }
+
+    /// Sets the exception to raise once the delivery has failed.
+    pub(crate) fn set_encoding_error(&self, exception: Py<PyAny>) {
+        self.state.lock().encoding_error = Some(exception);
+    }
+
+    /// Returns the exception of a failed delivery.
+    #[cold]
+    fn failure(&self, py: Python<'_>, error: client::ClientError) -> PyErr {
+        let exception = self.state.lock().encoding_error.as_ref().map(|exception| exception.clone_ref(py));
+        exception.map_or_else(|| errors::client(error), |exception| PyErr::from_value(exception.into_bound(py)))
     }
 
     /// Returns the result of the record, if it is known.
@@ -196,6 +210,7 @@ impl AsyncDelivery {
     ///     If the record could not be written.
     fn result(&self, py: Python<'_>) -> PyResult<Py<RecordMetadata>> {
         match self.ended(py)? {
+            Some(Err(error)) => Err(self.failure(py, error)),
             Some(result) => untracked(py, outcome(result)?),
             None => Err(AsyncDelivery::invalid(py)?),
         }
@@ -212,7 +227,7 @@ impl AsyncDelivery {
     fn exception<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
         match self.ended(py)? {
             Some(Ok(_)) => Ok(None),
-            Some(Err(error)) => Ok(Some(errors::client(error).into_value(py).into_bound(py).into_any())),
+            Some(Err(error)) => Ok(Some(self.failure(py, error).into_value(py).into_bound(py).into_any())),
             None => Err(AsyncDelivery::invalid(py)?),
         }
     }
@@ -351,6 +366,7 @@ impl AsyncDelivery {
     fn __next__(slf: Py<Self>, py: Python<'_>) -> PyResult<Py<Self>> {
         let this = slf.get();
         match this.ended(py)? {
+            Some(Err(error)) => Err(this.failure(py, error)),
             Some(result) => Err(pyo3::exceptions::PyStopIteration::new_err((untracked(py, outcome(result)?)?,))),
             None => {
                 this.state.lock().blocking = true;

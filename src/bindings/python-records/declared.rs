@@ -38,7 +38,7 @@ impl<'a, 'py> Encoding<'a, 'py> {
 
     /// Returns whether an object is written as without these arguments.
     #[inline]
-    fn is_plain(&self) -> bool {
+    pub(crate) fn is_plain(&self) -> bool {
         self.schema.is_none() && matches!(self.format, None | Some("json"))
     }
 
@@ -144,6 +144,37 @@ impl Schemas {
         }
     }
 
+    /// Encodes an object without a registry request. Returns `None` if one is required.
+    pub(crate) fn encode_offline(
+        &self,
+        cluster: &Source,
+        topic: &str,
+        encoding: Encoding<'_, '_>,
+        value: &Bound<'_, PyAny>,
+    ) -> PyResult<Option<Vec<u8>>> {
+        let mut known = self.known(topic, encoding);
+        if known.is_none() {
+            encoding.language()?;
+            if let Some(schema) = encoding.schema {
+                let has_format =
+                    encoding.format.is_some() || self.formats.lock().contains_key(&(topic.to_owned(), encoding.is_key));
+                if has_format || encoding.compile(schema, topic)?.needs_id() {
+                    known = self.declared(cluster, topic, encoding)?;
+                }
+            }
+        }
+        let Some(declared) = known else { return Ok(None) };
+
+        // Read before the write, because another thread may be registering the schema.
+        let has_id = !declared.needs_id();
+        match write_object(&declared, value, if encoding.is_key { "key" } else { "value" })? {
+            Ok(bytes) => Ok(has_id.then_some(bytes)),
+            // The subject may have a newer schema.
+            Err(_) if encoding.schema.is_none() => Ok(None),
+            Err(mismatch) => Err(mismatch),
+        }
+    }
+
     /// Returns an object under its declared schema, or else under the latest one of its subject. That one is requested again only
     /// if an object does not fit it.
     fn encode(
@@ -154,17 +185,7 @@ impl Schemas {
         value: &Bound<'_, PyAny>,
     ) -> PyResult<Vec<u8>> {
         let (py, what) = (value.py(), if encoding.is_key { "key" } else { "value" });
-        let write = |declared: &Declared| -> PyResult<PyResult<Vec<u8>>> {
-            let mut out = Vec::with_capacity(512);
-            out.extend_from_slice(declared.prefix());
-            let misfit = |problem| PyValueError::new_err(format!("the {what} does not match its schema: {problem}"));
-            let mut warnings = Warnings::new();
-            let written = objects::write(declared, value, Fit::Exact, &mut out, &mut warnings)?;
-            if written.is_ok() && !warnings.is_empty() {
-                source::warn(py, &Vec::from_iter(warnings.into_values()))?;
-            }
-            Ok(written.map(|()| out).map_err(misfit))
-        };
+        let write = |declared: &Declared| write_object(declared, value, what);
         let registry = || cluster.registry().ok_or_else(source::no_registry);
         if let Some(declared) = self.declared(cluster, topic, encoding)? {
             if declared.needs_id() {
@@ -186,4 +207,17 @@ impl Schemas {
         self.keep(topic, encoding, &latest);
         write(&latest)?
     }
+}
+
+/// Encodes a key or value. The inner error means that it does not match the schema.
+fn write_object(declared: &Declared, value: &Bound<'_, PyAny>, what: &str) -> PyResult<PyResult<Vec<u8>>> {
+    let mut out = Vec::with_capacity(512);
+    out.extend_from_slice(declared.prefix());
+    let misfit = |problem| PyValueError::new_err(format!("the {what} does not match its schema: {problem}"));
+    let mut warnings = Warnings::new();
+    let written = objects::write(declared, value, Fit::Exact, &mut out, &mut warnings)?;
+    if written.is_ok() && !warnings.is_empty() {
+        source::warn(value.py(), &Vec::from_iter(warnings.into_values()))?;
+    }
+    Ok(written.map(|()| out).map_err(misfit))
 }

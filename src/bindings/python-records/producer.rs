@@ -4,6 +4,7 @@
 //! In an event loop `send` does not wait: a record that cannot be accepted at once waits in its topic's line, see
 //! [`RecordQueue`].
 
+mod deferred;
 mod tables;
 
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use strandline_python_source::Source;
 use strandline_python_source::settings::Config;
 use strandline_record::Header;
 
+use self::deferred::RecordPart;
 use crate::async_delivery::AsyncDelivery;
 use crate::declared::{Encoding, Schemas};
 use crate::delivery::Delivery;
@@ -102,7 +104,7 @@ pub struct AsyncProducer(Shared);
 /// The state of both classes.
 struct Shared {
     inner: Home<Arc<Inner>>,
-    schemas: Schemas,
+    schemas: Arc<Schemas>,
 }
 
 impl Shared {
@@ -118,7 +120,7 @@ impl Shared {
         let (line, retention) = (RecordQueue::new(sender), Retention::default());
         let inner = Arc::new(Inner { line, closed, closing, source: source.clone(), retention });
         source.register(&inner)?;
-        Ok(Shared { inner: Home::new("producer", inner), schemas: Schemas::default() })
+        Ok(Shared { inner: Home::new("producer", inner), schemas: Arc::default() })
     }
 
     #[inline]
@@ -444,9 +446,9 @@ faces! {
         /// The call itself enqueues the record, so records are sent in call order whether or not you await
         /// them. Cancelling the awaitable does not cancel the record.
         ///
-        /// This method blocks only the first time a schema is used, to contact the registry. If the topic's
-        /// metadata is not yet available or the buffer is full (`buffer_memory`, 32 MiB by default), records
-        /// wait for up to `max_block_ms` in an overflow queue, which is as large as the buffer.
+        /// Schema registry requests run in the background, and the awaitable raises their errors. If the
+        /// topic's metadata is not yet available or the buffer is full (`buffer_memory`, 32 MiB by default),
+        /// records wait for up to `max_block_ms` in an overflow queue, which is as large as the buffer.
         ///
         /// Parameters
         /// ----------
@@ -528,8 +530,13 @@ faces! {
             let inner = self.0.inner()?;
             let event_loop = running_loop(py)?.unbind();
             let topic = &*kinds::borrowed_topic("topic", topic)?;
-            let value = self.0.schemas.payload(inner, topic, value, Encoding::value(value_format, schema))?;
-            let key = self.0.schemas.payload(inner, topic, key, Encoding::key(key_format, key_schema))?;
+            let value = self.0.encode_or_defer(inner, topic, value, Encoding::value(value_format, schema))?;
+            let key = self.0.encode_or_defer(inner, topic, key, Encoding::key(key_format, key_schema))?;
+            let (RecordPart::Encoded(value), RecordPart::Encoded(key)) = (&value, &key) else {
+                return with_record(topic, None, None, partition, timestamp, headers, |record| {
+                    self.0.send_deferred(py, event_loop, record, key, value)
+                });
+            };
             with_record(topic, value.as_deref(), key.as_deref(), partition, timestamp, headers, |record| {
                 inner.log_if_old(topic, record.timestamp)?;
                 let mut held = None;

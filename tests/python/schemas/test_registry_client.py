@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import json
 import select
@@ -171,3 +172,40 @@ def test_tls_goes_through_a_tunnel_of_the_proxy(serve: Serve) -> None:
 def test_a_key_that_is_not_known_is_named(cluster: sl.Cluster, serve: Serve) -> None:
     with pytest.warns(UserWarning, match=r"unknown schema registry setting max\.retry.*max\.retries"):
         assert read(cluster, serve(registry), max_retry=1) == [7]
+
+
+def test_async_sends_keep_their_order_and_values_while_the_registry_is_silent(
+    cluster: sl.Cluster, serve: Serve
+) -> None:
+    released = threading.Event()
+    url = serve(lambda _: (200, {"id": 1}) if released.wait(20) else (403, {}))
+    schema = json.dumps(record("Row", n="long"))
+
+    async def main() -> None:
+        async with client.async_producer(transactional_id="deferred") as producer, producer.transaction():
+            row = {"n": 1}
+            producer.send("deferred", row, schema=schema)
+            producer.send("deferred", b"plain")
+            row["n"] = 2
+            producer.send("deferred", row, schema=schema)
+            with pytest.raises(ValueError, match="does not match its schema"):
+                producer.send("deferred", {"n": "text"}, schema=schema)
+            released.set()
+
+    with sl.connect(cluster.bootstrap_servers, schema_registry=url) as client:
+        asyncio.run(main())
+    values = cluster.topic("deferred").to_pyarrow(isolation_level="read_uncommitted")["value"].to_pylist()
+    assert values == [b"\0\0\0\0\1\2", b"plain", b"\0\0\0\0\1\4"]
+
+
+def test_an_async_delivery_raises_the_error_of_the_registry(cluster: sl.Cluster, serve: Serve) -> None:
+    async def main() -> None:
+        async with client.async_producer() as producer:
+            denied = producer.send("denied", {"n": 1}, value_format="avro")
+            following = producer.send("denied", b"plain")
+            with pytest.raises(sl.errors.SchemaRegistryError, match="permission denied"):
+                await denied
+            assert (await following).offset == 0
+
+    with sl.connect(cluster.bootstrap_servers, schema_registry=serve(lambda _: (403, {}))) as client:
+        asyncio.run(main())

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::ids::Timestamp;
 use strandline_record::Header;
@@ -23,6 +24,21 @@ use crate::{ClientError, Result};
 
 /// Called with the delivery of a queued record, once it was accepted or has failed permanently.
 pub type AcceptCallback = Box<dyn FnOnce(Delivery) + Send>;
+
+/// The size that a record counts for until it is encoded, in bytes.
+const DEFERRED_SIZE: usize = 128;
+
+/// An encoded key and value.
+#[derive(Debug)]
+pub struct Payload {
+    /// The key.
+    pub key: Option<Vec<u8>>,
+    /// The value.
+    pub value: Option<Vec<u8>>,
+}
+
+/// Encodes a record. It is first polled when the record reaches the front of its queue.
+pub type DeferredPayload = BoxFuture<'static, Result<Payload>>;
 
 /// A producer, and the records that wait for memory or metadata; see the module.
 pub struct RecordQueue {
@@ -47,6 +63,8 @@ struct QueuedRecord {
     key: Option<Vec<u8>>,
     value: Option<Vec<u8>>,
     headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    /// Provides `key` and `value`, if the record is not encoded yet.
+    deferred: Option<DeferredPayload>,
     /// On the monotonic clock.
     deadline: Duration,
     taken: AcceptCallback,
@@ -56,7 +74,8 @@ impl QueuedRecord {
     fn size(&self) -> usize {
         let of = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
         let headers: usize = self.headers.iter().map(|(key, value)| key.len() + of(value)).sum();
-        size_of::<QueuedRecord>() + of(&self.key) + of(&self.value) + headers
+        let payload = if self.deferred.is_some() { DEFERRED_SIZE } else { of(&self.key) + of(&self.value) };
+        size_of::<QueuedRecord>() + payload + headers
     }
 }
 
@@ -98,11 +117,29 @@ impl RecordQueue {
                 Err(NotSent::WouldBlock) => {}
             }
         }
-        self.hold(record, taken).map(|()| None)
+        self.hold(record, None, taken).map(|()| None)
+    }
+
+    /// Queues a record whose key and value come from `payload`. Later records to its topic wait behind it.
+    ///
+    /// # Errors
+    /// [`ClientError::BufferFull`] if the queues are full.
+    pub fn send_deferred(
+        self: &Arc<Self>,
+        record: &Record<'_>,
+        payload: DeferredPayload,
+        taken: impl FnOnce() -> AcceptCallback,
+    ) -> Result<()> {
+        self.hold(record, Some(payload), taken)
     }
 
     #[cold]
-    fn hold(self: &Arc<Self>, record: &Record<'_>, taken: impl FnOnce() -> AcceptCallback) -> Result<()> {
+    fn hold(
+        self: &Arc<Self>,
+        record: &Record<'_>,
+        deferred: Option<DeferredPayload>,
+        taken: impl FnOnce() -> AcceptCallback,
+    ) -> Result<()> {
         let Producer { config, network, .. } = &self.producer;
         let held = QueuedRecord {
             partition: record.partition,
@@ -110,6 +147,7 @@ impl RecordQueue {
             key: record.key.map(<[u8]>::to_vec),
             value: record.value.map(<[u8]>::to_vec),
             headers: record.headers.iter().map(|h| (h.key.to_vec(), h.value.map(<[u8]>::to_vec))).collect(),
+            deferred,
             deadline: network.connector().clock.monotonic() + config.max_block,
             // Not under the lock: it may run the caller's code, such as Python's garbage collector, which may send too.
             taken: taken(),
@@ -135,7 +173,7 @@ impl RecordQueue {
     async fn drain(self: Arc<Self>, topic: String) {
         let mut ended = self.ended.subscribe();
         loop {
-            let held = {
+            let mut held = {
                 let mut lines = self.lines.lock();
                 let Some(held) = lines.by_topic.get_mut(&topic).and_then(VecDeque::pop_front) else {
                     lines.by_topic.remove(&topic);
@@ -143,24 +181,45 @@ impl RecordQueue {
                 };
                 held
             };
-            let headers: Vec<_> =
-                held.headers.iter().map(|(key, value)| Header { key, value: value.as_deref() }).collect();
-            let record = Record {
-                topic: &topic,
-                partition: held.partition,
-                timestamp: held.timestamp,
-                key: held.key.as_deref(),
-                value: held.value.as_deref(),
-                headers: &headers,
-            };
+            let size = held.size();
             let result = tokio::select! {
-                result = self.producer.send_by(&record, held.deadline) => result,
+                result = self.send_queued(&topic, &mut held) => result,
                 _ = ended.wait_for(|ended| *ended) => Err(self.producer.accumulator.closed_error()),
             };
-            self.lines.lock().bytes -= held.size();
+            self.lines.lock().bytes -= size;
             (held.taken)(result.unwrap_or_else(|error| self.producer.failed(&topic, held.partition, error)));
         }
         self.emptied.notify_waiters();
+    }
+
+    /// Encodes a queued record if necessary, and waits until the producer accepts it.
+    async fn send_queued(&self, topic: &str, held: &mut QueuedRecord) -> Result<Delivery> {
+        if let Some(deferred) = held.deferred.take() {
+            let Producer { config, network, .. } = &self.producer;
+            let clock = &network.connector().clock;
+            let queued_at = held.deadline.saturating_sub(config.max_block);
+            let remaining = (queued_at + config.delivery_timeout).saturating_sub(clock.monotonic());
+            let payload = tokio::select! {
+                payload = deferred, if !remaining.is_zero() => payload?,
+                () = clock.sleep(remaining) => {
+                    return Err(ClientError::timeout("the schema registry", config.delivery_timeout));
+                }
+            };
+            held.key = payload.key;
+            held.value = payload.value;
+            held.deadline = clock.monotonic() + config.max_block;
+        }
+
+        let headers: Vec<_> = held.headers.iter().map(|(key, value)| Header { key, value: value.as_deref() }).collect();
+        let record = Record {
+            topic,
+            partition: held.partition,
+            timestamp: held.timestamp,
+            key: held.key.as_deref(),
+            value: held.value.as_deref(),
+            headers: &headers,
+        };
+        self.producer.send_by(&record, held.deadline).await
     }
 
     /// Returns the number of records without a result by topic, including the queued records.

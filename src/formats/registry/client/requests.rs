@@ -21,10 +21,17 @@ impl RegistryClient {
         let content = RequestBody { method, body: body.as_ref().map(|body| (JSON, body.as_bytes())), largest: LARGEST };
         let retries = self.settings.retries;
         let (mut problem, mut delay, mut requested) = ("it has no address".to_owned(), retries.first, Duration::ZERO);
+        let mut spent = Duration::ZERO;
+        let mut attempt_start = self.clock.monotonic();
         for attempt in 0..=retries.most {
             if attempt > 0 {
+                spent += self.clock.monotonic().saturating_sub(attempt_start);
+                if spent >= retries.budget {
+                    break;
+                }
                 self.clock.sleep(delay.max(std::mem::take(&mut requested)).min(retries.longest)).await;
                 delay = delay.saturating_mul(2);
+                attempt_start = self.clock.monotonic();
             }
             let token = match &self.settings.tokens {
                 None => None,

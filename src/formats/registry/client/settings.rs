@@ -69,6 +69,8 @@ const KEYS: [&str; 23] = [
 /// How a request is repeated after a failure that may pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retries {
+    /// The time spent in failed attempts after which no retry starts.
+    pub budget: Duration,
     /// How often.
     pub most: u32,
     /// The first delay; each is twice the one before.
@@ -211,7 +213,10 @@ impl Settings {
         let timeout = Duration::from_secs_f64(number(&keys, "timeout", 30.0)?);
         let millis = |key, default| number(&keys, key, default).map(|millis| Duration::from_secs_f64(millis / 1000.0));
         let (first, longest) = (millis("retries.wait.ms", 300.0)?, millis("retries.max.wait.ms", 20_000.0)?);
-        let retries = Retries { most: number(&keys, "max.retries", 3.0)? as u32, first, longest };
+        // By default, a silent server is reported within a minute.
+        let is_configured = keys.contains_key("timeout") || keys.contains_key("max.retries");
+        let budget = if is_configured { Duration::MAX } else { Duration::from_secs(25) };
+        let retries = Retries { budget, most: number(&keys, "max.retries", 3.0)? as u32, first, longest };
         let tokens = match issuer {
             None => None,
             Some(url) => {
