@@ -20,6 +20,8 @@ pub type DeleteWithDatabase = fn(Vec<(String, String)>, &str, bool, &str) -> Res
 
 const COLUMNS: [&str; 9] = ["name", "kind", "state", "inputs", "outputs", "lag", "last_success", "error", "host"];
 const DETAIL_COLUMNS: [&str; 4] = ["waits_for", "counters", "details", "query"];
+/// The columns that a narrow terminal omits, least important first.
+const OPTIONAL_COLUMNS: [&str; 4] = ["host", "outputs", "inputs", "last_success"];
 /// The number of characters of an error that the text table shows.
 const ERROR_WIDTH: usize = 60;
 /// The time limit for reading statuses, and again for measuring lag.
@@ -83,6 +85,11 @@ impl Jobs {
                 job.report.error = job.report.error.as_deref().map(shortened);
             }
             table.row(row(&job));
+        }
+        if !self.json
+            && let Some((width, _)) = terminal_size::terminal_size_of(std::io::stdout())
+        {
+            table.fit(usize::from(width.0), &OPTIONAL_COLUMNS);
         }
         table.write(output, self.json)?;
         for (topic, error) in &listing.unreadable {

@@ -5,6 +5,11 @@ use serde_json::Value;
 use super::Failure;
 use super::output::Output;
 
+/// The space between columns.
+const GAP: &str = "  ";
+/// The end of a truncated cell.
+const ELLIPSIS: &str = "...";
+
 /// Rows under named columns. A column is `log_end_offset` in JSON and `LOG-END-OFFSET` in the table.
 #[derive(Debug)]
 pub(super) struct Table {
@@ -34,6 +39,47 @@ impl Table {
         self.rows.push(row);
     }
 
+    /// Narrows the text table to `limit` characters: omits `optional` columns in order, then truncates the longest texts.
+    pub(super) fn fit(&mut self, limit: usize, optional: &[&str]) {
+        for name in optional {
+            if self.line_width() > limit
+                && let Some(index) = self.columns.iter().position(|column| column == name)
+            {
+                self.columns.remove(index);
+                self.heads.remove(index);
+                for row in &mut self.rows {
+                    row.remove(index);
+                }
+            }
+        }
+
+        let mut cell_limit = self.widths().into_iter().max().unwrap_or(0);
+        while self.line_width() > limit && cell_limit > ELLIPSIS.len() + 1 {
+            cell_limit -= 1;
+            for cell in self.rows.iter_mut().flatten() {
+                if let Value::String(text) = cell
+                    && text.chars().count() > cell_limit
+                {
+                    *text = text.chars().take(cell_limit - ELLIPSIS.len()).chain(ELLIPSIS.chars()).collect();
+                }
+            }
+        }
+    }
+
+    fn widths(&self) -> Vec<usize> {
+        let mut widths: Vec<usize> = self.heads.iter().map(|head| head.chars().count()).collect();
+        for row in &self.rows {
+            for (width, cell) in widths.iter_mut().zip(row) {
+                *width = shown(cell).chars().count().max(*width);
+            }
+        }
+        widths
+    }
+
+    fn line_width(&self) -> usize {
+        self.widths().iter().sum::<usize>() + GAP.len() * self.heads.len().saturating_sub(1)
+    }
+
     /// Writes the table, as JSON or as text.
     pub(super) fn write(&self, output: &mut Output, json: bool) -> Result<(), Failure> {
         if json { self.write_json(output) } else { self.write_text(output) }
@@ -58,11 +104,7 @@ impl Table {
     fn write_text(&self, output: &mut Output) -> Result<(), Failure> {
         let heads = &self.heads;
         let rows: Vec<Vec<String>> = self.rows.iter().map(|row| row.iter().map(shown).collect()).collect();
-        let width = |at: usize| {
-            let cells = rows.iter().map(|row| row[at].chars().count());
-            cells.chain([heads[at].chars().count()]).max().unwrap_or(0)
-        };
-        let widths: Vec<usize> = (0..heads.len()).map(width).collect();
+        let widths = self.widths();
         // Numbers are aligned to the right, so that they are easy to compare.
         let right: Vec<bool> = (0..heads.len())
             .map(|at| {
@@ -73,7 +115,7 @@ impl Table {
         for row in std::iter::once(heads).chain(&rows) {
             let mut line = String::new();
             for (at, cell) in row.iter().enumerate() {
-                let gap = if at == 0 { "" } else { "  " };
+                let gap = if at == 0 { "" } else { GAP };
                 let width = widths[at];
                 let cell = if right[at] { format!("{cell:>width$}") } else { format!("{cell:<width$}") };
                 line.extend([gap, &cell]);
