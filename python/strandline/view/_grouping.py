@@ -3,6 +3,8 @@
 In a GROUP BY query, a result column that contains no aggregate is constant within each group. If that column is
 computed from one input alone, then evaluating it on a changed input row identifies the result rows that the change can
 affect. A *group* is the hash of all such columns, so a collision only recomputes more rows than necessary.
+
+Columns that an inner join equates are interchangeable, so `GROUP BY c.id` also groups `o` in `ON c.id = o.customer`.
 """
 
 from __future__ import annotations
@@ -33,6 +35,16 @@ _UNSUPPORTED_NODES = {
     "SUBQUERY": "a subquery",
     "COLLATE": "a collation",
 }
+# Equal values of these types can be cast to each other without loss.
+_INTEGERS = {"TINYINT", "SMALLINT", "INTEGER", "BIGINT", "HUGEINT"}
+
+
+class _Column(NamedTuple):
+    """A column of a table in the FROM clause."""
+
+    alias: str
+    name: str
+    type: str
 
 
 class GroupHash(NamedTuple):
@@ -142,10 +154,15 @@ class Deriver:
         self._params = params
         self._types = types
 
-    def grouping(self, name: Name) -> Grouping | None:
-        """Return the groups defined by one of the `candidates`, if any. The query must have no `obstacle`."""
+    def grouping(self, name: Name, columns: Collection[str] | None = None) -> Grouping | None:
+        """Return the groups defined by one of the `candidates`, if any, using only these result `columns`.
+
+        The query must have no `obstacle`.
+        """
         table = candidates(self._select)[name]
-        items = [(column, _without_schema(item, name)) for column, item in self._items()]
+        equivalents = self._equivalents(table)
+        items = [(column, item) for column, item in self._items() if columns is None or column in columns]
+        items = [(column, self._substituted(_without_schema(item, name), equivalents)) for column, item in items]
         items = [(column, item) for column, item in items if self._uses_only(item, table)]
         expressions = dict(self._row_expressions(items, table))
         if not expressions:
@@ -185,6 +202,69 @@ class Deriver:
             if [syntax.type_sql(kind) for kind in probe.types] == [self._types[column]]:
                 yield column, item
 
+    def _resolve(self, source: Node, reference: Name) -> _Column | None:
+        """Return the column that a reference names in a FROM clause, unless it is ambiguous or a struct field."""
+        matches = []
+        for table in _tables(source):
+            if reference[:-1] in ((), (_alias_of(table),), _name_of(table)):
+                matches += [
+                    _Column(_alias_of(table), reference[-1], kind) for kind in self._types_in(table, reference[-1])
+                ]
+        return matches[0] if len(matches) == 1 else None
+
+    def _equalities(self, source: Node) -> Iterator[tuple[_Column | None, _Column | None]]:
+        """Yield the pairs of columns that inner joins equate."""
+        if source["type"] != "JOIN":
+            return
+        yield from self._equalities(source["left"])
+        yield from self._equalities(source["right"])
+        if source["join_type"] != "INNER":
+            return
+        for column in map(str.lower, source["using_columns"]):
+            yield self._resolve(source["left"], (column,)), self._resolve(source["right"], (column,))
+        for left, right in _equated_references(source["condition"]):
+            yield self._resolve(source, left), self._resolve(source, right)
+
+    def _equivalents(self, table: Node) -> dict[_Column, _Column]:
+        """Map other tables' columns to the column of `table` that has the same value in every joined row."""
+        source = self._select["from_table"]
+        preserved = set(map(_alias_of, _preserved_tables(source)))
+        neighbors: dict[_Column, list[_Column]] = {}
+        for left, right in self._equalities(source):
+            if left is None or right is None or not {left.alias, right.alias} <= preserved:
+                continue
+            if left.type == right.type or {left.type, right.type} <= _INTEGERS:
+                neighbors.setdefault(left, []).append(right)
+                neighbors.setdefault(right, []).append(left)
+
+        equivalents = {column: column for column in neighbors if column.alias == _alias_of(table)}
+        pending = list(equivalents)
+        while pending:
+            column = pending.pop()
+            for neighbor in neighbors[column]:
+                if neighbor not in equivalents:
+                    equivalents[neighbor] = equivalents[column]
+                    pending.append(neighbor)
+        return {column: own for column, own in equivalents.items() if column != own}
+
+    def _substituted(self, item: Node, equivalents: Mapping[_Column, _Column]) -> Node:
+        """Return a copy of an expression in which columns are replaced by their equivalents."""
+        item = copy.deepcopy(item)
+        nodes = list(syntax.nodes(item))
+        # A lambda's parameter can hide a column.
+        if not equivalents or any(node.get("class") == "LAMBDA" for node in nodes):
+            return item
+        for node in nodes:
+            if node.get("class") != "COLUMN_REF":
+                continue
+            column = self._resolve(self._select["from_table"], names.lowered(node["column_names"]))
+            if column is not None and (own := equivalents.get(column)) is not None:
+                query = f"SELECT CAST({quoted(own.alias, own.name)} AS {column.type})"
+                [cast] = syntax.reads(duckdb, self._connection, query).trees[0]["select_list"]
+                del node["column_names"]
+                node.update(cast, alias=node["alias"])
+        return item
+
     def _uses_only(self, item: Node, table: Node) -> bool:
         """Return whether an expression reads a column of `table`, and nothing from another table."""
         source = self._select["from_table"]
@@ -221,6 +301,20 @@ class Deriver:
         if left and right and not (is_joined and left == right):
             return False
         return self._is_unambiguous(source["left"], column) and self._is_unambiguous(source["right"], column)
+
+
+def _equated_references(condition: Node | None) -> Iterator[tuple[Name, Name]]:
+    """Yield the pairs of column references that must be equal for a condition to hold."""
+    if condition is None:
+        return
+    if condition["type"] == "CONJUNCTION_AND":
+        for child in condition["children"]:
+            yield from _equated_references(child)
+    elif condition["type"] == "COMPARE_EQUAL":
+        left = condition["left"]
+        right = condition["right"]
+        if left["class"] == right["class"] == "COLUMN_REF":
+            yield names.lowered(left["column_names"]), names.lowered(right["column_names"])
 
 
 def _references(item: Node) -> list[Name]:

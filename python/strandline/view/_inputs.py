@@ -69,6 +69,10 @@ class Input(ABC):
         scan = Scan(log)
         return self._must_load(scan) or scan.ranges != self._log_ranges or self._is_reinference_due()
 
+    def invalidate(self) -> None:
+        """Make the next update reload the input."""
+        self._topic_id = None
+
     def _is_reinference_due(self) -> bool:
         return self.has_degraded_types and self._has_lost_rows and monotonic() >= self._next_reinference
 

@@ -16,6 +16,7 @@ from strandline.view._ordering import Ordering, ordering_of
 from strandline.view._results import Result
 
 if TYPE_CHECKING:
+    from strandline._sql.syntax import Name
     from strandline.view._grouping import Grouping
     from strandline.view._live_query import LiveQuery
 
@@ -39,11 +40,11 @@ class Refresher:
         self.ordering = Ordering([])
         # The cached statement that refreshes derived groups.
         self._statement: str | None = None
-        # The result columns and the input loads on which the plan is based.
+        # The result columns, the input loads and the largest input on which the plan is based.
         self._columns: list[list[str]] = []
         self._load_count = 0
-        # The largest input, if only the choice of result columns prevents grouping it.
-        self._ungrouped_largest: str | None = None
+        self._largest: Name | None = None
+        self._reloaded: set[Name] = set()
         self._obstacle = obstacle or grouping.obstacle(query.read, self.calls, query.table_names)
         candidates = {} if self._obstacle else grouping.candidates(query.read.trees[0])
         for name, query_input in query.inputs.items():
@@ -51,8 +52,8 @@ class Refresher:
 
     @property
     def mode(self) -> Literal["incremental", "full"]:
-        """How the view is refreshed."""
-        return "full" if self.grouping is None else "incremental"
+        """How the view is refreshed after a change in its largest input."""
+        return "incremental" if self.grouping is not None and self._largest in self.grouping.inputs else "full"
 
     @property
     def reason(self) -> str:
@@ -67,8 +68,9 @@ class Refresher:
         others = [".".join(name) for name in self._query.inputs if name not in self.grouping.inputs]
         if others:
             reason += f"; a change in {' or '.join(others)} triggers a full refresh"
-        if self._ungrouped_largest is not None:
-            reason += f" (to avoid that for {self._ungrouped_largest}, also select and group by its join key)"
+        largest = self._largest
+        if largest and self.mode == "full" and not self._query.by and self._query.inputs[largest].may_be_grouped:
+            reason += f" (to avoid that for {'.'.join(largest)}, also select and group by its join key)"
         return reason
 
     def grouped_inputs(self) -> str:
@@ -100,12 +102,23 @@ class Refresher:
     def plan(self, result: Result) -> None:
         """Choose the order and the groups after a full result, unless the previous plan still applies."""
         query = self._query
-        if (result.columns, query.load_count) == (self._columns, self._load_count):
+        largest = max(query.inputs, key=lambda name: len(query.inputs[name].rows.index), default=None)
+        if (result.columns, query.load_count, largest) == (self._columns, self._load_count, self._largest):
             return
+        self._largest = largest
         self._columns = result.columns
         self._load_count = query.load_count
         self.ordering = ordering_of(query.database.connection, query.spec.text, query.read, result.rows.column_names)
         self._use(self._declared(result) if query.by else self._derived())
+        if largest is not None and self.mode == "full" and not query.by:
+            self._reload_for_grouping(largest)
+
+    def _reload_for_grouping(self, name: Name) -> None:
+        """Reload an input that has outgrown the grouped one, at most once. Only a load prepares it for grouping."""
+        query_input = self._query.inputs[name]
+        if query_input.may_be_grouped and name not in self._reloaded and self._deriver().grouping(name) is not None:
+            self._reloaded.add(name)
+            query_input.invalidate()
 
     def _declared(self, result: Result) -> Grouping:
         columns = {name: query_input.schema.names for name, query_input in self._query.inputs.items()}
@@ -114,17 +127,15 @@ class Refresher:
     def _derived(self) -> Grouping | None:
         """Return the groups of the largest input that defines any, shared with inputs that are joined on them."""
         inputs = self._query.inputs
-        chosen = None
+        chosen: Grouping | None = None
         by_size = sorted(inputs, key=lambda name: -len(inputs[name].rows.index))
         for name in by_size:
-            derived = self._deriver().grouping(name) if inputs[name].rows.can_gather else None
+            columns = None if chosen is None else chosen.columns
+            derived = self._deriver().grouping(name, columns) if inputs[name].rows.can_gather else None
             if chosen is None:
                 chosen = derived
             elif derived is not None and derived.columns == chosen.columns:
                 chosen.inputs.update(derived.inputs)
-        self._ungrouped_largest = None
-        if chosen is not None and by_size[0] not in chosen.inputs and inputs[by_size[0]].may_be_grouped:
-            self._ungrouped_largest = ".".join(by_size[0])
         return chosen
 
     def _use(self, chosen: Grouping | None) -> None:

@@ -13,7 +13,7 @@ class ViewStatus(JobStatus):
     Attributes
     ----------
     mode : {"incremental", "full"} or None
-        Whether a refresh can recompute only the changed groups. `None` until the view has a result.
+        Whether a change in the largest input recomputes only the changed groups. `None` until the view has a result.
     mode_reason : str or None
         How an incremental view groups its rows, or why the view cannot be refreshed incrementally.
     incremental_refreshes : int

@@ -17,7 +17,7 @@ import strandline as sl
 from strandline._jobs.log import StateLog
 from support.pipelines import CrashError, settle
 from support.soak import TIMES
-from support.views import rows, stepped
+from support.views import put, rows, stepped
 
 STEPS = 12 if TIMES > 1 else 6
 ORDERS = "FROM latest.orders"
@@ -160,6 +160,43 @@ def test_generated_queries_have_the_expected_mode_and_result(cluster: sl.Cluster
                 view.checked_step()
             assert view.status.mode == ("incremental" if is_incremental else "full"), query
             assert (view.status.incremental_refreshes >= TIMES) == is_incremental, query
+
+
+# Joins, and whether a group of `c.customer` depends only on the orders of that customer.
+JOINS = {
+    "latest.orders o JOIN latest.customers c ON c.customer = o.customer": True,
+    "latest.customers c JOIN orders o ON o.amount > 5 AND o.customer = c.customer": True,
+    "orders o JOIN latest.customers c USING (customer)": True,
+    "orders o JOIN latest.customers c ON c.customer = o.customer OR o.amount > 40": False,
+    "orders o LEFT JOIN latest.customers c ON c.customer = o.customer": False,
+    "latest.customers c LEFT JOIN orders o ON c.customer = o.customer": False,
+}
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(len(JOINS) * TIMES))
+def test_joins_grouped_by_the_dimension_key_report_their_true_mode(cluster: sl.Cluster, seed: int) -> None:
+    chance = random.Random(seed)
+    source, is_incremental = list(JOINS.items())[seed % len(JOINS)]
+    group = chance.choice(["c.customer", "upper(c.customer)"])
+    query = f"SELECT {group} AS k, c.region, {chance.choice(PARTS['value'][0])} AS v FROM {source} GROUP BY ALL"
+    put(cluster, "customers", {name: {"customer": name, "region": "N"} for name in "abcde"})
+    # The orders start as the smaller input.
+    put(cluster, "orders", {0: {"id": 0, "customer": "a", "amount": 9}})
+    with (
+        cluster.producer(transactional_id="shop", linger_ms=0) as producer,
+        stepped(cluster.view("v", query, key="k")) as view,
+    ):
+        view.step()
+        change(cluster, producer, chance, may_abort=False)
+        view.checked_step()
+        view.step()
+        full_refreshes = view.status.full_refreshes
+        for with_customer in (True, False):
+            change(cluster, producer, chance, may_abort=False, with_customer=with_customer)
+            view.checked_step()
+        assert view.status.mode == ("incremental" if is_incremental else "full"), query
+        assert (view.status.full_refreshes == full_refreshes) == is_incremental, query
 
 
 TPCH = """
