@@ -110,6 +110,13 @@ groups:
           severity: critical
         annotations:
           summary: "job {{ $labels.name }} is failing: strandline jobs describe shows the error"
+      - alert: JobIsStalled
+        expr: strandline_job_stalled == 1
+        for: 0m
+        labels:
+          severity: critical
+        annotations:
+          summary: "job {{ $labels.name }} has stalled: strandline jobs describe shows what it is waiting for"
       - alert: JobIsMissing
         expr: max by (name) (max_over_time(strandline_job_state{state="running"}[1d])) == 1 unless max by (name) (strandline_job_state{state!="stopped"}) == 1
         for: 5m

@@ -3,10 +3,12 @@
 Each job delivers numbers: they are fed to its input, and are read back from wherever it writes.
 """
 
+import os
+import signal
 import warnings
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
-from contextlib import ExitStack
+from collections.abc import Iterable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -24,6 +26,15 @@ _STOPS_OUTSIDE = {
 }
 
 
+@contextmanager
+def _held_requests(cluster: sl.Cluster, api: str, topic: str | None = None) -> Iterator[None]:
+    fault = cluster.brokers[0].hold_requests(api, topic=topic)
+    try:
+        yield
+    finally:
+        fault.end()
+
+
 class Kind(ABC):
     """A kind of job, with what it needs outside of its cluster."""
 
@@ -37,6 +48,8 @@ class Kind(ABC):
     #: Whether the numbers come from a database, and whether `topic` is refilled after it was deleted.
     reads_database = False
     refills_topic = False
+    #: What the job must report waiting for during `silence`.
+    dependency = "a broker"
 
     def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:
         self.folder = folder
@@ -60,6 +73,10 @@ class Kind(ABC):
         with cluster.producer(linger_ms=0) as producer:
             for number in numbers:
                 producer.send("in", {"n": number}, partition=number % 2)
+
+    def silence(self, cluster: sl.Cluster) -> AbstractContextManager[None]:
+        """Make a dependency stop responding, while `feed` and status updates keep working."""
+        return _held_requests(cluster, "EndTxn")
 
     def database_leftovers(self) -> list[Any]:
         """Return what the job keeps for itself in a database."""
@@ -127,6 +144,7 @@ class DeltaExport(Kind):
 
 class Mirror(Kind):
     expression = "client.mirror(source)"
+    dependency = "the source or target cluster"
     # Only a mirror topic can be continued, and each of these events makes the copy an ordinary topic.
     stops: ClassVar[dict[str, str]] = {
         **dict.fromkeys(["fork", "restore"], "is not a mirror topic"),
@@ -142,12 +160,16 @@ class Mirror(Kind):
     def input_cluster(self, cluster: sl.Cluster) -> sl.Cluster:
         return self.source
 
+    def silence(self, cluster: sl.Cluster) -> AbstractContextManager[None]:
+        return _held_requests(self.source, "Fetch")
+
     def delivered(self, cluster: sl.Cluster) -> list[int]:
         return numbers_in(cluster, "in")
 
 
 class Sink(Kind):
     expression = """client.sink("job", "in", url, table="numbers")"""
+    dependency = "PostgreSQL"
     stops = _STOPS_OUTSIDE
     needs_postgres = True
 
@@ -156,6 +178,12 @@ class Sink(Kind):
         self.database = request.getfixturevalue("postgres").database()
         self.database("CREATE TABLE numbers (n bigint)")
         self.variables["url"] = self.database.url
+
+    @contextmanager
+    def silence(self, cluster: sl.Cluster) -> Iterator[None]:
+        with self.database.connect() as connection:
+            connection.execute("LOCK TABLE numbers")
+            yield
 
     def delivered(self, cluster: sl.Cluster) -> list[int]:
         return [number for (number,) in self.database("SELECT n FROM numbers")]
@@ -166,6 +194,7 @@ class Sink(Kind):
 
 class Capture(Kind):
     expression = """client.capture(name, url, tables=["numbers"])"""
+    dependency = "PostgreSQL"
     stops: ClassVar[dict[str, str]] = {"old_site_returns": "is ahead of the capture's checkpoint"}
     needs_postgres = True
     reads_database = True
@@ -177,6 +206,15 @@ class Capture(Kind):
         self.database.table("numbers", "n bigint PRIMARY KEY")
         self.variables |= {"url": self.database.url, "name": self.database.name}
         self.topic = f"{self.database.name}.public.numbers"
+
+    @contextmanager
+    def silence(self, cluster: sl.Cluster) -> Iterator[None]:
+        [(sender,)] = self.database("SELECT active_pid FROM pg_replication_slots WHERE database = current_database()")
+        os.kill(sender, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            os.kill(sender, signal.SIGCONT)
 
     def feed(self, cluster: sl.Cluster, numbers: Iterable[int]) -> None:
         for number in numbers:
@@ -216,6 +254,10 @@ class Replica(Kind):
 
 class ViewExport(Replica, DeltaExport):
     expression = """client.export("job", source, folder, format="delta", every="20ms")"""
+
+    def silence(self, cluster: sl.Cluster) -> AbstractContextManager[None]:
+        # The upstream job must still be able to commit.
+        return _held_requests(cluster, "TxnOffsetCommit", self.topic)
 
 
 class CaptureExport(ViewExport):

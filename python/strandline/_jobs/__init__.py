@@ -8,6 +8,7 @@ A module uses only those above it.
 | `status` | the counts of a job |
 | `description` | what a job publishes about its definition, without credentials |
 | `health` | successes, errors and backoff |
+| `watchdog` | detects a job that is blocked or stalled |
 | `registry` | reads, publishes and deletes job status in a cluster |
 | `group` | the consumer group that shows a job's lag |
 | `topics` | asks whether a topic exists, for its configs and its ends, and waits for a new one |
@@ -22,7 +23,7 @@ A module uses only those above it.
 | `log` | the state in the topic `NAME-state`, which is committed with the records of a step |
 | `run` | a job in a thread |
 | `job` | the description that the user holds: `run`, `start`, `status` and `delete` |
-| `supervisor` | restarts a failed job |
+| `supervisor` | restarts a failed job, and takes back one that no other process runs |
 | `monitoring` | `/metrics` and `/healthz` |
 | `service` | `strandline run` |
 

@@ -51,9 +51,18 @@ class Arrivals:
     """Waits for committed records. It connects at its first wait, so a job that never catches up pays nothing."""
 
     def __init__(
-        self, client: Connected, pause: Callable[[float], object], stopped: futures.Future[bool] | None = None
+        self,
+        client: Connected,
+        pause: Callable[[float], object],
+        stopped: futures.Future[bool] | None = None,
+        *,
+        on_idle: Callable[[float], object] | None = None,
     ) -> None:
-        """Create it. `pause` raises once the job is stopped. A wait polls it, unless `stopped` signals that moment."""
+        """Create it. `pause` raises once the job is stopped. A wait polls it, unless `stopped` signals that moment.
+
+        `on_idle` is called before each wait, with its maximum duration.
+        """
+        self._on_idle = on_idle
         self._client = client
         self._pause = pause
         self._stop_signals = [] if stopped is None else [stopped]
@@ -85,13 +94,15 @@ class Arrivals:
         must_poll = not self._stop_signals or threading.current_thread() is threading.main_thread()
         stop_check_interval = min(self.look / 4, _MAX_SLICE) if must_poll else None
         self.look = min(2 * self.look, MAX_LOOK)
+        self._pause(0)
+        if self._on_idle is not None:
+            self._on_idle(seconds)
         if not ends:
             self._pause(seconds)
             return
         if self._loop is None:
             self._loop = asyncio.new_event_loop()
             threading.Thread(target=_run_loop, args=[self._loop], name="strandline-arrivals", daemon=True).start()
-        self._pause(0)
         arrival = asyncio.run_coroutine_threadsafe(self._await_record(dict(ends), seconds), self._loop)
         try:
             awaited = [arrival, *self._stop_signals]

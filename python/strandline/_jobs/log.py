@@ -168,6 +168,8 @@ class StateLog(Generic[StateT]):
         self._created: set[str] = set()
         self._started_empty: dict[str, bool] = {}
         self._output_ids: dict[str, str] = {}
+        # The topics that were deleted since the job last used them.
+        self.recreated: set[str] = set()
         # The end of what was written, or may have been by an earlier process, by topic and partition.
         self._committed: dict[str, dict[int, int]] = {}
         # The same for the open transaction, and the deliveries of its single records.
@@ -235,11 +237,16 @@ class StateLog(Generic[StateT]):
         scan = self._offsets_of(topic)
         current_id = topic_id(scan)
         known_id = self._output_ids.get(topic)
-        if is_new:
-            self._started_empty[topic] = True
-        elif known_id != current_id and known_id not in lineage_of(self.client, scan).ids:
-            self._started_empty[topic] = not any(self.client.topic(topic).latest_offsets())
+        if is_new or (known_id != current_id and known_id not in lineage_of(self.client, scan).ids):
+            self._started_empty[topic] = is_new or not any(self.client.topic(topic).latest_offsets())
+            if known_id is not None:
+                self.recreated.add(topic)
         self._output_ids[topic] = current_id
+
+    def recheck(self, topic: str) -> None:
+        """Repeat `create` for a topic that may have been deleted since."""
+        self._created.discard(topic)
+        self.create(topic)
 
     def forget(self, topic: str) -> None:
         """Forget what is known of a topic that was deleted."""
@@ -344,6 +351,7 @@ class StateLog(Generic[StateT]):
             raise
         self._committed_at = monotonic()
         if self.runner is not None:
+            self.runner.note_progress()
             self.runner.positions = by_partition(positions)
         for topic, delivery in self._deliveries:
             if (offset := delivery.result().offset) is not None:

@@ -62,17 +62,19 @@ def metrics(runs: Mapping[str, Run[Any]]) -> str:
         samples = [({"pipeline": name}, values[field]) for name, values in progress.items() if field in values]
         if samples or field != "wal_bytes":
             page.append(prometheus.metric(f"strandline_pipeline_{suffix}", kind, help_text, samples))
-    states, ages, errors = [], [], []
+    states, stalls, ages, errors = [], [], [], []
     for name, run in runs.items():
         # Prometheus reserves the label `job` for the scrape target.
         labels = {"name": name, "kind": run._runner.kind}
         current = _state(run)
         states += [(labels | {"state": state}, int(state == current)) for state in STATES]
+        stalls.append((labels, int(run._runner.is_stalled)))
         errors.append((labels, run._runner.health.error_count))
         if (last_success := run._runner.health.last_success) is not None:
             ages.append((labels, round(monotonic() - last_success, 3)))
     page += [
         prometheus.metric("strandline_job_state", "gauge", "1 for the job's current state, otherwise 0.", states),
+        prometheus.metric("strandline_job_stalled", "gauge", "1 if the job is blocked beyond its timeout.", stalls),
         prometheus.metric("strandline_job_seconds_since_success", "gauge", "Time since the last success.", ages),
         prometheus.metric("strandline_job_errors_total", "counter", "Failed attempts and runs.", errors),
     ]
@@ -82,8 +84,9 @@ def metrics(runs: Mapping[str, Run[Any]]) -> str:
 def health(runs: Mapping[str, Run[Any]]) -> tuple[HTTPStatus, str]:
     """Return the status code and the body of `/healthz`."""
     states = {name: _state(run) for name, run in sorted(runs.items())}
-    lines = "".join(f"{name}: {state}\n" for name, state in states.items())
-    if not states or any(state in UNHEALTHY for state in states.values()):
+    stalled = {name for name, run in runs.items() if run._runner.is_stalled}
+    lines = "".join(f"{name}: {state}{' (stalled)' if name in stalled else ''}\n" for name, state in states.items())
+    if not states or stalled or any(state in UNHEALTHY for state in states.values()):
         return HTTPStatus.SERVICE_UNAVAILABLE, f"unhealthy\n{lines}"
     return HTTPStatus.OK, f"ok\n{lines}"
 

@@ -26,6 +26,7 @@ class Report(TypedDict, total=False):
     partitions: Mapping[str, Sequence[int]]
     rejected: str | None
     error: str | None
+    stalled: bool
     waits_for: str | None
     host: str | None
     query: str | None
@@ -42,6 +43,7 @@ class ListedJob(Report):
     name: str
     last_success: int | None
     success_age_ms: int | None
+    service_age_ms: int | None
     # The id of the run that last took over the job.
     owner: str | None
     uses_database: bool
@@ -59,6 +61,7 @@ class Update(TypedDict):
 
     report: Report
     success_age_ms: int | None
+    service_age_ms: int | None
     is_owner: bool
     takes_over: bool
 

@@ -134,7 +134,10 @@ class Run(Generic[StatusT]):
 
     def _measured_status(self) -> StatusT:
         lag = self._runner.measure_lag() if self.running else None
-        return self._runner.status if lag is None else self._runner.status._with(lag=lag)
+        status = self._runner.status
+        if (blockage := self._runner.blockage) is not None and status.waits_for is None:
+            status = status._with(waits_for=blockage.reason)
+        return status if lag is None else status._with(lag=lag)
 
     def catch_up(self, timeout: Duration | None = None) -> StatusT:
         """Block until the output reflects every input record that was acknowledged before this call.
@@ -180,7 +183,7 @@ class Run(Generic[StatusT]):
         threading.Thread(target=work, name="strandline-catch-up", daemon=True).start()
         try:
             if not wait([result], seconds).done:
-                cause = runner.health.error or runner.status.waits_for
+                cause = runner.health.error or runner.blockage or runner.status.waits_for
                 state = runner.state if cause is None else f"{runner.state}: {cause}"
                 raise TimeoutError(f"{runner.title} did not catch up within {seconds:g} s ({state})")
         finally:

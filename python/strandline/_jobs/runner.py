@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import socket
 import threading
 import uuid
@@ -24,6 +25,7 @@ from strandline._jobs.publisher import Publisher
 from strandline._jobs.registry import Report, Update
 from strandline._jobs.status import StatusT
 from strandline._jobs.topics import exists
+from strandline._jobs.watchdog import Blockage, Obstacle, Watchdog
 from strandline.scan import Committed
 
 if TYPE_CHECKING:
@@ -37,6 +39,8 @@ LOG = logging.getLogger("strandline")
 # In seconds: how long a job waits for an input before it warns, and the time limit for measuring lag.
 QUIET_WAIT = 10.0
 LAG_TIMEOUT = 3.0
+# How often a job checks that its upstream jobs provide its inputs, in seconds.
+_INPUT_CHECK = 5.0
 # The maximum length of a published query.
 _QUERY_LIMIT = 8000
 # The errors that require a new producer: it was fenced, its transaction timed out, or its transactional id expired.
@@ -72,6 +76,10 @@ def _message(error: BaseException) -> str:
     return str(error) if isinstance(error, errors.JobError) else f"{type(error).__name__}: {error}"
 
 
+def _age_ms(time: float | None) -> int | None:
+    return None if time is None else round((monotonic() - time) * 1000)
+
+
 class BaseRunner(ABC, Generic[StatusT]):
     """One run of a job.
 
@@ -102,6 +110,10 @@ class BaseRunner(ABC, Generic[StatusT]):
         # The same offsets, once the counts in `status` include their records.
         self._counted_positions: Mapping[tuple[str, int], int] = {}
         self.health = Health()
+        self.watchdog = Watchdog()
+        # When the service that runs this job started, if there is one.
+        self.service_started_at: float | None = None
+        self._next_input_check = 0.0
         self.publisher = Publisher(client, self.job, self._snapshot)
         is_adopted = isinstance(start, Committed) and start.group_id == name
         self.group = JobGroup(client, self.job, partial(self.log_once, "group"), is_adopted=is_adopted)
@@ -143,6 +155,13 @@ class BaseRunner(ABC, Generic[StatusT]):
     def interrupt(self) -> None:
         """End a wait that does not check `stopping`, if the job has such waits."""
 
+    def missing_input(self) -> Obstacle | None:
+        """Return an input that its upstream job does not provide, if there is one."""
+        return None
+
+    def drop_dead_connections(self) -> None:
+        """Close the connections to a peer that does not respond. Another thread calls this while the job is blocked."""
+
     def left_behind(self) -> str | None:
         """Return the harm that is done while the job is not running, if any."""
         return None
@@ -158,15 +177,41 @@ class BaseRunner(ABC, Generic[StatusT]):
     # Progress
 
     def pause(self, seconds: float) -> None:
-        """Wait, unless the job is stopped."""
+        """Wait, unless the job is stopped. Long operations call `pause(0)` between batches, which is progress."""
         if self.stopping.wait(seconds):
             raise _Stopped
+        if not seconds:
+            self.note_progress()
+
+    def rest(self, seconds: float) -> None:
+        """Pause by choice, which does not count as being blocked."""
+        self.note_progress(seconds)
+        self.pause(seconds)
+
+    def note_progress(self, idle_seconds: float = 0.0) -> None:
+        """Note that the job is not blocked, and how long it is about to be idle."""
+        self.watchdog.note_progress(monotonic() + idle_seconds)
+
+    def _check_inputs(self) -> None:
+        if self.until is not None or monotonic() < self._next_input_check:
+            return
+        self._next_input_check = monotonic() + _INPUT_CHECK
+        try:
+            obstacle = self.missing_input()
+        except errors.KafkaError as error:
+            # The job's own requests report an outage. Repeating a denied request would fill the broker's audit log.
+            LOG.debug("%s could not check its upstream jobs: %s", self.title, error)
+            if isinstance(error, errors.TopicAuthorizationFailedError):
+                self._next_input_check = math.inf
+            obstacle = None
+        self.watchdog.set_obstacle("input", obstacle, monotonic())
 
     def report(self, **counts: Any) -> None:
         """Replace some counts of the status."""
         self.status = self.status._with(**counts)
         if self.status.waits_for is None and self._waiting_since is not None:
             self._waiting_since = None
+            self.watchdog.set_obstacle("input", None, monotonic())
             self.publisher.note_change()
 
     def count(self, **rows: int) -> None:
@@ -187,6 +232,8 @@ class BaseRunner(ABC, Generic[StatusT]):
     def note_success(self) -> None:
         """Note that the job has committed a micro-batch, or has found nothing to do."""
         self._counted_positions = self.positions
+        self.note_progress()
+        self._check_inputs()
         if self._waiting_since is not None:
             return
         has_recovered = self.health.error is not None
@@ -250,6 +297,10 @@ class BaseRunner(ABC, Generic[StatusT]):
         if self._waiting_since is None:
             self._waiting_since = monotonic()
         if is_new:
+            self._next_input_check = 0.0
+        self.note_progress()
+        self._check_inputs()
+        if is_new:
             self.publisher.note_change()
         is_notable = self.until is not None or monotonic() - self._waiting_since >= self.quiet_wait
         level = logging.WARNING if is_notable else logging.INFO
@@ -259,7 +310,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         """Show what the job waits for, let `start` return, and pause."""
         self.show_wait(reason)
         self._release_start()
-        self.pause(RETRY)
+        self.rest(RETRY)
 
     def await_topics(self, topics: Iterable[str]) -> None:
         """Wait until these missing topics exist."""
@@ -312,7 +363,36 @@ class BaseRunner(ABC, Generic[StatusT]):
             return self.final_state
         if self.health.error is not None:
             return "retrying"
-        return "running" if self._waiting_since is None else "waiting"
+        return "running" if self._waiting_since is None and self.blockage is None else "waiting"
+
+    @property
+    def blockage(self) -> Blockage | None:
+        """What keeps the run from making progress, if anything."""
+        return None if self.final_state is not None else self.watchdog.blockage(monotonic())
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the run has been blocked for its stall timeout."""
+        blockage = self.blockage
+        return blockage is not None and blockage.is_stalled
+
+    def _report_blockages(self, ended: threading.Event) -> None:
+        """Log and publish each change of `blockage`, until the run has ended."""
+        reported = None
+        while not ended.wait(self.watchdog.blocked_after / 15):
+            blockage = self.blockage
+            current = None if blockage is None else (blockage.reason, blockage.is_stalled)
+            if current != reported:
+                reported = current
+                self.publisher.note_change()
+                if blockage is None:
+                    LOG.info("%s is unblocked", self.title)
+                elif blockage.is_stalled:
+                    LOG.error("%s has stalled: it is %s", self.title, blockage)
+                else:
+                    LOG.warning("%s is %s", self.title, blockage)
+            if blockage is not None:
+                self.drop_dead_connections()
 
     def measure_lag(self) -> int | None:
         """Return the current lag, or `None` if it cannot be measured."""
@@ -353,6 +433,9 @@ class BaseRunner(ABC, Generic[StatusT]):
         status = self.status
         state = self.state
         error = self.health.error if state != "stopped" else None
+        if (blockage := self.blockage) is not None and state == "waiting":
+            error = str(blockage)
+            status = status._with(waits_for=blockage.reason)
         counters = {"read": status.read, "written": status.written, "rejected": status.rejected}
         counters |= {"errors": self.health.error_count, **self.own_gauges()}
         report = Report(
@@ -364,6 +447,7 @@ class BaseRunner(ABC, Generic[StatusT]):
             partitions=description.partitions,
             rejected=description.rejected,
             error=error and redact(error.removeprefix(f"{self.title} failed: "), description.secrets),
+            stalled=self.is_stalled,
             waits_for=status.waits_for and redact(status.waits_for, description.secrets),
             host=socket.gethostname(),
             query=description.query and redact(description.query, description.secrets, _QUERY_LIMIT),
@@ -372,9 +456,13 @@ class BaseRunner(ABC, Generic[StatusT]):
             counters=counters,
             positions=registry.by_topic(self.positions),
         )
-        last_success = self.health.last_success
-        age_ms = None if last_success is None else round((monotonic() - last_success) * 1000)
-        return Update(report=report, success_age_ms=age_ms, is_owner=self._is_owner, takes_over=False)
+        return Update(
+            report=report,
+            success_age_ms=_age_ms(self.health.last_success),
+            service_age_ms=_age_ms(self.service_started_at),
+            is_owner=self._is_owner,
+            takes_over=False,
+        )
 
     # Running
 
@@ -393,6 +481,9 @@ class BaseRunner(ABC, Generic[StatusT]):
         """Run until the job is stopped or has reached `until`, and publish how it ended."""
         if self.publishes_status:
             self.publisher.start()
+        ended = threading.Event()
+        self.watchdog.start(monotonic())
+        threading.Thread(target=self._report_blockages, args=[ended], name="strandline-watchdog", daemon=True).start()
         has_failed = False
         try:
             with suppress(_Stopped):
@@ -403,6 +494,7 @@ class BaseRunner(ABC, Generic[StatusT]):
                 self.health.note_error(_message(error), monotonic())
             raise
         finally:
+            ended.set()
             self._counted_positions = self.positions
             self.final_state = "failed" if has_failed else "stopped"
             if self.publishes_status:
@@ -422,7 +514,7 @@ class BaseRunner(ABC, Generic[StatusT]):
                 if not self.stopping.is_set() and self.health.note_error(_message(error), monotonic()):
                     LOG.warning("%s is retrying from its last checkpoint: %s", self.title, error)
                     self.publisher.note_change()
-                self.pause(self.health.retry_delay(monotonic()))
+                self.rest(self.health.retry_delay(monotonic()))
             else:
                 self.note_success()
                 return

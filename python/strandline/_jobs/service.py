@@ -15,17 +15,29 @@ import traceback
 from pathlib import Path
 from typing import Any, Literal
 
+from strandline._base.arguments import convert
 from strandline._base.clock import monotonic
 from strandline._jobs import monitoring
 from strandline._jobs.job import BaseJob
 from strandline._jobs.run import LOG, Run, halt
 from strandline._jobs.supervisor import Supervisor
+from strandline._jobs.watchdog import STALL_TIMEOUT
 from strandline.errors import JobError, KafkaError
 
 # How long a stop by a signal may take for all jobs together, in seconds. Supervisors kill a process after 30.
 DEADLINE = 25.0
 # With --keep-going, how long one job's startup may delay the next job's, in seconds.
 _STARTUP_PATIENCE = 10.0
+
+
+def _stall_timeout(text: str) -> float:
+    try:
+        seconds: float = convert.duration("the timeout", float(text) if text.replace(".", "").isdigit() else text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    if seconds < 1:
+        raise argparse.ArgumentTypeError(f"the timeout is {text}: expected at least 1s")
+    return seconds
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -36,6 +48,8 @@ def _parser() -> argparse.ArgumentParser:
     keep_going = "when a job fails, keep the others running and restart it with backoff (no restart with --until)"
     parser.add_argument("--keep-going", action="store_true", help=keep_going)
     parser.add_argument("--metrics", metavar="[HOST:]PORT", help="serve /metrics and /healthz (default host 127.0.0.1)")
+    stall = "fail /healthz when a job makes no progress for this long (default 5m)"
+    parser.add_argument("--stall-timeout", type=_stall_timeout, default=STALL_TIMEOUT, metavar="DURATION", help=stall)
     return parser
 
 
@@ -74,7 +88,7 @@ def main(arguments: list[str]) -> int:
         _create_links(list(jobs.values()), keep_going=given.keep_going)
         if given.until:
             return _run_once(jobs, given.until, keep_going=given.keep_going)
-        _follow(jobs, given.metrics, keep_going=given.keep_going)
+        _follow(jobs, given.metrics, keep_going=given.keep_going, stall_timeout=given.stall_timeout)
     except Exception as error:
         _print_error(error)
         return 1
@@ -145,8 +159,9 @@ def _end_process(signals: list[int]) -> None:
         os._exit(128 + signals[0])
 
 
-def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: bool) -> None:
+def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: bool, stall_timeout: float) -> None:
     """Run jobs until a signal arrives, or until one ends. With `keep_going`, until none is left to restart."""
+    started_at = monotonic()
     signals: list[int] = []
     deadline = threading.Timer(DEADLINE, _end_process, [signals])
     deadline.daemon = True
@@ -163,9 +178,13 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: b
     def runs() -> dict[str, Run[Any]]:
         return {name: supervisor.run for name, supervisor in list(supervisors.items())}
 
-    def start(job: BaseJob[Any], *, has_upstream: bool) -> Supervisor:
+    def start(job: BaseJob[Any], *, has_upstream: bool) -> None:
         patience_ends = monotonic() + (_STARTUP_PATIENCE if keep_going else math.inf)
-        return Supervisor(job, has_upstream=has_upstream, is_cancelled=lambda: signals or monotonic() > patience_ends)
+        supervisor = Supervisor(job, started_at, has_upstream=has_upstream, stall_timeout=stall_timeout)
+        # The health check must include a job that hangs during startup.
+        supervisors[job.name] = supervisor
+        while not supervisor.run._runner.begun.wait(0.1) and not signals and monotonic() < patience_ends:
+            pass
 
     def should_continue() -> bool:
         if not keep_going:
@@ -180,7 +199,7 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: b
     try:
         # Readers first: one that starts at "latest" would miss what the others write before that.
         for name, upstream in reversed(_upstream_jobs(jobs).items()):
-            supervisors[name] = start(jobs[name], has_upstream=bool(upstream))
+            start(jobs[name], has_upstream=bool(upstream))
         print(f"running: {', '.join(jobs)}", flush=True)
         while not signals and should_continue():
             time.sleep(0.1)

@@ -1,4 +1,8 @@
-"""Keeps one job of a service running: restarts it after a failure, with exponential backoff."""
+"""Keeps one job of a service running.
+
+A failed job is restarted with exponential backoff. While another process runs the job, the service stands by, and it
+takes the job back once that process has gone. Of two services, the one that started later keeps the job.
+"""
 
 from __future__ import annotations
 
@@ -8,11 +12,11 @@ from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs import registry
 from strandline._jobs.run import LOG, Run
+from strandline._jobs.watchdog import STALL_TIMEOUT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from strandline._jobs.job import BaseJob
+    from strandline._jobs.registry import ListedJob
 
 # The first and the longest delay before a restart, in seconds. A run that lasts longer than that resets the delay.
 FIRST_DELAY = 1.0
@@ -21,27 +25,47 @@ MAX_DELAY = 60.0
 _QUIET_WAIT = 600.0
 # The time limit for checking who owns the job, in seconds.
 _TIMEOUT = 2.0
+# How long a job must be unattended before it is taken back, in seconds. This lets a reset finish.
+TAKEBACK_DELAY = 10.0
+# Services that started within this many seconds of each other do not displace each other.
+_SAME_AGE = 1.0
 
 
 class Supervisor:
     """The current run of one job."""
 
-    def __init__(self, job: BaseJob[Any], *, has_upstream: bool, is_cancelled: Callable[[], object]) -> None:
-        """Start the job. `has_upstream` means that another job of the service writes one of its inputs."""
+    def __init__(
+        self,
+        job: BaseJob[Any],
+        service_started_at: float,
+        *,
+        has_upstream: bool = False,
+        stall_timeout: float = STALL_TIMEOUT,
+    ) -> None:
+        """Start the job in the background. `has_upstream` means that another job of the service writes an input."""
         self._job = job
+        self._service_started_at = service_started_at
         self._has_upstream = has_upstream
+        self._stall_timeout = stall_timeout
         self._delay = FIRST_DELAY
         self._restart_at: float | None = None
-        # The runs that may own the job without that being a takeover; empty until the cluster has listed the job.
-        self._known_owners: set[str | None] = set()
-        # Whether the job has finished, been deleted, or been taken over.
+        self._own_runs: set[str] = set()
+        # Whether the cluster has listed the job, and the run that owned it at that time.
+        self._was_listed = False
+        self._predecessor: str | None = None
+        # The run and state that the cluster last listed, and when they were first seen.
+        self._observed: tuple[str, str] | None = None
+        self._observed_at = 0.0
+        # Whether the job has finished or been deleted.
         self.is_done = False
         job._stop_earlier()
-        self.run = self._start(None, is_cancelled)
+        self.run = self._start(None)
 
-    def _start(self, previous: Run[Any] | None, is_cancelled: Callable[[], object]) -> Run[Any]:
+    def _start(self, previous: Run[Any] | None) -> Run[Any]:
         runner = self._job._new_runner(None)
         runner.lists_failure = True
+        runner.service_started_at = self._service_started_at
+        runner.watchdog.stall_timeout = self._stall_timeout
         if self._has_upstream:
             runner.quiet_wait = _QUIET_WAIT
         if previous is not None:
@@ -49,57 +73,98 @@ class Supervisor:
             runner.positions = previous._runner.positions
             counts = previous._runner.status
             runner.report(read=counts.read, written=counts.written, rejected=counts.rejected)
+        self._own_runs.add(runner.id)
         self._started_at = monotonic()
-        return Run(runner, is_cancelled)
+        self._restart_at = None
+        self._observed = None
+        return Run(runner, is_cancelled=lambda: True)
 
     def check(self) -> None:
-        """Schedule or perform a restart if the job has failed."""
+        """Schedule or perform a restart if the job has failed or was taken over."""
         if self.is_done or self.run.running:
             return
-        runner = self.run._runner
-        if runner.state != "failed":
-            self.is_done = True
-        elif self._restart_at is None:
+        if self._restart_at is None:
             self._schedule_restart()
         elif monotonic() >= self._restart_at:
-            self._restart_at = None
-            self._restart()
-
-    def _restart(self) -> None:
-        runner = self.run._runner
-        try:
-            reason = self._reason_to_give_up()
-        except errors.KafkaError as error:
-            LOG.warning("%s cannot restart until its status is readable: %s", runner.title, error)
-            return
-        if reason is None:
-            self.run = self._start(self.run, is_cancelled=lambda: True)
-        else:
-            LOG.warning("%s will not be restarted, because %s", runner.title, reason)
-            runner.final_state = "stopped"
-            self.is_done = True
+            if self._may_restart():
+                self.run = self._start(self.run)
+            else:
+                self._restart_at = monotonic() + FIRST_DELAY
 
     def _schedule_restart(self) -> None:
         runner = self.run._runner
-        if (runner.health.last_success or 0) > self._started_at + MAX_DELAY:
-            self._delay = FIRST_DELAY
-            self._started_at = monotonic()
-        if (first := runner.publisher.first) is not None and first.outcome != "foreign":
-            self._known_owners = {first.owner, runner.id}
-        elif self._known_owners:
-            self._known_owners.add(runner.id)
-        LOG.warning("%s will restart in %g s", runner.title, self._delay)
-        self._restart_at = monotonic() + self._delay
-        self._delay = min(2 * self._delay, MAX_DELAY)
+        first = runner.publisher.first
+        if not self._was_listed and first is not None and first.outcome != "foreign":
+            self._was_listed = True
+            self._predecessor = first.owner
+        if runner.was_replaced:
+            self._restart_at = monotonic() + FIRST_DELAY
+        elif runner.state == "failed":
+            if (runner.health.last_success or 0) > self._started_at + MAX_DELAY:
+                self._delay = FIRST_DELAY
+            LOG.warning("%s will restart in %g s", runner.title, self._delay)
+            self._restart_at = monotonic() + self._delay
+            self._delay = min(2 * self._delay, MAX_DELAY)
+        else:
+            self.is_done = True
 
-    def _reason_to_give_up(self) -> str | None:
-        """Return why a restart would undo what someone has done since the failure."""
-        if not self._known_owners:
-            return None
-        listing = registry.read(self._job._client, [self._job.name], timeout=_TIMEOUT)
-        for error in listing.unreadable.values():
-            raise error
-        if not listing.jobs:
-            return "it was deleted"
-        owner = listing.jobs[0]["owner"]
-        return "another process has taken it over" if owner and owner not in self._known_owners else None
+    def _may_restart(self) -> bool:
+        """Return whether to restart now. Otherwise, log the reason and update the state that the service reports."""
+        runner = self.run._runner
+        if not runner.publishes_status:
+            return True
+        requires_status = self._was_listed or runner.was_replaced
+        try:
+            listing = registry.read(self._job._client, [self._job.name], timeout=_TIMEOUT)
+            for unreadable in listing.unreadable.values():
+                raise unreadable
+        except errors.KafkaError as error:
+            if requires_status:
+                runner.final_state = "failed"
+                runner.log_once("unreadable", f"cannot restart until its status is readable: {error}")
+            return not requires_status
+        if listing.jobs:
+            return self._may_succeed(listing.jobs[0])
+        if self._was_listed:
+            self._stand_by("stopped", "will not be restarted, because it was deleted")
+            self.is_done = True
+        elif runner.was_replaced:
+            self._stand_by("failed", "cannot be taken back, because it has no status: restart the service")
+        return not requires_status
+
+    def _may_succeed(self, listed: ListedJob) -> bool:
+        """Return whether a new run may follow the one that the cluster lists."""
+        runner = self.run._runner
+        if (listed["run"], listed["state"]) != self._observed:
+            self._observed = listed["run"], listed["state"]
+            self._observed_at = monotonic()
+        unchanged_for = monotonic() - self._observed_at
+
+        if listed["run"] in self._own_runs:
+            # A sink's checkpoint is in its database, where a run on another cluster can claim it.
+            if runner.was_replaced and unchanged_for >= TAKEBACK_DELAY:
+                self._stand_by("failed", "was taken over by a process that this cluster does not list")
+            return not runner.was_replaced
+        if listed["kind"] != runner.kind or self._is_older(listed):
+            return True
+        if listed["state"] in ("running", "waiting", "retrying"):
+            self._stand_by("stopped", "is on standby, because another process has taken it over")
+            return False
+        is_in_backoff = listed["state"] == "failed" and listed["service_age_ms"] is not None
+        if is_in_backoff and unchanged_for < MAX_DELAY + TAKEBACK_DELAY:
+            self._stand_by("failed", "has failed in a newer service, which may restart it")
+            return False
+        if unchanged_for < TAKEBACK_DELAY:
+            return False
+        LOG.warning("%s is resuming, because no other process runs it", runner.title)
+        return True
+
+    def _is_older(self, listed: ListedJob) -> bool:
+        """Return whether the listed run belongs to a process that started before this service."""
+        if listed["service_age_ms"] is None:
+            return bool(self._predecessor) and listed["run"] == self._predecessor
+        return listed["service_age_ms"] / 1000 > monotonic() - self._service_started_at + _SAME_AGE
+
+    def _stand_by(self, state: str, reason: str) -> None:
+        self.run._runner.final_state = state
+        self.run._runner.log_once(reason, reason)

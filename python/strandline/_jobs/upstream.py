@@ -77,6 +77,8 @@ def _problem(client: Connected, job: ListedJob) -> str | None:
     if job["state"] in UNHEALTHY:
         verb = "has" if job["state"] == "failed" else "is"
         return f"{verb} {job['state']} ({age}): {job['error']}"
+    if job["state"] == "waiting" and job["error"]:
+        return f"is blocked ({age}): {job['error']}"
     if job["state"] == "stopped" and job["kind"] == "view" and (lag := registry.measure_lag(client, job, _TIMEOUT)):
         return f"is stopped with a lag of {lag:,} ({age}): run it to update the result"
     return None

@@ -59,7 +59,7 @@ def find(client: Readable, names: Iterable[Name], known: Collection[str]) -> dic
     for name in names:
         for job, rest in jobs_of(name, known):
             if job not in states:
-                states[job] = _state_of(client, job)
+                states[job] = state_of(client, job)
             if (table := _table_of(job, states[job], rest)) is not None:
                 found[name] = locate(client, name, table)
                 break
@@ -83,7 +83,7 @@ def topic_behind(client: Readable, name: Name, known: Collection[str]) -> str | 
     from strandline._sql import capture_state, capture_tables
 
     for job, rest in jobs_of(name, known):
-        state = _state_of(client, job)
+        state = state_of(client, job)
         state_format = str(state.get("format"))
         if state_format.startswith("view-") and not rest:
             return job
@@ -95,7 +95,7 @@ def topic_behind(client: Readable, name: Name, known: Collection[str]) -> str | 
 def why_missing(client: Readable, name: Name, known: Collection[str]) -> str | None:
     """Return the error's text if a name means a table of a capture that has no tables, as after its `reset`."""
     for job, rest in jobs_of(name, known):
-        state = _state_of(client, job)
+        state = state_of(client, job)
         if rest and str(state.get("format")).startswith("capture-") and not state.get("tables"):
             return f"table {'.'.join(name)} does not exist: capture {job!r} has no tables until it runs (again)"
     return None
@@ -103,10 +103,10 @@ def why_missing(client: Readable, name: Name, known: Collection[str]) -> str | N
 
 def is_view(client: Readable, job: str) -> bool:
     """Return whether a job whose state topic exists is a view."""
-    return str(_state_of(client, job).get("format")).startswith("view-")
+    return str(state_of(client, job).get("format")).startswith("view-")
 
 
-def _state_of(client: Readable, job: str) -> dict[str, Any]:
+def state_of(client: Readable, job: str) -> dict[str, Any]:
     """Return the last state of a job. It is empty if the topic has none, because it may be the user's own."""
     try:
         state: object = last_record(client.topic(state_topic_of(job)))

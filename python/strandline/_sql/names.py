@@ -126,17 +126,21 @@ def publish(connection: Any, name: Name, all_names: Collection[Name]) -> None:
         connection.execute(f"CREATE OR REPLACE VIEW {quoted(*name)} AS FROM {source}")
 
 
-def possible_topics(query: str, given: Mapping[str, Any]) -> set[str]:
-    """Return the topics that a query may read, without asking a cluster. The name of a capture begins its topics."""
+def table_names(query: str) -> list[Name]:
+    """Return the names of the tables that a query reads."""
     duckdb = needs("duckdb", "sql")
     try:
         with duckdb.connect() as connection:
-            read = syntax.reads(duckdb, connection, query)
+            return list(syntax.reads(duckdb, connection, query).tables)
     except duckdb.Error:
         # The run reports the mistake.
-        return set()
+        return []
+
+
+def possible_topics(query: str, given: Mapping[str, Any]) -> set[str]:
+    """Return the topics that a query may read, without asking a cluster. The name of a capture begins its topics."""
     topics = set()
-    for parts in read.tables:
+    for parts in table_names(query):
         has_prefix = len(parts) > 1 and parts[0].lower() in ("latest", "views")
         topics.add(".".join(parts[1:] if has_prefix else parts))
     for name, table in given.items():

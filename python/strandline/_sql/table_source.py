@@ -26,7 +26,7 @@ _NAME_PART = re.compile(r'"((?:[^"]|"")+)"|([^.]+)')
 _POLL = 0.05
 
 
-def _parse(source: str) -> Name:
+def parse(source: str) -> Name:
     """Split a source name as SQL does. Quotes are optional, even if a view's name contains dots."""
     parts = [plain or quoted.replace('""', '"') for quoted, plain in _NAME_PART.findall(source)]
     if len(parts) > 2 and parts[0].lower() == "views":
@@ -45,7 +45,7 @@ def is_table(client: Connected, source: str) -> bool:
             return False
     except (errors.TopicAuthorizationFailedError, errors.InvalidTopicError) as error:
         unavailable = error
-    name = _parse(source)
+    name = parse(source)
     problem = f"topic {source} does not exist"
     if len(name) > 1:
         known = client.topics(internal=True)
@@ -105,7 +105,7 @@ class TableSource:
         """Create it. `columns` maps target columns to source columns, and `key` is the user's optional `key=`."""
         self._runner = runner
         self._source = source
-        self._name = _parse(source)
+        self._name = parse(source)
         self._columns = columns
         self._key = key
         known = runner.client.topics(internal=True)

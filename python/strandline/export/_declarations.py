@@ -30,6 +30,19 @@ def sampled_fields(topic: Topic, records: NativeScan, value_format: str) -> list
     return [scan.schema.field(name).with_name(name.removeprefix("value.")) for name in names]
 
 
+def fields_after_change(topic: Topic, record: NativeScan) -> list[str] | None:
+    """Return the fields of the new row in one Debezium event; `None` if it has no new row or is not JSON."""
+    for value in latest.shaped(topic, record, columns=["value"]).to_pyarrow()["value"].to_pylist():
+        try:
+            event = json.loads(value)
+        except ValueError:
+            return None
+        match event:
+            case {"after": dict(row)} | {"payload": {"after": dict(row)}}:
+                return list(row)
+    return None
+
+
 def declaration(fields: Iterable[pa.Field]) -> str:
     """Return Python source for a dict of these fields, where `pa` is pyarrow."""
     entries = [f"{json.dumps(field.name, ensure_ascii=False)}: {_type_source(field.type)}" for field in fields]

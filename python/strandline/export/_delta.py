@@ -125,6 +125,12 @@ class DeltaTarget(Target):
         if (change := self._store.foreign_change(ignore_exports=True)) is not None:
             self.runner.log_once("foreign change", f"found that {change}. If that was not intended, {REBUILD}")
 
+    def has_exported_rows(self, cursor: InputCursor) -> bool:
+        """Return whether the target contains rows that this export has written."""
+        store = self._store
+        has_written = store.mark("contents") == Contents.TOPIC or store.offsets(cursor.lineage, cursor.log().ranges)
+        return bool(has_written) and store.has_rows
+
     def columns(self, state: ExportState) -> pa.Schema:
         """Return the table's columns."""
         return pa.schema([]) if self._is_blank else self._store.schema

@@ -86,6 +86,10 @@ class ParquetTarget(Target):
             self.runner.log_once("behind", f"{problem}. If that was not intended, {REBUILD}")
         state["files"] = found
 
+    def has_exported_rows(self, cursor: InputCursor) -> bool:
+        """Return whether the target contains rows that this export has written."""
+        return bool(self._micro_batches_of_files(self._files.names()))
+
     def columns(self, state: ExportState) -> pa.Schema:
         """Return the columns of the earlier files."""
         return columns.from_text(state["fields"])

@@ -16,7 +16,7 @@ from strandline._sql.table_source import table_name_for
 from strandline._sql.upstream import is_captured
 from strandline.export import _captured as captured, _deletions as deletions, _folders as folders
 from strandline.export._columns import paths, required, without_required
-from strandline.export._declarations import MOVED_KEY, declaration, sampled_fields
+from strandline.export._declarations import MOVED_KEY, declaration, fields_after_change, sampled_fields
 from strandline.export._specs import DELETED, OFFSET, OWN, PARTITION, TIMESTAMP
 from strandline.export._target import visible
 from strandline.scan import _formats as formats, _latest as latest, _reading as reading
@@ -129,6 +129,8 @@ class Reader:
         misfits = misfits.rename_columns(["partition", "offset", "reason"])
         if rows.num_rows and not pc.all(rows[DELETED]).as_py():
             self._warn_of_missing_fields(scanned, scan, records)
+            if self._spec.value_format == "debezium":
+                self._warn_of_dropped_columns(scanned, scan, records, rows)
         return MicroBatch(ends, count, rows if rows.num_rows else None, misfits, has_gaps)
 
     def _scan(self, records: NativeScan) -> NativeScan | None:
@@ -272,6 +274,22 @@ class Reader:
             advice = "Check the name" if value_format == "debezium" else f"Check the name. {MOVED_KEY}"
             self._runner.log_once(f"field {field}", f"writes nulls for the field {field!r}, because {found}. {advice}")
         self._missing_fields |= missing
+
+    def _warn_of_dropped_columns(
+        self, scanned: pa.Table, scan: NativeScan, records: NativeScan, rows: pa.Table
+    ) -> None:
+        """Warn once of each declared field that the last change event lacks. Its old row may still have it."""
+        nullable = {field for name, field in self._declared_fields(scan).items() if scanned[name].null_count}
+        if nullable <= self._missing_fields:
+            return
+        last = rows.select([PARTITION, OFFSET]).filter(pc.invert(rows[DELETED]))[-1:]
+        if (present := fields_after_change(self._topic, selected(records, *last.columns))) is None:
+            return
+        for field in sorted(nullable - {*present}):
+            found = f"the latest event in {self._spec.topic} has only the fields {', '.join(present[:20])}"
+            advice = "If the column was renamed or dropped, update schema="
+            self._runner.log_once(f"field {field}", f"writes nulls for the field {field!r}, because {found}. {advice}")
+            self._missing_fields.add(field)
 
     def _required_nulls(
         self, scanned: pa.Table, scan: NativeScan, records: NativeScan

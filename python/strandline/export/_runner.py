@@ -19,11 +19,12 @@ from strandline._jobs.origins import lineage_of_topic
 from strandline._jobs.runner import BaseRunner
 from strandline._jobs.status import JobStatus
 from strandline._sql import table_source
+from strandline._sql.missing_inputs import first_missing
 from strandline._sql.table_source import TableSource
 from strandline._sql.table_version import SourceChanged
 from strandline._sql.tables import NotReady
 from strandline.export._files import files_of
-from strandline.export._specs import FORMAT
+from strandline.export._specs import FORMAT, layout_of
 from strandline.export._target import Overtaken, UnclassifiedFailure
 from strandline.export._topic_micro_batch import TopicMicroBatchLoop
 
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from strandline._base.clients import Connected
     from strandline._jobs.cursor import Discontinuity
     from strandline._jobs.log import StateLog
+    from strandline._jobs.watchdog import Obstacle
     from strandline.export._specs import ExportSpec, ExportState
     from strandline.export._target import Startup, Target
 
@@ -73,15 +75,19 @@ class ExportRunner(BaseRunner[JobStatus]):
             secrets=list(spec.storage_options.values()),
         )
 
-    def new_target(self) -> Target:
+    def new_target(self, target_format: str | None = None) -> Target:
         """Open the target of a topic export. Each format imports only its own library."""
-        if self.spec.format == "delta":
+        if (target_format or self.spec.format) == "delta":
             from strandline.export._delta import DeltaTarget
 
             return DeltaTarget(self.spec, self)
         from strandline.export._parquet import ParquetTarget
 
         return ParquetTarget(self.spec, self)
+
+    def missing_input(self) -> Obstacle | None:
+        """Return an input that its upstream job does not provide, if there is one."""
+        return first_missing(self.client, [table_source.parse(self.spec.topic)], are_tables=self._table is not None)
 
     def await_inputs(self, pause: Callable[[float], object]) -> None:
         """Wait until the target contains everything that the source contains now."""
@@ -155,15 +161,18 @@ class ExportRunner(BaseRunner[JobStatus]):
         while (remaining := due - monotonic()) > 0 and not self.is_hurried:
             if self._do_chores(log) and is_full():
                 return
-            self.pause(min(_TICK, remaining))
+            self.rest(min(_TICK, remaining))
 
-    def prepare(self) -> None:
-        """Check access to the target, and wait for the source."""
+    def _check_target(self) -> None:
         with self._explained():
             if self.spec.format == "delta":
                 self.new_target()
             else:
                 files_of(self.spec).names()
+
+    def prepare(self) -> None:
+        """Check access to the target, and wait for the source."""
+        self._check_target()
         try:
             is_table = table_source.is_table(self.client, self.spec.topic)
         except errors.UnknownTopicOrPartitionError:
@@ -183,7 +192,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         with (
             self._explained(),
             self.ownership.new_log([self._input_topic]) as log,
-            closing(Arrivals(self.client, self.pause)) as arrivals,
+            closing(Arrivals(self.client, self.pause, on_idle=self.note_progress)) as arrivals,
         ):
             if self._table is None:
                 TopicMicroBatchLoop(self, log).run(arrivals)
@@ -263,13 +272,15 @@ class ExportRunner(BaseRunner[JobStatus]):
                 self._check_clearable(saved)
             with self.ownership.new_log([self.spec.topic] if is_table is False else []) as log:
                 saved = log.load() or {}
+                layout = layout_of(saved)
                 if clear or restart is None:
-                    log.commit({})
+                    log.commit({"layout": layout})
                     log.settle_all()
                 if clear:
                     self._clear(has_topic=is_table is False)
                 if restart is not None:
                     restart["is_reset"] = True
+                    restart["layout"] = layout
                     if not clear and saved.get("settings") == restart["settings"]:
                         # The remaining files still determine the column types and the next file name.
                         restart["fields"] = saved.get("fields")

@@ -98,7 +98,7 @@ class ExportSpec:
 
 
 class ExportState(State, total=False):
-    """The state of an export. Its offsets are by partition. A reset writes a state without any of these fields."""
+    """The state of an export. Its offsets are by partition. A reset writes only `layout`."""
 
     settings: dict[str, Any]
     target: str
@@ -131,8 +131,18 @@ class ExportState(State, total=False):
     backfill: dict[str, int]
     # Set by `reset(start=...)`: the next run starts at `first`, whatever the target contains.
     is_reset: bool
+    # Set by a reset: the result of `layout_of` for the checkpoint that it replaced.
+    layout: dict[str, Any] | None
     # Whether the source is a view or captured table. Then the only other fields are `settings` and `target`.
     is_table: bool
+
+
+def layout_of(state: ExportState) -> dict[str, Any] | None:
+    """Return the target of a topic export's last run, and the settings that determine how rows are stored there."""
+    if "layout" in state or "settings" not in state or state.get("is_table"):
+        return state.get("layout")
+    settings = {name: value for name, value in state["settings"].items() if name != "topic"}
+    return {"target": state["target"], **settings}
 
 
 FORMAT = StateFormat[ExportState]("export-1")

@@ -53,6 +53,10 @@ class Target(ABC):
         """
 
     @abstractmethod
+    def has_exported_rows(self, cursor: InputCursor) -> bool:
+        """Return whether the target contains rows that this export has written."""
+
+    @abstractmethod
     def columns(self, state: ExportState) -> pa.Schema:
         """Return the columns that the target already has."""
 

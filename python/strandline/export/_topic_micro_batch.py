@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -14,7 +14,7 @@ from strandline._jobs.cursor import from_saved, to_saved
 from strandline._jobs.display import newest_rows
 from strandline.export import _columns as columns, _deletions as deletions, _folders as folders
 from strandline.export._reader import MICRO_BATCH_BYTES, NULL_KEY, Reader
-from strandline.export._specs import MICRO_BATCHES_PER_FAILOVER, OFFSET, PARTITION
+from strandline.export._specs import MICRO_BATCHES_PER_FAILOVER, OFFSET, PARTITION, layout_of
 from strandline.export._superseded import Superseded
 from strandline.export._target import RELOCATE, RELOCATE_OR_REBUILD, visible
 
@@ -56,23 +56,26 @@ class TopicMicroBatchLoop:
         runner.note_id_saved()
 
     def _check_settings(self, saved: ExportState) -> None:
-        # Until the first row, a mistake in these settings needs no reset.
-        if not saved.get("fields") and not saved.get("is_table") and not self._abandons_delta_table(saved):
-            return
+        """Reject changed settings while the target contains the export's rows."""
+        settings = self._spec.settings()
+        has_written = bool(saved.get("fields") or saved.get("is_table"))
+        previous = saved["settings"] if has_written else layout_of(saved) or {}
         # Clearing the target in one format would leave the files of the other.
-        advice = RELOCATE_OR_REBUILD if saved["settings"]["format"] == self._spec.format else RELOCATE
+        advice = RELOCATE_OR_REBUILD if previous.get("format") == self._spec.format else RELOCATE
         if saved.get("is_table"):
-            problem = f"it replicated the table {saved['settings']['topic']}, but {self._spec.topic} is a topic"
+            problem = f"it replicated the table {previous['topic']}, but {self._spec.topic} is a topic"
             raise ValueError(f"{problem}: {advice}")
-        for name, value in self._spec.settings().items():
-            if (previous := saved["settings"][name]) != value:
-                raise ValueError(f"its {name} changed from {previous!r} to {value!r}: change it back, or {advice}")
+        for name, value in settings.items():
+            if previous.get(name, value) != value and (has_written or self._target_has_rows(previous)):
+                raise ValueError(
+                    f"its {name} changed from {previous[name]!r} to {value!r}: change it back, or {advice}"
+                )
 
-    def _abandons_delta_table(self, saved: ExportState) -> bool:
-        """Return whether this run would write loose Parquet files into a Delta table that the last run resumed."""
-        if saved.get("target") != self._spec.target or saved["settings"]["format"] == self._spec.format:
+    def _target_has_rows(self, layout: dict[str, Any]) -> bool:
+        """Return whether the target contains rows that were exported with this layout, possibly before a reset."""
+        if layout["target"] != self._spec.target:
             return False
-        return any(offset > saved["first"].get(index, 0) for index, offset in saved.get("finished", {}).items())
+        return self._runner.new_target(layout["format"]).has_exported_rows(self._runner.new_cursor())
 
     def _adopt_state(self) -> None:
         """Update the checkpoint for this run, this topic and this target."""
@@ -90,6 +93,7 @@ class TopicMicroBatchLoop:
         state["unfinished"] = state["unfinished"] and rewound(state["unfinished"])
         state["backfill"] = rewound(state.get("backfill", {}))
         state.pop("is_reset", None)
+        state.pop("layout", None)
         self._advance_offsets(self._cursor.positions)
 
     def _advance_offsets(self, ends: dict[int, int]) -> None:

@@ -76,6 +76,7 @@ class Changelog:
         options = {"value_format": "json", "schema": pa.schema([*rows.fields, (_SINCE, pa.int64())])}
         scan = self.topic.scan(self.first, end, partitions=[0], columns=columns, tombstones=TOMBSTONE, **options)
         for batch in scan.to_batches():
+            writer.pause(0)
             rows.restore(as_table(batch).cast(rows.schema.append(pa.field(TOMBSTONE, pa.bool_()))))
 
     def state(self) -> dict[str, Any]:

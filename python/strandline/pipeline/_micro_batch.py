@@ -14,6 +14,7 @@ from strandline import errors
 from strandline._base.arrow import empty_table, integer, text
 from strandline._jobs.arrivals import LOOK, MAX_LOOK
 from strandline._jobs.display import newest_rows
+from strandline._jobs.identity import AFTER_RENAME
 from strandline._jobs.pace import MicroBatchPace
 from strandline._jobs.topics import exists
 from strandline.pipeline import _failovers as failovers, _topics as topics
@@ -72,7 +73,11 @@ class MicroBatchLoop:
                 f"{sentence}: it restarts from the configured start position and may write duplicate results",
                 stacklevel=1,
             )
+        # Whether this is a first run that reads existing records, and whether earlier runs have processed any.
+        is_from_latest = isinstance(spec.start, str) and spec.start == "latest"
+        self.may_duplicate = saved is None and not is_from_latest and not isinstance(spec.start, Committed)
         saved = saved or {}
+        self.is_resumed = "windows" in saved and saved.get("origin") is None
         failovers.rewind(runner, saved, has_state_rows=bool(spec.states))
         state = continued(spec, runner.client, {**saved})
         inputs = state.get("inputs", {})
@@ -98,6 +103,7 @@ class MicroBatchLoop:
         self.stall: tuple[str | None, int, float] = (None, NEVER, 0.0)
         self.has_tried_query = False
         self.committed_at = self.chores_at = self.topic_checked_at = runner.now()
+        self.outputs_checked_at: dict[str, float] = {}
         self.published_wall: int | None = None
         self.pace = MicroBatchPace()
         # Whether the last micro-batch has read all that it could see, in a run that follows its inputs.
@@ -150,6 +156,19 @@ class MicroBatchLoop:
         if topic not in self.marks:
             self.marks[topic] = topics.open_output(self.writer, topic, saved)
             self.runner.outputs = list(self.marks)
+            if self.may_duplicate and topics.has_records(self.runner.client, topic):
+                problem = f"has no checkpoint, and appends to topic {topic}, which already contains records"
+                self.runner.log_once(f"existing {topic}", f"{problem}. {AFTER_RENAME}")
+            if not self.is_resumed:
+                self.writer.recreated.discard(topic)
+            self.outputs_checked_at[topic] = self.runner.now()
+        elif self.runner.now() >= self.outputs_checked_at[topic] + CHORES:
+            self.writer.recheck(topic)
+            self.outputs_checked_at[topic] = self.runner.now()
+        if topic in self.writer.recreated:
+            self.writer.recreated.remove(topic)
+            effect = "The recreated topic receives only new results: call reset(clear=True) to rebuild the outputs"
+            LOG.warning("%s found that its output topic %s was deleted. %s", self.runner.title, topic, effect)
         return self.marks[topic]
 
     def run(self, arrivals: Arrivals) -> None:

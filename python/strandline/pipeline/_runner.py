@@ -14,6 +14,7 @@ from strandline._jobs.origins import lineage_of_topic
 from strandline._jobs.runner import BaseRunner
 from strandline._jobs.status import PipelineStatus
 from strandline._jobs.topics import exists, unread_records
+from strandline._sql.missing_inputs import first_missing
 from strandline.pipeline._micro_batch import MicroBatchLoop, QueryFailed
 from strandline.pipeline._starts import latest
 from strandline.pipeline._writer import FORMAT, MicroBatchWriter
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline._base.clients import Connected
+    from strandline._jobs.watchdog import Obstacle
     from strandline.pipeline._partition_buffer import Key
     from strandline.pipeline._query import Query
     from strandline.pipeline._specs import Spec
@@ -85,6 +87,12 @@ class Runner(BaseRunner[PipelineStatus]):
             rejected=spec.rejected_topic if spec.may_reject or self.status.rejected else None,
         )
 
+    def missing_input(self) -> Obstacle | None:
+        """Return an input that its upstream job does not provide, if there is one."""
+        names = [tuple(topic.split(".")) for topic in self.describe().inputs]
+        # A capture's topics are named CAPTURE.SCHEMA.TABLE.
+        return first_missing(self.client, [name for name in names if len(name) > 2 and name[0] != "views"])
+
     def begin(self, writer: MicroBatchWriter) -> MicroBatchLoop:
         """Load the state with a new producer, and commit the start of its steps."""
         loop = MicroBatchLoop(self, writer, self.ownership.load(writer))
@@ -137,7 +145,9 @@ class Runner(BaseRunner[PipelineStatus]):
             with closing(MicroBatchWriter(self.spec, self.client, self.pause)) as writer:
                 loop = self.begin(writer)
                 self.note_begun()
-                with closing(Arrivals(self.client, self.pause, self.stopping.future)) as arrivals:
+                with closing(
+                    Arrivals(self.client, self.pause, self.stopping.future, on_idle=self.note_progress)
+                ) as arrivals:
                     loop.run(arrivals)
         except QueryFailed as failed:
             self.has_query_failed = True

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import socket
 from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
+from strandline._base.clock import monotonic
 from strandline._jobs.description import Description
-from strandline._jobs.runner import BaseRunner
+from strandline._jobs.runner import LOG, BaseRunner
 from strandline._jobs.status import PipelineStatus
 from strandline.errors import PipelineError
 
@@ -23,6 +25,10 @@ Connection: TypeAlias = psycopg.Connection[tuple[Any, ...]]
 
 # Without these, a connection to a host that has vanished would wait for hours. The URL may set others.
 _NETWORK = {"connect_timeout": "10", "keepalives_idle": "30", "keepalives_interval": "10", "keepalives_count": "3"}
+# Keepalives cover only idle connections. This limits the wait for data to be acknowledged, in milliseconds.
+_TCP_USER_TIMEOUT = "30000"
+# The minimum time between checks that the server of a blocked job still responds, in seconds.
+_PROBE_INTERVAL = 10.0
 # The texts of values must not depend on the server's defaults, and timeouts for applications must not end a long step.
 _SETTINGS = {
     "timezone": "UTC",
@@ -89,13 +95,21 @@ def _parsed(url: str) -> dict[str, Any] | None:
     return None
 
 
+def _sets_timeouts(url_parts: dict[str, Any]) -> bool:
+    """Return whether a URL configures how a silent server is detected."""
+    return any(name == "tcp_user_timeout" or name.startswith("keepalives") for name in url_parts)
+
+
 def connection_options(job: JobId, url: str) -> dict[str, Any]:
     """Return the keywords for `psycopg.connect`. Statements use the placeholders `$1`, `$2` and so on."""
     if (given := _parsed(url)) is None:
         advice = "expected postgresql://user:password@host:5432/database, with %40 for @ and %2F for /"
         raise PipelineError(f"the URL of {job.title} is malformed: {advice}")
+    defaults = dict(_NETWORK)
+    if not _sets_timeouts(given):
+        defaults["tcp_user_timeout"] = _TCP_USER_TIMEOUT
     return {
-        **{name: value for name, value in _NETWORK.items() if name not in given},
+        **{name: value for name, value in defaults.items() if name not in given},
         "application_name": f"strandline {job.kind} {job.name}"[:63],
         "client_encoding": "UTF8",
         "autocommit": True,
@@ -113,6 +127,8 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
         self._url = url
         self._url_parts = _parsed(url) or {}
         self._connections: list[Connection] = []
+        self.has_default_timeouts = not _sets_timeouts(self._url_parts)
+        self._next_probe = 0.0
 
     def table_label(self, table: str) -> str:
         """Return the name under which a table appears among the job's inputs or outputs."""
@@ -142,6 +158,23 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
         for db in list(self._connections):
             with suppress(psycopg.Error):
                 db.cancel_safe(timeout=2)
+
+    def drop_dead_connections(self) -> None:
+        """Close the connections if a new one times out. TCP cannot detect a frozen server or proxy."""
+        connections = list(self._connections)
+        if not connections or not self.has_default_timeouts or monotonic() < self._next_probe:
+            return
+        self._next_probe = monotonic() + _PROBE_INTERVAL
+        try:
+            psycopg.connect(self._url, **connection_options(self.job, self._url)).close()
+        except psycopg.errors.ConnectionTimeout:
+            LOG.warning("%s is closing its connections, because PostgreSQL does not respond", self.title)
+            for db in connections:
+                with suppress(psycopg.Error, OSError), socket.socket(fileno=socket.dup(db.fileno())) as duplicate:
+                    duplicate.shutdown(socket.SHUT_RDWR)
+        except psycopg.Error as error:
+            # A rejection, such as for too many connections, does not mean that the existing ones are dead.
+            LOG.debug("%s could not probe its database: %s", self.title, error)
 
     def may_pass(self, error: Exception) -> bool:
         """Return whether another attempt may succeed after this error."""

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 # The server ends a connection that sends no reply for so long. A batch may wait for the brokers meanwhile.
 SENDER_TIMEOUT = "60s"
+# How long the server may ignore requests for a keepalive, in seconds. A busy one answers after half its own timeout.
+SILENCE_LIMIT = 50.0
 # The time between replies, in seconds.
 REPLY = 0.25
 # The milliseconds from 1970 to 2000, where PostgreSQL's clock begins.
@@ -49,6 +51,8 @@ class Stream:
         options = f"(proto_version '1', publication_names '{names}')"
         command = f"START_REPLICATION SLOT {quoted(name)} LOGICAL {lsn >> 32:X}/{lsn & 0xFFFFFFFF:X} {options}"
         self._connection, self.confirmed, self._replied_at = db.pgconn, lsn, 0.0
+        # The seconds spent waiting since data last arrived.
+        self.silence = 0.0
         if (result := self._connection.exec_(command.encode())).status != ExecStatus.COPY_BOTH:
             raise _error(result)
 
@@ -61,9 +65,12 @@ class Stream:
         if length == 0:
             with selectors.DefaultSelector() as selector:
                 selector.register(self._connection.socket, selectors.EVENT_READ)
-                selector.select(wait)
+                has_data = selector.select(wait)
+            self.silence = 0.0 if has_data else self.silence + wait
             self._connection.consume_input()
             length, message = read(1)
+        if length > 0:
+            self.silence = 0.0
         while length > 0:
             yield bytes(message)
             length, message = read(1)

@@ -8,9 +8,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import psycopg
+
 from strandline._base.clock import monotonic
 from strandline._jobs import topics
 from strandline._jobs.origins import lineage_of_topic, topic_id
+from strandline._jobs.watchdog import Obstacle
 from strandline._sql.capture_state import SavedTable, columns_of
 from strandline.postgres import _catalog as catalog, _replication as replication, _source as source
 from strandline.postgres._database import end_other_backends
@@ -45,9 +48,21 @@ class Session:
         self._has_work = False
 
     def close(self) -> None:
-        """Delete the files of the reads."""
+        """Delete the files of the reads, and clear the session's obstacles."""
+        self._set_obstacle("stream", None)
+        self._set_obstacle("read", None)
         for read in self.reads.values():
             read.file.close()
+
+    def _set_obstacle(self, component: str, reason: str | None) -> None:
+        self.runner.watchdog.set_obstacle(component, None if reason is None else Obstacle(reason), monotonic())
+
+    def _check_stream(self, stream: replication.Stream) -> None:
+        """Report a stream that sends nothing, not even keepalives, and eventually reconnect."""
+        is_overdue = stream.silence > 4 * replication.REPLY
+        self._set_obstacle("stream", "PostgreSQL's replication stream" if is_overdue else None)
+        if self.runner.has_default_timeouts and stream.silence > replication.SILENCE_LIMIT:
+            raise psycopg.OperationalError(f"the replication stream was silent for {replication.SILENCE_LIMIT:g} s")
 
     def run(self) -> None:
         """Take over the state, and follow the stream until the goal is reached."""
@@ -248,6 +263,7 @@ class Session:
             if not self.writer.tables[title]["reading"]:
                 self._end_read(title)
         self.runner.report(waits_for=next((it.waits_for for it in self.reads.values() if it.waits_for), None))
+        self._set_obstacle("read", self.runner.status.waits_for)
 
     def _follow(self) -> None:
         """Follow one stream from the lowest LSN, until the goal is reached or another stream is needed."""
@@ -264,7 +280,7 @@ class Session:
             self._check_slot()
             decoder = Decoder(writer, self.db, stream, followed, self.reads, None if self.reads else runner.goal)
             while not self._has_ended():
-                self._run_micro_batch(decoder)
+                self._run_micro_batch(decoder, stream)
                 if not self.reads:
                     runner.note_success()
                 if monotonic() >= self._compared_at + CHORES and self._compare():
@@ -274,7 +290,7 @@ class Session:
                 if standing and all(read.is_loaded for read in standing.values()):
                     return
 
-    def _run_micro_batch(self, decoder: Decoder) -> None:
+    def _run_micro_batch(self, decoder: Decoder, stream: replication.Stream) -> None:
         """Decode whole transactions until it is time for a commit or for the reads, and commit what needs it."""
         writer, runner = self.writer, self.runner
         awaited = [read.awaited for read in self.reads.values()] if self.reads else [runner.goal, *runner.awaited]
@@ -285,6 +301,7 @@ class Session:
             is_due = monotonic() >= due_at
             is_hurried = self._has_work and decoder.origin is None
             has_read = decoder.read(0 if is_hurried else MICRO_BATCH_SECONDS / 2, stops_at_commit=is_due)
+            self._check_stream(stream)
             if decoder.origin is None:
                 is_at_mark = bool(marks) and decoder.position >= min(marks)
                 if is_due or is_at_mark or (is_hurried and not has_read):

@@ -13,6 +13,7 @@ from strandline._jobs.arrivals import Arrivals
 from strandline._jobs.cursor import InputCursor
 from strandline._jobs.origins import lineage_of_topic
 from strandline._sql import table_source
+from strandline._sql.missing_inputs import first_missing
 from strandline._sql.table_source import TableSource
 from strandline._sql.table_version import SourceChanged
 from strandline._sql.tables import NotReady
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from strandline._jobs.cursor import Discontinuity
     from strandline._jobs.description import Description
     from strandline._jobs.status import PipelineStatus
+    from strandline._jobs.watchdog import Obstacle
     from strandline.postgres._database import Connection
     from strandline.postgres._specs import SinkSpec
     from strandline.postgres._target import Target
@@ -58,6 +60,10 @@ class SinkRunner(DatabaseRunner):
     def describe(self) -> Description:
         """Return what the job's status shows."""
         return self.description([self._input_topic], [self.table_label(self.spec.table)], table=self.spec.table)
+
+    def missing_input(self) -> Obstacle | None:
+        """Return an input that its upstream job does not provide, if there is one."""
+        return first_missing(self.client, [table_source.parse(self.spec.topic)], are_tables=self._table is not None)
 
     def await_inputs(self, pause: Callable[[float], object]) -> None:
         """Wait until the target contains everything that the source contains now."""
@@ -129,7 +135,7 @@ class SinkRunner(DatabaseRunner):
         """Resume from the checkpoint on a new connection."""
         if self._table is not None:
             self._input_topic = self._table.await_current().table.topic
-        with self.connect() as db, closing(Arrivals(self.client, self.pause)) as arrivals:
+        with self.connect() as db, closing(Arrivals(self.client, self.pause, on_idle=self.note_progress)) as arrivals:
             if self._table is None:
                 TopicMicroBatchLoop(self, db).run(arrivals)
             else:

@@ -14,13 +14,14 @@ import pyarrow.compute as pc
 from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs.display import newest_rows
+from strandline._jobs.identity import AFTER_RENAME
 from strandline._jobs.origins import failovers_in
 from strandline._jobs.pace import MicroBatchPace
 from strandline._jobs.topics import OF_RECORDS
 from strandline._sql.upstream import upstream_of
 from strandline.errors import PipelineError
 from strandline.postgres import _replica as replicas, _target as targets
-from strandline.postgres._database import quoted, reason
+from strandline.postgres._database import one, quoted, reason
 from strandline.postgres._preflight import cautions
 from strandline.postgres._rows import NULL_KEY, UNDECODABLE, UNREADABLE_TOMBSTONE, Reader, chosen_fields, with_formats
 
@@ -112,6 +113,8 @@ class TopicMicroBatchLoop:
             raise self._needs_reset(f"its topic changed from {checkpoint.topic} to {topic}")
         if saved is not None:
             runner.claim.check_table(self._db, self._target, saved)
+        elif not runner.spec.key:
+            self._warn_of_existing_rows()
         cursor = self._cursor = runner.new_cursor(checkpoint.topic_id)
         cursor.lineage.check_failovers(runner.job, f"table {runner.spec.table}", failovers_in(checkpoint.topic_id))
         if cursor.has_failed_over:
@@ -119,6 +122,12 @@ class TopicMicroBatchLoop:
         cursor.positions = cursor.rewound(checkpoint.offsets)
         replicas.forget(self._db, self._target.schema, runner.name)
         return checkpoint._replace(topic_id=cursor.id_to_save, offsets=cursor.positions)
+
+    def _warn_of_existing_rows(self) -> None:
+        is_readable = one(self._db, "SELECT has_table_privilege($1::oid, 'SELECT')", self._target.oid)
+        if is_readable and not replicas.is_empty(self._db, self._target):
+            problem = f"has no checkpoint, and appends to table {self._runner.spec.table}, which already contains rows"
+            self._runner.log_once("existing rows", f"{problem}. {AFTER_RENAME}")
 
     def run(self, arrivals: Arrivals) -> None:
         """Write micro-batches until the run is stopped, or has reached `until`."""

@@ -84,7 +84,7 @@ class MicroBatchLoop:
             if runner.until is not None:
                 return
             if seconds := self._pace.rest(monotonic()):
-                runner.pause(seconds)
+                runner.rest(seconds)
             else:
                 arrivals.wait(self._query.seen_ends(), self._pace.longest_wait(monotonic(), arrivals.look))
             self._do_chores()
@@ -242,7 +242,7 @@ class MicroBatchLoop:
         refresher = self._refresher
         for kind, warning in view_warnings.after_refresh(self._spec, self._query, refresher):
             runner.log_once(kind, warning)
-        if runner.status.mode_reason != refresher.reason:
+        if (runner.status.mode, runner.status.mode_reason) != (refresher.mode, refresher.reason):
             runner.report(mode=refresher.mode, mode_reason=refresher.reason)
             runner.publisher.note_change()
         offsets = self._query.read_ends()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import closing, contextmanager, suppress
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 import duckdb
@@ -15,6 +16,7 @@ from strandline._jobs.description import Description
 from strandline._jobs.log import Ownership, StateLog, longest_transaction
 from strandline._jobs.runner import BaseRunner
 from strandline._sql import names, view_tables as stored
+from strandline._sql.missing_inputs import first_missing
 from strandline._sql.tables import NotReady
 from strandline.scan import Scan
 from strandline.view._display import ResultDisplay
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from strandline._base.clients import Connected
+    from strandline._jobs.watchdog import Obstacle
+    from strandline._sql.syntax import Name
     from strandline._sql.view_tables import ViewState
     from strandline.view._specs import ViewSpec
 
@@ -62,6 +66,19 @@ class ViewRunner(BaseRunner[ViewStatus]):
         params = query.params.values() if isinstance(query.params, Mapping) else query.params or ()
         secrets = [value for value in params if isinstance(value, str)]
         return Description(self._inputs, [self.name], query.text, self._partitions, details=details, secrets=secrets)
+
+    def missing_input(self) -> Obstacle | None:
+        """Return an input that its upstream job does not provide, if there is one."""
+        inputs = [tuple(topic.split(".")) for topic in self.describe().inputs]
+        if (obstacle := first_missing(self.client, inputs)) is not None or self.status.waits_for is None:
+            return obstacle
+        # Once the query has been resolved, its qualified names are known to be tables.
+        tables = [name for name in self._table_names if name[0].lower() != "latest"]
+        return first_missing(self.client, tables, are_tables=self._query is not None)
+
+    @cached_property
+    def _table_names(self) -> list[Name]:
+        return names.table_names(self.spec.query.text)
 
     def _note_inputs(self, query: LiveQuery) -> None:
         """Record the resolved inputs. Topics in other clusters do not count toward the published lag."""
@@ -146,7 +163,9 @@ class ViewRunner(BaseRunner[ViewStatus]):
                 raise ValueError(f"its query reads topic {self.name}, which stores its own result: rename the view")
             with (
                 self.ownership.new_log(inputs, transaction_timeout_ms=longest_transaction(self.client)) as log,
-                closing(Arrivals(self.client, self.pause, self.stopping.future)) as arrivals,
+                closing(
+                    Arrivals(self.client, self.pause, self.stopping.future, on_idle=self.note_progress)
+                ) as arrivals,
             ):
                 MicroBatchLoop(self, log, query).run(arrivals)
 

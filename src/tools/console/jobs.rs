@@ -29,7 +29,7 @@ pub(super) struct Jobs {
     unreadable: Vec<String>,
 }
 
-/// Answers `GET /api/jobs`. Failed and lost jobs come first.
+/// Answers `GET /api/jobs`. Failed, lost and stalled jobs come first.
 pub(super) async fn list(
     State(console): State<Arc<Console>>,
     Params(wanted): Params<Selection>,
@@ -40,7 +40,7 @@ pub(super) async fn list(
     if let Some(search) = wanted.search.map(|search| search.to_lowercase()) {
         jobs.retain(|job| job.name.to_lowercase().contains(&search));
     }
-    jobs.sort_by_key(|job| !job.report.state.is_down());
+    jobs.sort_by_key(|job| !job.report.state.is_down() && !job.report.stalled);
     let total = jobs.len();
     let mut rows = page.of(jobs);
     console.admin().add_job_lags(&mut rows, PATIENCE).await;

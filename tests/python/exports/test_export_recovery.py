@@ -319,3 +319,25 @@ def test_clearing_another_exports_table_says_how_to_undo_it(table: Lake, caplog:
     [version] = re.findall(undo, caplog.text)
     deltalake.DeltaTable(table.target).restore(int(version))
     assert table.column() == [1]
+
+
+@pytest.mark.parametrize("has_empty_run", [False, True])
+@pytest.mark.parametrize("start", [None, "latest"])
+def test_a_reset_does_not_permit_another_key_for_existing_rows(table: Lake, start: Any, has_empty_run: bool) -> None:
+    table.send([1, 1])
+    table.run()
+    table.export().reset(start=start)
+    if has_empty_run:
+        table.run()
+    failure(table.export(key="n"), "its key changed")
+    table.export(key="n").reset(clear=True)
+    table.run(key="n")
+    assert table.column() == [1]
+
+
+def test_a_column_renamed_within_a_micro_batch_is_reported(table: Lake, caplog: pytest.LogCaptureFixture) -> None:
+    old = {"n": 1, "city": "Rome"}
+    new = {"n": 1, "town": "Rome"}
+    table.send([{"op": "c", "before": None, "after": old}, {"op": "u", "before": old, "after": new}], partition=0)
+    table.run(schema=WITH_CITY, key="n", value_format="debezium")
+    assert f"{table.name!r} writes nulls for the field 'city'" in caplog.text

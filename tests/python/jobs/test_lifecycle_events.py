@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 import strandline as sl
+from strandline._jobs import monitoring
 from support import jobs
 from support.brokers import strandline_binary
 from support.postgres import Postgres, postgres as run_postgres
@@ -186,6 +187,24 @@ def test_broker_restart(site: Site) -> None:
         site.feed(20, 30)
         site.await_numbers(30)
     site.check_next_run(30)
+
+
+def test_dependency_stops_answering(
+    site: Site, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("strandline._jobs.watchdog.STALL_TIMEOUT", 1.0)
+    reason = f"waiting for {site.kind.dependency}"
+    with site.kind.job(site.cluster).start() as run:
+        run.catch_up(timeout=60)
+        with site.kind.silence(site.cluster):
+            site.feed(10, 20)
+            until("the health check fails", lambda: "(stalled)" in monitoring.health({"job": run})[1])
+            until("the cause is logged", lambda: f"{run._runner.title} has stalled: it is {reason}" in caplog.text)
+            if not isinstance(site.kind, jobs.Mirror):
+                until("the cause is listed", lambda: reason in (site.listed()["error"] or ""))
+        run.catch_up(timeout=60)
+        until("the job is healthy", lambda: monitoring.health({"job": run})[0] == 200)
+    site.check_next_run(20)
 
 
 def test_lost_machine(site: Site) -> None:

@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import urlopen
@@ -9,9 +10,10 @@ from urllib.request import urlopen
 import pytest
 
 import strandline as sl
+from strandline._base.clock import monotonic
 from strandline._jobs import service
 from strandline._jobs.supervisor import Supervisor
-from support.jobs import listed
+from support.jobs import listed, numbers_in
 from support.waiting import until
 
 PROGRAM = """
@@ -49,7 +51,9 @@ def test_a_job_fails_alone_and_is_restarted(tmp_path: Path) -> None:
         cluster.producer().send("orders", {"n": 1}).result()
         (tmp_path / "jobs.py").write_text(PROGRAM.format(address=cluster.bootstrap_servers))
         command = [sys.executable, "-m", "strandline", "run", str(tmp_path / "jobs.py"), "--keep-going"]
-        with subprocess.Popen([*command, "--metrics", "0"], stdout=subprocess.PIPE, text=True) as process:
+        with subprocess.Popen(
+            [*command, "--metrics", "0", "--stall-timeout", "10m"], stdout=subprocess.PIPE, text=True
+        ) as process:
             try:
                 assert process.stdout
                 base = process.stdout.readline().split()[1].removesuffix("/metrics")
@@ -78,22 +82,69 @@ def test_until_runs_every_job_and_lists_a_first_failure() -> None:
         assert [job["state"] for job in cluster.jobs()] == ["failed", "stopped"]
 
 
-@pytest.mark.parametrize("event", ["taken it over", "deleted"])
-def test_a_restart_does_not_undo_an_operators_action(
-    event: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[sl.Cluster]:
+    """A cluster with one order, whose supervisors act without delay."""
     monkeypatch.setattr("strandline._jobs.supervisor.FIRST_DELAY", 0)
+    monkeypatch.setattr("strandline._jobs.supervisor.TAKEBACK_DELAY", 0)
+    # Runs fence each other as if they were in different processes.
+    monkeypatch.setattr(sl.Pipeline, "_stop_earlier", lambda _: None)
     with sl.Cluster() as cluster:
         cluster.producer().send("orders", {"n": 1}).result()
-        broken = cluster.pipeline("copy", "SELECT nope FROM orders", inputs="orders", output="out")
-        supervisor = Supervisor(broken, has_upstream=False, is_cancelled=bool)
-        until("the job has failed", lambda: not supervisor.run.running)
-        supervisor.check()
-        if event == "deleted":
-            broken.delete()
-        else:
-            cluster.pipeline("copy", "SELECT n FROM orders", inputs="orders", output="out").run(until="latest")
-        supervisor.check()
-        assert supervisor.is_done
-        messages = [message for message in caplog.messages if "pipeline 'copy'" in message]
-        assert event in messages[-1]
+        yield cluster
+
+
+def copy(cluster: sl.Cluster, column: str = "n") -> sl.Pipeline:
+    return cluster.pipeline("copy", f"SELECT {column} FROM orders", inputs="orders", output="out")
+
+
+def restarts(supervisor: Supervisor) -> bool:
+    """Wait for the current run to end, and return whether the supervisor starts another."""
+    run = supervisor.run
+    until("the run has ended", lambda: not run.running)
+    supervisor.check()
+    supervisor.check()
+    return supervisor.run is not run
+
+
+def test_a_deleted_job_is_not_restarted(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    supervisor = Supervisor(copy(cluster, "nope"), monotonic())
+    until("the job has failed", lambda: not supervisor.run.running)
+    copy(cluster).delete()
+    assert not restarts(supervisor)
+    assert supervisor.is_done
+    assert "'copy' will not be restarted, because it was deleted" in caplog.text
+
+
+def test_a_service_takes_a_job_back_after_a_manual_run(cluster: sl.Cluster) -> None:
+    supervisor = Supervisor(copy(cluster), monotonic())
+    supervisor.run.catch_up(60)
+    with copy(cluster).start():
+        cluster.producer().send("orders", {"n": 2}).result()
+        assert not restarts(supervisor)
+    assert restarts(supervisor)
+    cluster.producer().send("orders", {"n": 3}).result()
+    with supervisor.run as run:
+        run.catch_up(60)
+    assert numbers_in(cluster, "out") == [1, 2, 3]
+
+
+def test_the_newer_service_wins_even_if_the_older_one_claims_the_job_last(cluster: sl.Cluster) -> None:
+    new = Supervisor(copy(cluster), monotonic())
+    new.run.catch_up(60)
+    old = Supervisor(copy(cluster), monotonic() - 3600)
+    old.run.catch_up(60)
+    cluster.producer().send("orders", {"n": 2}).result()
+    assert restarts(new)
+    with new.run as run:
+        run.catch_up(60)
+        cluster.producer().send("orders", {"n": 3}).result()
+        assert not restarts(old)
+
+
+def test_an_older_service_leaves_a_failed_job_to_the_newer_one(cluster: sl.Cluster) -> None:
+    old = Supervisor(copy(cluster, "nope"), monotonic() - 3600)
+    until("the old run has failed", lambda: not old.run.running)
+    new = Supervisor(copy(cluster, "nope"), monotonic())
+    until("the new run has failed", lambda: not new.run.running)
+    assert not restarts(old)

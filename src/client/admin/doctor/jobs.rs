@@ -1,4 +1,4 @@
-//! Reports jobs that are failed, lost or retrying.
+//! Reports jobs that are failed, lost, retrying or blocked.
 
 use super::facts::ClusterFacts;
 use super::report::{Code, DoctorReport, counted, some, span};
@@ -50,6 +50,12 @@ fn judge_job(job: &Job, report: &mut DoctorReport) {
             report.problem(Code::JobLost, format!("{title} is lost{age}: {host} sends no heartbeats, so {remedy}."));
         }
         JobState::Retrying => report.warning(Code::JobRetrying, format!("{title} is retrying{age}: {error}.")),
+        JobState::Waiting if job.report.stalled => {
+            report.problem(Code::JobBlocked, format!("{title} has stalled{age}: {error}."));
+        }
+        JobState::Waiting if !error.is_empty() => {
+            report.warning(Code::JobBlocked, format!("{title} is making no progress{age}: {error}."));
+        }
         JobState::Running | JobState::Waiting | JobState::Stopped => {}
     }
 }

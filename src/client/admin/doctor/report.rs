@@ -96,13 +96,14 @@ codes! {
     JobFailed "job-failed" "A job ended with an error."
     JobLost "job-lost" "A job missed three heartbeats."
     JobRetrying "job-retrying" "A job is retrying after an error."
+    JobBlocked "job-blocked" "A job has been blocked in one operation for 30 s, or its upstream job does not provide its input table."
     Paused "paused" "The consumer has paused its partitions."
     BeganAtEnd "began-at-end" "The consumer started after the last record, because `auto.offset.reset` defaults to `latest`."
     Reachable "reachable" "All brokers are reachable at their advertised addresses."
     Controller "controller" "The metadata quorum has a leader, and the leader's clock matches this host's."
     Topics "topics" "Every partition has a leader, and all its replicas are in sync."
     GroupLag "group-lag" "Reports how far behind the group is. This finding is informational."
-    Jobs "jobs" "No job is in the `failed`, `lost` or `retrying` state."
+    Jobs "jobs" "No job is blocked or in the `failed`, `lost` or `retrying` state."
     NotChecked "not-checked" "A check could not run, for example because the broker does not support a required API."
 }
 

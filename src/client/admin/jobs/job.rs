@@ -25,6 +25,8 @@ pub struct Job {
     pub last_success: Option<Timestamp>,
     /// The milliseconds since then, by the cluster's clock.
     pub success_age_ms: Option<i64>,
+    /// The milliseconds since the service that last reported was started. The newer of two services keeps a job.
+    pub service_age_ms: Option<i64>,
     /// The run that last took over the job.
     pub owner: Option<String>,
     /// Whether the job keeps a replication slot or bookkeeping rows in a database.
@@ -60,6 +62,7 @@ impl Job {
         }
         if !report.state.is_active() {
             report.waits_for = None;
+            report.stalled = false;
             report.counters.remove("wal_bytes");
         }
         let checkpoint = tail.checkpoint.as_ref();
@@ -76,6 +79,7 @@ impl Job {
             report,
             last_success: status.last_success,
             success_age_ms: status.last_success.map(|time| now.saturating_sub(time).max(0)),
+            service_age_ms: status.service_started.map(|time| now.saturating_sub(time)),
             owner: status.owner,
             uses_database,
             is_legacy: checkpoint.is_some_and(|checkpoint| checkpoint.is_legacy),

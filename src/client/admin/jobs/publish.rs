@@ -23,6 +23,8 @@ pub struct StatusUpdate {
     report: RunReport,
     /// The milliseconds since the run's last success.
     success_age_ms: Option<i64>,
+    /// The milliseconds since the run's service started, if it has one.
+    service_age_ms: Option<i64>,
     /// Whether the run has saved its id in the job's checkpoint.
     is_owner: bool,
     /// Whether it has done so since its last status. This decides for sinks, whose checkpoint is in a database.
@@ -100,6 +102,7 @@ fn next_status(
         report,
         time: now,
         last_success: own_success.or(job.and_then(|job| job.last_success)),
+        service_started: update.service_age_ms.map(|age| now.saturating_sub(age)),
         seen: tail.seen,
         checkpoint: tail.checkpoint.as_ref().map(|checkpoint| checkpoint.offset),
         ..status

@@ -24,7 +24,7 @@ const MISSED_HEARTBEATS: i64 = 3;
 pub enum JobState {
     /// Processing records, or caught up.
     Running,
-    /// Waiting for an input.
+    /// Waiting for an input, or blocked in an operation.
     Waiting,
     /// Recovering from an error.
     Retrying,
@@ -79,8 +79,10 @@ pub struct RunReport {
     pub partitions: BTreeMap<String, Vec<i32>>,
     /// The topic for rejected rows.
     pub rejected: Option<String>,
-    /// The error of a failed or retrying job.
+    /// The error of a failed or retrying job, or what blocks a waiting job.
     pub error: Option<String>,
+    /// Whether the job has been blocked for longer than its stall timeout.
+    pub stalled: bool,
     /// What the job is waiting for.
     pub waits_for: Option<String>,
     /// The host name.
@@ -108,6 +110,8 @@ pub(super) struct StatusRecord {
     pub(super) owner: Option<String>,
     pub(super) time: Timestamp,
     pub(super) last_success: Option<Timestamp>,
+    /// When the `strandline run` process that wrote this status started.
+    pub(super) service_started: Option<Timestamp>,
     /// The writer had read every record before this offset, so a reader can stop there.
     pub(super) seen: Offset,
     /// The offset of the last committed checkpoint before `seen`.

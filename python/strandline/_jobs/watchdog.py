@@ -1,0 +1,111 @@
+"""Detects a job that makes no progress although it has raised no error.
+
+A job is *blocked* after `BLOCKED_AFTER` seconds without progress, and *stalled* after its stall timeout. Finishing a
+batch of work is progress, and so is finding nothing to do. A job that keeps polling for something that it needs
+reports an `Obstacle` instead. No I/O: times are arguments, in seconds.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import traceback
+from typing import NamedTuple
+
+BLOCKED_AFTER = 30.0
+STALL_TIMEOUT = 300.0
+
+# What a thread waits for while it is in a module or function. The outermost match applies.
+_DEPENDENCIES = {
+    "PostgreSQL": ("psycopg.", "strandline.postgres._replication."),
+    "its target's storage": (
+        "strandline.export._delta_store.",
+        "strandline.export._parquet.",
+        "strandline.export._runner._check_target",
+    ),
+    "its query": ("strandline.pipeline._query.", "strandline.view._database.", "strandline.view._live_query.run"),
+    "an open transaction to end": ("strandline._jobs.topics.await_markers",),
+    "the source or target cluster": ("strandline.mirror.attempt", "strandline.mirror.prepare"),
+}
+
+
+class Obstacle(NamedTuple):
+    """Something that a job needs and does not get."""
+
+    # The words after "waiting for".
+    reason: str
+    # Whether it is reported immediately, because waiting is unlikely to help.
+    is_definite: bool = False
+
+
+class Blockage(NamedTuple):
+    """Why a job is blocked, and for how long."""
+
+    reason: str
+    seconds: float
+    is_stalled: bool
+
+    def __str__(self) -> str:
+        """Return the text for logs and the job's status."""
+        return f"waiting for {self.reason} (blocked for {self.seconds:.0f} s)"
+
+
+class Watchdog:
+    """The progress of one run. The job's thread updates it, and any thread may call `blockage`."""
+
+    def __init__(self) -> None:
+        """Create a watchdog that reports nothing until `start`."""
+        self.stall_timeout = STALL_TIMEOUT
+        self._thread_id: int | None = None
+        self._progressed_at = 0.0
+        # Each obstacle and the time when it appeared, by the component that reports it.
+        self._obstacles: dict[str, tuple[Obstacle, float]] = {}
+
+    @property
+    def blocked_after(self) -> float:
+        """The time without progress after which the job is blocked."""
+        return min(BLOCKED_AFTER, self.stall_timeout)
+
+    def start(self, now: float) -> None:
+        """Watch the calling thread."""
+        self._progressed_at = now
+        self._thread_id = threading.get_ident()
+
+    def note_progress(self, until: float) -> None:
+        """Record progress. A time in the future covers an intentional wait."""
+        self._progressed_at = until
+
+    def set_obstacle(self, component: str, obstacle: Obstacle | None, now: float) -> None:
+        """Replace or clear a component's obstacle. A replacement keeps the original start time."""
+        if obstacle is None:
+            self._obstacles.pop(component, None)
+        else:
+            _, since = self._obstacles.get(component, (None, now))
+            self._obstacles[component] = obstacle, since
+
+    def blockage(self, now: float) -> Blockage | None:
+        """Return the longest-lasting reason why the job is blocked, if there is one."""
+        if self._thread_id is None:
+            return None
+        waits = []
+        if (seconds := now - self._progressed_at) >= self.blocked_after:
+            waits.append((seconds, _awaited_by(self._thread_id)))
+        for obstacle, since in self._obstacles.copy().values():
+            if obstacle.is_definite or now - since >= self.blocked_after:
+                waits.append((now - since, obstacle.reason))
+        if not waits:
+            return None
+        seconds, reason = max(waits)
+        return Blockage(reason, seconds, is_stalled=seconds >= self.stall_timeout)
+
+
+def _awaited_by(thread_id: int) -> str:
+    """Name what a thread is waiting for. Reading its stack covers every call, and costs a healthy job nothing."""
+    awaited = "a broker or the schema registry"
+    if (innermost := sys._current_frames().get(thread_id)) is not None:
+        for frame, _ in traceback.walk_stack(innermost):
+            function = f"{frame.f_globals.get('__name__')}.{frame.f_code.co_name}"
+            for dependency, prefixes in _DEPENDENCIES.items():
+                if function.startswith(prefixes):
+                    awaited = dependency
+    return awaited

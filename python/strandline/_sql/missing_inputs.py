@@ -1,0 +1,62 @@
+"""Finds inputs that will receive no data, because the view or capture behind them does not provide them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, cast
+
+from strandline._jobs import topics
+from strandline._jobs.identity import state_topic_of
+from strandline._jobs.watchdog import Obstacle
+from strandline._sql import job_tables
+from strandline._sql.capture_state import CaptureState, topic_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from strandline._base.clients import Connected
+    from strandline._sql.syntax import Name
+
+
+def first_missing(client: Connected, inputs: Iterable[Name], *, are_tables: bool = False) -> Obstacle | None:
+    """Return the first such table or topic. `are_tables` means that no name can refer to a future topic."""
+    for name in inputs:
+        if len(name) < 2 or not topics.is_topic_name(name[0]):
+            continue
+        is_view = name[0].lower() == "views"
+        job = name[1] if is_view else name[0]
+        obstacle = None
+        if topics.exists(client, state_topic_of(job)):
+            obstacle = None if is_view else _missing_from_capture(client, name)
+        elif is_view or are_tables:
+            known = client.topics()
+            if ".".join(name) not in known and not any(job_tables.jobs_of(name, known)):
+                # A service starts a table's readers before its writer.
+                obstacle = Obstacle(
+                    f"table {'.'.join(name)}, whose job {job!r} does not exist: check the name, or run it"
+                )
+        if obstacle is not None:
+            return obstacle
+    return None
+
+
+def _missing_from_capture(client: Connected, name: Name) -> Obstacle | None:
+    from strandline._sql import capture_tables
+
+    capture = name[0]
+    source = ".".join(name)
+    state = cast("CaptureState", job_tables.state_of(client, capture))
+    if not str(state.get("format")).startswith("capture-"):
+        return None
+    tables = sorted(state.get("tables", {}))
+    if any(topic_of(capture, table) == source for table in tables):
+        return None
+    if topics.is_topic_name(source) and topics.exists(client, source):
+        if source not in state.get("output_ids", {}):
+            # Another program's topic shares the capture's prefix.
+            return None
+    elif capture_tables.topic_behind(capture, state, name[1:]) is not None:
+        return None
+    problem = f"{source}, which capture {capture!r} does not provide"
+    if not tables:
+        return Obstacle(f"{problem} until it runs")
+    return Obstacle(f"{problem}: add the table to the capture, or read one of {', '.join(tables)}", is_definite=True)

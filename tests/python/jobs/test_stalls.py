@@ -1,0 +1,170 @@
+"""Jobs that make no progress without raising an error. `test_lifecycle_events` blocks every kind of job."""
+
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import strandline as sl
+from strandline._base.clock import monotonic
+from strandline._jobs import monitoring
+from strandline._jobs.watchdog import Blockage, Obstacle, Watchdog
+from strandline.postgres._sink import SinkRunner
+from support.jobs import listed
+from support.lakes import Lake
+from support.memory_s3 import memory_s3
+from support.postgres import Postgres, postgres as run_postgres
+from support.waiting import until
+
+
+@pytest.fixture(scope="module")
+def postgres() -> Iterator[Postgres]:
+    with run_postgres() as server:
+        yield server
+
+
+@pytest.fixture
+def cluster() -> Iterator[sl.Cluster]:
+    with sl.Cluster() as cluster:
+        cluster.producer().send("orders", {"n": 1}).result()
+        yield cluster
+
+
+def await_error(cluster: sl.Cluster, job: str, text: str) -> None:
+    until(f"job {job} reports {text}", lambda: text in (listed(cluster)[job]["error"] or ""))
+
+
+def test_polling_does_not_hide_an_obstacle() -> None:
+    watchdog = Watchdog()
+    watchdog.start(0)
+    for now, expected in [
+        (0, None),
+        (29, None),
+        (30, Blockage("a lock", 30, False)),
+        (300, Blockage("a lock", 300, True)),
+    ]:
+        watchdog.note_progress(now)
+        watchdog.set_obstacle("read", Obstacle("a lock"), now)
+        assert watchdog.blockage(now) == expected
+    watchdog.set_obstacle("read", None, 300)
+    assert watchdog.blockage(329) is None
+    assert watchdog.blockage(330) is not None
+
+
+def test_idle_and_waiting_jobs_make_progress(cluster: sl.Cluster, tmp_path: Path) -> None:
+    cluster.create_topic("empty")
+    jobs: list[Any] = [
+        cluster.pipeline("idle", "SELECT n FROM orders", inputs="orders", output="out"),
+        cluster.pipeline("early", "SELECT n FROM later", inputs="later", output="other"),
+        cluster.view("first", "SELECT sum(n) FROM empty"),
+        cluster.export("hourly", "orders", tmp_path, schema={"n": "int64"}, every="1h"),
+    ]
+    with ExitStack() as stack:
+        watchdogs = [stack.enter_context(job.start())._runner.watchdog for job in jobs]
+        # Without further progress, each job would be blocked at this time.
+        later = monotonic() + 32
+        until("all jobs have made progress", lambda: not any(watchdog.blockage(later) for watchdog in watchdogs))
+
+
+def test_a_hanging_function_is_reported_everywhere(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    def hang(orders: Any) -> Any:
+        entered.set()
+        released.wait(120)
+        return orders.select(["n"])
+
+    entered = threading.Event()
+    released = threading.Event()
+    monkeypatch.setattr("strandline._jobs.watchdog.BLOCKED_AFTER", 0.5)
+    with cluster.pipeline("slow", hang, inputs="orders", output="out").start() as run, ExitStack() as stack:
+        stack.callback(released.set)
+        assert entered.wait(60)
+        await_error(cluster, "slow", "waiting for its query")
+        assert run.status().waits_for == "its query"
+        assert monitoring.health({"slow": run}) == (200, "ok\nslow: waiting\n")
+        run._runner.watchdog.stall_timeout = 0.5
+        assert monitoring.health({"slow": run}) == (503, "unhealthy\nslow: waiting (stalled)\n")
+        assert 'strandline_job_stalled{name="slow",kind="pipeline"} 1' in monitoring.metrics({"slow": run})
+        until("the doctor reports it", lambda: "slow has stalled" in str(cluster.doctor()))
+
+
+@pytest.mark.parametrize("format", ["parquet", "delta"])
+def test_a_silent_object_store_is_named(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch, format: str) -> None:
+    monkeypatch.setattr("strandline._jobs.watchdog.BLOCKED_AFTER", 0.5)
+    lake = Lake(cluster, "s3://shop/lake", format)
+    with memory_s3() as s3, lake.export(storage_options=s3.options(), every=0.02).start() as run:
+        with s3.lock:
+            lake.send([1])
+            await_error(cluster, lake.name, "waiting for its target's storage")
+        assert run.catch_up(60).written == 1
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="requires a pseudo-terminal")
+def test_a_missing_view_is_listed_within_the_width_of_the_terminal(
+    cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("strandline._jobs.watchdog.BLOCKED_AFTER", 0.5)
+    with cluster.view("reader", "SELECT count(*) FROM views.gone").start():
+        await_error(cluster, "reader", "whose job 'gone' does not exist")
+        controller, terminal = os.openpty()
+        subprocess.run(["stty", "cols", "60", "rows", "24"], stdin=terminal, check=True)
+        command = [sys.executable, "-m", "strandline", "jobs", "list", "-b", cluster.bootstrap_servers]
+        subprocess.run(command, stdout=terminal, check=True)
+    with open(controller) as output, open(terminal):
+        assert output.readline().split() == ["NAME", "KIND", "STATE", "LAG", "ERROR"]
+        assert len(output.readline().rstrip()) == 60
+
+
+@pytest.mark.peer
+def test_readers_report_a_table_that_their_capture_has_dropped(
+    cluster: sl.Cluster, postgres: Postgres, tmp_path: Path
+) -> None:
+    db = postgres.database()
+    for table in ("carts", "baskets"):
+        db.table(table, "n int PRIMARY KEY")
+        cluster.capture("shop", db.url, tables=[table]).run(until="latest")
+    db("CREATE TABLE copy (n int PRIMARY KEY)")
+    jobs: list[Any] = [
+        cluster.view("view", "SELECT count(*) FROM shop.carts"),
+        cluster.export("export", "shop.carts", tmp_path, format="delta"),
+        cluster.sink("sink", "shop.carts", db.url, table="copy"),
+        cluster.pipeline("pipeline", "FROM carts", inputs={"carts": "shop.public.carts"}, output="out"),
+    ]
+    with ExitStack() as stack:
+        runs = [stack.enter_context(job.start()) for job in jobs]
+        for job in jobs:
+            await_error(cluster, job.name, "carts, which capture 'shop' does not provide")
+        cluster.capture("shop", db.url, tables=["carts"]).run(until="latest")
+        until("all jobs have resumed", lambda: all(run._runner.state == "running" for run in runs))
+
+
+@pytest.mark.peer
+def test_a_sink_reconnects_to_a_frozen_server(
+    cluster: sl.Cluster, postgres: Postgres, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("strandline._jobs.watchdog.BLOCKED_AFTER", 0.5)
+    db = postgres.database()
+    db("CREATE TABLE copy (n int)")
+    postmaster = int((postgres.folder / "data/postmaster.pid").read_text().split()[0])
+    with (
+        cluster.sink("copy", "orders", f"{db.url}?connect_timeout=5", table="copy").start() as run,
+        ExitStack() as frozen,
+    ):
+        run.catch_up(60)
+        assert isinstance(run._runner, SinkRunner)
+        [connection] = run._runner._connections
+        assert connection.info.get_parameters()["tcp_user_timeout"] == "30000"
+        for pid in (postmaster, connection.info.backend_pid):
+            os.kill(pid, signal.SIGSTOP)
+            frozen.callback(os.kill, pid, signal.SIGCONT)
+        cluster.producer().send("orders", {"n": 2}).result()
+        until("the sink is retrying", lambda: run._runner.state == "retrying")
+        frozen.close()
+        run.catch_up(60)
+    assert db("SELECT n FROM copy ORDER BY n") == [(1,), (2,)]
