@@ -142,6 +142,9 @@ def layout_of(state: ExportState) -> dict[str, Any] | None:
     if "layout" in state or "settings" not in state or state.get("is_table"):
         return state.get("layout")
     settings = {name: value for name, value in state["settings"].items() if name != "topic"}
+    if settings["format"] == "delta":
+        # A Delta table records its own partitioning, which `DeltaTarget.resume` verifies.
+        del settings["partition_by"]
     return {"target": state["target"], **settings}
 
 
