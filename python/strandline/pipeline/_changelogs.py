@@ -79,6 +79,7 @@ class Changelog:
             self.first, UncheckedEnds({0: end}), partitions=[0], columns=columns, tombstones=TOMBSTONE, **options
         )
         for batch in scan.to_batches():
+            writer.pause(0)
             rows.restore(as_table(batch).cast(rows.schema.append(pa.field(TOMBSTONE, pa.bool_()))))
 
     def state(self) -> dict[str, Any]:
