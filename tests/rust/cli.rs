@@ -45,6 +45,7 @@ fn segment() -> Vec<u8> {
         compression: Compression::new(Codec::Lz4),
         producer: ProducerState { id: 9, epoch: 1, base_sequence: i32::MAX },
         transactional: true,
+        leader_epoch: 0,
         ..BatchOptions::default()
     });
     for value in ["two", "three"] {
@@ -205,6 +206,7 @@ fn snapshots_and_checkpoints_are_printed() {
         last_offset: 104,
         timestamp: 1_700_000_000_000,
         transactional: true,
+        leader_epoch: 0,
     });
     let aborted = AbortedTxn { producer_id: 9, first_offset: 1, last_offset: 5, last_stable_offset: 6 };
     write("00000000000000000105.snapshot", &producer_snapshot::encode(&producers));

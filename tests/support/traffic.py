@@ -35,19 +35,9 @@ IMPATIENT = {"socket.timeout.ms": 4000}
 class Traffic:
     """The running producers, and the consumer."""
 
-    def __init__(
-        self,
-        nodes: Nodes,
-        folder: Path,
-        dice: random.Random,
-        *,
-        copies: bool,
-        java: bool,
-        java_in_flight: int,
-        rate: int,
-    ) -> None:
+    def __init__(self, nodes: Nodes, folder: Path, dice: random.Random, *, copies: bool, java: bool, rate: int) -> None:
         self.rate = rate
-        self.java = Verifiable(nodes.bootstrap, JAVA, folder, in_flight=java_in_flight) if java else None
+        self.java = Verifiable(nodes.bootstrap, JAVA, folder) if java else None
         topics = TOPICS if java else (LOAD,)
         self.copier = Copier(nodes.bootstrap, topics, random.Random(dice.random()), **IMPATIENT) if copies else None
         self.load = Load(nodes.bootstrap, LOAD, dice, **IMPATIENT)
@@ -143,17 +133,10 @@ class Traffic:
 
 @contextmanager
 def traffic(
-    nodes: Nodes,
-    folder: Path,
-    dice: random.Random,
-    *,
-    copies: bool = False,
-    java: bool = True,
-    java_in_flight: int = 5,
-    rate: int = RATE,
+    nodes: Nodes, folder: Path, dice: random.Random, *, copies: bool = False, java: bool = True, rate: int = RATE
 ) -> Iterator[Traffic]:
     """Run the traffic for the duration of a block, after it has certainly begun."""
-    going = Traffic(nodes, folder, dice, copies=copies, java=java, java_in_flight=java_in_flight, rate=rate)
+    going = Traffic(nodes, folder, dice, copies=copies, java=java, rate=rate)
     try:
         going.until_more(300)
         going.until("the reader has begun", lambda: all(going.reader.found.values()))

@@ -26,17 +26,12 @@ SETTINGS = {
 class Verifiable:
     """The running tool, which writes a line of JSON for each acknowledged record."""
 
-    def __init__(self, bootstrap: str, topic: str, folder: Path, rate: int = 100, *, in_flight: int = 5) -> None:
-        """Start the tool. Pass `in_flight=1` if a leader may stop responding without closing its connections.
-
-        Java limits requests per connection, not per partition. While a batch waits for such a leader, it may send the
-        new leader five more, after which no broker can recognize the retry. See docs/reference/limits.md.
-        """
+    def __init__(self, bootstrap: str, topic: str, folder: Path, rate: int = 100) -> None:
         self.topic = topic
         self.acknowledged: Acknowledged = [{} for _ in range(PARTITIONS)]
         self.failed: list[str] = []
         config = folder / "verifiable.properties"
-        config.write_text(properties(SETTINGS | {"max.in.flight.requests.per.connection": str(in_flight)}))
+        config.write_text(properties(SETTINGS))
         command = java_command(MAINS["verifiable-producer"], log=folder / "verifiable.log")
         command += ["--bootstrap-server", bootstrap, "--topic", topic, "--throughput", str(rate)]
         # Without keys the producer stays with one partition until it has written 16 KiB to it.

@@ -154,7 +154,7 @@ impl Log {
             let frame = self.validate_and_convert(frame?, admission.origin, now, &mut scratch)?;
             let batch = parse(&frame)?;
             let last_offset = next_offset + i64::from(batch.last_offset_delta());
-            let producer = producer_batch(&batch, next_offset);
+            let producer = producer_batch(&batch, next_offset).map(|batch| ProducerBatch { leader_epoch, ..batch });
             let marker = end_txn_marker(&batch)?;
 
             if let Some(producer) = &producer
@@ -637,6 +637,7 @@ pub(super) fn producer_batch(batch: &Batch<'_>, base_offset: Offset) -> Option<P
         last_offset: base_offset + i64::from(batch.last_offset_delta()),
         timestamp: batch.max_timestamp(),
         transactional: batch.is_transactional(),
+        leader_epoch: batch.partition_leader_epoch(),
     })
 }
 

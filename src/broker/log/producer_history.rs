@@ -10,7 +10,8 @@
 //! entry:  i64 producer id, i16 epoch, i32 last sequence, i64 last offset, i32 offset delta, i64 timestamp,
 //!         i64 time of the producer's last append (-1: that of its records)                              42 bytes
 //! ```
-//! There is an entry for each batch, oldest first. Producers of which the snapshot has everything are left out.
+//! There is an entry for each batch, oldest first. Those before a producer's last five precede a leader change.
+//! Producers of which the snapshot has everything are left out.
 //!
 //! Crash: it is written before its snapshot, and in the same way. The batches of a producer count only if the last one
 //! is that in the snapshot. If the file is missing or damaged, the batches are read from the log.
@@ -21,12 +22,12 @@ use strandline_common::ids::Offset;
 
 use super::error::Corruption;
 use super::producer_snapshot::{self, i64_at, u32_at};
-use super::producer_state::{ProducerBatch, ProducerStates};
+use super::producer_state::{MAX_KNOWN_BATCHES, ProducerBatch, ProducerStates};
 
 const ENTRY_LEN: usize = 42;
 
-/// The size limit of the file, in bytes: five batches for each producer of the largest snapshot.
-pub(super) const MAX_LEN: usize = 5 * producer_snapshot::MAX_LEN;
+/// The size limit of the file, in bytes: all known batches for each producer of the largest snapshot.
+pub(super) const MAX_LEN: usize = producer_snapshot::MAX_LEN.saturating_mul(MAX_KNOWN_BATCHES);
 
 /// Returns the path of the history at `offset`.
 pub(super) fn path(dir: &Path, offset: Offset) -> PathBuf {
@@ -37,13 +38,13 @@ pub(super) fn path(dir: &Path, offset: Offset) -> PathBuf {
 pub(super) fn encode(states: &ProducerStates) -> Option<Vec<u8>> {
     let mut all = states.describe();
     all.retain(|(id, entry)| entry.batches.len() > 1 || states.late_append(*id).is_some());
-    let count = all.iter().map(|(_, entry)| entry.batches.len()).sum();
+    let count = all.iter().map(|(_, entry)| entry.known_batches().count()).sum();
     if count == 0 {
         return None;
     }
     let mut bytes = producer_snapshot::begin(count, ENTRY_LEN);
     for (producer_id, entry) in all {
-        for batch in &entry.batches {
+        for batch in entry.known_batches() {
             bytes.extend_from_slice(&producer_id.to_be_bytes());
             bytes.extend_from_slice(&entry.epoch.to_be_bytes());
             bytes.extend_from_slice(&batch.last_sequence.to_be_bytes());
@@ -77,6 +78,8 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerStates, Corruption> {
             last_offset,
             timestamp: i64_at(entry, 26),
             transactional: false,
+            // An unknown leader epoch retains every batch that leaves the window.
+            leader_epoch: -1,
         };
         states.update(&batch);
         states.note_append_time(&batch, i64_at(entry, 34));
@@ -108,6 +111,7 @@ mod tests {
                     first_offset: end,
                     last_offset: end + i64::from(len) - 1,
                     timestamp: if is_old { end } else { NOW },
+                    leader_epoch: 0,
                     transactional: false,
                 };
                 states.update(&batch);

@@ -142,6 +142,7 @@ fn decode_entry(bytes: &[u8; ENTRY_LEN]) -> (ProducerId, ProducerEntry) {
         last_timestamp: timestamp,
         coordinator_epoch: u32_at(bytes, 34) as i32,
         current_txn_first_offset: Some(i64_at(bytes, 38)).filter(|offset| *offset >= 0),
+        ..ProducerEntry::default()
     };
     (i64_at(bytes, 0), entry)
 }
@@ -172,6 +173,7 @@ mod tests {
             last_offset: 72,
             timestamp: 1_700_000_000_000,
             transactional: false,
+            leader_epoch: 0,
         };
         states.update(&batch);
         states.update(&ProducerBatch { producer_id: -5, transactional: true, ..batch });

@@ -2,7 +2,8 @@
 //!
 //! For each producer id it keeps the epoch, the last five batches (the maximum that a producer has in flight), and the
 //! start of the open transaction. A batch must follow the last one without a gap, or repeat one of the five, or begin
-//! at sequence 0 with a higher epoch. Sequences wrap from `i32::MAX` to 0.
+//! at sequence 0 with a higher epoch. Sequences wrap from `i32::MAX` to 0. The five batches that precede a leader change
+//! are remembered for longer ([`RetainedBatches`]).
 //!
 //! A batch of a transaction needs more: either the transaction is open here, or its first batch was
 //! [verified](super::verification). A transaction marker must not have an older epoch than the producer, nor come from an
@@ -11,14 +12,20 @@
 //! It is a plain state machine without file access: batches and the time go in, verdicts come out. It is saved as a
 //! [snapshot](super::producer_snapshot), and restored from the snapshot and the batches after it.
 
+mod retained;
+
+use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
-use strandline_common::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
+use strandline_common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
+pub use self::retained::RetainedBatches;
 use super::verification::VerificationStatus;
 
 /// How many batches are kept for each producer.
 const BATCHES: usize = 5;
+/// How many batches of one producer can be recognized, including those that precede leader changes.
+pub(super) const MAX_KNOWN_BATCHES: usize = BATCHES + retained::CAPACITY;
 
 /// How much older than their append the records of a batch must be for the producer to expire by the time of the append.
 const LATE_MS: i64 = 60_000;
@@ -42,6 +49,8 @@ pub struct ProducerBatch {
     pub timestamp: Timestamp,
     /// Whether it is part of a transaction.
     pub transactional: bool,
+    /// The epoch of the leader that appended it; -1 if unknown.
+    pub leader_epoch: LeaderEpoch,
 }
 
 /// A batch in the producer's history.
@@ -71,12 +80,14 @@ impl BatchMetadata {
 }
 
 /// The state of one producer.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Eq)]
 pub struct ProducerEntry {
     /// Its highest epoch; -1 if unknown.
     pub epoch: ProducerEpoch,
     /// Its last batches in that epoch, oldest first; at most five.
     pub batches: VecDeque<BatchMetadata>,
+    /// Older batches in that epoch, whose responses a leader change may have lost.
+    pub retained: RetainedBatches,
     /// The largest timestamp of its last batch, used for expiration; -1 if it never wrote.
     pub last_timestamp: Timestamp,
     /// The epoch of the transaction coordinator that ended its last transaction; -1 if there was none.
@@ -85,11 +96,23 @@ pub struct ProducerEntry {
     pub current_txn_first_offset: Option<Offset>,
 }
 
+/// Ignores the retained batches, because a restored state may retain more than the original.
+impl PartialEq for ProducerEntry {
+    fn eq(&self, other: &ProducerEntry) -> bool {
+        self.epoch == other.epoch
+            && self.batches == other.batches
+            && self.last_timestamp == other.last_timestamp
+            && self.coordinator_epoch == other.coordinator_epoch
+            && self.current_txn_first_offset == other.current_txn_first_offset
+    }
+}
+
 impl Default for ProducerEntry {
     fn default() -> ProducerEntry {
         ProducerEntry {
             epoch: -1,
             batches: VecDeque::new(),
+            retained: RetainedBatches::default(),
             last_timestamp: -1,
             coordinator_epoch: -1,
             current_txn_first_offset: None,
@@ -101,6 +124,19 @@ impl ProducerEntry {
     /// Returns the sequence of its last record, or -1 if unknown.
     pub fn last_sequence(&self) -> i32 {
         self.batches.back().map_or(-1, |batch| batch.last_sequence)
+    }
+
+    /// Returns every batch whose retry is recognized, oldest first.
+    pub fn known_batches(&self) -> impl Iterator<Item = &BatchMetadata> {
+        self.retained.batches().chain(&self.batches)
+    }
+
+    fn set_epoch(&mut self, epoch: ProducerEpoch) {
+        if self.epoch != epoch {
+            self.batches.clear();
+            self.retained = RetainedBatches::default();
+            self.epoch = epoch;
+        }
     }
 
     fn check_epoch(&self, producer_id: ProducerId, epoch: ProducerEpoch) -> Result<(), SequenceError> {
@@ -130,17 +166,14 @@ impl ProducerEntry {
         let same = |known: &&BatchMetadata| {
             (known.first_sequence(), known.last_sequence) == (batch.first_sequence, batch.last_sequence)
         };
-        self.batches.iter().find(same).filter(|_| self.epoch == batch.epoch)
+        self.known_batches().find(same).filter(|_| self.epoch == batch.epoch)
     }
 
     fn update(&mut self, batch: &ProducerBatch) {
-        if self.epoch != batch.epoch {
-            self.batches.clear();
-            self.epoch = batch.epoch;
-        }
-        if self.batches.len() == BATCHES {
-            self.batches.pop_front();
-        }
+        self.set_epoch(batch.epoch);
+        let evicted = if self.batches.len() == BATCHES { self.batches.pop_front() } else { None };
+        self.retained.update(batch, evicted);
+
         self.batches.push_back(BatchMetadata {
             last_sequence: batch.last_sequence,
             last_offset: batch.last_offset,
@@ -264,9 +297,9 @@ impl ProducerStates {
         earlier: &[ProducerBatch],
         verified: Option<VerificationStatus>,
     ) -> Result<SequenceCheck, SequenceError> {
-        let mut entry = self.producers.get(&batch.producer_id).map_or_else(ProducerEntry::default, Clone::clone);
+        let mut entry = self.producers.get(&batch.producer_id).map_or_else(Cow::default, Cow::Borrowed);
         for earlier in earlier.iter().filter(|earlier| earlier.producer_id == batch.producer_id) {
-            entry.update(earlier);
+            entry.to_mut().update(earlier);
         }
         if let Some(known) = entry.find(batch) {
             return Ok(SequenceCheck::Duplicate(*known));
@@ -364,9 +397,10 @@ impl ProducerStates {
     /// Keeps only the last batch of each producer, as Kafka's snapshot does. A simulation must detect this.
     #[cfg(any(test, feature = "test-util"))]
     pub fn forget_history(&mut self) {
-        self.producers
-            .values_mut()
-            .for_each(|entry| drop(entry.batches.drain(..entry.batches.len().saturating_sub(1))));
+        for entry in self.producers.values_mut() {
+            entry.batches.drain(..entry.batches.len().saturating_sub(1));
+            entry.retained = RetainedBatches::default();
+        }
     }
 
     /// Returns whether a producer may have written earlier batches than the known ones.
@@ -382,6 +416,7 @@ impl ProducerStates {
         for (producer_id, earlier) in history.producers {
             if let Some(entry) = self.producers.get_mut(&producer_id).filter(|entry| last(entry) == last(&earlier)) {
                 entry.batches = earlier.batches;
+                entry.retained = earlier.retained;
                 self.late_appends.extend(history.late_appends.get(&producer_id).map(|time| (producer_id, *time)));
             }
         }
@@ -398,10 +433,7 @@ impl ProducerStates {
         aborted: bool,
     ) -> Option<CompletedTxn> {
         let entry = self.producers.entry(producer_id).or_default();
-        if entry.epoch != epoch {
-            entry.batches.clear();
-            entry.epoch = epoch;
-        }
+        entry.set_epoch(epoch);
         entry.coordinator_epoch = coordinator_epoch;
         entry.last_timestamp = timestamp;
         let first_offset = entry.current_txn_first_offset.take()?;

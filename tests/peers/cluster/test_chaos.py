@@ -42,7 +42,7 @@ def test_restarts_and_failures_lose_nothing_and_cause_no_client_errors(
     dice = random.Random(chaos.SEED)
     with chaos.running(tmp_path, kind) as nodes:
         chaos.create(nodes)
-        with traffic(nodes, tmp_path, dice, copies=True, java=java, java_in_flight=1) as going:
+        with traffic(nodes, tmp_path, dice, copies=True, java=java) as going:
             chaos.roll(nodes, going, chaos.rounds(kind))
             chaos.play(nodes, going, chaos.PROCESS, len(chaos.PROCESS) * chaos.rounds(kind), dice)
         chaos.check(nodes, going)

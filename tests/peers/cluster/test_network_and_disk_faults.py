@@ -48,7 +48,7 @@ def test_cut_links_and_full_disks_lose_nothing_and_cause_no_client_errors(tmp_pa
     reserve = {"log.dir.reserve.bytes": str(64 << 20)}
     with chaos.running(tmp_path, kind, reserve, places=network.places, data_dirs=data_dirs) as nodes:
         chaos.create(nodes)
-        with traffic(nodes, tmp_path, dice, java_in_flight=1) as going:
+        with traffic(nodes, tmp_path, dice) as going:
             chaos.play(nodes, going, faults, len(faults) * chaos.rounds(kind), dice)
         chaos.check(nodes, going)
 

@@ -14,6 +14,7 @@ fn batch(epoch: ProducerEpoch, first_sequence: i32, len: i32, first_offset: Offs
         last_offset,
         timestamp: 1000 + first_offset,
         transactional: false,
+        leader_epoch: 0,
     }
 }
 
@@ -100,4 +101,33 @@ fn a_silent_producer_is_forgotten_unless_its_transaction_is_open() {
     assert!(states.get(7).is_none() && states.get(8).is_some());
     let done = states.end_txn(8, 0, 1, 5, 1200, true).unwrap();
     assert_eq!((done.first_offset, done.last_offset, states.first_open_txn()), (1, 5, None));
+}
+
+#[test]
+fn only_the_five_batches_before_each_of_the_last_eight_leader_changes_are_retained() {
+    let mut states = ProducerStates::new();
+    for sequence in 0..200 {
+        append(&mut states, &ProducerBatch { leader_epoch: sequence / 20, ..batch(0, sequence, 1, sequence.into()) });
+    }
+    for sequence in 0..200 {
+        let is_recognized = states.check(&batch(0, sequence, 1, 200), &[], None).is_ok();
+        assert_eq!(is_recognized, sequence >= 20 && sequence % 20 >= 15, "sequence {sequence}");
+    }
+}
+
+#[test]
+fn a_retained_batch_never_matches_a_new_batch_with_the_same_sequence() {
+    let mut states = ProducerStates::new();
+    append(&mut states, &batch(0, 0, 1, 0));
+    append(&mut states, &batch(0, 1, 1, 1));
+    for sequence in 2..10 {
+        append(&mut states, &ProducerBatch { leader_epoch: 1, ..batch(0, sequence, 1, sequence.into()) });
+    }
+
+    let mut with_new_epoch = states.clone();
+    append(&mut with_new_epoch, &batch(1, 0, 1, 10));
+    append(&mut with_new_epoch, &batch(1, 1, 1, 11));
+
+    append(&mut states, &batch(0, 10, i32::MAX - 9, 10));
+    append(&mut states, &batch(0, 0, 1, 1 << 31));
 }

@@ -15,6 +15,7 @@ struct Story {
     fs: SharedFs,
     log: Log,
     timestamp: Timestamp,
+    leader_epoch: i32,
 }
 
 impl Story {
@@ -23,7 +24,7 @@ impl Story {
         let memory = MemoryFs::new();
         memory.set_now(NOW);
         let fs: SharedFs = Arc::new(memory);
-        let mut story = Story { log: open(&fs, small()).0, fs, timestamp };
+        let mut story = Story { log: open(&fs, small()).0, fs, timestamp, leader_epoch: 0 };
         story.send(0..10, false);
         story
     }
@@ -32,7 +33,7 @@ impl Story {
         for number in batches {
             let producer = ProducerState { id: 7, epoch: 0, base_sequence: 2 * number };
             let batch = build(self.timestamp, &["ebb", "flow"], Compression::NONE, producer);
-            let appended = self.log.append_as_leader(batch, 0, NOW).unwrap();
+            let appended = self.log.append_as_leader(batch, self.leader_epoch, NOW).unwrap();
             assert_eq!((appended.first_offset, appended.duplicate), (2 * Offset::from(number), are_duplicates));
         }
     }
@@ -74,6 +75,24 @@ fn five_batches_are_duplicates_after_any_sequence_of_restarts_rolls_and_truncati
         chosen.into_iter().for_each(|event| events[event](&mut story));
         story.send(5..10, true);
         story.send(10..11, false);
+    }
+}
+
+#[test]
+fn batches_before_two_leader_changes_stay_duplicates_across_a_restart() {
+    for clean in [false, true] {
+        for restart_at in 10..40 {
+            let mut story = Story::new(NOW);
+            for number in 10..40 {
+                if number == restart_at {
+                    story.restart(clean);
+                }
+                story.leader_epoch = if number < 25 { 1 } else { 2 };
+                story.send(number..number + 1, false);
+            }
+            story.send(5..10, true);
+            story.send(20..25, true);
+        }
     }
 }
 

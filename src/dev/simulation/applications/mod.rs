@@ -400,8 +400,7 @@ fn applications_get_what_their_client_promises() {
 
 #[test]
 fn invalid_records_break_no_promise_and_fail_alone_on_a_healthy_cluster() {
-    // Seed 3 selects the current release.
-    for seed in 3..3 + strandline_common::soak::seeds("STRANDLINE_SEEDS", 1) {
+    for seed in 0..strandline_common::soak::seeds("STRANDLINE_SEEDS", 4) {
         println!("seed {seed}");
         let mut simulation = Simulation::new(seed, Wrong::Nothing, false);
         simulation.programs.sends_invalid = true;

@@ -54,7 +54,7 @@ pub(super) fn dump_history(path: &Path, fields: &mut Fields<'_>, findings: &mut 
     let states = producer_history::decode(&fs::read(path)?)?;
     let producers = states.describe();
     for (producer_id, entry) in &producers {
-        for batch in &entry.batches {
+        for batch in entry.known_batches() {
             fields.begin("producer_batch", "")?;
             fields.add("producerId", Value::Int(*producer_id))?;
             fields.add("producerEpoch", Value::Int(entry.epoch.into()))?;
