@@ -16,6 +16,8 @@ pub mod config;
 pub mod connection_errors;
 #[cfg(test)]
 mod connection_tests;
+#[cfg(test)]
+mod failover_tests;
 pub mod fetch;
 pub mod metadata;
 mod network;

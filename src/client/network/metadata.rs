@@ -2,14 +2,14 @@
 //!
 //! A [`ClusterView`] is immutable; each response creates a new one from the old. If two responses name different
 //! leaders of a partition, the higher leader epoch wins (KIP-320), unless the topic was deleted and created again (it
-//! has another topic id).
+//! has another topic id). A response with an older leader epoch neither adds nor removes brokers.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use strandline_common::ids::{LeaderEpoch, NodeId, TopicPartition, Uuid};
 use strandline_protocol::ErrorCode;
-use strandline_protocol::messages::metadata::{MetadataResponse, MetadataResponseTopic};
+use strandline_protocol::messages::metadata::{MetadataResponse, MetadataResponsePartition, MetadataResponseTopic};
 
 /// A broker and its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,22 +121,59 @@ impl ClusterView {
                 }
             }
         }
-        let brokers = response.brokers.iter().filter_map(|broker| {
-            let view = BrokerView {
-                id: broker.node_id,
-                host: broker.host.to_string(),
-                port: u16::try_from(broker.port).ok()?,
-                rack: broker.rack.as_ref().map(ToString::to_string),
-            };
-            Some((broker.node_id, view))
-        });
+        let mut brokers = broker_views(response);
+        if self.is_newer_than(response) {
+            let known = self.brokers.iter().map(|(id, known)| (*id, brokers.get(id).unwrap_or(known).clone()));
+            brokers = known.collect();
+        }
         ClusterView {
             cluster_id: response.cluster_id.as_ref().map(ToString::to_string).or_else(|| self.cluster_id.clone()),
             controller: (response.controller_id >= 0).then_some(response.controller_id),
-            brokers: brokers.collect(),
+            brokers,
             topics,
             errors,
         }
+    }
+
+    /// Returns the partitions that a broker leads.
+    pub(crate) fn led_by(&self, node: NodeId) -> impl Iterator<Item = &PartitionView> {
+        let partitions = self.topics.values().flat_map(|topic| &topic.partitions);
+        partitions.filter(move |partition| partition.leader == Some(node))
+    }
+
+    /// Returns whether `response` has an older leader epoch for any partition.
+    pub(crate) fn is_newer_than(&self, response: &MetadataResponse) -> bool {
+        self.known_partitions(response)
+            .any(|(_, known_epoch, partition)| (0..known_epoch).contains(&partition.leader_epoch))
+    }
+
+    /// Returns the view with the partitions that have a higher leader epoch in `response`, and their leaders' addresses.
+    pub(crate) fn with_newer_leaders(&self, response: &MetadataResponse) -> ClusterView {
+        let mut view = self.clone();
+        let mut brokers = broker_views(response);
+        for (name, known_epoch, partition) in self.known_partitions(response) {
+            if partition.leader_epoch > known_epoch
+                && let Some(topic) = view.topics.get_mut(name)
+            {
+                Arc::make_mut(topic).partitions[partition.partition_index as usize] = partition_view(partition);
+                view.brokers.extend(brokers.remove_entry(&partition.leader_id));
+            }
+        }
+        view
+    }
+
+    /// Returns the partitions of `response` that this view contains, each with its topic and its leader epoch in this view.
+    fn known_partitions<'a>(
+        &'a self,
+        response: &'a MetadataResponse,
+    ) -> impl Iterator<Item = (&'a str, LeaderEpoch, &'a MetadataResponsePartition)> {
+        response.topics.iter().flat_map(move |topic| {
+            let name = topic.name.as_deref().filter(|name| self.topic_id(name) == topic.topic_id);
+            topic.partitions.iter().filter_map(move |partition| {
+                let known = self.partition(name?, partition.partition_index)?;
+                Some((name?, known.leader_epoch, partition))
+            })
+        })
     }
 
     /// Returns the view after a response named a partition's new leader (KIP-951); `None` if nothing changed.
@@ -164,6 +201,29 @@ impl ClusterView {
     }
 }
 
+fn broker_views(response: &MetadataResponse) -> HashMap<NodeId, BrokerView> {
+    let brokers = response.brokers.iter().filter_map(|broker| {
+        let view = BrokerView {
+            id: broker.node_id,
+            host: broker.host.to_string(),
+            port: u16::try_from(broker.port).ok()?,
+            rack: broker.rack.as_ref().map(ToString::to_string),
+        };
+        Some((broker.node_id, view))
+    });
+    brokers.collect()
+}
+
+fn partition_view(partition: &MetadataResponsePartition) -> PartitionView {
+    PartitionView {
+        leader: (partition.leader_id >= 0).then_some(partition.leader_id),
+        leader_epoch: partition.leader_epoch,
+        replicas: partition.replica_nodes.clone(),
+        isr: partition.isr_nodes.clone(),
+        offline: partition.offline_replicas.clone(),
+    }
+}
+
 fn topic_view(name: Arc<str>, topic: &MetadataResponseTopic, known: Option<&Arc<TopicView>>) -> TopicView {
     // A topic that was created again shares nothing with the old one.
     let known = known.filter(|known| known.id == topic.topic_id);
@@ -182,20 +242,14 @@ fn topic_view(name: Arc<str>, topic: &MetadataResponseTopic, known: Option<&Arc<
             partitions[slot] = older.clone();
             continue;
         }
-        partitions[slot] = PartitionView {
-            leader: (partition.leader_id >= 0).then_some(partition.leader_id),
-            leader_epoch: partition.leader_epoch,
-            replicas: partition.replica_nodes.clone(),
-            isr: partition.isr_nodes.clone(),
-            offline: partition.offline_replicas.clone(),
-        };
+        partitions[slot] = partition_view(partition);
     }
     TopicView { name, id: topic.topic_id, internal: topic.is_internal, partitions }
 }
 
 #[cfg(test)]
 mod tests {
-    use strandline_protocol::messages::metadata::{MetadataResponseBroker, MetadataResponsePartition};
+    use strandline_protocol::messages::metadata::MetadataResponseBroker;
 
     use super::*;
 
@@ -224,6 +278,18 @@ mod tests {
         assert_eq!(view.merged(&response(id, 2, 6), false).leader("t", 0), Some((2, 6)));
         // The leader epochs of a topic that was created again start at 0.
         assert_eq!(view.merged(&response(Uuid([2; 16]), 2, 0), false).leader("t", 0), Some((2, 0)));
+    }
+
+    #[test]
+    fn a_stale_response_changes_neither_leaders_nor_brokers() {
+        let id = Uuid([1; 16]);
+        let view = ClusterView::default().merged(&response(id, 1, 5), false);
+        let mut stale = response(id, 2, 4);
+        stale.brokers[0].node_id = 2;
+        for after in [view.merged(&stale, false), view.with_newer_leaders(&stale)] {
+            assert_eq!(after.leader("t", 0), Some((1, 5)));
+            assert_eq!(after.brokers, view.brokers);
+        }
     }
 
     #[test]

@@ -11,6 +11,10 @@
 //!
 //! A connection that owes a response to a caller who has given up is replaced ([`Connection::is_stalled`]). After a cut link
 //! returns, a new connection works at once, while TCP resumes the old one up to two minutes later.
+//!
+//! While a broker makes no progress, the [`failover`] watchdog asks another broker whether it has been replaced.
+
+mod failover;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -27,8 +31,9 @@ use strandline_connection::{ClientError, Result};
 use strandline_connection::{ConnectStage, Connection};
 use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use strandline_protocol::{ApiKey, ErrorCode, Request, Str};
+use strandline_protocol::{ErrorCode, Request, Str};
 
+use self::failover::FailoverWatchdog;
 use super::config::NetworkConfig;
 use super::connection_errors::{ConnectionErrors, EARLY};
 use super::metadata::{BrokerView, ClusterView, TopicView};
@@ -37,7 +42,10 @@ use super::metadata::{BrokerView, ClusterView, TopicView};
 const HEAD_START: Duration = Duration::from_millis(500);
 /// How long a connection may owe a response that nobody waits for, before it is replaced.
 const STALL: Duration = Duration::from_secs(2);
-/// The key type of transactional ids in FindCoordinator requests.
+/// How long a lookup waits for one broker before it also asks another.
+const HEDGE_DELAY: Duration = Duration::from_secs(2);
+/// The key types in FindCoordinator requests.
+const GROUP_ID: i8 = 0;
 const TRANSACTIONAL_ID: i8 = 1;
 
 /// The topics of a metadata request.
@@ -80,6 +88,7 @@ pub struct Network {
     troubles: ConnectionErrors,
     /// Whether any connection was opened so far.
     reached: AtomicBool,
+    watchdog: FailoverWatchdog,
 }
 
 /// The connection to one address.
@@ -89,6 +98,8 @@ struct ConnectionSlot {
     /// Whether its requests may wait at the broker, so that a late response means nothing.
     has_long_waits: bool,
     attempt: tokio::sync::Mutex<ReconnectBackoff>,
+    /// Cancels the attempts to connect, because the broker has left the cluster.
+    abandoned: tokio::sync::Notify,
 }
 
 #[derive(Debug, Default)]
@@ -102,7 +113,8 @@ impl Network {
     /// Creates a network that knows only its bootstrap servers, and has no connection yet.
     pub fn new(connector: Connector, config: NetworkConfig) -> Arc<Network> {
         let connector = Connector { security: config.security.clone(), ..connector };
-        Arc::new(Network {
+        Arc::new_cyclic(|network| Network {
+            watchdog: FailoverWatchdog::new(network.clone()),
             connector,
             config,
             view: RwLock::default(),
@@ -228,10 +240,15 @@ impl Network {
                 main.filter_map(|((host, port, _), slot)| Some(((host.clone(), *port), slot.open()?))).collect()
             };
             open.retain(|(address, _)| !is_doubted(address));
-            if let Some((_, connection)) = open.into_iter().min_by_key(|(_, connection)| connection.in_flight()) {
+            let brokers = self.view();
+            // An address that the metadata does not list may belong to a broker that has been replaced.
+            let best = open.into_iter().min_by_key(|((host, port), connection)| {
+                let is_listed = brokers.brokers.values().any(|broker| broker.host == *host && broker.port == *port);
+                (brokers.brokers.len() > 1 && !is_listed, connection.in_flight())
+            });
+            if let Some((_, connection)) = best {
                 return Ok(connection);
             }
-            let brokers = self.view();
             let mut addresses: Vec<_> = brokers.brokers.values().map(|b| (b.host.clone(), b.port)).collect();
             let turn = |len: usize| if len == 0 { 0 } else { rand::random_range(0..len) };
             let first = turn(addresses.len());
@@ -292,6 +309,31 @@ impl Network {
         self.ask(&connection, request, connection.version(R::KEY)?).await
     }
 
+    /// Sends a repeatable request to any broker, and to a second one if the first is slow. `request` builds it for a
+    /// version. Returns the first response, and the address that sent it.
+    async fn look_up<R: Request>(&self, request: impl Fn(i16) -> R) -> Result<(R::Response, Arc<str>)> {
+        let request = &request;
+        let ask = |connection: Arc<Connection>| async move {
+            let version = connection.version(R::KEY)?;
+            let response = self.ask(&connection, &request(version), version).await?;
+            Ok::<_, ClientError>((response, connection.address().clone()))
+        };
+
+        let first = self.any().await?;
+        let hedged = async {
+            self.connector.clock.sleep(HEDGE_DELAY).await;
+            self.doubt_at(first.address());
+            let second = self.any().await.ok().filter(|second| second.address() != first.address())?;
+            ask(second).await.ok()
+        };
+        let has_other_brokers = self.view().brokers.len() > 1;
+        tokio::select! {
+            biased;
+            result = ask(first.clone()) => result,
+            Some(answer) = hedged, if has_other_brokers => Ok(answer),
+        }
+    }
+
     async fn ask<R: Request>(&self, of: &Connection, request: &R, version: i16) -> Result<R::Response> {
         of.call_at(request, version, self.config.request_timeout).await.inspect_err(|error| {
             if error.wants_metadata() {
@@ -313,41 +355,56 @@ impl Network {
             if let Some(connection) = slot.open() {
                 return Ok(connection);
             }
-            let mut attempt = slot.attempt.lock().await;
-            if let Some(connection) = slot.open() {
-                return Ok(connection);
-            }
-            let rest = attempt.not_before.saturating_sub(self.connector.clock.monotonic());
-            if !rest.is_zero() {
-                self.connector.clock.sleep(rest).await;
-            }
-            let name: Arc<str> = format!("{}:{}", address.0, address.1).into();
-            let may_lack_login = slot.ready.read().as_ref().is_some_and(|last| last.may_lack_login());
-            let mut opened = self.open(&address, &name, advertised).await;
-            if let (true, Ok(connection)) = (may_lack_login, &opened) {
-                opened = match connection.check_no_login().await {
-                    Ok(()) => self.open(&address, &name, advertised).await,
-                    Err(error) => Err(error),
-                };
-            }
-            match opened {
-                Ok(connection) => {
-                    self.reached.store(true, Ordering::Relaxed);
-                    attempt.failures = 0;
-                    self.troubles.passed(&name);
-                    *slot.ready.write() = Some(connection.clone());
-                    Ok(connection)
+            tokio::select! {
+                biased;
+                () = slot.abandoned.notified() => {
+                    Err(ClientError::disconnected(&format!("{}:{}", address.0, address.1).into(), failover::REPLACED))
                 }
-                Err(error) => {
-                    let error = if self.reached.load(Ordering::Relaxed) { error } else { error.at_first_contact() };
-                    attempt.failures += 1;
-                    attempt.not_before =
-                        self.connector.clock.monotonic() + self.config.reconnect.after(attempt.failures);
-                    self.note_trouble(&name, &error);
-                    Err(error)
-                }
+                result = self.reconnect(&slot, &address, advertised) => result,
             }
         })
+    }
+
+    /// Opens the connection of a slot after its backoff, unless another caller does so first.
+    async fn reconnect(
+        &self,
+        slot: &ConnectionSlot,
+        address: &(String, u16, ConnectionKind),
+        advertised: Option<NodeId>,
+    ) -> Result<Arc<Connection>> {
+        let mut attempt = slot.attempt.lock().await;
+        if let Some(connection) = slot.open() {
+            return Ok(connection);
+        }
+        let rest = attempt.not_before.saturating_sub(self.connector.clock.monotonic());
+        if !rest.is_zero() {
+            self.connector.clock.sleep(rest).await;
+        }
+        let name: Arc<str> = format!("{}:{}", address.0, address.1).into();
+        let may_lack_login = slot.ready.read().as_ref().is_some_and(|last| last.may_lack_login());
+        let mut opened = self.open(address, &name, advertised).await;
+        if let (true, Ok(connection)) = (may_lack_login, &opened) {
+            opened = match connection.check_no_login().await {
+                Ok(()) => self.open(address, &name, advertised).await,
+                Err(error) => Err(error),
+            };
+        }
+        match opened {
+            Ok(connection) => {
+                self.reached.store(true, Ordering::Relaxed);
+                attempt.failures = 0;
+                self.troubles.passed(&name);
+                *slot.ready.write() = Some(connection.clone());
+                Ok(connection)
+            }
+            Err(error) => {
+                let error = if self.reached.load(Ordering::Relaxed) { error } else { error.at_first_contact() };
+                attempt.failures += 1;
+                attempt.not_before = self.connector.clock.monotonic() + self.config.reconnect.after(attempt.failures);
+                self.note_trouble(&name, &error);
+                Err(error)
+            }
+        }
     }
 
     /// Opens a connection, and logs early if it takes long.
@@ -403,32 +460,18 @@ impl Network {
     pub fn refresh<'a>(&'a self, wanted: MetadataScope<'a>, create: bool) -> BoxFuture<'a, Result<Arc<ClusterView>>> {
         Box::pin(async move {
             let _one = self.refreshing.lock().await;
-            let connection = self.any().await?;
-            let version = connection.version(ApiKey::Metadata)?;
-            let topics = match wanted {
-                // Version 0 requests all topics with an empty list; later versions with null.
-                MetadataScope::All if version == 0 => Some(Vec::new()),
-                MetadataScope::All => None,
-                MetadataScope::Topics(names) => Some(
-                    names
-                        .iter()
-                        .map(|name| MetadataRequestTopic { name: Some(Str::from(&**name)), ..Default::default() })
-                        .collect(),
-                ),
-            };
-            let request = MetadataRequest {
-                topics,
-                allow_auto_topic_creation: create || version < 4,
-                ..MetadataRequest::default()
-            };
-            let response = self.ask(&connection, &request, version).await?;
+            let (response, address) = self.look_up(|version| metadata_request(wanted, create, version)).await?;
             if response.error_code != ErrorCode::NONE {
                 return Err(ClientError::kafka(response.error_code, "Metadata"));
             }
-            self.doubted.lock().retain(|address| **address == **connection.address());
+            self.doubted.lock().retain(|doubted| **doubted == *address);
             let mut view = self.view.write();
+            if view.is_newer_than(&response) {
+                self.doubt_at(&address);
+            }
             *view = Arc::new(view.merged(&response, matches!(wanted, MetadataScope::All)));
             self.refreshed.store(self.connector.clock.monotonic().as_millis() as u64, Ordering::Relaxed);
+            self.watchdog.watch(&view, &self.connector);
             Ok(view.clone())
         })
     }
@@ -520,14 +563,7 @@ impl Network {
             if let Some(node) = self.coordinators.lock().get(group) {
                 return Ok(*node);
             }
-            let connection = self.any().await?;
-            let version = connection.version(ApiKey::FindCoordinator)?;
-            let request = if version >= 4 {
-                FindCoordinatorRequest { coordinator_keys: vec![group.into()], ..Default::default() }
-            } else {
-                FindCoordinatorRequest { key: group.into(), ..Default::default() }
-            };
-            let response = self.ask(&connection, &request, version).await?;
+            let (response, _) = self.look_up(|version| coordinator_request(GROUP_ID, group, version)).await?;
             let (code, message, node, host, port) = match response.coordinators.into_iter().next() {
                 Some(found) => (found.error_code, found.error_message, found.node_id, found.host, found.port),
                 None => (response.error_code, response.error_message, response.node_id, response.host, response.port),
@@ -559,14 +595,7 @@ impl Network {
     /// The errors of [`Network::coordinator`].
     pub fn transaction_coordinator<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<NodeId>> {
         Box::pin(async move {
-            let connection = self.any().await?;
-            let version = connection.version(ApiKey::FindCoordinator)?;
-            let request = match version {
-                4.. => FindCoordinatorRequest { coordinator_keys: vec![id.into()], ..Default::default() },
-                _ => FindCoordinatorRequest { key: id.into(), ..Default::default() },
-            };
-            let request = FindCoordinatorRequest { key_type: TRANSACTIONAL_ID, ..request };
-            let response = connection.call_at(&request, version, self.config.request_timeout).await?;
+            let (response, _) = self.look_up(|version| coordinator_request(TRANSACTIONAL_ID, id, version)).await?;
             let (code, message, node) = match response.coordinators.into_iter().next() {
                 Some(found) => (found.error_code, found.error_message, found.node_id),
                 None => (response.error_code, response.error_message, response.node_id),
@@ -588,11 +617,34 @@ impl Network {
 
     /// Closes all connections.
     pub fn close(&self) {
+        self.watchdog.stop();
         for slot in self.slots.lock().values() {
             if let Some(connection) = slot.ready.write().take() {
                 connection.close("the client was closed");
             }
         }
+    }
+}
+
+fn metadata_request(wanted: MetadataScope<'_>, create: bool, version: i16) -> MetadataRequest {
+    let topics = match wanted {
+        // Version 0 requests all topics with an empty list; later versions with null.
+        MetadataScope::All if version == 0 => Some(Vec::new()),
+        MetadataScope::All => None,
+        MetadataScope::Topics(names) => Some(
+            names
+                .iter()
+                .map(|name| MetadataRequestTopic { name: Some(Str::from(&**name)), ..Default::default() })
+                .collect(),
+        ),
+    };
+    MetadataRequest { topics, allow_auto_topic_creation: create || version < 4, ..MetadataRequest::default() }
+}
+
+fn coordinator_request(key_type: i8, key: &str, version: i16) -> FindCoordinatorRequest {
+    match version {
+        4.. => FindCoordinatorRequest { key_type, coordinator_keys: vec![key.into()], ..Default::default() },
+        _ => FindCoordinatorRequest { key_type, key: key.into(), ..Default::default() },
     }
 }
 

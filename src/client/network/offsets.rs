@@ -283,7 +283,10 @@ pub fn list_offsets_each<'a>(
                 let isolation_level = i8::from(read_committed && version >= 2);
                 let timeout_ms = network.config().request_timeout.as_millis() as i32;
                 let request = ListOffsetsRequest { replica_id: -1, isolation_level, topics, timeout_ms };
-                connection.call_at(&request, version, network.config().request_timeout).await
+                let response = connection.call_at(&request, version, network.config().request_timeout).await;
+                // A program that polls a replaced leader for new records sends nothing but these requests.
+                network.note_response(leader, false);
+                response
             };
             (names, result.await)
         });

@@ -265,6 +265,9 @@ impl Fetcher {
                 answers.insert((index, answer.partition_index), answer);
             }
         }
+        let has_records =
+            answers.values().filter_map(|answer| answer.records.as_ref()).any(|records| !records.is_empty());
+        self.network.note_response(node, has_records);
         for requested in requested {
             let topic = response.responses.iter().position(|topic| {
                 *topic.topic == *requested.name.topic

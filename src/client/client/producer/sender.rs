@@ -256,6 +256,7 @@ impl Sender {
             Ok(response) => {
                 self.note_leaders(response);
                 let mut results = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+                self.network.note_response(node, results.clone().all(|result| result.error_code.is_none()));
                 results.any(|result| result.error_code == ErrorCode::REQUEST_TIMED_OUT)
             }
         };

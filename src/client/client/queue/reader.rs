@@ -239,6 +239,7 @@ impl QueueInner {
                 }
             }
         }
+        self.network.note_response(node, has_records);
         self.state.lock().demand.answered(node, has_records);
         if has_records {
             self.arrived.notify_waiters();

@@ -1,0 +1,88 @@
+//! A client leaves a broker that has been replaced, and stays with one that is only slow.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_common::clock::{Clock, ManualClock};
+use strandline_config::ConfigScope;
+use strandline_connection::ClientError;
+use strandline_connection::testing::{FakeBroker, ScriptedResponse, connector, metadata, values, while_time_passes};
+use strandline_protocol::messages::api_versions::ApiVersionsRequest;
+use strandline_protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataResponseBroker};
+
+use crate::config::NetworkConfig;
+use crate::{ConnectionKind, MetadataScope, Network};
+
+const SOON: Duration = Duration::from_secs(5);
+
+/// Makes a broker report that broker 1 leads, or that broker 2 has replaced it.
+fn report(broker: &FakeBroker, is_replaced: bool) {
+    broker.on(move |request: MetadataRequest, _| {
+        let mut response = metadata(&request, 1);
+        response.brokers.push(MetadataResponseBroker { node_id: 2, host: "other".into(), port: 9092, rack: None });
+        let partition = &mut response.topics[0].partitions[0];
+        partition.replica_nodes = vec![1, 2];
+        if is_replaced {
+            partition.leader_id = 2;
+            partition.leader_epoch = 2;
+            response.brokers.remove(0);
+        }
+        ScriptedResponse::Reply(response)
+    });
+}
+
+/// Returns broker 1, and a network that has connected only to it.
+async fn connect(is_replaced: bool) -> (Arc<FakeBroker>, Arc<Network>, Arc<ManualClock>) {
+    let leader = FakeBroker::new(1);
+    let other = FakeBroker::new(1);
+    leader.join("other", &other);
+    report(&leader, false);
+    report(&other, is_replaced);
+
+    let (connector, clock) = connector(&leader);
+    let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
+    let network = Network::new(connector, config);
+    network.refresh(MetadataScope::All, false).await.unwrap();
+    (leader, network, clock)
+}
+
+#[tokio::test]
+async fn requests_and_connection_attempts_fail_once_their_broker_is_replaced() {
+    let (leader, network, clock) = connect(true).await;
+    leader.on(|_: HeartbeatRequest, _| ScriptedResponse::Silence);
+    leader.on(|_: ApiVersionsRequest, _| ScriptedResponse::Silence);
+
+    let request = HeartbeatRequest::default();
+    let both = async { tokio::join!(network.call(1, &request), network.connection_for(1, ConnectionKind::Fetch)) };
+    let (called, connected) = while_time_passes(&clock, both).await;
+    assert!(matches!(called, Err(ClientError::Disconnected { .. })));
+    assert!(matches!(connected, Err(ClientError::Disconnected { .. })));
+    assert!(clock.monotonic() < SOON);
+    assert_eq!(network.view().leader("t", 0), Some((2, 2)));
+}
+
+#[tokio::test]
+async fn a_slow_broker_keeps_its_requests() {
+    let (leader, network, clock) = connect(false).await;
+    leader.on(|_: HeartbeatRequest, _| ScriptedResponse::Later(4 * SOON, HeartbeatResponse::default()));
+    while_time_passes(&clock, network.call(1, &HeartbeatRequest::default())).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_responsive_leader_is_checked_only_if_it_makes_no_progress() {
+    let (_leader, network, clock) = connect(true).await;
+    for (made_progress, expected) in [(true, (1, 1)), (false, (2, 2))] {
+        network.note_response(1, made_progress);
+        while_time_passes(&clock, clock.sleep(SOON)).await;
+        assert_eq!(network.view().leader("t", 0), Some(expected));
+    }
+}
+
+#[tokio::test]
+async fn an_unanswered_metadata_request_also_goes_to_another_broker() {
+    let (leader, network, clock) = connect(false).await;
+    leader.on(|_: MetadataRequest, _| ScriptedResponse::Silence);
+    while_time_passes(&clock, network.refresh(MetadataScope::All, false)).await.unwrap();
+    assert!(clock.monotonic() < SOON);
+}

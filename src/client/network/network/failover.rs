@@ -1,0 +1,211 @@
+//! Detects that a broker has been replaced, without waiting for a request timeout.
+//!
+//! A leader that is unplugged, frozen or cut off from its cluster cannot announce its successor. So every [`INTERVAL`], the
+//! watchdog asks another broker for metadata if some broker is suspect:
+//!
+//! | suspect | meaning |
+//! |---|---|
+//! | silent | it owes a response, or a connection to it is still being opened |
+//! | idle | it responded, but returned no records and acknowledged none ([`Network::note_response`]) |
+//!
+//! Only higher leader epochs are taken from the answer. If the suspect is missing from the answer and leads nothing, its
+//! connections are closed, so that its pending requests are retried elsewhere. A broker that is merely slow keeps them.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::NodeId;
+use strandline_connection::{Connector, Result};
+use strandline_protocol::ApiKey;
+use strandline_protocol::messages::metadata::MetadataResponse;
+use tokio::task::JoinHandle;
+
+use super::{ConnectionSlot, MetadataScope, Network, metadata_request};
+use crate::metadata::ClusterView;
+
+/// The time between two checks, which is also the timeout of a check.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// How long a broker may owe a response before it counts as silent.
+const SILENCE: Duration = Duration::from_secs(1);
+/// The first version of Metadata with leader epochs.
+const LEADER_EPOCHS: i16 = 7;
+/// Why the requests to a replaced broker fail.
+pub(super) const REPLACED: &str = "the broker made no progress, and the cluster has fenced it";
+
+/// The state of a network's watchdog. Its task starts once the cluster has several brokers.
+#[derive(Debug)]
+pub(super) struct FailoverWatchdog {
+    network: Weak<Network>,
+    task: Mutex<Option<JoinHandle<()>>>,
+    /// The broker at each address, including brokers that have left the metadata.
+    nodes: Mutex<HashMap<(String, u16), NodeId>>,
+    /// The brokers that have responded since the last check, and whether any response made progress.
+    progress: Mutex<HashMap<NodeId, bool>>,
+}
+
+impl FailoverWatchdog {
+    pub(super) fn new(network: Weak<Network>) -> FailoverWatchdog {
+        FailoverWatchdog { network, task: Mutex::default(), nodes: Mutex::default(), progress: Mutex::default() }
+    }
+
+    /// Watches the brokers in `view`.
+    pub(super) fn watch(&self, view: &ClusterView, connector: &Connector) {
+        self.remember_addresses(view);
+        if view.brokers.len() > 1 {
+            self.task.lock().get_or_insert_with(|| connector.spawn(run(self.network.clone(), connector.clock.clone())));
+        }
+    }
+
+    pub(super) fn stop(&self) {
+        if let Some(task) = self.task.lock().take() {
+            task.abort();
+        }
+    }
+
+    fn remember_addresses(&self, view: &ClusterView) {
+        self.nodes.lock().extend(view.brokers.values().map(|broker| ((broker.host.clone(), broker.port), broker.id)));
+    }
+}
+
+impl Drop for FailoverWatchdog {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+async fn run(network: Weak<Network>, clock: SharedClock) {
+    clock.sleep(INTERVAL).await;
+    // A random start spreads the checks of many clients over the brokers.
+    let mut round = usize::from(rand::random::<u16>());
+    while let Some(network) = network.upgrade() {
+        round += 1;
+        let mut next_check = clock.sleep(INTERVAL);
+        tokio::select! {
+            () = network.check_suspects(round) => {}
+            () = &mut next_check => continue,
+        }
+        drop(network);
+        next_check.await;
+    }
+}
+
+impl Network {
+    /// Records a leader's response, and whether it returned or acknowledged records. If a leader makes no progress for a
+    /// few seconds, another broker is asked whether it still leads.
+    pub fn note_response(&self, node: NodeId, made_progress: bool) {
+        *self.watchdog.progress.lock().entry(node).or_default() |= made_progress;
+    }
+
+    async fn check_suspects(&self, round: usize) {
+        let view = self.view();
+        self.watchdog.remember_addresses(&view);
+        let progress = std::mem::take(&mut *self.watchdog.progress.lock());
+        // A quota explains the lack of progress.
+        if self.connector.clock.monotonic() < self.muted_until() {
+            return;
+        }
+
+        let silent_slots = self.broker_slots().into_iter().filter(|(_, slot)| slot.is_silent());
+        let silent: BTreeSet<NodeId> = silent_slots.map(|(node, _)| node).collect();
+        let mut suspects = silent.clone();
+        suspects.extend(progress.into_iter().filter(|(_, made_progress)| !made_progress).map(|(node, _)| node));
+
+        let witnesses = choose_witnesses(&view, &suspects, &silent, round);
+        join_all(witnesses.into_iter().map(|witness| self.consult(witness, &suspects))).await;
+    }
+
+    /// Adopts the newer leaders that `witness` knows, and abandons the suspects that have been replaced.
+    async fn consult(&self, witness: NodeId, suspects: &BTreeSet<NodeId>) {
+        let response = match self.metadata_from(witness).await {
+            Ok(Some(response)) => response,
+            Ok(None) => return,
+            Err(error) => {
+                tracing::debug!(node = witness, %error, "could not check for new leaders");
+                return;
+            }
+        };
+
+        let mut view = self.view.write();
+        let mut newer = view.with_newer_leaders(&response);
+        let mut replaced = suspects.clone();
+        replaced.retain(|node| response.brokers.iter().all(|broker| broker.node_id != *node));
+        replaced.retain(|node| newer.led_by(*node).next().is_none());
+        newer.brokers.retain(|node, _| !replaced.contains(node));
+        *view = Arc::new(newer);
+        drop(view);
+
+        for (node, slot) in self.broker_slots().into_iter().filter(|(node, _)| replaced.contains(node)) {
+            tracing::info!("closing a connection to broker {node}: {REPLACED}");
+            slot.abandon();
+        }
+    }
+
+    /// Requests the metadata of the known topics. Returns `None` if the broker's answer cannot be compared with the view.
+    async fn metadata_from(&self, node: NodeId) -> Result<Option<MetadataResponse>> {
+        let connection = self.connection(node).await?;
+        let version = connection.version(ApiKey::Metadata)?;
+        if version < LEADER_EPOCHS {
+            return Ok(None);
+        }
+
+        let topics: Vec<Arc<str>> = self.view().topics.keys().cloned().collect();
+        let request = metadata_request(MetadataScope::Topics(&topics), false, version);
+        let response = connection.call_at(&request, version, self.config.request_timeout).await?;
+        Ok(response.error_code.is_none().then_some(response))
+    }
+
+    /// Returns the connection slots whose broker is known.
+    fn broker_slots(&self) -> Vec<(NodeId, Arc<ConnectionSlot>)> {
+        let slots = self.slots.lock().clone();
+        let nodes = self.watchdog.nodes.lock();
+        slots.into_iter().filter_map(|((host, port, _), slot)| Some((*nodes.get(&(host, port))?, slot))).collect()
+    }
+}
+
+impl ConnectionSlot {
+    fn is_silent(&self) -> bool {
+        let is_connecting = self.attempt.try_lock().is_err();
+        let connection = self.ready.read().clone().filter(|connection| !connection.is_closed());
+        is_connecting || connection.is_some_and(|connection| !connection.is_responsive(SILENCE))
+    }
+
+    fn abandon(&self) {
+        self.abandoned.notify_waiters();
+        if let Some(connection) = self.ready.write().take() {
+            connection.close(REPLACED);
+        }
+    }
+}
+
+/// Returns at most two brokers to ask, so that each suspect is checked by a broker other than itself. Successive rounds
+/// choose different brokers, because a witness can be cut off too.
+fn choose_witnesses(
+    view: &ClusterView,
+    suspects: &BTreeSet<NodeId>,
+    silent: &BTreeSet<NodeId>,
+    round: usize,
+) -> Vec<NodeId> {
+    let mut witnesses = Vec::new();
+    for suspect in suspects {
+        if witnesses.iter().any(|witness| witness != suspect) {
+            continue;
+        }
+
+        // Asking only an idle leader's followers keeps an idle consumer from connecting to every broker.
+        let mut candidates: BTreeSet<NodeId> = if silent.contains(suspect) {
+            view.brokers.keys().copied().collect()
+        } else {
+            view.led_by(*suspect).flat_map(|partition| partition.replicas.iter().copied()).collect()
+        };
+        candidates.retain(|node| node != suspect && view.brokers.contains_key(node));
+        if !candidates.is_subset(silent) {
+            candidates.retain(|node| !silent.contains(node));
+        }
+        witnesses.extend(candidates.iter().nth(round % candidates.len().max(1)).copied());
+    }
+    witnesses
+}
