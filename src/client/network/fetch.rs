@@ -126,7 +126,8 @@ impl FetchBatches {
         };
         let answer = response.responses.into_iter().flat_map(|topic| topic.partitions).next();
         let answer = answer.ok_or_else(|| refused(ErrorCode::UNKNOWN_SERVER_ERROR))?;
-        network.note_response(leader, answer.records.as_ref().is_some_and(|records| !records.is_empty()));
+        // A replaced leader still returns its old records, so repeated scans of them are not progress.
+        network.note_response(leader, false);
         if answer.error_code != ErrorCode::NONE {
             return Err(refused(answer.error_code));
         }

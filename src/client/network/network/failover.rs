@@ -6,7 +6,7 @@
 //! | suspect | meaning |
 //! |---|---|
 //! | silent | it owes a response, or a connection to it is still being opened |
-//! | idle | it responded, but returned no records and acknowledged none ([`Network::note_response`]) |
+//! | idle | it responded, but returned no new records and acknowledged none ([`Network::note_response`]) |
 //!
 //! Only higher leader epochs are taken from the answer. If the suspect is missing from the answer and leads nothing, its
 //! connections are closed, so that its pending requests are retried elsewhere. A broker that is merely slow keeps them.
@@ -94,8 +94,8 @@ async fn run(network: Weak<Network>, clock: SharedClock) {
 }
 
 impl Network {
-    /// Records a leader's response, and whether it returned or acknowledged records. If a leader makes no progress for a
-    /// few seconds, another broker is asked whether it still leads.
+    /// Records a leader's response, and whether it returned or acknowledged new records. If a leader makes no progress
+    /// for a few seconds, another broker is asked whether it still leads.
     pub fn note_response(&self, node: NodeId, made_progress: bool) {
         *self.watchdog.progress.lock().entry(node).or_default() |= made_progress;
     }
