@@ -192,6 +192,8 @@ metrics! {
         "1 if /readyz returns 200.";
     Problem Gauge "strandline_node_problem" [cause]
         "1 while the node has the problem named in the cause label, otherwise 0.";
+    ClockSkew Gauge "strandline_clock_skew_seconds" []
+        "How far the broker's clock is ahead of the cluster's median clock. Negative if it is behind, and 0 if it has no peers.";
     QuorumContactAge Gauge "strandline_quorum_contact_age_seconds" []
         "Time since last contact with the active controller. On the active controller, time since last contact with a majority of voters.";
     MetadataAge Gauge "strandline_metadata_age_seconds" []

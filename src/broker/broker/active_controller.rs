@@ -32,6 +32,7 @@ use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType, plan};
 use tokio::sync::Notify;
 
 use super::Connection;
+use super::clock_skew::ClusterClocks;
 use super::metadata::ClusterMetadata;
 use super::node::Node;
 use super::peers::broker_channel::InterBrokerChannel;
@@ -67,6 +68,7 @@ pub(super) struct ActiveController {
     deadline: Notify,
     /// Where the logs of partitions without a leader end. Lock this after the image, never before it.
     pub(super) log_ends: Arc<Mutex<LogEnds>>,
+    pub(super) clocks: Mutex<ClusterClocks>,
 }
 
 /// Starts the task that monitors the brokers whenever this node is the active controller.
@@ -101,6 +103,7 @@ impl ActiveController {
             sessions: Mutex::default(),
             deadline: Notify::new(),
             log_ends: Arc::default(),
+            clocks: Mutex::default(),
         }
     }
 

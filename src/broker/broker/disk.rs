@@ -14,27 +14,28 @@
 //! returns an error ([`WatchedFs`](strandline_log::fs::watched::WatchedFs)).
 //!
 //! A disk that hangs returns no error. So a broker that has others regularly syncs a small file ([`DiskProbe`]), unless the
-//! disk is visibly taking its records. It asks to be fenced while that sync takes too long (`lifecycle`).
+//! disk is visibly taking its records. It asks to be fenced while that sync or an append takes too long (`lifecycle`).
 
 use std::io::{self, IoSlice};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use strandline_config::{ConfigValues, broker as key};
 use strandline_log::disk_space::{DiskReserve, DiskSpace};
 use strandline_log::fs::watched::WatchedFs;
 use strandline_log::fs::{OpenMode, SharedFs};
+use strandline_replica::ReplicaManager;
 use tokio::sync::watch;
 
 use super::Broker;
 use super::lifecycle::BrokerLifecycle;
-use super::metadata::ClusterMetadata;
+use super::node::Node;
 use super::partitions::LocalPartitions;
 
 /// The file that the probe writes. Its content means nothing.
 const PROBE: &str = ".disk-probe";
+/// After this time in one write, the disk counts as hanging.
+pub(super) const HANGING: Duration = Duration::from_secs(10);
 /// The pause between two probes.
 const BETWEEN_PROBES: Duration = Duration::from_secs(5);
 /// The pause between two measurements of the free space.
@@ -79,45 +80,54 @@ pub(super) async fn watch_room(
     }
 }
 
-/// Finds out whether the disk hangs, also while nothing else is written.
-#[derive(Debug, Default)]
+/// Measures the disk's latency while nothing else is written.
+#[derive(Debug, Clone)]
 pub(super) struct DiskProbe {
-    /// When the write that is in progress began, on the socket clock.
-    began: Mutex<Option<Duration>>,
+    partitions: Arc<LocalPartitions>,
+    fs: SharedFs,
 }
 
 impl DiskProbe {
-    /// Returns when the write that is in progress began.
-    pub(super) fn began(&self) -> Option<Duration> {
-        *self.began.lock()
+    pub(super) fn new(partitions: Arc<LocalPartitions>, fs: SharedFs) -> DiskProbe {
+        DiskProbe { partitions, fs }
     }
 
-    /// Probes the log dir `root` until the broker stops, whenever another broker could take over its partitions.
-    pub(super) async fn run(self: Arc<Self>, metadata: Arc<ClusterMetadata>, fs: SharedFs, root: PathBuf) {
-        let node = &metadata.node;
+    /// Probes the log dir until the broker stops, whenever another broker could take over its partitions.
+    pub(super) async fn run(self) {
+        let LocalPartitions { node, metadata, .. } = &*self.partitions;
         loop {
-            let progress = fs.progress();
+            let progress = self.fs.progress();
             tokio::select! {
                 () = node.socket_clock.sleep(BETWEEN_PROBES) => {}
                 () = node.shutdown.begun() => return,
             }
             // A sync empties the drive's cache. Under a load of 150 MB/s, appends would wait up to a second for that.
-            let is_working = fs.progress() != progress;
-            if is_working || metadata.read(|image| image.live_brokers().all(|broker| broker.id == node.id)) {
-                continue;
+            let is_working = self.fs.progress() != progress;
+            if !is_working && metadata.read(|image| image.live_brokers().any(|broker| broker.id != node.id)) {
+                self.probe().await;
             }
-            let (fs, path) = (fs.clone(), root.join(PROBE));
-            let write = move || -> io::Result<()> {
-                let file = fs.open(&path, OpenMode::Create)?;
-                file.write_at(0, &mut [IoSlice::new(b"\n")])?;
-                file.sync()
-            };
-            *self.began.lock() = Some(node.socket_clock.monotonic());
-            // An error is an answer too. The writes of records decide whether the disk has failed.
-            let _ = node.shutdown.blocking(write).await;
-            *self.began.lock() = None;
         }
     }
+
+    /// Writes and syncs the probe's file once.
+    pub(super) async fn probe(&self) {
+        let fs = self.fs.clone();
+        let replicas = self.partitions.replicas.clone();
+        let path = replicas.root().join(PROBE);
+        let write = move || -> io::Result<()> {
+            let file = fs.open(&path, OpenMode::Create)?;
+            file.write_at(0, &mut [IoSlice::new(b"\n")])?;
+            file.sync()
+        };
+        // An error is an answer too. The writes of records decide whether the disk has failed.
+        let _ = self.partitions.node.shutdown.blocking(move || replicas.time_write(write)).await;
+    }
+}
+
+/// Returns whether an append or a probe has been waiting for the disk for [`HANGING`].
+pub(super) fn has_hung_write(node: &Node, replicas: &ReplicaManager) -> bool {
+    // With a data dir in an object store, the append may be waiting for the network.
+    node.bucket.is_none() && replicas.longest_pending_write() >= HANGING
 }
 
 /// The description of the last write or read that failed.

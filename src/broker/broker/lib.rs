@@ -19,6 +19,7 @@
 //! | `SchemaRegistry` | has the schemas of the cluster, in the topic `_schemas` | `schemas/` |
 //! | [`TableService`] | writes topics as Iceberg tables; another crate provides it | `tables` |
 //! | `Lifecycle` | joins the cluster, stays in it and leaves it | `lifecycle` |
+//! | `LeaderLease` | knows when this broker may have been replaced as a leader | `leadership/` |
 //! | `Health` | knows what this node can do now, for `/readyz`, the metrics and clients | `health/` |
 //! | `ActiveController` | has the duties of the active controller, such as fencing brokers that are gone | `active_controller` |
 //!
@@ -30,6 +31,7 @@
 
 mod access;
 mod active_controller;
+mod clock_skew;
 mod coalescing;
 mod connection;
 #[doc(hidden)]
@@ -40,6 +42,7 @@ mod fetching;
 #[doc(hidden)]
 pub mod handlers;
 mod health;
+mod leadership;
 mod lifecycle;
 mod metadata;
 mod metrics;
@@ -81,7 +84,7 @@ use strandline_security::{SetupError, nodes};
 use access::AccessControl;
 use active_controller::ActiveController;
 use coordinators::Coordinators;
-use disk::DiskFailures;
+use disk::{DiskFailures, DiskProbe};
 use fetching::fetch_session::FetchSessions;
 use fetching::follower_sessions::FollowerSessions;
 use health::HealthMonitor;
@@ -139,6 +142,8 @@ pub struct Broker {
     /// How far groups were behind when the metrics were last read.
     lags: tokio::sync::Mutex<Arc<GroupLags>>,
     disk_failures: DiskFailures,
+    /// `None` if the data dir is temporary or in an object store.
+    disk_probe: Option<DiskProbe>,
     request_faults: RequestFaults,
     request_log: RequestLog,
     release: AdvertisedRelease,

@@ -31,8 +31,10 @@ use strandline_security::nodes;
 use tokio::sync::Notify;
 
 use super::Broker;
-use super::disk::DiskProbe;
+use super::clock_skew::ClockReading;
+use super::disk::{self, HANGING};
 use super::health;
+use super::leadership::Referrals;
 use super::metadata::ClusterMetadata;
 use super::node::Node;
 use super::partitions::LocalPartitions;
@@ -49,8 +51,6 @@ const RECOVERING: Duration = Duration::from_millis(200);
 const ELECTION: Duration = Duration::from_millis(1500);
 /// How long a stopping broker waits until others lead its partitions.
 const LEAVING: Duration = Duration::from_secs(10);
-/// After this time in one write of the metadata log or of the probe, the disk counts as hanging.
-const HANGING: Duration = Duration::from_secs(10);
 
 /// The registration of this start of the broker.
 #[derive(Debug)]
@@ -70,7 +70,6 @@ pub(super) struct BrokerLifecycle {
     recovers: AtomicBool,
     /// The write that the metadata log waited for at the last heartbeat, and when a heartbeat first saw it.
     awaited_write: Mutex<Option<(u64, Duration)>>,
-    pub(super) probe: Arc<DiskProbe>,
 }
 
 impl Broker {
@@ -109,7 +108,6 @@ impl BrokerLifecycle {
             is_full: AtomicBool::new(partitions.room.was_full()),
             recovers: AtomicBool::new(false),
             awaited_write: Mutex::default(),
-            probe: Arc::default(),
         }
     }
 
@@ -243,14 +241,24 @@ impl BrokerLifecycle {
             want_shut_down,
             reports_log_ends: true,
             log_ends: if knows_itself { self.log_ends() } else { Vec::new() },
+            time_ms: self.node.socket_clock.now(),
             ..Default::default()
         };
+        if request.want_fence {
+            self.node.lease.revoke();
+        }
+        let sent_at = self.node.socket_clock.monotonic();
         let refused = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
         let response = self.to_controller.ask(&request, refused).await;
         match response {
             Ok(response) => match response.error_code {
-                ErrorCode::NONE => Ok(response),
+                ErrorCode::NONE => {
+                    self.update_lease(&response, sent_at);
+                    self.update_cluster_time(&response);
+                    Ok(response)
+                }
                 ErrorCode::STALE_BROKER_EPOCH | ErrorCode::BROKER_ID_NOT_REGISTERED if !want_shut_down => {
+                    self.node.lease.revoke();
                     tracing::warn!(
                         code = %response.error_code,
                         "the controller does not recognize this registration: registering again"
@@ -261,6 +269,34 @@ impl BrokerLifecycle {
                 code => Err(ApiError::new(code, format!("a heartbeat was rejected: {code}"))),
             },
             Err(code) => Err(ApiError::new(code, "no controller responded to a heartbeat")),
+        }
+    }
+
+    fn update_lease(&self, response: &BrokerHeartbeatResponse, sent_at: Duration) {
+        // After a controlled shutdown, the metadata already names the new leaders.
+        if response.should_shut_down {
+            return;
+        }
+        if response.is_fenced {
+            return self.node.lease.revoke();
+        }
+
+        // A broker can be unfenced before it learns which partitions it lost, so stale metadata shortens the lease.
+        let session_timeout_ms = self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS);
+        let session_timeout = Duration::from_millis(u64::try_from(session_timeout_ms).unwrap_or(0));
+        let remaining = session_timeout.saturating_sub(self.metadata.controller.contact().metadata_age);
+        self.node.lease.renew(sent_at + remaining);
+        if self.node.has_lease() {
+            *self.node.referrals.lock() = Referrals::default();
+        }
+    }
+
+    fn update_cluster_time(&self, response: &BrokerHeartbeatResponse) {
+        let reading = ClockReading::new(response.cluster_time_ms, self.node.socket_clock.monotonic());
+        // The last reading stays in use while the peers are down, or a new controller has not heard from them.
+        let has_peers = self.metadata.read(|image| image.brokers().any(|broker| broker.id != self.node.id));
+        if reading.is_some() || !has_peers {
+            *self.node.cluster_time.lock() = reading;
         }
     }
 
@@ -286,11 +322,12 @@ impl BrokerLifecycle {
     fn disk_hangs(&self) -> bool {
         let now = self.node.socket_clock.monotonic();
         let write = self.metadata.controller.awaited_write();
+        let has_others = self.metadata.read(|image| image.live_brokers().any(|broker| broker.id != self.node.id));
         let mut awaited = self.awaited_write.lock();
         *awaited = write.map(|write| awaited.filter(|(known, _)| *known == write).unwrap_or((write, now)));
         let is_late = |since: Duration| now.saturating_sub(since) >= HANGING;
         let hangs = awaited.is_some_and(|(_, since)| is_late(since)) && !self.metadata.is_active_controller()
-            || self.probe.began().is_some_and(is_late);
+            || has_others && disk::has_hung_write(&self.node, &self.replicas);
         if !self.node.disk_hangs.swap(hangs, Ordering::Relaxed) && hangs {
             let seconds = HANGING.as_secs();
             tracing::error!("a disk write has not completed after {seconds} s: this broker is fenced until it does");

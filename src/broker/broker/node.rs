@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use strandline_bucket::Bucket;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Uuid};
@@ -17,6 +18,8 @@ use strandline_metrics::Metrics;
 use strandline_protocol::Str;
 use tokio::sync::watch;
 
+use super::clock_skew::ClockReading;
+use super::leadership::{LeaderLease, Referrals};
 use super::{Listener, TableProvider};
 
 /// This node of the cluster.
@@ -36,6 +39,10 @@ pub struct Node {
     pub(super) epoch: AtomicI64,
     /// Whether the disk hung at the last heartbeat.
     pub(super) disk_hangs: AtomicBool,
+    pub(super) lease: LeaderLease,
+    pub(super) referrals: Mutex<Referrals>,
+    /// The median time of the cluster's nodes, from the last heartbeat that returned one.
+    pub(super) cluster_time: Mutex<Option<ClockReading>>,
     /// The endpoints of this broker, once it has joined.
     pub(super) endpoints: OnceLock<Vec<BrokerEndpoint>>,
     /// The listener for connections between brokers.
@@ -75,6 +82,17 @@ impl Node {
     /// Returns the epoch of this broker's registration; -1 before it is registered.
     pub(super) fn epoch(&self) -> i64 {
         self.epoch.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the controller cannot have replaced this broker as a leader.
+    pub(super) fn has_lease(&self) -> bool {
+        self.lease.is_valid(self.socket_clock.monotonic())
+    }
+
+    /// Returns how far this node's clock is ahead of the cluster's, in milliseconds; 0 if unknown.
+    pub(super) fn clock_skew_ms(&self) -> i64 {
+        let clock = &self.socket_clock;
+        self.cluster_time.lock().map_or(0, |reading| clock.now().saturating_sub(reading.at(clock.monotonic())))
     }
 
     /// Returns whether clients use a listener: not only other nodes, for which there may be a listener of their own.

@@ -31,11 +31,13 @@ use tokio::sync::watch;
 use super::access::AccessControl;
 use super::access::authorizer::Authorizer;
 use super::active_controller::ActiveController;
+use super::clock_skew::MAX_SKEW_MS;
 use super::coordinators::Coordinators;
 use super::disk::DiskFailures;
 use super::fetching::fetch_session::FetchSessions;
 use super::fetching::follower_sessions::FollowerSessions;
 use super::health::HealthMonitor;
+use super::leadership::LeaderLease;
 use super::lifecycle::BrokerLifecycle;
 use super::metadata::ClusterMetadata;
 use super::partitions::{LocalPartitions, background, replication};
@@ -235,6 +237,9 @@ impl Broker {
                 rack: values.get(key::BROKER_RACK).map(Str::from),
                 epoch: AtomicI64::new(-1),
                 disk_hangs: false.into(),
+                lease: LeaderLease::new(node_id),
+                referrals: Default::default(),
+                cluster_time: Default::default(),
                 endpoints: OnceLock::new(),
                 inter_broker,
                 properties,
@@ -262,6 +267,11 @@ impl Broker {
             };
             let replicas = Arc::new(opening.await?);
             replicas.follow_rounds();
+            replicas.set_clock_check({
+                let metadata = metadata.clone();
+                // A broker learns its peers' time when it joins them.
+                move || (alone || metadata.has_joined()) && metadata.node.clock_skew_ms() <= MAX_SKEW_MS
+            });
             let for_segments =
                 object_store.clone().filter(|_| node.properties.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE));
             if for_segments.is_none() {
@@ -309,6 +319,7 @@ impl Broker {
                     access,
                     active_controller: Arc::new(ActiveController::new(metadata.clone(), other_brokers.clone())),
                     health: Arc::new(HealthMonitor::new(partitions.clone())),
+                    disk_probe: has_file.then(|| disk::DiskProbe::new(partitions.clone(), unwatched)),
                     lifecycle: Arc::new(BrokerLifecycle::new(&partitions, to_controller.clone())),
                     node,
                     metadata,
@@ -343,13 +354,8 @@ impl Broker {
             let failures = broker.disk_failures.clone();
             broker.node.shutdown.spawn(disk::watch_room(broker.partitions.clone(), broker.lifecycle.clone(), failures));
             broker.node.shutdown.spawn(broker.health.clone().watch());
-            if has_file && !alone {
-                let root = broker.partitions.replicas.root().to_owned();
-                broker.node.shutdown.spawn(broker.lifecycle.probe.clone().run(
-                    broker.metadata.clone(),
-                    unwatched,
-                    root,
-                ));
+            if let Some(probe) = broker.disk_probe.clone().filter(|_| !alone) {
+                broker.node.shutdown.spawn(probe.run());
             }
             tiered::start(&broker.partitions);
             if let Some(tables) = &broker.tables {

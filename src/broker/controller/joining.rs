@@ -232,7 +232,8 @@ impl Controller {
                 voters,
                 log_end_offset,
                 term: leadership.epoch,
-                has_entries: !core.store.journal.lock().is_pristine(),
+                // A hung write holds the journal lock, so only a node that has applied nothing takes it.
+                has_entries: log_end_offset > 0 || !core.store.journal.lock().is_pristine(),
                 ..QuorumHelloResponse::default()
             };
             if let Some(leader) = leader {

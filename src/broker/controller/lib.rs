@@ -69,7 +69,7 @@ use openraft::Config;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::raft::ClientWriteResponse;
 use parking_lot::{Mutex, RwLock};
-use strandline_common::blocking::in_place;
+use strandline_common::blocking::{DiskMutex, in_place};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Offset, Uuid};
 use strandline_common::os::host_name;
@@ -200,7 +200,7 @@ impl Controller {
             let store = Arc::new(SharedMetadataLog {
                 fs: dir.handles().fs().clone(),
                 dir: journal.folder(),
-                journal: Mutex::new(journal),
+                journal: DiskMutex::new(journal),
                 clock,
                 durable,
                 tasks: tasks.clone(),

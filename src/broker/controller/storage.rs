@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError};
 use parking_lot::Mutex;
+use strandline_common::blocking::DiskMutex;
 use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
 use strandline_log::fs::{Durability, SharedFs};
@@ -28,7 +29,7 @@ const SENT_AT_ONCE: usize = 1 << 20;
 /// The journal, shared by openraft's log storage and state machine.
 #[derive(Debug)]
 pub(super) struct SharedMetadataLog {
-    pub(super) journal: Mutex<MetadataLog>,
+    pub(super) journal: DiskMutex<MetadataLog>,
     pub(super) fs: SharedFs,
     /// The log's folder.
     pub(super) dir: PathBuf,

@@ -258,5 +258,14 @@ impl RecoveryReport {
 
 /// Returns the error message for a timestamp that is out of range.
 pub(crate) fn timestamp_text(timestamp: Timestamp, from: Timestamp, to: Timestamp) -> String {
-    format!("timestamp {timestamp} is out of range: it must be within [{from}, {to}]")
+    let (side, limit, key) = if timestamp > to {
+        ("later", to, "message.timestamp.after.max.ms")
+    } else {
+        ("earlier", from, "message.timestamp.before.max.ms")
+    };
+    let seconds = timestamp.abs_diff(limit).div_ceil(1000);
+    format!(
+        "timestamp {timestamp} is out of range: it is {seconds} s {side} than the broker's clock allows. Check the clocks \
+         of the producer and the broker, or raise the topic's {key}"
+    )
 }

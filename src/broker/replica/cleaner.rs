@@ -82,8 +82,21 @@ impl ReplicaManager {
         self.cleaner.limit.get_or_init(|| RemovalLimit(limit));
     }
 
+    /// Suspends time-based retention, compaction and producer expiry whenever `is_trusted` returns `false`. Only the first
+    /// call counts.
+    pub fn set_clock_check(&self, is_trusted: impl Fn() -> bool + Send + Sync + 'static) {
+        self.shared_state.clock_check.get_or_init(|| Box::new(is_trusted));
+    }
+
+    pub(super) fn trusts_clock(&self) -> bool {
+        self.shared_state.clock_check.get().is_none_or(|is_trusted| is_trusted())
+    }
+
     /// Returns the offset below which records of a partition may be compacted, or deleted by their age.
     pub fn removable(&self, partition: &Partition) -> Offset {
+        if !self.trusts_clock() {
+            return 0;
+        }
         self.cleaner.limit.get().map_or(Offset::MAX, |RemovalLimit(limit)| limit(partition))
     }
 

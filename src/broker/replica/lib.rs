@@ -10,7 +10,7 @@
 //! | how a follower fetches | `fetcher`, with the plan of `session`, over a `link`; `lost` if that breaks |
 //! | how replication is throttled | `throttle`, with its `quota`s |
 //! | how logs are compacted, and files unlinked | `cleaner`, `trash` |
-//! | what happens if an append takes long | `stalls` |
+//! | what happens if an append takes long | `stalls`, and `disk_latency` for when a disk counts as slow |
 //! | what changes while a disk is full | `full_disk` |
 //! | what waits for a log dir in an object store | `stored` |
 //! | the state of all logs at one moment, for a copy | `cut` |
@@ -20,6 +20,7 @@
 
 mod cleaner;
 mod coalescing;
+mod disk_latency;
 mod error;
 mod fetcher;
 mod following;

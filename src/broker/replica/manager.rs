@@ -338,7 +338,9 @@ impl ReplicaManager {
                 saved_start: saved_starts.get(partition.id()).copied().unwrap_or(0),
             };
             let removed = partition.with_log(|log| {
-                log.expire_producers(now);
+                if self.trusts_clock() {
+                    log.expire_producers(now);
+                }
                 let delay = log.config().file_delete_delay_ms;
                 let retention_ms = log.config().retention_ms.unwrap_or(-1);
                 let is_tiered = log.config().tiered.is_some();

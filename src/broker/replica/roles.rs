@@ -192,6 +192,21 @@ impl ReplicaManager {
         Vec::from_iter(self.fetchers.response_delays(now))
     }
 
+    /// Runs a small write whose duration counts towards the disk's latency, like that of an append.
+    pub fn time_write<T>(&self, write: impl FnOnce() -> T) -> T {
+        self.shared_state.stalls.time_write(write).0
+    }
+
+    /// Returns the age of the oldest write in progress.
+    pub fn longest_pending_write(&self) -> Duration {
+        self.shared_state.stalls.longest_pending_write()
+    }
+
+    /// Returns the mean duration of the recent slow writes, if the disk is slow.
+    pub fn slow_write_time(&self) -> Option<Duration> {
+        self.shared_state.stalls.slow_write_time()
+    }
+
     /// As [`ReplicaManager::start_fetchers`], with links to the leaders that need not be connections.
     pub(super) fn start_fetchers_over(&self, rules: FetcherConfig) {
         self.fetchers.start(rules);

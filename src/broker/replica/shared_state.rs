@@ -29,6 +29,9 @@ pub type IsrEligibility = Arc<dyn Fn(NodeId, i64) -> bool + Send + Sync>;
 pub(super) type TruncationHook =
     Box<dyn Fn(&TopicPartition, Offset, &mut dyn FnMut() -> Option<Offset>) -> Result<(), StorageError> + Send + Sync>;
 
+/// Returns whether the wall clock may be used to expire data.
+pub(super) type ClockCheck = Box<dyn Fn() -> bool + Send + Sync>;
+
 /// An ISR that a leader requests from the controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IsrRequest {
@@ -54,6 +57,7 @@ pub(super) struct SharedState {
     isr_requests: mpsc::UnboundedSender<IsrRequest>,
     isr_receiver: Mutex<Option<mpsc::UnboundedReceiver<IsrRequest>>>,
     cutting: OnceLock<TruncationHook>,
+    pub(super) clock_check: OnceLock<ClockCheck>,
     pub(super) metrics: Metrics,
     pub(super) disks: DiskStatus,
     /// The file system, if the log dir is in an object store.
@@ -75,6 +79,7 @@ impl SharedState {
             isr_requests,
             isr_receiver: Mutex::new(Some(isr_receiver)),
             cutting: OnceLock::new(),
+            clock_check: OnceLock::new(),
             stalls: StallMonitor::new(socket_clock, metrics.clone()),
             metrics,
             disks: DiskStatus::default(),

@@ -4,18 +4,21 @@
 //! thread waits for the disk, the idle ones sleep, and none of them watches the sockets and timers. So a watchdog thread
 //! wakes one of them every [`TICK`] while an append is in progress. It sleeps while there are no appends.
 
+use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use parking_lot::MutexGuard;
+use parking_lot::{Mutex, MutexGuard};
 use strandline_common::blocking::DiskMutex;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::TopicPartition;
 use strandline_log::Log;
 use strandline_metrics::{Metrics, STALL};
 use tokio::runtime::{Handle, RuntimeFlavor};
+
+use super::disk_latency::DiskLatency;
 
 /// How often the watchdog looks for appends in progress.
 const TICK: Duration = Duration::from_millis(5);
@@ -25,6 +28,7 @@ pub(super) struct StallMonitor {
     clock: SharedClock,
     metrics: Metrics,
     appends: Arc<AppendActivity>,
+    latency: Mutex<DiskLatency>,
     /// Started by the first append on a runtime; `None` if that has only one thread.
     watchdog: OnceLock<Option<Thread>>,
 }
@@ -48,7 +52,7 @@ impl Drop for AppendGuard<'_> {
 impl StallMonitor {
     /// Creates it. `clock` is the one for sockets, which a test does not advance.
     pub(super) fn new(clock: SharedClock, metrics: Metrics) -> StallMonitor {
-        StallMonitor { clock, metrics, appends: Arc::default(), watchdog: OnceLock::new() }
+        StallMonitor { clock, metrics, appends: Arc::default(), latency: Mutex::default(), watchdog: OnceLock::new() }
     }
 
     /// Takes the lock of a partition, and returns for how long it has waited.
@@ -63,9 +67,8 @@ impl StallMonitor {
     /// Runs an append that has waited `for_lock` already, and reports it if both together took too long.
     pub(super) fn append<T>(&self, log: &mut Log, for_lock: Duration, append: impl FnOnce(&mut Log) -> T) -> T {
         let _in_progress = self.begin();
-        let (before, began) = (marks(log), self.clock.monotonic());
-        let result = append(log);
-        let took = self.clock.monotonic().saturating_sub(began);
+        let before = marks(log);
+        let (result, took) = self.time_write(|| append(log));
         if for_lock + took > STALL {
             if let Some(counters) = self.metrics.counters() {
                 counters.append_stalls.add(1);
@@ -74,6 +77,25 @@ impl StallMonitor {
             tracing::info!(partition = %log.partition(), ms, waited_for, "an append stalled");
         }
         result
+    }
+
+    /// Runs a write that counts towards the disk's latency, and returns its duration.
+    pub(super) fn time_write<T>(&self, write: impl FnOnce() -> T) -> (T, Duration) {
+        let began = self.clock.monotonic();
+        self.latency.lock().begin(began);
+        // A write that panics must not look like a hung disk afterwards.
+        let result = panic::catch_unwind(AssertUnwindSafe(write));
+        let now = self.clock.monotonic();
+        self.latency.lock().end(began, now);
+        (result.unwrap_or_else(|payload| panic::resume_unwind(payload)), now.saturating_sub(began))
+    }
+
+    pub(super) fn longest_pending_write(&self) -> Duration {
+        self.latency.lock().longest_pending(self.clock.monotonic())
+    }
+
+    pub(super) fn slow_write_time(&self) -> Option<Duration> {
+        self.latency.lock().slow_write_time(self.clock.monotonic())
     }
 
     /// Runs a sync, and reports it if it took too long. No append waits for it, but each thread that needs the disk may.

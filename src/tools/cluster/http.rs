@@ -8,8 +8,10 @@
 //! | `/` | the [`console`](strandline_console), if clients need no authentication |
 //!
 //! The server begins before the node joins its cluster, so that
-//! `/readyz` can say what it waits for, and ends with the node.
+//! `/readyz` can say what it waits for, and ends with the node. It has its own threads, because appends run on the broker's
+//! threads, and a hung disk can block them all.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -32,14 +34,15 @@ use strandline_console::clients::PushedMetrics;
 use strandline_console::control::Pending;
 use strandline_console::http;
 use strandline_metadata::records::BrokerEndpoint;
-use strandline_metrics::samples::Sample;
+use strandline_metrics::samples::{Sample, Samples};
 use strandline_metrics::text::{Format, encode};
 use strandline_protocol::messages::describe_cluster::HealthProblem;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::client::settings::Settings;
 use strandline_security::ClientSecurity;
 use strandline_server::Server;
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::oneshot;
 
 use super::BrokerSettings;
 use super::running::StartError;
@@ -53,6 +56,29 @@ pub(super) struct HttpServer {
     listener: Box<dyn Listener>,
     endpoint: Endpoint,
     address: SocketAddr,
+    runtime: HttpRuntime,
+}
+
+/// The server's threads. Unlike a plain runtime, it can be dropped inside a task.
+#[derive(Debug)]
+struct HttpRuntime {
+    handle: Handle,
+    runtime: Option<Runtime>,
+}
+
+impl HttpRuntime {
+    fn new() -> io::Result<HttpRuntime> {
+        let runtime = Builder::new_multi_thread().worker_threads(2).thread_name("http").enable_all().build()?;
+        Ok(HttpRuntime { handle: runtime.handle().clone(), runtime: Some(runtime) })
+    }
+}
+
+impl Drop for HttpRuntime {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
 }
 
 impl HttpServer {
@@ -67,12 +93,20 @@ impl HttpServer {
                 "{text:?} is not a valid HTTP address: it must be HOST:PORT, as in 127.0.0.1:9644"
             ))
         })?;
-        let bound = settings.transport.bind(&endpoint.host, endpoint.port).await;
-        let bound = bound.and_then(|listener| listener.local_addr().map(|address| (listener, address)));
-        match bound {
-            Ok((listener, address)) => Ok(Some(HttpServer { listener, endpoint, address })),
-            Err(source) => Err(StartError::Bind { endpoint, source }),
-        }
+        let bound = HttpServer::bind_endpoint(settings.transport.clone(), endpoint.clone()).await;
+        bound.map(Some).map_err(|source| StartError::Bind { endpoint, source })
+    }
+
+    async fn bind_endpoint(transport: SharedTransport, endpoint: Endpoint) -> io::Result<HttpServer> {
+        let runtime = HttpRuntime::new()?;
+        let mut binding = transport.bind(&endpoint.host, endpoint.port);
+        // A socket belongs to the runtime in whose context it is created.
+        let listener = std::future::poll_fn(|context| {
+            let _entered = runtime.handle.enter();
+            binding.as_mut().poll(context)
+        })
+        .await?;
+        Ok(HttpServer { address: listener.local_addr()?, listener, endpoint: endpoint.clone(), runtime })
     }
 
     /// Returns the bound address.
@@ -108,7 +142,10 @@ impl HttpServer {
         let router = router(&Arc::downgrade(broker)).merge(pages);
         tracing::info!(node = broker.node().id, at = %self.address, "serving metrics and health checks over HTTP");
         let (ending, ended) = (shutdown.clone(), shutdown.clone());
+        let handle = self.runtime.handle.clone();
+        let _entered = handle.enter();
         shutdown.spawn(async move {
+            let _runtime = self.runtime;
             let serving = http::serve(self.listener, clock.clone(), router, async move { ending.begun().await });
             let late = async {
                 ended.begun().await;
@@ -214,24 +251,51 @@ impl PushedMetrics for Pushed {
 }
 
 fn router(broker: &Served) -> Router {
+    let broker_runtime = Handle::current();
     // Unlike pages for people, these are also read under names that the node does not know, such as that of a service.
     Router::new()
-        .route("/metrics", get(metrics))
+        .route(
+            "/metrics",
+            get(move |broker: State<Served>, headers: HeaderMap| metrics(broker, headers, broker_runtime.clone())),
+        )
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(ready))
         .with_state(broker.clone())
 }
 
-async fn metrics(State(broker): State<Served>, headers: HeaderMap) -> Response {
+async fn metrics(State(broker): State<Served>, headers: HeaderMap, broker_runtime: Handle) -> Response {
     let Some(broker) = broker.upgrade() else { return ending() };
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let format = Format::accepted(accept);
-    let samples = broker.metrics().await;
+    let samples = tokio::select! {
+        biased;
+        samples = broker.metrics_once_disk_stalls() => Some(samples),
+        samples = collect(broker.clone(), &broker_runtime) => samples,
+    };
+    let Some(samples) = samples else { return ending() };
     // The page of a large cluster takes a moment.
     match broker.node().shutdown.blocking(move || encode(&samples, format)).await {
         Some(text) => ([(CONTENT_TYPE, format.content_type())], text).into_response(),
         None => ending(),
     }
+}
+
+/// Collects all metrics on the broker's threads, because that can block on the disk. Returns `None` if the broker ends.
+async fn collect(broker: Arc<Broker>, broker_runtime: &Handle) -> Option<Samples> {
+    let (mut sender, receiver) = oneshot::channel();
+    let shutdown = broker.node().shutdown.clone();
+    let collecting = async move {
+        tokio::select! {
+            biased;
+            () = sender.closed() => {}
+            samples = broker.metrics() => drop(sender.send(samples)),
+        }
+    };
+    {
+        let _entered = broker_runtime.enter();
+        shutdown.spawn(collecting);
+    }
+    receiver.await.ok()
 }
 
 async fn ready(State(broker): State<Served>) -> Response {

@@ -7,7 +7,9 @@
 //!   stopping   its partitions get other leaders first (`metadata/plan/heartbeat.rs`)
 //!   log ends   of partitions without a leader may elect one (`metadata/plan/recovery.rs`)
 //!   full       its partitions go to replicas that have room (`metadata/plan/full_disks.rs`)
+//!   clocks     the response has the median of the times that the brokers report (`clock_skew.rs`)
 
+use strandline_common::ids::Timestamp;
 use strandline_metadata::MetadataImage;
 use strandline_metadata::plan::{self, Heartbeat, LogEnd};
 use strandline_protocol::ErrorCode;
@@ -26,6 +28,8 @@ pub(super) async fn handle(
         return refuse(ErrorCode::NOT_CONTROLLER);
     }
     let id = request.broker_id;
+    let node = &active_controller.node;
+    let arrived_at = node.socket_clock.monotonic();
     let beat = Heartbeat {
         id,
         epoch: request.broker_epoch,
@@ -46,12 +50,13 @@ pub(super) async fn handle(
         Ok(standing) if standing.may_stop => {
             tracing::info!(broker = id, "a broker has handed over its partitions and is stopping");
             active_controller.end_session(id);
-            respond(standing)
+            respond(standing, None)
         }
         Ok(standing) => {
             if changes && !standing.is_fenced && !request.want_shut_down {
                 tracing::info!(broker = id, "unfenced a broker");
             }
+            active_controller.clocks.lock().report(id, request.time_ms, arrived_at);
             active_controller.metadata.has_applied(id, request.current_metadata_offset);
             active_controller.note_heartbeat(id, &context.connection);
             if !standing.is_fenced {
@@ -59,7 +64,10 @@ pub(super) async fn handle(
                 active_controller.recover_partitions((id, beat.epoch), ends).await;
                 active_controller.note_room(id, request.is_full).await;
             }
-            respond(standing)
+            let now = node.socket_clock.monotonic();
+            let mut clocks = active_controller.clocks.lock();
+            clocks.report(node.id, node.socket_clock.now(), now);
+            respond(standing, clocks.median(now))
         }
         Err(refusal) => refuse(refusal.code),
     }
@@ -76,11 +84,12 @@ fn log_end(end: &ReplicaLogEnd) -> LogEnd {
     }
 }
 
-fn respond(standing: plan::BrokerStatus) -> HandlerOutcome<BrokerHeartbeatResponse> {
+fn respond(standing: plan::BrokerStatus, cluster_time: Option<Timestamp>) -> HandlerOutcome<BrokerHeartbeatResponse> {
     HandlerOutcome::Reply(BrokerHeartbeatResponse {
         is_caught_up: !standing.is_fenced,
         is_fenced: standing.is_fenced,
         should_shut_down: standing.may_stop,
+        cluster_time_ms: cluster_time.unwrap_or(0),
         ..Default::default()
     })
 }

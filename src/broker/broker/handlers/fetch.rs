@@ -26,6 +26,7 @@
 //!               moment. A follower gets OFFSET_MOVED_TO_TIERED_STORAGE
 //!   range       OFFSET_OUT_OF_RANGE below the log start offset and above the log end offset
 //!   leaders     NOT_LEADER_OR_FOLLOWER if another broker leads, from version 16 on with its id and address
+//!   replaced    a broker that may have been replaced sends consumers elsewhere: `stale_leader.rs`
 //!   permissions a consumer needs Read on each topic, and a follower ClusterAction: TOPIC_AUTHORIZATION_FAILED for each
 //!               partition
 //!   quotas      a consumer whose `consumer_byte_rate` does not allow the records gets a response without partitions, and
@@ -50,7 +51,7 @@ use strandline_protocol::messages::fetch::{
 use strandline_protocol::{ErrorCode, Records};
 use strandline_replica::{FetchError, FetchFrom, FetchResult, LeaderHint, Partition, ReplicaFetch, Waiter};
 
-use super::{HandlerOutcome, RequestContext, fetch_replica};
+use super::{HandlerOutcome, RequestContext, fetch_replica, stale_leader};
 use crate::access::authorizer::Resource;
 use crate::access::client_quotas::ClientLimit;
 use crate::fetching::fetch_session::{FetchContext, FetchSessions, FetchTarget, SentOffsets, TopicKey};
@@ -88,6 +89,9 @@ pub(super) async fn handle(
         context.is_of_follower();
     }
     let is_denied = node >= 0 && !context.authorize(Operation::ClusterAction, Resource::CLUSTER);
+    if node >= 0 && !is_denied && metadata.read(|image| image.broker(node).is_some()) {
+        stale_leader::note_follower(&partitions.node, node, request.max_wait_ms);
+    }
     if by_id
         && node >= 0
         && !is_denied
@@ -133,6 +137,15 @@ pub(super) async fn handle(
         for (target, found) in step.targets.iter().zip(&mut found) {
             if is_denied || (node < 0 && !may_read(metadata, context, &target.topic)) {
                 *found = Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+            }
+        }
+    }
+    if node < 0 && !partitions.node.has_lease() {
+        for (target, found) in step.targets.iter().zip(&mut found) {
+            if let Ok(partition) = found
+                && stale_leader::rejects_fetch(context, partition, target.fetch_offset, request.isolation_level == 1)
+            {
+                *found = Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
             }
         }
     }

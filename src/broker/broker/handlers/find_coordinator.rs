@@ -16,7 +16,7 @@ use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{HandlerOutcome, RequestContext, stale_leader};
 use crate::access::authorizer::Resource;
 use crate::coordinators::GroupCoordinator;
 use crate::coordinators::topics::{InternalTopic, OFFSETS, SHARE_STATE};
@@ -57,7 +57,10 @@ pub(super) async fn handle(
         if request.key_type == OFFSETS.key_type {
             context.part::<GroupCoordinator>().note_lookup(&key, context.connection.id);
         }
-        let find = |topic| to_controller.metadata.coordinator_of(topic, &key, context.listener()).map_err(explained);
+        let find = |topic| match stale_leader::referred_coordinator(context, topic, &key) {
+            Some(successor) => Ok(successor),
+            None => to_controller.metadata.coordinator_of(topic, &key, context.listener()).map_err(explained),
+        };
         match topic.clone().and_then(find) {
             Ok((node_id, host, port)) => Coordinator { key, node_id, host, port, ..Default::default() },
             Err((error_code, sentence)) => {

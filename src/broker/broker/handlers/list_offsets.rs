@@ -33,7 +33,7 @@ use strandline_protocol::messages::list_offsets::{
 };
 use strandline_replica::Partition;
 
-use super::{HandlerOutcome, RequestContext, read_error_code};
+use super::{HandlerOutcome, RequestContext, read_error_code, stale_leader};
 use crate::partitions::LocalPartitions;
 use crate::tiered::RemoteSegments;
 
@@ -128,7 +128,7 @@ async fn look_up(
     if context.version < since {
         return Err(ErrorCode::UNSUPPORTED_VERSION);
     }
-    let partition = partitions.find(topic, requested.partition_index).await?;
+    let partition = stale_leader::find_unless_fenced(partitions, topic, requested.partition_index).await?;
     partition.check_leader_epoch(requested.current_leader_epoch).map_err(|error| error.code())?;
     if reader != OffsetVisibility::Anyone {
         partition.check_leader().map_err(|error| error.code())?;

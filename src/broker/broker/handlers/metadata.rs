@@ -19,7 +19,9 @@
 //!   brokers        with the address of their listener of that name: the unfenced ones, and for a moment those that
 //!                  this broker has just lost its connection to. If all are fenced, stopping or lost, all registered ones.
 //!                  The list is never empty, because librdkafka would forget all addresses: the connection is closed
-//!   hanging disk   the connection is closed, so that the client asks a broker that still learns of new leaders
+//!   replaced       a broker that may have been replaced names another replica as the leader: `stale_leader.rs`
+//!   hanging disk   the client must ask a broker that still learns of new leaders. A response about known topics omits
+//!                  this broker, and any other request closes the connection
 //!
 //! A client that loses a leader requests metadata at once, and may be faster than the controller. If the response has
 //! the old leader, or none, librdkafka retries only after a second. So in a cluster of several brokers:
@@ -48,7 +50,8 @@ use strandline_protocol::messages::metadata::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{HandlerOutcome, RequestContext, stale_leader};
+use crate::Node;
 use crate::access::authorizer::Resource;
 use crate::coordinators::topics::InternalTopic;
 use crate::metadata::ClusterMetadata;
@@ -71,7 +74,8 @@ pub(super) async fn handle(
     request: MetadataRequest,
 ) -> HandlerOutcome<MetadataResponse> {
     let partitions: &LocalPartitions = context.part();
-    if partitions.node.disk_hangs.load(Ordering::Relaxed) {
+    let disk_hangs = partitions.node.disk_hangs.load(Ordering::Relaxed);
+    if disk_hangs && !names_known_topics(&partitions.metadata, &request) {
         return HandlerOutcome::Close("the disk is stalled, so this broker's metadata is stale".to_owned());
     }
     hold(partitions, context).await;
@@ -96,6 +100,7 @@ pub(super) async fn handle(
     let (brokers, controller_id) = partitions.metadata.read(|image| {
         let with_fenced = partitions.lists_fenced_brokers(image, context.listener());
         let known = image.brokers().filter(|known| with_fenced || !known.fenced || partitions.has_lost(known.id));
+        let known = known.filter(|known| !disk_hangs || known.id != partitions.node.id);
         let brokers: Vec<_> = known.filter_map(|known| address_of(known, context.listener())).collect();
         (brokers, partitions.controller_for_clients(image))
     });
@@ -117,6 +122,17 @@ pub(super) async fn handle(
         controller_id,
         topics,
         ..Default::default()
+    })
+}
+
+/// Returns whether a request names at least one topic, and this broker knows them all.
+fn names_known_topics(metadata: &ClusterMetadata, request: &MetadataRequest) -> bool {
+    let topics = request.topics.as_deref().unwrap_or_default();
+    metadata.read(|image| {
+        let is_known = |topic: &MetadataRequestTopic| {
+            image.topic_by_id(topic.topic_id).or_else(|| image.topic(topic.name.as_deref()?)).is_some()
+        };
+        !topics.is_empty() && topics.iter().all(is_known)
     })
 }
 
@@ -232,7 +248,9 @@ fn find(metadata: &ClusterMetadata, name: &str, context: &RequestContext) -> Opt
 }
 
 fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext) -> MetadataResponseTopic {
-    let live = |id: NodeId| image.broker(id).filter(|broker| !broker.fenced);
+    let node: &Node = context.part();
+    let omitted = node.disk_hangs.load(Ordering::Relaxed).then_some(node.id);
+    let live = |id: NodeId| image.broker(id).filter(|broker| !broker.fenced && Some(id) != omitted);
     let is_live = |id: NodeId| live(id).is_some();
     let code = |leader: NodeId| match live(leader) {
         None => ErrorCode::LEADER_NOT_AVAILABLE,
@@ -240,14 +258,17 @@ fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext)
         Some(_) if context.version < 6 => ErrorCode::LEADER_NOT_AVAILABLE,
         Some(_) => ErrorCode::LISTENER_NOT_FOUND,
     };
-    let partition = |(index, partition): (i32, &PartitionImage)| MetadataResponsePartition {
-        partition_index: index,
-        error_code: code(partition.leader),
-        leader_id: if code(partition.leader).is_none() { partition.leader } else { -1 },
-        leader_epoch: partition.leader_epoch,
-        replica_nodes: partition.replicas.clone(),
-        isr_nodes: partition.isr.clone(),
-        offline_replicas: partition.replicas.iter().copied().filter(|id| !is_live(*id)).collect(),
+    let partition = |(index, partition): (i32, &PartitionImage)| {
+        let leader = stale_leader::referred_leader(context, (topic.id, index), partition).unwrap_or(partition.leader);
+        MetadataResponsePartition {
+            partition_index: index,
+            error_code: code(leader),
+            leader_id: if code(leader).is_none() { leader } else { -1 },
+            leader_epoch: partition.leader_epoch,
+            replica_nodes: partition.replicas.clone(),
+            isr_nodes: partition.isr.clone(),
+            offline_replicas: partition.replicas.iter().copied().filter(|id| !is_live(*id)).collect(),
+        }
     };
     MetadataResponseTopic {
         name: Some(Str::from(topic.name.as_str())),

@@ -17,6 +17,7 @@ mod permissions;
 mod refusals;
 mod share_requests;
 mod share_states;
+mod stale_leader;
 mod throttled;
 
 use std::sync::Arc;
@@ -66,13 +67,14 @@ macro_rules! handlers {
 
 each_api!(handlers);
 
-/// Checks the feature and the permissions that a request needs. Returns the response to its denied part, if any.
+/// Checks the feature, coordinator and permissions that a request needs. Returns the response to its denied part, if any.
 fn admit(
     context: &RequestContext,
     api: ApiKey,
     request: &mut dyn AnyMessage,
 ) -> Result<Option<Box<dyn AnyMessage>>, ErasedOutcome> {
     features::check(context, api, request)?;
+    stale_leader::check_coordinator(context, api, request)?;
     permissions::check(context, api, request)
 }
 

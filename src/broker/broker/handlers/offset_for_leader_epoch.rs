@@ -12,7 +12,7 @@ use strandline_protocol::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
 };
 
-use super::{HandlerOutcome, RequestContext};
+use super::{HandlerOutcome, RequestContext, stale_leader};
 use crate::partitions::LocalPartitions;
 
 pub(super) async fn handle(
@@ -24,7 +24,7 @@ pub(super) async fn handle(
     for topic in request.topics {
         let mut results = Vec::with_capacity(topic.partitions.len());
         for requested in topic.partitions {
-            let found = match partitions.find(&topic.topic, requested.partition).await {
+            let found = match stale_leader::find_unless_fenced(partitions, &topic.topic, requested.partition).await {
                 Err(code) => Err(code),
                 Ok(found) => found
                     .check_leader_epoch(requested.current_leader_epoch)

@@ -21,6 +21,7 @@
 //!   mirrors   a mirror topic rejects producers with POLICY_VIOLATION. A mirror's append has tag 10000, and always waits
 //!             for the replicas: `replica/mirroring.rs`
 //!   leaders   NOT_LEADER_OR_FOLLOWER if another broker leads, from version 10 on with its id and address
+//!   replaced  the same error, for any acks, if another broker may lead: `stale_leader.rs`
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -41,8 +42,7 @@ use strandline_protocol::{ErrorCode, Records, Str};
 use strandline_record::{BatchError, batches};
 use strandline_replica::{LeaderHint, Partition, PendingAck, Waiter, WriteError};
 
-use super::{HandlerOutcome, RequestContext};
-use crate::Node;
+use super::{HandlerOutcome, RequestContext, stale_leader};
 use crate::coalescing::{AppendAction, AppendOutcome, CoalescibleBatches, ProduceCoalescer};
 use crate::coordinators::TransactionCoordinator;
 use crate::coordinators::txn_verification::{TxnVerificationMode, VerificationResult};
@@ -52,6 +52,8 @@ use crate::rejected_batches::{BatchSequence, RejectedBatches, RequestedPartition
 
 /// The client id with which Kafka's own tools may write to internal topics.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
+/// How often a request that waits for replicas checks whether this broker may have been replaced.
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Errors for batches that were not validated or could not be stored. Their responses omit the log start offset.
 const ERRORS_WITHOUT_LOG_START: [ErrorCode; 6] = [
     ErrorCode::NOT_LEADER_OR_FOLLOWER,
@@ -95,10 +97,27 @@ pub(super) async fn handle(
 
     // The append lock has been released, so later requests can append during this wait.
     if !pending.is_empty() {
-        wait_for_replicas(&partitions.node, pending, timeout, &mut responses).await;
+        wait_for_replicas(&partitions.metadata, pending, timeout, &mut responses).await;
+    }
+    if !partitions.node.has_lease() {
+        reject_if_replaced(context, acks, &mut responses);
     }
 
     build_outcome(&partitions.metadata, context, acks, responses)
+}
+
+/// Refers the client elsewhere for the partitions that another broker may lead. The lease can expire during a stalled
+/// append, so this also withdraws the acknowledgements that did not wait for replication.
+fn reject_if_replaced(context: &RequestContext, acks: i16, responses: &mut [TopicProduceResponse]) {
+    for topic in responses {
+        let topic_ref = resolve_topic(context, &topic.name, topic.topic_id);
+        for response in &mut topic.partition_responses {
+            let is_in_doubt = stale_leader::rejects_write(context, topic_ref, response.index, acks == 0);
+            if is_in_doubt && acks != -1 && response.error_code.is_none() {
+                *response = error_response(response.index, ErrorCode::NOT_LEADER_OR_FOLLOWER, None);
+            }
+        }
+    }
 }
 
 /// Returns the number of bytes that count against the producer's quota.
@@ -298,6 +317,9 @@ async fn find_partition(
     topic: TopicRef<'_>,
     index: i32,
 ) -> Result<Arc<Partition>, ErrorCode> {
+    if stale_leader::doubt(&partitions.metadata, topic, index).is_some() {
+        return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+    }
     match topic {
         TopicRef::Id(id) => partitions.find_by_id(id, index).await,
         TopicRef::Name(name) => partitions.find(name, index).await,
@@ -310,7 +332,7 @@ fn resolve_topic<'a>(context: &RequestContext, name: &'a Str, id: Uuid) -> Topic
 
 /// Waits until all in-sync replicas have the appended batches. Failures are written into the responses.
 async fn wait_for_replicas(
-    node: &Node,
+    metadata: &ClusterMetadata,
     pending: Vec<PendingResponse>,
     timeout: Duration,
     responses: &mut [TopicProduceResponse],
@@ -318,7 +340,9 @@ async fn wait_for_replicas(
     let mut remaining = pending.into_iter();
     let mut interruption = ErrorCode::NONE;
     let waiter = Waiter::new();
-    let mut deadline = std::pin::pin!(node.socket_clock.sleep(timeout));
+    let node = &metadata.node;
+    let deadline = node.socket_clock.monotonic() + timeout;
+    let mut next_check = node.socket_clock.sleep(timeout.min(LEASE_CHECK_INTERVAL));
 
     // Waiting sequentially adds no latency, because the response needs every result.
     for pending in remaining.by_ref() {
@@ -330,7 +354,16 @@ async fn wait_for_replicas(
             tokio::select! {
                 biased;
                 () = waiter.woken() => {}
-                () = &mut deadline => interruption = ErrorCode::REQUEST_TIMED_OUT,
+                () = &mut next_check => {
+                    let time_left = deadline.saturating_sub(node.socket_clock.monotonic());
+                    next_check = node.socket_clock.sleep(time_left.min(LEASE_CHECK_INTERVAL));
+                    let topic = TopicRef::Id(pending.partition.topic_id());
+                    if stale_leader::doubt(metadata, topic, pending.partition.id().partition).is_some() {
+                        interruption = ErrorCode::NOT_LEADER_OR_FOLLOWER;
+                    } else if time_left.is_zero() {
+                        interruption = ErrorCode::REQUEST_TIMED_OUT;
+                    }
+                }
                 // Another broker will become the leader, and knows whether the batch was committed.
                 () = node.shutdown.begun() => interruption = ErrorCode::NOT_LEADER_OR_FOLLOWER,
             }

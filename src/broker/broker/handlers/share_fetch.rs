@@ -30,9 +30,13 @@ use strandline_protocol::messages::share_fetch::{
 use strandline_protocol::{ErrorCode, Records, Str};
 
 use super::share_requests::{self as shared, AcknowledgeResult};
-use super::{HandlerOutcome, RequestContext};
+use super::{HandlerOutcome, RequestContext, stale_leader};
+use crate::metadata::TopicRef;
 use crate::shares::sessions::SessionChanges;
 use crate::shares::{PartitionDelivery, ShareFetch, SharePartitions};
+
+/// How long a broker that may have been replaced delays its rejection.
+const REJECTION_DELAY: Duration = Duration::from_millis(200);
 
 pub(super) async fn handle(
     shares: &Arc<SharePartitions>,
@@ -102,6 +106,13 @@ pub(super) async fn handle(
     };
     let readable = |partition: &(Uuid, i32)| shared::may_read(shares, context, partition.0);
     let (allowed, denied): (Vec<_>, Vec<_>) = fetch.partitions.iter().copied().partition(readable);
+    let is_stale =
+        |(topic, index): &(Uuid, i32)| stale_leader::rejects_write(context, TopicRef::Id(*topic), *index, false);
+    let (stale, allowed): (Vec<_>, Vec<_>) = allowed.into_iter().partition(is_stale);
+    if allowed.is_empty() && !stale.is_empty() {
+        // Share consumers fetch again immediately after an error.
+        shares.node.socket_clock.sleep(max_wait.min(REJECTION_DELAY)).await;
+    }
     let fetch = ShareFetch { partitions: &allowed, ..fetch };
     // The acknowledged records are released first, so that this request may get them.
     let acknowledged = acknowledge.await;
@@ -111,6 +122,9 @@ pub(super) async fn handle(
             .into_iter()
             .map(|partition| PartitionDelivery { partition, found: Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED) }),
     );
+    for partition in stale {
+        deliveries.push(PartitionDelivery { partition, found: Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) });
+    }
     shares.close(&group_id, &member_id, epoch);
     if let Some(pause) = pause {
         context.mute(pause);

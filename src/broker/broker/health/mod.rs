@@ -25,8 +25,8 @@ use strandline_protocol::messages::describe_cluster::{CertificateHealth, NodeHea
 use strandline_security::listener::{ListenerSecurity, ServerCertificates};
 use strandline_security::nodes::{self, NamedHosts};
 
-use crate::Broker;
 use crate::partitions::LocalPartitions;
+use crate::{Broker, disk};
 use problems::{HealthContext, MembershipStatus, ProblemCause};
 
 /// The pause between two looks at the files.
@@ -85,11 +85,11 @@ impl HealthMonitor {
 
     /// Returns the facts and the problems.
     pub(crate) fn current(&self) -> NodeHealth {
-        let LocalPartitions { node, metadata, room, .. } = &*self.partitions;
+        let LocalPartitions { node, metadata, room, replicas, .. } = &*self.partitions;
         let (contact, max_age) = (metadata.controller.contact(), max_age(&node.values()));
         let leadership = metadata.controller.leader().borrow().clone();
         let controller = if leadership.is_us { Some(node.id) } else { leadership.leader.map(|leader| leader.id) };
-        let disk_hangs = node.disk_hangs.load(Ordering::Relaxed);
+        let disk_hangs = node.disk_hangs.load(Ordering::Relaxed) || disk::has_hung_write(node, replicas);
         let space = room.last_measured().filter(|_| !disk_hangs);
         let Certificates { presented, refusals, .. } = self.certificates.lock().clone();
         let expiries = presented.iter().filter_map(|(listener, presented)| {
@@ -120,6 +120,8 @@ impl HealthMonitor {
             max_age_ms: millis(max_age),
             is_full: room.was_full(),
             disk_hangs,
+            slow_write_ms: replicas.slow_write_time().filter(|_| node.bucket.is_none()).map(millis),
+            clock_skew_ms: node.clock_skew_ms(),
             store_error: node.bucket.as_ref().and_then(|bucket| bucket.trouble()),
             unreadable_certificate: unreadable.map(ToString::to_string).next(),
             refused_certificate: refusals.into_iter().next(),

@@ -6,6 +6,8 @@ use strandline_common::ids::NodeId;
 use strandline_protocol::Str;
 use strandline_protocol::messages::describe_cluster::{HealthProblem, NodeHealth};
 
+use crate::clock_skew::MAX_SKEW_MS;
+
 /// A day, in milliseconds.
 pub(super) const DAY: i64 = 86_400_000;
 /// How long before its end a certificate is reported.
@@ -21,6 +23,8 @@ pub(super) enum ProblemCause {
     DiskHangs,
     CertificateExpired,
     NotServing,
+    DiskSlow,
+    ClockSkew,
     VoterSilent,
     LinkCut,
     TwoVoters,
@@ -30,7 +34,7 @@ pub(super) enum ProblemCause {
 }
 
 impl ProblemCause {
-    pub(super) const ALL: [ProblemCause; 13] = [
+    pub(super) const ALL: [ProblemCause; 15] = [
         ProblemCause::StoreUnreachable,
         ProblemCause::NoQuorum,
         ProblemCause::MetadataBehind,
@@ -38,6 +42,8 @@ impl ProblemCause {
         ProblemCause::DiskHangs,
         ProblemCause::CertificateExpired,
         ProblemCause::NotServing,
+        ProblemCause::DiskSlow,
+        ProblemCause::ClockSkew,
         ProblemCause::VoterSilent,
         ProblemCause::LinkCut,
         ProblemCause::TwoVoters,
@@ -56,6 +62,8 @@ impl ProblemCause {
             ProblemCause::DiskHangs => "disk-hangs",
             ProblemCause::CertificateExpired => "certificate-expired",
             ProblemCause::NotServing => "not-serving",
+            ProblemCause::DiskSlow => "disk-slow",
+            ProblemCause::ClockSkew => "clock-skew",
             ProblemCause::VoterSilent => "voter-silent",
             ProblemCause::LinkCut => "link-cut",
             ProblemCause::TwoVoters => "two-voters",
@@ -95,6 +103,10 @@ pub(super) struct HealthContext {
     pub(super) max_age_ms: i64,
     pub(super) is_full: bool,
     pub(super) disk_hangs: bool,
+    /// The mean duration of the recent slow writes, if the disk is slow.
+    pub(super) slow_write_ms: Option<i64>,
+    /// How far its clock is ahead of the cluster's.
+    pub(super) clock_skew_ms: i64,
     /// Why the writes to a data dir in an object store fail.
     pub(super) store_error: Option<String>,
     /// Why changed certificates could not be read,
@@ -154,6 +166,13 @@ fn describe(cause: ProblemCause, facts: &NodeHealth, circumstances: &HealthConte
             MembershipStatus::WithoutLeader => Some(format!("controller {id} does not know the quorum's leader")),
             MembershipStatus::Stopping => Some(format!("node {id} is stopping")),
         },
+        ProblemCause::DiskSlow => circumstances.slow_write_ms.map(|millis| {
+            format!(
+                "the disk of node {id} is slow: writes to {dir} repeatedly take about {millis} ms, which delays every \
+                 partition with a replica there. Check the disk and its load"
+            )
+        }),
+        ProblemCause::ClockSkew => clock_skew(id, circumstances.clock_skew_ms),
         ProblemCause::VoterSilent => {
             let silent: Vec<_> = facts.voters.iter().filter(|voter| voter.silence_ms > max_age).collect();
             let least = silent.iter().map(|voter| voter.silence_ms / 1000).min().filter(|_| is_controller)?;
@@ -196,6 +215,22 @@ fn describe(cause: ProblemCause, facts: &NodeHealth, circumstances: &HealthConte
             (None, None) => None,
         },
     }
+}
+
+fn clock_skew(id: NodeId, skew_ms: i64) -> Option<String> {
+    let (direction, effect) = if skew_ms > MAX_SKEW_MS {
+        ("ahead of", "it has suspended time-based retention and compaction")
+    } else if skew_ms < -MAX_SKEW_MS {
+        ("behind", "it may reject records with current timestamps")
+    } else {
+        return None;
+    };
+
+    let seconds = (skew_ms as f64 / 1e3).abs();
+    let amount = if seconds < 3600.0 { format!("{seconds:.0} s") } else { format!("{:.1} h", seconds / 3600.0) };
+    Some(format!(
+        "the clock of node {id} is {amount} {direction} the cluster's median clock, so {effect}: synchronize all nodes with NTP"
+    ))
 }
 
 /// Describes a node without contact by the voters that answer it. It cannot know why the others do not.

@@ -194,6 +194,8 @@ impl ClusterMetadata {
             let partition = topic?.partitions.get(usize::try_from(index).ok()?)?;
             Some(LeaderHint { leader_id: partition.leader, leader_epoch: partition.leader_epoch })
         });
+        // A hint that names this broker would keep the clients that it is sending elsewhere.
+        let found = found.filter(|hint| hint.leader_id != self.node.id || self.node.has_lease());
         found.unwrap_or(LeaderHint { leader_id: -1, leader_epoch: -1 })
     }
 

@@ -32,12 +32,16 @@ use strandline_metrics::requests::RequestCounts;
 use strandline_metrics::samples::{Samples, Value};
 use strandline_metrics::table::Metric;
 use strandline_metrics::traffic::{TopicTraffic, TrafficKind};
+use strandline_protocol::messages::describe_cluster::NodeHealth;
 use strandline_protocol::{ApiKey, ErrorCode};
 
-use super::Broker;
+use super::{Broker, Node, disk};
 pub(crate) use lag::GroupLags;
 use lag::LagFinder;
 pub(crate) use meter::RequestMeter;
+
+/// How long a scrape waits for a disk write.
+const DISK_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The metric of each count of a topic.
 const FLOWS: [(TrafficKind, Metric); TrafficKind::ALL.len()] = [
@@ -70,13 +74,8 @@ impl Broker {
             let (shares, health) = (self.shares.clone(), self.health());
             let reading = self.node.shutdown.blocking(move || {
                 let mut samples = Samples::default();
-                let node = &partitions.node;
-                if let Some(counters) = node.metrics.counters() {
-                    add_requests(counters, node.socket_clock.monotonic(), &mut samples);
-                    add_counters(counters, &mut samples);
-                }
+                add_node(&partitions.node, &health, &mut samples);
                 partitions.add_metrics(health.is_current, &mut samples);
-                crate::health::add_metrics(&health, &mut samples);
                 partitions.add_log_dir(&mut samples);
                 tiered::add(&partitions, &mut samples);
                 partitions.metadata.add_metrics(&mut samples);
@@ -86,12 +85,45 @@ impl Broker {
                 groups::add(&groups, &lags, &done, &mut samples);
                 shares.add_metrics(&mut samples);
                 telemetry.add_metrics(&mut samples);
-                process::add(&mut samples);
                 samples
             });
             // There are none if the broker is ending.
             reading.await.unwrap_or_default()
         })
+    }
+
+    /// Waits until the disk stalls, and returns the metrics that do not depend on it. A scrape races this against
+    /// [`Broker::metrics`], which reads logs and takes locks that are held during writes.
+    pub async fn metrics_once_disk_stalls(&self) -> Samples {
+        let replicas = &self.partitions.replicas;
+        let clock = &self.node.socket_clock;
+        let stalled = async {
+            clock.sleep(DISK_PATIENCE).await;
+            while replicas.longest_pending_write() < DISK_PATIENCE {
+                clock.sleep(DISK_PATIENCE / 4).await;
+            }
+        };
+        // Only appends and probes are timed, and the scrape may be waiting for some other disk operation.
+        let probing = async {
+            clock.sleep(DISK_PATIENCE).await;
+            if let Some(probe) = &self.disk_probe {
+                probe.probe().await;
+            }
+            std::future::pending::<()>().await;
+        };
+        if !disk::has_hung_write(&self.node, replicas) {
+            tokio::select! {
+                biased;
+                () = stalled => {}
+                () = probing => {}
+            }
+        }
+
+        tracing::warn!("the disk has stalled, so this scrape omits the metrics of partitions and groups");
+        let mut samples = Samples::default();
+        add_node(&self.node, &self.health(), &mut samples);
+        self.metadata.add_metrics(&mut samples);
+        samples
     }
 
     /// Returns the metrics that clients push to this broker.
@@ -100,6 +132,17 @@ impl Broker {
         self.telemetry.add_metrics(&mut samples);
         samples
     }
+}
+
+/// Adds the node's counters and health, without waiting for the disk.
+fn add_node(node: &Node, health: &NodeHealth, samples: &mut Samples) {
+    if let Some(counters) = node.metrics.counters() {
+        add_requests(counters, node.socket_clock.monotonic(), samples);
+        add_counters(counters, samples);
+    }
+    crate::health::add_metrics(health, samples);
+    samples.add(Metric::ClockSkew, &[], node.clock_skew_ms() as f64 / 1e3);
+    process::add(samples);
 }
 
 fn add_requests(counters: &Counters, now: Duration, samples: &mut Samples) {

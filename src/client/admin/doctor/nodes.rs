@@ -19,6 +19,8 @@ pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) -> bool {
             "link-cut" => Code::LinkCut,
             "two-voters" => Code::TwoVoters,
             "disk-full" => Code::DiskFull,
+            "disk-slow" => Code::DiskSlow,
+            "clock-skew" => Code::ClockDiffers,
             "store-unreachable" => Code::StoreUnreachable,
             "stray-folders" => Code::StrayFolders,
             cause if cause.starts_with("certificate-") => Code::Certificate,

@@ -7,6 +7,7 @@ use strandline_common::transport::BoxStream;
 use strandline_protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use strandline_protocol::messages::metadata::MetadataRequest;
 use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use strandline_protocol::{ErrorCode, Records, Request, Str, decode_response, encode_request};
 use strandline_record::{BatchBuilder, BatchOptions};
@@ -67,6 +68,18 @@ impl Client {
         let topic = TopicProduceData { name: Str::from(TOPIC), partition_data, ..Default::default() };
         self.send(&ProduceRequest { acks, timeout_ms: 10_000, topic_data: vec![topic], ..Default::default() }).await;
         self.receive::<ProduceRequest>().await.responses[0].partition_responses[0].error_code
+    }
+
+    /// Returns the leader that this broker names for a partition.
+    pub(super) async fn leader(&mut self, partition: i32) -> NodeId {
+        self.send(&MetadataRequest { topics: None, ..Default::default() }).await;
+        self.receive::<MetadataRequest>().await.topics[0].partitions[partition as usize].leader_id
+    }
+
+    /// Fetches from an offset, and returns the code of the response.
+    pub(super) async fn fetch(&mut self, partition: i32, offset: Offset) -> ErrorCode {
+        self.request(Reading::Fetch(0), partition, offset).await;
+        self.receive::<FetchRequest>().await.responses[0].partitions[0].error_code
     }
 
     /// Sends random requests for the end offset of a partition, several at once, and checks that it never goes back.

@@ -9,11 +9,13 @@
 //! | current metadata | within 5 s after an outage each broker has all metadata that was committed by its end, and knows that |
 //! | it heals | within a minute after an outage each ISR is full, without any new traffic. Then each partition takes a write |
 //! | no older state | no response shows an older end offset than the one before it on its connection ([`clients`]) |
+//! | one acting leader | a replaced leader rejects writes and refers its clients, but the loss of the controllers stops nobody ([`replaced_leaders`]) |
 //!
 //! Brokers open their logs on other threads and draw their own random numbers, so a seed repeats the faults but not each
 //! event. `STRANDLINE_OUTAGES` is the number of seeds.
 
 mod clients;
+mod replaced_leaders;
 mod wires;
 
 use std::collections::BTreeSet;
@@ -47,9 +49,10 @@ struct Cluster {
 }
 
 impl Cluster {
-    async fn start(seed: u64) -> Cluster {
+    async fn start(seed: u64, voter_ids: &[NodeId]) -> Cluster {
         let wires = Wires::new(seed);
-        let voters = REPLICAS.map(|id| format!("{id}@node-{id}:{}", controller_port(id))).join(",");
+        let voters = voter_ids.iter().map(|id| format!("{id}@node-{id}:{}", controller_port(*id)));
+        let voters = voters.collect::<Vec<_>>().join(",");
         let start = |id: NodeId| {
             let settings = BrokerSettings::new().in_cluster("outages").with_transport(wires.of(id));
             let mut settings = settings.with_file_system(Arc::new(MemoryFs::new()));
@@ -57,6 +60,9 @@ impl Cluster {
             settings.set("listeners", &format!("PLAINTEXT://node-{id}:{clients},CONTROLLER://node-{id}:{controllers}"));
             settings.set("controller.listener.names", "CONTROLLER");
             settings.set("controller.quorum.voters", &voters);
+            if !voter_ids.contains(&id) {
+                settings.set("process.roles", "broker");
+            }
             settings.set("node.id", &id.to_string());
             settings.set("log.dirs", "/data");
             settings.set("min.insync.replicas", &MIN_IN_SYNC.to_string());
@@ -136,7 +142,7 @@ impl Cluster {
 
 /// Runs one seed. Returns how often a reader saw the end offset grow.
 async fn run(seed: u64) -> usize {
-    let cluster = Cluster::start(seed).await;
+    let cluster = Cluster::start(seed, &REPLICAS).await;
     let (mut leaders, mut grown) = (cluster.until_healed("the start").await, 0);
     for _ in 0..3 {
         grown += cluster.read_while_written(&leaders).await;

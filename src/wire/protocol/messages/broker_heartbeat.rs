@@ -22,6 +22,8 @@ message! {
         log_ends: Vec<ReplicaLogEnd> [0+] tag 10001,
         /// Not Kafka's: whether its disk has no room for records.
         is_full: bool [0+] tag 10002,
+        /// Not Kafka's: its wall clock time; 0 from earlier releases.
+        time_ms: i64 [0+] tag 10003,
     }
 
     /// Where the log of a replica ends.
@@ -42,5 +44,7 @@ message! {
         is_caught_up: bool,
         is_fenced: bool = true,
         should_shut_down: bool,
+        /// Not Kafka's: the median wall clock time of the cluster's nodes; 0 if unknown.
+        cluster_time_ms: i64 [0+] tag 10000,
     }
 }

@@ -1,0 +1,191 @@
+//! How a broker answers for partitions whose [leadership](crate::leadership) is in doubt.
+//!
+//! | request | fenced | isolated |
+//! |---|---|---|
+//! | Produce, ShareFetch | NOT_LEADER_OR_FOLLOWER | the same |
+//! | a consumer's Fetch | NOT_LEADER_OR_FOLLOWER | served until the consumer has read all committed records |
+//! | ListOffsets, OffsetForLeaderEpoch | NOT_LEADER_OR_FOLLOWER | served |
+//! | a write to a coordinator | NOT_COORDINATOR | the same |
+//! | Metadata, FindCoordinator | name a successor | name a successor to clients that were just rejected |
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_common::ids::{NodeId, Offset, Uuid};
+use strandline_coordinator::partition_for;
+use strandline_metadata::image::PartitionImage;
+use strandline_protocol::fields::{Fields, Value};
+use strandline_protocol::{AnyMessage, ApiKey, ErrorCode, Str};
+use strandline_replica::Partition;
+
+use super::{ErasedOutcome, RequestContext, permissions};
+use crate::Node;
+use crate::coordinators::topics::{InternalTopic, OFFSETS, TRANSACTIONS};
+use crate::health;
+use crate::leadership::{LeadershipDoubt, ReferredClient};
+use crate::metadata::{ClusterMetadata, TopicRef};
+use crate::partitions::LocalPartitions;
+
+/// How long a consumer gets empty responses before it is referred, so that it can detect the end of the partition.
+const END_OF_PARTITION_GRACE: Duration = Duration::from_millis(1500);
+
+/// Returns the topic id of a partition whose leadership is in doubt, and the reason.
+pub(super) fn doubt(metadata: &ClusterMetadata, topic: TopicRef<'_>, index: i32) -> Option<(Uuid, LeadershipDoubt)> {
+    let node = &metadata.node;
+    if node.has_lease() {
+        return None;
+    }
+
+    metadata.read(|image| {
+        let topic = match topic {
+            TopicRef::Id(id) => image.topic_by_id(id)?,
+            TopicRef::Name(name) => image.topic(name)?,
+        };
+        let partition = topic.partitions.get(usize::try_from(index).ok()?)?;
+        Some((topic.id, node.lease.doubt(partition, node.socket_clock.monotonic())?))
+    })
+}
+
+/// Finds a partition for an offset lookup. The lookup takes the partition's lock, which a hung append may hold.
+pub(super) async fn find_unless_fenced(
+    partitions: &LocalPartitions,
+    topic: &str,
+    index: i32,
+) -> Result<Arc<Partition>, ErrorCode> {
+    if let Some((_, LeadershipDoubt::Fenced)) = doubt(&partitions.metadata, TopicRef::Name(topic), index) {
+        return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+    }
+    partitions.find(topic, index).await
+}
+
+/// Records a follower's fetch, which shows that it knows of no other leader.
+pub(super) fn note_follower(node: &Node, follower: NodeId, max_wait_ms: i32) {
+    let max_wait = Duration::from_millis(u64::try_from(max_wait_ms).unwrap_or(0));
+    node.lease.note_follower(follower, node.socket_clock.monotonic() + max_wait + health::max_age(&node.values()));
+}
+
+/// Returns whether a write must be rejected, and refers its client if so. `reconnects` is set if the client's next lookup
+/// will use a different connection.
+pub(super) fn rejects_write(context: &RequestContext, topic: TopicRef<'_>, index: i32, reconnects: bool) -> bool {
+    let Some((topic_id, _)) = doubt(context.part(), topic, index) else { return false };
+    let client = if reconnects { by_name(context) } else { by_connection(context) };
+    refer(context.part(), client, (topic_id, index), Duration::ZERO);
+    true
+}
+
+/// Returns whether a consumer's fetch at `offset` must be rejected, and refers the consumer if so.
+pub(super) fn rejects_fetch(
+    context: &RequestContext,
+    partition: &Partition,
+    offset: Offset,
+    read_committed: bool,
+) -> bool {
+    let index = partition.id().partition;
+    let Some((topic_id, reason)) = doubt(context.part(), TopicRef::Id(partition.topic_id()), index) else {
+        return false;
+    };
+    if reason == LeadershipDoubt::Fenced {
+        return true;
+    }
+
+    let end = if read_committed { partition.last_stable_offset() } else { partition.high_watermark() };
+    if offset < end {
+        return false;
+    }
+    // A consumer beyond the end has read from the next leader. OFFSET_OUT_OF_RANGE would reset its position.
+    refer(context.part(), by_connection(context), (topic_id, index), END_OF_PARTITION_GRACE) || offset > end
+}
+
+/// Rejects a request that must write to a coordinator's partition, if that partition's leadership is in doubt. Heartbeats
+/// and reads are still served, so that groups keep consuming from the last survivor.
+pub(super) fn check_coordinator(
+    context: &RequestContext,
+    api: ApiKey,
+    request: &mut dyn AnyMessage,
+) -> Result<(), ErasedOutcome> {
+    let (topic, field) = match api {
+        ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit => {
+            (&OFFSETS, "group_id")
+        }
+        ApiKey::InitProducerId | ApiKey::AddOffsetsToTxn | ApiKey::EndTxn => (&TRANSACTIONS, "transactional_id"),
+        ApiKey::AddPartitionsToTxn => (&TRANSACTIONS, "v3_and_below_transactional_id"),
+        _ => return Ok(()),
+    };
+    if context.part::<Node>().has_lease() {
+        return Ok(());
+    }
+
+    let key = text_field(request, context.version, field);
+    let index = key.and_then(|key| coordinator_partition(context.part(), topic, &key));
+    if index.is_some_and(|index| rejects_write(context, TopicRef::Name(topic.name), index, true)) {
+        return Err(permissions::refuse(context, api, request, ErrorCode::NOT_COORDINATOR));
+    }
+    Ok(())
+}
+
+/// Returns the replica that this client must be sent to instead of this broker.
+pub(super) fn referred_leader(context: &RequestContext, id: (Uuid, i32), partition: &PartitionImage) -> Option<NodeId> {
+    let node: &Node = context.part();
+    if partition.leader != node.id {
+        return None;
+    }
+
+    let now = node.socket_clock.monotonic();
+    let reason = node.lease.doubt(partition, now)?;
+    let successors = node.lease.successors(partition);
+    let referrals = node.referrals.lock();
+    let clients = [by_connection(context), by_name(context)];
+    let target = clients.into_iter().find_map(|client| referrals.target(client, id, &successors, now));
+    target.or_else(|| successors.first().copied().filter(|_| reason == LeadershipDoubt::Fenced))
+}
+
+/// Like [`referred_leader`], for the coordinator of `key`. Also returns its host and port.
+pub(super) fn referred_coordinator(
+    context: &RequestContext,
+    topic: &InternalTopic,
+    key: &str,
+) -> Option<(NodeId, Str, i32)> {
+    let metadata: &ClusterMetadata = context.part();
+    let index = coordinator_partition(metadata, topic, key)?;
+    let successor = metadata.read(|image| {
+        let topic_id = image.topic(topic.name)?.id;
+        referred_leader(context, (topic_id, index), image.partition(topic.name, index)?)
+    })?;
+    let (host, port, _) = metadata.endpoint_of(successor, context.listener())?;
+    Some((successor, host, port))
+}
+
+fn refer(node: &Node, client: ReferredClient, partition: (Uuid, i32), delay: Duration) -> bool {
+    let mut referrals = node.referrals.lock();
+    if referrals.is_empty() {
+        tracing::warn!(
+            "broker {} may have been replaced, because it is fenced or has lost both the quorum and its followers: \
+             rejecting writes to replicated partitions and referring clients to other replicas",
+            node.id
+        );
+    }
+    referrals.refer(client, partition, delay, node.socket_clock.monotonic())
+}
+
+fn by_connection(context: &RequestContext) -> ReferredClient {
+    ReferredClient::Connection(context.connection.id)
+}
+
+fn by_name(context: &RequestContext) -> ReferredClient {
+    ReferredClient::Named(context.connection.peer.ip(), context.client_id.as_deref().unwrap_or_default().to_owned())
+}
+
+fn coordinator_partition(metadata: &ClusterMetadata, topic: &InternalTopic, key: &str) -> Option<i32> {
+    let count = metadata.read(|image| i32::try_from(image.topic(topic.name)?.partitions.len()).ok())?;
+    Some(partition_for(key, count))
+}
+
+fn text_field(request: &mut dyn Fields, version: i16, name: &str) -> Option<Str> {
+    let mut found = None;
+    request.each_field(version, &mut |field| match field.value {
+        Value::Text(text) if field.name == name => found = Some(text.clone()),
+        Value::NullableText(text) if field.name == name => found.clone_from(text),
+        _ => {}
+    });
+    found
+}

@@ -1,0 +1,81 @@
+//! Decides whether this broker can still trust its metadata about the partitions that it leads.
+//!
+//! The controller replaces a broker only after fencing it, so an acknowledged heartbeat is a lease for one session timeout.
+//! An expired lease alone proves nothing, because the controllers may be down. But followers abandon a replaced leader, so
+//! the broker keeps leading each partition whose possible successors still fetch from it, or that has no successor.
+//!
+//! Requests check the lease themselves. A periodic check would let a process that was frozen acknowledge the writes that
+//! waited in its sockets. The caller passes the time of a monotonic clock.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use strandline_common::ids::NodeId;
+use strandline_metadata::image::PartitionImage;
+
+/// The expiry of a fenced broker's lease.
+const REVOKED: u64 = 0;
+
+/// Why another broker may lead a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LeadershipDoubt {
+    /// This broker is fenced, or has asked to be.
+    Fenced,
+    /// This broker has lost the quorum and the partition's followers. It is either cut off or the last survivor.
+    Isolated,
+}
+
+/// This broker's right to act as a leader.
+#[derive(Debug)]
+pub(crate) struct LeaderLease {
+    local: NodeId,
+    expires_at_ms: AtomicU64,
+    /// Until when each follower counts as present.
+    followers: Mutex<HashMap<NodeId, Duration>>,
+}
+
+impl LeaderLease {
+    /// Creates a lease that is valid until the first heartbeat, before which the broker has no clients.
+    pub(crate) fn new(local: NodeId) -> LeaderLease {
+        LeaderLease { local, expires_at_ms: AtomicU64::new(u64::MAX), followers: Mutex::default() }
+    }
+
+    pub(crate) fn renew(&self, until: Duration) {
+        self.expires_at_ms.store(u64::try_from(until.as_millis()).unwrap_or(u64::MAX), Ordering::Release);
+    }
+
+    pub(crate) fn revoke(&self) {
+        self.expires_at_ms.store(REVOKED, Ordering::Release);
+    }
+
+    pub(crate) fn is_valid(&self, now: Duration) -> bool {
+        now < Duration::from_millis(self.expires_at_ms.load(Ordering::Acquire))
+    }
+
+    /// Records a fetch, after which its follower counts as present `until` the given time.
+    pub(crate) fn note_follower(&self, follower: NodeId, until: Duration) {
+        self.followers.lock().insert(follower, until);
+    }
+
+    /// Returns why another broker may lead a partition without this broker's replica knowing it.
+    pub(crate) fn doubt(&self, partition: &PartitionImage, now: Duration) -> Option<LeadershipDoubt> {
+        if self.is_valid(now) || partition.replicas == [self.local] {
+            return None;
+        }
+        if self.expires_at_ms.load(Ordering::Acquire) == REVOKED {
+            return Some(LeadershipDoubt::Fenced);
+        }
+
+        let successors = self.successors(partition);
+        let followers = self.followers.lock();
+        let is_followed = successors.iter().any(|node| followers.get(node).is_some_and(|until| now < *until));
+        (partition.leader == self.local && !successors.is_empty() && !is_followed).then_some(LeadershipDoubt::Isolated)
+    }
+
+    /// Returns the other replicas that can win a clean election.
+    pub(crate) fn successors(&self, partition: &PartitionImage) -> Vec<NodeId> {
+        partition.isr.iter().chain(&partition.eligible).copied().filter(|node| *node != self.local).collect()
+    }
+}

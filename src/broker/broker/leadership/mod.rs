@@ -1,0 +1,13 @@
+//! A broker that may have been replaced stops acting as a leader, and sends its clients elsewhere.
+//!
+//! | file | content |
+//! |---|---|
+//! | [`lease`] | when a partition's leadership is in doubt |
+//! | [`referrals`] | which clients are being sent to another replica |
+//! | `handlers/stale_leader.rs` | how requests are answered meanwhile |
+
+mod lease;
+mod referrals;
+
+pub(crate) use lease::{LeaderLease, LeadershipDoubt};
+pub(crate) use referrals::{Referrals, ReferredClient};

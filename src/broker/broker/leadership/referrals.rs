@@ -1,0 +1,80 @@
+//! The clients that an isolated broker is sending to other replicas.
+//!
+//! A client with a single connection takes NOT_LEADER_OR_FOLLOWER back to the same broker, which knows no newer leader. So
+//! after a rejection, that client's metadata names a possible successor as the partition's leader. The successor either
+//! leads or knows who does. A referral expires, so that the client can return if this broker is the last survivor.
+//!
+//! The caller passes the time of a monotonic clock.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use strandline_common::ids::{NodeId, Uuid};
+
+/// How long a referral lasts. Clients refresh their metadata within about a second of a rejection.
+const LIFETIME: Duration = Duration::from_secs(4);
+/// How long an expired referral is remembered, so that the next one names a different successor.
+const MEMORY: Duration = Duration::from_secs(60);
+
+/// How a rejected client is recognized in its next lookup.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum ReferredClient {
+    Connection(u64),
+    /// By address and `client.id`, which other clients may share. For lookups that use a different connection.
+    Named(IpAddr, String),
+}
+
+#[derive(Debug)]
+struct Referral {
+    starts_at: Duration,
+    /// How many earlier referrals the client has returned from.
+    attempt: usize,
+}
+
+/// The referrals by client, topic id and partition.
+#[derive(Debug, Default)]
+pub(crate) struct Referrals {
+    all: HashMap<(ReferredClient, (Uuid, i32)), Referral>,
+    next_purge: Duration,
+}
+
+impl Referrals {
+    /// Starts a referral after `delay`, unless one is pending or active. Returns whether it is active.
+    pub(crate) fn refer(
+        &mut self,
+        client: ReferredClient,
+        partition: (Uuid, i32),
+        delay: Duration,
+        now: Duration,
+    ) -> bool {
+        if now >= self.next_purge {
+            self.all.retain(|_, referral| now < referral.starts_at + MEMORY);
+            self.next_purge = now + LIFETIME;
+        }
+
+        let starts_at = now + delay;
+        let referral = self.all.entry((client, partition)).or_insert(Referral { starts_at, attempt: 0 });
+        if now >= referral.starts_at + LIFETIME {
+            *referral = Referral { starts_at, attempt: referral.attempt + 1 };
+        }
+        now >= referral.starts_at
+    }
+
+    /// Returns the successor that a client is being referred to.
+    pub(crate) fn target(
+        &self,
+        client: ReferredClient,
+        partition: (Uuid, i32),
+        successors: &[NodeId],
+        now: Duration,
+    ) -> Option<NodeId> {
+        let referral = self.all.get(&(client, partition))?;
+        let is_active = (referral.starts_at..referral.starts_at + LIFETIME).contains(&now);
+        successors.get(referral.attempt.checked_rem(successors.len())?).copied().filter(|_| is_active)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+}

@@ -1,0 +1,77 @@
+//! Decides from the duration of writes whether a disk is slow. The caller passes the time of a monotonic clock.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// A write that takes this long is slow.
+const SLOW_WRITE: Duration = Duration::from_millis(250);
+/// How long a slow write counts after it has completed.
+const WINDOW: Duration = Duration::from_secs(30);
+/// The disk is slow if the window contains this many slow writes,
+const MIN_COUNT: u32 = 3;
+/// and they took this long in total.
+const MIN_TOTAL: Duration = Duration::from_secs(5);
+
+/// The writes in progress, and the recent slow writes.
+#[derive(Debug, Default)]
+pub(super) struct DiskLatency {
+    /// The start of each write in progress.
+    pending: Vec<Duration>,
+    /// The end and the duration of each slow write.
+    slow: VecDeque<(Duration, Duration)>,
+}
+
+impl DiskLatency {
+    pub(super) fn begin(&mut self, now: Duration) {
+        self.pending.push(now);
+    }
+
+    pub(super) fn end(&mut self, began: Duration, now: Duration) {
+        if let Some(position) = self.pending.iter().position(|start| *start == began) {
+            self.pending.swap_remove(position);
+        }
+
+        let duration = now.saturating_sub(began);
+        if duration >= SLOW_WRITE {
+            self.slow.retain(|(end, _)| now < *end + WINDOW);
+            self.slow.push_back((now, duration));
+        }
+    }
+
+    /// Returns the age of the oldest write in progress.
+    pub(super) fn longest_pending(&self, now: Duration) -> Duration {
+        self.pending.iter().min().map_or(Duration::ZERO, |began| now.saturating_sub(*began))
+    }
+
+    /// Returns the mean duration of the recent slow writes, if the disk is slow.
+    pub(super) fn slow_write_time(&self, now: Duration) -> Option<Duration> {
+        let recent = self.slow.iter().filter(|(end, _)| now < *end + WINDOW);
+        let count = u32::try_from(recent.clone().count()).unwrap_or(u32::MAX);
+        let total: Duration = recent.map(|(_, duration)| *duration).sum();
+        (count >= MIN_COUNT && total >= MIN_TOTAL).then(|| total / count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_repeated_slow_writes_make_a_disk_slow_and_only_for_a_while() {
+        for (millis, count, is_slow) in
+            [(2_000, 3, true), (300, 17, true), (300, 16, false), (9_000, 2, false), (200, 99, false)]
+        {
+            let duration = Duration::from_millis(millis);
+            let mut latency = DiskLatency::default();
+            let mut now = Duration::ZERO;
+            for _ in 0..count {
+                latency.begin(now);
+                assert_eq!(latency.longest_pending(now + duration), duration);
+                latency.end(now, now + duration);
+                now += duration;
+            }
+            assert_eq!(latency.slow_write_time(now), is_slow.then_some(duration));
+            assert_eq!(latency.slow_write_time(now + WINDOW), None);
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! A leader that may have been replaced sends its clients elsewhere, and one that cannot have been keeps serving.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use strandline_cluster::RunningBroker;
+use strandline_common::ids::NodeId;
+use strandline_protocol::ErrorCode;
+
+use super::Cluster;
+use super::clients::Client;
+use super::wires::{Link, pass};
+use crate::REPLICAS;
+
+const NOT_LEADER: ErrorCode = ErrorCode::NOT_LEADER_OR_FOLLOWER;
+
+fn simulate(scenario: impl Future<Output = Cluster>) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+    runtime.block_on(async { join_all(scenario.await.brokers.into_iter().map(RunningBroker::kill)).await });
+}
+
+fn links_of(node: NodeId) -> BTreeSet<Link> {
+    REPLICAS.into_iter().filter(|other| *other != node).flat_map(|other| [(node, other), (other, node)]).collect()
+}
+
+/// Checks a replaced leader whose partition has one committed record.
+async fn check_refers_clients(cluster: &Cluster, old: NodeId, partition: i32) {
+    let mut producer = Client::connect(&cluster.wires, old).await;
+    assert_eq!(producer.produce(partition, 1).await, NOT_LEADER);
+    let first_referral = producer.leader(partition).await;
+
+    let mut consumer = Client::connect(&cluster.wires, old).await;
+    assert_eq!(consumer.leader(partition).await, old, "it may be the last survivor");
+    assert_eq!(consumer.fetch(partition, 0).await, ErrorCode::NONE);
+    assert_eq!(consumer.fetch(partition, 1).await, ErrorCode::NONE);
+    assert_eq!(consumer.fetch(partition, 99).await, NOT_LEADER, "the new leader may have this offset");
+    pass(2_000).await;
+    assert_eq!(consumer.fetch(partition, 1).await, NOT_LEADER);
+    assert_eq!(consumer.leader(partition).await, first_referral);
+
+    pass(5_000).await;
+    assert_eq!(consumer.leader(partition).await, old, "referrals expire");
+    assert_eq!(producer.produce(partition, -1).await, NOT_LEADER);
+    let second_referral = producer.leader(partition).await;
+    assert_eq!(BTreeSet::from([old, first_referral, second_referral]), BTreeSet::from(REPLICAS));
+}
+
+#[test]
+fn an_isolated_leader_refers_its_clients_until_it_rejoins() {
+    for seed in 0..strandline_common::soak::seeds("STRANDLINE_OUTAGES", 3) {
+        simulate(async {
+            let cluster = Cluster::start(seed, &REPLICAS).await;
+            let leaders = cluster.until_healed("the start").await;
+            cluster.write(&leaders, -1).await;
+            let old = REPLICAS[seed as usize % REPLICAS.len()];
+            let partition = leaders.iter().position(|leader| *leader == old).unwrap() as i32;
+
+            cluster.wires.cut(links_of(old));
+            let waiting_write = Client::connect(&cluster.wires, old).await.produce(partition, -1).await;
+            assert_eq!(waiting_write, NOT_LEADER, "the session ends before the request times out");
+            check_refers_clients(&cluster, old, partition).await;
+
+            cluster.wires.cut(BTreeSet::new());
+            cluster.write(&cluster.until_healed("the isolation").await, -1).await;
+            cluster
+        });
+    }
+}
+
+#[test]
+fn a_leader_that_loses_only_the_controller_steps_down_after_its_followers_leave() {
+    simulate(async {
+        let cluster = Cluster::start(0, &[0]).await;
+        let leaders = cluster.until_healed("the start").await;
+        cluster.write(&leaders, -1).await;
+
+        cluster.wires.cut(BTreeSet::from([(0, 1), (1, 0)]));
+        pass(15_000).await;
+        check_refers_clients(&cluster, 1, leaders.iter().position(|leader| *leader == 1).unwrap() as i32).await;
+        cluster
+    });
+}
+
+#[test]
+fn leaders_with_followers_keep_serving_without_a_controller() {
+    simulate(async {
+        let cluster = Cluster::start(0, &[0]).await;
+        let leaders = cluster.until_healed("the start").await;
+
+        cluster.wires.cut(links_of(0));
+        for _ in 0..3 {
+            pass(15_000).await;
+            for (partition, leader) in (0..).zip(&leaders).filter(|(_, leader)| **leader != 0) {
+                let mut client = Client::connect(&cluster.wires, *leader).await;
+                assert_eq!(client.produce(partition, 1).await, ErrorCode::NONE);
+                assert_eq!(client.leader(partition).await, *leader);
+            }
+        }
+        cluster
+    });
+}
