@@ -45,7 +45,6 @@ fn segment() -> Vec<u8> {
         compression: Compression::new(Codec::Lz4),
         producer: ProducerState { id: 9, epoch: 1, base_sequence: i32::MAX },
         transactional: true,
-        leader_epoch: 0,
         ..BatchOptions::default()
     });
     for value in ["two", "three"] {
