@@ -17,8 +17,6 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from confluent_kafka import Producer
-from confluent_kafka.admin import AdminClient
 from measures import BATCH, RECORD, latency, load, records_in
 from process import cpu_seconds, resident_mib
 from report import RUNS, Figures, cell, collected, publish, shown, table, times
@@ -26,8 +24,7 @@ from report import RUNS, Figures, cell, collected, publish, shown, table, times
 from support import wire
 from support.brokers import SERVER_JVM, Broker, start_kafka, start_strandline
 from support.nodes import Kafka, Nodes, Ours
-from support.topics import at, create
-from support.waiting import until
+from support.topics import create
 
 #: The label of each figure.
 ROWS = {
@@ -43,7 +40,6 @@ ROWS = {
     "recovery": "Recovery time after `kill -9` with {produced:g} GB stored (s)",
     "three cpu": "Total broker CPU when producing {replicated:g} GB to three replicas (s/GB)",
     "three rate": "Produce throughput with three replicas (MB/s)",
-    "gap": "Longest gap between acknowledgements during leader failover (s)",
 }
 #: The GB that one broker gets, and that three get.
 PRODUCED, REPLICATED = 4.0, 1.5
@@ -128,31 +124,6 @@ def one(kind: str, folder: Path, settings: dict[str, str], scale: float) -> Figu
         return figures | {"recovery": time.monotonic() - began}
 
 
-def longest_gap(nodes: Nodes, topic: str) -> float:
-    """Kill the leader of a partition under a light load, and return the longest time without an acknowledgement."""
-    producer = Producer({**at(nodes.bootstrap), "acks": "all", "enable.idempotence": True, "linger.ms": 0})
-    moments: list[float] = []
-
-    def note(error: object, _message: object) -> None:
-        if error is None:
-            moments.append(time.monotonic())
-
-    def send_until(count: int) -> None:
-        deadline = time.monotonic() + 60
-        while len(moments) < count:
-            assert time.monotonic() < deadline, "nothing is acknowledged"
-            producer.produce(topic, b"v", partition=0, on_delivery=note)
-            producer.poll(0.002)
-
-    send_until(200)
-    del moments[:-1]
-    leader = AdminClient(at(nodes.bootstrap)).list_topics(topic, timeout=60).topics[topic].partitions[0].leader
-    next(node for node in nodes.all if node.number == leader).kill()
-    send_until(500)
-    producer.flush(60)
-    return max(later - earlier for earlier, later in itertools.pairwise(moments))
-
-
 def three(kind: str, folder: Path, settings: dict[str, str], scale: float) -> Figures:
     """Measure a partition on three brokers."""
     nodes = Nodes(folder, settings, kind=KafkaAsShipped if kind == "kafka" else Ours)
@@ -161,16 +132,7 @@ def three(kind: str, folder: Path, settings: dict[str, str], scale: float) -> Fi
         pids = [node.process.pid for node in nodes.all if node.process is not None]
         gigabytes = scale * REPLICATED
         count = records_in(gigabytes)
-        figures = costed(
-            "three", pids, gigabytes, lambda: load("produce", nodes.bootstrap, "large", count, RECORD, BATCH)
-        )
-        admin = AdminClient(at(nodes.bootstrap))
-
-        def is_in_sync() -> bool:
-            return len(admin.list_topics("large", timeout=60).topics["large"].partitions[0].isrs) == 3
-
-        until("all replicas are in sync", is_in_sync)
-        return figures | {"gap": longest_gap(nodes, "large")}
+        return costed("three", pids, gigabytes, lambda: load("produce", nodes.bootstrap, "large", count, RECORD, BATCH))
     finally:
         nodes.kill()
 

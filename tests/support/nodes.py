@@ -150,6 +150,7 @@ class Ours(Node):
     """A node of ours: `strandline serve`."""
 
     kind = "strandline"
+    flags: Sequence[str] = ()
 
     def program(self) -> str:
         """Return the program that it runs next."""
@@ -161,7 +162,7 @@ class Ours(Node):
 
     def spawn(self) -> None:
         """Start its process, without waiting until it is ready."""
-        command = [*self.place.enter, self.program(), "serve", str(self.config)]
+        command = [*self.place.enter, self.program(), "serve", str(self.config), *self.flags]
         with self.log.open("ab") as errors:
             self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors)
 

@@ -1,6 +1,7 @@
 // A member of a consumer group of the new protocol, by franz-go. It prints what it reads and which partitions it has.
 //
 // member BOOTSTRAP GROUP TOPIC, until SIGTERM
+// member --defaults BOOTSTRAP TOPIC runs the clients of the fault matrix instead
 package main
 
 import (
@@ -47,6 +48,9 @@ func main() {
 	if len(os.Args) != 4 {
 		fmt.Fprintln(os.Stderr, "member BOOTSTRAP GROUP TOPIC")
 		os.Exit(2)
+	}
+	if os.Args[1] == "--defaults" {
+		runDefaultClients(strings.Split(os.Args[2], ","), os.Args[3])
 	}
 	own := assignment{partitions: map[int32]bool{}}
 	changed := func(has bool) func(context.Context, *kgo.Client, map[string][]int32) {

@@ -1,0 +1,67 @@
+"""Five clients with default settings find the new leader, however the old one fails."""
+
+import math
+from pathlib import Path
+
+import pytest
+
+from support.apart import apart
+from support.brokers import JAVA, java_command
+from support.nodes import Kafka, Ours
+from support.outages import FAULTS, Outcome, measure, python_clients
+
+# With these faults the old leader can signal its failure. With the others, third-party clients wait for their timeouts.
+SIGNALED = ("killed", "cut-off")
+IDEMPOTENT = ("strandline", "java", "franz-go")
+
+
+def all_clients(franz_go: Path) -> dict[str, list[str]]:
+    return {
+        **python_clients("strandline", "librdkafka", "aiokafka"),
+        "java": java_command(str(JAVA / "DefaultClients.java")),
+        "franz-go": [str(franz_go), "--defaults"],
+    }
+
+
+def check(outcome: Outcome, *, ours: float, others: float = 0) -> None:
+    """Check that the clients resumed within these many seconds of the election, and lost nothing."""
+    print(f"election: {outcome.election:.1f} s")
+    for (name, role), seconds in outcome.outages.items():
+        print(f"{name} {role}: {seconds:.1f} s")
+
+    assert math.isfinite(outcome.election)
+    for (name, role), seconds in outcome.outages.items():
+        assert seconds <= outcome.election + (ours if name == "strandline" else others), f"{name} {role}"
+    for client in outcome.clients:
+        # aiokafka defaults to acks=1, which promises nothing if the leader fails.
+        if client.name == "aiokafka":
+            continue
+        assert not client.errors, client.name
+        copies = {outcome.stored[value] for value in client.acknowledged}
+        assert 0 not in copies, f"{client.name} lost a record"
+        assert copies == {1} or client.name not in IDEMPOTENT, f"{client.name} duplicated a record"
+
+
+@pytest.mark.parametrize("fault", ["cut-off", "unplugged"])
+@apart
+def test_clients_resume_without_waiting_for_their_request_timeouts(tmp_path: Path, fault: str, franz_go: Path) -> None:
+    clients = all_clients(franz_go) if fault in SIGNALED else python_clients("strandline")
+    # The bounds leave room for a busy machine.
+    check(measure(tmp_path, Ours, fault, clients), ours=15, others=40)
+
+
+@pytest.mark.alone
+@pytest.mark.long
+@pytest.mark.parametrize("fault", FAULTS)
+@apart
+def test_clients_resume_soon_after_the_election(tmp_path: Path, fault: str, franz_go: Path) -> None:
+    outcome = measure(tmp_path, Ours, fault, all_clients(franz_go))
+    check(outcome, ours=5, others=10 if fault in SIGNALED else 90)
+
+
+@pytest.mark.alone
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["unplugged", "cut-off"])
+@apart
+def test_our_clients_leave_a_replaced_kafka_broker(tmp_path: Path, fault: str) -> None:
+    check(measure(tmp_path, Kafka, fault, python_clients("strandline")), ours=5)

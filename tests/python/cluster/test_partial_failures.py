@@ -1,0 +1,173 @@
+"""Brokers that are cut off, have a slow or hung disk, or have a wrong clock."""
+
+import os
+import time
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
+from pathlib import Path
+
+import confluent_kafka
+import pytest
+from confluent_kafka.admin import AdminClient, NewTopic
+
+import strandline as sl
+from support import wire
+from support.brokers import free_port
+from support.hardware import FaultyHardware
+from support.nodes import Nodes, Ours, on_loopback
+from support.waiting import until
+
+SHORT = {"broker.session.timeout.ms": 3000, "broker.heartbeat.interval.ms": 500}
+NOT_LEADER_OR_FOLLOWER = 6
+HOUR_MS = 3_600_000
+
+
+@pytest.fixture
+def hardware(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FaultyHardware:
+    hardware = FaultyHardware(tmp_path)
+    monkeypatch.setenv("LD_PRELOAD", str(hardware.library))
+    return hardware
+
+
+def create(bootstrap: str, topic: str, replicas: list[int], config: dict[str, str] | None = None) -> None:
+    admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
+    admin.create_topics([NewTopic(topic, 1, replica_assignment=[replicas], config=config or {})])[topic].result(60)
+
+
+def produce_request(topic: str, acks: int) -> bytes:
+    batch = wire.batch([wire.record(0, None, b"raw")])
+    return wire.request(wire.PRODUCE, 7, wire.produce(topic, batch, acks=acks))
+
+
+def error_of(reply: bytes | str) -> int:
+    [[_, error, *_]] = wire.produced(reply)
+    return error
+
+
+def write(address: str, topic: str, acks: int) -> int:
+    return error_of(wire.ask(address, produce_request(topic, acks)))
+
+
+def findings(client: sl.Cluster | sl.Client, code: str) -> str:
+    return " ".join(finding.text for finding in client.admin().doctor().findings if finding.code == code)
+
+
+def test_the_last_survivor_serves_reads_unreplicated_partitions_and_doctor() -> None:
+    with sl.Cluster(brokers=3, config=SHORT) as cluster:
+        cluster.create_topic("replicated", replication_factor=3)
+        survivor = cluster.wait_leader("replicated")
+        address = cluster.bootstrap_servers.split(",")[survivor]
+        create(address, "unreplicated", [survivor])
+        cluster.wait_healthy()
+        assert write(address, "replicated", -1) == 0
+        others = {0, 1, 2} - {survivor}
+        cluster.network.partition({survivor}, others)
+        for other in others:
+            cluster.broker(other).kill()
+
+        until("it rejects writes", lambda: write(address, "replicated", 1) == NOT_LEADER_OR_FOLLOWER)
+        assert write(address, "replicated", -1) == NOT_LEADER_OR_FOLLOWER
+        assert write(address, "unreplicated", -1) == 0
+        with sl.connect(address) as client:
+            messages = client.consumer("replicated", auto_offset_reset="earliest", stop_at_end=True)
+            assert [message.value for message in messages] == [b"raw"]
+            assert client.topic("replicated").scan().to_pyarrow().num_rows == 1
+            assert findings(client, "no-controller")
+
+        config = {"group.id": "unused", "enable.auto.commit": False, "enable.partition.eof": True, "log_level": 0}
+        consumer = confluent_kafka.Consumer({"bootstrap.servers": address, **config})
+        consumer.assign([confluent_kafka.TopicPartition("replicated", 0, 0)])
+        assert consumer.poll(60).value() == b"raw"
+        assert consumer.poll(60).error().code() == confluent_kafka.KafkaError._PARTITION_EOF
+        consumer.close()
+
+
+def test_a_leader_that_was_frozen_rejects_the_writes_that_waited_for_it() -> None:
+    with sl.Cluster(brokers=3, isolation="process", config=SHORT) as cluster:
+        cluster.create_topic("orders", replication_factor=3)
+        old = cluster.wait_leader("orders")
+        with wire.Connection(cluster.bootstrap_servers.split(",")[old]) as connection:
+            cluster.network.partition({old}, {0, 1, 2} - {old})
+            cluster.broker(old).pause()
+            # A follower counts as present for 3.5 s after its last fetch.
+            followers_expire_at = time.monotonic() + 4
+            cluster.wait_leader("orders", not_in={old})
+            until("its followers have expired", lambda: time.monotonic() > followers_expire_at)
+            connection.send(produce_request("orders", 1))
+            cluster.broker(old).resume()
+            assert error_of(connection.read()) == NOT_LEADER_OR_FOLLOWER
+        cluster.heal()
+
+
+def test_a_wrong_clock_is_reported_and_expires_no_records(hardware: FaultyHardware) -> None:
+    config = {"broker.heartbeat.interval.ms": 200, "log.retention.check.interval.ms": 100}
+    with sl.Cluster(brokers=3, isolation="process", config=config) as cluster, cluster.producer() as producer:
+        skewed = cluster.broker(1)
+        create(cluster.bootstrap_servers, "hourly", [skewed.id], {"retention.ms": str(HOUR_MS)})
+        create(cluster.bootstrap_servers, "brief", [skewed.id], {"retention.ms": "1"})
+        producer.send("hourly", "kept").result()
+
+        def rows(topic: str) -> int:
+            return len(list(cluster.consumer(topic, auto_offset_reset="earliest", stop_at_end=True)))
+
+        with hardware.fault("behind", skewed.pid):
+            until("doctor warns", lambda: "node 1 is 5.0 h behind" in findings(cluster, "clock-differs"))
+            with pytest.raises(sl.KafkaError, match="later than the broker's clock allows"):
+                producer.send("hourly", "rejected").result()
+        until("the warning ends", lambda: not findings(cluster, "clock-differs"))
+
+        with hardware.fault("ahead", skewed.pid):
+            producer.send("brief", "expired").result()
+            until("doctor warns", lambda: "node 1 is 5.0 h ahead" in findings(cluster, "clock-differs"))
+            checks_done_at = time.monotonic() + 1
+            until("retention has had ten turns", lambda: time.monotonic() > checks_done_at)
+            until("the node logs it", lambda: any("clock-skew" in line for line in skewed.log))
+            assert rows("brief") == 1
+        until("retention resumes", lambda: rows("brief") == 0)
+        assert rows("hourly") == 1
+
+
+def test_a_slow_disk_on_a_follower_is_reported(tmp_path: Path, hardware: FaultyHardware) -> None:
+    with sl.Cluster(tmp_path / "data", brokers=3, isolation="process") as cluster, cluster.producer() as producer:
+        create(cluster.bootstrap_servers, "orders", [0, 1, 2], {"flush.messages": "1"})
+        producer.send("orders", "fast").result()
+        follower = cluster.broker(2)
+        with hardware.fault("slow", follower.pid):
+            for _ in range(3):
+                producer.send("orders", "slow").result()
+            until("doctor warns", lambda: "disk of node 2 is slow" in findings(cluster, "disk-slow"))
+            until("the node logs it", lambda: any("disk-slow" in line for line in follower.log))
+
+
+def test_a_hung_disk_blocks_neither_readiness_nor_metrics(tmp_path: Path, hardware: FaultyHardware) -> None:
+    http_port = free_port()
+
+    class WithHttp(Ours):
+        flags = ("--http", f"127.0.0.1:{http_port}")
+
+    def get(path: str) -> str:
+        with closing(HTTPConnection("127.0.0.1", http_port, timeout=30)) as connection:
+            connection.request("GET", path)
+            return connection.getresponse().read().decode()
+
+    with ExitStack() as stack:
+        nodes = Nodes(tmp_path, kind=WithHttp, places=on_loopback(1))
+        stack.callback(nodes.kill)
+        # More appends hang than the broker has threads. Each partition's second batch must create a segment.
+        batch = wire.batch([wire.record(0, None, bytes(600_000))])
+        count = 2 * (os.cpu_count() or 1)
+        with sl.connect(nodes.bootstrap) as client:
+            client.create_topic("orders", num_partitions=count, segment_bytes=1 << 20)
+        connections = [stack.enter_context(wire.Connection(nodes.bootstrap)) for _ in range(count)]
+        for partition, connection in enumerate(connections):
+            connection.send(wire.request(wire.PRODUCE, 7, wire.produce("orders", batch, partition=partition)))
+            assert error_of(connection.read()) == 0
+
+        with hardware.fault("hung", nodes.all[0].process.pid):
+            for partition, connection in enumerate(connections):
+                connection.send(wire.request(wire.PRODUCE, 7, wire.produce("orders", batch, partition=partition)))
+            assert "strandline_node_ready" in get("/metrics")
+            until("it is not ready", lambda: "has stalled" in get("/readyz"))
+            assert 'strandline_node_problem{cause="disk-hangs"} 1' in get("/metrics")
+        assert [error_of(connection.read()) for connection in connections] == [0] * count
+        until("all metrics return", lambda: "kafka_topic_partition_leader{" in get("/metrics"))

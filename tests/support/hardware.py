@@ -1,0 +1,59 @@
+"""Gives a broker process a hung disk, a slow disk or a wrong clock, through a preloaded library."""
+
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Literal
+
+SOURCE = """
+#include <fcntl.h>
+#include <stdio.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+static int has(const char *fault) {
+    char path[4096];
+    snprintf(path, sizeof path, FOLDER "/%s-%d", fault, getpid());
+    return access(path, F_OK) == 0;
+}
+static void hang(void) { while (has("hung")) usleep(50000); }
+static int flush(long call, int file) {
+    hang();
+    if (has("slow")) sleep(2);
+    return syscall(call, file);
+}
+int fsync(int file) { return flush(SYS_fsync, file); }
+int fdatasync(int file) { return flush(SYS_fdatasync, file); }
+int open64(const char *path, int flags, int mode) {
+    if (flags & O_CREAT) hang();
+    return syscall(SYS_openat, AT_FDCWD, path, flags, mode);
+}
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    int result = syscall(SYS_clock_gettime, clock, time);
+    if (clock == CLOCK_REALTIME) time->tv_sec += 5 * 3600 * (has("ahead") - has("behind"));
+    return result;
+}
+"""
+
+
+class FaultyHardware:
+    """Controls the processes that were started with `library` in LD_PRELOAD."""
+
+    def __init__(self, folder: Path) -> None:
+        """Compile the library. Rust links with `cc`, so every machine that builds the wheel has it."""
+        self.folder = folder
+        self.library = folder / "hardware.so"
+        command = ["cc", "-shared", "-fPIC", f'-DFOLDER="{folder}"', "-x", "c", "-", "-o", str(self.library)]
+        subprocess.run(command, input=SOURCE, text=True, check=True)
+
+    @contextmanager
+    def fault(self, name: Literal["hung", "slow", "ahead", "behind"], pid: int | None) -> Iterator[None]:
+        """Hang a process's disk, delay its fsyncs by 2 s, or shift its clock by 5 h, for the duration of a block."""
+        assert pid is not None
+        switch = self.folder / f"{name}-{pid}"
+        switch.touch()
+        try:
+            yield
+        finally:
+            switch.unlink()
