@@ -93,8 +93,12 @@ def test_a_leader_that_was_frozen_rejects_the_writes_that_waited_for_it() -> Non
             followers_expire_at = time.monotonic() + 4
             cluster.wait_leader("orders", not_in={old})
             until("its followers have expired", lambda: time.monotonic() > followers_expire_at)
-            connection.send(produce_request("orders", 1))
+            # A follower's fetch has waited too, and proves nothing.
+            replica_id = wire.i32((old + 1) % 3)
+            fetch = wire.request(wire.FETCH, 4, replica_id + 3 * wire.i32(0) + wire.i8(0) + wire.array([]))
+            connection.send(fetch, produce_request("orders", 1))
             cluster.broker(old).resume()
+            assert isinstance(connection.read(), bytes)
             assert error_of(connection.read()) == NOT_LEADER_OR_FOLLOWER
         cluster.heal()
 

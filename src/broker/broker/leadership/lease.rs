@@ -17,6 +17,16 @@ use strandline_metadata::image::PartitionImage;
 
 /// The expiry of a fenced broker's lease.
 const REVOKED: u64 = 0;
+/// How long a returning follower must keep fetching. Its first fetches may have waited in a socket since before it left.
+const PROBATION: Duration = Duration::from_secs(1);
+
+/// A period in which a follower has fetched without interruption.
+#[derive(Debug, Clone, Copy)]
+struct FetchPeriod {
+    began_at: Duration,
+    expires_at: Duration,
+    is_confirmed: bool,
+}
 
 /// Why another broker may lead a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,8 +42,7 @@ pub(crate) enum LeadershipDoubt {
 pub(crate) struct LeaderLease {
     local: NodeId,
     expires_at_ms: AtomicU64,
-    /// Until when each follower counts as present.
-    followers: Mutex<HashMap<NodeId, Duration>>,
+    followers: Mutex<HashMap<NodeId, FetchPeriod>>,
 }
 
 impl LeaderLease {
@@ -54,9 +63,16 @@ impl LeaderLease {
         now < Duration::from_millis(self.expires_at_ms.load(Ordering::Acquire))
     }
 
-    /// Records a fetch, after which its follower counts as present `until` the given time.
-    pub(crate) fn note_follower(&self, follower: NodeId, until: Duration) {
-        self.followers.lock().insert(follower, until);
+    /// Records a fetch, after which its follower counts as present for `timeout`.
+    pub(crate) fn note_follower(&self, follower: NodeId, timeout: Duration, now: Duration) {
+        let new_period = FetchPeriod { began_at: now, expires_at: now, is_confirmed: false };
+        let mut followers = self.followers.lock();
+        let period = followers.entry(follower).or_insert(new_period);
+        if now > period.expires_at {
+            *period = new_period;
+        }
+        period.expires_at = now + timeout;
+        period.is_confirmed |= self.is_valid(now) || now >= period.began_at + PROBATION;
     }
 
     /// Returns why another broker may lead a partition without this broker's replica knowing it.
@@ -70,7 +86,8 @@ impl LeaderLease {
 
         let successors = self.successors(partition);
         let followers = self.followers.lock();
-        let is_followed = successors.iter().any(|node| followers.get(node).is_some_and(|until| now < *until));
+        let is_present = |period: &FetchPeriod| period.is_confirmed && now < period.expires_at;
+        let is_followed = successors.iter().any(|node| followers.get(node).is_some_and(is_present));
         (partition.leader == self.local && !successors.is_empty() && !is_followed).then_some(LeadershipDoubt::Isolated)
     }
 
