@@ -205,6 +205,7 @@ fn snapshots_and_checkpoints_are_printed() {
         last_offset: 104,
         timestamp: 1_700_000_000_000,
         transactional: true,
+        leader_epoch: 0,
     });
     let aborted = AbortedTxn { producer_id: 9, first_offset: 1, last_offset: 5, last_stable_offset: 6 };
     write("00000000000000000105.snapshot", &producer_snapshot::encode(&producers));
