@@ -486,7 +486,7 @@ impl Network {
             }
             *view = Arc::new(view.merged(&response, matches!(wanted, MetadataScope::All)));
             self.refreshed.store(self.connector.clock.monotonic().as_millis() as u64, Ordering::Relaxed);
-            self.watchdog.watch(&view, &self.connector);
+            self.watchdog.watch(&view, self);
             Ok(view.clone())
         })
     }

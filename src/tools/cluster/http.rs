@@ -297,18 +297,19 @@ async fn metrics(State(broker): State<Served>, headers: HeaderMap, broker_runtim
 async fn collect(broker: Arc<Broker>, broker_runtime: &Handle) -> Option<Samples> {
     let (mut sender, receiver) = oneshot::channel();
     let shutdown = broker.node().shutdown.clone();
+    let supervisor = shutdown.supervisor().clone();
     let collecting = async move {
         tokio::select! {
             biased;
             () = sender.closed() => {}
-            samples = broker.metrics() => drop(sender.send(samples)),
+            samples = supervisor.isolate(broker.metrics()) => drop(sender.send(samples)),
         }
     };
     {
         let _entered = broker_runtime.enter();
         shutdown.spawn(collecting);
     }
-    receiver.await.ok()
+    receiver.await.ok().flatten()
 }
 
 async fn ready(State(broker): State<Served>) -> Response {

@@ -152,7 +152,7 @@ fn power_lost_while_compacting_brings_back_no_aborted_record() {
         let before = read_committed(&log).values;
         let begin = fs.operations();
         // The map has no room for all keys, so each run stops in the middle of a segment.
-        while let Some((removed, _)) = log.compact(now, 700).unwrap() {
+        while let Some((removed, _)) = log.compact(now, 1_200).unwrap() {
             removed.iter().for_each(|removed| removed.delete().unwrap());
             assert_eq!(read_committed(&log).values, before, "run {runs}");
             (now, runs) = (now + 600, runs + 1);

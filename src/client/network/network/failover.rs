@@ -19,7 +19,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::NodeId;
-use strandline_connection::{Connector, Result};
+use strandline_connection::Result;
 use strandline_protocol::ApiKey;
 use strandline_protocol::messages::metadata::MetadataResponse;
 use tokio::task::JoinHandle;
@@ -53,10 +53,11 @@ impl FailoverWatchdog {
     }
 
     /// Watches the brokers in `view`.
-    pub(super) fn watch(&self, view: &ClusterView, connector: &Connector) {
+    pub(super) fn watch(&self, view: &ClusterView, network: &Network) {
         self.remember_addresses(view);
         if view.brokers.len() > 1 {
-            self.task.lock().get_or_insert_with(|| connector.spawn(run(self.network.clone(), connector.clock.clone())));
+            let clock = &network.connector().clock;
+            self.task.lock().get_or_insert_with(|| network.spawn(run(self.network.clone(), clock.clone())));
         }
     }
 
