@@ -119,6 +119,8 @@ impl BrokerLifecycle {
         let within = Duration::from_millis(u64::try_from(millis).unwrap_or(0));
         let joining = async {
             self.register().await?;
+            // The registration itself can unfence the broker, which then serves before its first heartbeat.
+            self.node.lease.renew(self.node.socket_clock.monotonic() + self.session_timeout());
             self.until_unfenced().await
         };
         tokio::select! {
@@ -247,13 +249,14 @@ impl BrokerLifecycle {
         if request.want_fence {
             self.node.lease.revoke();
         }
+        let is_local = self.metadata.is_active_controller();
         let sent_at = self.node.socket_clock.monotonic();
         let refused = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
         let response = self.to_controller.ask(&request, refused).await;
         match response {
             Ok(response) => match response.error_code {
                 ErrorCode::NONE => {
-                    self.update_lease(&response, sent_at);
+                    self.update_lease(&response, sent_at, is_local);
                     self.update_cluster_time(&response);
                     Ok(response)
                 }
@@ -272,7 +275,12 @@ impl BrokerLifecycle {
         }
     }
 
-    fn update_lease(&self, response: &BrokerHeartbeatResponse, sent_at: Duration) {
+    fn session_timeout(&self) -> Duration {
+        Duration::from_millis(u64::try_from(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0))
+    }
+
+    /// `is_local` is set if this node sent the heartbeat to itself.
+    fn update_lease(&self, response: &BrokerHeartbeatResponse, sent_at: Duration, is_local: bool) {
         // After a controlled shutdown, the metadata already names the new leaders.
         if response.should_shut_down {
             return;
@@ -281,10 +289,13 @@ impl BrokerLifecycle {
             return self.node.lease.revoke();
         }
 
+        let contact = self.metadata.controller.contact();
+        if is_local && !self.node.lease.may_renew_itself(contact.age, self.node.socket_clock.monotonic()) {
+            return;
+        }
+
         // A broker can be unfenced before it learns which partitions it lost, so stale metadata shortens the lease.
-        let session_timeout_ms = self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS);
-        let session_timeout = Duration::from_millis(u64::try_from(session_timeout_ms).unwrap_or(0));
-        let remaining = session_timeout.saturating_sub(self.metadata.controller.contact().metadata_age);
+        let remaining = self.session_timeout().saturating_sub(contact.metadata_age);
         self.node.lease.renew(sent_at + remaining);
         if self.node.has_lease() {
             *self.node.referrals.lock() = Referrals::default();

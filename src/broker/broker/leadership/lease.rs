@@ -17,7 +17,7 @@ use strandline_metadata::image::PartitionImage;
 
 /// The expiry of a fenced broker's lease.
 const REVOKED: u64 = 0;
-/// How long a returning follower must keep fetching. Its first fetches may have waited in a socket since before it left.
+/// How long a returning peer must stay in contact. Its first messages may have waited in a socket since before it left.
 const PROBATION: Duration = Duration::from_secs(1);
 
 /// A period in which a follower has fetched without interruption.
@@ -42,16 +42,34 @@ pub(crate) enum LeadershipDoubt {
 pub(crate) struct LeaderLease {
     local: NodeId,
     expires_at_ms: AtomicU64,
+    /// When this broker, as the active controller, first found the lease expired.
+    probation_began_at: Mutex<Option<Duration>>,
     followers: Mutex<HashMap<NodeId, FetchPeriod>>,
 }
 
 impl LeaderLease {
-    /// Creates a lease that is valid until the first heartbeat, before which the broker has no clients.
+    /// Creates a lease that is valid until the broker registers, before which it has no clients.
     pub(crate) fn new(local: NodeId) -> LeaderLease {
-        LeaderLease { local, expires_at_ms: AtomicU64::new(u64::MAX), followers: Mutex::default() }
+        LeaderLease {
+            local,
+            expires_at_ms: AtomicU64::new(u64::MAX),
+            probation_began_at: Mutex::default(),
+            followers: Mutex::default(),
+        }
+    }
+
+    /// Returns whether the active controller may renew its own lease, given the age of its last contact with the quorum.
+    /// After a freeze, responses that were sent long ago make that contact look recent.
+    pub(crate) fn may_renew_itself(&self, contact_age: Duration, now: Duration) -> bool {
+        if self.is_valid(now) || self.expires_at_ms.load(Ordering::Acquire) == REVOKED {
+            return true;
+        }
+        let began_at = *self.probation_began_at.lock().get_or_insert(now);
+        now.saturating_sub(contact_age) >= began_at + PROBATION
     }
 
     pub(crate) fn renew(&self, until: Duration) {
+        *self.probation_began_at.lock() = None;
         self.expires_at_ms.store(u64::try_from(until.as_millis()).unwrap_or(u64::MAX), Ordering::Release);
     }
 
