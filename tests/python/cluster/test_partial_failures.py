@@ -18,6 +18,7 @@ from support.nodes import Nodes, Ours, on_loopback
 from support.waiting import until
 
 SHORT = {"broker.session.timeout.ms": 3000, "broker.heartbeat.interval.ms": 500}
+FIND_COORDINATOR = 10
 NOT_LEADER_OR_FOLLOWER = 6
 HOUR_MS = 3_600_000
 
@@ -58,6 +59,8 @@ def test_the_last_survivor_serves_reads_unreplicated_partitions_and_doctor() -> 
         survivor = cluster.wait_leader("replicated")
         address = cluster.bootstrap_servers.split(",")[survivor]
         create(address, "unreplicated", [survivor])
+        # librdkafka looks up its coordinator, and creating the offsets topic for that needs a controller.
+        wire.ask(address, wire.request(FIND_COORDINATOR, 0, wire.string("unused")))
         cluster.wait_healthy()
         assert write(address, "replicated", -1) == 0
         others = {0, 1, 2} - {survivor}
