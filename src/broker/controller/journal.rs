@@ -45,7 +45,7 @@ use super::{SnapshotLimits, from_kafka, vote};
 /// How many bytes of the log are read at a time.
 const READ: usize = 8 << 20;
 /// How many bytes and how many of the newest entries are cached.
-const RECENT: (usize, usize) = (4 << 20, 1024);
+pub(super) const RECENT: (usize, usize) = (4 << 20, 1024);
 /// The file with the committed offset. It only serves to notice a damaged log, so it is not synced.
 const COMMITTED: &str = "committed-offset";
 

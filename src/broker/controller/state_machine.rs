@@ -39,7 +39,7 @@ pub enum MetadataUpdate {
 }
 
 /// How many deleted topics are remembered. A broker asks for them once, when it has caught up.
-const MAX_DELETED: usize = 100_000;
+pub(super) const MAX_DELETED: usize = if cfg!(test) { 4 } else { 100_000 };
 
 /// The applied state.
 #[derive(Debug)]

@@ -4,6 +4,7 @@
 //! seconds for the quorum.
 
 mod alone;
+mod capacities;
 mod elections;
 mod joining;
 mod mistakes;

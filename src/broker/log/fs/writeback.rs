@@ -62,11 +62,16 @@ impl Writeback {
         if cfg!(target_os = "linux")
             && let Some(step) = self.next(end)
         {
-            let start = step.start;
-            let write = WritebackTask::Write(file.clone(), self.path.clone(), step);
-            if queue().is_none_or(|queue| queue.try_send(write).is_err()) {
-                self.handed.store(start, Ordering::Relaxed);
-            }
+            self.submit(file, step, queue());
+        }
+    }
+
+    /// Queues a step. If the queue is full, the next append retries it.
+    fn submit(&self, file: &Arc<fs::File>, step: Range<u64>, queue: Option<&SyncSender<WritebackTask>>) {
+        let start = step.start;
+        let write = WritebackTask::Write(file.clone(), self.path.clone(), step);
+        if queue.is_none_or(|queue| queue.try_send(write).is_err()) {
+            self.handed.store(start, Ordering::Relaxed);
         }
     }
 
@@ -161,6 +166,31 @@ fn start_to_write(_file: &fs::File, _step: &Range<u64>) {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_range_rejected_by_a_full_queue_is_retried_by_the_next_append() {
+        // The tasks never run, so any open file works.
+        let file = Arc::new(fs::File::open(std::env::current_exe().unwrap()).unwrap());
+        let (sender, tasks) = sync_channel(1);
+        let append = |log: &Writeback, end| log.submit(&file, log.next(end).unwrap(), Some(&sender));
+        let next_write = || match tasks.try_recv() {
+            Ok(WritebackTask::Write(_, path, bytes)) => Some((path, bytes)),
+            _ => None,
+        };
+        let first = Writeback::new(Path::new("0.log"));
+        let second = Writeback::new(Path::new("1.log"));
+
+        append(&first, 2 * STEP);
+        append(&second, 2 * STEP);
+        assert_eq!(next_write(), Some((first.path.clone(), 0..STEP)));
+
+        append(&second, 3 * STEP);
+        append(&first, 3 * STEP);
+        assert_eq!(next_write(), Some((second.path.clone(), 0..2 * STEP)));
+
+        append(&first, 4 * STEP);
+        assert_eq!(next_write(), Some((first.path.clone(), STEP..3 * STEP)));
+    }
 
     #[test]
     fn each_byte_is_in_one_step_once_the_appends_have_left_it_behind() {

@@ -2,6 +2,8 @@
 
 use std::future::pending;
 
+use tokio::sync::{mpsc, oneshot};
+
 use super::*;
 
 /// Answers the first request with a session and an error, because it does not lead partition 1. Never answers the next
@@ -61,4 +63,67 @@ async fn a_partition_is_fetched_after_its_pause_even_during_a_long_poll() {
         trio.clock.advance(then);
     }
     assert_eq!(leader.requests.lock()[1..], [vec![], vec![1]]);
+}
+
+/// Passes each request to the test, which decides when to respond.
+#[derive(Debug, Clone)]
+struct ManualLeader(mpsc::UnboundedSender<(FetchRequest, oneshot::Sender<()>)>);
+
+impl LeaderConnector for ManualLeader {
+    fn link(&self, _: NodeId) -> Arc<dyn LeaderLink> {
+        Arc::new(self.clone())
+    }
+}
+
+impl LeaderLink for ManualLeader {
+    fn fetch(&self, request: FetchRequest) -> ResponseFuture<'_, FetchResponse> {
+        let (respond, response) = oneshot::channel();
+        self.0.send((request, respond)).unwrap();
+        Box::pin(async move {
+            response.await.map_err(|error| LinkError(error.to_string()))?;
+            Ok(FetchResponse { session_id: 77, ..Default::default() })
+        })
+    }
+
+    fn list_offsets(&self, _: ListOffsetsRequest) -> ResponseFuture<'_, ListOffsetsResponse> {
+        Box::pin(pending())
+    }
+}
+
+#[tokio::test]
+async fn a_fetch_beyond_the_in_flight_limit_waits_for_a_response() {
+    let trio = Trio::start();
+    let (sender, mut requests) = mpsc::unbounded_channel();
+    let dir = LogDir::open(FileCache::new(Arc::new(MemoryFs::new()), 64), Path::new("/data"), "test").unwrap();
+    let manager = ReplicaManager::new(dir, trio.clock.clone()).unwrap();
+    manager.start_fetchers_over(trio.rules(2, &manager, Arc::new(ManualLeader(sender))));
+    let specs = [0, 1, 2, 3, 4].map(|index| PartitionSpec { id: TopicPartition::new(TOPIC, index), ..trio.spec(2) });
+    manager.apply(specs.to_vec());
+
+    let mut in_session = 0;
+    let long_poll = loop {
+        let (request, respond) = requests.recv().await.unwrap();
+        if in_session >= specs.len() && request.topics.is_empty() {
+            break respond;
+        }
+        in_session += request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
+        respond.send(()).unwrap();
+    };
+
+    // Each removal needs a request, and only three fit behind the long poll.
+    for (spec, pipelined) in specs.iter().zip([1, 2, 3, 3]) {
+        manager.remove(vec![spec.clone()]).unwrap();
+        // The fetcher runs on this thread and handles a removal without I/O.
+        for _ in 0..10 {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(requests.len(), pipelined);
+    }
+
+    long_poll.send(()).unwrap();
+    until(|| requests.len() == 4, || format!("{} pipelined requests", requests.len())).await;
+    for index in 0..4 {
+        let (request, _) = requests.try_recv().unwrap();
+        assert_eq!(request.forgotten_topics_data[0].partitions, [index]);
+    }
 }

@@ -149,3 +149,40 @@ async fn a_search_by_time_waits_once_for_all_its_partitions() {
     let found = soon(world.list_offsets(&topics, NOW, 100)).await;
     assert_eq!(found[999..], [(ErrorCode::REQUEST_TIMED_OUT, -1), (ErrorCode::NONE, 0)]);
 }
+
+#[tokio::test]
+async fn an_upload_beyond_the_pool_size_waits_and_then_completes() {
+    const PREFIXES: [&str; 2] = ["/flights-", "/trains-"];
+    let world = World::with(&[("remote.log.manager.copier.thread.pool.size", "1")]).await;
+    world.create("trains").await;
+    for _ in 0..5 {
+        world.append("flights", NOW).await;
+        world.append("trains", NOW).await;
+    }
+
+    let (started, mut uploads) = mpsc::unbounded_channel();
+    world.store.set(move |operation, path| {
+        let path = path.to_string();
+        let is_upload = matches!(operation, "put" | "upload") && !path.contains("/state/");
+        match PREFIXES.into_iter().find(|prefix| path.contains(*prefix)) {
+            Some(prefix) if is_upload => {
+                started.send(prefix).unwrap();
+                InjectedFault::Waits
+            }
+            _ => InjectedFault::Works,
+        }
+    });
+    let release = async {
+        let first = soon(uploads.recv()).await;
+        while let Some(next) = within(Duration::from_millis(100), uploads.recv()).await {
+            assert_eq!(next, first, "two partitions upload concurrently");
+        }
+        world.store.release();
+    };
+    tokio::join!(world.work(), release);
+
+    let segments = world.segments().await;
+    for prefix in PREFIXES {
+        assert!(segments.iter().any(|name| name.contains(prefix)), "{prefix}: {segments:?}");
+    }
+}
