@@ -270,7 +270,8 @@ impl FetcherTask {
             // With lagging partitions, a second request would fetch the same records again, because the first response
             // is not applied yet.
             let can_pipeline = in_flight.len() < MAX_IN_FLIGHT && !in_flight.iter().any(|fetch| fetch.catches_up);
-            if in_flight.is_empty() || (can_pipeline && self.plan.has_more(now)) {
+            // `has_more` also clears expired backoffs, which would otherwise end every wait below immediately.
+            if in_flight.is_empty() || (self.plan.has_more(now) && can_pipeline) {
                 let local_replica = (self.rules.local, (self.rules.local_epoch)());
                 match self.plan.request(local_replica, now) {
                     Some((sequence, request)) => {
