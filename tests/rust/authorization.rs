@@ -11,7 +11,7 @@ use std::time::Duration;
 use strandline_broker::{Broker, BrokerOptions, Connection, Listener, Reply};
 use strandline_common::clock::SystemClock;
 use strandline_common::principal::Principal;
-use strandline_common::transport::Tcp;
+use strandline_common::transport::TcpTransport;
 use strandline_config::ConfigValues;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_metadata::records::BrokerEndpoint;
@@ -55,7 +55,7 @@ use strandline_protocol::messages::txn_offset_commit::*;
 use strandline_protocol::messages::unregister_broker::UnregisterBrokerRequest;
 use strandline_protocol::messages::unregister_controller::UnregisterControllerRequest;
 use strandline_protocol::messages::{ForRequest, for_api};
-use strandline_protocol::primitives::Seed;
+use strandline_protocol::primitives::SeededRng;
 use strandline_protocol::{
     ApiKey, ErrorCode, Message, Records, Request, Str, decode_response, encode_request, error_response,
 };
@@ -82,7 +82,7 @@ impl Server {
             properties: Arc::new(values),
             clock: SystemClock::shared(),
             socket_clock: SystemClock::shared(),
-            transport: Tcp::shared(),
+            transport: TcpTransport::shared(),
             metrics: Metrics::default(),
             file_system: Arc::new(fs.clone()),
             durable: false,
@@ -361,7 +361,7 @@ impl ForRequest for Sample {
         Box<dyn for<'a> Fn(&'a Client<'a>) -> std::pin::Pin<Box<dyn Future<Output = BTreeSet<ErrorCode>> + 'a>>>;
 
     fn run<R: Request>(self) -> Self::Output {
-        let samples = (0..64).map(|seed| R::sample(&mut Seed(seed), R::version(self.0)));
+        let samples = (0..64).map(|seed| R::sample(&mut SeededRng(seed), R::version(self.0)));
         // Some requests without items have no response that could contain an error.
         let samples = samples.filter(|request| {
             let refused = error_response::refuse(&mut request.clone(), self.0, ErrorCode::REQUEST_TIMED_OUT);

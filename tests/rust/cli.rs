@@ -12,7 +12,7 @@ use strandline_log::producer_state::{ProducerBatch, ProducerStates};
 use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use strandline_protocol::messages::describe_log_dirs::DescribeLogDirsRequest;
 use strandline_record::{
-    Batch, BatchBuilder, BatchOptions, Codec, Compression, EndTxnMarker, Header, ProducerState, TimestampType,
+    Batch, BatchBuilder, BatchOptions, BatchProducerFields, Codec, Compression, EndTxnMarker, Header, TimestampType,
 };
 use tempfile::TempDir;
 
@@ -43,7 +43,7 @@ fn segment() -> Vec<u8> {
         base_offset: 2,
         leader_epoch: 3,
         compression: Compression::new(Codec::Lz4),
-        producer: ProducerState { id: 9, epoch: 1, base_sequence: i32::MAX },
+        producer: BatchProducerFields { id: 9, epoch: 1, base_sequence: i32::MAX },
         transactional: true,
         ..BatchOptions::default()
     });

@@ -10,16 +10,16 @@ use futures_util::FutureExt;
 use strandline_admin::{Admin, topics::NewTopic};
 use strandline_client::Connector;
 use strandline_client::consumer::Consumer;
-use strandline_client::producer::{Producer, Record};
+use strandline_client::producer::{Producer, ProducerRecord};
 use strandline_cluster::{BrokerSettings, BrokerState, Links, LocalCluster, LocalError};
 use strandline_common::clock::{SharedClock, SystemClock};
 use strandline_common::ids::NodeId;
-use strandline_common::transport::Tcp;
+use strandline_common::transport::TcpTransport;
 use strandline_config::{ConfigScope, ConfigValues};
 use strandline_controller::MetadataUpdate;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_metadata::MetadataRecord;
-use strandline_network::MetadataScope;
+use strandline_network::MetadataRequestScope;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use strandline_protocol::messages::metadata::MetadataRequest;
@@ -55,7 +55,7 @@ impl Shore {
         let cluster = LocalCluster::start(&settings, 3, ("127.0.0.1", 0), Path::new("/data")).await.unwrap();
         let runtime = tokio::runtime::Handle::current();
         let connector = Connector {
-            transport: Tcp::shared(),
+            transport: TcpTransport::shared(),
             clock: SystemClock::shared(),
             runtime,
             tokens: None,
@@ -101,7 +101,12 @@ impl Shore {
     pub(crate) async fn send(&self, producer: &Producer, topic: &str, numbers: std::ops::Range<u32>) {
         for number in numbers {
             let value = number.to_string();
-            let record = Record { topic, partition: Some(0), value: Some(value.as_bytes()), ..Record::default() };
+            let record = ProducerRecord {
+                topic,
+                partition: Some(0),
+                value: Some(value.as_bytes()),
+                ..ProducerRecord::default()
+            };
             producer.send_async(&record).await.unwrap().await.unwrap();
         }
     }
@@ -266,7 +271,7 @@ fn every_broker_is_advertised_as_controller_and_forwards() {
     run(async {
         let shore = Shore::new().await;
         let admin = shore.admin();
-        admin.network().refresh(MetadataScope::All, false).await.unwrap();
+        admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
         let controller_of = async |id| {
             let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
             admin.network().call(id, &request).await.unwrap().controller_id
@@ -294,7 +299,7 @@ fn a_former_controller_forwards_requests() {
         let first = shore.controller();
         let others: BTreeSet<NodeId> = shore.cluster.ids().into_iter().filter(|id| *id != first).collect();
         let admin = shore.admin();
-        admin.network().refresh(MetadataScope::All, false).await.unwrap();
+        admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
         let connection = admin.network().connection(first).await.unwrap();
         shore.cluster.change_links(|links| links.partition(&[BTreeSet::from([first]), others])).await;
         let topic =
@@ -329,7 +334,7 @@ fn a_new_topic_is_known_to_every_reachable_broker() {
         let again = shore.cluster.create_topics(&admin, &topics[2..]).await.unwrap();
         assert_eq!(again[0].1.as_ref().unwrap_err().code(), Some(ErrorCode::TOPIC_ALREADY_EXISTS));
         // Nobody waits for who cannot be heard, nor asks it, though it was asked before.
-        admin.network().refresh(MetadataScope::All, false).await.unwrap();
+        admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
         let paused = shore.cluster.ids().into_iter().find(|id| *id != shore.controller()).unwrap();
         admin.network().connection(paused).await.unwrap();
         shore.cluster.pause_broker(paused).unwrap();

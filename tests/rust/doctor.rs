@@ -6,12 +6,12 @@ use std::process::Command;
 use std::sync::Arc;
 
 use strandline_admin::Admin;
-use strandline_admin::doctor::{Code, DiagnosisScope, DoctorReport, Severity, examine};
+use strandline_admin::doctor::{Code, DiagnosisScope, DiagnosticSeverity, DoctorReport, examine};
 use strandline_client::Connector;
 use strandline_cluster::{BrokerSettings, RunningBroker};
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::TopicPartition;
-use strandline_common::transport::Tcp;
+use strandline_common::transport::TcpTransport;
 use strandline_config::{ConfigScope, ConfigValues};
 use strandline_log::fs::memory::MemoryFs;
 use strandline_network::config::NetworkConfig;
@@ -50,7 +50,7 @@ impl Patient {
 
     fn client(&self) -> (Connector, ConfigValues) {
         let connector = Connector {
-            transport: Tcp::shared(),
+            transport: TcpTransport::shared(),
             clock: SystemClock::shared(),
             runtime: self.runtime.handle().clone(),
             tokens: None,
@@ -79,7 +79,12 @@ impl Drop for Patient {
 
 /// Returns the codes of the findings that are not fine.
 fn codes(report: &DoctorReport) -> Vec<Code> {
-    report.findings.iter().filter(|finding| finding.severity != Severity::Fine).map(|finding| finding.code).collect()
+    report
+        .findings
+        .iter()
+        .filter(|finding| finding.severity != DiagnosticSeverity::Fine)
+        .map(|finding| finding.code)
+        .collect()
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use strandline_network::MetadataScope;
+use strandline_network::MetadataRequestScope;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use strandline_protocol::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest, UpdateFeaturesResponse};
@@ -13,7 +13,7 @@ const ELIGIBLE: &str = "eligible.leader.replicas.version";
 
 async fn update(shore: &Shore, level: i16, upgrade_type: i8, version: i16) -> UpdateFeaturesResponse {
     let admin = shore.admin();
-    admin.network().refresh(MetadataScope::All, false).await.unwrap();
+    admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
     let controller = shore.controller();
     let other = shore.cluster.ids().into_iter().find(|id| *id != controller).unwrap();
     let connection = admin.network().connection(other).await.unwrap();
@@ -32,7 +32,7 @@ async fn update(shore: &Shore, level: i16, upgrade_type: i8, version: i16) -> Up
 /// Returns the features that the controller reports.
 async fn api_versions(shore: &Shore) -> ApiVersionsResponse {
     let admin = shore.admin();
-    admin.network().refresh(MetadataScope::All, false).await.unwrap();
+    admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
     let connection = admin.network().connection(shore.controller()).await.unwrap();
     let request = ApiVersionsRequest {
         client_software_name: "tests".into(),

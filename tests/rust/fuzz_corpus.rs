@@ -16,10 +16,10 @@ use bytes::Bytes;
 
 use strandline_config::{ConfigScope, ConfigValues, all, properties};
 use strandline_protocol::messages::{ForRequest, for_api};
-use strandline_protocol::primitives::Seed;
+use strandline_protocol::primitives::SeededRng;
 use strandline_protocol::{ApiKey, Message, Request, decode_request_header, decode_response, encode_request};
 use strandline_protocol::{Str, Wire, encode_response};
-use strandline_record::builder::ProducerState;
+use strandline_record::builder::BatchProducerFields;
 use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression, EndTxnMarker, Header, TimestampType, batches};
 
 /// Targets, then names, then bytes.
@@ -61,12 +61,12 @@ impl ForRequest for Messages<'_> {
         let client = Str::from("strandline".to_owned());
         for version in versions::<R>() {
             let request = best(|seed| {
-                let request = R::sample(&mut Seed(seed), R::version(version));
+                let request = R::sample(&mut SeededRng(seed), R::version(version));
                 Some(encode_request(&request, version, seed as i32, Some(&client)).ok()?.into_bytes())
             });
             corpus.entry("request").or_default().insert(format!("{}-v{version}", R::KEY), request);
             let response = best(|seed| {
-                let response = R::Response::sample(&mut Seed(seed), R::version(version));
+                let response = R::Response::sample(&mut SeededRng(seed), R::version(version));
                 Some(encode_response::<R>(&response, version, seed as i32).ok()?.into_bytes())
             });
             let key = (R::KEY as i16).to_be_bytes();
@@ -94,7 +94,7 @@ fn batch(options: BatchOptions, records: usize) -> Vec<u8> {
 
 fn record(corpus: &mut Corpus) {
     let all = corpus.entry("record").or_default();
-    let producer = ProducerState { id: 7, epoch: 1, base_sequence: i32::MAX - 1 };
+    let producer = BatchProducerFields { id: 7, epoch: 1, base_sequence: i32::MAX - 1 };
     for codec in Codec::ALL {
         let compression = Compression::new(codec);
         let options = BatchOptions { compression, ..BatchOptions::default() };

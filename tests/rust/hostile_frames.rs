@@ -14,7 +14,7 @@ use strandline_log::fs::memory::MemoryFs;
 use strandline_protocol::messages::api_versions::ApiVersionsRequest;
 use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use strandline_protocol::primitives::{Entropy, Seed};
+use strandline_protocol::primitives::{Entropy, SeededRng};
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression};
 
@@ -131,7 +131,7 @@ fn random_frames_never_hurt_the_broker() {
     let mut friend = Wire::connect(broker.address());
     assert_eq!(friend.create("tide"), ErrorCode::NONE);
     for seed in 0..400 {
-        let mut seed = Seed(seed);
+        let mut seed = SeededRng(seed);
         let length = seed.below(300) as usize;
         let mut body: Vec<u8> = (0..length).map(|_| seed.next() as u8).collect();
         if length > 4 && seed.below(4) > 0 {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use strandline_cluster::{BoundBroker, BrokerSettings, RunningBroker};
-use strandline_common::transport::{BoxStream, IoFuture, Listener, Tcp, Transport};
+use strandline_common::transport::{BoxStream, IoFuture, TcpTransport, Transport, TransportListener};
 use strandline_controller::QuorumNode;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_protocol::ErrorCode;
@@ -33,8 +33,8 @@ struct Cut {
 }
 
 impl Transport for Cut {
-    fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn Listener>> {
-        Tcp.bind(host, port)
+    fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn TransportListener>> {
+        TcpTransport.bind(host, port)
     }
 
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
@@ -42,7 +42,7 @@ impl Transport for Cut {
             return Box::pin(std::future::ready(Err(io::ErrorKind::HostUnreachable.into())));
         }
         self.reached.lock().insert(port);
-        Tcp.connect(host, port)
+        TcpTransport.connect(host, port)
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages as theirs;
 use kafka_protocol::protocol::Encodable;
 use strandline_protocol::messages::{ForRequest, for_api};
-use strandline_protocol::primitives::Seed;
+use strandline_protocol::primitives::SeededRng;
 use strandline_protocol::{ApiKey, Message, Request};
 
 /// Reads bytes and writes them again with the other codec. The error says if it does not know the version.
@@ -28,7 +28,7 @@ fn response_again(key: theirs::ApiKey, bytes: &mut Bytes, version: i16) -> Resul
 
 /// Compares samples of a version. Returns whether the other codec knows the version.
 fn compare<T: Message>(key: theirs::ApiKey, version: i16, read_again: Again) -> bool {
-    let mut seed = Seed(1000 + version as u64);
+    let mut seed = SeededRng(1000 + version as u64);
     for _ in 0..40 {
         let message = T::sample(&mut seed, T::version(version));
         let bytes = message.to_bytes(version).unwrap();

@@ -10,8 +10,8 @@ use tokio::runtime::Runtime;
 
 use strandline_cluster::{BrokerSettings, RunningBroker};
 use strandline_log::fs::FileSystem;
-use strandline_log::fs::faulty::{DiskFault, DiskFaults, FaultKind};
-use strandline_log::fs::memory::{Fault, MemoryFs, choices};
+use strandline_log::fs::faulty::{DiskFault, DiskFaultKind, DiskFaults};
+use strandline_log::fs::memory::{MemoryFs, MemoryFsFault, choices};
 use strandline_protocol::ErrorCode;
 
 use crate::wire::{Wire, batch};
@@ -25,7 +25,7 @@ fn start(runtime: &Runtime, fs: &MemoryFs) -> RunningBroker {
 
 /// Lets the disk fail from now on. The first failed write still writes `written` bytes.
 fn fail(fs: &MemoryFs, kind: io::ErrorKind, written: usize) {
-    fs.fail_at(Some(Fault { at: fs.operations(), kind, stays: true, written }));
+    fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind, stays: true, written }));
 }
 
 fn a_disk_that_fails(kind: io::ErrorKind, written: usize) {
@@ -69,7 +69,7 @@ fn a_disk_that_cannot_be_read_refuses_reads_and_takes_writes() {
     let mut wire = Wire::connect(broker.address());
     assert_eq!(wire.create("tide"), ErrorCode::NONE);
     assert_eq!(wire.produce("tide", batch(&["ebb"])).error_code, ErrorCode::NONE);
-    faults.set(vec![DiskFault { breakage: FaultKind::Reads, names: Some("tide-0/*".to_owned()), times: None }]);
+    faults.set(vec![DiskFault { breakage: DiskFaultKind::Reads, names: Some("tide-0/*".to_owned()), times: None }]);
     for _ in 0..3 {
         assert_eq!(wire.fetch("tide", 0), (ErrorCode::KAFKA_STORAGE_ERROR, Vec::new()));
     }

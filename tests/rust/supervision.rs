@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
-use strandline_client::producer::Record;
-use strandline_client::queue::{Queue, QueueConfig};
+use strandline_client::producer::ProducerRecord;
+use strandline_client::queue::{ShareConsumer, ShareConsumerConfig};
 use strandline_cluster::{BrokerSettings, LocalCluster};
 use strandline_common::supervisor::{SpawnSite, Supervisor, TASK_PANICKED};
 use strandline_config::ConfigScope;
@@ -122,7 +122,7 @@ fn a_panic_in_a_client_task_fails_the_pending_call() {
         let mut errors = Vec::new();
 
         let producer = shore.producer_with(&[("linger.ms", "80000")]);
-        let delivery = producer.send_async(&Record { topic: "t", ..Record::default() }).await.unwrap();
+        let delivery = producer.send_async(&ProducerRecord { topic: "t", ..ProducerRecord::default() }).await.unwrap();
         inject(producer.network().supervisor(), "producer/mod.rs").await;
         errors.push(delivery.await.unwrap_err());
         producer.flush().await;
@@ -143,7 +143,7 @@ fn a_panic_in_a_client_task_fails_the_pending_call() {
         }
 
         for file in ["queue/member.rs", "queue/reader.rs"] {
-            let config = QueueConfig {
+            let config = ShareConsumerConfig {
                 group_id: file.to_owned(),
                 topics: ["t".to_owned()].into(),
                 start: None,
@@ -151,7 +151,8 @@ fn a_panic_in_a_client_task_fails_the_pending_call() {
                 max_bytes: 1 << 20,
                 max_wait: Duration::from_millis(100),
             };
-            let queue = Queue::new(shore.connector.clone(), &shore.values(ConfigScope::Consumer, &[]), config).unwrap();
+            let queue =
+                ShareConsumer::new(shore.connector.clone(), &shore.values(ConfigScope::Consumer, &[]), config).unwrap();
             errors.push(join(queue.wait(None), inject(queue.network().supervisor(), file)).await.0.unwrap_err());
             queue.close().await;
         }

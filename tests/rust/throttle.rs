@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use strandline_admin::configs::{ConfigChange, ConfigResource};
 use strandline_admin::topics::NewTopic;
-use strandline_client::producer::{Producer, Record};
+use strandline_client::producer::{Producer, ProducerRecord};
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::{NodeId, Offset, TopicPartition};
 
@@ -50,7 +50,8 @@ impl Throttled {
         let value = vec![b'v'; RECORD];
         for _ in 0..records {
             let (value, timestamp) = (Some(&value[..]), Some(self.clock.now()));
-            let record = Record { topic: "t", partition: Some(0), value, timestamp, ..Record::default() };
+            let record =
+                ProducerRecord { topic: "t", partition: Some(0), value, timestamp, ..ProducerRecord::default() };
             self.producer.send_async(&record).await.unwrap().await.unwrap();
         }
     }

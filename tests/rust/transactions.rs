@@ -6,11 +6,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use strandline_client::producer::{Producer, Record};
+use strandline_client::producer::{Producer, ProducerRecord};
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{NodeId, TopicPartition};
-use strandline_network::MetadataScope;
-use strandline_network::offsets::{CommitIdentity, CommittedOffset};
+use strandline_network::MetadataRequestScope;
+use strandline_network::offsets::{CommittedOffset, OffsetCommitIdentity};
 use strandline_protocol::messages::describe_transactions::DescribeTransactionsRequest;
 use strandline_protocol::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
@@ -25,7 +25,7 @@ use strandline_protocol::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
 use strandline_protocol::{ErrorCode, Records};
-use strandline_record::builder::ProducerState;
+use strandline_record::builder::BatchProducerFields;
 use strandline_record::{BatchBuilder, BatchOptions, batches};
 
 use crate::cli::answer;
@@ -72,7 +72,7 @@ impl ByHand<'_> {
     /// Writes one record in a version of Produce.
     pub(crate) fn write(&mut self, topic: &str, value: &str, version: i16) -> ErrorCode {
         let sequence = self.sequences.entry(topic.to_owned()).or_default();
-        let producer = ProducerState { id: self.id, epoch: self.epoch, base_sequence: *sequence };
+        let producer = BatchProducerFields { id: self.id, epoch: self.epoch, base_sequence: *sequence };
         let options = BatchOptions { producer, transactional: true, ..BatchOptions::default() };
         let mut builder = BatchBuilder::new(options);
         // The markers have the current time too, so that all batches are in one segment.
@@ -293,7 +293,8 @@ async fn transaction(producer: &Producer, topic: &str, numbers: std::ops::Range<
     producer.begin_transaction().await.unwrap();
     for number in numbers {
         let value = number.to_string();
-        let record = Record { topic, partition: Some(0), value: Some(value.as_bytes()), ..Record::default() };
+        let record =
+            ProducerRecord { topic, partition: Some(0), value: Some(value.as_bytes()), ..ProducerRecord::default() };
         drop(producer.send_async(&record).await.unwrap());
     }
 }
@@ -317,7 +318,7 @@ async fn read(shore: &Shore, topic: &str, count: usize) -> Vec<String> {
 
 async fn coordinator(shore: &Shore) -> NodeId {
     let admin = shore.admin();
-    admin.network().refresh(MetadataScope::All, false).await.unwrap();
+    admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
     let request = FindCoordinatorRequest { key_type: 1, coordinator_keys: vec![ID.into()], ..Default::default() };
     let found = admin.network().call(shore.cluster.ids()[0], &request).await.unwrap();
     admin.close();
@@ -337,7 +338,7 @@ fn a_transaction_survives_its_coordinator() {
 
         transaction(&producer, "t", 20..30).await;
         let group = HashMap::from([(TopicPartition::new("t", 0), CommittedOffset::new(4))]);
-        producer.send_offsets(&CommitIdentity::anyone("g"), &group).await.unwrap();
+        producer.send_offsets(&OffsetCommitIdentity::anyone("g"), &group).await.unwrap();
         producer.flush().await;
         let coordinator = coordinator(&shore).await;
         shore.cluster.kill_broker(coordinator).await.unwrap();
@@ -362,7 +363,7 @@ fn the_producer_explains_what_to_do() {
         shore.create("t", 3).await;
         let own = [("transactional.id", ID), ("linger.ms", "0")];
         let (first, second) = (shore.producer_with(&own), shore.producer_with(&own));
-        let record = Record { topic: "t", partition: Some(0), value: Some(b"v"), ..Record::default() };
+        let record = ProducerRecord { topic: "t", partition: Some(0), value: Some(b"v"), ..ProducerRecord::default() };
         let refused = first.send_async(&record).await.err().unwrap();
         assert!(refused.to_string().contains("no transaction is open"), "{refused}");
         transaction(&first, "t", 0..1).await;

@@ -78,7 +78,7 @@ impl Buffer {
 #[derive(Debug)]
 struct PooledBuffer {
     map: Option<MmapMut>,
-    home: Weak<Mutex<FreeLists>>,
+    home: Weak<Mutex<BufferFreeLists>>,
 }
 
 impl AsRef<[u8]> for PooledBuffer {
@@ -99,13 +99,13 @@ impl Drop for PooledBuffer {
 
 /// The unused maps by size: `classes[i]` contains maps of `POOLED_FROM << i` bytes.
 #[derive(Debug)]
-struct FreeLists {
+struct BufferFreeLists {
     classes: Vec<Vec<MmapMut>>,
     kept: usize,
     limit: usize,
 }
 
-impl FreeLists {
+impl BufferFreeLists {
     /// Adds a map, and returns the maps that exceed the limit. Other sizes are evicted first, so that a size that has
     /// fallen out of use cannot occupy the pool permanently.
     fn put(&mut self, map: MmapMut) -> Vec<MmapMut> {
@@ -142,14 +142,14 @@ fn class_of(len: usize) -> Option<usize> {
 /// A pool of large buffers. Clones share it.
 #[derive(Debug, Clone)]
 pub struct BufferPool {
-    shelf: Arc<Mutex<FreeLists>>,
+    shelf: Arc<Mutex<BufferFreeLists>>,
 }
 
 impl BufferPool {
     /// Creates a pool that keeps at most `limit` unused bytes.
     pub fn new(limit: usize) -> BufferPool {
         let classes = class_of(POOLED_UP_TO).map_or(0, |last| last + 1);
-        let shelf = FreeLists { classes: (0..classes).map(|_| Vec::new()).collect(), kept: 0, limit };
+        let shelf = BufferFreeLists { classes: (0..classes).map(|_| Vec::new()).collect(), kept: 0, limit };
         BufferPool { shelf: Arc::new(Mutex::new(shelf)) }
     }
 

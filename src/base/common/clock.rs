@@ -1,12 +1,12 @@
 //! The clock. All code gets the time from it, and waits with it.
 //!
 //! The code that starts a broker gives it a [`Clock`]. [`SystemClock`] is the real one. [`ManualClock`] does not
-//! advance until a test advances it, and then wakes all sleepers that are due. [`TimeOfDay`] combines the wall clock of
+//! advance until a test advances it, and then wakes all sleepers that are due. [`WallClockOverride`] combines the wall clock of
 //! one clock with the waits of another, for a client of a broker whose clock is advanced by a test. State machines have
 //! no clock: they receive the time with each event.
 //!
 //! A test that advances a manual clock must know when the due work is done. So a broker does its timed work within a
-//! [`WorkGuard`]: [`Clock::turn`] returns one after a wait, [`Clock::busy`] returns one for work that may lead to a new
+//! [`ClockWorkGuard`]: [`Clock::turn`] returns one after a wait, [`Clock::busy`] returns one for work that may lead to a new
 //! wait, and [`ManualClock::settled`] waits until there are none. A turn is held until the next wait has been
 //! registered, so a settled clock knows every next wait. With the system clock, turns have no effect.
 
@@ -24,25 +24,25 @@ use tokio::time::Instant;
 use super::ids::Timestamp;
 
 /// A future that ends when its time has come.
-pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub type SleepFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// A future that ends with a turn to work.
-pub type WorkGuardFuture = Pin<Box<dyn Future<Output = WorkGuard> + Send>>;
+pub type ClockWorkGuardFuture = Pin<Box<dyn Future<Output = ClockWorkGuard> + Send>>;
 
 /// Marks due work in progress. Drop it when the work is done and the next wait has been registered.
 #[derive(Debug, Default)]
-pub struct WorkGuard {
+pub struct ClockWorkGuard {
     /// The number of turns, if the clock counts them.
     turns: Option<watch::Sender<usize>>,
 }
 
-impl WorkGuard {
-    fn of(turns: &watch::Sender<usize>) -> WorkGuard {
+impl ClockWorkGuard {
+    fn of(turns: &watch::Sender<usize>) -> ClockWorkGuard {
         turns.send_modify(|count| *count += 1);
-        WorkGuard { turns: Some(turns.clone()) }
+        ClockWorkGuard { turns: Some(turns.clone()) }
     }
 }
 
-impl Drop for WorkGuard {
+impl Drop for ClockWorkGuard {
     fn drop(&mut self) {
         if let Some(turns) = &self.turns {
             turns.send_modify(|count| *count -= 1);
@@ -57,26 +57,26 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
     /// Returns the time since some fixed moment. It never decreases.
     fn monotonic(&self) -> Duration;
     /// Waits until [`Clock::monotonic`] has advanced by `duration`.
-    fn sleep(&self, duration: Duration) -> Sleep;
+    fn sleep(&self, duration: Duration) -> SleepFuture;
 
     /// Waits until [`Clock::monotonic`] returns `at`, even if a test advances the clock during this call.
-    fn sleep_until(&self, at: Duration) -> Sleep {
+    fn sleep_until(&self, at: Duration) -> SleepFuture {
         let sleep = self.sleep(at.saturating_sub(self.monotonic()));
         if self.monotonic() < at { sleep } else { Box::pin(std::future::ready(())) }
     }
 
     /// Waits like [`Clock::sleep`], and returns a turn for the due work.
-    fn turn(&self, duration: Duration) -> WorkGuardFuture {
+    fn turn(&self, duration: Duration) -> ClockWorkGuardFuture {
         let sleep = self.sleep(duration);
         Box::pin(async move {
             sleep.await;
-            WorkGuard::default()
+            ClockWorkGuard::default()
         })
     }
 
     /// Returns a turn for work that may lead to a wait.
-    fn busy(&self) -> WorkGuard {
-        WorkGuard::default()
+    fn busy(&self) -> ClockWorkGuard {
+        ClockWorkGuard::default()
     }
 }
 
@@ -107,21 +107,21 @@ impl Clock for SystemClock {
         self.start.elapsed()
     }
 
-    fn sleep(&self, duration: Duration) -> Sleep {
+    fn sleep(&self, duration: Duration) -> SleepFuture {
         Box::pin(tokio::time::sleep(duration))
     }
 }
 
 /// The wall clock of one clock, and the waits of another.
 #[derive(Debug)]
-pub struct TimeOfDay {
+pub struct WallClockOverride {
     /// The clock for the time of day.
     pub day: SharedClock,
     /// The clock for the waits.
     pub waits: SharedClock,
 }
 
-impl Clock for TimeOfDay {
+impl Clock for WallClockOverride {
     fn now(&self) -> Timestamp {
         self.day.now()
     }
@@ -130,7 +130,7 @@ impl Clock for TimeOfDay {
         self.waits.monotonic()
     }
 
-    fn sleep(&self, duration: Duration) -> Sleep {
+    fn sleep(&self, duration: Duration) -> SleepFuture {
         self.waits.sleep(duration)
     }
 }
@@ -146,7 +146,7 @@ pub struct ManualClock {
 struct ManualClockState {
     start: Timestamp,
     elapsed: Duration,
-    sleepers: BTreeMap<(Duration, u64), oneshot::Sender<WorkGuard>>,
+    sleepers: BTreeMap<(Duration, u64), oneshot::Sender<ClockWorkGuard>>,
     next: u64,
 }
 
@@ -169,7 +169,7 @@ impl ManualClock {
         drop(state);
         // All turns are created before the first one is sent, because otherwise the clock could seem settled in
         // between.
-        let due: Vec<_> = due.into_values().map(|sleeper| (sleeper, WorkGuard::of(&self.turns))).collect();
+        let due: Vec<_> = due.into_values().map(|sleeper| (sleeper, ClockWorkGuard::of(&self.turns))).collect();
         for (sleeper, turn) in due {
             // A sleeper that was dropped no longer waits.
             let _ = sleeper.send(turn);
@@ -206,14 +206,14 @@ impl Clock for ManualClock {
         self.state.lock().elapsed
     }
 
-    fn sleep(&self, duration: Duration) -> Sleep {
+    fn sleep(&self, duration: Duration) -> SleepFuture {
         let turn = self.turn(duration);
         Box::pin(async move {
             turn.await;
         })
     }
 
-    fn turn(&self, duration: Duration) -> WorkGuardFuture {
+    fn turn(&self, duration: Duration) -> ClockWorkGuardFuture {
         let mut state = self.state.lock();
         if duration.is_zero() {
             return Box::pin(std::future::ready(self.busy()));
@@ -229,8 +229,8 @@ impl Clock for ManualClock {
         })
     }
 
-    fn busy(&self) -> WorkGuard {
-        WorkGuard::of(&self.turns)
+    fn busy(&self) -> ClockWorkGuard {
+        ClockWorkGuard::of(&self.turns)
     }
 }
 
@@ -316,7 +316,7 @@ mod tests {
             self.0.monotonic()
         }
 
-        fn sleep(&self, duration: Duration) -> Sleep {
+        fn sleep(&self, duration: Duration) -> SleepFuture {
             self.0.advance(Duration::from_secs(1));
             self.0.sleep(duration)
         }
@@ -335,7 +335,7 @@ mod tests {
     #[tokio::test]
     async fn a_clock_can_combine_the_time_of_day_and_the_waits_of_two_clocks() {
         let (day, waits) = (ManualClock::new(5), ManualClock::new(0));
-        let clock = TimeOfDay { day: day.clone(), waits: waits.clone() };
+        let clock = WallClockOverride { day: day.clone(), waits: waits.clone() };
         let sleep = clock.sleep(Duration::from_secs(1));
         day.advance(Duration::from_secs(9));
         assert_eq!((clock.now(), clock.monotonic(), waits.sleepers()), (9_005, Duration::ZERO, 1));

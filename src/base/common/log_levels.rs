@@ -86,24 +86,24 @@ const QUIET: &str = "openraft=off";
 
 /// A level by its name in Kafka.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Level(&'static str, LevelFilter);
+pub struct LoggerLevel(&'static str, LevelFilter);
 
-const LEVELS: [Level; 6] = [
+const LEVELS: [LoggerLevel; 6] = [
     // No message is fatal.
-    Level("FATAL", LevelFilter::OFF),
-    Level("ERROR", LevelFilter::ERROR),
-    Level("WARN", LevelFilter::WARN),
-    Level("INFO", LevelFilter::INFO),
-    Level("DEBUG", LevelFilter::DEBUG),
-    Level("TRACE", LevelFilter::TRACE),
+    LoggerLevel("FATAL", LevelFilter::OFF),
+    LoggerLevel("ERROR", LevelFilter::ERROR),
+    LoggerLevel("WARN", LevelFilter::WARN),
+    LoggerLevel("INFO", LevelFilter::INFO),
+    LoggerLevel("DEBUG", LevelFilter::DEBUG),
+    LoggerLevel("TRACE", LevelFilter::TRACE),
 ];
 
-impl Level {
+impl LoggerLevel {
     /// Returns the level with this name.
     ///
     /// # Errors
     /// The names that there are.
-    pub fn named(name: &str) -> Result<Level, String> {
+    pub fn named(name: &str) -> Result<LoggerLevel, String> {
         let found = LEVELS.into_iter().find(|level| level.0 == name);
         found.ok_or_else(|| LEVELS.map(|level| level.0).join(", "))
     }
@@ -113,7 +113,7 @@ impl Level {
         self.0
     }
 
-    fn of(filter: LevelFilter) -> Level {
+    fn of(filter: LevelFilter) -> LoggerLevel {
         LEVELS.into_iter().find(|level| level.1 == filter).unwrap_or(LEVELS[0])
     }
 }
@@ -123,7 +123,7 @@ struct LogLevels {
     /// The directives with which the process was started.
     given: String,
     /// The levels that were set since.
-    set: Mutex<BTreeMap<String, Level>>,
+    set: Mutex<BTreeMap<String, LoggerLevel>>,
     /// What follows from both.
     filter: RwLock<Targets>,
 }
@@ -148,9 +148,9 @@ fn parse(directives: &str) -> Result<Targets, ParseError> {
 }
 
 /// A line of the log: time, level, logger, message and fields.
-struct LineFormatter;
+struct LogLineFormatter;
 
-impl<S, N> FormatEvent<S, N> for LineFormatter
+impl<S, N> FormatEvent<S, N> for LogLineFormatter
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -173,12 +173,12 @@ where
 }
 
 /// Returns each logger with its level. There are none if the log belongs to the program that started the broker.
-pub fn all() -> BTreeMap<String, Level> {
+pub fn all() -> BTreeMap<String, LoggerLevel> {
     LEVELS_OF_THIS_PROCESS.get().map(|levels| levels.all()).unwrap_or_default()
 }
 
 /// Sets the levels of loggers; `None` restores the level with which the process was started.
-pub fn set(changes: Vec<(String, Option<Level>)>) {
+pub fn set(changes: Vec<(String, Option<LoggerLevel>)>) {
     if let Some(levels) = LEVELS_OF_THIS_PROCESS.get() {
         levels.change(changes);
     }
@@ -200,22 +200,23 @@ impl LogLevels {
         let filter =
             filter_fn(move |place| levels.filter.read().would_enable(&logger_of(place.target()), place.level()));
         let lines =
-            tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(has_colours).event_format(LineFormatter);
+            tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(has_colours).event_format(LogLineFormatter);
         tracing_subscriber::registry().with(lines).with(filter)
     }
 
-    fn all(&self) -> BTreeMap<String, Level> {
+    fn all(&self) -> BTreeMap<String, LoggerLevel> {
         // Filters of spans are no loggers.
         let directives =
             self.given.split(',').filter(|part| !part.trim().is_empty() && !part.contains(['[', ']', '{', '}']));
         let given = directives.filter_map(|part| match part.trim().split_once('=') {
-            Some((path, level)) => Some((path.to_owned(), Level::of(level.parse().ok()?))),
+            Some((path, level)) => Some((path.to_owned(), LoggerLevel::of(level.parse().ok()?))),
             None => match part.trim().parse::<LevelFilter>() {
-                Ok(level) => Some((ROOT.to_owned(), Level::of(level))),
-                Err(_) => Some((part.trim().to_owned(), Level::of(LevelFilter::TRACE))),
+                Ok(level) => Some((ROOT.to_owned(), LoggerLevel::of(level))),
+                Err(_) => Some((part.trim().to_owned(), LoggerLevel::of(LevelFilter::TRACE))),
             },
         });
-        let mut own: BTreeMap<String, Level> = BTreeMap::from([(ROOT.to_owned(), Level::of(LevelFilter::ERROR))]);
+        let mut own: BTreeMap<String, LoggerLevel> =
+            BTreeMap::from([(ROOT.to_owned(), LoggerLevel::of(LevelFilter::ERROR))]);
         own.extend(given.filter(|(path, _)| !path.is_empty()));
         own.extend(self.set.lock().iter().map(|(path, level)| (path.clone(), *level)));
         let parts = PARTS.iter().map(|part| format!("strandline::{part}"));
@@ -228,7 +229,7 @@ impl LogLevels {
         all
     }
 
-    fn change(&self, changes: Vec<(String, Option<Level>)>) {
+    fn change(&self, changes: Vec<(String, Option<LoggerLevel>)>) {
         let mut set = self.set.lock();
         for (logger, level) in changes {
             match level {
@@ -236,7 +237,7 @@ impl LogLevels {
                 None => set.remove(&logger),
             };
         }
-        let directive = |(logger, level): (&String, &Level)| match logger.as_str() {
+        let directive = |(logger, level): (&String, &LoggerLevel)| match logger.as_str() {
             ROOT => format!(",{}", level.1),
             path => format!(",{path}={}", level.1),
         };
@@ -276,7 +277,7 @@ mod tests {
         let levels = LogLevels::new("WARN,strandline::replica=debug,strandline::broker=info,x[span]=debug,").unwrap();
         let written = Arc::new(Written::default());
         let level = |logger: &str| levels.all()[logger].name();
-        let named = |name| Some(Level::named(name).unwrap());
+        let named = |name| Some(LoggerLevel::named(name).unwrap());
         let lines = || {
             tracing::debug!(target: "strandline_replica::fetcher", node = 1, "a");
             tracing::info!(target: "strandline_server", "b");
@@ -302,7 +303,7 @@ mod tests {
 
     #[test]
     fn a_level_has_its_name_in_kafka() {
-        assert_eq!(Level::named("WARN").unwrap().1, LevelFilter::WARN);
-        assert_eq!(Level::named("warn").unwrap_err(), "FATAL, ERROR, WARN, INFO, DEBUG, TRACE");
+        assert_eq!(LoggerLevel::named("WARN").unwrap().1, LevelFilter::WARN);
+        assert_eq!(LoggerLevel::named("warn").unwrap_err(), "FATAL, ERROR, WARN, INFO, DEBUG, TRACE");
     }
 }

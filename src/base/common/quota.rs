@@ -40,7 +40,7 @@ impl QuotaWindows {
 
 /// The bytes that were counted in one window.
 #[derive(Debug)]
-struct WindowSample {
+struct QuotaWindowSample {
     start: Duration,
     /// When bytes were last added.
     last: Duration,
@@ -49,22 +49,22 @@ struct WindowSample {
 
 /// A limit, and the bytes that count against it. Times come from a monotonic clock.
 #[derive(Debug)]
-pub struct Quota {
+pub struct ByteRateQuota {
     /// The limit in bytes per second.
     rate: u64,
     windows: QuotaWindows,
     /// The oldest first.
-    counted: VecDeque<WindowSample>,
+    counted: VecDeque<QuotaWindowSample>,
 }
 
-impl Default for Quota {
+impl Default for ByteRateQuota {
     /// Without a limit.
-    fn default() -> Quota {
-        Quota { rate: u64::MAX, windows: QuotaWindows::default(), counted: VecDeque::new() }
+    fn default() -> ByteRateQuota {
+        ByteRateQuota { rate: u64::MAX, windows: QuotaWindows::default(), counted: VecDeque::new() }
     }
 }
 
-impl Quota {
+impl ByteRateQuota {
     /// Sets the allowed bytes per second.
     pub fn set_rate(&mut self, rate: u64) {
         self.rate = rate;
@@ -89,7 +89,7 @@ impl Quota {
                 if self.counted.len() > self.windows.number as usize {
                     self.counted.pop_front();
                 }
-                self.counted.push_back(WindowSample { start: now, last: now, bytes });
+                self.counted.push_back(QuotaWindowSample { start: now, last: now, bytes });
             }
         }
     }
@@ -138,15 +138,15 @@ mod tests {
         START + Duration::from_millis(millis)
     }
 
-    fn limited_to(rate: u64) -> Quota {
-        let mut quota = Quota::default();
+    fn limited_to(rate: u64) -> ByteRateQuota {
+        let mut quota = ByteRateQuota::default();
         quota.set_rate(rate);
         quota
     }
 
     #[test]
     fn without_a_limit_nothing_is_too_much() {
-        let mut quota = Quota::default();
+        let mut quota = ByteRateQuota::default();
         quota.record(u64::MAX, START);
         quota.record(u64::MAX, START);
         assert_eq!(quota.free_at(START), None);

@@ -1,6 +1,6 @@
 //! The transport. All code listens and connects through it.
 //!
-//! [`Tcp`] is the real one. A simulator or an in-process client provides its own, and the code above works in the same
+//! [`TcpTransport`] is the real one. A simulator or an in-process client provides its own, and the code above works in the same
 //! way.
 
 use std::fmt;
@@ -14,12 +14,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
 /// Both directions of a connection.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + fmt::Debug + 'static {}
+pub trait TransportStream: AsyncRead + AsyncWrite + Send + Unpin + fmt::Debug + 'static {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin + fmt::Debug + 'static> Stream for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + fmt::Debug + 'static> TransportStream for T {}
 
 /// A connection of any transport.
-pub type BoxStream = Box<dyn Stream>;
+pub type BoxStream = Box<dyn TransportStream>;
 
 /// A pending result.
 pub type IoFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
@@ -27,7 +27,7 @@ pub type IoFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + '
 /// Listens and connects.
 pub trait Transport: Send + Sync + fmt::Debug + 'static {
     /// Binds `host:port`. Port 0 chooses any free port, and an empty host means all addresses.
-    fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn Listener>>;
+    fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn TransportListener>>;
     /// Connects to `host:port`.
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream>;
 }
@@ -36,7 +36,7 @@ pub trait Transport: Send + Sync + fmt::Debug + 'static {
 pub type SharedTransport = Arc<dyn Transport>;
 
 /// Accepts connections.
-pub trait Listener: Send + Sync + fmt::Debug {
+pub trait TransportListener: Send + Sync + fmt::Debug {
     /// Returns the bound address, with the real port.
     fn local_addr(&self) -> io::Result<SocketAddr>;
     /// Limits how many sent bytes the system may buffer for a client that does not read them. It applies to connections
@@ -48,17 +48,17 @@ pub trait Listener: Send + Sync + fmt::Debug {
 
 /// TCP, with Nagle's algorithm off.
 #[derive(Debug, Default, Clone, Copy)]
-pub struct Tcp;
+pub struct TcpTransport;
 
-impl Tcp {
+impl TcpTransport {
     /// Returns a shared TCP transport.
     pub fn shared() -> SharedTransport {
-        Arc::new(Tcp)
+        Arc::new(TcpTransport)
     }
 }
 
-impl Transport for Tcp {
-    fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn Listener>> {
+impl Transport for TcpTransport {
+    fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn TransportListener>> {
         Box::pin(async move {
             let listener = match host {
                 // One socket for IPv4 and IPv6, if the machine has IPv6.
@@ -70,7 +70,7 @@ impl Transport for Tcp {
                 },
                 host => TcpListener::bind((host, port)).await?,
             };
-            Ok(Box::new(listener) as Box<dyn Listener>)
+            Ok(Box::new(listener) as Box<dyn TransportListener>)
         })
     }
 
@@ -97,7 +97,7 @@ async fn bind_both_families(port: u16) -> io::Result<TcpListener> {
     socket.listen(1024)
 }
 
-impl Listener for TcpListener {
+impl TransportListener for TcpListener {
     fn local_addr(&self) -> io::Result<SocketAddr> {
         TcpListener::local_addr(self)
     }
@@ -124,19 +124,19 @@ mod tests {
 
     #[tokio::test]
     async fn an_empty_host_is_every_address() {
-        let listener = Tcp.bind("", 0).await.unwrap();
+        let listener = TcpTransport.bind("", 0).await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let _client = Tcp.connect("127.0.0.1", port).await.unwrap();
+        let _client = TcpTransport.connect("127.0.0.1", port).await.unwrap();
         let (_, peer) = listener.accept().await.unwrap();
         assert_eq!(peer.ip(), Ipv4Addr::LOCALHOST);
-        assert_eq!(Tcp.bind("", port).await.unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        assert_eq!(TcpTransport.bind("", port).await.unwrap_err().kind(), io::ErrorKind::AddrInUse);
     }
 
     #[tokio::test]
     async fn accepted_connections_have_the_limited_send_buffer() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         listener.limit_send_buffer(50_000).unwrap();
-        let _client = Tcp.connect("127.0.0.1", listener.local_addr().unwrap().port()).await.unwrap();
+        let _client = TcpTransport.connect("127.0.0.1", listener.local_addr().unwrap().port()).await.unwrap();
         let (stream, _) = TcpListener::accept(&listener).await.unwrap();
         // Linux doubles the given size to account for its own overhead.
         assert_eq!(rustix::net::sockopt::socket_send_buffer_size(&stream).unwrap(), 100_000);

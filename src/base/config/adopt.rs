@@ -20,7 +20,7 @@ use super::{find, misspelt, nearest};
 
 /// Where a setting comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SettingOrigin {
+pub enum ClientSettingOrigin {
     /// A file or a dict, which may also be for other programs.
     Shared,
     /// Written for this client.
@@ -29,7 +29,7 @@ pub enum SettingOrigin {
 
 /// The settings that count, by Kafka's names, and notices about the others.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct NormalizedSettings {
+pub struct NormalizedClientSettings {
     /// Names and values, in their order.
     pub pairs: Vec<(&'static str, String)>,
     /// Those for the schema registry.
@@ -172,14 +172,18 @@ const REFUSED: &[(&str, &[&str], &str)] = &[
 ///
 /// # Errors
 /// A setting is misspelt, or would change what the user gets.
-pub fn adopt<P, K, V>(scope: ConfigScope, origin: SettingOrigin, pairs: P) -> Result<NormalizedSettings, ConfigError>
+pub fn adopt<P, K, V>(
+    scope: ConfigScope,
+    origin: ClientSettingOrigin,
+    pairs: P,
+) -> Result<NormalizedClientSettings, ConfigError>
 where
     P: IntoIterator<Item = (K, V)>,
     K: AsRef<str>,
     V: AsRef<str>,
 {
     let owner = ConfigOwner::new(scope, "");
-    let mut adopted = NormalizedSettings::default();
+    let mut adopted = NormalizedClientSettings::default();
     let mut without_effect: Vec<(&str, Vec<String>)> = Vec::new();
     let mut ignore = |name: &str, why: &'static str| match without_effect.iter_mut().find(|(known, _)| *known == why) {
         Some((_, names)) => names.push(name.to_owned()),
@@ -203,12 +207,12 @@ where
             ignore(name, why);
         } else {
             let similar = scopes(scope).find_map(|scope| match origin {
-                SettingOrigin::Own => nearest(scope, name),
-                SettingOrigin::Shared => misspelt(scope, name),
+                ClientSettingOrigin::Own => nearest(scope, name),
+                ClientSettingOrigin::Shared => misspelt(scope, name),
             });
             // An unknown setting of security may matter, even if it looks like nothing that is known.
             let matters = ["security.", "ssl.", "sasl."].iter().any(|start| name.starts_with(start));
-            if origin == SettingOrigin::Own || similar.is_some() || matters {
+            if origin == ClientSettingOrigin::Own || similar.is_some() || matters {
                 let nearest = similar.or_else(|| scopes(scope).find_map(|scope| nearest(scope, name)));
                 return Err(ConfigError::Unknown { owner, name: name.to_owned(), nearest });
             }
@@ -279,8 +283,8 @@ fn translated<'a>(name: &str, def: &KeyDef, text: &'a str) -> Cow<'a, str> {
 mod tests {
     use super::*;
 
-    fn adopted(scope: ConfigScope, pairs: &[(&str, &str)]) -> Result<NormalizedSettings, String> {
-        adopt(scope, SettingOrigin::Shared, pairs.iter().copied()).map_err(|error| error.to_string())
+    fn adopted(scope: ConfigScope, pairs: &[(&str, &str)]) -> Result<NormalizedClientSettings, String> {
+        adopt(scope, ClientSettingOrigin::Shared, pairs.iter().copied()).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -342,9 +346,9 @@ mod tests {
         }
         assert_eq!(
             adopted(ConfigScope::Producer, &[("partitioner", "murmur2_random")]),
-            Ok(NormalizedSettings::default())
+            Ok(NormalizedClientSettings::default())
         );
-        let own = adopt(ConfigScope::Consumer, SettingOrigin::Own, [("polling", "5")]).unwrap_err();
+        let own = adopt(ConfigScope::Consumer, ClientSettingOrigin::Own, [("polling", "5")]).unwrap_err();
         assert_eq!(own.to_string(), "polling is not a valid setting for the consumer");
     }
 }

@@ -27,7 +27,7 @@ keys! {
 
 /// What a pattern is compared with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MatchAttribute {
+pub enum ClientMatchAttribute {
     /// `client_instance_id`
     InstanceId,
     /// `client_id`
@@ -42,20 +42,20 @@ pub enum MatchAttribute {
     Port,
 }
 
-const TRAITS: [(&str, MatchAttribute); 6] = [
-    ("client_instance_id", MatchAttribute::InstanceId),
-    ("client_id", MatchAttribute::ClientId),
-    ("client_software_name", MatchAttribute::SoftwareName),
-    ("client_software_version", MatchAttribute::SoftwareVersion),
-    ("client_source_address", MatchAttribute::Address),
-    ("client_source_port", MatchAttribute::Port),
+const TRAITS: [(&str, ClientMatchAttribute); 6] = [
+    ("client_instance_id", ClientMatchAttribute::InstanceId),
+    ("client_id", ClientMatchAttribute::ClientId),
+    ("client_software_name", ClientMatchAttribute::SoftwareName),
+    ("client_software_version", ClientMatchAttribute::SoftwareVersion),
+    ("client_source_address", ClientMatchAttribute::Address),
+    ("client_source_port", ClientMatchAttribute::Port),
 ];
 
 /// Returns the patterns of `match`. Each must match a whole value.
 ///
 /// # Errors
 /// A sentence about a pattern that is wrong.
-pub fn patterns(values: &ConfigValues) -> Result<Vec<(MatchAttribute, Regex)>, String> {
+pub fn patterns(values: &ConfigValues) -> Result<Vec<(ClientMatchAttribute, Regex)>, String> {
     let pattern = |text: &String| {
         let wrong = |must: String| format!("match has {text:?}: {must}");
         let names = TRAITS.map(|(name, _)| name).join(", ");

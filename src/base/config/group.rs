@@ -4,17 +4,17 @@ use SupportLevel::Honoured;
 use ValidRange::AtLeast;
 
 use super::broker as b;
-use super::key::{Key, SupportLevel, Synonym, ValidRange, keys};
+use super::key::{ConfigSynonymDef, Key, SupportLevel, ValidRange, keys};
 use super::value::{IntMs, SECOND};
 use super::values::ConfigValues;
 use super::{share, streams};
 
-const fn from(name: &'static str) -> Synonym {
-    Synonym { name, factor: 1 }
+const fn from(name: &'static str) -> ConfigSynonymDef {
+    ConfigSynonymDef { name, factor: 1 }
 }
 
 /// The keys of a time of groups: the broker's, its lower and upper limit, and that of a group.
-pub type TimeKeys = (Key<IntMs>, Key<IntMs>, Key<IntMs>, Key<IntMs>);
+pub type GroupTimeoutConfigKeys = (Key<IntMs>, Key<IntMs>, Key<IntMs>, Key<IntMs>);
 
 keys! {
     /// A group's keys.

@@ -169,7 +169,7 @@ pub enum UpdateMode {
 
 /// A broker key that is used if another key is not set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Synonym {
+pub struct ConfigSynonymDef {
     /// The broker key's name.
     pub name: &'static str,
     /// The factor from its value to the other key's (hours or minutes to milliseconds).
@@ -198,7 +198,7 @@ pub struct KeyDef {
     /// Whether it may change at run time.
     pub update: UpdateMode,
     /// The broker keys that are used if it is not set, in order of precedence.
-    pub synonyms: &'static [Synonym],
+    pub synonyms: &'static [ConfigSynonymDef],
     /// Its purpose, in one or two sentences.
     pub text: &'static str,
 }

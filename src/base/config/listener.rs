@@ -83,7 +83,7 @@ impl fmt::Display for SecurityProtocol {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListenerSpec {
     /// Its name, host and port.
-    pub endpoint: Endpoint,
+    pub endpoint: ListenerEndpoint,
     /// The clients that it is meant for.
     pub role: ListenerRole,
     /// How its connections are protected.
@@ -94,7 +94,7 @@ impl ListenerSpec {
     /// Returns the URL of an HTTP server on this listener. If it is bound to all addresses, this machine's.
     pub fn url(&self) -> String {
         let scheme = if self.protocol.has_tls() { "https" } else { "http" };
-        let Endpoint { host, port, .. } = &self.endpoint;
+        let ListenerEndpoint { host, port, .. } = &self.endpoint;
         match host.as_str() {
             "" | "0.0.0.0" | "::" => format!("{scheme}://localhost:{port}"),
             host if host.contains(':') => format!("{scheme}://[{host}]:{port}"),
@@ -105,7 +105,7 @@ impl ListenerSpec {
 
 /// One listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Endpoint {
+pub struct ListenerEndpoint {
     /// Its name in capitals.
     pub name: String,
     /// The host. If it is empty, the broker binds all addresses, and advertises this machine's host name.
@@ -114,7 +114,7 @@ pub struct Endpoint {
     pub port: u16,
 }
 
-impl fmt::Display for Endpoint {
+impl fmt::Display for ListenerEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.host.contains(':') {
             write!(f, "{}://[{}]:{}", self.name, self.host, self.port)
@@ -125,7 +125,7 @@ impl fmt::Display for Endpoint {
 }
 
 /// Parses `NAME://host:port`. An IPv6 address must be in brackets. The error describes the valid format.
-pub fn parse(text: &str) -> Result<Endpoint, String> {
+pub fn parse(text: &str) -> Result<ListenerEndpoint, String> {
     let must = || format!("{text} is not a listener: it must be NAME://host:port, as in PLAINTEXT://127.0.0.1:9092");
     let (name, rest) = text.split_once("://").ok_or_else(must)?;
     let (host, port) = rest.rsplit_once(':').ok_or_else(must)?;
@@ -139,7 +139,7 @@ pub fn parse(text: &str) -> Result<Endpoint, String> {
         return Err(must());
     }
     let port = port.parse().map_err(|_| must())?;
-    Ok(Endpoint { name: name.to_ascii_uppercase(), host: host.to_owned(), port })
+    Ok(ListenerEndpoint { name: name.to_ascii_uppercase(), host: host.to_owned(), port })
 }
 
 /// Returns the listeners of this role in `listeners`, in their order.
@@ -261,18 +261,18 @@ pub fn place(text: &str) -> Option<(String, u16)> {
 }
 
 /// Returns the advertised listeners: `advertised.listeners`, or the bound ones if that is not set.
-pub fn advertised(values: &ConfigValues) -> Result<Vec<Endpoint>, String> {
+pub fn advertised(values: &ConfigValues) -> Result<Vec<ListenerEndpoint>, String> {
     let texts = values.get(broker::ADVERTISED_LISTENERS).unwrap_or_else(|| values.get(broker::LISTENERS));
     let mut listeners = parse_all(&texts)?;
     listeners.retain(|endpoint| !is_controllers(values, endpoint));
     Ok(listeners)
 }
 
-fn parse_all(texts: &[String]) -> Result<Vec<Endpoint>, String> {
+fn parse_all(texts: &[String]) -> Result<Vec<ListenerEndpoint>, String> {
     texts.iter().map(|text| parse(text)).collect()
 }
 
-fn is_controllers(values: &ConfigValues, endpoint: &Endpoint) -> bool {
+fn is_controllers(values: &ConfigValues, endpoint: &ListenerEndpoint) -> bool {
     let controllers = values.get(broker::CONTROLLER_LISTENER_NAMES);
     controllers.iter().any(|name| name.eq_ignore_ascii_case(&endpoint.name))
 }
@@ -331,7 +331,7 @@ pub(super) fn check(values: &ConfigValues) -> Option<String> {
 fn try_check(values: &ConfigValues) -> Result<(), String> {
     bound(values, ListenerRole::Controller)?;
     let clients = bound(values, ListenerRole::Client)?;
-    let bound: Vec<&Endpoint> = clients.iter().map(|spec| &spec.endpoint).collect();
+    let bound: Vec<&ListenerEndpoint> = clients.iter().map(|spec| &spec.endpoint).collect();
     if !has_role(values, "broker") {
         return match bound.first() {
             Some(endpoint) => Err(format!(

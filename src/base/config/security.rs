@@ -1,7 +1,7 @@
 //! The keys of TLS and SASL: those of clients, and those of brokers.
 //!
 //! Most of them exist in both scopes. Clients also accept librdkafka's keys for what Java has only in `sasl.jaas.config`
-//! and in keystores ([`super::names`]). [`SecurityKeys`] reads them.
+//! and in keystores ([`super::names`]). [`SecurityConfigReader`] reads them.
 
 use SupportLevel::{Honoured, NoEffect};
 use ValidRange::{Any, AtLeast, Between, Fraction, OneOf, OneOfIgnoringCase};
@@ -54,32 +54,32 @@ pub const UNSIGNED_TOKENS: &str =
 /// KEY                                          but not for sasl.jaas.config
 /// ```
 #[derive(Debug, Clone)]
-pub struct SecurityKeys<'a> {
+pub struct SecurityConfigReader<'a> {
     values: &'a ConfigValues,
     /// The prefixes, the most exact one first; `None` for a client.
     prefixes: Option<Vec<String>>,
 }
 
-impl<'a> SecurityKeys<'a> {
+impl<'a> SecurityConfigReader<'a> {
     /// Reads a client's keys.
-    pub fn of_client(values: &'a ConfigValues) -> SecurityKeys<'a> {
-        SecurityKeys { values, prefixes: None }
+    pub fn of_client(values: &'a ConfigValues) -> SecurityConfigReader<'a> {
+        SecurityConfigReader { values, prefixes: None }
     }
 
     /// Reads the keys of a listener.
-    pub fn of_listener(values: &'a ConfigValues, name: &str) -> SecurityKeys<'a> {
-        SecurityKeys { values, prefixes: Some(vec![format!("listener.name.{}.", name.to_ascii_lowercase())]) }
+    pub fn of_listener(values: &'a ConfigValues, name: &str) -> SecurityConfigReader<'a> {
+        SecurityConfigReader { values, prefixes: Some(vec![format!("listener.name.{}.", name.to_ascii_lowercase())]) }
     }
 
     /// Reads the keys of one mechanism of the listener.
-    pub fn of_mechanism(&self, mechanism: &str) -> SecurityKeys<'a> {
+    pub fn of_mechanism(&self, mechanism: &str) -> SecurityConfigReader<'a> {
         let mut prefixes = self.prefixes.clone();
         if let Some(prefixes) = &mut prefixes
             && let Some(listener) = prefixes.last().cloned()
         {
             prefixes.insert(0, format!("{listener}{}.", mechanism.to_ascii_lowercase()));
         }
-        SecurityKeys { values: self.values, prefixes }
+        SecurityConfigReader { values: self.values, prefixes }
     }
 
     /// Returns the value of a key.

@@ -4,13 +4,13 @@ use SupportLevel::{Honoured, NoEffect};
 use ValidRange::{Any, AtLeast, Between, OneOf, OneOfOrPrefix};
 
 use super::broker::THREADS;
-use super::group::TimeKeys;
-use super::key::{Key, SupportLevel, Synonym, ValidRange, keys};
+use super::group::GroupTimeoutConfigKeys;
+use super::key::{ConfigSynonymDef, Key, SupportLevel, ValidRange, keys};
 use super::value::{Bool, Bytes, Int, IntMs, List, MIB, MINUTE, SECOND, Short, Text};
 use super::values::ConfigValues;
 
-const fn from(name: &'static str) -> Synonym {
-    Synonym { name, factor: 1 }
+const fn from(name: &'static str) -> ConfigSynonymDef {
+    ConfigSynonymDef { name, factor: 1 }
 }
 
 keys! {
@@ -122,7 +122,7 @@ keys! {
 }
 
 /// The times of the group's members: the broker's key, its limits and the group's key.
-pub const GROUP_TIMES: [TimeKeys; 3] = [
+pub const GROUP_TIMES: [GroupTimeoutConfigKeys; 3] = [
     (SESSION_TIMEOUT_MS, MIN_SESSION_TIMEOUT_MS, MAX_SESSION_TIMEOUT_MS, GROUP_SESSION_TIMEOUT_MS),
     (HEARTBEAT_INTERVAL_MS, MIN_HEARTBEAT_INTERVAL_MS, MAX_HEARTBEAT_INTERVAL_MS, GROUP_HEARTBEAT_INTERVAL_MS),
     (ASSIGNMENT_INTERVAL_MS, MIN_ASSIGNMENT_INTERVAL_MS, MAX_ASSIGNMENT_INTERVAL_MS, GROUP_ASSIGNMENT_INTERVAL_MS),

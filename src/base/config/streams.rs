@@ -3,13 +3,13 @@
 use SupportLevel::{Honoured, NoEffect};
 use ValidRange::{Any, AtLeast, OneOf};
 
-use super::group::TimeKeys;
-use super::key::{SupportLevel, Synonym, ValidRange, keys};
+use super::group::GroupTimeoutConfigKeys;
+use super::key::{ConfigSynonymDef, SupportLevel, ValidRange, keys};
 use super::value::{Bool, Int, IntMs, List, Long, MINUTE, SECOND, Text};
 use super::values::ConfigValues;
 
-const fn from(name: &'static str) -> Synonym {
-    Synonym { name, factor: 1 }
+const fn from(name: &'static str) -> ConfigSynonymDef {
+    ConfigSynonymDef { name, factor: 1 }
 }
 
 /// Apache Kafka 4.4 has these keys too, but does not hand out any warm-up tasks.
@@ -105,7 +105,7 @@ keys! {
 }
 
 /// The times of the group's members: the broker's key, its limits and the group's key.
-pub const GROUP_TIMES: [TimeKeys; 3] = [
+pub const GROUP_TIMES: [GroupTimeoutConfigKeys; 3] = [
     (SESSION_TIMEOUT_MS, MIN_SESSION_TIMEOUT_MS, MAX_SESSION_TIMEOUT_MS, GROUP_SESSION_TIMEOUT_MS),
     (HEARTBEAT_INTERVAL_MS, MIN_HEARTBEAT_INTERVAL_MS, MAX_HEARTBEAT_INTERVAL_MS, GROUP_HEARTBEAT_INTERVAL_MS),
     (ASSIGNMENT_INTERVAL_MS, MIN_ASSIGNMENT_INTERVAL_MS, MAX_ASSIGNMENT_INTERVAL_MS, GROUP_ASSIGNMENT_INTERVAL_MS),

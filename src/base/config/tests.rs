@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::alter::{AlterConfigOp, apply};
 use super::key::SupportLevel;
-use super::security::SecurityKeys;
+use super::security::SecurityConfigReader;
 use super::*;
 
 const SCOPES: [ConfigScope; 8] = [
@@ -142,9 +142,10 @@ fn a_key_of_one_listener_counts_before_the_same_key_of_all() {
     let plain = ("listener.name.OUTSIDE.plain.sasl.jaas.config", "P required;");
     let own = ("listener.name.outside.ssl.keystore.location", "own");
     let values = broker_with(&[("ssl.keystore.location", "all"), ("sasl.jaas.config", "ignored"), plain, own]);
-    let location = |listener: &str| SecurityKeys::of_listener(&values, listener).get(security::SSL_KEYSTORE_LOCATION);
+    let location =
+        |listener: &str| SecurityConfigReader::of_listener(&values, listener).get(security::SSL_KEYSTORE_LOCATION);
     assert_eq!((location("OUTSIDE").as_deref(), location("inside").as_deref()), (Some("own"), Some("all")));
-    let outside = SecurityKeys::of_listener(&values, "outside");
+    let outside = SecurityConfigReader::of_listener(&values, "outside");
     assert_eq!(outside.get(security::SASL_JAAS_CONFIG), None);
     assert_eq!(outside.of_mechanism("PLAIN").get(security::SASL_JAAS_CONFIG).as_deref(), Some("P required;"));
     assert!(broker_error(&[("listener.name.x.log.dirs", "k")]).contains("is not a valid setting"));

@@ -4,19 +4,19 @@ use SupportLevel::{Honoured, NotYet};
 use ValidRange::{Any, AtLeast, Between, Fraction, OneOf, SpecialOrAtLeast, SpecialOrBetween, ThrottledReplicas};
 
 use super::broker as b;
-use super::key::{SupportLevel, Synonym, ValidRange, keys};
+use super::key::{ConfigSynonymDef, SupportLevel, ValidRange, keys};
 use super::value::{Bool, Bytes, DAY, Double, GIB, HOUR, Int, KIB, List, LongBytes, MIB, MINUTE, Ms, Text};
 
-const fn from(name: &'static str) -> Synonym {
-    Synonym { name, factor: 1 }
+const fn from(name: &'static str) -> ConfigSynonymDef {
+    ConfigSynonymDef { name, factor: 1 }
 }
 
-const fn minutes(name: &'static str) -> Synonym {
-    Synonym { name, factor: MINUTE }
+const fn minutes(name: &'static str) -> ConfigSynonymDef {
+    ConfigSynonymDef { name, factor: MINUTE }
 }
 
-const fn hours(name: &'static str) -> Synonym {
-    Synonym { name, factor: HOUR }
+const fn hours(name: &'static str) -> ConfigSynonymDef {
+    ConfigSynonymDef { name, factor: HOUR }
 }
 
 keys! {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use super::adopt::{NormalizedSettings, SettingOrigin, adopt};
+use super::adopt::{ClientSettingOrigin, NormalizedClientSettings, adopt};
 use super::error::{ConfigError, ConfigOwner};
 use super::key::{ConfigScope, ConfigType, Key, KeyDef, SupportLevel, UpdateMode};
 use super::listener_overrides::{self, ListenerOverrides, find_prefixed, is_of_listener};
@@ -130,7 +130,7 @@ impl ConfigValues {
         K: AsRef<str>,
         V: AsRef<str>,
     {
-        let NormalizedSettings { pairs, mut notices, .. } = adopt(scope, SettingOrigin::Own, pairs)?;
+        let NormalizedClientSettings { pairs, mut notices, .. } = adopt(scope, ClientSettingOrigin::Own, pairs)?;
         let (values, others) = ConfigValues::alone(scope, ConfigSource::Client, pairs)?;
         notices.extend(others);
         notices.extend(rules::unused_security(&values));

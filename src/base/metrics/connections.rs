@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::Count;
+use super::MonotonicCounter;
 
 /// The connections of all listeners.
 #[derive(Debug, Default)]
@@ -15,26 +15,26 @@ pub struct ConnectionMetrics {
 
 #[derive(Debug, Default)]
 struct ListenerCounters {
-    opened: Count,
-    closed: Count,
+    opened: MonotonicCounter,
+    closed: MonotonicCounter,
 }
 
 /// Counts as an open connection until it is dropped.
 #[derive(Debug)]
-pub struct OpenConnection {
+pub struct ConnectionCountGuard {
     listener: Arc<ListenerCounters>,
 }
 
 impl ConnectionMetrics {
     /// Counts a new connection to the listener with this name.
-    pub fn open(&self, listener: &str) -> OpenConnection {
+    pub fn open(&self, listener: &str) -> ConnectionCountGuard {
         let mut listeners = self.listeners.lock();
         let listener = match listeners.get(listener) {
             Some(known) => known.clone(),
             None => listeners.entry(listener.to_owned()).or_default().clone(),
         };
         listener.opened.add(1);
-        OpenConnection { listener }
+        ConnectionCountGuard { listener }
     }
 
     /// Returns the name of each listener with the number of its connections: those that were opened, and those that are
@@ -51,7 +51,7 @@ impl ConnectionMetrics {
     }
 }
 
-impl Drop for OpenConnection {
+impl Drop for ConnectionCountGuard {
     fn drop(&mut self) {
         self.listener.closed.add(1);
     }

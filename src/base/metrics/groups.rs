@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use strandline_common::ids::{Offset, TopicPartition};
 
-use super::samples::Samples;
+use super::samples::MetricSamples;
 use super::table::Metric;
 
 /// A partition with its committed offset, and the number of records after that if it is known.
@@ -15,7 +15,7 @@ pub fn add_progress<'a>(
     group_id: &str,
     progress: impl Iterator<Item = PartitionLag<'a>>,
     per_partition: bool,
-    samples: &mut Samples,
+    samples: &mut MetricSamples,
 ) {
     let mut sums: BTreeMap<&str, (Offset, Option<Offset>)> = BTreeMap::new();
     for (name, committed, lag) in progress {

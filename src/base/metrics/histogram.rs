@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::Count;
+use super::MonotonicCounter;
 
 /// The number of buckets. The last one begins at 16 hours.
 const BUCKETS: usize = 140;
@@ -21,14 +21,14 @@ const WINDOW: Duration = Duration::from_secs(60);
 /// Counts durations.
 #[derive(Debug)]
 pub struct Histogram {
-    buckets: [Count; BUCKETS],
-    micros: Count,
-    earlier: Mutex<PreviousBuckets>,
+    buckets: [MonotonicCounter; BUCKETS],
+    micros: MonotonicCounter,
+    earlier: Mutex<HistogramHistory>,
 }
 
 /// The buckets at two earlier reads; empty if they were zero.
 #[derive(Debug, Default)]
-struct PreviousBuckets {
+struct HistogramHistory {
     older: Vec<u64>,
     newer: Vec<u64>,
     newer_at: Duration,
@@ -36,7 +36,11 @@ struct PreviousBuckets {
 
 impl Default for Histogram {
     fn default() -> Histogram {
-        Histogram { buckets: array::from_fn(|_| Count::default()), micros: Count::default(), earlier: Mutex::default() }
+        Histogram {
+            buckets: array::from_fn(|_| MonotonicCounter::default()),
+            micros: MonotonicCounter::default(),
+            earlier: Mutex::default(),
+        }
     }
 }
 
@@ -49,8 +53,8 @@ impl Histogram {
     }
 
     /// Returns the durations so far. `now` is the time of a monotonic clock.
-    pub fn read(&self, now: Duration) -> Distribution {
-        let buckets: Vec<u64> = self.buckets.iter().map(Count::get).collect();
+    pub fn read(&self, now: Duration) -> HistogramSnapshot {
+        let buckets: Vec<u64> = self.buckets.iter().map(MonotonicCounter::get).collect();
         let mut earlier = self.earlier.lock();
         if now.saturating_sub(earlier.newer_at) >= WINDOW {
             earlier.older = std::mem::replace(&mut earlier.newer, buckets.clone());
@@ -58,20 +62,20 @@ impl Histogram {
         }
         let before = earlier.older.iter().copied().chain(std::iter::repeat(0));
         let recent = buckets.iter().zip(before).map(|(count, before)| count.saturating_sub(before)).collect();
-        Distribution { buckets, recent, micros: self.micros.get() }
+        HistogramSnapshot { buckets, recent, micros: self.micros.get() }
     }
 }
 
 /// The durations that a [`Histogram`] has counted.
 #[derive(Debug, Clone, Default)]
-pub struct Distribution {
+pub struct HistogramSnapshot {
     buckets: Vec<u64>,
     /// Those of the last minutes.
     recent: Vec<u64>,
     micros: u64,
 }
 
-impl Distribution {
+impl HistogramSnapshot {
     /// Returns the number of durations.
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
@@ -103,7 +107,7 @@ impl Distribution {
     }
 
     /// Adds the durations of another distribution.
-    pub fn add(&mut self, other: &Distribution) {
+    pub fn add(&mut self, other: &HistogramSnapshot) {
         for (ours, theirs) in [(&mut self.buckets, &other.buckets), (&mut self.recent, &other.recent)] {
             ours.resize(ours.len().max(theirs.len()), 0);
             ours.iter_mut().zip(theirs).for_each(|(count, other)| *count += other);

@@ -35,7 +35,7 @@ pub const STALL: Duration = Duration::from_millis(50);
 /// Counts the events of one broker. The default counts nothing.
 #[derive(Debug, Clone, Default)]
 pub struct Metrics {
-    counters: Option<Arc<Counters>>,
+    counters: Option<Arc<BrokerCounters>>,
 }
 
 impl Metrics {
@@ -45,14 +45,14 @@ impl Metrics {
     }
 
     /// Returns the counters; `None` if nothing is counted.
-    pub fn counters(&self) -> Option<&Counters> {
+    pub fn counters(&self) -> Option<&BrokerCounters> {
         self.counters.as_deref()
     }
 }
 
 /// The counters of one broker.
 #[derive(Debug, Default)]
-pub struct Counters {
+pub struct BrokerCounters {
     /// The requests, by API.
     pub requests: RequestMetrics,
     /// The records and bytes, by topic.
@@ -60,30 +60,30 @@ pub struct Counters {
     /// The connections, by listener.
     pub connections: ConnectionMetrics,
     /// How often a replica left the ISR of a partition that this broker leads.
-    pub isr_shrinks: Count,
+    pub isr_shrinks: MonotonicCounter,
     /// How often a replica joined the ISR of such a partition.
-    pub isr_expands: Count,
+    pub isr_expands: MonotonicCounter,
     /// The appends that took longer than [`STALL`].
-    pub append_stalls: Count,
+    pub append_stalls: MonotonicCounter,
     /// The syncs of segments that took longer than [`STALL`].
-    pub sync_stalls: Count,
+    pub sync_stalls: MonotonicCounter,
     /// How often a request kept its thread for longer than [`STALL`].
-    pub request_stalls: Count,
+    pub request_stalls: MonotonicCounter,
     /// The elections of partition leaders, while this node was the active controller.
-    pub elections: Count,
+    pub elections: MonotonicCounter,
     /// The elections among them of a leader that may lack acknowledged records.
-    pub unclean_elections: Count,
+    pub unclean_elections: MonotonicCounter,
     /// The bytes that the log cleaner has read.
-    pub cleaner_read: Count,
+    pub cleaner_read: MonotonicCounter,
     /// The bytes that it has kept.
-    pub cleaner_written: Count,
+    pub cleaner_written: MonotonicCounter,
 }
 
 /// A number that only increases.
 #[derive(Debug, Default)]
-pub struct Count(AtomicU64);
+pub struct MonotonicCounter(AtomicU64);
 
-impl Count {
+impl MonotonicCounter {
     /// Adds a number.
     pub fn add(&self, number: u64) {
         self.0.fetch_add(number, Ordering::Relaxed);

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::Count;
-use super::histogram::{Distribution, Histogram};
+use super::MonotonicCounter;
+use super::histogram::{Histogram, HistogramSnapshot};
 
 /// How many kinds there may be.
 pub const KINDS: usize = 128;
@@ -31,7 +31,7 @@ impl Default for RequestMetrics {
 
 #[derive(Debug)]
 struct ApiMetrics {
-    versions: [Count; VERSIONS],
+    versions: [MonotonicCounter; VERSIONS],
     /// By Kafka's error code. Only failed requests lock it.
     errors: Mutex<BTreeMap<i16, u64>>,
     queued: Histogram,
@@ -62,9 +62,9 @@ pub struct RequestCounts {
     /// The number of errors by Kafka's error code.
     pub errors: BTreeMap<i16, u64>,
     /// The distribution of each of the [`RequestDurations`], in their order.
-    pub parts: [Distribution; 4],
+    pub parts: [HistogramSnapshot; 4],
     /// The distribution of the sum of the first three.
-    pub total: Distribution,
+    pub total: HistogramSnapshot,
 }
 
 impl RequestMetrics {
@@ -91,7 +91,7 @@ impl RequestMetrics {
     fn kind(&self, kind: usize) -> Option<&ApiMetrics> {
         let new = || {
             Box::new(ApiMetrics {
-                versions: array::from_fn(|_| Count::default()),
+                versions: array::from_fn(|_| MonotonicCounter::default()),
                 errors: Mutex::default(),
                 queued: Histogram::default(),
                 local: Histogram::default(),
@@ -106,7 +106,7 @@ impl RequestMetrics {
     /// Returns the requests of a kind; `None` if there was none. `now` is the time of a monotonic clock.
     pub fn read(&self, kind: usize, now: Duration) -> Option<RequestCounts> {
         let kind = self.kinds.get(kind)?.get()?;
-        let versions = kind.versions.iter().map(Count::get).enumerate().filter(|(_, count)| *count > 0);
+        let versions = kind.versions.iter().map(MonotonicCounter::get).enumerate().filter(|(_, count)| *count > 0);
         Some(RequestCounts {
             versions: versions.collect(),
             errors: kind.errors.lock().clone(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::histogram::Distribution;
+use super::histogram::HistogramSnapshot;
 use super::table::{Metric, MetricDef, MetricType};
 
 /// The quantiles of a summary, with the text of their label.
@@ -18,7 +18,7 @@ const BOUNDS: [u32; 10] = [7, 9, 11, 13, 15, 17, 19, 21, 23, 25];
 const MAX_LABELS: usize = 4;
 
 /// The name and value of the label `le` or `quantile`.
-type OwnLabel = (&'static str, String);
+type BucketOrQuantileLabel = (&'static str, String);
 
 /// A value.
 #[derive(Debug, Clone, PartialEq)]
@@ -28,7 +28,7 @@ pub enum Value {
     /// The value of a summary or a histogram.
     Many {
         /// The suffix of the name, the label `le` or `quantile` if there is one, and the number.
-        numbers: Vec<(&'static str, Option<OwnLabel>, f64)>,
+        numbers: Vec<(&'static str, Option<BucketOrQuantileLabel>, f64)>,
     },
 }
 
@@ -53,7 +53,7 @@ impl From<bool> for Value {
 
 impl Value {
     /// Returns the value of a summary in milliseconds.
-    pub fn summary(distribution: &Distribution) -> Value {
+    pub fn summary(distribution: &HistogramSnapshot) -> Value {
         let quantile = |(rank, text): (f64, &str)| {
             let found = distribution.quantile(rank)?;
             Some(("", Some(("quantile", text.to_owned())), millis(found)))
@@ -65,7 +65,7 @@ impl Value {
     }
 
     /// Returns the value of a histogram in seconds.
-    pub fn histogram(distribution: &Distribution) -> Value {
+    pub fn histogram(distribution: &HistogramSnapshot) -> Value {
         let count = distribution.count() as f64;
         let bucket = |bound: String, count| ("_bucket", Some(("le", bound)), count);
         let bounded = BOUNDS.into_iter().map(|exponent| {
@@ -91,7 +91,7 @@ fn millis(duration: Duration) -> f64 {
 
 /// One number, as the text format has it.
 #[derive(Debug, Clone, PartialEq)]
-pub struct SampleLine<'a> {
+pub struct MetricSampleLine<'a> {
     /// The metric's name,
     pub name: &'static str,
     /// and what follows it, such as `_total`.
@@ -104,9 +104,9 @@ pub struct SampleLine<'a> {
     pub kind: MetricType,
 }
 
-/// The same as a [`SampleLine`], for another process or a table.
+/// The same as a [`MetricSampleLine`], for another process or a table.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Sample {
+pub struct MetricSample {
     /// The metric's name with its suffix.
     pub name: String,
     /// The names and values of the labels.
@@ -117,23 +117,23 @@ pub struct Sample {
     pub kind: MetricType,
 }
 
-impl From<SampleLine<'_>> for Sample {
-    fn from(line: SampleLine<'_>) -> Sample {
+impl From<MetricSampleLine<'_>> for MetricSample {
+    fn from(line: MetricSampleLine<'_>) -> MetricSample {
         let labels = line.labels.into_iter().map(|(name, value)| (Cow::Borrowed(name), value.to_owned()));
         let name = format!("{}{}", line.name, line.suffix);
-        Sample { name, labels: labels.collect(), value: line.value, kind: line.kind }
+        MetricSample { name, labels: labels.collect(), value: line.value, kind: line.kind }
     }
 }
 
 /// The values of all metrics. A large cluster has hundreds of thousands, so each is small.
 #[derive(Debug)]
-pub struct Samples {
+pub struct MetricSamples {
     /// In the order of the table.
-    metrics: Vec<Vec<StoredSample>>,
+    metrics: Vec<Vec<CompactMetricSample>>,
 }
 
 #[derive(Debug)]
-struct StoredSample {
+struct CompactMetricSample {
     /// The values of all labels, one after the other.
     labels: Box<str>,
     /// Where each of them ends.
@@ -141,7 +141,7 @@ struct StoredSample {
     value: Value,
 }
 
-impl StoredSample {
+impl CompactMetricSample {
     /// Returns one of its numbers with the labels, of which `extra` is the last.
     fn line<'a>(
         &'a self,
@@ -149,9 +149,9 @@ impl StoredSample {
         suffix: &'static str,
         extra: Option<(&'static str, &'a str)>,
         value: f64,
-    ) -> SampleLine<'a> {
+    ) -> MetricSampleLine<'a> {
         let labels = row.labels.iter().copied().zip(self.labels()).filter(|(_, value)| !value.is_empty());
-        SampleLine { name: row.name, suffix, labels: labels.chain(extra).collect(), value, kind: row.kind }
+        MetricSampleLine { name: row.name, suffix, labels: labels.chain(extra).collect(), value, kind: row.kind }
     }
 
     /// Returns the values of the labels.
@@ -161,13 +161,13 @@ impl StoredSample {
     }
 }
 
-impl Default for Samples {
-    fn default() -> Samples {
-        Samples { metrics: Metric::ALL.iter().map(|_| Vec::new()).collect() }
+impl Default for MetricSamples {
+    fn default() -> MetricSamples {
+        MetricSamples { metrics: Metric::ALL.iter().map(|_| Vec::new()).collect() }
     }
 }
 
-impl Samples {
+impl MetricSamples {
     /// Adds a value. `labels` are the values of the metric's labels, in their order. An empty one is left out.
     pub fn add(&mut self, metric: Metric, labels: &[&str], value: impl Into<Value>) {
         debug_assert_eq!(labels.len(), metric.row().labels.len(), "the labels of {metric:?}");
@@ -177,12 +177,12 @@ impl Samples {
             length += labels.get(index).map_or(0, |label| label.len());
             *end = u32::try_from(length).unwrap_or(u32::MAX);
         }
-        let entry = StoredSample { labels: labels.concat().into_boxed_str(), ends, value: value.into() };
+        let entry = CompactMetricSample { labels: labels.concat().into_boxed_str(), ends, value: value.into() };
         self.metrics[metric as usize].push(entry);
     }
 
     /// Iterates over the numbers of a metric.
-    pub fn of(&self, metric: Metric) -> impl Iterator<Item = SampleLine<'_>> {
+    pub fn of(&self, metric: Metric) -> impl Iterator<Item = MetricSampleLine<'_>> {
         let row = metric.row();
         self.metrics[metric as usize].iter().flat_map(move |entry| {
             let (one, many) = match &entry.value {
@@ -201,8 +201,8 @@ impl Samples {
     }
 
     /// Iterates over the numbers of all metrics.
-    pub fn all(&self) -> impl Iterator<Item = Sample> {
-        Metric::ALL.iter().flat_map(|metric| self.of(*metric)).map(Sample::from)
+    pub fn all(&self) -> impl Iterator<Item = MetricSample> {
+        Metric::ALL.iter().flat_map(|metric| self.of(*metric)).map(MetricSample::from)
     }
 }
 
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn an_empty_label_is_left_out() {
-        let mut samples = Samples::default();
+        let mut samples = MetricSamples::default();
         samples.add(Metric::Lag, &["billing", "", "0"], 17);
         let line = samples.of(Metric::Lag).next().unwrap();
         assert_eq!(line.labels, [("consumergroup", "billing"), ("partition", "0")]);

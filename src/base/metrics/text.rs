@@ -9,22 +9,22 @@
 
 use std::fmt::Write;
 
-use super::samples::{SampleLine, Samples};
+use super::samples::{MetricSampleLine, MetricSamples};
 use super::table::{Metric, MetricDef, MetricType};
 
 /// A text format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Format {
+pub enum ExpositionFormat {
     /// OpenMetrics 1.0.
     OpenMetrics,
     /// The text format of Prometheus, version 0.0.4.
     Prometheus,
 }
 
-impl Format {
+impl ExpositionFormat {
     /// Returns the format for a client with this `Accept` header: OpenMetrics, unless the client prefers plain text or, as
     /// browsers do, HTML. A browser shows plain text, but would save OpenMetrics as a file.
-    pub fn accepted(accept: &str) -> Format {
+    pub fn accepted(accept: &str) -> ExpositionFormat {
         // The most specific of the given types decides.
         let weight = |types: &[&str]| {
             types.iter().find_map(|known| {
@@ -38,20 +38,24 @@ impl Format {
         };
         let open_metrics = weight(&["application/openmetrics-text", "application/*", "*/*"]);
         let text = weight(&["text/plain", "text/html", "text/*"]);
-        if open_metrics == Some(0.0) || text > open_metrics { Format::Prometheus } else { Format::OpenMetrics }
+        if open_metrics == Some(0.0) || text > open_metrics {
+            ExpositionFormat::Prometheus
+        } else {
+            ExpositionFormat::OpenMetrics
+        }
     }
 
     /// Returns the value of the header `Content-Type`.
     pub fn content_type(self) -> &'static str {
         match self {
-            Format::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            Format::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
+            ExpositionFormat::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            ExpositionFormat::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
         }
     }
 }
 
 /// Returns the samples as text.
-pub fn encode(samples: &Samples, format: Format) -> String {
+pub fn encode(samples: &MetricSamples, format: ExpositionFormat) -> String {
     let mut text = String::new();
     for metric in Metric::ALL {
         let mut samples = samples.of(*metric).peekable();
@@ -60,17 +64,17 @@ pub fn encode(samples: &Samples, format: Format) -> String {
         }
         let MetricDef { name, kind, text: help, .. } = metric.row();
         // In the older format, the suffix of counters is part of the name.
-        let suffix = if format == Format::Prometheus && *kind == MetricType::Counter { "_total" } else { "" };
+        let suffix = if format == ExpositionFormat::Prometheus && *kind == MetricType::Counter { "_total" } else { "" };
         write_header(&mut text, name, suffix, *kind, help);
         samples.for_each(|line| write_line(&mut text, &line));
     }
-    if format == Format::OpenMetrics {
+    if format == ExpositionFormat::OpenMetrics {
         text.push_str("# EOF\n");
     }
     text
 }
 
-/// Appends a metric that is not in the broker's table, in [`Format::Prometheus`]. Each sample has labels and a value.
+/// Appends a metric that is not in the broker's table, in [`ExpositionFormat::Prometheus`]. Each sample has labels and a value.
 pub fn write_metric<'a>(
     text: &mut String,
     name: &'static str,
@@ -80,7 +84,7 @@ pub fn write_metric<'a>(
 ) {
     write_header(text, name, "", kind, help);
     for (labels, value) in samples {
-        write_line(text, &SampleLine { name, suffix: "", labels, value, kind });
+        write_line(text, &MetricSampleLine { name, suffix: "", labels, value, kind });
     }
 }
 
@@ -89,7 +93,7 @@ fn write_header(text: &mut String, name: &str, suffix: &str, kind: MetricType, h
     let _ = write!(text, "# TYPE {name}{suffix} {kind}\n# HELP {name}{suffix} {help}\n");
 }
 
-fn write_line(text: &mut String, line: &SampleLine<'_>) {
+fn write_line(text: &mut String, line: &MetricSampleLine<'_>) {
     text.push_str(line.name);
     text.push_str(line.suffix);
     for (index, (name, value)) in line.labels.iter().enumerate() {
@@ -122,11 +126,11 @@ mod tests {
 
     #[test]
     fn both_formats_have_the_same_samples() {
-        let mut samples = Samples::default();
+        let mut samples = MetricSamples::default();
         samples.add(Metric::MessagesIn, &[""], 12u64);
         samples.add(Metric::MessagesIn, &["flights"], 5u64);
         samples.add(Metric::Members, &["a \"b\"\\\nc"], 2u64);
-        insta::assert_snapshot!(encode(&samples, Format::OpenMetrics), @r#"
+        insta::assert_snapshot!(encode(&samples, ExpositionFormat::OpenMetrics), @r#"
         # TYPE kafka_server_brokertopicmetrics_messagesin counter
         # HELP kafka_server_brokertopicmetrics_messagesin Records appended to partitions led by this broker.
         kafka_server_brokertopicmetrics_messagesin_total 12
@@ -136,10 +140,10 @@ mod tests {
         kafka_consumergroup_members{consumergroup="a \"b\"\\\nc"} 2
         # EOF
         "#);
-        let old = encode(&samples, Format::Prometheus);
+        let old = encode(&samples, ExpositionFormat::Prometheus);
         assert!(old.contains("# TYPE kafka_server_brokertopicmetrics_messagesin_total counter\n"), "{old}");
         let without_comments = |text: &str| text.lines().filter(|line| !line.starts_with('#')).collect::<String>();
-        assert_eq!(without_comments(&old), without_comments(&encode(&samples, Format::OpenMetrics)));
+        assert_eq!(without_comments(&old), without_comments(&encode(&samples, ExpositionFormat::OpenMetrics)));
     }
 
     #[test]
@@ -148,11 +152,11 @@ mod tests {
         for millis in [1, 3, 100] {
             histogram.record(Duration::from_millis(millis));
         }
-        let mut samples = Samples::default();
+        let mut samples = MetricSamples::default();
         let read = histogram.read(Duration::ZERO);
         samples.add(Metric::RequestTime, &["Fetch"], Value::summary(&read));
         samples.add(Metric::RequestDuration, &["Fetch"], Value::histogram(&read));
-        let text = encode(&samples, Format::OpenMetrics);
+        let text = encode(&samples, ExpositionFormat::OpenMetrics);
         let samples: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
         insta::assert_snapshot!(samples.join("\n"), @r#"
         kafka_network_requestmetrics_totaltimems{request="Fetch",quantile="0.50"} 2.816
@@ -183,16 +187,16 @@ mod tests {
     fn the_accept_header_decides_about_the_format() {
         let prometheus = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.3,*/*;q=0.2";
         for (accept, format) in [
-            (prometheus, Format::OpenMetrics),
-            ("application/openmetrics-text", Format::OpenMetrics),
-            ("text/plain;version=0.0.4;q=0.9, application/openmetrics-text; q=0.1", Format::Prometheus),
-            ("application/openmetrics-text;q=0", Format::Prometheus),
-            ("text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8", Format::Prometheus),
-            ("text/plain", Format::Prometheus),
-            ("*/*", Format::OpenMetrics),
-            ("", Format::OpenMetrics),
+            (prometheus, ExpositionFormat::OpenMetrics),
+            ("application/openmetrics-text", ExpositionFormat::OpenMetrics),
+            ("text/plain;version=0.0.4;q=0.9, application/openmetrics-text; q=0.1", ExpositionFormat::Prometheus),
+            ("application/openmetrics-text;q=0", ExpositionFormat::Prometheus),
+            ("text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8", ExpositionFormat::Prometheus),
+            ("text/plain", ExpositionFormat::Prometheus),
+            ("*/*", ExpositionFormat::OpenMetrics),
+            ("", ExpositionFormat::OpenMetrics),
         ] {
-            assert_eq!(Format::accepted(accept), format, "{accept:?}");
+            assert_eq!(ExpositionFormat::accepted(accept), format, "{accept:?}");
         }
     }
 }

@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use super::Count;
+use super::MonotonicCounter;
 
 /// What is counted for each topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TrafficKind {
+pub enum TopicCounterKind {
     /// Records that were appended by the leader.
     RecordsIn,
     /// Their bytes.
@@ -34,56 +34,56 @@ pub enum TrafficKind {
     FailedFetches,
 }
 
-impl TrafficKind {
+impl TopicCounterKind {
     /// All kinds, in the order of their numbers.
-    pub const ALL: [TrafficKind; 9] = [
-        TrafficKind::RecordsIn,
-        TrafficKind::BytesIn,
-        TrafficKind::BytesOut,
-        TrafficKind::ReplicationIn,
-        TrafficKind::ReplicationOut,
-        TrafficKind::Produces,
-        TrafficKind::FailedProduces,
-        TrafficKind::Fetches,
-        TrafficKind::FailedFetches,
+    pub const ALL: [TopicCounterKind; 9] = [
+        TopicCounterKind::RecordsIn,
+        TopicCounterKind::BytesIn,
+        TopicCounterKind::BytesOut,
+        TopicCounterKind::ReplicationIn,
+        TopicCounterKind::ReplicationOut,
+        TopicCounterKind::Produces,
+        TopicCounterKind::FailedProduces,
+        TopicCounterKind::Fetches,
+        TopicCounterKind::FailedFetches,
     ];
 }
 
 /// The counters of one topic.
 #[derive(Debug, Default)]
-pub struct TopicTraffic {
-    counts: [Count; TrafficKind::ALL.len()],
+pub struct TopicTrafficCounters {
+    counts: [MonotonicCounter; TopicCounterKind::ALL.len()],
 }
 
-impl TopicTraffic {
+impl TopicTrafficCounters {
     /// Adds a number.
-    pub fn add(&self, flow: TrafficKind, number: u64) {
+    pub fn add(&self, flow: TopicCounterKind, number: u64) {
         self.counts[flow as usize].add(number);
     }
 
     /// Returns the sum of all additions.
-    pub fn get(&self, flow: TrafficKind) -> u64 {
+    pub fn get(&self, flow: TopicCounterKind) -> u64 {
         self.counts[flow as usize].get()
     }
 
-    fn add_all(&self, other: &TopicTraffic) {
-        TrafficKind::ALL.into_iter().for_each(|flow| self.add(flow, other.get(flow)));
+    fn add_all(&self, other: &TopicTrafficCounters) {
+        TopicCounterKind::ALL.into_iter().for_each(|flow| self.add(flow, other.get(flow)));
     }
 }
 
 /// The counters of all topics.
 #[derive(Debug, Default)]
 pub struct TopicMetrics {
-    open: Mutex<BTreeMap<String, Arc<TopicTraffic>>>,
+    open: Mutex<BTreeMap<String, Arc<TopicTrafficCounters>>>,
     /// The sum of the topics that are no longer reported.
-    closed: TopicTraffic,
+    closed: TopicTrafficCounters,
     /// The number of topics at which the closed ones are removed next.
     sweep_at: AtomicUsize,
 }
 
 impl TopicMetrics {
     /// Returns the counters of a topic.
-    pub fn of(&self, topic: &str) -> Arc<TopicTraffic> {
+    pub fn of(&self, topic: &str) -> Arc<TopicTrafficCounters> {
         let mut open = self.open.lock();
         // Otherwise deleted topics would stay until the metrics are read. The cost for each new topic is constant.
         if open.len() >= self.sweep_at.load(Ordering::Relaxed) {
@@ -94,7 +94,7 @@ impl TopicMetrics {
     }
 
     /// Adds the topics without an open partition to `closed`.
-    fn remove_closed(&self, open: &mut BTreeMap<String, Arc<TopicTraffic>>) {
+    fn remove_closed(&self, open: &mut BTreeMap<String, Arc<TopicTrafficCounters>>) {
         open.retain(|_, traffic| {
             // New references are only made under this lock.
             let is_open = Arc::strong_count(traffic) > 1;
@@ -106,10 +106,10 @@ impl TopicMetrics {
     }
 
     /// Returns the topics with an open partition, and the sum of all topics.
-    pub fn all(&self) -> (Vec<(String, Arc<TopicTraffic>)>, TopicTraffic) {
+    pub fn all(&self) -> (Vec<(String, Arc<TopicTrafficCounters>)>, TopicTrafficCounters) {
         let mut open = self.open.lock();
         self.remove_closed(&mut open);
-        let sum = TopicTraffic::default();
+        let sum = TopicTrafficCounters::default();
         sum.add_all(&self.closed);
         open.values().for_each(|traffic| sum.add_all(traffic));
         (open.iter().map(|(topic, traffic)| (topic.clone(), traffic.clone())).collect(), sum)
@@ -125,27 +125,27 @@ mod tests {
         let topics = TopicMetrics::default();
         let (kept, deleted) = (topics.of("kept"), topics.of("deleted"));
         assert!(Arc::ptr_eq(&kept, &topics.of("kept")));
-        kept.add(TrafficKind::BytesIn, 5);
-        deleted.add(TrafficKind::BytesIn, 7);
+        kept.add(TopicCounterKind::BytesIn, 5);
+        deleted.add(TopicCounterKind::BytesIn, 7);
         assert_eq!(topics.all().0.len(), 2);
         drop(deleted);
         for _ in 0..2 {
             let (open, sum) = topics.all();
             assert_eq!(open.iter().map(|(topic, _)| topic.as_str()).collect::<Vec<_>>(), ["kept"]);
-            assert_eq!((sum.get(TrafficKind::BytesIn), sum.get(TrafficKind::BytesOut)), (12, 0));
+            assert_eq!((sum.get(TopicCounterKind::BytesIn), sum.get(TopicCounterKind::BytesOut)), (12, 0));
         }
     }
 
     #[test]
     fn deleted_topics_are_forgotten_although_no_metrics_are_read() {
         let topics = TopicMetrics::default();
-        (0..1_000).for_each(|number| topics.of(&number.to_string()).add(TrafficKind::BytesIn, 1));
+        (0..1_000).for_each(|number| topics.of(&number.to_string()).add(TopicCounterKind::BytesIn, 1));
         assert!(topics.open.lock().len() < 3);
-        assert_eq!(topics.all().1.get(TrafficKind::BytesIn), 1_000);
+        assert_eq!(topics.all().1.get(TopicCounterKind::BytesIn), 1_000);
     }
 
     #[test]
     fn each_kind_has_its_own_number() {
-        assert!(TrafficKind::ALL.into_iter().enumerate().all(|(number, flow)| flow as usize == number));
+        assert!(TopicCounterKind::ALL.into_iter().enumerate().all(|(number, flow)| flow as usize == number));
     }
 }

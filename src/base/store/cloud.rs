@@ -7,9 +7,9 @@ use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 
 use super::aws::S3Client;
-use super::http::Connector;
-use super::settings::{AZURE, GOOGLE, S3, Settings};
-use super::{Options, StoreError};
+use super::http::StoreHttpConnector;
+use super::settings::{AZURE, CloudClientSettings, GOOGLE, S3};
+use super::{ObjectStoreOptions, OpenStoreError};
 
 /// The kinds of stores in the cloud.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,13 +23,13 @@ pub(super) enum CloudProvider {
 #[derive(Debug)]
 pub(super) struct CloudClient {
     pub(super) objects: Arc<dyn ObjectStore>,
-    pub(super) options: Options,
+    pub(super) options: ObjectStoreOptions,
     pub(super) s3: Option<Arc<S3Client>>,
 }
 
 impl CloudProvider {
     /// Returns the URL of a store in the form that pyiceberg and Iceberg's Java library know. On Azure it has the account.
-    pub(super) fn url_in_tables(self, url: &str, options: &Options) -> Result<String, StoreError> {
+    pub(super) fn url_in_tables(self, url: &str, options: &ObjectStoreOptions) -> Result<String, OpenStoreError> {
         let Some((scheme, rest)) = url.split_once("://").filter(|_| self == CloudProvider::Azure) else {
             return Ok(url.to_owned());
         };
@@ -67,9 +67,9 @@ impl CloudProvider {
     }
 
     /// Creates a client. Sends no request.
-    pub(super) fn client(self, url: &str, options: &Options) -> Result<CloudClient, StoreError> {
+    pub(super) fn client(self, url: &str, options: &ObjectStoreOptions) -> Result<CloudClient, OpenStoreError> {
         use_ring();
-        let refused = |source| StoreError::Refused { url: url.to_owned(), source };
+        let refused = |source| OpenStoreError::Refused { url: url.to_owned(), source };
         let mut s3 = None;
         let objects: Arc<dyn ObjectStore> = match self {
             CloudProvider::S3 => s3.insert(Arc::new(S3Client::new(url, options)?)).objects.clone(),
@@ -80,7 +80,7 @@ impl CloudProvider {
                     .with_url(url)
                     .with_retry(options.retries())
                     .with_client_options(options.client_options())
-                    .with_http_connector(Connector::new(options, None));
+                    .with_http_connector(StoreHttpConnector::new(options, None));
                 for (key, value) in settings.iter() {
                     builder = builder.with_config(key, value);
                 }
@@ -95,7 +95,7 @@ impl CloudProvider {
                     .with_url(url)
                     .with_retry(options.retries())
                     .with_client_options(options.client_options())
-                    .with_http_connector(Connector::new(options, None));
+                    .with_http_connector(StoreHttpConnector::new(options, None));
                 for (key, value) in settings.iter() {
                     builder = builder.with_config(key, value);
                 }
@@ -107,14 +107,14 @@ impl CloudProvider {
 }
 
 /// Returns whether `object_store` can use these settings without falling back to instance metadata.
-fn has_google_credentials(settings: &Settings<GoogleConfigKey>) -> bool {
+fn has_google_credentials(settings: &CloudClientSettings<GoogleConfigKey>) -> bool {
     use GoogleConfigKey as K;
     let sources = [K::ServiceAccount, K::ServiceAccountKey, K::ApplicationCredentials, K::BearerToken];
     settings.is_true(K::SkipSignature) || sources.into_iter().any(|key| settings.has(key))
 }
 
 /// Returns whether `object_store` can use these settings without falling back to instance metadata.
-fn has_azure_credentials(settings: &Settings<AzureConfigKey>) -> bool {
+fn has_azure_credentials(settings: &CloudClientSettings<AzureConfigKey>) -> bool {
     use AzureConfigKey as K;
     let sources: [&[K]; 5] = [
         &[K::AccessKey],
@@ -150,7 +150,7 @@ mod tests {
             ("access_key=k,credential_type=managed_identity", false),
             ("skip_signature=no", false),
         ] {
-            assert_eq!(has_azure_credentials(&Settings::parse(options)), expected, "{options}");
+            assert_eq!(has_azure_credentials(&CloudClientSettings::parse(options)), expected, "{options}");
         }
     }
 }

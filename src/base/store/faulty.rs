@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 
 /// What happens to a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum InjectedFault {
+pub enum InjectedStoreFault {
     /// It works.
     Works,
     /// It fails without an effect.
@@ -31,13 +31,13 @@ pub enum InjectedFault {
     Waits,
 }
 
-type FaultSelector = dyn FnMut(&str, &Path) -> InjectedFault + Send;
+type StoreFaultSelector = dyn FnMut(&str, &Path) -> InjectedStoreFault + Send;
 
 /// The store.
 #[derive(Clone)]
 pub struct FaultyStore {
     under: Arc<dyn ObjectStore>,
-    choose: Arc<Mutex<Box<FaultSelector>>>,
+    choose: Arc<Mutex<Box<StoreFaultSelector>>>,
     /// Closed when waiting requests may go on.
     gate: Arc<Semaphore>,
 }
@@ -63,7 +63,7 @@ impl FaultyStore {
     pub fn over(under: Arc<dyn ObjectStore>) -> FaultyStore {
         FaultyStore {
             under,
-            choose: Arc::new(Mutex::new(Box::new(|_, _| InjectedFault::Works))),
+            choose: Arc::new(Mutex::new(Box::new(|_, _| InjectedStoreFault::Works))),
             gate: Arc::new(Semaphore::new(0)),
         }
     }
@@ -74,11 +74,11 @@ impl FaultyStore {
     }
 
     /// Sets what happens to each request from now on: by its name (put, upload, get, list, delete) and its path.
-    pub fn set(&self, choose: impl FnMut(&str, &Path) -> InjectedFault + Send + 'static) {
+    pub fn set(&self, choose: impl FnMut(&str, &Path) -> InjectedStoreFault + Send + 'static) {
         *self.choose.lock() = Box::new(choose);
     }
 
-    fn fate(&self, what: &str, path: &Path) -> InjectedFault {
+    fn fate(&self, what: &str, path: &Path) -> InjectedStoreFault {
         (self.choose.lock())(what, path)
     }
 
@@ -86,13 +86,13 @@ impl FaultyStore {
         self.clone().suffer(self.fate(what, path), work).await
     }
 
-    async fn suffer<T>(self, fate: InjectedFault, work: impl Future<Output = Result<T>>) -> Result<T> {
+    async fn suffer<T>(self, fate: InjectedStoreFault, work: impl Future<Output = Result<T>>) -> Result<T> {
         match fate {
-            InjectedFault::Works => work.await,
-            InjectedFault::Refused => Err(lost()),
-            InjectedFault::AnswerLost => work.await.and(Err(lost())),
-            InjectedFault::Hangs => pending().await,
-            InjectedFault::Waits => {
+            InjectedStoreFault::Works => work.await,
+            InjectedStoreFault::Refused => Err(lost()),
+            InjectedStoreFault::AnswerLost => work.await.and(Err(lost())),
+            InjectedStoreFault::Hangs => pending().await,
+            InjectedStoreFault::Waits => {
                 let _closed = self.gate.acquire().await;
                 work.await
             }

@@ -8,12 +8,12 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
 };
 
-use crate::Options;
-use crate::aws::RefreshingProvider;
+use crate::ObjectStoreOptions;
+use crate::aws::RefreshingCredentials;
 
-/// Why a request failed, for a store that was opened [without retries](Options::without_retries).
+/// Why a request failed, for a store that was opened [without retries](ObjectStoreOptions::without_retries).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RequestFailure {
+pub enum StoreRequestFailure {
     /// The store is overloaded or temporarily broken, as with status 503.
     Unavailable,
     /// There was no complete response.
@@ -22,51 +22,51 @@ pub enum RequestFailure {
     Rejected,
 }
 
-impl RequestFailure {
+impl StoreRequestFailure {
     /// Classifies an error.
-    pub fn of(error: &object_store::Error) -> RequestFailure {
+    pub fn of(error: &object_store::Error) -> StoreRequestFailure {
         let causes = || std::iter::successors(error.source(), |&cause| cause.source());
-        if causes().any(|cause| cause.is::<UnavailableError>()) {
-            RequestFailure::Unavailable
+        if causes().any(|cause| cause.is::<StoreUnavailableError>()) {
+            StoreRequestFailure::Unavailable
         } else if causes().any(|cause| cause.is::<HttpError>()) {
-            RequestFailure::Unreachable
+            StoreRequestFailure::Unreachable
         } else {
-            RequestFailure::Rejected
+            StoreRequestFailure::Rejected
         }
     }
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("status {0}")]
-struct UnavailableError(String);
+struct StoreUnavailableError(String);
 
 /// Creates the HTTP clients of a store.
 #[derive(Debug, Clone)]
-pub(crate) struct Connector {
+pub(crate) struct StoreHttpConnector {
     caller_retries: bool,
-    credentials: Option<RefreshingProvider>,
+    credentials: Option<RefreshingCredentials>,
 }
 
-impl Connector {
-    pub(crate) fn new(options: &Options, credentials: Option<RefreshingProvider>) -> Connector {
-        Connector { caller_retries: options.retries().max_retries == 0, credentials }
+impl StoreHttpConnector {
+    pub(crate) fn new(options: &ObjectStoreOptions, credentials: Option<RefreshingCredentials>) -> StoreHttpConnector {
+        StoreHttpConnector { caller_retries: options.retries().max_retries == 0, credentials }
     }
 }
 
-impl HttpConnector for Connector {
+impl HttpConnector for StoreHttpConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = ReqwestConnector::default().connect(options)?;
-        Ok(HttpClient::new(ObservedHttpService { client, connector: self.clone() }))
+        Ok(HttpClient::new(StatusCheckingHttpService { client, connector: self.clone() }))
     }
 }
 
 #[derive(Debug)]
-struct ObservedHttpService {
+struct StatusCheckingHttpService {
     client: HttpClient,
-    connector: Connector,
+    connector: StoreHttpConnector,
 }
 
-impl HttpService for ObservedHttpService {
+impl HttpService for StatusCheckingHttpService {
     fn call<'a, 'b>(&'a self, request: HttpRequest) -> BoxFuture<'b, Result<HttpResponse, HttpError>>
     where
         'a: 'b,
@@ -77,10 +77,10 @@ impl HttpService for ObservedHttpService {
             let status = response.status();
             match status.as_u16() {
                 // S3 reports an expired session token with status 400.
-                400 | 401 | 403 => self.connector.credentials.iter().for_each(RefreshingProvider::rejected),
+                400 | 401 | 403 => self.connector.credentials.iter().for_each(RefreshingCredentials::rejected),
                 408 | 429 | 500 | 502..=504 if self.connector.caller_retries => {
                     let body = response.into_body().bytes().await?;
-                    let cause = UnavailableError(format!("{status}: {}", String::from_utf8_lossy(&body)));
+                    let cause = StoreUnavailableError(format!("{status}: {}", String::from_utf8_lossy(&body)));
                     return Err(HttpError::new(HttpErrorKind::Unknown, cause));
                 }
                 _ => {}

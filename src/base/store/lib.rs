@@ -31,8 +31,8 @@ use percent_encoding::percent_decode_str;
 use strandline_common::os;
 
 use cloud::{CloudClient, CloudProvider};
-pub use http::RequestFailure;
-pub use options::{Options, parse};
+pub use http::StoreRequestFailure;
+pub use options::{ObjectStoreOptions, parse};
 pub use read::read;
 
 /// The folder of Iceberg tables in a store. Beside it, each cluster has a folder with its remote segments.
@@ -55,7 +55,7 @@ pub fn tables_folder(cluster_id: &str) -> String {
 /// An object store, and the folder in it that belongs to its user. Clones share the options, so that new keys reach all.
 #[derive(Debug, Clone)]
 pub struct Store {
-    backend: Backend,
+    backend: ObjectStoreBackend,
     /// The folder: all names begin with it.
     pub root: Path,
     /// Its URL, for messages.
@@ -66,7 +66,7 @@ pub struct Store {
 
 /// Where the objects are.
 #[derive(Debug, Clone)]
-enum Backend {
+enum ObjectStoreBackend {
     /// In a folder.
     Folder(Arc<LocalFileSystem>),
     /// In another store without keys.
@@ -77,7 +77,7 @@ enum Backend {
 
 /// The reason why a store cannot be opened.
 #[derive(Debug, thiserror::Error)]
-pub enum StoreError {
+pub enum OpenStoreError {
     /// The URL has an unknown form.
     #[error(
         "{0} is not the URL of an object store: use s3://BUCKET/FOLDER, gs://BUCKET/FOLDER, az://CONTAINER/FOLDER or a folder"
@@ -131,10 +131,10 @@ impl Store {
     /// Opens the store at a URL, or in a folder, which is created.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub fn open(url: &str, options: &Options) -> Result<Store, StoreError> {
+    /// [`OpenStoreError`].
+    pub fn open(url: &str, options: &ObjectStoreOptions) -> Result<Store, OpenStoreError> {
         let Some((scheme, rest)) = url.split_once("://") else { return Store::in_folder(FilePath::new(url)) };
-        let unknown = || StoreError::Url(url.to_owned());
+        let unknown = || OpenStoreError::Url(url.to_owned());
         if let Some(folder) = folder_of(url) {
             return Store::in_folder(&folder);
         }
@@ -146,30 +146,30 @@ impl Store {
         let cloud = CloudProvider::of(scheme).filter(|_| !bucket.is_empty()).ok_or_else(unknown)?;
         let client = cloud.client(url, options)?;
         let url_in_tables = cloud.url_in_tables(url, options)?;
-        let backend = Backend::Cloud(cloud, Arc::new(RwLock::new(client)));
+        let backend = ObjectStoreBackend::Cloud(cloud, Arc::new(RwLock::new(client)));
         Ok(Store { backend, root, url: url.to_owned(), url_in_tables })
     }
 
     /// Returns a store with these objects, which has no options.
     pub fn over(objects: Arc<dyn ObjectStore>, root: Path, url: &str) -> Store {
-        Store { backend: Backend::Fixed(objects), root, url: url.to_owned(), url_in_tables: url.to_owned() }
+        Store { backend: ObjectStoreBackend::Fixed(objects), root, url: url.to_owned(), url_in_tables: url.to_owned() }
     }
 
     /// Returns the client for one request. It must not be kept, because its keys may expire.
     pub fn objects(&self) -> Arc<dyn ObjectStore> {
         match &self.backend {
-            Backend::Folder(files) => files.clone(),
-            Backend::Fixed(objects) => objects.clone(),
-            Backend::Cloud(_, client) => client.read().objects.clone(),
+            ObjectStoreBackend::Folder(files) => files.clone(),
+            ObjectStoreBackend::Fixed(objects) => objects.clone(),
+            ObjectStoreBackend::Cloud(_, client) => client.read().objects.clone(),
         }
     }
 
     /// Replaces the options for all further requests, also those of clones.
     ///
     /// # Errors
-    /// [`StoreError`]. The earlier options then stay.
-    pub fn set_options(&self, options: &Options) -> Result<(), StoreError> {
-        if let Backend::Cloud(cloud, client) = &self.backend
+    /// [`OpenStoreError`]. The earlier options then stay.
+    pub fn set_options(&self, options: &ObjectStoreOptions) -> Result<(), OpenStoreError> {
+        if let ObjectStoreBackend::Cloud(cloud, client) = &self.backend
             && client.read().options != *options
         {
             let replacement = cloud.client(&self.url, options)?;
@@ -181,9 +181,9 @@ impl Store {
     /// Returns an independent client for the same objects, with the credentials in `options`. Other options are ignored.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub fn with_credentials(&self, options: &Options) -> Result<Store, StoreError> {
-        let Backend::Cloud(cloud, client) = &self.backend else { return Ok(self.clone()) };
+    /// [`OpenStoreError`].
+    pub fn with_credentials(&self, options: &ObjectStoreOptions) -> Result<Store, OpenStoreError> {
+        let ObjectStoreBackend::Cloud(cloud, client) = &self.backend else { return Ok(self.clone()) };
         let options = client.read().options.with_credentials(options, |name| cloud.is_credential(name));
         Store::open(&self.url, &options)
     }
@@ -193,7 +193,7 @@ impl Store {
     /// # Errors
     /// The process failed.
     pub async fn log_in(&self) -> object_store::Result<()> {
-        let Backend::Cloud(_, client) = &self.backend else { return Ok(()) };
+        let ObjectStoreBackend::Cloud(_, client) = &self.backend else { return Ok(()) };
         let Some(s3) = client.read().s3.clone() else { return Ok(()) };
         s3.log_in().await
     }
@@ -204,7 +204,7 @@ impl Store {
     /// # Errors
     /// The credentials cannot be loaded.
     pub async fn resolved_options(&self) -> object_store::Result<BTreeMap<String, String>> {
-        let Backend::Cloud(_, client) = &self.backend else { return Ok(BTreeMap::new()) };
+        let ObjectStoreBackend::Cloud(_, client) = &self.backend else { return Ok(BTreeMap::new()) };
         let s3 = client.read().s3.clone();
         if let Some(s3) = s3 {
             return s3.resolved_options().await;
@@ -238,20 +238,20 @@ impl Store {
 
     /// Returns the file of an object; `None` if the store is no folder.
     fn file_of(&self, path: &Path) -> object_store::Result<Option<PathBuf>> {
-        let Backend::Folder(files) = &self.backend else { return Ok(None) };
+        let ObjectStoreBackend::Folder(files) = &self.backend else { return Ok(None) };
         files.path_to_filesystem(path).map(Some)
     }
 
-    fn in_folder(folder: &FilePath) -> Result<Store, StoreError> {
-        let failed = |source| StoreError::Folder { path: folder.to_owned(), source };
+    fn in_folder(folder: &FilePath) -> Result<Store, OpenStoreError> {
+        let failed = |source| OpenStoreError::Folder { path: folder.to_owned(), source };
         std::fs::create_dir_all(folder).map_err(failed)?;
         let folder = folder.canonicalize().map_err(failed)?;
         let url = os::file_url(&folder);
         let objects = LocalFileSystem::new_with_prefix(&folder)
-            .map_err(|source| StoreError::Refused { url: url.clone(), source })?
+            .map_err(|source| OpenStoreError::Refused { url: url.clone(), source })?
             .with_fsync(true);
         Ok(Store {
-            backend: Backend::Folder(Arc::new(objects)),
+            backend: ObjectStoreBackend::Folder(Arc::new(objects)),
             root: Path::default(),
             url_in_tables: url.clone(),
             url,
@@ -273,7 +273,7 @@ mod tests {
         let store = Store::open("s3://bucket/some/folder", &parse(options).unwrap().alone()).unwrap();
         assert_eq!(store.root, Path::from("some/folder"));
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(&dir.path().join("a/b").to_string_lossy(), &Options::default()).unwrap();
+        let store = Store::open(&dir.path().join("a/b").to_string_lossy(), &ObjectStoreOptions::default()).unwrap();
         assert!(dir.path().join("a/b").is_dir());
         assert!(store.url.starts_with("file:///") && store.url.ends_with("/a/b"), "{}", store.url);
         assert!(store.is_folder());
@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn options_survive_a_round_trip_through_text() {
         for value in ["plain", "a=b", "a,b=c", " padded ", r#"{"type": "account", "id": 1}"#] {
-            let options = Options::from_iter([("name".to_owned(), value.to_owned())]);
+            let options = ObjectStoreOptions::from_iter([("name".to_owned(), value.to_owned())]);
             assert_eq!(parse(&options.to_text()).unwrap(), options, "{value}");
         }
     }
@@ -335,7 +335,7 @@ mod tests {
         let store = Store::open("s3://bucket", &keys("first")).unwrap();
         let (clone, first) = (store.clone(), store.objects());
         store.set_options(&keys("first")).unwrap();
-        store.set_options(&Options::default().alone()).unwrap_err();
+        store.set_options(&ObjectStoreOptions::default().alone()).unwrap_err();
         assert!(Arc::ptr_eq(&clone.objects(), &first));
         store.set_options(&keys("second")).unwrap();
         assert!(!Arc::ptr_eq(&clone.objects(), &first));

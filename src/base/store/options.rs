@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use object_store::{ClientOptions, RetryConfig};
 
-use super::StoreError;
+use super::OpenStoreError;
 
 /// The option that lets a store get its keys from the machine that it runs on.
 const MACHINE_IDENTITY: &str = "machine_identity";
@@ -25,42 +25,42 @@ fn is_request_timeout(name: &str) -> bool {
 
 /// The options of a store: the given ones over those in the environment.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Options {
+pub struct ObjectStoreOptions {
     given: BTreeMap<String, String>,
     without_environment: bool,
     without_retries: bool,
 }
 
-impl std::fmt::Debug for Options {
+impl std::fmt::Debug for ObjectStoreOptions {
     /// Values may be secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_list().entries(self.given.keys()).finish()
     }
 }
 
-impl FromIterator<(String, String)> for Options {
-    fn from_iter<I: IntoIterator<Item = (String, String)>>(pairs: I) -> Options {
-        Options { given: pairs.into_iter().collect(), ..Options::default() }
+impl FromIterator<(String, String)> for ObjectStoreOptions {
+    fn from_iter<I: IntoIterator<Item = (String, String)>>(pairs: I) -> ObjectStoreOptions {
+        ObjectStoreOptions { given: pairs.into_iter().collect(), ..ObjectStoreOptions::default() }
     }
 }
 
 /// Parses options from the value of a config.
 ///
 /// # Errors
-/// [`StoreError::NoValue`], [`StoreError::Json`].
-pub fn parse(text: &str) -> Result<Options, StoreError> {
+/// [`OpenStoreError::NoValue`], [`OpenStoreError::Json`].
+pub fn parse(text: &str) -> Result<ObjectStoreOptions, OpenStoreError> {
     if text.trim_start().starts_with('{') {
-        let given = serde_json::from_str(text).map_err(|_| StoreError::Json)?;
-        return Ok(Options { given, ..Options::default() });
+        let given = serde_json::from_str(text).map_err(|_| OpenStoreError::Json)?;
+        return Ok(ObjectStoreOptions { given, ..ObjectStoreOptions::default() });
     }
     let pairs = text.split(',').map(str::trim).filter(|pair| !pair.is_empty()).zip(1..).map(|(pair, number)| {
-        let (name, value) = pair.split_once('=').ok_or(StoreError::NoValue(number))?;
+        let (name, value) = pair.split_once('=').ok_or(OpenStoreError::NoValue(number))?;
         Ok((name.trim().to_owned(), value.trim().to_owned()))
     });
     pairs.collect()
 }
 
-impl Options {
+impl ObjectStoreOptions {
     /// Returns the text that [`parse`] reads. It is only JSON if `name=value` pairs cannot express the options.
     pub fn to_text(&self) -> String {
         let pairs: Vec<_> = self.given.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -78,14 +78,14 @@ impl Options {
 
     /// Returns the same options without those of the environment.
     #[must_use]
-    pub fn alone(self) -> Options {
-        Options { without_environment: true, ..self }
+    pub fn alone(self) -> ObjectStoreOptions {
+        ObjectStoreOptions { without_environment: true, ..self }
     }
 
     /// Returns the same options for a caller that applies its own timeouts and retries.
     #[must_use]
-    pub fn without_retries(self) -> Options {
-        Options { without_retries: true, ..self }
+    pub fn without_retries(self) -> ObjectStoreOptions {
+        ObjectStoreOptions { without_retries: true, ..self }
     }
 
     /// Returns how the client repeats a request.
@@ -136,7 +136,11 @@ impl Options {
     }
 
     /// Returns these options with the credentials of `other`.
-    pub(super) fn with_credentials(&self, other: &Options, is_credential: impl Fn(&str) -> bool) -> Options {
+    pub(super) fn with_credentials(
+        &self,
+        other: &ObjectStoreOptions,
+        is_credential: impl Fn(&str) -> bool,
+    ) -> ObjectStoreOptions {
         let is_replaced = |name: &str| is_own(name) || is_credential(name);
         let mut options = self.clone();
         options.given.retain(|name, _| !is_replaced(name));
@@ -145,14 +149,14 @@ impl Options {
     }
 
     /// Checks that a store has credentials, or may use instance metadata.
-    pub(super) fn check_keys(&self, has_keys: bool, url: &str, names: &str) -> Result<(), StoreError> {
+    pub(super) fn check_keys(&self, has_keys: bool, url: &str, names: &str) -> Result<(), OpenStoreError> {
         if has_keys || self.allows_machine_identity() {
             return Ok(());
         }
         let advice = format!(
             "set {names} as options or environment variables, or set machine_identity=true to use instance metadata"
         );
-        Err(StoreError::NoKeys { url: url.to_owned(), advice })
+        Err(OpenStoreError::NoKeys { url: url.to_owned(), advice })
     }
 }
 

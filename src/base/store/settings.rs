@@ -6,13 +6,13 @@ use object_store::aws::AmazonS3ConfigKey;
 use object_store::azure::AzureConfigKey;
 use object_store::gcp::GoogleConfigKey;
 
-use super::{Options, StoreError};
+use super::{ObjectStoreOptions, OpenStoreError};
 
 /// Values by config key. An empty value counts as unset. It has no `Debug`, because it contains secrets.
 #[derive(Clone)]
-pub(super) struct Settings<K>(Vec<(K, String)>);
+pub(super) struct CloudClientSettings<K>(Vec<(K, String)>);
 
-impl<K: Copy + PartialEq> Settings<K> {
+impl<K: Copy + PartialEq> CloudClientSettings<K> {
     pub(super) fn get(&self, key: K) -> Option<&str> {
         self.iter().find(|(known, _)| *known == key).map(|(_, value)| value)
     }
@@ -49,9 +49,9 @@ impl<K: Copy + PartialEq> Settings<K> {
     }
 }
 
-impl<K: Copy + PartialEq> FromIterator<(K, String)> for Settings<K> {
-    fn from_iter<I: IntoIterator<Item = (K, String)>>(pairs: I) -> Settings<K> {
-        let mut settings = Settings(Vec::new());
+impl<K: Copy + PartialEq> FromIterator<(K, String)> for CloudClientSettings<K> {
+    fn from_iter<I: IntoIterator<Item = (K, String)>>(pairs: I) -> CloudClientSettings<K> {
+        let mut settings = CloudClientSettings(Vec::new());
         for (key, value) in pairs {
             settings.set(key, &value);
         }
@@ -61,31 +61,31 @@ impl<K: Copy + PartialEq> FromIterator<(K, String)> for Settings<K> {
 
 /// Options that belong together. If the given ones have all of one alternative, the environment adds none of the group, as in
 /// the clouds' own clients. Otherwise a session token would be sent with another account's key.
-struct OptionGroup<K: 'static> {
+struct CloudOptionGroup<K: 'static> {
     alternatives: &'static [&'static [K]],
     extras: &'static [K],
 }
 
-impl<K: PartialEq> OptionGroup<K> {
+impl<K: PartialEq> CloudOptionGroup<K> {
     fn contains(&self, key: &K) -> bool {
         self.extras.contains(key) || self.alternatives.iter().any(|keys| keys.contains(key))
     }
 }
 
 /// The options of one kind of store.
-pub(super) struct ProviderOptions<K: 'static> {
+pub(super) struct CloudProviderOptions<K: 'static> {
     kind: &'static str,
     examples: &'static str,
     /// The beginning of its variables in the environment.
     prefix: &'static str,
     /// The first group contains the credentials.
-    groups: &'static [OptionGroup<K>],
+    groups: &'static [CloudOptionGroup<K>],
 }
 
-pub(super) const S3: ProviderOptions<AmazonS3ConfigKey> = {
+pub(super) const S3: CloudProviderOptions<AmazonS3ConfigKey> = {
     use AmazonS3ConfigKey as K;
     let groups = &[
-        OptionGroup {
+        CloudOptionGroup {
             alternatives: &[
                 &[K::AccessKeyId, K::SecretAccessKey],
                 &[K::WebIdentityTokenFile],
@@ -94,34 +94,38 @@ pub(super) const S3: ProviderOptions<AmazonS3ConfigKey> = {
             ],
             extras: &[K::Token],
         },
-        OptionGroup { alternatives: &[&[K::Endpoint], &[K::S3Endpoint]], extras: &[] },
-        OptionGroup { alternatives: &[&[K::Region], &[K::DefaultRegion]], extras: &[] },
+        CloudOptionGroup { alternatives: &[&[K::Endpoint], &[K::S3Endpoint]], extras: &[] },
+        CloudOptionGroup { alternatives: &[&[K::Region], &[K::DefaultRegion]], extras: &[] },
     ];
-    ProviderOptions { kind: "S3", examples: "aws_region, aws_endpoint", prefix: "AWS_", groups }
+    CloudProviderOptions { kind: "S3", examples: "aws_region, aws_endpoint", prefix: "AWS_", groups }
 };
 
-pub(super) const GOOGLE: ProviderOptions<GoogleConfigKey> = {
+pub(super) const GOOGLE: CloudProviderOptions<GoogleConfigKey> = {
     use GoogleConfigKey as K;
-    let groups = &[OptionGroup {
+    let groups = &[CloudOptionGroup {
         alternatives: &[&[K::ServiceAccount], &[K::ServiceAccountKey], &[K::ApplicationCredentials], &[K::BearerToken]],
         extras: &[],
     }];
-    ProviderOptions { kind: "GCS", examples: "google_service_account", prefix: "GOOGLE_", groups }
+    CloudProviderOptions { kind: "GCS", examples: "google_service_account", prefix: "GOOGLE_", groups }
 };
 
-pub(super) const AZURE: ProviderOptions<AzureConfigKey> = {
+pub(super) const AZURE: CloudProviderOptions<AzureConfigKey> = {
     use AzureConfigKey as K;
-    let groups = &[OptionGroup {
+    let groups = &[CloudOptionGroup {
         alternatives: &[&[K::AccessKey], &[K::SasKey], &[K::Token], &[K::ClientSecret], &[K::FederatedTokenFile]],
         extras: &[],
     }];
     let examples = "azure_storage_account_name, azure_storage_account_key";
-    ProviderOptions { kind: "Azure store", examples, prefix: "AZURE_", groups }
+    CloudProviderOptions { kind: "Azure store", examples, prefix: "AZURE_", groups }
 };
 
-impl<K: FromStr + Copy + PartialEq> ProviderOptions<K> {
+impl<K: FromStr + Copy + PartialEq> CloudProviderOptions<K> {
     /// Returns the settings of a store. Explicit options override the environment.
-    pub(super) fn settings(&self, url: &str, options: &Options) -> Result<Settings<K>, StoreError> {
+    pub(super) fn settings(
+        &self,
+        url: &str,
+        options: &ObjectStoreOptions,
+    ) -> Result<CloudClientSettings<K>, OpenStoreError> {
         let mut environment = options.in_environment(self.prefix);
         if self.prefix == S3.prefix && options.profile().is_some() {
             environment.retain(|(name, _)| !self.is_credential(name));
@@ -136,10 +140,12 @@ impl<K: FromStr + Copy + PartialEq> ProviderOptions<K> {
     }
 
     /// Parses the names of options, in upper or lower case.
-    fn parse(&self, url: &str, options: Vec<(String, String)>) -> Result<Vec<(K, String)>, StoreError> {
+    fn parse(&self, url: &str, options: Vec<(String, String)>) -> Result<Vec<(K, String)>, OpenStoreError> {
         let parse = |(name, value): (String, String)| match name.to_ascii_lowercase().parse() {
             Ok(key) => Ok((key, value)),
-            Err(_) => Err(StoreError::Option { url: url.to_owned(), name, kind: self.kind, examples: self.examples }),
+            Err(_) => {
+                Err(OpenStoreError::Option { url: url.to_owned(), name, kind: self.kind, examples: self.examples })
+            }
         };
         options.into_iter().map(parse).collect()
     }
@@ -160,15 +166,15 @@ impl<K: FromStr + Copy + PartialEq> ProviderOptions<K> {
 mod tests {
     use super::*;
 
-    impl<K: FromStr<Err = object_store::Error> + Copy + PartialEq> Settings<K> {
-        pub(crate) fn parse(text: &str) -> Settings<K> {
+    impl<K: FromStr<Err = object_store::Error> + Copy + PartialEq> CloudClientSettings<K> {
+        pub(crate) fn parse(text: &str) -> CloudClientSettings<K> {
             let pairs = crate::parse(text).unwrap().into_pairs();
             pairs.into_iter().map(|(name, value)| (name.parse().unwrap(), value)).collect()
         }
     }
 
     /// Returns how many options in the environment count beside the given ones.
-    fn kept<K: FromStr + Copy + PartialEq>(keys: &ProviderOptions<K>, environment: &str, given: &str) -> usize {
+    fn kept<K: FromStr + Copy + PartialEq>(keys: &CloudProviderOptions<K>, environment: &str, given: &str) -> usize {
         let parse = |names: &str| {
             let options = names.split_whitespace().map(|name| (name.to_owned(), "x".to_owned()));
             keys.parse("url", options.collect()).unwrap()

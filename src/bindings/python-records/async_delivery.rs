@@ -16,7 +16,7 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyDict, PyString};
 use strandline_client as client;
-use strandline_client::producer::record_queue::AcceptCallback;
+use strandline_client::producer::record_queue::RecordAcceptedCallback;
 use strandline_client::producer::{DeliveredRecord, Delivery as Sent};
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::{Awaiting, Settle, running_loop};
@@ -106,7 +106,7 @@ impl AsyncDelivery {
     }
 
     /// Returns the function that sets the delivery of a record once the record leaves its topic's line.
-    pub(crate) fn taken(it: Py<AsyncDelivery>) -> AcceptCallback {
+    pub(crate) fn taken(it: Py<AsyncDelivery>) -> RecordAcceptedCallback {
         Box::new(move |delivery| {
             let Ok(sent) = it.get().sent.get() else { return };
             // Only the line sets it, once.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
-use strandline_client::producer::{NotSent, Producer as Sender, Record, RecordQueue};
+use strandline_client::producer::{Producer as Sender, ProducerRecord, RecordNotAccepted, RecordQueue};
 use strandline_config::ConfigScope;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::running_loop;
@@ -368,8 +368,8 @@ faces! {
             with_record(topic, value.as_deref(), key.as_deref(), partition, timestamp, headers, |record| {
                 let sent = match inner.sender().try_send(record) {
                     Ok(sent) => Ok(sent),
-                    Err(NotSent::Failed(error)) => Err(error),
-                    Err(NotSent::WouldBlock) => runtime::wait(py, inner.sender().send_async(record))?,
+                    Err(RecordNotAccepted::Failed(error)) => Err(error),
+                    Err(RecordNotAccepted::WouldBlock) => runtime::wait(py, inner.sender().send_async(record))?,
                 };
                 let delivery = Delivery::new(sent.map_err(errors::client)?);
                 inner.warn_if_old(py, topic, record.timestamp)?;
@@ -606,13 +606,13 @@ fn with_record<T>(
     partition: Option<i32>,
     timestamp: Option<&Bound<'_, PyAny>>,
     headers: Option<&Bound<'_, PyAny>>,
-    send: impl FnOnce(&Record<'_>) -> PyResult<T>,
+    send: impl FnOnce(&ProducerRecord<'_>) -> PyResult<T>,
 ) -> PyResult<T> {
     let timestamp = timestamp.map(convert::timestamp).transpose()?;
-    let record = Record { topic, partition, timestamp, key, value, headers: &[] };
+    let record = ProducerRecord { topic, partition, timestamp, key, value, headers: &[] };
     let Some(headers) = headers else { return send(&record) };
     let pairs = header_pairs(headers)?;
     let headers: Vec<_> =
         pairs.iter().map(|(key, value)| Header { key: key.as_bytes(), value: value.as_deref() }).collect();
-    send(&Record { headers: &headers, ..record })
+    send(&ProducerRecord { headers: &headers, ..record })
 }

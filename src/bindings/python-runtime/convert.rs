@@ -260,7 +260,7 @@ fn options_text(options: &Bound<'_, PyDict>) -> PyResult<String> {
         let text = value.extract::<String>().or_else(|_| config_value(&name, &value))?;
         pairs.push((name, text));
     }
-    Ok(strandline_store::Options::from_iter(pairs).to_text())
+    Ok(strandline_store::ObjectStoreOptions::from_iter(pairs).to_text())
 }
 
 /// Converts a timeout in seconds; `None` means no limit.

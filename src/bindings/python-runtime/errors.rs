@@ -10,7 +10,7 @@ use std::time::Duration;
 use pyo3::exceptions::{PyOSError, PyRuntimeError, PyTimeoutError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyType};
-use strandline_broker::OpenError;
+use strandline_broker::BrokerStartError;
 use strandline_client::ClientError;
 use strandline_cluster::{LocalError, StartError};
 use strandline_config::ConfigError;
@@ -209,7 +209,7 @@ pub fn storage(error: StorageError) -> PyErr {
 /// Converts the error of a broker's start to an exception.
 pub fn started(mut sentence: String, error: &StartError) -> PyErr {
     sentence.extend(of_earlier_cluster(error));
-    if let StartError::Open(OpenError::Log(cause)) = error {
+    if let StartError::Open(BrokerStartError::Log(cause)) = error {
         sentence.extend(connect_advice(cause));
     }
     match error.errno() {
@@ -225,7 +225,7 @@ fn of_earlier_cluster(error: &StartError) -> Option<&'static str> {
         StartError::Bind { source, .. } if source.kind() == ErrorKind::AddrInUse => {
             Some(". If another cluster in this process is using the address, close() it first")
         }
-        StartError::Open(OpenError::Log(StorageError::Locked { holder, .. }))
+        StartError::Open(BrokerStartError::Log(StorageError::Locked { holder, .. }))
             if *holder == std::process::id().to_string() =>
         {
             Some(". It is held by another cluster in this process: close() it first")

@@ -5,15 +5,15 @@
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
-pub use strandline_network::notices::Severity as Level;
-use strandline_network::notices::WarningSubscriber;
+pub use strandline_network::notices::LogSeverity as Level;
+use strandline_network::notices::WarningLogSubscriber;
 
 static WAITING: Mutex<Vec<(Level, String)>> = Mutex::new(Vec::new());
 
 /// Starts to log the clients' warnings.
 pub fn show() {
     static ONCE: std::sync::Once = std::sync::Once::new();
-    ONCE.call_once(|| WarningSubscriber::show(soon));
+    ONCE.call_once(|| WarningLogSubscriber::show(soon));
 }
 
 /// Logs a sentence soon. Any thread may call this, with the GIL or without.

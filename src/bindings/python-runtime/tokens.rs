@@ -9,7 +9,7 @@ use pyo3::types::{PyBytes, PyDict, PyString, PyTuple};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::Timestamp;
 use strandline_common::transport::SharedTransport;
-use strandline_security::token::{Token, TokenError, TokenFuture, TokenSource};
+use strandline_security::token::{OAuthToken, OAuthTokenError, OAuthTokenFuture, OAuthTokenSource};
 
 use crate::convert;
 
@@ -57,8 +57,8 @@ impl Provider {
     }
 }
 
-impl TokenSource for Provider {
-    fn fetch<'a>(&'a self, _: &'a SharedTransport, _: &'a SharedClock) -> TokenFuture<'a> {
+impl OAuthTokenSource for Provider {
+    fn fetch<'a>(&'a self, _: &'a SharedTransport, _: &'a SharedClock) -> OAuthTokenFuture<'a> {
         let provider = self.0.clone();
         Box::pin(async move {
             // The function may take long, and waits for the GIL.
@@ -67,13 +67,13 @@ impl TokenSource for Provider {
                 Python::try_attach(ask).unwrap_or_else(|| Err("the interpreter is shutting down".to_owned()))
             });
             let token = asking.await.unwrap_or_else(|error| Err(error.to_string()));
-            token.map_err(|cause| TokenError::lasting(format!("sasl_oauth_token_provider failed: {cause}")))
+            token.map_err(|cause| OAuthTokenError::lasting(format!("sasl_oauth_token_provider failed: {cause}")))
         })
     }
 }
 
 /// Calls the provider. It may return a token, or a tuple that begins with a token and its expiry.
-fn ask(provider: &Bound<'_, PyAny>) -> PyResult<Token> {
+fn ask(provider: &Bound<'_, PyAny>) -> PyResult<OAuthToken> {
     let py = provider.py();
     let mut answer = match provider.hasattr("token")? {
         true => provider.call_method0("token")?,
@@ -94,7 +94,7 @@ fn ask(provider: &Bound<'_, PyAny>) -> PyResult<Token> {
             Err(_) => return Err(PyTypeError::new_err("it must return a str, or a tuple of a str and its expiry")),
         },
     };
-    Ok(Token::new(token, expires.map(|expires| moment(&expires)).transpose()?))
+    Ok(OAuthToken::new(token, expires.map(|expires| moment(&expires)).transpose()?))
 }
 
 /// Returns an expiry: a datetime, or a number of seconds or milliseconds since 1970.

@@ -15,7 +15,7 @@ use pyo3::types::PyCapsule;
 use strandline_columns::encoder;
 use strandline_python_names as names;
 use strandline_python_runtime::signals::Raised;
-use strandline_scan::plan::{FieldSource, Partitioning};
+use strandline_scan::plan::{KeyOrValueSource, PartitioningStrategy};
 
 use crate::capsules;
 use crate::table_spec::{Batches, TableSpec};
@@ -29,10 +29,13 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Batches> {
     let options = &spec.options;
     let mut whole: Vec<&String> = options.headers.iter().chain(&options.tombstones).collect();
     whole.extend([&options.key, &options.value].into_iter().filter_map(|made| match made {
-        FieldSource::Column(name) => Some(name),
-        FieldSource::Null | FieldSource::Object(_) | FieldSource::Rest | FieldSource::RestAndKey => None,
+        KeyOrValueSource::Column(name) => Some(name),
+        KeyOrValueSource::Null
+        | KeyOrValueSource::Object(_)
+        | KeyOrValueSource::Rest
+        | KeyOrValueSource::RestAndKey => None,
     }));
-    if let Partitioning::Column(name) = &options.partition {
+    if let PartitioningStrategy::Column(name) = &options.partition {
         whole.push(name);
     }
     let (keys, values) = (options.key.names(), options.value.names());

@@ -6,7 +6,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyCapsule, PyDict, PyString};
 use strandline_columns::types::item_of;
 use strandline_python_runtime::errors;
-use strandline_scan::{Column, FieldPath, ScanError};
+use strandline_scan::{FieldPath, ScanColumn, ScanError};
 
 use crate::capsules;
 
@@ -31,7 +31,7 @@ pub(crate) fn columns(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)
 
 /// Returns the columns with `value` as the field of that name, if another field is named: it cannot mean all fields then.
 pub(crate) fn with_field_value(mut columns: Vec<(String, String)>) -> Vec<(String, String)> {
-    let is_field = |shown: &str| shown != "value.value" && Column::ALL.iter().all(|column| column.name() != shown);
+    let is_field = |shown: &str| shown != "value.value" && ScanColumn::ALL.iter().all(|column| column.name() != shown);
     if columns.iter().any(|(_, shown)| is_field(shown)) {
         columns.iter_mut().filter(|(_, shown)| shown == "value").for_each(|(_, shown)| shown.push_str(".value"));
     }
@@ -42,7 +42,7 @@ pub(crate) fn with_field_value(mut columns: Vec<(String, String)>) -> Vec<(Strin
 pub(crate) fn lacks(fields: Option<&Schema>, columns: Option<&[(String, String)]>) -> bool {
     let is_field = |name: &str| fields.is_some_and(|fields| FieldPath::find(fields.fields(), name).is_some());
     columns.unwrap_or_default().iter().any(|(_, name)| {
-        let is_known = Column::ALL.iter().any(|column| column.name() == name) || is_field(name);
+        let is_known = ScanColumn::ALL.iter().any(|column| column.name() == name) || is_field(name);
         !is_known && !name.strip_prefix("value.").is_some_and(is_field)
     })
 }

@@ -9,17 +9,17 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use strandline_common::ids::Offset;
 use strandline_common::numbers::{bytes, grouped};
-use strandline_log::ReadOnlyDir;
+use strandline_log::ReadOnlyDataDir;
 use strandline_log::fs::RealFs;
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Home, arg, errors, log};
 use strandline_python_source::temporary::TemporaryDir;
 use strandline_scan::find::{GroupOffsetsByTopic, OFFSETS_TOPIC};
-use strandline_scan::source::SharedSource;
-use strandline_scan::store::StoreSource;
+use strandline_scan::source::SharedScanSource;
+use strandline_scan::store::ObjectStoreSource;
 use strandline_scan::store::data_dir::OfflineTopic;
-use strandline_scan::{LogSource, Scan, ScanOptions, ScanSource as _};
+use strandline_scan::{LocalLogSource, Scan, ScanOptions, ScanSource as _};
 use strandline_snapshot::{is_archive, unpack};
 use strandline_tiered::topics::{StoredTopics, is_store};
 
@@ -118,7 +118,7 @@ pub fn open_log(
         done.map_err(|error| strandline_python_runtime::errors::copy(&error))?;
     }
     let root = unpacked.as_ref().map_or(data_dir.as_path(), |folder| folder.path());
-    let opened = runtime::outside(py, || ReadOnlyDir::open(RealFs::shared(), root));
+    let opened = runtime::outside(py, || ReadOnlyDataDir::open(RealFs::shared(), root));
     let logs = Logs::Dir(opened.map_err(errors::storage)?, Location::DataDir(root.to_owned()), unpacked);
     Ok(DataDir { inner: Home::new("data dir", Arc::new(logs)) })
 }
@@ -126,7 +126,7 @@ pub fn open_log(
 /// Where logs are that no broker is asked for.
 enum Logs {
     /// With the folder of an unpacked snapshot, which is deleted with the last topic in it.
-    Dir(ReadOnlyDir, Location, Option<Arc<TemporaryDir>>),
+    Dir(ReadOnlyDataDir, Location, Option<Arc<TemporaryDir>>),
     Store(StoredTopics, StoreLocation),
 }
 
@@ -147,7 +147,7 @@ pub struct DataDir {
 }
 
 /// Returns the number of partitions of each topic in the data dir.
-fn topics(dir: &ReadOnlyDir) -> PyResult<BTreeMap<String, usize>> {
+fn topics(dir: &ReadOnlyDataDir) -> PyResult<BTreeMap<String, usize>> {
     let mut topics = BTreeMap::new();
     for partition in dir.partitions().map_err(errors::storage)? {
         *topics.entry(partition.topic.to_string()).or_default() += 1;
@@ -163,7 +163,7 @@ impl DataDir {
     /// Returns the committed offsets of the groups; `None` for an object store, which has none.
     fn groups(&self, py: Python<'_>) -> PyResult<Option<GroupOffsetsByTopic>> {
         let Logs::Dir(dir, ..) = &**self.inner.get()? else { return Ok(None) };
-        let log = runtime::outside(py, || LogSource::in_dir(dir, OFFSETS_TOPIC)).map_err(errors::storage)?;
+        let log = runtime::outside(py, || LocalLogSource::in_dir(dir, OFFSETS_TOPIC)).map_err(errors::storage)?;
         let Some((source, _)) = log else { return Ok(Some(GroupOffsetsByTopic::default())) };
         let groups = runtime::join(py, &mut runtime::apart(move || GroupOffsetsByTopic::of_log(Arc::new(source)))?)?;
         groups.map(Some).map_err(errors::scan)
@@ -279,8 +279,8 @@ impl DataDir {
 
 /// The logs of a topic.
 enum TopicLogs {
-    Dir(OfflineTopic, ReadOnlyDir, Location),
-    Store(StoreSource, StoreLocation),
+    Dir(OfflineTopic, ReadOnlyDataDir, Location),
+    Store(ObjectStoreSource, StoreLocation),
 }
 
 /// A topic read directly from storage, returned by `DataDir.topic`.
@@ -304,7 +304,7 @@ pub struct DataDirTopic {
 }
 
 impl DataDirTopic {
-    fn source(&self) -> PyResult<SharedSource> {
+    fn source(&self) -> PyResult<SharedScanSource> {
         Ok(match self.inner.get()? {
             TopicLogs::Dir(logs, ..) => logs.source(),
             TopicLogs::Store(source, _) => Arc::new(source.clone()),

@@ -8,7 +8,7 @@ use arrow_array::types::{Int32Type, Int64Type};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use strandline_python_runtime::{self as runtime, errors};
-use strandline_scan::{Column, Scan, ScanSchema};
+use strandline_scan::{Scan, ScanColumn, ScanSchema};
 
 /// Returns a `uint8` array with one row per record. All values must have the same size, a multiple of `unit`.
 pub(crate) fn stack<'py>(
@@ -17,7 +17,7 @@ pub(crate) fn stack<'py>(
     unit: usize,
     mut row_size: Option<usize>,
 ) -> PyResult<Bound<'py, PyAny>> {
-    let shape = ScanSchema::of(&[Column::Value, Column::Partition, Column::Offset]);
+    let shape = ScanSchema::of(&[ScanColumn::Value, ScanColumn::Partition, ScanColumn::Offset]);
     let mut reader = scan.with_shape(shape).map_err(errors::scan)?.reader();
     let mut batches = Vec::new();
     loop {

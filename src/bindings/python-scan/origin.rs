@@ -6,15 +6,15 @@ use std::sync::Arc;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use strandline_codecs::catalog::SCHEMAS_TOPIC;
-use strandline_log::ReadOnlyDir;
+use strandline_log::ReadOnlyDataDir;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors;
 use strandline_python_source as source;
 use strandline_python_source::Source;
 use strandline_scan::formats::SchemaLookup;
-use strandline_scan::store::StoreSource;
+use strandline_scan::store::ObjectStoreSource;
 use strandline_scan::store::data_dir::OfflineTopic;
-use strandline_scan::{Binary, Form, LogSource, ScanError, ValueSchemas};
+use strandline_scan::{Binary, Form, LocalLogSource, ScanError, ValueSchemas};
 
 use crate::store_logs::StoreLocation;
 
@@ -23,9 +23,9 @@ pub enum Origin<'a> {
     /// On the brokers of a cluster.
     Cluster(&'a Arc<Source>),
     /// In the logs of this data dir, which another process finds at this location.
-    Logs(&'a OfflineTopic, &'a ReadOnlyDir, &'a Location),
+    Logs(&'a OfflineTopic, &'a ReadOnlyDataDir, &'a Location),
     /// In this object store.
-    Store(&'a StoreSource, &'a StoreLocation),
+    Store(&'a ObjectStoreSource, &'a StoreLocation),
 }
 
 impl Origin<'_> {
@@ -52,7 +52,7 @@ impl Origin<'_> {
             Origin::Logs(_, dir, _) => {
                 let dir = (*dir).clone();
                 Arc::new(move |form| {
-                    let opened = LogSource::in_dir(&dir, SCHEMAS_TOPIC);
+                    let opened = LocalLogSource::in_dir(&dir, SCHEMAS_TOPIC);
                     let opened = opened.map_err(|error| ScanError::Store(error.to_string()))?;
                     opened.map(|(source, _)| strandline_scan::stored_schemas(Arc::new(source), form)).transpose()
                 })
@@ -97,13 +97,13 @@ pub(crate) fn layout(binary: &str) -> PyResult<Binary> {
 /// Opens a topic in the data directory at `place`; `None` if it has no such topic.
 pub(crate) fn dir_topic(
     py: Python<'_>,
-    dir: &ReadOnlyDir,
+    dir: &ReadOnlyDataDir,
     place: &Location,
     name: &str,
 ) -> PyResult<Option<OfflineTopic>> {
     let options = match place {
         Location::Store(store) => store.options.clone().into_iter().collect(),
-        Location::Cluster { .. } | Location::DataDir(_) => strandline_store::Options::default(),
+        Location::Cluster { .. } | Location::DataDir(_) => strandline_store::ObjectStoreOptions::default(),
     };
     let (dir, name, handle) = (dir.clone(), name.to_owned(), runtime::handle()?.clone());
     let opening = move || OfflineTopic::open(&dir, &name, &options, &handle);
@@ -111,8 +111,8 @@ pub(crate) fn dir_topic(
 }
 
 /// Returns the schemas in a data dir, for the values or keys of its topics.
-pub(crate) fn schemas(py: Python<'_>, dir: &ReadOnlyDir, form: Form) -> PyResult<Arc<ValueSchemas>> {
-    let opened = runtime::outside(py, || LogSource::in_dir(dir, SCHEMAS_TOPIC));
+pub(crate) fn schemas(py: Python<'_>, dir: &ReadOnlyDataDir, form: Form) -> PyResult<Arc<ValueSchemas>> {
+    let opened = runtime::outside(py, || LocalLogSource::in_dir(dir, SCHEMAS_TOPIC));
     match opened.map_err(errors::storage)? {
         Some((source, _)) => strandline_scan::stored_schemas(Arc::new(source), form).map_err(errors::scan),
         None if form == Form::Debezium => Ok(ValueSchemas::of_plain_changes()),

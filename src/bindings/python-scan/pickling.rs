@@ -1,7 +1,7 @@
 //! Pickles scans, and restores them in another process.
 //!
 //! A scan is stored as a dict of plain values: the address of its cluster or the path of its data dir, the options of
-//! its clients, and its [`ScanParts`]. Restoring it opens no connection; reading the first row does.
+//! its clients, and its [`ScanDescriptor`]. Restoring it opens no connection; reading the first row does.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,17 +14,17 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
 use strandline_common::ids::{Offset, Uuid};
-use strandline_log::ReadOnlyDir;
+use strandline_log::ReadOnlyDataDir;
 use strandline_log::fs::RealFs;
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors;
 use strandline_python_source::Source;
-use strandline_scan::schema::{Inferred, OnError};
-use strandline_scan::source::SharedSource;
+use strandline_scan::schema::{DecodeErrorPolicy, Inferred};
+use strandline_scan::source::SharedScanSource;
 use strandline_scan::{
-    Column, Decoding, FetchSource, FieldPath, Form, OffsetSelection, PartitionRange, Scan, ScanError, ScanParts,
-    ScanSchema, TimeRange, ValueSchemas,
+    FieldPath, Form, KafkaFetchSource, OffsetSelection, PartitionOffsetRange, PayloadDecoding, Scan, ScanColumn,
+    ScanDescriptor, ScanError, ScanSchema, TimeRange, ValueSchemas,
 };
 
 use crate::origin::Location;
@@ -36,7 +36,7 @@ const FORMAT: u32 = 1;
 
 /// Converts a scan to a dict.
 pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: bool) -> PyResult<Bound<'py, PyDict>> {
-    let ScanParts { topic, topic_id, ranges, shape, batch_rows, limit, read_committed, times, selection } =
+    let ScanDescriptor { topic, topic_id, ranges, shape, batch_rows, limit, read_committed, times, selection } =
         scan.parts();
     let dict = PyDict::new(py);
     dict.set_item("format", FORMAT)?;
@@ -55,7 +55,7 @@ pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: b
     dict.set_item("topic", topic)?;
     dict.set_item("topic_id", topic_id.to_string())?;
     let selected = |all: &OffsetSelection| {
-        let of = |it: &PartitionRange| (it.partition, all.within(it.partition, &(it.start..it.end)).to_vec());
+        let of = |it: &PartitionOffsetRange| (it.partition, all.within(it.partition, &(it.start..it.end)).to_vec());
         ranges.iter().map(of).collect::<BTreeMap<_, _>>()
     };
     dict.set_item("selection", selection.as_ref().map(selected))?;
@@ -64,8 +64,8 @@ pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: b
     let columns = PyList::empty(py);
     for (name, column) in &shape.columns {
         match column {
-            Column::Field(index) => columns.append((name, index))?,
-            Column::Path(index) => columns.append((name, (index,)))?,
+            ScanColumn::Field(index) => columns.append((name, index))?,
+            ScanColumn::Path(index) => columns.append((name, (index,)))?,
             column => columns.append((name, column.name()))?,
         }
     }
@@ -118,19 +118,22 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, 
         inferred: Inferred::parse(&item::<String>(dict, "inferred")?).unwrap_or_default(),
         date_fields: crate::parse_dates::from_python(dict.get_item("parse_dates")?.as_ref())?,
         binary: origin::layout(&binary)?,
-        on_error: OnError::parse(&errors).map_err(errors::scan)?,
+        on_error: DecodeErrorPolicy::parse(&errors).map_err(errors::scan)?,
     };
     let ranges: Vec<(i32, Offset, Offset)> = item(dict, "ranges")?;
     let topic_id: String = item(dict, "topic_id")?;
     let topic_id: Uuid = topic_id.parse().map_err(|error| PyValueError::new_err(format!("topic_id: {error}")))?;
     // Earlier versions stored no times.
     let (start, end) = dict.get_item("times")?.map(|times| times.extract()).transpose()?.unwrap_or_default();
-    let mut parts = ScanParts {
+    let mut parts = ScanDescriptor {
         times: TimeRange { start, end },
         selection: optional(dict, "selection")?.map(OffsetSelection::new),
         topic: item(dict, "topic")?,
         topic_id,
-        ranges: ranges.into_iter().map(|(partition, start, end)| PartitionRange { partition, start, end }).collect(),
+        ranges: ranges
+            .into_iter()
+            .map(|(partition, start, end)| PartitionOffsetRange { partition, start, end })
+            .collect(),
         shape,
         batch_rows: item(dict, "batch_rows")?,
         limit: item(dict, "limit")?,
@@ -149,13 +152,13 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, 
 }
 
 /// The place of a topic, its records, and a function that returns the schemas of its values or keys.
-type Opened<'a> = (Location, SharedSource, Box<dyn Fn(Form) -> PyResult<Arc<ValueSchemas>> + 'a>);
+type Opened<'a> = (Location, SharedScanSource, Box<dyn Fn(Form) -> PyResult<Arc<ValueSchemas>> + 'a>);
 
 /// Opens the topic in this process: at the cluster's address, or in the data dir.
-fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &ScanParts) -> PyResult<Opened<'py>> {
+fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &ScanDescriptor) -> PyResult<Opened<'py>> {
     if let Some(path) = dict.get_item("data_dir")? {
         let path: PathBuf = path.extract()?;
-        let dir = runtime::outside(py, || ReadOnlyDir::open(RealFs::shared(), &path)).map_err(errors::storage)?;
+        let dir = runtime::outside(py, || ReadOnlyDataDir::open(RealFs::shared(), &path)).map_err(errors::storage)?;
         return open_in_dir(py, dir, Location::DataDir(path), &parts.topic);
     }
     if let Some(url) = dict.get_item("object_store")? {
@@ -171,14 +174,14 @@ fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &ScanParts) -> Py
     let config: Vec<(String, String)> = item(dict, "config")?;
     let source = Source::new(py, bootstrap.clone(), config.clone(), None, None)?;
     let admin = source.admin()?;
-    let fetched = FetchSource::new(admin.network().clone(), &parts.topic, admin.timeout()).with_id(parts.topic_id);
+    let fetched = KafkaFetchSource::new(admin.network().clone(), &parts.topic, admin.timeout()).with_id(parts.topic_id);
     let fetched = store_logs::joined(&source, fetched)?;
     let schemas = move |form| origin::Origin::Cluster(&source).schemas(py, form);
     let place = Location::Cluster { bootstrap: bootstrap.into(), config: config.into() };
     Ok((place, fetched, Box::new(schemas)))
 }
 
-fn open_in_dir<'py>(py: Python<'py>, dir: ReadOnlyDir, place: Location, topic: &str) -> PyResult<Opened<'py>> {
+fn open_in_dir<'py>(py: Python<'py>, dir: ReadOnlyDataDir, place: Location, topic: &str) -> PyResult<Opened<'py>> {
     let Some(logs) = origin::dir_topic(py, &dir, &place, topic)? else {
         let sentence = format!("topic {topic} is no longer in {}", dir.root().display());
         return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence));
@@ -202,17 +205,19 @@ fn optional<T: for<'a, 'py> FromPyObject<'a, 'py>>(dict: &Bound<'_, PyDict>, nam
     value.map(|value| value.extract::<T>().map_err(Into::into)).transpose()
 }
 
-fn decoding(dict: &Bound<'_, PyDict>, name: &str) -> PyResult<Decoding> {
-    Decoding::parse(name, &item::<String>(dict, name)?).map_err(errors::scan)
+fn decoding(dict: &Bound<'_, PyDict>, name: &str) -> PyResult<PayloadDecoding> {
+    PayloadDecoding::parse(name, &item::<String>(dict, name)?).map_err(errors::scan)
 }
 
-fn columns(dict: &Bound<'_, PyDict>) -> PyResult<Vec<(String, Column)>> {
+fn columns(dict: &Bound<'_, PyDict>) -> PyResult<Vec<(String, ScanColumn)>> {
     let read = |(name, shown): (String, Shown)| match shown {
-        Shown::Field(index) => Ok((name, Column::Field(index))),
-        Shown::Path((index,)) => Ok((name, Column::Path(index))),
+        Shown::Field(index) => Ok((name, ScanColumn::Field(index))),
+        Shown::Path((index,)) => Ok((name, ScanColumn::Path(index))),
         Shown::Name(shown) => {
-            let found =
-                Column::ALL.into_iter().chain([Column::Tombstone, Column::Error]).find(|column| column.name() == shown);
+            let found = ScanColumn::ALL
+                .into_iter()
+                .chain([ScanColumn::Tombstone, ScanColumn::Error])
+                .find(|column| column.name() == shown);
             let column = found.ok_or_else(|| PyValueError::new_err(format!("there is no column {shown:?}")))?;
             Ok((name, column))
         }

@@ -14,7 +14,7 @@ use strandline_python_names as names;
 use strandline_python_runtime::{self as runtime, errors};
 use strandline_python_source::{self as source, Source};
 use strandline_scan::scan::ScanBound;
-use strandline_scan::{PartitionRange, Scan};
+use strandline_scan::{PartitionOffsetRange, Scan};
 
 use crate::origin::Origin;
 use crate::position;
@@ -68,12 +68,12 @@ impl RangeCheck {
             // One offset for all partitions is an upper bound for the shorter ones.
             ScanBound::Offset(end) if !UNBOUNDED.contains(end) => {
                 let longest = scan.ranges().iter().max_by_key(|range| range.end);
-                wanted.extend(longest.map(|range| PartitionRange { end: *end, ..*range }));
+                wanted.extend(longest.map(|range| PartitionOffsetRange { end: *end, ..*range }));
             }
             ScanBound::Offsets(ends) => {
                 for range in scan.ranges() {
                     match ends.get(&range.partition) {
-                        Some(end) => wanted.push(PartitionRange { end: *end, ..*range }),
+                        Some(end) => wanted.push(PartitionOffsetRange { end: *end, ..*range }),
                         None if range.start == range.end => {}
                         None => problems.push(format!(
                             "end has no offset for {topic}-{}, so all its records are included: pass partitions={:?} \
@@ -105,7 +105,7 @@ impl RangeCheck {
     /// Checks the argument of `Scan.within`.
     pub(crate) fn check_within(&self, py: Python<'_>, scan: &Scan, ranges: &[(i32, Offset, Offset)]) -> PyResult<()> {
         let wanted: Vec<_> =
-            ranges.iter().map(|&(partition, start, end)| PartitionRange { partition, start, end }).collect();
+            ranges.iter().map(|&(partition, start, end)| PartitionOffsetRange { partition, start, end }).collect();
         self.report(py, &missing_offsets(py, scan, &wanted)?)?;
         self.warn_of_compaction(py, scan.within(&wanted))
     }
@@ -139,8 +139,8 @@ impl RangeCheck {
 }
 
 /// Describes the wanted offsets that the topic lacks. Offsets that only the scan excludes are not missing.
-fn missing_offsets(py: Python<'_>, scan: &Scan, wanted: &[PartitionRange]) -> PyResult<Vec<String>> {
-    let is_covered = |range: &PartitionRange| {
+fn missing_offsets(py: Python<'_>, scan: &Scan, wanted: &[PartitionOffsetRange]) -> PyResult<Vec<String>> {
+    let is_covered = |range: &PartitionOffsetRange| {
         let own = scan.ranges().iter().find(|own| own.partition == range.partition);
         range.start >= range.end || own.is_some_and(|own| own.start <= range.start && range.end <= own.end)
     };
@@ -154,7 +154,7 @@ fn missing_offsets(py: Python<'_>, scan: &Scan, wanted: &[PartitionRange]) -> Py
     let topic = scan.topic();
     let advice = "if the topic was recreated, saved offsets belong to the old topic, so save the ranges of a new scan";
     let mut problems = Vec::new();
-    for &PartitionRange { partition, start, end } in uncovered {
+    for &PartitionOffsetRange { partition, start, end } in uncovered {
         match logs.iter().find(|log| log.partition == partition) {
             None => problems.push(format!("topic {topic} has no partition {partition}: {advice}")),
             Some(log) if start.max(0) < log.start => problems.push(deleted(topic, log)),
@@ -168,7 +168,7 @@ fn missing_offsets(py: Python<'_>, scan: &Scan, wanted: &[PartitionRange]) -> Py
     Ok(problems)
 }
 
-fn deleted(topic: &str, log: &PartitionRange) -> String {
+fn deleted(topic: &str, log: &PartitionOffsetRange) -> String {
     format!(
         "retention or DeleteRecords deleted the records of {topic}-{} before offset {}, so the requested range is \
          incomplete: set retention.ms to -1 to keep records",

@@ -16,7 +16,7 @@ use strandline_python_runtime::kinds;
 use strandline_python_runtime::{convert, errors};
 use strandline_python_source as source;
 use strandline_scan::scan::ScanBound;
-use strandline_scan::source::SharedSource;
+use strandline_scan::source::SharedScanSource;
 use strandline_scan::{Scan, ScanError, ScanOptions};
 
 use crate::origin::Origin;
@@ -220,7 +220,11 @@ pub(crate) struct Resumed {
 
 /// Fixes the offsets of a scan. If it starts at offsets by partition, it does not end before them, so that its end can be
 /// the next start.
-pub(crate) fn resumed(source: &SharedSource, options: ScanOptions, read_to_end: bool) -> Result<Resumed, ScanError> {
+pub(crate) fn resumed(
+    source: &SharedScanSource,
+    options: ScanOptions,
+    read_to_end: bool,
+) -> Result<Resumed, ScanError> {
     let mut scan = Scan::searching(source.clone(), options.clone(), read_to_end)?;
     let unchanged = |scan| Resumed { scan, ahead: Vec::new(), least: BTreeMap::new() };
     let ScanBound::Offsets(starts) = &options.start else { return Ok(unchanged(scan)) };

@@ -21,12 +21,13 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Home, convert, errors};
 use strandline_python_source as source;
 use strandline_python_source::Source;
-use strandline_scan::formats::{Format, SchemaLookup, for_reading};
+use strandline_scan::formats::{DetectedPayloadFormat, SchemaLookup, for_reading};
 use strandline_scan::scan::{BATCH_ROWS, INFERRED_FROM, ScanBound};
-use strandline_scan::schema::{Inferred, OnError};
-use strandline_scan::source::SharedSource;
+use strandline_scan::schema::{DecodeErrorPolicy, Inferred};
+use strandline_scan::source::SharedScanSource;
 use strandline_scan::{
-    Binary, Column, Decoding, FetchSource, Form, LastRecords, Scan, ScanError, ScanOptions, ScanSchema,
+    Binary, Form, KafkaFetchSource, LatestByKeySearch, PayloadDecoding, Scan, ScanColumn, ScanError, ScanOptions,
+    ScanSchema,
 };
 
 use crate::batches::{NativeBatches, Warning};
@@ -115,19 +116,19 @@ pub(crate) fn fix<'py>(
     let value = for_reading(given.value.unwrap_or(if selects_field(columns.as_deref()) { "auto" } else { "binary" }));
     let mut shape = ScanSchema {
         key: match key {
-            "auto" | "json" | "schema" => Decoding::Binary,
+            "auto" | "json" | "schema" => PayloadDecoding::Binary,
             key => decoding("key_format", key, "json, schema, auto")?,
         },
         value: match value {
-            "auto" | "json" | "schema" | "debezium" => Decoding::Binary,
+            "auto" | "json" | "schema" | "debezium" => PayloadDecoding::Binary,
             value => decoding("value_format", value, "json, schema, debezium, auto")?,
         },
         date_fields: parse_dates::from_python(given.parse_dates)?,
         binary: layout(given.binary)?,
-        on_error: OnError::parse(given.errors).map_err(errors::scan)?,
+        on_error: DecodeErrorPolicy::parse(given.errors).map_err(errors::scan)?,
         ..ScanSchema::default()
     };
-    shape.columns.extend(given.tombstones.map(|name| (name, Column::Tombstone)));
+    shape.columns.extend(given.tombstones.map(|name| (name, ScanColumn::Tombstone)));
     let open_start = if given.follows { ScanBound::Latest } else { ScanBound::Earliest };
     let read = (topic, given.partitions.as_deref());
     // `latest` and `sql` fix their records first, and pass that scan as the start.
@@ -203,10 +204,10 @@ pub(crate) fn fix<'py>(
         }
         if has_auto_values {
             match sample()?.format(Form::Value, &catalog, Some(INFERRED_FROM))? {
-                Format::Schema(found) => (schemas, infer) = (Some(found), true),
-                Format::Json => infer = true,
-                Format::Text if schema.is_none() => shape.value = Decoding::Utf8,
-                Format::Text | Format::Binary => {}
+                DetectedPayloadFormat::Schema(found) => (schemas, infer) = (Some(found), true),
+                DetectedPayloadFormat::Json => infer = true,
+                DetectedPayloadFormat::Text if schema.is_none() => shape.value = PayloadDecoding::Utf8,
+                DetectedPayloadFormat::Text | DetectedPayloadFormat::Binary => {}
             }
         }
         let fields_of = |scan: &Scan, rows: Option<usize>| match &schemas {
@@ -246,7 +247,7 @@ pub(crate) fn fix<'py>(
         let columns = if has_value || (follows && lacks_fields) { columns } else { as_given };
         let shape = ScanSchema { json: json.map(Arc::new), schemas, inferred, ..shape };
         let mut shape = shape.choose(columns.as_deref())?;
-        shape.columns.retain(|(_, column)| headers || *column != Column::Headers);
+        shape.columns.retain(|(_, column)| headers || *column != ScanColumn::Headers);
         Ok((scan.with_shape(shape)?, lacks_fields, columns, warnings, least))
     })?;
     let (scan, lacks_fields, columns, warnings, least) = runtime::join(py, &mut fixing)?.map_err(errors::scan)?;
@@ -276,13 +277,13 @@ pub(crate) fn fix<'py>(
 }
 
 /// Parses the format of plain bytes. The error names the `others` too.
-fn decoding(what: &str, name: &str, others: &str) -> PyResult<Decoding> {
-    Decoding::parse(what, name).map_err(|error| errors::scan(ScanError::Invalid(format!("{error}, {others}"))))
+fn decoding(what: &str, name: &str, others: &str) -> PyResult<PayloadDecoding> {
+    PayloadDecoding::parse(what, name).map_err(|error| errors::scan(ScanError::Invalid(format!("{error}, {others}"))))
 }
 
 /// Opens the source of a topic's records: the logs of a cluster in this process or of a data dir, otherwise fetch
 /// requests, and requests to the object store for remote records.
-pub(crate) fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult<SharedSource> {
+pub(crate) fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult<SharedScanSource> {
     let source = match origin {
         Origin::Cluster(source) => source,
         Origin::Logs(logs, ..) => return Ok(logs.source()),
@@ -303,7 +304,7 @@ pub(crate) fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult
         }
     }
     let admin = source.admin()?;
-    store_logs::checked(py, source, FetchSource::new(admin.network().clone(), topic, admin.timeout()))
+    store_logs::checked(py, source, KafkaFetchSource::new(admin.network().clone(), topic, admin.timeout()))
 }
 
 /// A scan with fixed offsets and columns; the native part of `strandline.Scan`.
@@ -482,7 +483,7 @@ impl NativeScan {
     /// Return the scan of the last record of each key, among those `before` a time in milliseconds if there is one. Also
     /// return whether compaction may have removed such a record.
     fn last_records(&self, py: Python<'_>, before: Option<i64>) -> PyResult<(NativeScan, bool)> {
-        let mut search = LastRecords::new(self.scan.get()?, before).map_err(errors::scan)?;
+        let mut search = LatestByKeySearch::new(self.scan.get()?, before).map_err(errors::scan)?;
         let mut has_more = true;
         // Each batch is a call of its own, so that Ctrl-C ends the reading.
         while has_more {
@@ -528,7 +529,7 @@ impl NativeScan {
     fn over(&self, records: &NativeScan, more: Vec<(String, String)>) -> PyResult<NativeScan> {
         let mut shape = self.scan.get()?.shape().clone();
         for (name, content) in more {
-            let column = Column::ALL.into_iter().find(|column| column.name() == content);
+            let column = ScanColumn::ALL.into_iter().find(|column| column.name() == content);
             let column = column.ok_or_else(|| PyValueError::new_err(format!("a record has no column {content}")))?;
             shape.columns.push((name, column));
         }
@@ -537,7 +538,7 @@ impl NativeScan {
 
     /// Return the same rows with only their partition, offset and timestamp.
     fn records(&self) -> PyResult<NativeScan> {
-        self.reshaped(ScanSchema::of(&[Column::Partition, Column::Offset, Column::Timestamp]))
+        self.reshaped(ScanSchema::of(&[ScanColumn::Partition, ScanColumn::Offset, ScanColumn::Timestamp]))
     }
 
     /// The largest number of rows, if there is a limit.
@@ -619,7 +620,7 @@ impl NativeScan {
 
     /// Return the same scan with only these offsets: partition, first offset, and the offset after the last.
     fn within(&self, ranges: Vec<(i32, Offset, Offset)>) -> PyResult<NativeScan> {
-        let range = |(partition, start, end)| strandline_scan::PartitionRange { partition, start, end };
+        let range = |(partition, start, end)| strandline_scan::PartitionOffsetRange { partition, start, end };
         Ok(self.with(self.scan.get()?.within(&ranges.into_iter().map(range).collect::<Vec<_>>())))
     }
 

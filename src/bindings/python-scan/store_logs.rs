@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
-use strandline_log::ReadOnlyDir;
+use strandline_log::ReadOnlyDataDir;
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors;
 use strandline_python_source as source;
 use strandline_python_source::Source;
-use strandline_scan::source::SharedSource;
-use strandline_scan::store::StoreSource;
-use strandline_scan::store::joined::JoinedSource;
-use strandline_scan::{FetchSource, ScanError, ScanSource as _};
-use strandline_tiered::topics::{StoredTopics, TopicsError};
+use strandline_scan::source::SharedScanSource;
+use strandline_scan::store::ObjectStoreSource;
+use strandline_scan::store::joined::StoreAndBrokerSource;
+use strandline_scan::{KafkaFetchSource, ScanError, ScanSource as _};
+use strandline_tiered::topics::{RemoteTopicLookupError, StoredTopics};
 
 /// How an object store is found, also by another process.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ pub struct StoreLocation {
 
 impl StoreLocation {
     /// Opens the data dir there; `None` if there is none, or the remote segments of a cluster are wanted.
-    pub(crate) fn data_dir(&self, py: Python<'_>) -> PyResult<Option<ReadOnlyDir>> {
+    pub(crate) fn data_dir(&self, py: Python<'_>) -> PyResult<Option<ReadOnlyDataDir>> {
         if self.cluster_id.is_some() {
             return Ok(None);
         }
@@ -52,7 +52,7 @@ impl StoreLocation {
 }
 
 /// Opens a topic.
-pub(crate) fn topic(py: Python<'_>, topics: &StoredTopics, name: &str) -> PyResult<StoreSource> {
+pub(crate) fn topic(py: Python<'_>, topics: &StoredTopics, name: &str) -> PyResult<ObjectStoreSource> {
     let (looking, wanted) = (topics.clone(), name.to_owned());
     let found = runtime::wait(py, async move { looking.topic(&wanted).await })?.map_err(error)?;
     let found = found.ok_or_else(|| {
@@ -61,31 +61,32 @@ pub(crate) fn topic(py: Python<'_>, topics: &StoredTopics, name: &str) -> PyResu
         errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence)
     })?;
     let runtime = runtime::handle()?.clone();
-    Ok(StoreSource::new(topics.files.clone(), runtime, name, found.topic_id, found.partitions))
+    Ok(ObjectStoreSource::new(topics.files.clone(), runtime, name, found.topic_id, found.partitions))
 }
 
-fn error(error: TopicsError) -> PyErr {
+fn error(error: RemoteTopicLookupError) -> PyErr {
     let sentence = error.to_string();
     match error {
-        TopicsError::Read { .. } => PyOSError::new_err(sentence),
-        TopicsError::Open(_) | TopicsError::Empty(_) | TopicsError::NoData(_) | TopicsError::Cluster { .. } => {
-            PyValueError::new_err(sentence)
-        }
+        RemoteTopicLookupError::Read { .. } => PyOSError::new_err(sentence),
+        RemoteTopicLookupError::Open(_)
+        | RemoteTopicLookupError::Empty(_)
+        | RemoteTopicLookupError::NoData(_)
+        | RemoteTopicLookupError::Cluster { .. } => PyValueError::new_err(sentence),
     }
 }
 
 /// Returns the same records, but the old ones are read from the cluster's object store, if the client knows it.
-pub(crate) fn joined(cluster: &Source, brokers: FetchSource) -> PyResult<SharedSource> {
+pub(crate) fn joined(cluster: &Source, brokers: KafkaFetchSource) -> PyResult<SharedScanSource> {
     Ok(match cluster.store()? {
-        Some(files) => Arc::new(JoinedSource::new(brokers, files.clone(), runtime::handle()?.clone())),
+        Some(files) => Arc::new(StoreAndBrokerSource::new(brokers, files.clone(), runtime::handle()?.clone())),
         None => Arc::new(brokers),
     })
 }
 
 /// Does the same, and checks that the store can be read. Otherwise it warns the user, and the brokers send all records.
-pub(crate) fn checked(py: Python<'_>, cluster: &Source, brokers: FetchSource) -> PyResult<SharedSource> {
+pub(crate) fn checked(py: Python<'_>, cluster: &Source, brokers: KafkaFetchSource) -> PyResult<SharedScanSource> {
     let Some(files) = cluster.store()? else { return Ok(Arc::new(brokers)) };
-    let source = JoinedSource::new(brokers.clone(), files.clone(), runtime::handle()?.clone());
+    let source = StoreAndBrokerSource::new(brokers.clone(), files.clone(), runtime::handle()?.clone());
     let checking = source.clone();
     match runtime::join(py, &mut runtime::apart(move || checking.check())?)? {
         Ok(()) => Ok(Arc::new(source)),

@@ -19,7 +19,7 @@ use pyo3::types::{PyCapsule, PyList};
 use strandline_client::consumer::{Consumer, RebalanceEvent};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_config::ConfigScope;
-use strandline_network::offsets::{CommitIdentity, CommittedOffset};
+use strandline_network::offsets::{CommittedOffset, OffsetCommitIdentity};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::{Call, nothing};
@@ -28,7 +28,7 @@ use strandline_python_runtime::loops::Loop;
 use strandline_python_runtime::{Close, Closing, Home, convert, errors, handlers, types};
 use strandline_python_source::Source;
 use strandline_scan::follow::{MAX_WAIT, TopicStream};
-use strandline_scan::{Binary, ScanError, ScanParts, ScanSchema};
+use strandline_scan::{Binary, ScanDescriptor, ScanError, ScanSchema};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
 use crate::batches::NativeBatch;
@@ -225,7 +225,7 @@ pub fn make<'py>(
         })?,
     };
     let Fixed { scan, auto, lacks_fields, columns, least } = scan::fix(py, &Origin::Cluster(source), topic, given)?;
-    let mut parts: ScanParts = scan.parts();
+    let mut parts: ScanDescriptor = scan.parts();
     for range in &mut parts.ranges {
         range.start = least.get(&range.partition).map_or(range.start, |least| range.start.max(*least));
     }
@@ -285,7 +285,7 @@ pub fn make<'py>(
 /// object of another class.
 pub fn offsets_to_send(
     given: &Bound<'_, PyAny>,
-) -> PyResult<Option<(CommitIdentity, HashMap<TopicPartition, CommittedOffset>)>> {
+) -> PyResult<Option<(OffsetCommitIdentity, HashMap<TopicPartition, CommittedOffset>)>> {
     let Some(Ok(native)) = given.getattr_opt("_native")?.map(Bound::cast_into::<NativeStream>) else { return Ok(None) };
     native.get().inner.get()?.follow(given.py())?.offsets_to_send().map(Some).map_err(errors::client)
 }

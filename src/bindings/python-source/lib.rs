@@ -22,7 +22,7 @@ use strandline_client::Connector;
 use strandline_cluster::log_source;
 use strandline_common::clock::{SharedClock, SystemClock};
 use strandline_common::ids::Timestamp;
-use strandline_config::adopt::NormalizedSettings;
+use strandline_config::adopt::NormalizedClientSettings;
 use strandline_config::{ConfigScope, ConfigValues, find};
 use strandline_console::Served;
 use strandline_protocol::ErrorCode;
@@ -33,10 +33,10 @@ use strandline_python_runtime::tokens::Provider;
 use strandline_python_runtime::{Close, Closing, Registry, closing, convert, errors, kinds, log};
 use strandline_registry::client::RegistryClient;
 use strandline_registry::client::settings::Settings;
-use strandline_scan::LogSource;
+use strandline_scan::LocalLogSource;
 use strandline_security::ClientSecurity;
-use strandline_security::token::TokenSource;
-use strandline_tiered::RemoteFiles;
+use strandline_security::token::OAuthTokenSource;
+use strandline_tiered::RemoteSegmentStore;
 
 use crate::brokers::Brokers;
 use crate::sharing::WatchedTcp;
@@ -64,7 +64,7 @@ pub struct Source {
     /// The client of the schema registry, if one is configured.
     registry: Option<Arc<RegistryClient>>,
     /// The object store with remote records of the topics, if it is known.
-    store: Option<RemoteFiles>,
+    store: Option<RemoteSegmentStore>,
     transport: Arc<WatchedTcp>,
 }
 
@@ -159,7 +159,7 @@ impl Source {
             return Source::with_services(py, scope, None, services, Some(&all), keywords);
         }
         let tokens = Provider::among(config, keywords)?;
-        let NormalizedSettings { pairs, registry: mut of_registry, notices } =
+        let NormalizedClientSettings { pairs, registry: mut of_registry, notices } =
             settings::adopted(scope, config, keywords)?;
         warn(py, &notices)?;
         let (servers, config): (Vec<_>, Vec<_>) = pairs.into_iter().partition(|(name, _)| *name == SERVERS);
@@ -199,7 +199,7 @@ impl Source {
 
     /// Returns the object store with remote records of the topics, if it is known. If the brokers run in this process, it has
     /// their current keys.
-    pub fn store(&self) -> PyResult<Option<&RemoteFiles>> {
+    pub fn store(&self) -> PyResult<Option<&RemoteSegmentStore>> {
         if let (Some(files), Some(brokers)) = (&self.store, &self.brokers) {
             store_keys::use_keys_of(&brokers.local, files)?;
         }
@@ -226,7 +226,10 @@ impl Source {
     }
 
     /// Returns the logs of a topic, if the brokers run in this process.
-    pub fn log_source(&self, topic: &str) -> Option<impl Future<Output = Result<LogSource, ErrorCode>> + Send + use<>> {
+    pub fn log_source(
+        &self,
+        topic: &str,
+    ) -> Option<impl Future<Output = Result<LocalLogSource, ErrorCode>> + Send + use<>> {
         let local = self.brokers.as_ref()?.local().clone();
         if local.is_apart() {
             return None;
@@ -344,7 +347,7 @@ pub fn no_registry() -> PyErr {
 }
 
 fn connector(transport: &Arc<WatchedTcp>, clock: &SharedClock, tokens: &Option<Arc<Provider>>) -> PyResult<Connector> {
-    let tokens = tokens.clone().map(|tokens| tokens as Arc<dyn TokenSource>);
+    let tokens = tokens.clone().map(|tokens| tokens as Arc<dyn OAuthTokenSource>);
     Ok(Connector {
         transport: transport.clone(),
         clock: clock.clone(),

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use strandline_common::clock::SystemClock;
-use strandline_common::transport::Tcp;
+use strandline_common::transport::TcpTransport;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::client::settings::Settings;
 
@@ -17,7 +17,7 @@ static LAST_ANONYMOUS: Mutex<Option<Arc<RegistryClient>>> = Mutex::new(None);
 
 /// Creates a registry client that [`find`] can return.
 pub(crate) fn open(settings: Settings) -> Arc<RegistryClient> {
-    let registry = Arc::new(RegistryClient::new(settings, Tcp::shared(), SystemClock::shared()));
+    let registry = Arc::new(RegistryClient::new(settings, TcpTransport::shared(), SystemClock::shared()));
     let mut open = OPEN.lock();
     open.retain(|other| other.strong_count() > 0);
     open.push(Arc::downgrade(&registry));

@@ -5,7 +5,7 @@ use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString};
 use strandline_config::ConfigScope;
-use strandline_config::adopt::{NormalizedSettings, SettingOrigin, adopt, is_foreign};
+use strandline_config::adopt::{ClientSettingOrigin, NormalizedClientSettings, adopt, is_foreign};
 use strandline_python_runtime::convert::is_provider;
 use strandline_python_runtime::{convert, errors};
 
@@ -17,7 +17,7 @@ pub(crate) fn adopted(
     scope: ConfigScope,
     config: Option<&Bound<'_, PyDict>>,
     keywords: Option<&Bound<'_, PyDict>>,
-) -> PyResult<NormalizedSettings> {
+) -> PyResult<NormalizedClientSettings> {
     let (mut shared, mut own) = (Vec::new(), Vec::new());
     for (name, value) in config.into_iter().flatten() {
         push(&mut shared, &name, &value)?;
@@ -28,7 +28,7 @@ pub(crate) fn adopted(
         push(if is_shared { &mut shared } else { &mut own }, &name, &value)?;
     }
     let adopt = |origin, pairs| adopt(scope, origin, pairs).map_err(|error| errors::config(&error));
-    let (mut adopted, own) = (adopt(SettingOrigin::Shared, shared)?, adopt(SettingOrigin::Own, own)?);
+    let (mut adopted, own) = (adopt(ClientSettingOrigin::Shared, shared)?, adopt(ClientSettingOrigin::Own, own)?);
     adopted.pairs.extend(own.pairs);
     adopted.registry.extend(own.registry);
     adopted.notices.extend(own.notices);

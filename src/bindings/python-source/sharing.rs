@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use strandline_cluster::owner::DirectoryOwner;
-use strandline_common::transport::{BoxStream, IoFuture, Listener, Tcp, Transport};
+use strandline_common::transport::{BoxStream, IoFuture, TcpTransport, Transport, TransportListener};
 use strandline_python_runtime::{self as runtime, errors};
 
 use crate::Source;
@@ -82,14 +82,14 @@ impl Source {
 pub(crate) struct WatchedTcp(OnceLock<WatchedOwner>);
 
 impl Transport for WatchedTcp {
-    fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn Listener>> {
-        Tcp.bind(host, port)
+    fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn TransportListener>> {
+        TcpTransport.bind(host, port)
     }
 
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
         match self.owner_failure() {
             Some(cause) => Box::pin(std::future::ready(Err(io::Error::other(cause)))),
-            None => Tcp.connect(host, port),
+            None => TcpTransport.connect(host, port),
         }
     }
 }

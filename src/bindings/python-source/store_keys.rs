@@ -5,8 +5,8 @@ use std::path::Path;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use strandline_cluster::LocalCluster;
-use strandline_store::{Options, Store, StoreError};
-use strandline_tiered::RemoteFiles;
+use strandline_store::{ObjectStoreOptions, OpenStoreError, Store};
+use strandline_tiered::RemoteSegmentStore;
 
 /// The names of a client's settings for the object store of its cluster. Kafka's clients have none.
 const URL: &str = "object.store.url";
@@ -25,23 +25,23 @@ pub fn client_keys(url: &str, options: impl IntoIterator<Item = (String, String)
 
 /// Parses the options of a store from a broker's config.
 pub fn options(text: &str) -> PyResult<Vec<(String, String)>> {
-    strandline_store::parse(text).map(Options::into_pairs).map_err(invalid)
+    strandline_store::parse(text).map(ObjectStoreOptions::into_pairs).map_err(invalid)
 }
 
 /// Opens the store that a client's settings name, if there is one.
-pub(crate) fn of_client(config: &[(String, String)]) -> PyResult<Option<RemoteFiles>> {
+pub(crate) fn of_client(config: &[(String, String)]) -> PyResult<Option<RemoteSegmentStore>> {
     let Some((_, url)) = config.iter().find(|(name, _)| name == URL) else { return Ok(None) };
     let option = |(name, value): &(String, String)| Some((name.strip_prefix(OPTION)?.to_owned(), value.clone()));
     let store = Store::open(url, &config.iter().filter_map(option).collect()).map_err(invalid)?;
-    Ok(Some(RemoteFiles::new(store)))
+    Ok(Some(RemoteSegmentStore::new(store)))
 }
 
 /// Gives the client's access to a store the current options of the cluster's brokers.
-pub(crate) fn use_keys_of(cluster: &LocalCluster, files: &RemoteFiles) -> PyResult<()> {
+pub(crate) fn use_keys_of(cluster: &LocalCluster, files: &RemoteSegmentStore) -> PyResult<()> {
     let Some((_, options)) = cluster.store_of_remote_segments() else { return Ok(()) };
     strandline_store::parse(&options).and_then(|options| files.store().set_options(&options)).map_err(invalid)
 }
 
-pub(crate) fn invalid(error: StoreError) -> PyErr {
+pub(crate) fn invalid(error: OpenStoreError) -> PyErr {
     PyValueError::new_err(error.to_string())
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use strandline_common::clock::{Clock as _, ManualClock, SharedClock, SystemClock, TimeOfDay};
+use strandline_common::clock::{Clock as _, ManualClock, SharedClock, SystemClock, WallClockOverride};
 use strandline_common::ids::Timestamp;
 
 /// The last millisecond of the year 9999, where Python's `datetime` ends.
@@ -36,7 +36,7 @@ impl Time {
     pub(crate) fn of_clients(&self) -> SharedClock {
         match self {
             Time::System => SystemClock::shared(),
-            Time::Manual(clock) => Arc::new(TimeOfDay { day: clock.clone(), waits: SystemClock::shared() }),
+            Time::Manual(clock) => Arc::new(WallClockOverride { day: clock.clone(), waits: SystemClock::shared() }),
         }
     }
 

@@ -27,7 +27,7 @@ use strandline_config::broker as key;
 use strandline_config::topic as topic_key;
 use strandline_controller::MetadataUpdate;
 use strandline_controller::sessions::BrokerSessions;
-use strandline_metadata::plan::{LogEnd, LogEnds};
+use strandline_metadata::plan::{ReportedReplicaLogEnd, ReportedReplicaLogEnds};
 use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType, plan};
 use tokio::sync::Notify;
 
@@ -67,7 +67,7 @@ pub(super) struct ActiveController {
     /// Notified when the first deadline may have become earlier.
     deadline: Notify,
     /// Where the logs of partitions without a leader end. Lock this after the image, never before it.
-    pub(super) log_ends: Arc<Mutex<LogEnds>>,
+    pub(super) log_ends: Arc<Mutex<ReportedReplicaLogEnds>>,
     pub(super) clocks: Mutex<ClusterClocks>,
 }
 
@@ -160,7 +160,7 @@ impl ActiveController {
 
     /// Records the log ends in a broker's heartbeat, and elects the longest logs of partitions that need recovery. A
     /// broker of an earlier release reports `None`.
-    pub(super) async fn recover_partitions(&self, broker: (NodeId, i64), ends: Option<Vec<LogEnd>>) {
+    pub(super) async fn recover_partitions(&self, broker: (NodeId, i64), ends: Option<Vec<ReportedReplicaLogEnd>>) {
         let (now, known) = (self.node.socket_clock.monotonic(), self.log_ends.clone());
         self.metadata.read(|image| known.lock().report(image, broker, ends.as_deref().unwrap_or_default(), now));
         let patience = Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());

@@ -12,28 +12,28 @@ use std::task::Poll;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use strandline_protocol::messages::produce::PartitionProduceResponse;
-use strandline_replica::{Partition, PendingAck};
+use strandline_replica::{Partition, PendingProduceAck};
 
 use super::Connection;
-use super::rejected_batches::RequestedPartition;
+use super::rejected_batches::ProducePartitionKey;
 
 /// The maximum number of batches in one write. Any further batches are appended separately.
 const MAX_BATCHES: usize = 64;
 
 /// A batch's response, and the replication to await before sending it.
-pub(super) type AppendOutcome = (PartitionProduceResponse, Option<(Arc<Partition>, PendingAck)>);
+pub(super) type AppendOutcome = (PartitionProduceResponse, Option<(Arc<Partition>, PendingProduceAck)>);
 
 /// The batches of a request, with its version and its `acks`.
 pub(super) struct CoalescibleBatches {
     pub(super) version_and_acks: (i16, i16),
-    pub(super) batches: Vec<(RequestedPartition, Bytes)>,
+    pub(super) batches: Vec<(ProducePartitionKey, Bytes)>,
 }
 
 /// Consecutive produce requests with the same version and `acks`.
 #[derive(Debug, Default)]
 pub(super) struct ProduceCoalescer {
     version_and_acks: Option<(i16, i16)>,
-    partitions: HashMap<RequestedPartition, PartitionBatchQueue>,
+    partitions: HashMap<ProducePartitionKey, PartitionBatchQueue>,
 }
 
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ struct PartitionBatchQueue {
 }
 
 /// How the request that holds the append lock handles its batch.
-pub(super) enum AppendAction {
+pub(super) enum CoalescedAppendAction {
     /// An earlier request included the batch in its write, with this result.
     AlreadyAppended(AppendOutcome),
     /// The request may append these batches in one write. The first is its own.
@@ -55,19 +55,19 @@ pub(super) enum AppendAction {
 impl ProduceCoalescer {
     /// Returns the step for a partition's next batch. Results are matched by position, so this must be called exactly
     /// once per batch, in request order.
-    pub(super) fn next_step(&mut self, partition: &RequestedPartition) -> AppendAction {
-        let Some(queue) = self.partitions.get_mut(partition) else { return AppendAction::AppendAlone };
+    pub(super) fn next_step(&mut self, partition: &ProducePartitionKey) -> CoalescedAppendAction {
+        let Some(queue) = self.partitions.get_mut(partition) else { return CoalescedAppendAction::AppendAlone };
         match (queue.results.pop_front(), std::mem::take(&mut queue.batches)) {
-            (Some(result), _) => AppendAction::AlreadyAppended(result),
-            (None, batches) if batches.len() > 1 => AppendAction::AppendCoalesced(batches),
-            (None, _) => AppendAction::AppendAlone,
+            (Some(result), _) => CoalescedAppendAction::AlreadyAppended(result),
+            (None, batches) if batches.len() > 1 => CoalescedAppendAction::AppendCoalesced(batches),
+            (None, _) => CoalescedAppendAction::AppendAlone,
         }
     }
 
-    /// Stores the results of [`AppendAction::AppendCoalesced`] for later requests, and returns the caller's own.
+    /// Stores the results of [`CoalescedAppendAction::AppendCoalesced`] for later requests, and returns the caller's own.
     pub(super) fn store_results(
         &mut self,
-        partition: &RequestedPartition,
+        partition: &ProducePartitionKey,
         results: Vec<AppendOutcome>,
     ) -> Option<AppendOutcome> {
         let queue = self.partitions.get_mut(partition)?;
@@ -96,9 +96,9 @@ impl ProduceCoalescer {
 /// Keeps a burst open. Produce requests yield at their first poll so that later ones can join, and must not be polled
 /// again until this guard is dropped.
 #[derive(Debug)]
-pub struct CoalescingGuard<'a>(&'a Connection);
+pub struct ProduceCoalescingGuard<'a>(&'a Connection);
 
-impl Drop for CoalescingGuard<'_> {
+impl Drop for ProduceCoalescingGuard<'_> {
     fn drop(&mut self) {
         *self.0.burst.lock() = None;
     }
@@ -106,9 +106,9 @@ impl Drop for CoalescingGuard<'_> {
 
 impl Connection {
     /// Opens a burst, which closes when the returned guard is dropped.
-    pub fn begin_burst(&self) -> CoalescingGuard<'_> {
+    pub fn begin_burst(&self) -> ProduceCoalescingGuard<'_> {
         *self.burst.lock() = Some(Arc::default());
-        CoalescingGuard(self)
+        ProduceCoalescingGuard(self)
     }
 
     /// Waits until the produce requests that have begun have appended their batches.
@@ -161,15 +161,17 @@ mod tests {
             assert!(coalescer.try_add(CoalescibleBatches { version_and_acks: (9, 1), batches }));
         }
 
-        let AppendAction::AppendCoalesced(batches) = coalescer.next_step(&partition) else { panic!("not coalesced") };
+        let CoalescedAppendAction::AppendCoalesced(batches) = coalescer.next_step(&partition) else {
+            panic!("not coalesced")
+        };
         assert_eq!(batches, sent[..MAX_BATCHES]);
         let results = batches.iter().map(|_| (PartitionProduceResponse::default(), None)).collect();
         assert!(coalescer.store_results(&partition, results).is_some());
         for _ in 1..MAX_BATCHES {
-            assert!(matches!(coalescer.next_step(&partition), AppendAction::AlreadyAppended(_)));
+            assert!(matches!(coalescer.next_step(&partition), CoalescedAppendAction::AlreadyAppended(_)));
         }
         for _ in 0..2 {
-            assert!(matches!(coalescer.next_step(&partition), AppendAction::AppendAlone));
+            assert!(matches!(coalescer.next_step(&partition), CoalescedAppendAction::AppendAlone));
         }
     }
 }

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use strandline_common::principal::Principal;
-use strandline_metrics::connections::OpenConnection;
+use strandline_metrics::connections::ConnectionCountGuard;
 use strandline_protocol::{Frame, Str};
 use strandline_security::listener::SaslSettings;
 use strandline_security::session::SaslSession;
 
 use super::Listener;
 use super::coalescing::ProduceCoalescer;
-use super::rejected_batches::RejectedBatches;
+use super::rejected_batches::RejectedProduceBatches;
 
 /// What happens in response to a request.
 #[derive(Debug)]
@@ -67,12 +67,12 @@ pub struct Connection {
     /// How long the request that begins next has waited for earlier ones, in microseconds. Only counted for metrics.
     pub(super) waited: AtomicU64,
     /// Counts it as open.
-    pub(super) _counted: Option<OpenConnection>,
+    pub(super) _counted: Option<ConnectionCountGuard>,
     /// The burst that is being gathered.
     pub(super) burst: Mutex<Option<Arc<Mutex<ProduceCoalescer>>>>,
     /// Held by the request that may write now. Requests start in their order and this lock is fair, so the writes of
     /// one connection are appended in the order in which they were sent, even if the first of them must open a log.
-    pub(super) append_lock: tokio::sync::Mutex<RejectedBatches>,
+    pub(super) append_lock: tokio::sync::Mutex<RejectedProduceBatches>,
     /// Held by the fetch that may read now, until it has its response. So a later fetch never shows an older state.
     pub(super) reading: tokio::sync::Mutex<()>,
     /// Whether an injected fault has held or delayed one of its requests. Later requests then wait for `held`.

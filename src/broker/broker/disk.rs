@@ -11,7 +11,7 @@
 //! | there are none | it continues, and refuses requests that it cannot write or read for (KAFKA_STORAGE_ERROR) until the disk works again: its end would help no client |
 //!
 //! Any other failed write counts, whether of a partition's log, the metadata log or a checkpoint. So does any read that
-//! returns an error ([`WatchedFs`](strandline_log::fs::watched::WatchedFs)).
+//! returns an error ([`ErrorReportingFs`](strandline_log::fs::watched::ErrorReportingFs)).
 //!
 //! A disk that hangs returns no error. So a broker that has others regularly syncs a small file ([`DiskProbe`]), unless the
 //! disk is visibly taking its records. It asks to be fenced while that sync or an append takes too long (`lifecycle`).
@@ -21,8 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_config::{ConfigValues, broker as key};
-use strandline_log::disk_space::{DiskReserve, DiskSpace};
-use strandline_log::fs::watched::WatchedFs;
+use strandline_log::disk_space::{DiskSpace, DiskSpaceReserve};
+use strandline_log::fs::watched::ErrorReportingFs;
 use strandline_log::fs::{OpenMode, SharedFs};
 use strandline_replica::ReplicaManager;
 use tokio::sync::watch;
@@ -45,9 +45,9 @@ const BETWEEN_MEASUREMENTS: Duration = Duration::from_secs(1);
 const LAST_RECORDS: Duration = Duration::from_millis(300);
 
 /// Returns the reserve in a broker's configs.
-pub(super) fn reserve(values: &ConfigValues) -> DiskReserve {
+pub(super) fn reserve(values: &ConfigValues) -> DiskSpaceReserve {
     let bytes = u64::try_from(values.get(key::LOG_DIR_RESERVE_BYTES)).unwrap_or(0);
-    DiskReserve { bytes, is_default: !values.is_set(key::LOG_DIR_RESERVE_BYTES) }
+    DiskSpaceReserve { bytes, is_default: !values.is_set(key::LOG_DIR_RESERVE_BYTES) }
 }
 
 /// Measures the free space until the broker stops. While the disk is full, it frees what is deleted or due for retention.
@@ -138,7 +138,7 @@ impl DiskFailures {
     /// Wraps a file system, so that its failures are recorded here, and the reserve of `room` is kept.
     pub(super) fn watch(&self, under: SharedFs, room: Arc<DiskSpace>) -> SharedFs {
         let failures = self.clone();
-        WatchedFs::with_room(under, room, move |path, error| {
+        ErrorReportingFs::with_room(under, room, move |path, error| {
             failures.0.send_replace(Some(format!("{}: {error}", path.display())));
         })
     }

@@ -2,8 +2,8 @@
 //! group rebalances as after a timeout, and no clock has to move.
 
 use futures_util::future::BoxFuture;
-use strandline_coordinator::GroupShard;
-use strandline_coordinator::groups::classic::leave::{LeaveRequest, LeavingMember};
+use strandline_coordinator::GroupCoordinatorShard;
+use strandline_coordinator::groups::classic::leave::{ClassicLeaveRequest, LeavingMember};
 use strandline_coordinator::groups::share::heartbeat::ShareHeartbeat;
 use strandline_coordinator::groups::streams::heartbeat::StreamsHeartbeat;
 use strandline_protocol::ErrorCode;
@@ -27,7 +27,7 @@ impl Broker {
 }
 
 async fn remove(groups: &GroupCoordinator, id: &str, member_id: &str) -> Result<(), ErrorCode> {
-    let kind = |shard: &GroupShard| (shard.share_group(id).is_some(), shard.streams_group(id).is_some());
+    let kind = |shard: &GroupCoordinatorShard| (shard.share_group(id).is_some(), shard.streams_group(id).is_some());
     let (group_id, member_id) = (id.to_owned(), member_id.to_owned());
     match groups.look(id, kind).await? {
         (true, _) => {
@@ -47,7 +47,7 @@ async fn remove(groups: &GroupCoordinator, id: &str, member_id: &str) -> Result<
         // LeaveGroup removes the members of both classic groups and consumer groups.
         _ => {
             let members = vec![LeavingMember { member_id, group_instance_id: None, reason: None }];
-            let leave = LeaveRequest { group_id, members };
+            let leave = ClassicLeaveRequest { group_id, members };
             let reply = groups.ask(id, |shard, token, now| shard.leave(token, leave, now)).await?;
             reply.members.first().map_or(reply.error, |member| member.error).ok()
         }

@@ -10,7 +10,7 @@
 //! | `ClusterMetadata` | reads the metadata, and changes it as the active controller | `metadata/` |
 //! | `Partitions` | finds and opens the partitions of this broker, and copies them from their leaders | `partitions/` |
 //! | `RemoteSegments` | copies remote segments to the object store, and reads them there | `tiered/` |
-//! | [`StoreCheckpoint`] | notices an object store that has less than this broker has seen there | `store_checkpoint` |
+//! | [`ObjectStoreCheckpoint`] | notices an object store that has less than this broker has seen there | `store_checkpoint` |
 //! | `FetchSessions`, `FollowerSessions` | answer the fetch requests of consumers and followers | `fetching/` |
 //! | `Groups`, `Transactions`, `ShareStates` | run the state machines over internal topics | `coordinators/` |
 //! | `SharePartitions` | deliver records to the members of share groups | `shares/` |
@@ -81,14 +81,14 @@ use strandline_protocol::{ApiKey, ErrorCode, Str};
 use strandline_replica::Partition;
 use strandline_security::listener::SaslSettings;
 use strandline_security::session::SaslSession;
-use strandline_security::{SetupError, nodes};
+use strandline_security::{SecurityConfigError, nodes};
 
 use access::AccessControl;
 use active_controller::ActiveController;
 use coordinators::Coordinators;
 use disk::{DiskFailures, DiskProbe};
 use fetching::fetch_session::FetchSessions;
-use fetching::follower_sessions::FollowerSessions;
+use fetching::follower_sessions::FollowerFetchSessions;
 use health::HealthMonitor;
 use lifecycle::BrokerLifecycle;
 use metadata::ClusterMetadata;
@@ -97,25 +97,25 @@ use partitions::LocalPartitions;
 use peers::broker_channel::InterBrokerChannel;
 use peers::controller_channel::{ControllerChannel, LocalController};
 use schemas::SchemaRegistry;
-use shares::SharePartitions;
-use telemetry::Telemetry;
+use shares::SharePartitionManager;
+use telemetry::ClientMetricsManager;
 
-pub use coalescing::CoalescingGuard;
+pub use coalescing::ProduceCoalescingGuard;
 pub use connection::{ClientIdentity, Connection, Reply, ReplyFuture};
 pub use coordinators::copy_finalizer::{
-    FinalizationReport, FinalizeCopyError, GroupPositions, PointInTime, UnfinalizedCopy, expiring_groups, settle,
-    write_positions,
+    ClusterGroupOffsets, PointInTimeRestore, SnapshotRecoveryError, SnapshotRecoveryReport, UnrecoveredSnapshot,
+    expiring_groups, settle, write_positions,
 };
 pub use handlers::{can_be_refused, can_be_refused_for_a_topic};
 pub use node::Node;
-pub use releases::{AdvertisedRelease, KafkaRelease};
-pub use request_faults::{FaultEffect, RequestFault, RequestFaults, RequestSelector, TransportFault};
-pub use request_log::{LoggedRequest, RequestLog, RequestPart};
-pub use snapshot::{BrokerSnapshot, CopiedPartition, is_copied};
-pub use start::{BrokerOptions, OpenError, has_started_before};
-pub use store_checkpoint::StoreCheckpoint;
+pub use releases::{AdvertisedKafkaRelease, KafkaRelease};
+pub use request_faults::{RequestFault, RequestFaultEffect, RequestFaultFilter, RequestFaults, TransportFault};
+pub use request_log::{LoggedRequest, LoggedTopicPartition, RequestLog};
+pub use snapshot::{BrokerSnapshot, BrokerSnapshotPartition, is_copied};
+pub use start::{BrokerOptions, BrokerStartError, has_started_before};
+pub use store_checkpoint::ObjectStoreCheckpoint;
 pub use strandline_config::listener::ListenerRole as Listener;
-pub use tables::{BrokerHandle, TableProvider, TableService};
+pub use tables::{BrokerHandle, TableService, TableServiceFactory};
 pub use tiered::is_tiered;
 
 /// Returns the APIs that a broker serves to clients, and so advertises.
@@ -130,7 +130,7 @@ pub struct Broker {
     metadata: Arc<ClusterMetadata>,
     partitions: Arc<LocalPartitions>,
     coordinators: Coordinators,
-    shares: Arc<SharePartitions>,
+    shares: Arc<SharePartitionManager>,
     access: Arc<AccessControl>,
     to_controller: Arc<ControllerChannel>,
     other_brokers: Arc<InterBrokerChannel>,
@@ -140,7 +140,7 @@ pub struct Broker {
     health: Arc<HealthMonitor>,
     active_controller: Arc<ActiveController>,
     fetch_sessions: FetchSessions,
-    follower_sessions: FollowerSessions,
+    follower_sessions: FollowerFetchSessions,
     /// How far groups were behind when the metrics were last read.
     lags: tokio::sync::Mutex<Arc<GroupLags>>,
     disk_failures: DiskFailures,
@@ -148,8 +148,8 @@ pub struct Broker {
     disk_probe: Option<DiskProbe>,
     request_faults: RequestFaults,
     request_log: RequestLog,
-    release: AdvertisedRelease,
-    telemetry: Arc<Telemetry>,
+    release: AdvertisedKafkaRelease,
+    telemetry: Arc<ClientMetricsManager>,
     connections: AtomicU64,
     /// Whether [`Broker::drain`] was called.
     is_drained: AtomicBool,
@@ -265,7 +265,7 @@ impl Broker {
     ///
     /// # Errors
     /// A sentence with the config key.
-    pub fn check_certificates(&self) -> Result<(), SetupError> {
+    pub fn check_certificates(&self) -> Result<(), SecurityConfigError> {
         nodes::check(&self.other_brokers.connector().security)
     }
 
@@ -295,7 +295,7 @@ impl Broker {
     }
 
     /// Returns the release of Apache Kafka whose API versions clients get, for tests.
-    pub fn advertised_release(&self) -> &AdvertisedRelease {
+    pub fn advertised_release(&self) -> &AdvertisedKafkaRelease {
         &self.release
     }
 

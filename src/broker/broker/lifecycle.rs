@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use strandline_common::ids::Uuid;
 use strandline_config::broker as key;
 use strandline_metadata::ApiError;
-use strandline_metadata::plan::{self, Registration};
+use strandline_metadata::plan::{self, NewBrokerRegistration};
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, ReplicaLogEnd};
@@ -135,7 +135,7 @@ impl BrokerLifecycle {
 
     async fn register(&self) -> Result<(), ApiError> {
         let endpoints = self.node.endpoints.get().cloned().unwrap_or_default();
-        let registration = Registration::at(self.node.id, endpoints, self.node.directory_id);
+        let registration = NewBrokerRegistration::at(self.node.id, endpoints, self.node.directory_id);
         let request = BrokerRegistrationRequest {
             broker_id: registration.id,
             cluster_id: self.node.cluster_id.clone(),

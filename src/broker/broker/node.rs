@@ -12,7 +12,7 @@ use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_config::{ConfigValues, broker as key};
-use strandline_log::fs::names::NameRules;
+use strandline_log::fs::names::FileNameRules;
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_metrics::Metrics;
 use strandline_protocol::Str;
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 
 use super::clock_skew::ClockReading;
 use super::leadership::{LeaderLease, Referrals};
-use super::{Listener, TableProvider};
+use super::{Listener, TableServiceFactory};
 
 /// This node of the cluster.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub struct Node {
     /// The data dir's id.
     pub directory_id: Uuid,
     /// How the volume of the data dir treats the names of folders.
-    pub(super) name_rules: NameRules,
+    pub(super) name_rules: FileNameRules,
     /// `broker.rack`.
     pub rack: Option<Str>,
     /// The epoch of this broker's registration; -1 before it is registered.
@@ -58,7 +58,7 @@ pub struct Node {
     pub(super) metrics: Metrics,
     /// The signal that ends its tasks.
     pub shutdown: Shutdown,
-    pub(super) tables: Option<TableProvider>,
+    pub(super) tables: Option<TableServiceFactory>,
     /// The data dir, if it is in an object store.
     pub bucket: Option<Arc<Bucket>>,
 }

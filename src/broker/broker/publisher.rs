@@ -22,11 +22,11 @@ use super::coordinators::Coordinators;
 use super::coordinators::topics::InternalTopic;
 use super::lifecycle::BrokerLifecycle;
 use super::metadata::ClusterMetadata;
-use super::metadata::configs::{ThrottledLists, log_config, throttle_rates, warn_of_refused};
+use super::metadata::configs::{ThrottledReplicaLists, log_config, throttle_rates, warn_of_refused};
 use super::node::Node;
 use super::partitions::LocalPartitions;
 use super::peers::broker_channel::InterBrokerChannel;
-use super::telemetry::Telemetry;
+use super::telemetry::ClientMetricsManager;
 use super::{disk, remote_store};
 
 /// What a sequence of records affects.
@@ -85,7 +85,7 @@ impl MetadataDelta {
 }
 
 /// The topics that were carried out so far. A record that deletes a topic does not contain its name.
-type PublishedTopics = BTreeMap<Uuid, (String, usize)>;
+type AppliedTopicMetadata = BTreeMap<Uuid, (String, usize)>;
 
 /// Carries out the changes on this broker.
 pub(super) struct MetadataPublisher {
@@ -94,7 +94,7 @@ pub(super) struct MetadataPublisher {
     pub(super) partitions: Arc<LocalPartitions>,
     pub(super) coordinators: Coordinators,
     pub(super) lifecycle: Arc<BrokerLifecycle>,
-    pub(super) telemetry: Arc<Telemetry>,
+    pub(super) telemetry: Arc<ClientMetricsManager>,
     pub(super) other_brokers: Arc<InterBrokerChannel>,
     pub(super) object_store: Option<Store>,
 }
@@ -113,7 +113,7 @@ impl MetadataPublisher {
         mut applied: mpsc::UnboundedReceiver<MetadataUpdate>,
         mut waiting: mpsc::UnboundedReceiver<oneshot::Sender<()>>,
     ) {
-        let mut known = PublishedTopics::new();
+        let mut known = AppliedTopicMetadata::new();
         let mut has_looked = false;
         self.publish_all(&mut known).await;
         loop {
@@ -163,7 +163,7 @@ impl MetadataPublisher {
         self.publish_partitions(partitions).await;
     }
 
-    async fn publish(&self, news: MetadataUpdate, known: &mut PublishedTopics) {
+    async fn publish(&self, news: MetadataUpdate, known: &mut AppliedTopicMetadata) {
         let (offset, touched) = match news {
             MetadataUpdate::Snapshot => return self.publish_all(known).await,
             MetadataUpdate::Records { offset, records } => {
@@ -203,7 +203,7 @@ impl MetadataPublisher {
     }
 
     /// Carries out the whole image: at the start, and after a snapshot replaced the image.
-    async fn publish_all(&self, known: &mut PublishedTopics) {
+    async fn publish_all(&self, known: &mut AppliedTopicMetadata) {
         self.note_full_disks();
         self.partitions.until_opened().await;
         let opened: Vec<Uuid> = self.partitions.replicas.all_open().iter().map(|open| open.topic_id()).collect();
@@ -291,8 +291,8 @@ impl MetadataPublisher {
 
     /// Cleans up after deleted topics. Requests read the image ahead of this task, so they may have opened partitions
     /// that it never knew.
-    async fn topics_removed(&self, removed: BTreeSet<Uuid>, known: &mut PublishedTopics) {
-        let mut gone: PublishedTopics = removed.iter().filter_map(|id| known.remove_entry(id)).collect();
+    async fn topics_removed(&self, removed: BTreeSet<Uuid>, known: &mut AppliedTopicMetadata) {
+        let mut gone: AppliedTopicMetadata = removed.iter().filter_map(|id| known.remove_entry(id)).collect();
         for open in self.partitions.replicas.all_open().iter().filter(|open| removed.contains(&open.topic_id())) {
             let (_, count) = gone.entry(open.topic_id()).or_insert_with(|| (open.id().topic.clone(), 0));
             *count = (*count).max(usize::try_from(open.id().partition + 1).unwrap_or(0));
@@ -303,7 +303,7 @@ impl MetadataPublisher {
     }
 
     /// Removes the committed offsets, partitions and files of deleted topics. Each checkpoint file is rewritten only once.
-    async fn remove_topics(&self, topics: PublishedTopics) {
+    async fn remove_topics(&self, topics: AppliedTopicMetadata) {
         let names: Vec<&str> = topics.values().map(|(name, _)| name.as_str()).collect();
         self.coordinators.topics_deleted(&names);
         let mut specs = Vec::new();
@@ -365,7 +365,7 @@ impl MetadataPublisher {
             let topic = &of_topic[0].id().topic;
             let (values, _) = self.metadata.read(|image| plan::topic_values(image, &self.node.values(), topic));
             let (config, min) = (log_config(&values, &self.node.values()), values.get(topic::MIN_INSYNC_REPLICAS));
-            let throttled = ThrottledLists::of(&values);
+            let throttled = ThrottledReplicaLists::of(&values);
             for partition in of_topic {
                 let throttled = throttled.at(self.node.id, partition.id().partition);
                 throttled_some |= partition.reconfigure(config.clone(), min, throttled);
@@ -378,7 +378,7 @@ impl MetadataPublisher {
 }
 
 /// Records the current state of a topic.
-fn know(image: &MetadataImage, id: Uuid, known: &mut PublishedTopics) {
+fn know(image: &MetadataImage, id: Uuid, known: &mut AppliedTopicMetadata) {
     if let Some(topic) = image.topic_by_id(id) {
         known.insert(id, (topic.name.clone(), topic.partitions.len()));
     }

@@ -16,34 +16,38 @@ use strandline_record::Batch;
 const MAX_PARTITIONS: usize = 16_384;
 
 /// A partition as identified in a request: topic name, topic id and partition index.
-pub(super) type RequestedPartition = (Str, Uuid, i32);
+pub(super) type ProducePartitionKey = (Str, Uuid, i32);
 
 /// A batch's producer and inclusive range of sequence numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct BatchSequence {
+pub(super) struct ProducerSequenceRange {
     producer: (ProducerId, ProducerEpoch),
     first: i32,
     last: i32,
 }
 
-impl BatchSequence {
+impl ProducerSequenceRange {
     /// Returns the sequence of a batch; `None` if its producer is not idempotent.
-    pub(super) fn from_batch(batch: &Batch<'_>) -> Option<BatchSequence> {
+    pub(super) fn from_batch(batch: &Batch<'_>) -> Option<ProducerSequenceRange> {
         let producer = (batch.producer_id(), batch.producer_epoch());
-        (producer.0 >= 0).then(|| BatchSequence { producer, first: batch.base_sequence(), last: batch.last_sequence() })
+        (producer.0 >= 0).then(|| ProducerSequenceRange {
+            producer,
+            first: batch.base_sequence(),
+            last: batch.last_sequence(),
+        })
     }
 }
 
 /// The last rejected batch of each partition, with its error.
 #[derive(Debug, Default)]
-pub(super) struct RejectedBatches(HashMap<RequestedPartition, (BatchSequence, ErrorCode)>);
+pub(super) struct RejectedProduceBatches(HashMap<ProducePartitionKey, (ProducerSequenceRange, ErrorCode)>);
 
-impl RejectedBatches {
+impl RejectedProduceBatches {
     /// Clears the partition's entry, and returns its error if `batch` directly follows the rejected batch.
     pub(super) fn take_inherited_error(
         &mut self,
-        partition: &RequestedPartition,
-        batch: BatchSequence,
+        partition: &ProducePartitionKey,
+        batch: ProducerSequenceRange,
     ) -> Option<ErrorCode> {
         // Avoid hashing the topic name in the common case.
         if self.0.is_empty() {
@@ -58,12 +62,17 @@ impl RejectedBatches {
     }
 
     /// Returns whether a rejected batch is tracked for this partition.
-    pub(super) fn contains(&self, partition: &RequestedPartition) -> bool {
+    pub(super) fn contains(&self, partition: &ProducePartitionKey) -> bool {
         self.0.contains_key(partition)
     }
 
     /// Tracks a batch if it failed with a retriable error.
-    pub(super) fn record_result(&mut self, partition: RequestedPartition, batch: BatchSequence, code: ErrorCode) {
+    pub(super) fn record_result(
+        &mut self,
+        partition: ProducePartitionKey,
+        batch: ProducerSequenceRange,
+        code: ErrorCode,
+    ) {
         if code.retriable() && self.0.len() < MAX_PARTITIONS {
             // Copy the name: it is a slice of the request frame and would keep the whole frame alive.
             let (topic_name, topic_id, index) = partition;
@@ -79,9 +88,14 @@ mod tests {
     const NOT_LEADER: ErrorCode = ErrorCode::NOT_LEADER_OR_FOLLOWER;
 
     /// Returns the error of a batch with one record. The log would answer it with `code`.
-    fn send(refused: &mut RejectedBatches, index: i32, (epoch, first): (i16, i32), code: ErrorCode) -> ErrorCode {
+    fn send(
+        refused: &mut RejectedProduceBatches,
+        index: i32,
+        (epoch, first): (i16, i32),
+        code: ErrorCode,
+    ) -> ErrorCode {
         let partition = (Str::from("flights"), Uuid::ZERO, index);
-        let batch = BatchSequence { producer: (7, epoch), first, last: first };
+        let batch = ProducerSequenceRange { producer: (7, epoch), first, last: first };
         let code = refused.take_inherited_error(&partition, batch).unwrap_or(code);
         refused.record_result(partition, batch, code);
         code
@@ -90,7 +104,7 @@ mod tests {
     #[test]
     fn batches_after_a_refused_one_get_its_error_until_one_is_sent_again() {
         for retried in [i32::MAX, 0, 1] {
-            let refused = &mut RejectedBatches::default();
+            let refused = &mut RejectedProduceBatches::default();
             assert_eq!(send(refused, 0, (0, i32::MAX), NOT_LEADER), NOT_LEADER);
             assert_eq!([0, 1].map(|first| send(refused, 0, (0, first), ErrorCode::NONE)), [NOT_LEADER; 2]);
             assert_eq!(send(refused, 1, (0, 2), ErrorCode::NONE), ErrorCode::NONE, "another partition");
@@ -100,7 +114,7 @@ mod tests {
 
     #[test]
     fn a_final_error_or_a_new_epoch_refuses_no_other_batch() {
-        let refused = &mut RejectedBatches::default();
+        let refused = &mut RejectedProduceBatches::default();
         send(refused, 0, (0, 0), ErrorCode::MESSAGE_TOO_LARGE);
         assert_eq!(send(refused, 0, (0, 1), ErrorCode::NONE), ErrorCode::NONE);
         send(refused, 0, (0, 2), NOT_LEADER);
@@ -109,7 +123,7 @@ mod tests {
 
     #[test]
     fn partitions_beyond_the_limit_are_tracked_once_a_retry_frees_an_entry() {
-        let rejected = &mut RejectedBatches::default();
+        let rejected = &mut RejectedProduceBatches::default();
         let extra = MAX_PARTITIONS as i32;
         for index in 0..=extra {
             send(rejected, index, (0, 0), NOT_LEADER);

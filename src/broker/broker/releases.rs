@@ -160,9 +160,9 @@ impl fmt::Display for KafkaRelease {
 
 /// The release whose API versions a broker advertises to clients, if any.
 #[derive(Debug, Default)]
-pub struct AdvertisedRelease(AtomicU16);
+pub struct AdvertisedKafkaRelease(AtomicU16);
 
-impl AdvertisedRelease {
+impl AdvertisedKafkaRelease {
     /// Sets the release; `None` for the broker's own versions.
     pub fn set(&self, release: Option<KafkaRelease>) {
         self.0.store(

@@ -4,7 +4,7 @@
 //! broker's properties still have the expired keys.
 
 use strandline_config::{ConfigValues, broker as key};
-use strandline_store::{self as store, Options, Store, StoreError};
+use strandline_store::{self as store, ObjectStoreOptions, OpenStoreError, Store};
 
 use crate::Node;
 
@@ -50,14 +50,14 @@ fn open_with(values: &ConfigValues) -> Result<Option<Store>, String> {
     options(values).and_then(|options| Store::open(&url, &options)).map(Some).map_err(|error| sentence(&error))
 }
 
-fn options(values: &ConfigValues) -> Result<Options, StoreError> {
+fn options(values: &ConfigValues) -> Result<ObjectStoreOptions, OpenStoreError> {
     store::parse(&values.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default())
 }
 
 /// Returns an error with the name of the config that causes it.
-fn sentence(error: &StoreError) -> String {
+fn sentence(error: &OpenStoreError) -> String {
     match error {
-        StoreError::Url(_) | StoreError::Folder { .. } => format!("{}: {error}", key::OBJECT_STORE_URL.name()),
+        OpenStoreError::Url(_) | OpenStoreError::Folder { .. } => format!("{}: {error}", key::OBJECT_STORE_URL.name()),
         _ => format!("{}: {error}", key::OBJECT_STORE_OPTIONS.name()),
     }
 }

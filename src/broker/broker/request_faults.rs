@@ -13,15 +13,15 @@ use serde::{Deserialize, Serialize};
 use strandline_protocol::{ApiKey, ErrorCode};
 use tokio::sync::watch;
 
-use crate::request_log::RequestPart;
+use crate::request_log::LoggedTopicPartition;
 
 /// What a fault does to a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FaultEffect {
+pub enum RequestFaultEffect {
     /// Refuses it with this error code.
     Refuse(i16),
     /// Interrupts it, if it is selected.
-    Interrupt(TransportFault, RequestSelector),
+    Interrupt(TransportFault, RequestFaultFilter),
 }
 
 /// A fault that leaves the content of the request and its response unchanged.
@@ -51,7 +51,7 @@ impl TransportFault {
 
 /// Selects among the requests of a fault's API, client and topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RequestSelector {
+pub struct RequestFaultFilter {
     /// Only requests that name this partition.
     pub partition: Option<i32>,
     /// Only requests that name this offset or a later one.
@@ -60,14 +60,14 @@ pub struct RequestSelector {
     pub skip: u64,
 }
 
-impl RequestSelector {
-    fn matches(&self, topic: Option<&str>, parts: &[RequestPart]) -> bool {
-        let is_selected = |part: &RequestPart| {
+impl RequestFaultFilter {
+    fn matches(&self, topic: Option<&str>, parts: &[LoggedTopicPartition]) -> bool {
+        let is_selected = |part: &LoggedTopicPartition| {
             topic.is_none_or(|topic| part.topic.as_deref() == Some(topic))
                 && self.partition.is_none_or(|partition| part.partition == Some(partition))
                 && self.min_offset.is_none_or(|least| part.offset.is_some_and(|offset| offset >= least))
         };
-        is_selected(&RequestPart::default()) || parts.iter().any(is_selected)
+        is_selected(&LoggedTopicPartition::default()) || parts.iter().any(is_selected)
     }
 }
 
@@ -79,7 +79,7 @@ pub struct RequestFault {
     /// The API key.
     pub api: i16,
     /// What it does.
-    pub effect: FaultEffect,
+    pub effect: RequestFaultEffect,
     /// How many more requests are affected; `None` for all.
     pub left: Option<u64>,
     /// If set, only the part of a request about this topic is refused, and only requests that name it are
@@ -98,8 +98,8 @@ impl RequestFault {
     /// Returns the error of a fault that refuses requests.
     fn code(&self) -> Option<ErrorCode> {
         match self.effect {
-            FaultEffect::Refuse(code) => Some(ErrorCode::from_code(code)),
-            FaultEffect::Interrupt(..) => None,
+            RequestFaultEffect::Refuse(code) => Some(ErrorCode::from_code(code)),
+            RequestFaultEffect::Interrupt(..) => None,
         }
     }
 }
@@ -159,7 +159,7 @@ impl RequestFaults {
         &self,
         api: ApiKey,
         client_id: &str,
-        parts: &[RequestPart],
+        parts: &[LoggedTopicPartition],
     ) -> Option<(u64, TransportFault)> {
         if !self.is_any() {
             return None;
@@ -167,7 +167,7 @@ impl RequestFaults {
         let mut taken = None;
         self.change(|faults| {
             for fault in faults.iter_mut().filter(|fault| fault.is_due(api, client_id)) {
-                let FaultEffect::Interrupt(interruption, selection) = &mut fault.effect else { continue };
+                let RequestFaultEffect::Interrupt(interruption, selection) = &mut fault.effect else { continue };
                 if !selection.matches(fault.topic.as_deref(), parts) {
                     continue;
                 }
@@ -263,23 +263,30 @@ mod tests {
     use super::*;
 
     fn fault(id: u64, code: ErrorCode, left: Option<u64>) -> RequestFault {
-        let effect = FaultEffect::Refuse(code.code());
+        let effect = RequestFaultEffect::Refuse(code.code());
         RequestFault { id, api: ApiKey::Produce as i16, effect, left, topic: None, client_id: None }
     }
 
-    fn interruption(id: u64, interruption: TransportFault, selection: RequestSelector) -> RequestFault {
-        RequestFault { effect: FaultEffect::Interrupt(interruption, selection), ..fault(id, ErrorCode::NONE, Some(1)) }
+    fn interruption(id: u64, interruption: TransportFault, selection: RequestFaultFilter) -> RequestFault {
+        RequestFault {
+            effect: RequestFaultEffect::Interrupt(interruption, selection),
+            ..fault(id, ErrorCode::NONE, Some(1))
+        }
     }
 
     #[test]
     fn an_interruption_takes_the_selected_request_and_refuses_none() {
         let faults = RequestFaults::default();
-        let selection = RequestSelector { partition: Some(1), min_offset: Some(5), skip: 1 };
+        let selection = RequestFaultFilter { partition: Some(1), min_offset: Some(5), skip: 1 };
         faults.add(RequestFault { topic: Some("t".into()), ..interruption(1, TransportFault::HoldRequest, selection) });
         assert_eq!((faults.take(ApiKey::Produce, ""), faults.topics(ApiKey::Produce, "")), (None, Vec::new()));
         let taken = |topic: &str, partition, offset| {
             let (topic, partition, offset) = (Some(topic.to_owned()), Some(partition), Some(offset));
-            faults.interrupt(ApiKey::Produce, "", &[RequestPart { topic, partition, offset, ..Default::default() }])
+            faults.interrupt(
+                ApiKey::Produce,
+                "",
+                &[LoggedTopicPartition { topic, partition, offset, ..Default::default() }],
+            )
         };
         assert_eq!([taken("u", 1, 5), taken("t", 0, 5), taken("t", 1, 4), taken("t", 1, 5)], [None; 4]);
         assert_eq!([taken("t", 1, 6), taken("t", 1, 7)], [Some((1, TransportFault::HoldRequest)), None]);
@@ -288,7 +295,7 @@ mod tests {
     #[tokio::test]
     async fn a_lost_response_counts_when_its_request_is_executed() {
         let faults = RequestFaults::default();
-        faults.add(interruption(1, TransportFault::LoseResponse, RequestSelector::default()));
+        faults.add(interruption(1, TransportFault::LoseResponse, RequestFaultFilter::default()));
         assert!(faults.interrupt(ApiKey::Produce, "", &[]).is_some());
         assert!(faults.until_used(1).now_or_never().is_none());
         faults.applied(1);

@@ -21,7 +21,7 @@ const KEPT: usize = 100_000;
 
 /// What a request and its response contain about one topic or partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RequestPart {
+pub struct LoggedTopicPartition {
     /// The topic.
     pub topic: Option<String>,
     /// The partition.
@@ -54,7 +54,7 @@ pub struct LoggedRequest {
     /// The first transactional id that it names.
     pub transactional_id: Option<String>,
     /// Its topics and partitions.
-    pub parts: Vec<RequestPart>,
+    pub parts: Vec<LoggedTopicPartition>,
     /// The error code of the whole response, if it has an error.
     pub error: Option<i16>,
     /// The name of the fault that interrupted it.
@@ -70,7 +70,7 @@ impl LoggedRequest {
     /// Returns what a request or a response names.
     pub(crate) fn of(message: &mut dyn AnyMessage, version: i16, names: TopicNameLookup<'_>) -> LoggedRequest {
         let mut found = LoggedRequest { version, ..Default::default() };
-        found.read(message, "", RequestPart::default(), names);
+        found.read(message, "", LoggedTopicPartition::default(), names);
         let message: &dyn Any = message;
         let mut records: Vec<Option<&Records>> = Vec::new();
         if let Some(request) = message.downcast_ref::<ProduceRequest>() {
@@ -87,7 +87,7 @@ impl LoggedRequest {
     }
 
     /// Adds the parts in a struct, which is an item of the list `list` and belongs to `outer`.
-    fn read(&mut self, fields: &mut dyn Fields, list: &str, outer: RequestPart, names: TopicNameLookup<'_>) {
+    fn read(&mut self, fields: &mut dyn Fields, list: &str, outer: LoggedTopicPartition, names: TopicNameLookup<'_>) {
         let is_topic = list.contains("topic") || list == "responses";
         let (mut part, mut lists, mut last) = (outer.clone(), Vec::new(), None);
         fields.each_field(self.version, &mut |field| {
@@ -126,10 +126,10 @@ impl LoggedRequest {
             items.each_item(&mut |item| match item {
                 Value::Struct(inner) => self.read(inner, name, part.clone(), names),
                 Value::I32(index) if name.starts_with("partition") => {
-                    self.parts.push(RequestPart { partition: Some(*index), ..part.clone() });
+                    self.parts.push(LoggedTopicPartition { partition: Some(*index), ..part.clone() });
                 }
                 Value::Text(topic) if name.contains("topic") => {
-                    self.parts.push(RequestPart { topic: Some(topic.to_string()), ..part.clone() });
+                    self.parts.push(LoggedTopicPartition { topic: Some(topic.to_string()), ..part.clone() });
                 }
                 _ => {}
             });
@@ -144,7 +144,8 @@ impl LoggedRequest {
         self.error = response.error;
         let named = self.parts.len();
         for part in response.parts {
-            let is_same = |own: &&mut RequestPart| (&own.topic, own.partition) == (&part.topic, part.partition);
+            let is_same =
+                |own: &&mut LoggedTopicPartition| (&own.topic, own.partition) == (&part.topic, part.partition);
             match self.parts[..named].iter_mut().find(is_same) {
                 Some(own) => {
                     own.offset = own.offset.or(part.offset);

@@ -27,7 +27,7 @@ const ATTEMPTS: usize = 3;
 
 /// A partition in a copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopiedPartition {
+pub struct BrokerSnapshotPartition {
     /// Its topic.
     pub topic: String,
     /// Its index.
@@ -44,7 +44,7 @@ pub struct CopiedPartition {
     pub has_open_transaction: bool,
 }
 
-impl CopiedPartition {
+impl BrokerSnapshotPartition {
     /// Returns its topic and partition index.
     pub fn id(&self) -> TopicPartition {
         TopicPartition::new(self.topic.as_str(), self.partition)
@@ -81,13 +81,13 @@ impl BrokerSnapshot {
         dir: &Path,
         topics: Option<&[String]>,
         earlier: Option<&Path>,
-    ) -> Result<Vec<CopiedPartition>, StorageError> {
+    ) -> Result<Vec<BrokerSnapshotPartition>, StorageError> {
         let is_wanted = |cut: &&PartitionSnapshot| is_copied(&cut.id.topic, topics);
         let write = |cut: &PartitionSnapshot| {
             let name = cut.id.to_string();
             let earlier = earlier.map(|earlier| earlier.join(&name));
             cut.log.write(fs, &dir.join(&name), cut.topic_id, earlier.as_deref())?;
-            Ok(CopiedPartition {
+            Ok(BrokerSnapshotPartition {
                 topic: cut.id.topic.to_string(),
                 partition: cut.id.partition,
                 leader_epoch: cut.leader_epoch,

@@ -14,7 +14,7 @@ use strandline_common::transport::SharedTransport;
 use strandline_config::{ConfigError, ConfigValues, broker as key, bucket, listener, rules};
 use strandline_connection::Connector;
 use strandline_controller::{
-    self as controller, Controller, ControllerError, ControllerOptions, QuorumNode, QuorumTiming, SnapshotLimits,
+    self as controller, Controller, ControllerError, ControllerOptions, QuorumNode, QuorumTimeouts, SnapshotThresholds,
 };
 use strandline_log::disk_space::DiskSpace;
 use strandline_log::fs::{FileSystem, file_cache};
@@ -24,7 +24,7 @@ use strandline_metadata::plan;
 use strandline_metrics::Metrics;
 use strandline_protocol::Str;
 use strandline_replica::ReplicaManager;
-use strandline_security::{SetupError, nodes};
+use strandline_security::{SecurityConfigError, nodes};
 use strandline_store::Store;
 use tokio::sync::watch;
 
@@ -35,7 +35,7 @@ use super::clock_skew::MAX_SKEW_MS;
 use super::coordinators::Coordinators;
 use super::disk::DiskFailures;
 use super::fetching::fetch_session::FetchSessions;
-use super::fetching::follower_sessions::FollowerSessions;
+use super::fetching::follower_sessions::FollowerFetchSessions;
 use super::health::HealthMonitor;
 use super::leadership::LeaderLease;
 use super::lifecycle::BrokerLifecycle;
@@ -44,13 +44,13 @@ use super::partitions::{LocalPartitions, background, replication};
 use super::peers::broker_channel::InterBrokerChannel;
 use super::peers::controller_channel::{ControllerChannel, ControllerConnection};
 use super::publisher::MetadataPublisher;
-use super::releases::AdvertisedRelease;
+use super::releases::AdvertisedKafkaRelease;
 use super::request_faults::RequestFaults;
 use super::request_log::RequestLog;
 use super::schemas::SchemaRegistry;
-use super::shares::SharePartitions;
-use super::tables::{BrokerHandle, TableProvider};
-use super::telemetry::Telemetry;
+use super::shares::SharePartitionManager;
+use super::tables::{BrokerHandle, TableServiceFactory};
+use super::telemetry::ClientMetricsManager;
 use super::tiered::{self, RemoteSegments};
 use super::{Broker, Node, active_controller, disk, remote_store, takeover};
 
@@ -93,12 +93,12 @@ pub struct BrokerOptions {
     /// The store of remote segments and tables, instead of `object.store.url`.
     pub object_store: Option<Store>,
     /// Creates the service that writes Iceberg tables. Without one, no table is written.
-    pub tables: Option<TableProvider>,
+    pub tables: Option<TableServiceFactory>,
 }
 
 /// The reason why a broker cannot start.
 #[derive(Debug, thiserror::Error)]
-pub enum OpenError {
+pub enum BrokerStartError {
     /// A config is wrong.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -125,7 +125,7 @@ pub enum OpenError {
 impl Broker {
     /// Opens the data dir given by the properties, or creates it, and starts the periodic jobs. The broker is not part
     /// of its cluster before [`Broker::join`].
-    pub fn open(options: BrokerOptions) -> BoxFuture<'static, Result<Arc<Broker>, OpenError>> {
+    pub fn open(options: BrokerOptions) -> BoxFuture<'static, Result<Arc<Broker>, BrokerStartError>> {
         Box::pin(async move {
             let Some(url) = bucket::url(&options.properties) else { return Broker::open_in(options, None).await };
             let (cancel, _cancel_on_drop) = Shutdown::scoped();
@@ -134,7 +134,7 @@ impl Broker {
             let options = BrokerOptions { file_system: bucket.clone(), durable: true, ..options };
             let broker = Broker::open_in(options, Some(bucket.clone())).await.map_err(|error| {
                 bucket.kill();
-                bucket.failure().map_or(error, OpenError::Bucket)
+                bucket.failure().map_or(error, BrokerStartError::Bucket)
             })?;
             bucket.finish_startup();
             remote_store::offer_credentials(&broker.node, &broker.node.values());
@@ -146,7 +146,7 @@ impl Broker {
     fn open_in(
         options: BrokerOptions,
         bucket: Option<Arc<Bucket>>,
-    ) -> BoxFuture<'static, Result<Arc<Broker>, OpenError>> {
+    ) -> BoxFuture<'static, Result<Arc<Broker>, BrokerStartError>> {
         Box::pin(async move {
             let BrokerOptions { properties, clock, socket_clock, transport, metrics, file_system, durable, .. } =
                 options;
@@ -155,10 +155,10 @@ impl Broker {
             let has_file = durable && bucket.is_none();
             let room = Arc::new(DiskSpace::new(file_system.clone(), root, disk::reserve(&properties), has_file));
             let (unwatched, file_system) = (file_system.clone(), disk_failures.watch(file_system, room.clone()));
-            let servers = listener::bootstrap_servers(&properties).map_err(OpenError::Unsupported)?;
+            let servers = listener::bootstrap_servers(&properties).map_err(BrokerStartError::Unsupported)?;
             let cordoned = properties.get(key::CORDONED_LOG_DIRS).join(",");
-            rules::check_cordoned(&cordoned, &properties).map_err(OpenError::Unsupported)?;
-            let wrong = |error: SetupError| OpenError::Unsupported(error.0);
+            rules::check_cordoned(&cordoned, &properties).map_err(BrokerStartError::Unsupported)?;
+            let wrong = |error: SecurityConfigError| BrokerStartError::Unsupported(error.0);
             let (to_controllers, to_brokers) = nodes::between(&properties).map_err(wrong)?;
             if !has_started_before(&properties, &*file_system) {
                 nodes::check(&to_brokers).map_err(wrong)?;
@@ -170,13 +170,13 @@ impl Broker {
             let alone = options.voters.iter().all(|voter| voter.id == node_id) && servers.is_empty();
             let opening = {
                 let (dirs, cluster_id) = (rules::data_dirs(&properties), options.cluster_id);
-                let opening = OpenParams {
+                let opening = DataDirOpenParams {
                     node_id,
                     cluster_id,
                     alone,
                     may_vote: listener::has_role(&properties, "controller")
                         || options.voters.iter().any(|voter| voter.id == node_id),
-                    itself: listener::names_itself_alone(&properties).map_err(OpenError::Unsupported)?,
+                    itself: listener::names_itself_alone(&properties).map_err(BrokerStartError::Unsupported)?,
                     cache_budget: u64::try_from(properties.get(key::LOG_PAGE_CACHE_BYTES)).ok(),
                     now: clock.now(),
                 };
@@ -210,25 +210,25 @@ impl Broker {
                 network: None,
                 clock: clock.clone(),
                 durable,
-                limits: SnapshotLimits {
+                limits: SnapshotThresholds {
                     bytes: u64::try_from(properties.get(key::METADATA_LOG_MAX_RECORD_BYTES_BETWEEN_SNAPSHOTS))
                         .unwrap_or(u64::MAX),
                     interval_ms: properties.get(key::METADATA_LOG_MAX_SNAPSHOT_INTERVAL_MS),
                 },
-                timing: QuorumTiming::of(&properties),
+                timing: QuorumTimeouts::of(&properties),
             };
-            let inter_broker = listener::inter_broker(&properties).map_err(OpenError::Unsupported)?;
+            let inter_broker = listener::inter_broker(&properties).map_err(BrokerStartError::Unsupported)?;
             let min_isr = properties.get(key::MIN_INSYNC_REPLICAS);
             let controller = Controller::start(&dir, quorum, || plan::bootstrap(min_isr)).await?;
             let (values, refused) = controller.read(|image| plan::broker_values(image, &properties, node_id));
             super::metadata::configs::warn_of_refused(&refused);
-            let authorizer = Authorizer::of(&properties, &controller).map_err(OpenError::Unsupported)?;
+            let authorizer = Authorizer::of(&properties, &controller).map_err(BrokerStartError::Unsupported)?;
             let object_store = match options.object_store {
                 Some(store) => Some(store),
-                None => remote_store::open(&properties, &values).map_err(OpenError::Unsupported)?,
+                None => remote_store::open(&properties, &values).map_err(BrokerStartError::Unsupported)?,
             };
             if let Some(tables) = options.tables {
-                (tables.check)(&properties).map_err(OpenError::Unsupported)?;
+                (tables.check)(&properties).map_err(BrokerStartError::Unsupported)?;
             }
             let node = Arc::new(Node {
                 id: node_id,
@@ -279,11 +279,11 @@ impl Broker {
                 let fs = replicas.dir().handles().fs().as_ref();
                 metadata
                     .read(|image| tiered::check_topics(image, fs, replicas.root()))
-                    .map_err(OpenError::Unsupported)?;
+                    .map_err(BrokerStartError::Unsupported)?;
             }
             let fs = replicas.dir().handles().fs().clone();
             let store_checkpoint = object_store.clone().map(|store| {
-                Arc::new(crate::StoreCheckpoint::read(fs.clone(), replicas.root(), store, metadata.clone()))
+                Arc::new(crate::ObjectStoreCheckpoint::read(fs.clone(), replicas.root(), store, metadata.clone()))
             });
             let remote_segments = for_segments.zip(store_checkpoint.clone()).map(|store| {
                 Arc::new(RemoteSegments::new(node.clone(), metadata.clone(), store, (fs, replicas.root().to_owned())))
@@ -303,20 +303,20 @@ impl Broker {
             let handle =
                 BrokerHandle { partitions: partitions.clone(), others: other_brokers.clone(), access: access.clone() };
             let tables = options.tables.map(|tables| (tables.create)(handle, object_store.clone()));
-            let tables = tables.transpose().map_err(OpenError::Unsupported)?;
+            let tables = tables.transpose().map_err(BrokerStartError::Unsupported)?;
             let broker = Arc::new_cyclic(|broker| {
                 let connection = ControllerConnection::new(connector, others);
                 let to_controller =
                     Arc::new(ControllerChannel::new(broker.clone(), node.clone(), metadata.clone(), connection));
-                let telemetry = Arc::new(Telemetry::new(metadata.clone()));
+                let telemetry = Arc::new(ClientMetricsManager::new(metadata.clone()));
                 let coordinators = Coordinators::new(&partitions, &to_controller, &other_brokers);
                 Broker {
                     schemas: Arc::new(SchemaRegistry::new(&partitions, &to_controller, &other_brokers, &access)),
                     tables,
-                    shares: SharePartitions::new(&partitions, &coordinators, &to_controller, &other_brokers),
+                    shares: SharePartitionManager::new(&partitions, &coordinators, &to_controller, &other_brokers),
                     coordinators,
                     fetch_sessions: FetchSessions::new(slots),
-                    follower_sessions: FollowerSessions::new(slots),
+                    follower_sessions: FollowerFetchSessions::new(slots),
                     access,
                     active_controller: Arc::new(ActiveController::new(metadata.clone(), other_brokers.clone())),
                     health: Arc::new(HealthMonitor::new(partitions.clone())),
@@ -331,7 +331,7 @@ impl Broker {
                     disk_failures,
                     request_faults: RequestFaults::default(),
                     request_log: RequestLog::default(),
-                    release: AdvertisedRelease::default(),
+                    release: AdvertisedKafkaRelease::default(),
                     telemetry,
                     connections: AtomicU64::new(0),
                     is_drained: false.into(),
@@ -371,7 +371,7 @@ impl Broker {
     ///
     /// # Errors
     /// A log cannot be closed.
-    pub fn stop(&self, hand_over: bool) -> BoxFuture<'_, Result<(), OpenError>> {
+    pub fn stop(&self, hand_over: bool) -> BoxFuture<'_, Result<(), BrokerStartError>> {
         Box::pin(async move {
             let closed = self.close(hand_over).await;
             let Some(bucket) = &self.node.bucket else { return closed };
@@ -409,7 +409,7 @@ impl Broker {
         })
     }
 
-    fn close(&self, hand_over: bool) -> BoxFuture<'_, Result<(), OpenError>> {
+    fn close(&self, hand_over: bool) -> BoxFuture<'_, Result<(), BrokerStartError>> {
         Box::pin(async move {
             // Otherwise the next leaders write the output.
             if self.metadata.read(|image| image.live_brokers().all(|broker| broker.id == self.node.id)) {
@@ -425,7 +425,7 @@ impl Broker {
             // The state in memory cannot be trusted after a panic, so the next startup must recover the logs.
             if let Some(cause) = self.node.shutdown.supervisor().failure() {
                 self.metadata.controller.kill().await;
-                return Err(OpenError::Panicked(cause));
+                return Err(BrokerStartError::Panicked(cause));
             }
             // The metadata closes first: a stop is only clean if this succeeds.
             self.step("the quorum", deadline, self.metadata.controller.close()).await??;
@@ -448,7 +448,7 @@ impl Broker {
         what: &'static str,
         deadline: Duration,
         step: impl Future<Output = T>,
-    ) -> Result<T, OpenError> {
+    ) -> Result<T, BrokerStartError> {
         let (node, clock) = (self.node.id, &self.node.socket_clock);
         tokio::pin!(step);
         loop {
@@ -457,7 +457,7 @@ impl Broker {
                 done = &mut step => return Ok(done),
                 () = clock.sleep_until(deadline) => {
                     tracing::error!(node, "shutdown timed out: giving up waiting for {what}");
-                    return Err(OpenError::StopTimedOut(what));
+                    return Err(BrokerStartError::StopTimedOut(what));
                 }
                 () = clock.sleep(LONG) => tracing::warn!(node, "shutdown is slow: still waiting for {what}"),
             }
@@ -475,7 +475,7 @@ impl Broker {
 }
 
 /// The parameters for opening a data dir.
-struct OpenParams {
+struct DataDirOpenParams {
     node_id: NodeId,
     cluster_id: Option<String>,
     /// Whether the cluster has no other nodes.
@@ -488,15 +488,15 @@ struct OpenParams {
     now: Timestamp,
 }
 
-impl OpenParams {
+impl DataDirOpenParams {
     /// Opens and locks the data dir given by the properties. Returns it with its meta.properties.
     fn open_dir(
         self,
         dirs: &[String],
         file_system: Arc<dyn FileSystem>,
-    ) -> Result<(LogDir, MetaProperties), OpenError> {
-        let OpenParams { node_id, cluster_id, alone, may_vote, itself, cache_budget, now } = self;
-        let dir = only_data_dir(dirs).map_err(OpenError::Unsupported)?;
+    ) -> Result<(LogDir, MetaProperties), BrokerStartError> {
+        let DataDirOpenParams { node_id, cluster_id, alone, may_vote, itself, cache_budget, now } = self;
+        let dir = only_data_dir(dirs).map_err(BrokerStartError::Unsupported)?;
         let handles = FileCache::of_process(file_system, file_cache::PROCESS_LIMIT).with_cache_budget(cache_budget);
         let root = PathBuf::from(dir);
         let is_new = MetaProperties::read(handles.fs().as_ref(), &root)?.is_none();
@@ -506,7 +506,7 @@ impl OpenParams {
                 "{} is not formatted, which a multi-node cluster requires: run strandline format --cluster-id ID",
                 root.display()
             );
-            return Err(OpenError::Unsupported(sentence));
+            return Err(BrokerStartError::Unsupported(sentence));
         }
         let dir = LogDir::open(handles, &root, &std::process::id().to_string())?;
         if let Some((host, port)) = itself.filter(|_| is_new) {
@@ -549,8 +549,8 @@ pub fn has_started_before(properties: &ConfigValues, file_system: &dyn FileSyste
 /// Runs work that waits for the disk on a blocking thread.
 #[allow(clippy::disallowed_methods, reason = "the caller receives a panic as an error")]
 async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, OpenError> + Send + 'static,
-) -> Result<T, OpenError> {
+    work: impl FnOnce() -> Result<T, BrokerStartError> + Send + 'static,
+) -> Result<T, BrokerStartError> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|ended| Err(OpenError::Unsupported(ended.to_string())))
+    done.unwrap_or_else(|ended| Err(BrokerStartError::Unsupported(ended.to_string())))
 }

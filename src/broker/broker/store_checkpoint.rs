@@ -20,10 +20,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::ids::Uuid;
-use strandline_log::fs::{Durability, SharedFs, read_file, replace_file};
+use strandline_log::fs::{FsyncMode, SharedFs, read_file, replace_file};
 use strandline_store::Store;
 use strandline_tiered::names::STORE_CHECKPOINT;
-use strandline_tiered::{RemoteFiles, StoreError};
+use strandline_tiered::{RemoteSegmentStore, RemoteStorageError};
 
 use crate::metadata::ClusterMetadata;
 
@@ -31,12 +31,12 @@ const MAX_LEN: usize = 256 << 20;
 
 /// The checkpoint; see the module.
 #[derive(Debug)]
-pub struct StoreCheckpoint {
+pub struct ObjectStoreCheckpoint {
     fs: SharedFs,
     path: PathBuf,
-    files: RemoteFiles,
+    files: RemoteSegmentStore,
     metadata: Arc<ClusterMetadata>,
-    seen: Mutex<ObservedDirectories>,
+    seen: Mutex<ObservedStoreDirectories>,
     /// The count of changes that the file has. It is locked while the file is written.
     saved: Mutex<u64>,
     /// Whether the store had the latest change, and has lacked nothing since.
@@ -44,25 +44,25 @@ pub struct StoreCheckpoint {
 }
 
 #[derive(Debug, Default)]
-struct ObservedDirectories {
-    folders: HashMap<String, NewestFile>,
+struct ObservedStoreDirectories {
+    folders: HashMap<String, NewestStoreFile>,
     changes: u64,
 }
 
 /// The newest file of a folder.
 #[derive(Debug, Clone, Copy)]
-struct NewestFile {
+struct NewestStoreFile {
     topic_id: Uuid,
     number: u64,
     /// The count of changes when it was seen.
     change: u64,
 }
 
-impl ObservedDirectories {
+impl ObservedStoreDirectories {
     fn note(&mut self, topic_id: Uuid, folder: &str, number: u64) {
         if self.folders.get(folder).is_none_or(|known| known.number < number) {
             self.changes += 1;
-            self.folders.insert(folder.to_owned(), NewestFile { topic_id, number, change: self.changes });
+            self.folders.insert(folder.to_owned(), NewestStoreFile { topic_id, number, change: self.changes });
         }
     }
 }
@@ -79,10 +79,15 @@ fn number_of(object: &str) -> Option<u64> {
     name.strip_prefix('v').and_then(|name| name.strip_suffix(".metadata.json")).unwrap_or(name).parse().ok()
 }
 
-impl StoreCheckpoint {
+impl ObjectStoreCheckpoint {
     /// Reads the file in the log dir `root`.
-    pub(crate) fn read(fs: SharedFs, root: &Path, store: Store, metadata: Arc<ClusterMetadata>) -> StoreCheckpoint {
-        let (path, mut seen) = (root.join(STORE_CHECKPOINT), ObservedDirectories::default());
+    pub(crate) fn read(
+        fs: SharedFs,
+        root: &Path,
+        store: Store,
+        metadata: Arc<ClusterMetadata>,
+    ) -> ObjectStoreCheckpoint {
+        let (path, mut seen) = (root.join(STORE_CHECKPOINT), ObservedStoreDirectories::default());
         let text = read_file(fs.as_ref(), &path, MAX_LEN).unwrap_or_else(|error| {
             tracing::warn!(path = %path.display(), %error, "could not read what this broker has seen in the object store");
             None
@@ -93,10 +98,10 @@ impl StoreCheckpoint {
             seen.note(topic_id, folder, number);
         }
         let (saved, seen) = (Mutex::new(seen.changes), Mutex::new(seen));
-        StoreCheckpoint {
+        ObjectStoreCheckpoint {
             fs,
             path,
-            files: RemoteFiles::new(store),
+            files: RemoteSegmentStore::new(store),
             metadata,
             seen,
             saved,
@@ -112,8 +117,8 @@ impl StoreCheckpoint {
     /// Returns the result of `read`, which finds the newest file of a folder with its number, and notes that number.
     ///
     /// # Errors
-    /// Those of `read`; [`StoreError::Behind`] if the store has less than this broker has seen.
-    pub async fn checked<T, E: From<StoreError>>(
+    /// Those of `read`; [`RemoteStorageError::Behind`] if the store has less than this broker has seen.
+    pub async fn checked<T, E: From<RemoteStorageError>>(
         &self,
         topic_id: Uuid,
         folder: &str,
@@ -134,13 +139,13 @@ impl StoreCheckpoint {
     /// Checks that the store has the latest change that this broker has seen of an existing topic.
     ///
     /// # Errors
-    /// [`StoreError`]: [`StoreError::Behind`] if it lacks that change.
-    pub fn confirm(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+    /// [`RemoteStorageError`]: [`RemoteStorageError::Behind`] if it lacks that change.
+    pub fn confirm(&self) -> BoxFuture<'_, Result<(), RemoteStorageError>> {
         self.confirm_besides(None)
     }
 
-    /// Like [`StoreCheckpoint::confirm`], without a request for a folder that was just compared.
-    fn confirm_besides<'a>(&'a self, compared: Option<&'a str>) -> BoxFuture<'a, Result<(), StoreError>> {
+    /// Like [`ObjectStoreCheckpoint::confirm`], without a request for a folder that was just compared.
+    fn confirm_besides<'a>(&'a self, compared: Option<&'a str>) -> BoxFuture<'a, Result<(), RemoteStorageError>> {
         Box::pin(async move {
             let latest = self.metadata.read(|image| {
                 let seen = self.seen.lock();
@@ -156,12 +161,12 @@ impl StoreCheckpoint {
         })
     }
 
-    fn compare(&self, folder: &str, known: u64, found: Option<u64>) -> Result<(), StoreError> {
+    fn compare(&self, folder: &str, known: u64, found: Option<u64>) -> Result<(), RemoteStorageError> {
         if found >= Some(known) {
             return Ok(());
         }
         self.is_confirmed.store(false, Ordering::Relaxed);
-        Err(StoreError::Behind(format!(
+        Err(RemoteStorageError::Behind(format!(
             "{} is missing data that this broker has seen there, because {folder} lacks its file number {known}: mount the \
              store's volume, or correct object.store.url. If the rest is permanently lost, stop the broker and remove {}",
             self.files.url(),
@@ -181,9 +186,10 @@ impl StoreCheckpoint {
             (seen.changes, seen.folders.clone().into_iter().collect::<Vec<_>>())
         });
         folders.sort_unstable_by_key(|(_, known)| known.change);
-        let line = |(folder, known): &(String, NewestFile)| format!("{} {} {folder}\n", known.topic_id, known.number);
+        let line =
+            |(folder, known): &(String, NewestStoreFile)| format!("{} {} {folder}\n", known.topic_id, known.number);
         let text: String = folders.iter().map(line).collect();
-        match replace_file(self.fs.as_ref(), &self.path, text.as_bytes(), Durability::Synced) {
+        match replace_file(self.fs.as_ref(), &self.path, text.as_bytes(), FsyncMode::Synced) {
             Ok(()) => *saved = changes,
             Err(error) => tracing::warn!(path = %self.path.display(), %error, "could not write a checkpoint"),
         }

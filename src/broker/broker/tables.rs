@@ -1,7 +1,7 @@
 //! The boundary between a broker and the service that writes its topics as Iceberg tables.
 //!
 //! The service needs Arrow, Parquet and a client, which the broker does not. So the code that starts a broker passes a
-//! [`TableProvider`], and the service sees the broker only through a [`BrokerHandle`].
+//! [`TableServiceFactory`], and the service sees the broker only through a [`BrokerHandle`].
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -14,17 +14,17 @@ use strandline_common::principal::Principal;
 use strandline_config::ConfigValues;
 use strandline_connection::Connector;
 use strandline_metadata::MetadataImage;
-use strandline_metrics::samples::Samples;
+use strandline_metrics::samples::MetricSamples;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::acl::Operation;
 use strandline_replica::Partition;
 use strandline_store::Store;
 
 use crate::access::AccessControl;
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
-use crate::{Node, StoreCheckpoint};
+use crate::{Node, ObjectStoreCheckpoint};
 
 /// The service that writes tables, as a broker uses it.
 pub trait TableService: Any + Debug + Send + Sync {
@@ -38,19 +38,19 @@ pub trait TableService: Any + Debug + Send + Sync {
     fn lag_ms(&self, topic: Uuid) -> Option<i64>;
 
     /// Adds the lags of the tables.
-    fn add_metrics(&self, samples: &mut Samples);
+    fn add_metrics(&self, samples: &mut MetricSamples);
 }
 
 /// Creates the [`TableService`] of a broker. The error of each function is a sentence with the config key.
 #[derive(Debug, Clone, Copy)]
-pub struct TableProvider {
+pub struct TableServiceFactory {
     /// Checks the configs of catalogs, at the start and before they change.
     pub check: fn(&ConfigValues) -> Result<(), String>,
     /// Creates the service, before the log cleaner and retention run for the first time.
-    pub create: fn(BrokerHandle, Option<Store>) -> Result<SharedService, String>,
+    pub create: fn(BrokerHandle, Option<Store>) -> Result<SharedTableService, String>,
 }
 
-type SharedService = Arc<dyn TableService>;
+type SharedTableService = Arc<dyn TableService>;
 
 /// What a [`TableService`] may use of its broker.
 #[derive(Debug)]
@@ -90,14 +90,14 @@ impl BrokerHandle {
     }
 
     /// Returns what this broker has seen in the object store, if there is one.
-    pub fn store_checkpoint(&self) -> Option<&StoreCheckpoint> {
+    pub fn store_checkpoint(&self) -> Option<&ObjectStoreCheckpoint> {
         self.partitions.store_checkpoint.as_deref()
     }
 
     /// Returns whether the ACLs allow a client an operation on a topic.
     pub fn allows(&self, client: (&Principal, IpAddr), operation: Operation, topic: &str) -> bool {
         let authorizer = self.access.authorizer.as_ref();
-        authorizer.is_none_or(|authorizer| authorizer.allows(client, operation, Resource::topic(topic)))
+        authorizer.is_none_or(|authorizer| authorizer.allows(client, operation, AuthorizerResource::topic(topic)))
     }
 
     /// Returns what opens connections to the other brokers.

@@ -15,17 +15,18 @@ use strandline_security::nodes;
 
 use crate::access::authorizer;
 use crate::start::only_data_dir;
-use crate::{BrokerOptions, OpenError, remote_store, tiered};
+use crate::{BrokerOptions, BrokerStartError, remote_store, tiered};
 
 /// The checks open only the metadata log.
 const MAX_OPEN_FILES: usize = 16;
 
 /// Validates the settings, and then claims the data directory at `url`. Blocks until it is writable, or `cancel` begins.
-pub(super) fn claim(url: &str, options: &BrokerOptions, cancel: Shutdown) -> Result<Arc<Bucket>, OpenError> {
-    check_properties(options).map_err(OpenError::Unsupported)?;
+pub(super) fn claim(url: &str, options: &BrokerOptions, cancel: Shutdown) -> Result<Arc<Bucket>, BrokerStartError> {
+    check_properties(options).map_err(BrokerStartError::Unsupported)?;
     let opening =
         BucketOptions::of(url, &options.properties, options.file_system.clone(), options.socket_clock.clone());
-    let opening = BucketOptions { cancel, ..opening.map_err(|error| OpenError::Unsupported(error.to_string()))? };
+    let opening =
+        BucketOptions { cancel, ..opening.map_err(|error| BrokerStartError::Unsupported(error.to_string()))? };
     if let Some(preview) = Bucket::preview_takeover(opening.clone())? {
         check_stored_state(options, &preview)?;
     }
@@ -47,7 +48,7 @@ fn check_properties(options: &BrokerOptions) -> Result<(), String> {
 }
 
 /// Checks the settings that must match the stored cluster. Writes to `preview` never leave this machine.
-fn check_stored_state(options: &BrokerOptions, preview: &Arc<Bucket>) -> Result<(), OpenError> {
+fn check_stored_state(options: &BrokerOptions, preview: &Arc<Bucket>) -> Result<(), BrokerStartError> {
     let properties = &options.properties;
     let node_id = rules::node_id(properties);
     let dir = LogDir::open(FileCache::new(preview.clone(), MAX_OPEN_FILES), preview.root(), "preview")?;
@@ -55,11 +56,11 @@ fn check_stored_state(options: &BrokerOptions, preview: &Arc<Bucket>) -> Result<
     let node = QuorumNode { id: node_id, directory_id: meta.directory_id, ..QuorumNode::default() };
     let image = replay_metadata(&dir, &node, options.clock.now())?;
     let (values, _) = plan::broker_values(&image, properties, node_id);
-    remote_store::open(properties, &values).map_err(OpenError::Unsupported)?;
+    remote_store::open(properties, &values).map_err(BrokerStartError::Unsupported)?;
     if !properties.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE) {
-        tiered::check_topics(&image, preview.as_ref(), preview.root()).map_err(OpenError::Unsupported)?;
+        tiered::check_topics(&image, preview.as_ref(), preview.root()).map_err(BrokerStartError::Unsupported)?;
     }
     let check_certificates = |values: &ConfigValues| nodes::check(&nodes::between(values)?.1);
     let checked = check_certificates(properties).or_else(|_| check_certificates(&values));
-    checked.map_err(|error| OpenError::Unsupported(error.0))
+    checked.map_err(|error| BrokerStartError::Unsupported(error.0))
 }

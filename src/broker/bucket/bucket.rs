@@ -20,22 +20,22 @@ use strandline_common::os::host_name;
 use strandline_common::shutdown::Shutdown;
 use strandline_config::{ConfigValues, bucket};
 use strandline_log::fs::{PreUploadHook, RealFs, RemoteFs};
-use strandline_log::{ReadOnlyDir, StorageError};
-use strandline_store::{Options, StoreError};
+use strandline_log::{ReadOnlyDataDir, StorageError};
+use strandline_store::{ObjectStoreOptions, OpenStoreError};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Notify, watch};
 
 use crate::cache::CacheDirectory;
-use crate::clients::StoreClients;
+use crate::clients::ObjectStoreClients;
 use crate::error::{BucketError, BucketErrorKind};
 use crate::files::FileTree;
-use crate::format::{self, EpochOwner};
-use crate::names::ChunkName;
+use crate::format::{self, WriterEpochOwner};
+use crate::names::ChunkObjectName;
 use crate::options::BucketOptions;
-use crate::plan::{ChangeSet, LIMITS};
-use crate::protocol::{self, EpochClaim, ReadAttempt};
-use crate::requests::{RetryPolicy, StoreRequester};
-use crate::scheduler::RoundScheduler;
+use crate::plan::{DataDirChangeSet, LIMITS};
+use crate::protocol::{self, JournalReadOutcome, WriterEpochClaim};
+use crate::requests::{RetryPolicy, RetryingStoreClient};
+use crate::scheduler::UploadScheduler;
 use crate::table::FileTable;
 use crate::writer::JournalWriter;
 
@@ -65,15 +65,15 @@ pub(crate) struct BucketState {
     pub(crate) runtime: Handle,
     pub(crate) tasks: Shutdown,
     cancel: Shutdown,
-    clients: Arc<StoreClients>,
+    clients: Arc<ObjectStoreClients>,
     /// Whether the data directory was claimed, so that `table` is its newest state.
     pub(crate) is_writer: AtomicBool,
     /// The chunks that the journal referred to when a chunk was last found missing.
-    pub(crate) live_chunks: tokio::sync::Mutex<Option<BTreeSet<ChunkName>>>,
+    pub(crate) live_chunks: tokio::sync::Mutex<Option<BTreeSet<ChunkObjectName>>>,
     /// The requests of rounds and of the checks of the claim,
-    pub(crate) lasting: StoreRequester,
+    pub(crate) lasting: RetryingStoreClient,
     /// and all others.
-    pub(crate) brief: StoreRequester,
+    pub(crate) brief: RetryingStoreClient,
     pub(crate) cache: Arc<CacheDirectory>,
     pub(crate) cache_bytes: u64,
     pub(crate) table: Arc<Mutex<FileTable>>,
@@ -84,12 +84,12 @@ pub(crate) struct BucketState {
     /// Locked while a round runs, because the bytes that it has noted must not change.
     pub(crate) round: Arc<tokio::sync::Mutex<()>>,
     pub(crate) before_round: OnceLock<PreUploadHook>,
-    pub(crate) progress: watch::Sender<RoundProgress>,
+    pub(crate) progress: watch::Sender<UploadRoundProgress>,
 }
 
 /// How far the rounds are.
 #[derive(Debug, Default)]
-pub(crate) struct RoundProgress {
+pub(crate) struct UploadRoundProgress {
     /// The number of the last confirmed round.
     pub(crate) confirmed: u64,
     /// Set when there will be no more rounds; without an error if the last one has closed the data dir.
@@ -102,7 +102,7 @@ impl Bucket {
     /// # Errors
     /// [`BucketError`]. Nothing has changed but the claim.
     pub fn open(options: BucketOptions) -> Result<Arc<Bucket>, BucketError> {
-        let pace = RoundScheduler::new(options.interval);
+        let pace = UploadScheduler::new(options.interval);
         let bucket = Bucket::new(options)?;
         bucket.shared.run_step(bucket.shared.clone().start(pace))?;
         Ok(bucket)
@@ -116,9 +116,9 @@ impl Bucket {
     pub fn read(options: BucketOptions) -> Result<Option<ReadOnlyBucket>, BucketError> {
         let bucket = Bucket::new(options)?;
         let (table, note) = match bucket.shared.run_step(bucket.shared.clone().read_state(READER_WAITS.0))? {
-            ReadAttempt::Absent => return Ok(None),
-            ReadAttempt::Certain(table) => (table, None),
-            ReadAttempt::Uncertain(table, EpochOwner { host, time }) => {
+            JournalReadOutcome::Absent => return Ok(None),
+            JournalReadOutcome::Certain(table) => (table, None),
+            JournalReadOutcome::Uncertain(table, WriterEpochOwner { host, time }) => {
                 let note = format!(
                     "a broker on host {host} started a takeover at {time} and has not finished: it may drop the \
                      newest records, if they were not acknowledged"
@@ -141,10 +141,12 @@ impl Bucket {
         let reading = bucket.shared.run_step(async move {
             match protocol::may_have_writer(&shared.brief).await? {
                 true => shared.read_state(PREVIEW_WAIT).await,
-                false => Ok(ReadAttempt::Absent),
+                false => Ok(JournalReadOutcome::Absent),
             }
         })?;
-        let (ReadAttempt::Certain(table) | ReadAttempt::Uncertain(table, _)) = reading else { return Ok(None) };
+        let (JournalReadOutcome::Certain(table) | JournalReadOutcome::Uncertain(table, _)) = reading else {
+            return Ok(None);
+        };
         bucket.shared.adopt(table);
         Ok(Some(bucket))
     }
@@ -158,7 +160,7 @@ impl Bucket {
     ///
     /// # Errors
     /// The options contain no usable credentials.
-    pub fn offer_credentials(&self, options: Options) -> Result<(), StoreError> {
+    pub fn offer_credentials(&self, options: ObjectStoreOptions) -> Result<(), OpenStoreError> {
         self.shared.clients.offer(options)
     }
 
@@ -175,10 +177,10 @@ impl Bucket {
             }
         };
         let wake = Arc::new(Notify::new());
-        let clients = Arc::new(StoreClients::new(store));
+        let clients = Arc::new(ObjectStoreClients::new(store));
         let shared = BucketState {
-            lasting: StoreRequester::new(clients.clone(), clock.clone(), RetryPolicy::Until(timeout)),
-            brief: StoreRequester::new(clients.clone(), clock.clone(), RetryPolicy::Startup(timeout)),
+            lasting: RetryingStoreClient::new(clients.clone(), clock.clone(), RetryPolicy::Until(timeout)),
+            brief: RetryingStoreClient::new(clients.clone(), clock.clone(), RetryPolicy::Startup(timeout)),
             is_writer: AtomicBool::new(false),
             live_chunks: tokio::sync::Mutex::default(),
             clients,
@@ -333,7 +335,7 @@ impl BucketState {
     }
 
     /// Waits until a condition holds after a round.
-    async fn until(&self, holds: impl Fn(&RoundProgress) -> bool) -> io::Result<()> {
+    async fn until(&self, holds: impl Fn(&UploadRoundProgress) -> bool) -> io::Result<()> {
         let mut progress = self.progress.subscribe();
         let waiting = progress.wait_for(|progress| holds(progress) || progress.ended.is_some());
         if waiting.await.is_ok_and(|progress| holds(&progress)) { Ok(()) } else { Ok(self.check_open()?) }
@@ -390,13 +392,13 @@ impl BucketState {
     }
 
     /// Claims an epoch, loads the state, stores it as the first checkpoint, and starts the rounds.
-    async fn start(self: Arc<Self>, pace: RoundScheduler) -> Result<(), BucketErrorKind> {
+    async fn start(self: Arc<Self>, pace: UploadScheduler) -> Result<(), BucketErrorKind> {
         let bytes = format::encode_claim(&Uuid::random().to_string(), &host_name(), self.clock.now());
-        let claim = EpochClaim::take(&self.brief, bytes).await?;
+        let claim = WriterEpochClaim::take(&self.brief, bytes).await?;
         self.is_writer.store(true, Ordering::Relaxed);
         if let Some(loaded) = claim.load(&self.brief).await? {
             if !loaded.is_closed
-                && let Some(EpochOwner { host, time }) = protocol::read_claim(&self.brief, loaded.epoch).await?
+                && let Some(WriterEpochOwner { host, time }) = protocol::read_claim(&self.brief, loaded.epoch).await?
             {
                 let url = &self.url;
                 tracing::warn!(
@@ -406,21 +408,21 @@ impl BucketState {
             self.adopt(loaded.table);
         }
         let mut writer = JournalWriter::new(claim.clone(), self.table.clone(), LIMITS);
-        writer.round(&self.brief, ChangeSet::default(), &|_, _| Ok(Bytes::new())).await?;
+        writer.round(&self.brief, DataDirChangeSet::default(), &|_, _| Ok(Bytes::new())).await?;
         let chunks = self.table.lock().chunks();
         self.tasks.spawn(self.clone().run(claim, writer, chunks, pace));
         Ok(())
     }
 
     /// Reads the state. Repeats that while a checkpoint is being replaced, or a start has not written its first one.
-    pub(crate) async fn read_state(self: Arc<Self>, wait: Duration) -> Result<ReadAttempt, BucketErrorKind> {
+    pub(crate) async fn read_state(self: Arc<Self>, wait: Duration) -> Result<JournalReadOutcome, BucketErrorKind> {
         let mut deadline = None;
         loop {
             let reading = protocol::read(&self.brief).await;
             // The wait starts after the first attempt, which may be slow.
             let deadline = *deadline.get_or_insert(self.clock.monotonic() + wait);
             match reading {
-                Ok(ReadAttempt::Uncertain(..)) | Err(BucketErrorKind::Damaged(_))
+                Ok(JournalReadOutcome::Uncertain(..)) | Err(BucketErrorKind::Damaged(_))
                     if self.clock.monotonic() < deadline => {}
                 reading => return reading,
             }
@@ -431,7 +433,7 @@ impl BucketState {
 
 impl std::fmt::Debug for BucketState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared").field("url", &self.url).finish_non_exhaustive()
+        f.debug_struct("BucketState").field("url", &self.url).finish_non_exhaustive()
     }
 }
 
@@ -439,7 +441,7 @@ impl std::fmt::Debug for BucketState {
 ///
 /// # Errors
 /// [`StorageError::Io`] if the data dir cannot be read.
-pub fn read_dir(url: &str, keys: Options) -> Result<Option<ReadOnlyDir>, StorageError> {
+pub fn read_dir(url: &str, keys: ObjectStoreOptions) -> Result<Option<ReadOnlyDataDir>, StorageError> {
     if !bucket::is_url(url) {
         return Ok(None);
     }
@@ -457,5 +459,5 @@ pub fn read_dir(url: &str, keys: Options) -> Result<Option<ReadOnlyDir>, Storage
     options.timeout = Duration::ZERO;
     let read = Bucket::read(options).map_err(|error| StorageError::io("reading", Path::new(url))(error.into()))?;
     let Some((bucket, note)) = read else { return Ok(None) };
-    Ok(Some(ReadOnlyDir::open(bucket, Path::new(url))?.with_note(note)))
+    Ok(Some(ReadOnlyDataDir::open(bucket, Path::new(url))?.with_note(note)))
 }

@@ -22,7 +22,7 @@ use strandline_common::supervisor::Supervisor;
 use strandline_log::dir::LOCK;
 use strandline_log::fs::{FileLock, FileSystem, SharedFs};
 
-use crate::copy::LocalCopy;
+use crate::copy::LocalFileCopy;
 use crate::table::{FileId, StoredFile};
 
 const PREFIX: &str = "strandline-bucket-";
@@ -116,7 +116,7 @@ fn remove_in_background(fs: SharedFs, folders: Vec<PathBuf>) -> Option<JoinHandl
 
 /// A file. Its numbers change only under the lock of [`FileTree`](crate::files::FileTree).
 #[derive(Debug)]
-pub(crate) struct Inode {
+pub(crate) struct CachedInode {
     pub(crate) id: AtomicU64,
     pub(crate) len: AtomicU64,
     /// How many of its bytes are in the last confirmed round.
@@ -134,13 +134,13 @@ pub(crate) struct Inode {
     /// How many handles and maps there are.
     pub(crate) users: AtomicUsize,
     /// Locked while the copy is loaded, written or dropped.
-    pub(crate) copy: DiskMutex<Option<LocalCopy>>,
+    pub(crate) copy: DiskMutex<Option<LocalFileCopy>>,
 }
 
-impl Inode {
+impl CachedInode {
     /// Returns a new, empty file without a name.
-    pub(crate) fn empty(id: FileId, modified: Timestamp) -> Arc<Inode> {
-        Arc::new(Inode {
+    pub(crate) fn empty(id: FileId, modified: Timestamp) -> Arc<CachedInode> {
+        Arc::new(CachedInode {
             id: id.into(),
             len: 0.into(),
             stored_len: 0.into(),
@@ -156,8 +156,8 @@ impl Inode {
     }
 
     /// Returns a file that is only in the store.
-    pub(crate) fn stored(id: FileId, file: &StoredFile) -> Arc<Inode> {
-        let inode = Inode::empty(id, file.modified);
+    pub(crate) fn stored(id: FileId, file: &StoredFile) -> Arc<CachedInode> {
+        let inode = CachedInode::empty(id, file.modified);
         inode.len.store(file.len, Relaxed);
         inode.stored_len.store(file.len, Relaxed);
         inode.has_stored_name.store(true, Relaxed);
@@ -194,9 +194,9 @@ impl Inode {
 
 #[cfg(test)]
 mod tests {
-    use strandline_log::fs::faulty::{DiskFault, DiskFaults, FaultKind};
+    use strandline_log::fs::faulty::{DiskFault, DiskFaultKind, DiskFaults};
     use strandline_log::fs::memory::MemoryFs;
-    use strandline_log::fs::watched::WatchedFs;
+    use strandline_log::fs::watched::ErrorReportingFs;
 
     use super::*;
 
@@ -222,9 +222,9 @@ mod tests {
     fn a_start_leaves_that_removal_to_another_thread() {
         let (faults, (sender, removals)) = (DiskFaults::default(), std::sync::mpsc::channel());
         let note_thread = move |_: &Path, _: &io::Error| sender.send(std::thread::current().id()).unwrap();
-        let fs = WatchedFs::of(faults.of(Arc::new(MemoryFs::new())), note_thread);
+        let fs = ErrorReportingFs::of(faults.of(Arc::new(MemoryFs::new())), note_thread);
         let names = abandoned(&fs).file_name().map(|name| name.to_string_lossy().into_owned());
-        faults.set(vec![DiskFault { breakage: FaultKind::Writes, names, times: None }]);
+        faults.set(vec![DiskFault { breakage: DiskFaultKind::Writes, names, times: None }]);
         CacheDirectory::create(fs, Path::new(PARENT)).unwrap().remove();
         assert_ne!(removals.try_recv().unwrap(), std::thread::current().id());
     }

@@ -7,21 +7,21 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use strandline_store::{Options, Store, StoreError};
+use strandline_store::{ObjectStoreOptions, OpenStoreError, Store};
 
 const MAX_CLIENTS: usize = 4;
 
 /// The clients; see the module.
 #[derive(Debug)]
-pub(crate) struct StoreClients {
+pub(crate) struct ObjectStoreClients {
     /// Never empty. The first is in use.
     queue: Mutex<VecDeque<Arc<Store>>>,
-    last_offer: Mutex<Option<Options>>,
+    last_offer: Mutex<Option<ObjectStoreOptions>>,
 }
 
-impl StoreClients {
-    pub(crate) fn new(store: Store) -> StoreClients {
-        StoreClients { queue: Mutex::new([Arc::new(store)].into()), last_offer: Mutex::default() }
+impl ObjectStoreClients {
+    pub(crate) fn new(store: Store) -> ObjectStoreClients {
+        ObjectStoreClients { queue: Mutex::new([Arc::new(store)].into()), last_offer: Mutex::default() }
     }
 
     pub(crate) fn current(&self) -> Arc<Store> {
@@ -29,7 +29,7 @@ impl StoreClients {
     }
 
     /// Makes the credentials in `options` the next ones to try.
-    pub(crate) fn offer(&self, options: Options) -> Result<(), StoreError> {
+    pub(crate) fn offer(&self, options: ObjectStoreOptions) -> Result<(), OpenStoreError> {
         let mut last_offer = self.last_offer.lock();
         if last_offer.as_ref() != Some(&options) {
             let store = self.current().with_credentials(&options)?;
@@ -56,13 +56,14 @@ mod tests {
 
     #[test]
     fn concurrent_offers_beyond_the_limit_keep_the_client_in_use() {
-        let store = Store::open("memory://bucket/data", &Options::default()).unwrap();
-        let clients = &StoreClients::new(store);
+        let store = Store::open("memory://bucket/data", &ObjectStoreOptions::default()).unwrap();
+        let clients = &ObjectStoreClients::new(store);
         let in_use = clients.current();
         std::thread::scope(|scope| {
             for number in 0..2 * MAX_CLIENTS {
                 scope.spawn(move || {
-                    let options = Options::from_iter([("access_key_id".to_owned(), format!("key-{number}"))]);
+                    let options =
+                        ObjectStoreOptions::from_iter([("access_key_id".to_owned(), format!("key-{number}"))]);
                     clients.offer(options).unwrap();
                 });
             }

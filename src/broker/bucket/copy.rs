@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use strandline_log::fs::{File, MapUsage, MappedFile, OpenMode};
+use strandline_log::fs::{File, MappedFile, OpenMode, WeakMmapRef};
 
 use crate::cache::CacheDirectory;
 
@@ -20,9 +20,9 @@ const COPY_BUFFER_BYTES: u64 = 1 << 20;
 
 /// A copy. Dropping it removes it from the disk; slices of its map stay valid.
 #[derive(Debug)]
-pub(crate) struct LocalCopy {
+pub(crate) struct LocalFileCopy {
     path: PathBuf,
-    /// The position in the original file of the first byte of [`LocalCopy::file`] and [`LocalCopy::map`].
+    /// The position in the original file of the first byte of [`LocalFileCopy::file`] and [`LocalFileCopy::map`].
     pub(crate) start: u64,
     len: u64,
     /// They are closed while the file has no users.
@@ -31,11 +31,11 @@ pub(crate) struct LocalCopy {
     cache: Arc<CacheDirectory>,
 }
 
-impl LocalCopy {
-    pub(crate) fn create(cache: &Arc<CacheDirectory>, start: u64) -> io::Result<LocalCopy> {
+impl LocalFileCopy {
+    pub(crate) fn create(cache: &Arc<CacheDirectory>, start: u64) -> io::Result<LocalFileCopy> {
         let path = cache.dir.join(cache.copies.fetch_add(1, Relaxed).to_string());
         let file = cache.fs.open(&path, OpenMode::Fresh)?;
-        Ok(LocalCopy { path, start, len: 0, file: Some(file), map: None, cache: cache.clone() })
+        Ok(LocalFileCopy { path, start, len: 0, file: Some(file), map: None, cache: cache.clone() })
     }
 
     /// Returns the local file, open for reading and writing.
@@ -66,7 +66,7 @@ impl LocalCopy {
         Ok(self.map.insert(map))
     }
 
-    pub(crate) fn weak_ref(&self) -> Option<MapUsage> {
+    pub(crate) fn weak_ref(&self) -> Option<WeakMmapRef> {
         self.map.as_ref()?.weak_ref()
     }
 
@@ -84,7 +84,7 @@ impl LocalCopy {
     }
 
     /// Copies the bytes that both have in common from another copy of the same file.
-    pub(crate) fn fill_from(&mut self, other: &mut LocalCopy) -> io::Result<()> {
+    pub(crate) fn fill_from(&mut self, other: &mut LocalFileCopy) -> io::Result<()> {
         let source = other.file()?.clone();
         let target = self.file()?.clone();
         let end = other.start + other.len;
@@ -100,7 +100,7 @@ impl LocalCopy {
     }
 }
 
-impl Drop for LocalCopy {
+impl Drop for LocalFileCopy {
     fn drop(&mut self) {
         self.set_end(self.start);
         self.close();

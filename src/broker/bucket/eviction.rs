@@ -11,8 +11,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::bucket::BucketState;
-use crate::cache::Inode;
-use crate::copy::LocalCopy;
+use crate::cache::CachedInode;
+use crate::copy::LocalFileCopy;
 use crate::files::FileTreeNode;
 use crate::plan::LIMITS;
 
@@ -68,7 +68,7 @@ impl BucketState {
         }
     }
 
-    fn load_in_advance(self: &Arc<Self>, inode: &Inode, name: &str) {
+    fn load_in_advance(self: &Arc<Self>, inode: &CachedInode, name: &str) {
         let mut slot = inode.copy.lock();
         // The reader may have been faster, and its copy may have been dropped since.
         if inode.is_cached.load(Relaxed) {
@@ -122,7 +122,7 @@ impl BucketState {
     }
 
     /// Drops the bytes of a copy that the store also has.
-    pub(crate) fn evict_file(&self, inode: &Inode) -> io::Result<()> {
+    pub(crate) fn evict_file(&self, inode: &CachedInode) -> io::Result<()> {
         // A write holds this lock until it has changed the length.
         let Some(mut slot) = inode.copy.try_lock() else { return Ok(()) };
         let Some(copy) = slot.as_mut().filter(|_| inode.has_stored_name.load(Relaxed)) else { return Ok(()) };
@@ -135,7 +135,7 @@ impl BucketState {
         // Under continuous appends a file is never completely stored, so its end moves to a new copy.
         let chunked = self.table.lock().files.get(&inode.id()).map_or(0, |file| file.chunked);
         if chunked > copy.start {
-            let mut shorter = LocalCopy::create(&self.cache, chunked)?;
+            let mut shorter = LocalFileCopy::create(&self.cache, chunked)?;
             shorter.fill_from(copy)?;
             shorter.close();
             *slot = Some(shorter);

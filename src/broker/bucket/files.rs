@@ -15,16 +15,16 @@ use strandline_log::checkpoint::RECOVERY_POINT;
 use strandline_log::dir::LOCK;
 use tokio::sync::Notify;
 
-use crate::cache::Inode;
-use crate::plan::{ChangeSet, ChangedFile};
-use crate::scheduler::PendingChanges;
+use crate::cache::CachedInode;
+use crate::plan::{ChangedFile, DataDirChangeSet};
+use crate::scheduler::PendingUploadChanges;
 use crate::table::{FileId, FileTable, FileTableEntry};
 
 /// What a name stands for.
 #[derive(Debug, Clone)]
 pub(crate) enum FileTreeNode {
     Folder,
-    File(Arc<Inode>),
+    File(Arc<CachedInode>),
 }
 
 /// Returns whether a file with this name belongs in the store. The others describe only this machine, or are unfinished.
@@ -42,9 +42,9 @@ pub(crate) fn is_stored(name: &str) -> bool {
 pub(crate) struct FileTree {
     pub(crate) names: BTreeMap<String, FileTreeNode>,
     changed_names: BTreeSet<String>,
-    grown: BTreeMap<FileId, Arc<Inode>>,
+    grown: BTreeMap<FileId, Arc<CachedInode>>,
     last_id: FileId,
-    pub(crate) pending: PendingChanges,
+    pub(crate) pending: PendingUploadChanges,
     /// How many rounds have begun.
     pub(crate) rounds: u64,
     /// The bytes of the round that runs.
@@ -60,14 +60,16 @@ impl FileTree {
     pub(crate) fn of(table: &FileTable, wake: Arc<Notify>) -> FileTree {
         let node = |entry: &FileTableEntry| match entry {
             FileTableEntry::Folder => Some(FileTreeNode::Folder),
-            FileTableEntry::File(id) => table.files.get(id).map(|file| FileTreeNode::File(Inode::stored(*id, file))),
+            FileTableEntry::File(id) => {
+                table.files.get(id).map(|file| FileTreeNode::File(CachedInode::stored(*id, file)))
+            }
         };
         FileTree {
             names: table.names.iter().filter_map(|(name, entry)| Some((name.clone(), node(entry)?))).collect(),
             changed_names: BTreeSet::new(),
             grown: BTreeMap::new(),
             last_id: table.files.keys().max().copied().unwrap_or(0),
-            pending: PendingChanges::default(),
+            pending: PendingUploadChanges::default(),
             rounds: 0,
             bytes_in_round: 0,
             is_closing: false,
@@ -144,7 +146,7 @@ impl FileTree {
     }
 
     /// Records that a file was written, and has `len` bytes.
-    pub(crate) fn written(&mut self, inode: &Arc<Inode>, len: u64, modified: Timestamp, now: Duration) {
+    pub(crate) fn written(&mut self, inode: &Arc<CachedInode>, len: u64, modified: Timestamp, now: Duration) {
         let before = inode.len.swap(len, Relaxed);
         inode.modified.store(modified, Relaxed);
         if inode.has_stored_name.load(Relaxed) {
@@ -154,7 +156,7 @@ impl FileTree {
     }
 
     /// Records that bytes of a file were replaced or cut off. The store gets it as a new file.
-    pub(crate) fn rewritten(&mut self, inode: &Arc<Inode>, now: Duration) {
+    pub(crate) fn rewritten(&mut self, inode: &Arc<CachedInode>, now: Duration) {
         self.grown.remove(&inode.id());
         inode.id.store(self.next_id(), Relaxed);
         inode.stored_len.store(0, Relaxed);
@@ -190,7 +192,7 @@ impl FileTree {
     }
 
     /// Begins a round. Returns what has changed, and the files in it.
-    pub(crate) fn note(&mut self) -> (ChangeSet, BTreeMap<FileId, Arc<Inode>>) {
+    pub(crate) fn note(&mut self) -> (DataDirChangeSet, BTreeMap<FileId, Arc<CachedInode>>) {
         let mut inodes = std::mem::take(&mut self.grown);
         inodes.retain(|_, inode| inode.has_stored_name.load(Relaxed));
         let mut names = Vec::with_capacity(self.changed_names.len());
@@ -205,9 +207,10 @@ impl FileTree {
             };
             names.push((name, entry));
         }
-        let noted = |inode: &Arc<Inode>| ChangedFile { id: inode.id(), len: inode.len(), modified: inode.modified() };
+        let noted =
+            |inode: &Arc<CachedInode>| ChangedFile { id: inode.id(), len: inode.len(), modified: inode.modified() };
         self.bytes_in_round = std::mem::take(&mut self.pending).bytes;
         self.rounds += 1;
-        (ChangeSet { names, files: inodes.values().map(noted).collect(), is_last: self.is_closing }, inodes)
+        (DataDirChangeSet { names, files: inodes.values().map(noted).collect(), is_last: self.is_closing }, inodes)
     }
 }

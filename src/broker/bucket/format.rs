@@ -22,15 +22,15 @@ use strandline_common::datetime;
 use strandline_common::ids::Timestamp;
 
 use crate::error::BucketErrorKind;
-use crate::names::{ChunkName, JournalName, ObjectName};
-use crate::table::{Chunk, FileTableChange, FileTableEntry};
+use crate::names::{ChunkObjectName, JournalObjectName, ObjectName};
+use crate::table::{FileTableChange, FileTableEntry, StoredFileChunk};
 
 const MAGIC: &[u8] = b"SLBJ";
 const VERSION: u16 = 1;
 
 /// Who has claimed an epoch, as text for messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct EpochOwner {
+pub(crate) struct WriterEpochOwner {
     pub(crate) host: String,
     pub(crate) time: String,
 }
@@ -41,11 +41,11 @@ pub(crate) fn encode_claim(id: &str, host: &str, time: Timestamp) -> Bytes {
 }
 
 /// Reads a claim. Any bytes claim their epoch.
-pub(crate) fn decode_claim(bytes: &[u8]) -> EpochOwner {
+pub(crate) fn decode_claim(bytes: &[u8]) -> WriterEpochOwner {
     let claim: Value = serde_json::from_slice(bytes).unwrap_or_default();
     let host = claim["host"].as_str().unwrap_or("(unknown)").to_owned();
     let time = claim["time"].as_i64().map_or_else(|| "an unknown time".to_owned(), datetime::show);
-    EpochOwner { host, time }
+    WriterEpochOwner { host, time }
 }
 
 /// The content of a journal object.
@@ -56,7 +56,7 @@ pub(crate) struct JournalPayload {
 }
 
 /// Returns the bytes of a journal object.
-pub(crate) fn encode(name: JournalName, is_closed: bool, changes: &[FileTableChange]) -> Bytes {
+pub(crate) fn encode(name: JournalObjectName, is_closed: bool, changes: &[FileTableChange]) -> Bytes {
     let mut out = MAGIC.to_vec();
     out.put_u16(VERSION);
     out.put_u64(name.epoch);
@@ -110,7 +110,7 @@ fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Reads a journal object.
-pub(crate) fn decode(name: JournalName, mut bytes: Bytes) -> Result<JournalPayload, BucketErrorKind> {
+pub(crate) fn decode(name: JournalObjectName, mut bytes: Bytes) -> Result<JournalPayload, BucketErrorKind> {
     let object = ObjectName::Journal(name);
     let Some((body, crc)) = bytes.split_last_chunk().filter(|(body, _)| body.starts_with(MAGIC)) else {
         return Err(BucketErrorKind::Damaged(format!("{object} is not a journal object")));
@@ -123,22 +123,22 @@ pub(crate) fn decode(name: JournalName, mut bytes: Bytes) -> Result<JournalPaylo
     match bytes.try_get_u16() {
         Ok(version) if version > VERSION => Err(BucketErrorKind::TooNew { object: object.to_string(), version }),
         _ => get_content(name, bytes)
-            .map_err(|FormatError| BucketErrorKind::Damaged(format!("{object} has invalid content"))),
+            .map_err(|BucketFormatError| BucketErrorKind::Damaged(format!("{object} has invalid content"))),
     }
 }
 
 /// The bytes do not follow the format.
-struct FormatError;
+struct BucketFormatError;
 
-impl From<TryGetError> for FormatError {
-    fn from(_: TryGetError) -> FormatError {
-        FormatError
+impl From<TryGetError> for BucketFormatError {
+    fn from(_: TryGetError) -> BucketFormatError {
+        BucketFormatError
     }
 }
 
-fn get_content(name: JournalName, mut bytes: Bytes) -> Result<JournalPayload, FormatError> {
+fn get_content(name: JournalObjectName, mut bytes: Bytes) -> Result<JournalPayload, BucketFormatError> {
     if bytes.try_get_u64()? != name.epoch || bytes.try_get_u64()? != name.number {
-        return Err(FormatError);
+        return Err(BucketFormatError);
     }
     let is_closed = bytes.try_get_u8()? == 1;
     let mut changes = Vec::new();
@@ -148,32 +148,32 @@ fn get_content(name: JournalName, mut bytes: Bytes) -> Result<JournalPayload, Fo
     Ok(JournalPayload { is_closed, changes })
 }
 
-fn get_change(bytes: &mut Bytes) -> Result<FileTableChange, FormatError> {
+fn get_change(bytes: &mut Bytes) -> Result<FileTableChange, BucketFormatError> {
     Ok(match bytes.try_get_u8()? {
         1 => FileTableChange::Name(get_name(bytes)?, None),
         2 => FileTableChange::Name(get_name(bytes)?, Some(FileTableEntry::Folder)),
         3 => FileTableChange::Name(get_name(bytes)?, Some(FileTableEntry::File(bytes.try_get_u64()?))),
         4 => FileTableChange::Bytes(bytes.try_get_u64()?, bytes.try_get_i64()?, get_sized(bytes)?),
         5 => FileTableChange::Chunk(bytes.try_get_u64()?, bytes.try_get_i64()?, get_chunk(bytes)?),
-        _ => return Err(FormatError),
+        _ => return Err(BucketFormatError),
     })
 }
 
-fn get_chunk(bytes: &mut Bytes) -> Result<Chunk, FormatError> {
-    let name = ChunkName { epoch: bytes.try_get_u64()?, number: bytes.try_get_u64()? };
-    Ok(Chunk { name, len: bytes.try_get_u32()?, crc: bytes.try_get_u32()? })
+fn get_chunk(bytes: &mut Bytes) -> Result<StoredFileChunk, BucketFormatError> {
+    let name = ChunkObjectName { epoch: bytes.try_get_u64()?, number: bytes.try_get_u64()? };
+    Ok(StoredFileChunk { name, len: bytes.try_get_u32()?, crc: bytes.try_get_u32()? })
 }
 
-fn get_sized(bytes: &mut Bytes) -> Result<Bytes, FormatError> {
+fn get_sized(bytes: &mut Bytes) -> Result<Bytes, BucketFormatError> {
     let len = bytes.try_get_u32()? as usize;
-    if len > bytes.len() { Err(FormatError) } else { Ok(bytes.split_to(len)) }
+    if len > bytes.len() { Err(BucketFormatError) } else { Ok(bytes.split_to(len)) }
 }
 
-fn get_name(bytes: &mut Bytes) -> Result<String, FormatError> {
-    let name = String::from_utf8(get_sized(bytes)?.into()).map_err(|_| FormatError)?;
+fn get_name(bytes: &mut Bytes) -> Result<String, BucketFormatError> {
+    let name = String::from_utf8(get_sized(bytes)?.into()).map_err(|_| BucketFormatError)?;
     // A copy of the data dir must not write outside its folder.
     let is_inside = name.split(['/', '\\']).all(|part| !["", ".", ".."].contains(&part));
-    if is_inside { Ok(name) } else { Err(FormatError) }
+    if is_inside { Ok(name) } else { Err(BucketFormatError) }
 }
 
 #[cfg(test)]
@@ -182,7 +182,7 @@ mod tests {
 
     use super::*;
 
-    const NAME: JournalName = JournalName { epoch: 3, number: 7, is_checkpoint: false };
+    const NAME: JournalObjectName = JournalObjectName { epoch: 3, number: 7, is_checkpoint: false };
 
     fn change() -> impl Strategy<Value = FileTableChange> {
         let entry = prop_oneof![
@@ -190,8 +190,8 @@ mod tests {
             Just(Some(FileTableEntry::Folder)),
             any::<u64>().prop_map(|id| Some(FileTableEntry::File(id)))
         ];
-        let chunk = any::<(u64, u64, u32, u32)>().prop_map(|(epoch, number, len, crc)| Chunk {
-            name: ChunkName { epoch, number },
+        let chunk = any::<(u64, u64, u32, u32)>().prop_map(|(epoch, number, len, crc)| StoredFileChunk {
+            name: ChunkObjectName { epoch, number },
             len,
             crc,
         });
@@ -211,7 +211,7 @@ mod tests {
             prop_assert_eq!(decode(NAME, bytes.clone()), Ok(JournalPayload { is_closed, changes }));
             let at = at % bytes.len();
             prop_assert!(decode(NAME, bytes.slice(..at)).is_err());
-            let other_name = JournalName { number: 8, ..NAME };
+            let other_name = JournalObjectName { number: 8, ..NAME };
             prop_assert!(decode(other_name, bytes.clone()).is_err());
             let mut damaged = bytes.to_vec();
             damaged[at] ^= flip;

@@ -11,11 +11,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use strandline_log::fs::{
-    DirEntry, File, FileLock, FileStat, FileSystem, MapUsage, MappedFile, OpenMode, RemoteFs, VolumeSpace,
+    DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RemoteFs, VolumeSpace, WeakMmapRef,
 };
 
 use crate::bucket::{Bucket, BucketState};
-use crate::cache::Inode;
+use crate::cache::CachedInode;
 use crate::files::{FileTreeNode, is_stored};
 
 /// The largest file that is compared with the one that it replaces.
@@ -41,13 +41,13 @@ impl Bucket {
             (None, OpenMode::Read) => return Err(io::ErrorKind::NotFound.into()),
             (_, OpenMode::Create | OpenMode::Fresh) => {
                 files.check_parent(&name)?;
-                let inode = Inode::empty(files.next_id(), shared.clock.now());
+                let inode = CachedInode::empty(files.next_id(), shared.clock.now());
                 files.insert(&name, FileTreeNode::File(inode.clone()), shared.clock.monotonic());
                 inode
             }
         };
         drop(files);
-        Ok(Arc::new(BucketFile { user: FileReference::of(shared, inode, name), mode }))
+        Ok(Arc::new(BucketFile { user: BucketFileRef::of(shared, inode, name), mode }))
     }
 
     fn rename_inside(&self, from: &str, to: &str) -> io::Result<()> {
@@ -86,7 +86,7 @@ impl Bucket {
             }
             _ => None,
         };
-        let read = |inode: &Inode, name| self.shared.read(inode, name, 0..inode.len()).ok();
+        let read = |inode: &CachedInode, name| self.shared.read(inode, name, 0..inode.len()).ok();
         match (cached(one), cached(other)) {
             (Some(first), Some(second)) if first.len() == second.len() => {
                 read(&first, one).is_some_and(|bytes| Some(bytes) == read(&second, other))
@@ -237,7 +237,7 @@ impl FileLock for BucketLock {
 
 impl BucketState {
     /// Returns bytes that a file has.
-    pub(crate) fn read(self: &Arc<Self>, inode: &Inode, name: &str, range: Range<u64>) -> io::Result<Bytes> {
+    pub(crate) fn read(self: &Arc<Self>, inode: &CachedInode, name: &str, range: Range<u64>) -> io::Result<Bytes> {
         let mut bytes = vec![0; (range.end - range.start) as usize];
         if bytes.is_empty() {
             return Ok(Bytes::new());
@@ -248,7 +248,13 @@ impl BucketState {
         Ok(bytes.into())
     }
 
-    fn read_at(self: &Arc<Self>, inode: &Inode, name: &str, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+    fn read_at(
+        self: &Arc<Self>,
+        inode: &CachedInode,
+        name: &str,
+        position: u64,
+        buffer: &mut [u8],
+    ) -> io::Result<usize> {
         let (start, file) = self.with_copy(inode, name, position, |copy| Ok((copy.start, copy.file()?.clone())))?;
         file.read_at(position - start, buffer)
     }
@@ -256,21 +262,21 @@ impl BucketState {
 
 /// A handle or a map of a file. It does not keep the copy on the disk, but loads it again.
 #[derive(Debug)]
-struct FileReference {
+struct BucketFileRef {
     shared: Arc<BucketState>,
-    inode: Arc<Inode>,
+    inode: Arc<CachedInode>,
     /// The name by which the file was opened.
     name: String,
 }
 
-impl FileReference {
-    fn of(shared: &Arc<BucketState>, inode: Arc<Inode>, name: String) -> FileReference {
+impl BucketFileRef {
+    fn of(shared: &Arc<BucketState>, inode: Arc<CachedInode>, name: String) -> BucketFileRef {
         inode.users.fetch_add(1, Relaxed);
-        FileReference { shared: shared.clone(), inode, name }
+        BucketFileRef { shared: shared.clone(), inode, name }
     }
 }
 
-impl Drop for FileReference {
+impl Drop for BucketFileRef {
     fn drop(&mut self) {
         self.inode.users.fetch_sub(1, Relaxed);
         self.inode.close_if_unused();
@@ -279,7 +285,7 @@ impl Drop for FileReference {
 
 #[derive(Debug)]
 struct BucketFile {
-    user: FileReference,
+    user: BucketFileRef,
     mode: OpenMode,
 }
 
@@ -292,7 +298,7 @@ impl BucketFile {
         len: impl FnOnce(u64) -> u64,
         write: impl FnOnce(&dyn File, u64) -> io::Result<()>,
     ) -> io::Result<()> {
-        let FileReference { shared, inode, name } = &self.user;
+        let BucketFileRef { shared, inode, name } = &self.user;
         if self.mode == OpenMode::Read {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
@@ -332,7 +338,7 @@ impl File for BucketFile {
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let FileReference { shared, inode, name } = &self.user;
+        let BucketFileRef { shared, inode, name } = &self.user;
         let len = inode.len().saturating_sub(position).min(buffer.len() as u64) as usize;
         if len == 0 {
             return Ok(0);
@@ -354,21 +360,21 @@ impl File for BucketFile {
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
-        let FileReference { shared, inode, name } = &self.user;
-        Ok(Arc::new(BucketMap { user: FileReference::of(shared, inode.clone(), name.clone()), len }))
+        let BucketFileRef { shared, inode, name } = &self.user;
+        Ok(Arc::new(BucketMappedFile { user: BucketFileRef::of(shared, inode.clone(), name.clone()), len }))
     }
 }
 
 #[derive(Debug)]
-struct BucketMap {
-    user: FileReference,
+struct BucketMappedFile {
+    user: BucketFileRef,
     len: u64,
 }
 
-impl BucketMap {
+impl BucketMappedFile {
     /// Returns the map of a local copy that includes `position`, and the corresponding position in that map.
     fn local(&self, position: u64) -> io::Result<(Arc<dyn MappedFile>, u64)> {
-        let FileReference { shared, inode, name } = &self.user;
+        let BucketFileRef { shared, inode, name } = &self.user;
         // An empty slice at the very end still needs a map that is not empty.
         let from = position.min(self.len.saturating_sub(1));
         shared.with_copy(inode, name, from, |copy| Ok((copy.map(self.len)?.clone(), position - copy.start)))
@@ -376,7 +382,7 @@ impl BucketMap {
 }
 
 #[allow(unsafe_code)]
-impl MappedFile for BucketMap {
+impl MappedFile for BucketMappedFile {
     fn len(&self) -> u64 {
         self.len
     }
@@ -395,7 +401,7 @@ impl MappedFile for BucketMap {
         unsafe { map.sparse_slice(position, len) }
     }
 
-    fn weak_ref(&self) -> Option<MapUsage> {
+    fn weak_ref(&self) -> Option<WeakMmapRef> {
         self.user.inode.copy.lock().as_ref()?.weak_ref()
     }
 }

@@ -9,11 +9,11 @@ use strandline_common::blocking::in_place;
 use strandline_log::fs::File;
 
 use crate::bucket::{BucketState, READER_WAITS};
-use crate::cache::Inode;
-use crate::copy::LocalCopy;
+use crate::cache::CachedInode;
+use crate::copy::LocalFileCopy;
 use crate::error::BucketErrorKind;
-use crate::protocol::{self, ReadAttempt};
-use crate::table::Chunk;
+use crate::protocol::{self, JournalReadOutcome};
+use crate::table::StoredFileChunk;
 
 /// How many chunks of one file are requested concurrently.
 const CONCURRENT_CHUNKS: usize = 32;
@@ -22,10 +22,10 @@ impl BucketState {
     /// Runs `work` on a copy of the file `name` that starts at or before position `from`.
     pub(crate) fn with_copy<T>(
         self: &Arc<Self>,
-        inode: &Inode,
+        inode: &CachedInode,
         name: &str,
         from: u64,
-        work: impl FnOnce(&mut LocalCopy) -> io::Result<T>,
+        work: impl FnOnce(&mut LocalFileCopy) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut slot = inode.copy.lock();
         if !inode.was_used.swap(true, Relaxed) && inode.stored_len.load(Relaxed) > 0 {
@@ -40,12 +40,12 @@ impl BucketState {
     /// Returns the copy in the locked `slot` of a file, after extending it back to position `from` if necessary.
     pub(crate) fn load<'a>(
         self: &Arc<Self>,
-        inode: &Inode,
+        inode: &CachedInode,
         name: &str,
         from: u64,
-        slot: &'a mut Option<LocalCopy>,
-    ) -> io::Result<&'a mut LocalCopy> {
-        if let Some(Err(error)) = slot.as_mut().map(LocalCopy::file) {
+        slot: &'a mut Option<LocalFileCopy>,
+    ) -> io::Result<&'a mut LocalFileCopy> {
+        if let Some(Err(error)) = slot.as_mut().map(LocalFileCopy::file) {
             // Some systems remove old files from the temporary directory.
             if error.kind() != io::ErrorKind::NotFound || !inode.is_stored() {
                 return Err(error);
@@ -68,14 +68,14 @@ impl BucketState {
     /// Creates a copy that includes position `from`. Only the bytes that the `shorter` copy lacks are downloaded.
     fn download(
         self: &Arc<Self>,
-        inode: &Inode,
+        inode: &CachedInode,
         name: &str,
         from: u64,
-        shorter: Option<&mut LocalCopy>,
-    ) -> io::Result<LocalCopy> {
+        shorter: Option<&mut LocalFileCopy>,
+    ) -> io::Result<LocalFileCopy> {
         self.check_open()?;
         if inode.len() == 0 {
-            return LocalCopy::create(&self.cache, 0);
+            return LocalFileCopy::create(&self.cache, 0);
         }
         let Some(stored) = self.table.lock().files.get(&inode.id()).cloned() else {
             return Err(self.error(BucketErrorKind::Superseded(name.to_owned())).into());
@@ -92,7 +92,7 @@ impl BucketState {
                 missing.push(chunk);
             }
         }
-        let mut copy = LocalCopy::create(&self.cache, start)?;
+        let mut copy = LocalFileCopy::create(&self.cache, start)?;
         let file = copy.file()?.clone();
         // The copy counts towards the cache before it takes up space.
         copy.set_end(inode.len());
@@ -107,7 +107,12 @@ impl BucketState {
         Ok(copy)
     }
 
-    async fn download_chunks(self: Arc<Self>, chunks: Vec<Chunk>, file: Arc<dyn File>, name: String) -> io::Result<()> {
+    async fn download_chunks(
+        self: Arc<Self>,
+        chunks: Vec<StoredFileChunk>,
+        file: Arc<dyn File>,
+        name: String,
+    ) -> io::Result<()> {
         let mut downloads = Vec::with_capacity(chunks.len());
         let mut position = 0;
         for chunk in chunks {
@@ -119,7 +124,7 @@ impl BucketState {
 
     async fn download_chunk(
         self: &Arc<Self>,
-        chunk: Chunk,
+        chunk: StoredFileChunk,
         position: u64,
         file: &dyn File,
         name: &str,
@@ -137,7 +142,7 @@ impl BucketState {
     }
 
     /// Returns whether the newest state refers to a chunk. Otherwise the broker was entitled to delete it.
-    async fn is_live(self: &Arc<Self>, chunk: Chunk) -> Result<bool, BucketErrorKind> {
+    async fn is_live(self: &Arc<Self>, chunk: StoredFileChunk) -> Result<bool, BucketErrorKind> {
         if self.is_writer.load(Relaxed) {
             return Ok(self.table.lock().chunks().contains(&chunk.name));
         }
@@ -146,10 +151,10 @@ impl BucketState {
             return Ok(false);
         }
         match self.clone().read_state(READER_WAITS.0).await? {
-            ReadAttempt::Certain(table) | ReadAttempt::Uncertain(table, _) => {
+            JournalReadOutcome::Certain(table) | JournalReadOutcome::Uncertain(table, _) => {
                 Ok(live.insert(table.chunks()).contains(&chunk.name))
             }
-            ReadAttempt::Absent => Err(BucketErrorKind::Failed("it was deleted during the read".to_owned())),
+            JournalReadOutcome::Absent => Err(BucketErrorKind::Failed("it was deleted during the read".to_owned())),
         }
     }
 

@@ -12,29 +12,29 @@
 use std::fmt;
 
 /// The number of a start. The first one has 1.
-pub(crate) type Epoch = u64;
+pub(crate) type WriterEpoch = u64;
 
 /// The name of an object in the journal. Later objects have greater names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct JournalName {
-    pub(crate) epoch: Epoch,
+pub(crate) struct JournalObjectName {
+    pub(crate) epoch: WriterEpoch,
     pub(crate) number: u64,
     pub(crate) is_checkpoint: bool,
 }
 
 /// The name of a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ChunkName {
-    pub(crate) epoch: Epoch,
+pub(crate) struct ChunkObjectName {
+    pub(crate) epoch: WriterEpoch,
     pub(crate) number: u64,
 }
 
 /// The name of any object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ObjectName {
-    Claim(Epoch),
-    Journal(JournalName),
-    Chunk(ChunkName),
+    Claim(WriterEpoch),
+    Journal(JournalObjectName),
+    Chunk(ChunkObjectName),
 }
 
 /// The folders that are listed.
@@ -50,15 +50,15 @@ impl ObjectName {
         let epoch = epoch.parse().ok()?;
         let number = number.parse().ok()?;
         let object = match folder {
-            JOURNAL => ObjectName::Journal(JournalName { epoch, number, is_checkpoint: suffix == "checkpoint" }),
-            CHUNKS => ObjectName::Chunk(ChunkName { epoch, number }),
+            JOURNAL => ObjectName::Journal(JournalObjectName { epoch, number, is_checkpoint: suffix == "checkpoint" }),
+            CHUNKS => ObjectName::Chunk(ChunkObjectName { epoch, number }),
             _ => ObjectName::Claim(epoch),
         };
         (object.to_string() == text).then_some(object)
     }
 
     /// Returns the epoch of the broker that wrote it.
-    pub(crate) fn epoch(self) -> Epoch {
+    pub(crate) fn epoch(self) -> WriterEpoch {
         match self {
             ObjectName::Claim(epoch) => epoch,
             ObjectName::Journal(name) => name.epoch,
@@ -75,11 +75,11 @@ impl fmt::Display for ObjectName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ObjectName::Claim(epoch) => write!(f, "writers/{epoch:010}"),
-            ObjectName::Journal(JournalName { epoch, number, is_checkpoint }) => {
+            ObjectName::Journal(JournalObjectName { epoch, number, is_checkpoint }) => {
                 let suffix = if *is_checkpoint { "checkpoint" } else { "changes" };
                 write!(f, "{JOURNAL}/{epoch:010}-{number:010}.{suffix}")
             }
-            ObjectName::Chunk(ChunkName { epoch, number }) => write!(f, "{CHUNKS}/{epoch:010}-{number:010}"),
+            ObjectName::Chunk(ChunkObjectName { epoch, number }) => write!(f, "{CHUNKS}/{epoch:010}-{number:010}"),
         }
     }
 }

@@ -7,7 +7,7 @@ use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
 use strandline_config::{ConfigValues, broker as key};
 use strandline_log::fs::SharedFs;
-use strandline_store::{Options, Store, StoreError};
+use strandline_store::{ObjectStoreOptions, OpenStoreError, Store};
 
 /// How a data dir is opened.
 #[derive(Debug, Clone)]
@@ -42,18 +42,18 @@ impl BucketOptions {
         properties: &ConfigValues,
         local: SharedFs,
         clock: SharedClock,
-    ) -> Result<BucketOptions, StoreError> {
+    ) -> Result<BucketOptions, OpenStoreError> {
         let keys = strandline_store::parse(&properties.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default())?;
         BucketOptions::with_keys(url, keys, properties, local, clock)
     }
 
     pub(crate) fn with_keys(
         url: &str,
-        keys: Options,
+        keys: ObjectStoreOptions,
         properties: &ConfigValues,
         local: SharedFs,
         clock: SharedClock,
-    ) -> Result<BucketOptions, StoreError> {
+    ) -> Result<BucketOptions, OpenStoreError> {
         Ok(BucketOptions {
             url: url.to_owned(),
             store: Store::open(url, &keys.without_retries())?,

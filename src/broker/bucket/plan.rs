@@ -12,7 +12,7 @@ use crate::table::{FileId, FileTable, FileTableEntry};
 
 /// The sizes in bytes, and the number of objects, by which rounds are planned.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct RoundLimits {
+pub(crate) struct UploadRoundLimits {
     /// The largest chunk.
     pub(crate) chunk: u64,
     /// A file that has grown by this much in one round gets chunks at once.
@@ -27,7 +27,7 @@ pub(crate) struct RoundLimits {
     pub(crate) journal_bytes: u64,
 }
 
-pub(crate) const LIMITS: RoundLimits = RoundLimits {
+pub(crate) const LIMITS: UploadRoundLimits = UploadRoundLimits {
     chunk: 8 << 20,
     growth: 1 << 20,
     tail: 128 << 10,
@@ -38,7 +38,7 @@ pub(crate) const LIMITS: RoundLimits = RoundLimits {
 
 /// What has changed in the data dir between the last round and one moment.
 #[derive(Debug, Default)]
-pub(crate) struct ChangeSet {
+pub(crate) struct DataDirChangeSet {
     /// The names that were set or removed.
     pub(crate) names: Vec<(String, Option<FileTableEntry>)>,
     /// The files that have grown or got a name.
@@ -73,9 +73,9 @@ impl FileExtent {
 /// Returns the pieces of a round. Those of a file are in the order of its bytes.
 pub(crate) fn pieces(
     table: &FileTable,
-    noted: &ChangeSet,
+    noted: &DataDirChangeSet,
     is_checkpoint: bool,
-    limits: &RoundLimits,
+    limits: &UploadRoundLimits,
 ) -> Vec<FileExtent> {
     let mut pieces = Vec::new();
     let mut grown = BTreeSet::new();
@@ -109,7 +109,7 @@ pub(crate) fn pieces(
 }
 
 /// Returns the chunks of a file from the position `from` to its end.
-fn chunks(file: ChangedFile, from: u64, limits: &RoundLimits) -> impl Iterator<Item = FileExtent> {
+fn chunks(file: ChangedFile, from: u64, limits: &UploadRoundLimits) -> impl Iterator<Item = FileExtent> {
     let size = limits.chunk;
     (from..file.len).step_by(size as usize).map(move |start| {
         let bytes = start..file.len.min(start + size);
@@ -128,7 +128,8 @@ mod tests {
     fn planned(stored: u64, has_grown: bool, len: u64, is_checkpoint: bool) -> Vec<(Range<u64>, bool)> {
         let mut table = FileTable::default();
         table.apply(&[FileTableChange::Bytes(1, 0, vec![0; stored as usize].into())], !has_grown);
-        let noted = ChangeSet { files: vec![ChangedFile { id: 1, len, modified: 0 }], ..ChangeSet::default() };
+        let noted =
+            DataDirChangeSet { files: vec![ChangedFile { id: 1, len, modified: 0 }], ..DataDirChangeSet::default() };
         pieces(&table, &noted, is_checkpoint, &LIMITS).into_iter().map(|piece| (piece.bytes, piece.is_chunk)).collect()
     }
 

@@ -1,5 +1,5 @@
 //! Claims, loads and deletions. Each is a state machine in the form of an async function, whose only effects are the requests
-//! of [`ObjectOperations`]. `writer` has the rounds.
+//! of [`ObjectStoreOperations`]. `writer` has the rounds.
 //!
 //! Rules
 //!   - A start claims an epoch before it reads the state. "Create if absent" is the only condition that the store must offer.
@@ -21,9 +21,9 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::error::BucketErrorKind;
-use crate::format::{self, EpochOwner};
-use crate::names::{CHUNKS, ChunkName, Epoch, JOURNAL, JournalName, ObjectName};
-use crate::table::{Chunk, FileTable};
+use crate::format::{self, WriterEpochOwner};
+use crate::names::{CHUNKS, ChunkObjectName, JOURNAL, JournalObjectName, ObjectName, WriterEpoch};
+use crate::table::{FileTable, StoredFileChunk};
 
 /// How many objects of the journal are read at once.
 const READ_AT_ONCE: usize = 32;
@@ -31,39 +31,42 @@ const READ_AT_ONCE: usize = 32;
 const MAX_CONFLICTS: usize = 20;
 
 /// The result of a request.
-pub(crate) type StoreReply<'a, T> = BoxFuture<'a, Result<T, BucketErrorKind>>;
+pub(crate) type ObjectStoreReply<'a, T> = BoxFuture<'a, Result<T, BucketErrorKind>>;
 
 /// The requests to a store. A request that has failed or was dropped may still have its effect, at any later time.
-pub(crate) trait ObjectOperations: Send + Sync {
+pub(crate) trait ObjectStoreOperations: Send + Sync {
     /// Returns the bytes of an object of about `len` bytes; `None` if it is absent.
-    fn get(&self, object: ObjectName, len: u64) -> StoreReply<'_, Option<Bytes>>;
+    fn get(&self, object: ObjectName, len: u64) -> ObjectStoreReply<'_, Option<Bytes>>;
 
     /// Writes an object.
-    fn put(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, ()>;
+    fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, ()>;
 
     /// Writes an object if it is absent. `false` leaves open whether this request has written it, and whether it exists.
-    fn create(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, bool>;
+    fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, bool>;
 
     /// Returns the objects in a folder with their lengths, without names of another form.
-    fn list(&self, folder: &'static str) -> StoreReply<'_, Vec<(ObjectName, u64)>>;
+    fn list(&self, folder: &'static str) -> ObjectStoreReply<'_, Vec<(ObjectName, u64)>>;
 
     /// Returns whether there is no object with any name.
-    fn is_empty(&self) -> StoreReply<'_, bool>;
+    fn is_empty(&self) -> ObjectStoreReply<'_, bool>;
 
     /// Deletes objects, in any order. Absent ones are no error.
-    fn delete(&self, objects: Vec<ObjectName>) -> StoreReply<'_, ()>;
+    fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreReply<'_, ()>;
 }
 
 /// The claim of a running broker.
 #[derive(Debug, Clone)]
-pub(crate) struct EpochClaim {
-    pub(crate) epoch: Epoch,
+pub(crate) struct WriterEpochClaim {
+    pub(crate) epoch: WriterEpoch,
     bytes: Bytes,
 }
 
-impl EpochClaim {
+impl WriterEpochClaim {
     /// Creates the first absent claim after the journal's newest epoch, with these bytes.
-    pub(crate) async fn take(objects: &dyn ObjectOperations, bytes: Bytes) -> Result<EpochClaim, BucketErrorKind> {
+    pub(crate) async fn take(
+        objects: &dyn ObjectStoreOperations,
+        bytes: Bytes,
+    ) -> Result<WriterEpochClaim, BucketErrorKind> {
         let journal = objects.list(JOURNAL).await?;
         let newest = journal.iter().map(|(object, _)| object.epoch()).max();
         // The first claim is read last, because another start may have created it meanwhile.
@@ -88,19 +91,19 @@ impl EpochClaim {
         if objects.create(ObjectName::Claim(epoch), bytes.clone()).await? {
             return Err(BucketErrorKind::Unconditional);
         }
-        Ok(EpochClaim { epoch, bytes })
+        Ok(WriterEpochClaim { epoch, bytes })
     }
 
     /// Checks that the next epoch is not claimed.
-    pub(crate) async fn check_next(&self, objects: &dyn ObjectOperations) -> Result<(), BucketErrorKind> {
+    pub(crate) async fn check_next(&self, objects: &dyn ObjectStoreOperations) -> Result<(), BucketErrorKind> {
         match read_claim(objects, self.epoch + 1).await? {
-            Some(EpochOwner { host, time }) => Err(BucketErrorKind::TakenOver { host, time }),
+            Some(WriterEpochOwner { host, time }) => Err(BucketErrorKind::TakenOver { host, time }),
             None => Ok(()),
         }
     }
 
     /// Checks that this claim still exists, and is the last one.
-    pub(crate) async fn check(&self, objects: &dyn ObjectOperations) -> Result<(), BucketErrorKind> {
+    pub(crate) async fn check(&self, objects: &dyn ObjectStoreOperations) -> Result<(), BucketErrorKind> {
         if objects.get(ObjectName::Claim(self.epoch), 0).await?.as_ref() != Some(&self.bytes) {
             return Err(BucketErrorKind::Replaced);
         }
@@ -108,7 +111,10 @@ impl EpochClaim {
     }
 
     /// Returns the state that the earlier epochs have left; `None` for a new data dir.
-    pub(crate) async fn load(&self, objects: &dyn ObjectOperations) -> Result<Option<LoadedJournal>, BucketErrorKind> {
+    pub(crate) async fn load(
+        &self,
+        objects: &dyn ObjectStoreOperations,
+    ) -> Result<Option<LoadedJournal>, BucketErrorKind> {
         let loaded = match load(objects).await {
             Ok(None) => refuse_chunks(objects).await.map(|()| None),
             loaded => loaded,
@@ -123,8 +129,8 @@ impl EpochClaim {
     /// Returns the objects of earlier epochs, except the `chunks` of this epoch's first checkpoint, which must be confirmed.
     pub(crate) async fn leftovers(
         &self,
-        objects: &dyn ObjectOperations,
-        chunks: &BTreeSet<ChunkName>,
+        objects: &dyn ObjectStoreOperations,
+        chunks: &BTreeSet<ChunkObjectName>,
     ) -> Result<Vec<ObjectName>, BucketErrorKind> {
         let mut found = objects.list(JOURNAL).await?;
         found.extend(objects.list(CHUNKS).await?);
@@ -136,15 +142,15 @@ impl EpochClaim {
 
 /// Returns who has claimed an epoch.
 pub(crate) async fn read_claim(
-    objects: &dyn ObjectOperations,
-    epoch: Epoch,
-) -> Result<Option<EpochOwner>, BucketErrorKind> {
+    objects: &dyn ObjectStoreOperations,
+    epoch: WriterEpoch,
+) -> Result<Option<WriterEpochOwner>, BucketErrorKind> {
     let bytes = objects.get(ObjectName::Claim(epoch), 0).await?;
     Ok(bytes.map(|bytes| format::decode_claim(&bytes)))
 }
 
 /// Checks that a store without a journal has no chunks either.
-async fn refuse_chunks(objects: &dyn ObjectOperations) -> Result<(), BucketErrorKind> {
+async fn refuse_chunks(objects: &dyn ObjectStoreOperations) -> Result<(), BucketErrorKind> {
     match objects.list(CHUNKS).await?.first() {
         Some((chunk, _)) => Err(BucketErrorKind::Damaged(format!("it has {chunk}, but no checkpoint in {JOURNAL}/"))),
         None => Ok(()),
@@ -155,16 +161,16 @@ async fn refuse_chunks(objects: &dyn ObjectOperations) -> Result<(), BucketError
 #[derive(Debug, Default)]
 pub(crate) struct LoadedJournal {
     pub(crate) table: FileTable,
-    pub(crate) epoch: Epoch,
+    pub(crate) epoch: WriterEpoch,
     /// Whether its broker has closed the data dir.
     pub(crate) is_closed: bool,
 }
 
 /// Reads the newest checkpoint and the changes after it. Returns `None` if the journal is empty.
-async fn load(objects: &dyn ObjectOperations) -> Result<Option<LoadedJournal>, BucketErrorKind> {
+async fn load(objects: &dyn ObjectStoreOperations) -> Result<Option<LoadedJournal>, BucketErrorKind> {
     let chain = newest_chain(objects.list(JOURNAL).await?)?;
     let Some(epoch) = chain.first().map(|(name, _)| name.epoch) else { return Ok(None) };
-    let read = |(name, len): (JournalName, u64)| async move {
+    let read = |(name, len): (JournalObjectName, u64)| async move {
         let bytes = objects.get(ObjectName::Journal(name), len).await?;
         let content = format::decode(name, bytes.ok_or_else(|| missing(ObjectName::Journal(name)))?)?;
         Ok::<_, BucketErrorKind>((name, content))
@@ -179,9 +185,9 @@ async fn load(objects: &dyn ObjectOperations) -> Result<Option<LoadedJournal>, B
 }
 
 /// Returns the newest object of the journal, after those that it continues, from its checkpoint on.
-fn newest_chain(mut listed: Vec<(ObjectName, u64)>) -> Result<Vec<(JournalName, u64)>, BucketErrorKind> {
+fn newest_chain(mut listed: Vec<(ObjectName, u64)>) -> Result<Vec<(JournalObjectName, u64)>, BucketErrorKind> {
     listed.sort_unstable();
-    let mut chain: Vec<(JournalName, u64)> = Vec::new();
+    let mut chain: Vec<(JournalObjectName, u64)> = Vec::new();
     while let Some((ObjectName::Journal(name), len)) = listed.pop() {
         if chain.last().is_some_and(|(next, _)| next.epoch != name.epoch || next.number - name.number != 1) {
             break;
@@ -206,31 +212,31 @@ fn missing(object: ObjectName) -> BucketErrorKind {
 
 /// What one attempt of a reader finds.
 #[derive(Debug)]
-pub(crate) enum ReadAttempt {
+pub(crate) enum JournalReadOutcome {
     /// There is no data dir.
     Absent,
     /// The table has all that was confirmed before the attempt, and every successor continues it.
     Certain(FileTable),
     /// The next epoch is claimed and has no checkpoint yet, so it may drop the last round of this table.
-    Uncertain(FileTable, EpochOwner),
+    Uncertain(FileTable, WriterEpochOwner),
 }
 
 /// Reads the state, and writes nothing. [`BucketErrorKind::Damaged`] may mean that a checkpoint was replaced meanwhile.
-pub(crate) async fn read(objects: &dyn ObjectOperations) -> Result<ReadAttempt, BucketErrorKind> {
+pub(crate) async fn read(objects: &dyn ObjectStoreOperations) -> Result<JournalReadOutcome, BucketErrorKind> {
     let loaded = load(objects).await?;
     let next = read_claim(objects, loaded.as_ref().map_or(1, |loaded| loaded.epoch + 1)).await?;
     match (loaded, next) {
-        (None, None) => Ok(ReadAttempt::Absent),
+        (None, None) => Ok(JournalReadOutcome::Absent),
         (None, Some(_)) => Err(BucketErrorKind::Damaged(format!(
             "it has no checkpoint in {JOURNAL}/ (unless its first broker never finished starting)"
         ))),
-        (Some(loaded), None) => Ok(ReadAttempt::Certain(loaded.table)),
-        (Some(loaded), Some(claimant)) => Ok(ReadAttempt::Uncertain(loaded.table, claimant)),
+        (Some(loaded), None) => Ok(JournalReadOutcome::Certain(loaded.table)),
+        (Some(loaded), Some(claimant)) => Ok(JournalReadOutcome::Uncertain(loaded.table, claimant)),
     }
 }
 
 /// Returns whether a broker may be running, because the newest journal object does not record a clean shutdown.
-pub(crate) async fn may_have_writer(objects: &dyn ObjectOperations) -> Result<bool, BucketErrorKind> {
+pub(crate) async fn may_have_writer(objects: &dyn ObjectStoreOperations) -> Result<bool, BucketErrorKind> {
     let newest = objects.list(JOURNAL).await?.into_iter().max();
     let Some((object @ ObjectName::Journal(name), len)) = newest else { return Ok(false) };
     let Some(bytes) = objects.get(object, len).await? else { return Ok(true) };
@@ -239,8 +245,8 @@ pub(crate) async fn may_have_writer(objects: &dyn ObjectOperations) -> Result<bo
 
 /// Returns the bytes of a chunk of the file with this name.
 pub(crate) async fn read_chunk(
-    objects: &dyn ObjectOperations,
-    chunk: Chunk,
+    objects: &dyn ObjectStoreOperations,
+    chunk: StoredFileChunk,
     file: &str,
 ) -> Result<Bytes, BucketErrorKind> {
     let object = ObjectName::Chunk(chunk.name);
@@ -252,7 +258,7 @@ pub(crate) async fn read_chunk(
 }
 
 /// Deletes what a confirmed round has made unnecessary. That of earlier rounds must have been deleted before.
-pub(crate) async fn delete(objects: &dyn ObjectOperations, garbage: &[ObjectName]) -> Result<(), BucketErrorKind> {
+pub(crate) async fn delete(objects: &dyn ObjectStoreOperations, garbage: &[ObjectName]) -> Result<(), BucketErrorKind> {
     let (checkpoints, others): (Vec<ObjectName>, Vec<ObjectName>) =
         garbage.iter().partition(|object| object.is_checkpoint());
     for part in [checkpoints, others] {

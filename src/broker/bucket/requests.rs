@@ -10,14 +10,14 @@ use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt, PutMode, PutPayload};
 use parking_lot::Mutex;
 use strandline_common::clock::SharedClock;
-use strandline_store::{RequestFailure, Store};
+use strandline_store::{Store, StoreRequestFailure};
 
-use crate::clients::StoreClients;
+use crate::clients::ObjectStoreClients;
 use crate::error::BucketErrorKind;
 use crate::names::ObjectName;
 use crate::plan::LIMITS;
-use crate::protocol::{ObjectOperations, StoreReply};
-use crate::transfer_limiter::{SLOWEST_RATE, Transfer, TransferLimiter, time_for};
+use crate::protocol::{ObjectStoreOperations, ObjectStoreReply};
+use crate::transfer_limiter::{InFlightTransfer, SLOWEST_RATE, TransferLimiter, time_for};
 
 /// How often the deadline of a slow transfer is recomputed.
 const RECHECK: Duration = Duration::from_secs(1);
@@ -42,23 +42,25 @@ pub(crate) enum RetryPolicy {
 
 /// The failed attempts of one request.
 #[derive(Debug, Clone, Copy)]
-struct RetryState {
+struct StoreRetryState {
     count: u32,
     elapsed: Duration,
     /// Why the last attempt failed.
-    failure: RequestFailure,
+    failure: StoreRequestFailure,
     /// Whether the store has responded to any request.
     has_responded: bool,
 }
 
 impl RetryPolicy {
     /// Returns the error of a request that must not be repeated again.
-    fn exhausted(self, attempts: RetryState, error: &str) -> Option<BucketErrorKind> {
-        let RetryState { count, elapsed, failure, has_responded } = attempts;
+    fn exhausted(self, attempts: StoreRetryState, error: &str) -> Option<BucketErrorKind> {
+        let StoreRetryState { count, elapsed, failure, has_responded } = attempts;
         match self {
             // The process may have been paused during the first attempt.
             _ if count < 2 => None,
-            RetryPolicy::Startup(limit) if has_responded && failure != RequestFailure::Rejected && elapsed < limit => {
+            RetryPolicy::Startup(limit)
+                if has_responded && failure != StoreRequestFailure::Rejected && elapsed < limit =>
+            {
                 None
             }
             RetryPolicy::Brief | RetryPolicy::Startup(_) => {
@@ -72,8 +74,8 @@ impl RetryPolicy {
 
 /// The requests to the store of one data dir.
 #[derive(Debug)]
-pub(crate) struct StoreRequester {
-    clients: Arc<StoreClients>,
+pub(crate) struct RetryingStoreClient {
+    clients: Arc<ObjectStoreClients>,
     root: Path,
     clock: SharedClock,
     patience: Mutex<RetryPolicy>,
@@ -84,9 +86,13 @@ pub(crate) struct StoreRequester {
     trouble: Mutex<std::sync::Weak<String>>,
 }
 
-impl StoreRequester {
-    pub(crate) fn new(clients: Arc<StoreClients>, clock: SharedClock, patience: RetryPolicy) -> StoreRequester {
-        StoreRequester {
+impl RetryingStoreClient {
+    pub(crate) fn new(
+        clients: Arc<ObjectStoreClients>,
+        clock: SharedClock,
+        patience: RetryPolicy,
+    ) -> RetryingStoreClient {
+        RetryingStoreClient {
             root: clients.current().root.clone(),
             clients,
             clock,
@@ -140,29 +146,29 @@ impl StoreRequester {
             let began = self.clock.monotonic();
             let result = tokio::select! {
                 biased;
-                result = request() => result.map_err(|error| (RequestFailure::of(&error), describe(&error))),
+                result = request() => result.map_err(|error| (StoreRequestFailure::of(&error), describe(&error))),
                 waited = self.time_out(transfer.as_ref(), len, began) => {
-                    Err((RequestFailure::Unreachable, format!("the store did not respond within {} s", waited.as_secs())))
+                    Err((StoreRequestFailure::Unreachable, format!("the store did not respond within {} s", waited.as_secs())))
                 }
             };
             let now = self.clock.monotonic();
             if let Some(transfer) = transfer {
                 transfer.finish(began, now, result.is_ok());
             }
-            if !matches!(result, Err((RequestFailure::Unreachable, _))) {
+            if !matches!(result, Err((StoreRequestFailure::Unreachable, _))) {
                 self.has_responded.store(true, Ordering::Relaxed);
             }
             let (failure, error) = match result {
                 Ok(done) => return Ok(done),
                 Err((failure, error)) => (failure, Arc::new(error)),
             };
-            if failure == RequestFailure::Rejected {
+            if failure == StoreRequestFailure::Rejected {
                 self.clients.rejected(&store);
             }
             count += 1;
             let elapsed = now - *first_began.get_or_insert(began);
             let attempts =
-                RetryState { count, elapsed, failure, has_responded: self.has_responded.load(Ordering::Relaxed) };
+                StoreRetryState { count, elapsed, failure, has_responded: self.has_responded.load(Ordering::Relaxed) };
             let patience = *self.patience.lock();
             if let Some(cause) = patience.exhausted(attempts, &error) {
                 return Err(cause);
@@ -171,7 +177,7 @@ impl StoreRequester {
             if count >= 2 {
                 // A running broker reports this through its health checks.
                 if matches!(patience, RetryPolicy::Startup(_))
-                    && failure != RequestFailure::Rejected
+                    && failure != StoreRequestFailure::Rejected
                     && self.trouble().is_none()
                 {
                     tracing::warn!(url = store.url, %error, "the object store is unavailable: retrying");
@@ -185,7 +191,7 @@ impl StoreRequester {
     }
 
     /// Waits until an attempt has timed out, and returns its duration.
-    async fn time_out(&self, transfer: Option<&Transfer<'_>>, len: u64, began: Duration) -> Duration {
+    async fn time_out(&self, transfer: Option<&InFlightTransfer<'_>>, len: u64, began: Duration) -> Duration {
         self.clock.sleep(time_for(len)).await;
         while transfer.is_some_and(|transfer| self.clock.monotonic() < transfer.deadline(began)) {
             self.clock.sleep(RECHECK).await;
@@ -218,8 +224,8 @@ fn describe(error: &Error) -> String {
     }
 }
 
-impl ObjectOperations for StoreRequester {
-    fn get(&self, object: ObjectName, len: u64) -> StoreReply<'_, Option<Bytes>> {
+impl ObjectStoreOperations for RetryingStoreClient {
+    fn get(&self, object: ObjectName, len: u64) -> ObjectStoreReply<'_, Option<Bytes>> {
         let get = move || async move {
             match self.store().objects().get(&self.path(&object.to_string())).await {
                 Ok(found) => found.bytes().await.map(Some),
@@ -230,14 +236,14 @@ impl ObjectOperations for StoreRequester {
         Box::pin(self.repeat(Some(&self.downloads).filter(|_| len > 0), len, get))
     }
 
-    fn put(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, ()> {
+    fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, ()> {
         Box::pin(async move {
             let path = self.path(&object.to_string());
             self.repeat(Some(&self.uploads), bytes.len() as u64, || self.write(&path, &bytes)).await
         })
     }
 
-    fn create(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, bool> {
+    fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, bool> {
         Box::pin(async move {
             let path = self.path(&object.to_string());
             let create = || async {
@@ -251,7 +257,7 @@ impl ObjectOperations for StoreRequester {
         })
     }
 
-    fn list(&self, folder: &'static str) -> StoreReply<'_, Vec<(ObjectName, u64)>> {
+    fn list(&self, folder: &'static str) -> ObjectStoreReply<'_, Vec<(ObjectName, u64)>> {
         Box::pin(async move {
             let path = self.path(folder);
             let list = || self.store().objects().list(Some(&path)).try_collect::<Vec<_>>();
@@ -262,7 +268,7 @@ impl ObjectOperations for StoreRequester {
         })
     }
 
-    fn is_empty(&self) -> StoreReply<'_, bool> {
+    fn is_empty(&self) -> ObjectStoreReply<'_, bool> {
         let list = || async {
             let mut listed = self.store().objects().list(Some(&self.root));
             while let Some(object) = listed.try_next().await? {
@@ -276,7 +282,7 @@ impl ObjectOperations for StoreRequester {
         Box::pin(self.repeat(None, 0, list))
     }
 
-    fn delete(&self, objects: Vec<ObjectName>) -> StoreReply<'_, ()> {
+    fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreReply<'_, ()> {
         Box::pin(async move {
             for page in objects.chunks(256) {
                 let delete = || async {
@@ -305,13 +311,13 @@ mod tests {
     fn startup_outlasts_only_transient_failures_of_a_store_that_has_responded() {
         let timeout = Duration::from_secs(100);
         let is_retried = |failure, has_responded, seconds| {
-            let attempts = RetryState { count: 50, elapsed: Duration::from_secs(seconds), failure, has_responded };
+            let attempts = StoreRetryState { count: 50, elapsed: Duration::from_secs(seconds), failure, has_responded };
             RetryPolicy::Startup(timeout).exhausted(attempts, "error").is_none()
         };
-        assert!(is_retried(RequestFailure::Unavailable, true, 99));
-        assert!(is_retried(RequestFailure::Unreachable, true, 99));
-        assert!(!is_retried(RequestFailure::Unavailable, true, 100));
-        assert!(!is_retried(RequestFailure::Unreachable, false, 10));
-        assert!(!is_retried(RequestFailure::Rejected, true, 10));
+        assert!(is_retried(StoreRequestFailure::Unavailable, true, 99));
+        assert!(is_retried(StoreRequestFailure::Unreachable, true, 99));
+        assert!(!is_retried(StoreRequestFailure::Unavailable, true, 100));
+        assert!(!is_retried(StoreRequestFailure::Unreachable, false, 10));
+        assert!(!is_retried(StoreRequestFailure::Rejected, true, 10));
     }
 }

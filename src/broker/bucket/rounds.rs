@@ -12,9 +12,9 @@ use tokio::sync::mpsc;
 
 use crate::bucket::BucketState;
 use crate::error::BucketErrorKind;
-use crate::names::{ChunkName, ObjectName};
-use crate::protocol::{self, EpochClaim};
-use crate::scheduler::RoundScheduler;
+use crate::names::{ChunkObjectName, ObjectName};
+use crate::protocol::{self, WriterEpochClaim};
+use crate::scheduler::UploadScheduler;
 use crate::table::FileId;
 use crate::writer::JournalWriter;
 
@@ -29,10 +29,10 @@ impl BucketState {
     /// Stores the changes until the data dir is closed or fails. The first checkpoint is confirmed, and has these `chunks`.
     pub(crate) async fn run(
         self: Arc<Self>,
-        claim: EpochClaim,
+        claim: WriterEpochClaim,
         writer: JournalWriter,
-        chunks: BTreeSet<ChunkName>,
-        pace: RoundScheduler,
+        chunks: BTreeSet<ChunkObjectName>,
+        pace: UploadScheduler,
     ) {
         let (garbage, deletions) = mpsc::unbounded_channel();
         let mut deleting = pin!(self.delete_garbage(&claim, chunks, deletions));
@@ -54,7 +54,7 @@ impl BucketState {
     async fn run_rounds(
         self: &Arc<Self>,
         mut writer: JournalWriter,
-        mut pace: RoundScheduler,
+        mut pace: UploadScheduler,
         garbage: mpsc::UnboundedSender<Vec<ObjectName>>,
     ) -> Result<(), BucketErrorKind> {
         loop {
@@ -100,7 +100,7 @@ impl BucketState {
         }
     }
 
-    async fn until_due(&self, pace: &RoundScheduler) {
+    async fn until_due(&self, pace: &UploadScheduler) {
         loop {
             let due = {
                 let files = self.files.lock();
@@ -117,7 +117,7 @@ impl BucketState {
         }
     }
 
-    async fn check_claims(&self, claim: &EpochClaim) -> Result<Infallible, BucketErrorKind> {
+    async fn check_claims(&self, claim: &WriterEpochClaim) -> Result<Infallible, BucketErrorKind> {
         loop {
             self.clock.sleep(BETWEEN_CHECKS).await;
             claim.check(&self.lasting).await?;
@@ -127,8 +127,8 @@ impl BucketState {
     /// Deletes the leftovers of earlier epochs, and then the garbage of each round in order, until the rounds end.
     async fn delete_garbage(
         &self,
-        claim: &EpochClaim,
-        chunks: BTreeSet<ChunkName>,
+        claim: &WriterEpochClaim,
+        chunks: BTreeSet<ChunkObjectName>,
         mut rounds: mpsc::UnboundedReceiver<Vec<ObjectName>>,
     ) {
         let mut next = Some(self.keep_trying(|| claim.leftovers(&self.brief, &chunks)).await);

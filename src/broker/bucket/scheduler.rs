@@ -22,7 +22,7 @@ const REFILLING: Duration = Duration::from_millis(60);
 
 /// What the next round will store.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct PendingChanges {
+pub(crate) struct PendingUploadChanges {
     /// The times of the first and of the last change.
     changed: Option<(Duration, Duration)>,
     pub(crate) bytes: u64,
@@ -34,7 +34,7 @@ pub(crate) struct PendingChanges {
     expected_until: Duration,
 }
 
-impl PendingChanges {
+impl PendingUploadChanges {
     pub(crate) fn has_changes(&self) -> bool {
         self.changed.is_some()
     }
@@ -72,19 +72,19 @@ impl PendingChanges {
 
 /// The rounds that may begin.
 #[derive(Debug)]
-pub(crate) struct RoundScheduler {
+pub(crate) struct UploadScheduler {
     interval: Duration,
     /// When all rounds so far are paid for, at one per interval.
     paid_at: Duration,
 }
 
-impl RoundScheduler {
-    pub(crate) fn new(interval: Duration) -> RoundScheduler {
-        RoundScheduler { interval, paid_at: Duration::ZERO }
+impl UploadScheduler {
+    pub(crate) fn new(interval: Duration) -> UploadScheduler {
+        UploadScheduler { interval, paid_at: Duration::ZERO }
     }
 
     /// Returns when the next round is due; `None` if there is no reason for one. A round without changes sends no request.
-    pub(crate) fn due(&self, pending: &PendingChanges) -> Option<Duration> {
+    pub(crate) fn due(&self, pending: &PendingUploadChanges) -> Option<Duration> {
         let Some((first, last)) = pending.changed else { return pending.needed };
         let mut gathered = pending.needed.map_or(first + UNAWAITED, |needed| (last + QUIET).min(needed + GATHERING));
         if pending.bytes < pending.expected_bytes {
@@ -108,8 +108,8 @@ mod tests {
     const INTERVAL: Duration = Duration::from_millis(250);
 
     /// Runs a round for a request at `now`, and returns when it begins.
-    fn round(pace: &mut RoundScheduler, bytes: u64, now: Duration) -> Duration {
-        let mut pending = PendingChanges::default();
+    fn round(pace: &mut UploadScheduler, bytes: u64, now: Duration) -> Duration {
+        let mut pending = PendingUploadChanges::default();
         pending.change(bytes, now);
         pending.need(now);
         let begins = pace.due(&pending).unwrap();
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn small_writes_use_the_saved_rounds_and_then_one_per_interval() {
-        let mut pace = RoundScheduler::new(INTERVAL);
+        let mut pace = UploadScheduler::new(INTERVAL);
         let mut now = Duration::ZERO;
         for _ in 0..SAVED {
             let begins = round(&mut pace, 1, now);
@@ -137,15 +137,15 @@ mod tests {
 
     #[test]
     fn large_rounds_leave_no_debt() {
-        let mut pace = RoundScheduler::new(INTERVAL);
+        let mut pace = UploadScheduler::new(INTERVAL);
         let now = (0..10_000).fold(Duration::ZERO, |now, _| round(&mut pace, LARGE, now));
         assert!(round(&mut pace, 1, now) <= now + INTERVAL);
     }
 
     #[test]
     fn a_change_without_a_request_is_stored_within_a_minute_and_nothing_else_is_due() {
-        let pace = RoundScheduler::new(INTERVAL);
-        let mut pending = PendingChanges::default();
+        let pace = UploadScheduler::new(INTERVAL);
+        let mut pending = PendingUploadChanges::default();
         assert_eq!(pace.due(&pending), None);
         for second in 0..20 {
             pending.change(1, Duration::from_secs(second));
@@ -155,9 +155,9 @@ mod tests {
 
     #[test]
     fn a_round_waits_briefly_for_the_requests_that_replace_those_of_a_full_round() {
-        let (pace, end) = (RoundScheduler::new(INTERVAL), Duration::from_secs(1));
+        let (pace, end) = (UploadScheduler::new(INTERVAL), Duration::from_secs(1));
         let waiting = |confirmed_bytes| {
-            let mut pending = PendingChanges::default();
+            let mut pending = PendingUploadChanges::default();
             pending.change(1_000_000, Duration::ZERO);
             pending.need(Duration::ZERO);
             pending.follow(confirmed_bytes, end);
@@ -175,11 +175,11 @@ mod tests {
 
     #[test]
     fn changes_without_a_pause_delay_a_round_only_briefly() {
-        let mut pending = PendingChanges::default();
+        let mut pending = PendingUploadChanges::default();
         pending.need(Duration::ZERO);
         for millis in 0..100 {
             pending.change(1, Duration::from_millis(millis));
         }
-        assert_eq!(RoundScheduler::new(INTERVAL).due(&pending), Some(GATHERING));
+        assert_eq!(UploadScheduler::new(INTERVAL).due(&pending), Some(GATHERING));
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use strandline_common::ids::Timestamp;
 
-use crate::names::ChunkName;
+use crate::names::ChunkObjectName;
 
 /// The id of a file. The bytes with an id never change.
 pub(crate) type FileId = u64;
@@ -22,8 +22,8 @@ pub(crate) enum FileTableEntry {
 
 /// A part of a file that is an object of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Chunk {
-    pub(crate) name: ChunkName,
+pub(crate) struct StoredFileChunk {
+    pub(crate) name: ChunkObjectName,
     pub(crate) len: u32,
     pub(crate) crc: u32,
 }
@@ -32,7 +32,7 @@ pub(crate) struct Chunk {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct StoredFile {
     pub(crate) modified: Timestamp,
-    pub(crate) chunks: Vec<Chunk>,
+    pub(crate) chunks: Vec<StoredFileChunk>,
     /// The length of all chunks.
     pub(crate) chunked: u64,
     pub(crate) tail: Vec<Bytes>,
@@ -49,7 +49,7 @@ pub(crate) enum FileTableChange {
     /// Appends to the tail of a file, and creates the file if it is new.
     Bytes(FileId, Timestamp, Bytes),
     /// Replaces the tail of a file by a chunk, and creates the file if it is new.
-    Chunk(FileId, Timestamp, Chunk),
+    Chunk(FileId, Timestamp, StoredFileChunk),
 }
 
 /// The state of a data dir at one moment.
@@ -61,7 +61,7 @@ pub(crate) struct FileTable {
 
 impl FileTable {
     /// Applies the changes of one round. Returns the chunks of the files that have lost their name.
-    pub(crate) fn apply(&mut self, changes: &[FileTableChange], is_checkpoint: bool) -> Vec<ChunkName> {
+    pub(crate) fn apply(&mut self, changes: &[FileTableChange], is_checkpoint: bool) -> Vec<ChunkObjectName> {
         let names = changes.iter().filter_map(|change| match change {
             FileTableChange::Name(name, entry) => Some((name, *entry)),
             FileTableChange::Bytes(..) | FileTableChange::Chunk(..) => None,
@@ -137,7 +137,7 @@ impl FileTable {
     }
 
     /// Returns the chunks of all files.
-    pub(crate) fn chunks(&self) -> BTreeSet<ChunkName> {
+    pub(crate) fn chunks(&self) -> BTreeSet<ChunkObjectName> {
         self.files.values().flat_map(|file| &file.chunks).map(|chunk| chunk.name).collect()
     }
 }

@@ -31,11 +31,11 @@ pub(crate) fn time_for(bytes: u64) -> Duration {
 #[derive(Debug)]
 pub(crate) struct TransferLimiter {
     permits: Semaphore,
-    state: Mutex<LimiterState>,
+    state: Mutex<TransferLimiterState>,
 }
 
 #[derive(Debug)]
-struct LimiterState {
+struct TransferLimiterState {
     window: u64,
     bytes_in_flight: u64,
     last_completion: Duration,
@@ -43,15 +43,16 @@ struct LimiterState {
 
 impl TransferLimiter {
     pub(crate) fn new() -> TransferLimiter {
-        let state = LimiterState { window: INITIAL_WINDOW, bytes_in_flight: 0, last_completion: Duration::ZERO };
+        let state =
+            TransferLimiterState { window: INITIAL_WINDOW, bytes_in_flight: 0, last_completion: Duration::ZERO };
         TransferLimiter { permits: Semaphore::new(PERMITS as usize), state: Mutex::new(state) }
     }
 
     /// Waits until the window has room for `len` bytes.
-    pub(crate) async fn admit(&self, len: u64) -> Transfer<'_> {
+    pub(crate) async fn admit(&self, len: u64) -> InFlightTransfer<'_> {
         let permit = self.permits.acquire_many(self.weight(len)).await.ok();
         self.state.lock().bytes_in_flight += len;
-        Transfer { link: self, len, _permit: permit }
+        InFlightTransfer { link: self, len, _permit: permit }
     }
 
     fn weight(&self, len: u64) -> u32 {
@@ -61,13 +62,13 @@ impl TransferLimiter {
 }
 
 /// One transfer in flight.
-pub(crate) struct Transfer<'a> {
+pub(crate) struct InFlightTransfer<'a> {
     link: &'a TransferLimiter,
     len: u64,
     _permit: Option<SemaphorePermit<'a>>,
 }
 
-impl Transfer<'_> {
+impl InFlightTransfer<'_> {
     /// Returns when it times out. The deadline moves as other transfers start and complete.
     pub(crate) fn deadline(&self, began: Duration) -> Duration {
         let state = self.link.state.lock();
@@ -92,7 +93,7 @@ impl Transfer<'_> {
     }
 }
 
-impl Drop for Transfer<'_> {
+impl Drop for InFlightTransfer<'_> {
     fn drop(&mut self) {
         self.link.state.lock().bytes_in_flight -= self.len;
     }
@@ -107,7 +108,7 @@ mod tests {
 
     const START: Duration = Duration::ZERO;
 
-    fn admit(link: &TransferLimiter, len: u64) -> Transfer<'_> {
+    fn admit(link: &TransferLimiter, len: u64) -> InFlightTransfer<'_> {
         link.admit(len).now_or_never().unwrap()
     }
 

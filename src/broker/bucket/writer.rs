@@ -1,4 +1,4 @@
-//! The rounds of one epoch: a state machine whose only effects are the requests of [`ObjectOperations`].
+//! The rounds of one epoch: a state machine whose only effects are the requests of [`ObjectStoreOperations`].
 //!
 //! A round uploads its chunks, then writes its journal object, and then reads the claim of the next epoch. One round runs at a
 //! time. After an error the writer must not be used again, because the names of that round may exist.
@@ -12,42 +12,46 @@ use parking_lot::Mutex;
 
 use crate::error::BucketErrorKind;
 use crate::format;
-use crate::names::{ChunkName, JournalName, ObjectName};
-use crate::plan::{self, ChangeSet, FileExtent, RoundLimits};
-use crate::protocol::{EpochClaim, ObjectOperations};
-use crate::table::{Chunk, FileId, FileTable, FileTableChange};
+use crate::names::{ChunkObjectName, JournalObjectName, ObjectName};
+use crate::plan::{self, DataDirChangeSet, FileExtent, UploadRoundLimits};
+use crate::protocol::{ObjectStoreOperations, WriterEpochClaim};
+use crate::table::{FileId, FileTable, FileTableChange, StoredFileChunk};
 
 /// How many bytes of chunks are in memory at most, and how many chunks.
 const UPLOADED_AT_ONCE: (u64, u64) = (64 << 20, 64);
 
 /// Returns bytes of a file that has grown.
-pub(crate) type ReadFile<'a> = &'a (dyn Fn(FileId, Range<u64>) -> Result<Bytes, BucketErrorKind> + Sync);
+pub(crate) type FileRangeReader<'a> = &'a (dyn Fn(FileId, Range<u64>) -> Result<Bytes, BucketErrorKind> + Sync);
 
 /// Writes the journal of one epoch.
 #[derive(Debug)]
 pub(crate) struct JournalWriter {
-    claim: EpochClaim,
+    claim: WriterEpochClaim,
     /// The state of the last confirmed round. Absent files are loaded by it.
     table: Arc<Mutex<FileTable>>,
-    limits: RoundLimits,
+    limits: UploadRoundLimits,
     /// The last checkpoint and the changes after it, with the bytes of files in those changes.
-    journal: Vec<JournalName>,
+    journal: Vec<JournalObjectName>,
     journal_bytes: u64,
     chunk_count: u64,
 }
 
 impl JournalWriter {
     /// Creates the writer of an epoch, with the table that was loaded after its claim.
-    pub(crate) fn new(claim: EpochClaim, table: Arc<Mutex<FileTable>>, limits: RoundLimits) -> JournalWriter {
+    pub(crate) fn new(
+        claim: WriterEpochClaim,
+        table: Arc<Mutex<FileTable>>,
+        limits: UploadRoundLimits,
+    ) -> JournalWriter {
         JournalWriter { claim, table, limits, journal: Vec::new(), journal_bytes: 0, chunk_count: 0 }
     }
 
     /// Stores what has changed. Returns when the round is confirmed, with the objects that it has made unnecessary.
     pub(crate) async fn round(
         &mut self,
-        objects: &dyn ObjectOperations,
-        noted: ChangeSet,
-        read: ReadFile<'_>,
+        objects: &dyn ObjectStoreOperations,
+        noted: DataDirChangeSet,
+        read: FileRangeReader<'_>,
     ) -> Result<Vec<ObjectName>, BucketErrorKind> {
         let (is_checkpoint, pieces) = self.plan(&noted);
         let in_journal = bytes_in_journal(&pieces);
@@ -55,7 +59,7 @@ impl JournalWriter {
         changes.extend(noted.names.into_iter().map(|(name, entry)| FileTableChange::Name(name, entry)));
 
         let number = self.journal.last().map_or(0, |last| last.number + 1);
-        let name = JournalName { epoch: self.claim.epoch, number, is_checkpoint };
+        let name = JournalObjectName { epoch: self.claim.epoch, number, is_checkpoint };
         objects.put(ObjectName::Journal(name), self.encode(name, noted.is_last, &changes)).await?;
         self.claim.check_next(objects).await?;
 
@@ -71,7 +75,7 @@ impl JournalWriter {
     }
 
     /// Returns whether the next round is a checkpoint, and its pieces.
-    fn plan(&self, noted: &ChangeSet) -> (bool, Vec<FileExtent>) {
+    fn plan(&self, noted: &DataDirChangeSet) -> (bool, Vec<FileExtent>) {
         let table = self.table.lock();
         let pieces = plan::pieces(&table, noted, false, &self.limits);
         let is_checkpoint = self.journal.is_empty()
@@ -83,23 +87,23 @@ impl JournalWriter {
     /// Uploads the pieces that are chunks, and returns the changes for all pieces.
     async fn upload(
         &mut self,
-        objects: &dyn ObjectOperations,
+        objects: &dyn ObjectStoreOperations,
         pieces: Vec<FileExtent>,
-        read: ReadFile<'_>,
+        read: FileRangeReader<'_>,
     ) -> Result<Vec<FileTableChange>, BucketErrorKind> {
         let largest = pieces.iter().map(FileExtent::len).max().unwrap_or(0);
         let at_once = (UPLOADED_AT_ONCE.0 / largest.max(1)).clamp(1, UPLOADED_AT_ONCE.1);
         let mut named = Vec::with_capacity(pieces.len());
         for piece in pieces {
-            let chunk = piece.is_chunk.then_some(ChunkName { epoch: self.claim.epoch, number: self.chunk_count });
+            let chunk = piece.is_chunk.then_some(ChunkObjectName { epoch: self.claim.epoch, number: self.chunk_count });
             self.chunk_count += u64::from(piece.is_chunk);
             named.push((piece, chunk));
         }
         let writer = &*self;
-        let store = |(piece, chunk): (FileExtent, Option<ChunkName>)| async move {
+        let store = |(piece, chunk): (FileExtent, Option<ChunkObjectName>)| async move {
             let bytes = writer.bytes_of(&piece, read)?;
             let Some(name) = chunk else { return Ok(FileTableChange::Bytes(piece.file, piece.modified, bytes)) };
-            let chunk = Chunk { name, len: bytes.len() as u32, crc: crc32c::crc32c(&bytes) };
+            let chunk = StoredFileChunk { name, len: bytes.len() as u32, crc: crc32c::crc32c(&bytes) };
             objects.put(ObjectName::Chunk(name), bytes).await?;
             Ok(FileTableChange::Chunk(piece.file, piece.modified, chunk))
         };
@@ -107,7 +111,7 @@ impl JournalWriter {
     }
 
     /// Returns the bytes of a piece. Those that the table has are taken from there, because their file may be absent.
-    fn bytes_of(&self, piece: &FileExtent, read: ReadFile<'_>) -> Result<Bytes, BucketErrorKind> {
+    fn bytes_of(&self, piece: &FileExtent, read: FileRangeReader<'_>) -> Result<Bytes, BucketErrorKind> {
         if let Some(file) = self.table.lock().files.get(&piece.file).filter(|file| piece.bytes.end <= file.len) {
             let start = (piece.bytes.start - file.chunked) as usize;
             return Ok(Bytes::from(file.tail.concat()).slice(start..start + piece.len() as usize));
@@ -115,7 +119,7 @@ impl JournalWriter {
         read(piece.file, piece.bytes.clone())
     }
 
-    fn encode(&self, name: JournalName, is_last: bool, changes: &[FileTableChange]) -> Bytes {
+    fn encode(&self, name: JournalObjectName, is_last: bool, changes: &[FileTableChange]) -> Bytes {
         if !name.is_checkpoint {
             return format::encode(name, is_last, changes);
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use strandline_common::ids::{NodeId, Offset, Timestamp};
 use strandline_metadata::MetadataRecord;
-use strandline_record::{Batch, BatchBuilder, BatchOptions, ControlType};
+use strandline_record::{Batch, BatchBuilder, BatchOptions, ControlRecordType};
 
 use super::control;
 use super::error::ControllerError;
@@ -97,9 +97,9 @@ fn control_content(batch: &Batch<'_>, offset: Offset) -> Result<EntryPayload, Co
     let mut content = EntryPayload::Records(Some(Arc::from([])));
     for record in batch.records(batch.body_bytes()) {
         let record = record.map_err(|source| ControllerError::Batch { offset, source })?;
-        match record.key.and_then(ControlType::from_key) {
-            Some(ControlType::LeaderChange) => content = EntryPayload::Blank,
-            Some(ControlType::KRaftVoters) => {
+        match record.key.and_then(ControlRecordType::from_key) {
+            Some(ControlRecordType::LeaderChange) => content = EntryPayload::Blank,
+            Some(ControlRecordType::KRaftVoters) => {
                 if let Some(membership) = control::read_membership(record.value.unwrap_or_default(), offset)? {
                     content = EntryPayload::Membership(membership);
                 }

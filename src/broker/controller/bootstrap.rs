@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
 use strandline_log::dir::make_root;
-use strandline_log::fs::{Durability, FileSystem, replace_file};
+use strandline_log::fs::{FileSystem, FsyncMode, replace_file};
 use strandline_log::{StorageError, checkpoint};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 use strandline_metadata::{MetadataImage, MetadataRecord};
@@ -65,7 +65,7 @@ pub fn write_metadata(
     root: &Path,
     image: &MetadataImage,
     voters: &[QuorumNode],
-    durability: Durability,
+    durability: FsyncMode,
     now: Timestamp,
 ) -> Result<(), ControllerError> {
     let dir = root.join(TopicPartition::new(METADATA_TOPIC, 0).to_string());

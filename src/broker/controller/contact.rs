@@ -16,7 +16,7 @@ use super::{Controller, ControllerCore};
 
 /// What this node knows of the quorum, and since when.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct QuorumContact {
+pub struct QuorumContactTracker {
     /// The time since its last contact.
     pub age: Duration,
     /// The time since it last had all committed metadata.
@@ -88,14 +88,14 @@ impl ControllerCore {
 
 impl Controller {
     /// Returns what this node knows of the quorum, and since when.
-    pub fn contact(&self) -> QuorumContact {
+    pub fn contact(&self) -> QuorumContactTracker {
         let core = &self.core;
         let (now, applied) = (core.clock.monotonic(), position(*core.state.applied.borrow()));
         let followed_at = core.followed_at(now).unwrap_or_default();
         let ids: Vec<NodeId> = core.raft().server_metrics().borrow().membership_config.voter_ids().collect();
         let mut heard = core.heard.lock();
         heard.settle(applied);
-        QuorumContact {
+        QuorumContactTracker {
             age: now.saturating_sub(heard.at.max(followed_at)),
             metadata_age: now.saturating_sub(heard.complete_at.max(followed_at)),
             lag: heard.committed.saturating_sub(applied),

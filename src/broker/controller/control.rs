@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, Uuid};
 use strandline_protocol::{Message, Str, message};
-use strandline_record::{BatchBuilder, BatchOptions, ControlType};
+use strandline_record::{BatchBuilder, BatchOptions, ControlRecordType};
 
 use super::error::ControllerError;
 use super::types::{LogId, Membership, QuorumNode, StoredMembership, epoch, log_id, membership};
@@ -109,7 +109,7 @@ pub(super) fn leader_change(
     let message =
         LeaderChangeMessage { leader_id: leader, granting_voters: voters.clone(), voters, ..Default::default() };
     let mut batch = control_batch();
-    put(&mut batch, ControlType::LeaderChange, &encode(&message)?, now);
+    put(&mut batch, ControlRecordType::LeaderChange, &encode(&message)?, now);
     build(batch)
 }
 
@@ -127,9 +127,9 @@ pub(super) fn put_founders(
     now: Timestamp,
 ) -> Result<(), ControllerError> {
     let version = KRaftVersionRecord { k_raft_version: 1, ..Default::default() };
-    put(batch, ControlType::KRaftVersion, &encode(&version)?, now);
+    put(batch, ControlRecordType::KRaftVersion, &encode(&version)?, now);
     let voters = voters.iter().map(voter_record).collect();
-    put(batch, ControlType::KRaftVoters, &encode(&VotersRecord { voters, ..Default::default() })?, now);
+    put(batch, ControlRecordType::KRaftVoters, &encode(&VotersRecord { voters, ..Default::default() })?, now);
     Ok(())
 }
 
@@ -149,7 +149,7 @@ pub(super) fn put_membership(
     now: Timestamp,
 ) -> Result<(), ControllerError> {
     let version = KRaftVersionRecord { k_raft_version: 1, ..Default::default() };
-    put(batch, ControlType::KRaftVersion, &encode(&version)?, now);
+    put(batch, ControlRecordType::KRaftVersion, &encode(&version)?, now);
     let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
     let record = |(id, voter): (&NodeId, &QuorumNode)| VoterRecord { voter_id: *id, ..voter_record(voter) };
     let configs = membership.get_joint_config().iter();
@@ -161,7 +161,7 @@ pub(super) fn put_membership(
         }),
         ..Default::default()
     };
-    put(batch, ControlType::KRaftVoters, &encode(&message)?, now);
+    put(batch, ControlRecordType::KRaftVoters, &encode(&message)?, now);
     Ok(())
 }
 
@@ -233,23 +233,23 @@ fn index(index: u64) -> i64 {
 }
 
 /// Returns the key of a control record.
-pub(super) fn key(kind: ControlType) -> [u8; 4] {
+pub(super) fn key(kind: ControlRecordType) -> [u8; 4] {
     let code: i16 = match kind {
-        ControlType::Abort => 0,
-        ControlType::Commit => 1,
-        ControlType::LeaderChange => 2,
-        ControlType::SnapshotHeader => 3,
-        ControlType::SnapshotFooter => 4,
-        ControlType::KRaftVersion => 5,
-        ControlType::KRaftVoters => 6,
-        ControlType::Unknown(code) => code,
+        ControlRecordType::Abort => 0,
+        ControlRecordType::Commit => 1,
+        ControlRecordType::LeaderChange => 2,
+        ControlRecordType::SnapshotHeader => 3,
+        ControlRecordType::SnapshotFooter => 4,
+        ControlRecordType::KRaftVersion => 5,
+        ControlRecordType::KRaftVoters => 6,
+        ControlRecordType::Unknown(code) => code,
     };
     let [high, low] = code.to_be_bytes();
     [0, 0, high, low]
 }
 
 /// Adds a control record to a batch.
-pub(super) fn put(batch: &mut BatchBuilder, kind: ControlType, value: &[u8], now: Timestamp) {
+pub(super) fn put(batch: &mut BatchBuilder, kind: ControlRecordType, value: &[u8], now: Timestamp) {
     batch.append(now, Some(&key(kind)), Some(value), std::iter::empty());
 }
 

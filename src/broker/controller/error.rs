@@ -2,7 +2,7 @@
 
 use strandline_common::ids::Offset;
 use strandline_log::{AppendError, ReadError, StorageError};
-use strandline_metadata::image::ImageError;
+use strandline_metadata::image::MetadataImageError;
 use strandline_metadata::records::RecordError;
 use strandline_record::BatchError;
 
@@ -40,7 +40,7 @@ pub enum ControllerError {
         /// The record's offset.
         offset: Offset,
         /// The contradiction.
-        source: ImageError,
+        source: MetadataImageError,
     },
     /// A record cannot be encoded.
     #[error("record {offset} of a change: {problem}")]

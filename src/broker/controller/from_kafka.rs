@@ -13,7 +13,7 @@
 use std::path::Path;
 
 use strandline_common::ids::{Offset, ProducerId, Timestamp};
-use strandline_log::fs::{Durability, FileSystem, read_file, replace_file, with_suffix};
+use strandline_log::fs::{FileSystem, FsyncMode, read_file, replace_file, with_suffix};
 use strandline_log::{Log, LogDir, StorageError};
 
 /// The folder of this node's log, in that of Kafka's.
@@ -58,7 +58,7 @@ pub(super) fn continue_beside(
 /// Records that the log in `own` has a snapshot of Kafka's metadata up to `end`.
 pub(super) fn complete(fs: &dyn FileSystem, own: &Path, end: Offset) -> Result<(), StorageError> {
     let path = own.join(KAFKA_END);
-    replace_file(fs, &path, end.to_string().as_bytes(), Durability::Synced)
+    replace_file(fs, &path, end.to_string().as_bytes(), FsyncMode::Synced)
         .map_err(StorageError::io("writing", &path))?;
     tracing::warn!(
         "this is a data dir of Apache Kafka, whose metadata stays as it is. Kafka can start on it again, but will not know the \

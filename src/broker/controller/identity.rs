@@ -78,7 +78,7 @@ impl QuorumIdentity {
 
 /// The active controller of another quorum.
 #[derive(Debug)]
-struct ForeignController {
+struct ForeignQuorumLeader {
     node: QuorumNode,
     term: i32,
     size: QuorumSize,
@@ -125,7 +125,7 @@ impl ControllerCore {
     }
 
     /// Asks the nodes that do not follow this one for their leader, and then that leader. Returns the largest rival.
-    async fn find_rival(&self) -> Option<ForeignController> {
+    async fn find_rival(&self) -> Option<ForeignQuorumLeader> {
         let followers: Vec<QuorumNode> =
             self.other_voters().into_iter().filter(|voter| self.answers(voter.id)).collect();
         let follows = |node: &QuorumNode| {
@@ -146,7 +146,7 @@ impl ControllerCore {
             let is_rival = answer.error_code.is_none()
                 && answer.leader_id == node.id
                 && !self.is_voter(node.id, answer.directory_id);
-            is_rival.then_some(ForeignController {
+            is_rival.then_some(ForeignQuorumLeader {
                 node,
                 term: answer.term,
                 size: (answer.voters, answer.log_end_offset),
@@ -162,7 +162,7 @@ impl ControllerCore {
     }
 
     /// Stops leading for good, because a larger quorum has the same cluster id.
-    fn give_way(&self, ForeignController { node, size, .. }: &ForeignController) {
+    fn give_way(&self, ForeignQuorumLeader { node, size, .. }: &ForeignQuorumLeader) {
         let reason = format!(
             "this node leads a second cluster under the same id: {node} leads the real one, with {} of the nodes as \
              voters. Records that were acknowledged here are only in this cluster's data dirs, so keep them. Format a \

@@ -35,7 +35,7 @@ const REST: (Duration, Duration) = (Duration::from_millis(20), Duration::from_mi
 
 /// The state of a node that joins the quorum.
 #[derive(Debug, Default)]
-pub(super) struct JoinState {
+pub(super) struct QuorumJoinState {
     /// Nodes to ask for the leader, besides those in the log.
     pub(super) servers: Vec<QuorumNode>,
     /// Whether to request a vote whenever this node has none.
@@ -47,9 +47,9 @@ pub(super) struct JoinState {
     turn: AtomicUsize,
 }
 
-impl JoinState {
-    pub(super) fn new(servers: Vec<QuorumNode>, wants_vote: bool, wants_first_vote: bool) -> JoinState {
-        JoinState { servers, wants_vote, wants_first_vote, ..JoinState::default() }
+impl QuorumJoinState {
+    pub(super) fn new(servers: Vec<QuorumNode>, wants_vote: bool, wants_first_vote: bool) -> QuorumJoinState {
+        QuorumJoinState { servers, wants_vote, wants_first_vote, ..QuorumJoinState::default() }
     }
 
     /// Returns the leader according to another node's response.
@@ -65,7 +65,7 @@ pub(super) fn server((host, port): (String, u16)) -> QuorumNode {
 
 /// Why the quorum did not accept this node.
 #[derive(Debug)]
-struct JoinRejection {
+struct QuorumJoinRejection {
     problem: String,
     /// Whether an operator must fix the problem.
     is_lasting: bool,
@@ -73,7 +73,7 @@ struct JoinRejection {
 
 /// The node to ask next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum JoinTarget {
+enum QuorumJoinTarget {
     /// The leader that this node knows.
     Leader,
     /// The leader according to the last response. It may be outdated or unreachable too.
@@ -106,7 +106,7 @@ impl ControllerCore {
     }
 
     /// Returns the node to ask next: the leader if it is known, otherwise or if that one refuses, all others in turn.
-    fn next_node(&self, next: JoinTarget) -> Option<QuorumNode> {
+    fn next_node(&self, next: QuorumJoinTarget) -> Option<QuorumNode> {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
         let us = self.node.id;
@@ -114,9 +114,9 @@ impl ControllerCore {
             metrics.membership_config.nodes().map(|(_, voter)| self.peers.located(voter)).collect();
         let leader = || known.iter().find(|voter| Some(voter.id) == metrics.current_leader).cloned();
         let first = match next {
-            JoinTarget::Leader => leader().or_else(|| self.joining.reported_leader()),
-            JoinTarget::Reported => self.joining.reported_leader(),
-            JoinTarget::InTurn => None,
+            QuorumJoinTarget::Leader => leader().or_else(|| self.joining.reported_leader()),
+            QuorumJoinTarget::Reported => self.joining.reported_leader(),
+            QuorumJoinTarget::InTurn => None,
         };
         if let Some(first) = first.filter(|first| first.id != us) {
             return Some(first);
@@ -129,8 +129,8 @@ impl ControllerCore {
     }
 
     /// Sends hello to a node. Returns whether it is the leader and accepted this node.
-    async fn send_hello(&self, to: &QuorumNode, wants_vote: bool) -> Result<bool, JoinRejection> {
-        let unheard = |problem: String| JoinRejection { problem, is_lasting: false };
+    async fn send_hello(&self, to: &QuorumNode, wants_vote: bool) -> Result<bool, QuorumJoinRejection> {
+        let unheard = |problem: String| QuorumJoinRejection { problem, is_lasting: false };
         if self.is_of_smaller_quorum(to).await {
             return Err(unheard("it belongs to another quorum".to_owned()));
         }
@@ -154,7 +154,7 @@ impl ControllerCore {
             code => {
                 let problem = answer.error_message.map_or(code.to_string(), |sentence| sentence.to_string());
                 let is_lasting = !matches!(code, ErrorCode::NOT_CONTROLLER | ErrorCode::REQUEST_TIMED_OUT);
-                Err(JoinRejection { problem, is_lasting })
+                Err(QuorumJoinRejection { problem, is_lasting })
             }
         }
     }
@@ -164,7 +164,7 @@ impl ControllerCore {
 pub(super) async fn join(core: Arc<ControllerCore>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
-    let (mut is_in, mut next, mut rest, mut logged) = (false, JoinTarget::Leader, REST.0, String::new());
+    let (mut is_in, mut next, mut rest, mut logged) = (false, QuorumJoinTarget::Leader, REST.0, String::new());
     let mut wants_vote = core.joining.wants_vote || core.joining.wants_first_vote;
     loop {
         metrics.mark_unchanged();
@@ -183,26 +183,26 @@ pub(super) async fn join(core: Arc<ControllerCore>) {
                 None => SILENCE,
                 Some(to) => match core.send_hello(&to, wants_vote && matches!(standing, QuorumRole::Observes)).await {
                     Ok(true) => {
-                        (is_in, next, rest) = (true, JoinTarget::Leader, REST.0);
+                        (is_in, next, rest) = (true, QuorumJoinTarget::Leader, REST.0);
                         SILENCE
                     }
-                    Ok(false) if next != JoinTarget::Reported => {
-                        next = JoinTarget::Reported;
+                    Ok(false) if next != QuorumJoinTarget::Reported => {
+                        next = QuorumJoinTarget::Reported;
                         Duration::ZERO
                     }
                     // The nodes disagree about the leader, because an election is not over.
                     Ok(false) => {
-                        (next, rest) = (JoinTarget::InTurn, (rest * 2).min(REST.1));
+                        (next, rest) = (QuorumJoinTarget::InTurn, (rest * 2).min(REST.1));
                         rest
                     }
-                    Err(JoinRejection { problem, is_lasting }) => {
+                    Err(QuorumJoinRejection { problem, is_lasting }) => {
                         tracing::debug!(node = core.node.id, to = %to, problem, "not a member of the quorum yet");
                         // Log each problem once, because it may persist for long.
                         if is_lasting && problem != logged {
                             tracing::error!(node = core.node.id, to = %to, problem, "the quorum does not accept this node");
                             logged = problem;
                         }
-                        (next, rest) = (JoinTarget::InTurn, (rest * 2).min(REST.1));
+                        (next, rest) = (QuorumJoinTarget::InTurn, (rest * 2).min(REST.1));
                         rest
                     }
                 },

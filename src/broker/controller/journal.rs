@@ -29,7 +29,7 @@ use std::path::PathBuf;
 
 use bytes::{Bytes, BytesMut};
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use strandline_log::fs::{Durability, SharedFs, read_file, remove_if_exists, replace_file};
+use strandline_log::fs::{FsyncMode, SharedFs, read_file, remove_if_exists, replace_file};
 use strandline_log::{FlushJob, FlushResult};
 use strandline_log::{Log, LogConfig, LogDir};
 use strandline_metadata::topic_name::METADATA_TOPIC;
@@ -40,7 +40,7 @@ use super::batches::{self, parse};
 use super::error::ControllerError;
 use super::snapshot::{self, SnapshotId};
 use super::types::{EntryPayload, LogEntry, LogId, QuorumNode, StoredMembership, Vote, log_id, membership};
-use super::{SnapshotLimits, from_kafka, vote};
+use super::{SnapshotThresholds, from_kafka, vote};
 
 /// How many bytes of the log are read at a time.
 const READ: usize = 8 << 20;
@@ -55,12 +55,12 @@ pub(super) struct MetadataLog {
     log: Log,
     fs: SharedFs,
     node: NodeId,
-    limits: SnapshotLimits,
+    limits: SnapshotThresholds,
     /// The voters according to the newest membership entry.
     voters: Vec<NodeId>,
     /// The index of the first entry in `slots`.
     first: u64,
-    slots: VecDeque<EntryPosition>,
+    slots: VecDeque<RaftEntryPosition>,
     /// The newest entries.
     recent: VecDeque<LogEntry>,
     recent_bytes: usize,
@@ -79,7 +79,7 @@ pub(super) struct MetadataLog {
 
 /// The position of an entry.
 #[derive(Debug, Clone, Copy)]
-struct EntryPosition {
+struct RaftEntryPosition {
     offset: Offset,
     term: LeaderEpoch,
 }
@@ -96,7 +96,7 @@ pub(super) struct LatestSnapshot {
 
 /// The state after opening the log: the image of the snapshot, and its position in the log.
 #[derive(Debug, Default)]
-pub(super) struct RestoredState {
+pub(super) struct RestoredMetadataState {
     pub(super) image: MetadataImage,
     pub(super) last: Option<LogId>,
     pub(super) membership: StoredMembership,
@@ -115,8 +115,8 @@ impl MetadataLog {
         dir: &LogDir,
         node: &QuorumNode,
         now: Timestamp,
-        limits: SnapshotLimits,
-    ) -> Result<(MetadataLog, RestoredState), ControllerError> {
+        limits: SnapshotThresholds,
+    ) -> Result<(MetadataLog, RestoredMetadataState), ControllerError> {
         let id = TopicPartition::new(METADATA_TOPIC, 0);
         let config = LogConfig {
             delete: false,
@@ -200,7 +200,7 @@ impl MetadataLog {
         newest: Option<(SnapshotId, Bytes)>,
         node: &QuorumNode,
         now: Timestamp,
-    ) -> Result<RestoredState, ControllerError> {
+    ) -> Result<RestoredMetadataState, ControllerError> {
         let content =
             newest.map(|(id, bytes)| Ok::<_, ControllerError>((id, snapshot::decode(&bytes)?))).transpose()?;
         let own = content.as_ref().and_then(|(_, content)| {
@@ -213,17 +213,23 @@ impl MetadataLog {
                 (self.first, self.purged) = (last.index + 1, Some(last));
                 self.snapshot = Some(LatestSnapshot { id, last, membership: membership.clone(), unwritten: None });
                 self.scan(id.offset)?;
-                Ok(RestoredState { image, last: Some(last), membership, end: id.offset, ..RestoredState::default() })
+                Ok(RestoredMetadataState {
+                    image,
+                    last: Some(last),
+                    membership,
+                    end: id.offset,
+                    ..RestoredMetadataState::default()
+                })
             }
-            None if self.log.log_end_offset() == 0 => Ok(RestoredState::default()),
+            None if self.log.log_end_offset() == 0 => Ok(RestoredMetadataState::default()),
             Some((snapshot::FOUNDING, content)) if self.log.log_end_offset() == 0 => {
                 let given = content.image.records();
-                Ok(RestoredState { founders: content.founders, given, ..RestoredState::default() })
+                Ok(RestoredMetadataState { founders: content.founders, given, ..RestoredMetadataState::default() })
             }
             // The snapshot from formatting the log dir may still exist.
             None | Some((snapshot::FOUNDING, _)) if self.begins_with_voters()? => {
                 self.scan(0)?;
-                Ok(RestoredState::default())
+                Ok(RestoredMetadataState::default())
             }
             content => {
                 let (id, image) = match content {
@@ -233,7 +239,7 @@ impl MetadataLog {
                 self.adopt(dir, id, image, node, now)
             }
         };
-        restored.map(|restored| RestoredState { own, ..restored })
+        restored.map(|restored| RestoredMetadataState { own, ..restored })
     }
 
     /// Returns whether the log begins with a membership entry that Strandline wrote.
@@ -254,7 +260,7 @@ impl MetadataLog {
         mut image: MetadataImage,
         node: &QuorumNode,
         now: Timestamp,
-    ) -> Result<RestoredState, ControllerError> {
+    ) -> Result<RestoredMetadataState, ControllerError> {
         let mut end = id.offset.max(self.log.log_start_offset());
         let reader = self.log.reader();
         // Only Kafka writes control batches into a log without entry indexes, and records that have no effect here.
@@ -299,7 +305,7 @@ impl MetadataLog {
         self.since_snapshot = 0;
         self.clean_up(true, now)?;
         tracing::info!(name = id.name(), "took over the metadata log of a single controller");
-        Ok(RestoredState { image, last: Some(last), membership, end, ..RestoredState::default() })
+        Ok(RestoredMetadataState { image, last: Some(last), membership, end, ..RestoredMetadataState::default() })
     }
 
     /// Records the term and offset of each batch from `offset` on.
@@ -318,14 +324,14 @@ impl MetadataLog {
                 }
                 let (term, next) = (batch.partition_leader_epoch(), batch.next_offset());
                 let entry = batches::entry(bytes, self.next_index())?;
-                self.note(EntryPosition { offset, term }, entry);
+                self.note(RaftEntryPosition { offset, term }, entry);
                 (offset, at) = (next, at + size);
             }
         }
         Ok(())
     }
 
-    fn note(&mut self, slot: EntryPosition, entry: LogEntry) {
+    fn note(&mut self, slot: RaftEntryPosition, entry: LogEntry) {
         if let EntryPayload::Membership(membership) = &entry.content {
             self.voters = membership.voter_ids().collect();
         }
@@ -431,7 +437,7 @@ impl MetadataLog {
                 let problem = format!("the batch of entry {} is at offset {base_offset}, epoch {term}", entry.log_id);
                 return Err(ControllerError::Mismatch { offset, problem });
             }
-            ready.push((EntryPosition { offset, term }, entry));
+            ready.push((RaftEntryPosition { offset, term }, entry));
             offset = next;
         }
         let bytes = match ready.as_slice() {
@@ -648,7 +654,7 @@ impl MetadataLog {
             let last = self.last_committed.map(|last| format!(" {} {}", last.leader_id.term, last.index));
             let text = format!("{}{}", self.committed, last.unwrap_or_default());
             let path = self.log.dir().join(COMMITTED);
-            if let Err(error) = replace_file(self.fs.as_ref(), &path, text.as_bytes(), Durability::Lazy) {
+            if let Err(error) = replace_file(self.fs.as_ref(), &path, text.as_bytes(), FsyncMode::Lazy) {
                 tracing::warn!(%error, "could not save the committed offset of the metadata log");
             }
         }

@@ -29,7 +29,7 @@ const RESTART_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The quorum's leader, as far as this node knows.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Leadership {
+pub struct QuorumLeadership {
     /// The leader; `None` if there is none or it is unknown.
     pub leader: Option<QuorumNode>,
     /// The newest known term.
@@ -139,7 +139,7 @@ impl ControllerCore {
     }
 
     /// Derives the leadership from openraft's state. This node reports itself as leader only while it is active.
-    fn current_leadership(&self) -> Leadership {
+    fn current_leadership(&self) -> QuorumLeadership {
         // This must come first, because it borrows the metrics too. Two borrows at the same time would deadlock if
         // openraft wants to write the metrics in between.
         let active_term = self.active_term().filter(|_| self.bootstrap.lock().is_none() && !self.has_lost_quorum());
@@ -157,7 +157,7 @@ impl ControllerCore {
         let is_member = membership.get_node(&self.node.id).is_some();
         let leader = leader.or_else(|| self.joining.reported_leader().filter(|_| !is_member));
 
-        Leadership { leader, epoch: epoch(metrics.vote.leader_id.term), is_us }
+        QuorumLeadership { leader, epoch: epoch(metrics.vote.leader_id.term), is_us }
     }
 
     /// Writes the initial records of a new cluster, if this node may decide.
@@ -194,8 +194,8 @@ impl ControllerCore {
 }
 
 /// Logs a change of the quorum's leader.
-fn log_change(node: NodeId, previous: &Leadership, seen: &Leadership) {
-    let id = |leadership: &Leadership| leadership.leader.as_ref().map(|leader| leader.id);
+fn log_change(node: NodeId, previous: &QuorumLeadership, seen: &QuorumLeadership) {
+    let id = |leadership: &QuorumLeadership| leadership.leader.as_ref().map(|leader| leader.id);
     match id(seen) {
         Some(_) if seen.is_us && !previous.is_us => {
             tracing::info!(node, epoch = seen.epoch, "this node is the active controller");

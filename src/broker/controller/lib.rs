@@ -85,20 +85,20 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use contact::LeaderContactState;
 use identity::QuorumIdentity;
-use joining::JoinState;
+use joining::QuorumJoinState;
 use journal::MetadataLog;
 use network::QuorumPeers;
-use state_machine::AppliedState;
+use state_machine::AppliedMetadataState;
 use storage::SharedMetadataLog;
 use transport::QuorumConnections;
-use types::{ApplyOutcome, Proposal, Raft};
+use types::{MetadataProposal, Raft, RaftApplyOutcome};
 
 pub use bootstrap::{format_dir, has_lost_metadata, read_metadata, write_metadata};
-pub use contact::QuorumContact;
+pub use contact::QuorumContactTracker;
 pub use error::ControllerError;
-pub use leadership::Leadership;
-pub use membership::{QuorumView, ReplicaView};
-pub use options::{ControllerOptions, QuorumTiming, SnapshotLimits};
+pub use leadership::QuorumLeadership;
+pub use membership::{QuorumReplicaView, QuorumView};
+pub use options::{ControllerOptions, QuorumTimeouts, SnapshotThresholds};
 pub use replay::replay_metadata;
 pub use state_machine::MetadataUpdate;
 pub use types::QuorumNode;
@@ -119,13 +119,13 @@ struct ControllerCore {
     raft_restarted: watch::Sender<()>,
     config: Arc<Config>,
     clock: SharedClock,
-    state: Arc<AppliedState>,
+    state: Arc<AppliedMetadataState>,
     store: Arc<SharedMetadataLog>,
     peers: Arc<QuorumPeers>,
-    timing: QuorumTiming,
-    leadership: watch::Sender<Leadership>,
+    timing: QuorumTimeouts,
+    leadership: watch::Sender<QuorumLeadership>,
     cluster_id: Option<String>,
-    joining: JoinState,
+    joining: QuorumJoinState,
     identity: QuorumIdentity,
     /// Notified when this node has accepted a request from a leader or candidate.
     contact: Notify,
@@ -147,9 +147,10 @@ struct ControllerCore {
 }
 
 /// What a decision returns to its caller.
-type ErasedReply = Box<dyn std::any::Any + Send>;
+type ErasedControllerReply = Box<dyn std::any::Any + Send>;
 /// Returns the answer and the records of a change to an image.
-type ErasedDecision = Box<dyn FnOnce(&MetadataImage) -> Result<(ErasedReply, Vec<MetadataRecord>), ApiError> + Send>;
+type ControllerWriteOperation =
+    Box<dyn FnOnce(&MetadataImage) -> Result<(ErasedControllerReply, Vec<MetadataRecord>), ApiError> + Send>;
 
 impl Controller {
     /// Starts this node's part of the quorum with the files in `dir`. A new cluster begins with the `bootstrap`
@@ -215,7 +216,7 @@ impl Controller {
                 #[cfg(test)]
                 delay: Mutex::default(),
             });
-            let state = Arc::new(AppliedState::new(restored));
+            let state = Arc::new(AppliedMetadataState::new(restored));
 
             let timer_clock = connector.clock.clone();
             let network = network
@@ -228,10 +229,10 @@ impl Controller {
             let raft = restart::start_raft(node.id, &config, &peers, &store, &state).await?;
 
             let core = Arc::new(ControllerCore {
-                leadership: watch::Sender::new(Leadership::default()),
+                leadership: watch::Sender::new(QuorumLeadership::default()),
                 cluster_id,
                 identity: QuorumIdentity::new(&node, voters.iter().chain(&servers).cloned(), !is_new),
-                joining: JoinState::new(servers, wants_vote, is_new && is_initial_voter),
+                joining: QuorumJoinState::new(servers, wants_vote, is_new && is_initial_voter),
                 contact: Notify::new(),
                 last_contact: Mutex::default(),
                 last_leader_contact: Mutex::default(),
@@ -272,7 +273,7 @@ impl Controller {
     /// Reads the image, as far as this node has applied it. `reader` must be short, because changes wait for it.
     pub fn read<R>(&self, reader: impl FnOnce(&MetadataImage) -> R) -> R {
         #[cfg(debug_assertions)]
-        let _reading = read_guard::ImageReadGuard::begin();
+        let _reading = read_guard::MetadataImageReadGuard::begin();
         reader(&self.core.state.image.read())
     }
 
@@ -298,14 +299,15 @@ impl Controller {
         &self,
         decide: impl FnOnce(&MetadataImage) -> Result<(T, Vec<MetadataRecord>), ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
-        let decide =
-            |image: &MetadataImage| decide(image).map(|(answer, records)| (Box::new(answer) as ErasedReply, records));
+        let decide = |image: &MetadataImage| {
+            decide(image).map(|(answer, records)| (Box::new(answer) as ErasedControllerReply, records))
+        };
         let answer = self.propose_any(Box::new(decide)).await?;
         Ok(*answer.downcast().unwrap_or_else(|_| unreachable!("`decide` returned the answer")))
     }
 
     /// Does the work of [`Controller::propose`] for answers of any type, so that it is compiled once.
-    fn propose_any(&self, decide: ErasedDecision) -> BoxFuture<'_, Result<ErasedReply, ApiError>> {
+    fn propose_any(&self, decide: ControllerWriteOperation) -> BoxFuture<'_, Result<ErasedControllerReply, ApiError>> {
         Box::pin(async move {
             let (sender, receiver) = oneshot::channel();
             let core = self.core.clone();
@@ -341,7 +343,7 @@ impl Controller {
     }
 
     /// Returns the quorum's leader and its term.
-    pub fn leader(&self) -> watch::Receiver<Leadership> {
+    pub fn leader(&self) -> watch::Receiver<QuorumLeadership> {
         self.core.leadership.subscribe()
     }
 
@@ -394,7 +396,7 @@ impl Controller {
             tracing::debug!(node = self.core.node.id, "this controller's tasks have ended");
 
             self.core.state.end_subscriptions();
-            self.core.leadership.send_replace(Leadership::default());
+            self.core.leadership.send_replace(QuorumLeadership::default());
         })
     }
 }
@@ -408,7 +410,10 @@ impl Drop for Controller {
 
 impl fmt::Debug for ControllerCore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Core").field("node", &self.node).field("leadership", &*self.leadership.borrow()).finish()
+        f.debug_struct("ControllerCore")
+            .field("node", &self.node)
+            .field("leadership", &*self.leadership.borrow())
+            .finish()
     }
 }
 
@@ -469,7 +474,7 @@ impl ControllerCore {
             ApiError::new(ErrorCode::KAFKA_STORAGE_ERROR, error.to_string())
         };
         let batch = batches::records_batch(&records, self.store.clock.now()).map_err(storage_error)?;
-        let proposal = Proposal { term, records: records.into(), batch };
+        let proposal = MetadataProposal { term, records: records.into(), batch };
 
         let mut pending_write =
             self.raft().client_write_ff(proposal).await.map_err(|error| self.stopped_error(&error))?;
@@ -484,7 +489,7 @@ impl ControllerCore {
         };
 
         match write_result {
-            Ok(Ok(ClientWriteResponse { data: ApplyOutcome::Applied, .. })) => Ok(answer),
+            Ok(Ok(ClientWriteResponse { data: RaftApplyOutcome::Applied, .. })) => Ok(answer),
             Ok(Ok(_)) => Err(self.not_controller()),
             Ok(Err(ClientWriteError::ForwardToLeader(_) | ClientWriteError::ChangeMembershipError(_))) => {
                 Err(self.not_controller())

@@ -26,14 +26,14 @@ pub struct QuorumView {
     /// The offset up to which this node has applied committed entries.
     pub high_watermark: Offset,
     /// The voters.
-    pub voters: Vec<ReplicaView>,
+    pub voters: Vec<QuorumReplicaView>,
     /// The observers.
-    pub observers: Vec<ReplicaView>,
+    pub observers: Vec<QuorumReplicaView>,
 }
 
 /// One replica of the metadata log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReplicaView {
+pub struct QuorumReplicaView {
     /// The node and its address.
     pub voter: QuorumNode,
     /// Its log end offset; -1 if unknown.
@@ -234,7 +234,7 @@ impl Controller {
             let us = *id == core.node.id;
             let has = if us { Some(log_end) } else { matching.and_then(|id| journal.end_of(id.index)) };
             let answered = core.peers.answered(*id);
-            ReplicaView {
+            QuorumReplicaView {
                 voter: core.peers.located(voter),
                 log_end_offset: has.unwrap_or(-1),
                 last_fetch: if us { now } else { answered.at },

@@ -37,26 +37,34 @@ use super::wire;
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(100));
 
 /// A pending response, or the reason why there is none.
-pub(crate) type ResponseFuture<'a, R> = Pin<Box<dyn Future<Output = Result<R, String>> + Send + 'a>>;
+pub(crate) type QuorumResponseFuture<'a, R> = Pin<Box<dyn Future<Output = Result<R, String>> + Send + 'a>>;
 
 /// Sends requests to other controllers. A call is dropped if its response is no longer needed.
 pub trait QuorumNetwork: Send + Sync + fmt::Debug + 'static {
     /// Requests a vote.
-    fn vote<'a>(&'a self, to: &'a QuorumNode, request: QuorumVoteRequest) -> ResponseFuture<'a, QuorumVoteResponse>;
+    fn vote<'a>(
+        &'a self,
+        to: &'a QuorumNode,
+        request: QuorumVoteRequest,
+    ) -> QuorumResponseFuture<'a, QuorumVoteResponse>;
     /// Sends entries.
     fn append<'a>(
         &'a self,
         to: &'a QuorumNode,
         request: QuorumAppendRequest,
-    ) -> ResponseFuture<'a, QuorumAppendResponse>;
+    ) -> QuorumResponseFuture<'a, QuorumAppendResponse>;
     /// Sends a chunk of a snapshot.
     fn snapshot<'a>(
         &'a self,
         to: &'a QuorumNode,
         request: QuorumSnapshotRequest,
-    ) -> ResponseFuture<'a, QuorumSnapshotResponse>;
+    ) -> QuorumResponseFuture<'a, QuorumSnapshotResponse>;
     /// Introduces this node, and asks for the leader.
-    fn hello<'a>(&'a self, to: &'a QuorumNode, request: QuorumHelloRequest) -> ResponseFuture<'a, QuorumHelloResponse>;
+    fn hello<'a>(
+        &'a self,
+        to: &'a QuorumNode,
+        request: QuorumHelloRequest,
+    ) -> QuorumResponseFuture<'a, QuorumHelloResponse>;
 }
 
 /// The other controllers.
@@ -67,7 +75,7 @@ pub(super) struct QuorumPeers {
     network: Arc<dyn QuorumNetwork>,
     clock: SharedClock,
     addresses: RwLock<HashMap<NodeId, (String, u16)>>,
-    answered: RwLock<HashMap<NodeId, FollowerContact>>,
+    answered: RwLock<HashMap<NodeId, FollowerContactTimes>>,
     /// The controllers that could not be reached by the last request.
     lost: Mutex<HashSet<NodeId>>,
     /// The controllers that this node has asked since it last heard from a leader, each with the time of its oldest request
@@ -83,7 +91,7 @@ pub(super) struct QuorumPeers {
 
 /// When a follower last accepted entries from this node, and when it last had all of them; -1 for never.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct FollowerContact {
+pub(super) struct FollowerContactTimes {
     pub(super) at: Timestamp,
     pub(super) caught_up: Timestamp,
     /// The time of the last response on the monotonic clock.
@@ -163,8 +171,8 @@ impl QuorumPeers {
     }
 
     /// Returns when a controller last responded to this node as its leader.
-    pub(super) fn answered(&self, id: NodeId) -> FollowerContact {
-        self.answered.read().get(&id).copied().unwrap_or(FollowerContact {
+    pub(super) fn answered(&self, id: NodeId) -> FollowerContactTimes {
+        self.answered.read().get(&id).copied().unwrap_or(FollowerContactTimes {
             at: -1,
             caught_up: -1,
             since: Duration::ZERO,
@@ -205,7 +213,7 @@ impl QuorumPeers {
         self.note_response(id);
         let (at, since) = (self.clock.now(), self.clock.monotonic());
         let mut answered = self.answered.write();
-        let known = answered.entry(id).or_insert(FollowerContact { at, caught_up: -1, since });
+        let known = answered.entry(id).or_insert(FollowerContactTimes { at, caught_up: -1, since });
         (known.at, known.since) = (at, since);
         if with_all {
             known.caught_up = at;
@@ -221,7 +229,7 @@ impl QuorumPeers {
     }
 
     /// Sends a request to a controller, and logs when it becomes unreachable and when it responds again.
-    async fn ask<R>(&self, to: &QuorumNode, asking: ResponseFuture<'_, R>) -> Result<R, Unreachable> {
+    async fn ask<R>(&self, to: &QuorumNode, asking: QuorumResponseFuture<'_, R>) -> Result<R, Unreachable> {
         self.note_request(to.id);
         match asking.await {
             Ok(answer) => {

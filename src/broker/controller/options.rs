@@ -20,7 +20,7 @@ const SHORTEST: Duration = Duration::from_millis(20);
 
 /// When a snapshot is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SnapshotLimits {
+pub struct SnapshotThresholds {
     /// `metadata.log.max.record.bytes.between.snapshots`.
     pub bytes: u64,
     /// `metadata.log.max.snapshot.interval.ms`; 0 for never.
@@ -29,7 +29,7 @@ pub struct SnapshotLimits {
 
 /// The timeouts of the quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct QuorumTiming {
+pub struct QuorumTimeouts {
     /// How often a leader sends heartbeats.
     pub heartbeat: Duration,
     /// How long a leader waits for a response before it sends the same again. Controllers with longer round trips
@@ -44,13 +44,13 @@ pub struct QuorumTiming {
     pub seed: Option<u64>,
 }
 
-impl QuorumTiming {
+impl QuorumTimeouts {
     /// Reads the timeouts from the properties that are set: `controller.quorum.fetch.timeout.ms` is how long a leader
     /// may be silent, and `controller.quorum.election.timeout.ms` the time after that in which each voter starts an
     /// election. Kafka's defaults are made for followers that poll, so they are not used for properties that are not
     /// set.
-    pub fn of(values: &ConfigValues) -> QuorumTiming {
-        let mut timing = QuorumTiming::default();
+    pub fn of(values: &ConfigValues) -> QuorumTimeouts {
+        let mut timing = QuorumTimeouts::default();
         let millis = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(0)).max(SHORTEST);
         if values.is_set(key::CONTROLLER_QUORUM_ELECTION_TIMEOUT_MS) {
             timing.election.0 = millis(values.get(key::CONTROLLER_QUORUM_ELECTION_TIMEOUT_MS));
@@ -89,10 +89,10 @@ impl QuorumTiming {
     }
 }
 
-impl Default for QuorumTiming {
+impl Default for QuorumTimeouts {
     /// A failed leader is replaced within 0.3 to 0.45 s, unless an election has no winner.
-    fn default() -> QuorumTiming {
-        QuorumTiming {
+    fn default() -> QuorumTimeouts {
+        QuorumTimeouts {
             heartbeat: Duration::from_millis(75),
             answer: Duration::from_secs(1),
             election: (Duration::from_millis(150), Duration::from_millis(300)),
@@ -126,9 +126,9 @@ pub struct ControllerOptions {
     /// Whether an entry must be synced to disk before it counts.
     pub durable: bool,
     /// When a snapshot is due.
-    pub limits: SnapshotLimits,
+    pub limits: SnapshotThresholds,
     /// The timeouts of the quorum.
-    pub timing: QuorumTiming,
+    pub timing: QuorumTimeouts,
 }
 
 #[cfg(test)]
@@ -137,8 +137,9 @@ mod tests {
 
     #[test]
     fn timeouts_come_from_the_properties_or_have_short_defaults() {
-        let timing = |given: &[(&str, &str)]| QuorumTiming::of(&ConfigValues::broker(given.iter().copied()).unwrap().0);
-        assert_eq!(timing(&[]), QuorumTiming::default());
+        let timing =
+            |given: &[(&str, &str)]| QuorumTimeouts::of(&ConfigValues::broker(given.iter().copied()).unwrap().0);
+        assert_eq!(timing(&[]), QuorumTimeouts::default());
         let (fetch, election) = ("controller.quorum.fetch.timeout.ms", "controller.quorum.election.timeout.ms");
         let slow = timing(&[(fetch, "2000"), (election, "1000")]);
         assert_eq!(slow.election, (Duration::from_secs(1), Duration::from_secs(2)));

@@ -8,20 +8,20 @@ thread_local! {
 }
 
 /// A read of this thread, until it is dropped.
-pub(super) struct ImageReadGuard(());
+pub(super) struct MetadataImageReadGuard(());
 
-impl ImageReadGuard {
+impl MetadataImageReadGuard {
     /// Begins a read. Panics inside another read.
-    pub(super) fn begin() -> ImageReadGuard {
+    pub(super) fn begin() -> MetadataImageReadGuard {
         assert!(
             !READS.replace(true),
             "the image was read during another read of this thread, which deadlocks if a write is waiting"
         );
-        ImageReadGuard(())
+        MetadataImageReadGuard(())
     }
 }
 
-impl Drop for ImageReadGuard {
+impl Drop for MetadataImageReadGuard {
     fn drop(&mut self) {
         READS.set(false);
     }
@@ -33,14 +33,14 @@ mod tests {
 
     #[test]
     fn consecutive_reads_are_allowed() {
-        drop(ImageReadGuard::begin());
-        drop(ImageReadGuard::begin());
+        drop(MetadataImageReadGuard::begin());
+        drop(MetadataImageReadGuard::begin());
     }
 
     #[test]
     #[should_panic(expected = "during another read")]
     fn a_nested_read_panics() {
-        let _outer = ImageReadGuard::begin();
-        let _inner = ImageReadGuard::begin();
+        let _outer = MetadataImageReadGuard::begin();
+        let _inner = MetadataImageReadGuard::begin();
     }
 }

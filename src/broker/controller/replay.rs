@@ -6,14 +6,15 @@ use strandline_metadata::MetadataImage;
 
 use super::journal::MetadataLog;
 use super::types::EntryPayload;
-use super::{ControllerError, QuorumNode, SnapshotLimits, batches};
+use super::{ControllerError, QuorumNode, SnapshotThresholds, batches};
 
 /// Returns the image after all entries of the metadata log. Opening the log may repair it.
 ///
 /// # Errors
 /// File system errors, and damage.
 pub fn replay_metadata(dir: &LogDir, node: &QuorumNode, now: Timestamp) -> Result<MetadataImage, ControllerError> {
-    let (journal, restored) = MetadataLog::open(dir, node, now, SnapshotLimits { bytes: u64::MAX, interval_ms: 0 })?;
+    let (journal, restored) =
+        MetadataLog::open(dir, node, now, SnapshotThresholds { bytes: u64::MAX, interval_ms: 0 })?;
     let mut image = restored.image;
     let first = restored.last.map_or(0, |last| last.index + 1);
     for entry in journal.entries(first..u64::MAX, usize::MAX)? {

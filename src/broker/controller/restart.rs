@@ -17,8 +17,8 @@ use strandline_common::ids::NodeId;
 use super::error::ControllerError;
 use super::network::{PeerConnectionFactory, QuorumPeers};
 use super::runtime::SUPERVISOR;
-use super::state_machine::{AppliedState, StateMachine};
-use super::storage::{LogStore, SharedMetadataLog};
+use super::state_machine::{AppliedMetadataState, MetadataStateMachine};
+use super::storage::{RaftLogStore, SharedMetadataLog};
 use super::types::Raft;
 use super::{ControllerCore, quorum_stopped_error};
 
@@ -28,15 +28,15 @@ pub(super) async fn start_raft(
     config: &Arc<Config>,
     peers: &Arc<QuorumPeers>,
     store: &Arc<SharedMetadataLog>,
-    state: &Arc<AppliedState>,
+    state: &Arc<AppliedMetadataState>,
 ) -> Result<Raft, ControllerError> {
     if store.durable {
         let synced = in_place(|| store.journal.lock().sync(store.clock.now()));
         synced.inspect_err(|error| drop(store.failed(error)))?;
     }
-    let machine = StateMachine { state: state.clone(), store: store.clone() };
+    let machine = MetadataStateMachine { state: state.clone(), store: store.clone() };
     let starting =
-        Raft::new(node, config.clone(), PeerConnectionFactory(peers.clone()), LogStore(store.clone()), machine);
+        Raft::new(node, config.clone(), PeerConnectionFactory(peers.clone()), RaftLogStore(store.clone()), machine);
     let raft = SUPERVISOR.scope(store.tasks.supervisor().clone(), starting).await;
     raft.map_err(|error| quorum_stopped_error(store, &error))
 }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_log::fs::{FileSystem, OpenMode, read_file, remove_if_exists, with_suffix};
 use strandline_metadata::{MetadataImage, MetadataRecord};
-use strandline_record::{BatchBuilder, BatchOptions, ControlType, batches};
+use strandline_record::{BatchBuilder, BatchOptions, ControlRecordType, batches};
 
 use super::batches::MAX_BATCH;
 use super::control;
@@ -76,9 +76,9 @@ pub(super) fn encode(
     membership: &StoredMembership,
     now: Timestamp,
 ) -> Result<Vec<u8>, ControllerError> {
-    let mut out = BatchWriter { id, next: 0, bytes: Vec::new() };
+    let mut out = SnapshotBatchWriter { id, next: 0, bytes: Vec::new() };
     let mut batch = out.begin(true);
-    control::put(&mut batch, ControlType::SnapshotHeader, &control::snapshot_header(last, membership, now)?, now);
+    control::put(&mut batch, ControlRecordType::SnapshotHeader, &control::snapshot_header(last, membership, now)?, now);
     control::put_membership(&mut batch, membership.membership(), now)?;
     out.put(batch)?;
     let mut batch = out.begin(false);
@@ -94,7 +94,7 @@ pub(super) fn encode(
         out.put(batch)?;
     }
     let mut footer = out.begin(true);
-    control::put(&mut footer, ControlType::SnapshotFooter, &[0, 0, 0], now);
+    control::put(&mut footer, ControlRecordType::SnapshotFooter, &[0, 0, 0], now);
     out.put(footer)?;
     Ok(out.bytes)
 }
@@ -106,9 +106,9 @@ pub(super) fn encode_founders(
     records: &[MetadataRecord],
     now: Timestamp,
 ) -> Result<Vec<u8>, ControllerError> {
-    let mut out = BatchWriter { id: FOUNDING, next: 0, bytes: Vec::new() };
+    let mut out = SnapshotBatchWriter { id: FOUNDING, next: 0, bytes: Vec::new() };
     let mut batch = out.begin(true);
-    control::put(&mut batch, ControlType::SnapshotHeader, &control::founding_header(now)?, now);
+    control::put(&mut batch, ControlRecordType::SnapshotHeader, &control::founding_header(now)?, now);
     control::put_founders(&mut batch, voters, now)?;
     out.put(batch)?;
     let mut batch = out.begin(false);
@@ -120,19 +120,19 @@ pub(super) fn encode_founders(
         out.put(batch)?;
     }
     let mut footer = out.begin(true);
-    control::put(&mut footer, ControlType::SnapshotFooter, &[0, 0, 0], now);
+    control::put(&mut footer, ControlRecordType::SnapshotFooter, &[0, 0, 0], now);
     out.put(footer)?;
     Ok(out.bytes)
 }
 
 /// Writes consecutive batches.
-struct BatchWriter {
+struct SnapshotBatchWriter {
     id: SnapshotId,
     next: Offset,
     bytes: Vec<u8>,
 }
 
-impl BatchWriter {
+impl SnapshotBatchWriter {
     fn begin(&self, control: bool) -> BatchBuilder {
         let (base_offset, leader_epoch) = (self.next, self.id.epoch);
         BatchBuilder::new(BatchOptions { base_offset, leader_epoch, control, ..BatchOptions::default() })
@@ -165,9 +165,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SnapshotContent, ControllerError> {
                 apply(&mut image, value, record.offset)?;
                 continue;
             }
-            match record.key.and_then(ControlType::from_key) {
-                Some(ControlType::SnapshotHeader) => header = control::read_snapshot_header(value)?,
-                Some(ControlType::KRaftVoters) => {
+            match record.key.and_then(ControlRecordType::from_key) {
+                Some(ControlRecordType::SnapshotHeader) => header = control::read_snapshot_header(value)?,
+                Some(ControlRecordType::KRaftVoters) => {
                     voters = control::read_membership(value, record.offset)?;
                     founders = control::read_founders(value, record.offset)?;
                 }

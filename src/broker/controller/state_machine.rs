@@ -16,11 +16,11 @@ use strandline_metadata::{MetadataImage, MetadataRecord};
 use tokio::sync::{Notify, mpsc, watch};
 
 use super::error::ControllerError;
-use super::journal::{LatestSnapshot, MetadataLog, RestoredState};
+use super::journal::{LatestSnapshot, MetadataLog, RestoredMetadataState};
 use super::snapshot::{self, SnapshotId};
 use super::storage::SharedMetadataLog;
 use super::types::{
-    ApplyOutcome, EntryPayload, LogEntry, LogId, RaftTypeConfig, SnapshotBytes, SnapshotMeta, StorageFault,
+    EntryPayload, LogEntry, LogId, RaftApplyOutcome, RaftStorageError, RaftTypeConfig, SnapshotBytes, SnapshotMeta,
     StoredMembership, epoch,
 };
 
@@ -43,9 +43,9 @@ pub(super) const MAX_DELETED: usize = if cfg!(test) { 4 } else { 100_000 };
 
 /// The applied state.
 #[derive(Debug)]
-pub(super) struct AppliedState {
+pub(super) struct AppliedMetadataState {
     pub(super) image: RwLock<MetadataImage>,
-    progress: Mutex<ApplyProgress>,
+    progress: Mutex<RaftApplyProgress>,
     subscribers: Mutex<Vec<mpsc::UnboundedSender<MetadataUpdate>>>,
     /// The last entry that was applied.
     pub(super) applied: watch::Sender<Option<LogId>>,
@@ -56,19 +56,19 @@ pub(super) struct AppliedState {
 }
 
 #[derive(Debug, Clone)]
-struct ApplyProgress {
+struct RaftApplyProgress {
     last: Option<LogId>,
     membership: StoredMembership,
     /// The offset after the last entry.
     end: Offset,
 }
 
-impl AppliedState {
-    pub(super) fn new(restored: RestoredState) -> AppliedState {
-        let RestoredState { image, last, membership, end, .. } = restored;
-        AppliedState {
+impl AppliedMetadataState {
+    pub(super) fn new(restored: RestoredMetadataState) -> AppliedMetadataState {
+        let RestoredMetadataState { image, last, membership, end, .. } = restored;
+        AppliedMetadataState {
             image: RwLock::new(image),
-            progress: Mutex::new(ApplyProgress { last, membership, end }),
+            progress: Mutex::new(RaftApplyProgress { last, membership, end }),
             subscribers: Mutex::default(),
             applied: watch::Sender::new(last),
             snapshot_due: Notify::new(),
@@ -100,10 +100,10 @@ impl AppliedState {
         self.subscribers.lock().clear();
     }
 
-    fn apply(&self, entry: &LogEntry) -> Result<ApplyOutcome, ControllerError> {
+    fn apply(&self, entry: &LogEntry) -> Result<RaftApplyOutcome, ControllerError> {
         let batch = super::batches::parse(&entry.batch, -1)?;
         let (offset, end) = (batch.base_offset(), batch.next_offset());
-        let mut outcome = ApplyOutcome::Nothing;
+        let mut outcome = RaftApplyOutcome::Nothing;
         match &entry.content {
             EntryPayload::Blank => {}
             EntryPayload::Membership(membership) => {
@@ -122,7 +122,7 @@ impl AppliedState {
                     }
                 }
                 if !is_no_op(&records) {
-                    outcome = ApplyOutcome::Applied;
+                    outcome = RaftApplyOutcome::Applied;
                 }
                 if !records.is_empty() {
                     self.publish(&MetadataUpdate::Records { offset, records });
@@ -142,20 +142,20 @@ fn is_no_op(records: &[MetadataRecord]) -> bool {
 
 /// openraft's handle for the image.
 #[derive(Debug)]
-pub(super) struct StateMachine {
-    pub(super) state: Arc<AppliedState>,
+pub(super) struct MetadataStateMachine {
+    pub(super) state: Arc<AppliedMetadataState>,
     pub(super) store: Arc<SharedMetadataLog>,
 }
 
-impl RaftStateMachine<RaftTypeConfig> for StateMachine {
+impl RaftStateMachine<RaftTypeConfig> for MetadataStateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageFault> {
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), RaftStorageError> {
         let progress = self.state.progress.lock();
         Ok((progress.last, progress.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<ApplyOutcome>, StorageFault>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<RaftApplyOutcome>, RaftStorageError>
     where
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -186,7 +186,7 @@ impl RaftStateMachine<RaftTypeConfig> for StateMachine {
         SnapshotBuilder { store: self.store.clone(), records: image.records(), progress, now }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotBytes>, StorageFault> {
+    async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotBytes>, RaftStorageError> {
         Ok(Box::default())
     }
 
@@ -194,7 +194,7 @@ impl RaftStateMachine<RaftTypeConfig> for StateMachine {
         &mut self,
         meta: &SnapshotMeta,
         snapshot: Box<SnapshotBytes>,
-    ) -> Result<(), StorageFault> {
+    ) -> Result<(), RaftStorageError> {
         let bytes = snapshot.into_bytes();
         let meta = meta.clone();
         let read = {
@@ -211,7 +211,7 @@ impl RaftStateMachine<RaftTypeConfig> for StateMachine {
         {
             let mut shown = self.state.image.write();
             *shown = image;
-            *self.state.progress.lock() = ApplyProgress { last: Some(last), membership, end: id.offset };
+            *self.state.progress.lock() = RaftApplyProgress { last: Some(last), membership, end: id.offset };
             self.state.publish(&MetadataUpdate::Snapshot);
         }
         self.state.applied.send_replace(Some(last));
@@ -220,7 +220,7 @@ impl RaftStateMachine<RaftTypeConfig> for StateMachine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<RaftTypeConfig>>, StorageFault> {
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<RaftTypeConfig>>, RaftStorageError> {
         let found = self.store.work(|store| store.journal.lock().snapshot_bytes()).await;
         let found = found.map_err(|error| StorageIOError::read_snapshot(None, self.store.failed(&error)))?;
         Ok(found.map(|(saved, bytes)| Snapshot {
@@ -262,13 +262,13 @@ fn check(
 pub(super) struct SnapshotBuilder {
     store: Arc<SharedMetadataLog>,
     records: Vec<MetadataRecord>,
-    progress: ApplyProgress,
+    progress: RaftApplyProgress,
     now: Timestamp,
 }
 
 impl RaftSnapshotBuilder<RaftTypeConfig> for SnapshotBuilder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<RaftTypeConfig>, StorageFault> {
-        let ApplyProgress { last, membership, end } = self.progress.clone();
+    async fn build_snapshot(&mut self) -> Result<Snapshot<RaftTypeConfig>, RaftStorageError> {
+        let RaftApplyProgress { last, membership, end } = self.progress.clone();
         let (records, now) = (std::mem::take(&mut self.records), self.now);
         let build = move |store: &SharedMetadataLog| {
             // openraft only requests a snapshot after an entry was applied.

@@ -14,13 +14,13 @@ use parking_lot::Mutex;
 use strandline_common::blocking::DiskMutex;
 use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
-use strandline_log::fs::{Durability, SharedFs};
+use strandline_log::fs::{FsyncMode, SharedFs};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
 
 use super::error::ControllerError;
 use super::journal::MetadataLog;
-use super::types::{LogEntry, LogId, QuorumNode, RaftTypeConfig, StorageFault, Vote};
+use super::types::{LogEntry, LogId, QuorumNode, RaftStorageError, RaftTypeConfig, Vote};
 use super::vote;
 
 /// How many bytes of entries are sent at once.
@@ -120,10 +120,10 @@ impl SharedMetadataLog {
 
 /// openraft's handle for the log.
 #[derive(Debug, Clone)]
-pub(super) struct LogStore(pub(super) Arc<SharedMetadataLog>);
+pub(super) struct RaftLogStore(pub(super) Arc<SharedMetadataLog>);
 
-impl LogStore {
-    fn unread(&self, error: ControllerError) -> StorageFault {
+impl RaftLogStore {
+    fn unread(&self, error: ControllerError) -> RaftStorageError {
         StorageIOError::read_logs(self.0.failed(&error)).into()
     }
 
@@ -132,7 +132,7 @@ impl LogStore {
     }
 
     /// Waits for the round that stores the log, if the data dir is in an object store.
-    async fn until_stored(&self) -> Result<(), StorageFault> {
+    async fn until_stored(&self) -> Result<(), RaftStorageError> {
         let Some(remote) = self.0.fs.remote() else { return Ok(()) };
         let _awaited = DiskWaitGuard::begin(&self.0);
         let error = match self.0.tasks.unless_begun(remote.stored()).await {
@@ -146,17 +146,17 @@ impl LogStore {
     async fn change(
         &self,
         change: impl FnOnce(&SharedMetadataLog) -> Result<(), ControllerError> + Send + 'static,
-    ) -> Result<(), StorageFault> {
+    ) -> Result<(), RaftStorageError> {
         let done = self.0.work_awaited(1, change).await;
         done.map_err(|error| StorageIOError::write_logs(self.0.failed(&error)).into())
     }
 }
 
-impl RaftLogReader<RaftTypeConfig> for LogStore {
+impl RaftLogReader<RaftTypeConfig> for RaftLogStore {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + std::fmt::Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> Result<Vec<LogEntry>, StorageFault> {
+    ) -> Result<Vec<LogEntry>, RaftStorageError> {
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
             Bound::Excluded(start) => start + 1,
@@ -170,40 +170,40 @@ impl RaftLogReader<RaftTypeConfig> for LogStore {
         self.entries(start..end, usize::MAX).map_err(|error| self.unread(error))
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, StorageFault> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, RaftStorageError> {
         self.entries(start..end, SENT_AT_ONCE).map_err(|error| self.unread(error))
     }
 }
 
-impl RaftLogStorage<RaftTypeConfig> for LogStore {
-    type LogReader = LogStore;
+impl RaftLogStorage<RaftTypeConfig> for RaftLogStore {
+    type LogReader = RaftLogStore;
 
-    async fn get_log_state(&mut self) -> Result<LogState<RaftTypeConfig>, StorageFault> {
+    async fn get_log_state(&mut self) -> Result<LogState<RaftTypeConfig>, RaftStorageError> {
         let journal = self.0.journal.lock();
         Ok(LogState { last_purged_log_id: journal.purged(), last_log_id: journal.last() })
     }
 
-    async fn get_log_reader(&mut self) -> LogStore {
+    async fn get_log_reader(&mut self) -> RaftLogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageFault> {
+    async fn save_vote(&mut self, vote: &Vote) -> Result<(), RaftStorageError> {
         let vote = *vote;
         let write = move |store: &SharedMetadataLog| {
             let directory = vote::directory_of(&vote, store.voters.iter());
-            let durability = if store.durable { Durability::Synced } else { Durability::Lazy };
+            let durability = if store.durable { FsyncMode::Synced } else { FsyncMode::Lazy };
             vote::write(store.fs.as_ref(), &store.dir, &vote, directory, durability)
         };
         let done = self.0.work_awaited(2, write).await;
         done.map_err(|error| StorageIOError::write_vote(self.0.failed(&error)).into())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageFault> {
+    async fn read_vote(&mut self) -> Result<Option<Vote>, RaftStorageError> {
         let vote = self.0.journal.lock().vote();
         vote.map_err(|error| StorageIOError::read_vote(self.0.failed(&error)).into())
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<RaftTypeConfig>) -> Result<(), StorageFault>
+    async fn append<I>(&mut self, entries: I, callback: LogFlushed<RaftTypeConfig>) -> Result<(), RaftStorageError>
     where
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -245,11 +245,11 @@ impl RaftLogStorage<RaftTypeConfig> for LogStore {
         Ok(())
     }
 
-    async fn truncate(&mut self, since: LogId) -> Result<(), StorageFault> {
+    async fn truncate(&mut self, since: LogId) -> Result<(), RaftStorageError> {
         self.change(move |store| store.journal.lock().truncate(since, store.clock.now())).await
     }
 
-    async fn purge(&mut self, upto: LogId) -> Result<(), StorageFault> {
+    async fn purge(&mut self, upto: LogId) -> Result<(), RaftStorageError> {
         self.change(move |store| store.journal.lock().purge(upto, store.clock.now())).await
     }
 }

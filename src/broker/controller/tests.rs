@@ -21,7 +21,7 @@ use futures_util::future::select_all;
 use parking_lot::Mutex;
 use strandline_common::clock::{ManualClock, SystemClock};
 use strandline_common::ids::Uuid;
-use strandline_common::transport::Tcp;
+use strandline_common::transport::TcpTransport;
 use strandline_connection::Connector;
 use strandline_log::FileCache;
 use strandline_log::fs::FileSystem;
@@ -35,14 +35,14 @@ use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteRe
 use strandline_protocol::{Message, Request, Str};
 use strandline_security::ClientSecurity;
 
-use super::network::{QuorumNetwork, ResponseFuture};
+use super::network::{QuorumNetwork, QuorumResponseFuture};
 use super::options::KEPT_FOR_OTHERS;
 use super::*;
 
 const NOW: i64 = 1_700_000_000_000;
 const FOLDER: &str = "/data/__cluster_metadata-0";
-const OFTEN: SnapshotLimits = SnapshotLimits { bytes: 400, interval_ms: 0 };
-const NEVER: SnapshotLimits = SnapshotLimits { bytes: u64::MAX, interval_ms: 0 };
+const OFTEN: SnapshotThresholds = SnapshotThresholds { bytes: 400, interval_ms: 0 };
+const NEVER: SnapshotThresholds = SnapshotThresholds { bytes: u64::MAX, interval_ms: 0 };
 
 /// A network in memory.
 #[derive(Debug, Default)]
@@ -95,7 +95,11 @@ impl Net {
 }
 
 impl QuorumNetwork for Net {
-    fn vote<'a>(&'a self, to: &'a QuorumNode, request: QuorumVoteRequest) -> ResponseFuture<'a, QuorumVoteResponse> {
+    fn vote<'a>(
+        &'a self,
+        to: &'a QuorumNode,
+        request: QuorumVoteRequest,
+    ) -> QuorumResponseFuture<'a, QuorumVoteResponse> {
         let from = request.way.sender_id;
         Box::pin(self.carry(from, to, request, async |node, request| node.handle_vote(request).await))
     }
@@ -104,7 +108,7 @@ impl QuorumNetwork for Net {
         &'a self,
         to: &'a QuorumNode,
         request: QuorumAppendRequest,
-    ) -> ResponseFuture<'a, QuorumAppendResponse> {
+    ) -> QuorumResponseFuture<'a, QuorumAppendResponse> {
         let from = request.way.sender_id;
         Box::pin(self.carry(from, to, request, async |node, request| node.handle_append(request).await))
     }
@@ -113,12 +117,16 @@ impl QuorumNetwork for Net {
         &'a self,
         to: &'a QuorumNode,
         request: QuorumSnapshotRequest,
-    ) -> ResponseFuture<'a, QuorumSnapshotResponse> {
+    ) -> QuorumResponseFuture<'a, QuorumSnapshotResponse> {
         let from = request.way.sender_id;
         Box::pin(self.carry(from, to, request, async |node, request| node.handle_snapshot(request).await))
     }
 
-    fn hello<'a>(&'a self, to: &'a QuorumNode, request: QuorumHelloRequest) -> ResponseFuture<'a, QuorumHelloResponse> {
+    fn hello<'a>(
+        &'a self,
+        to: &'a QuorumNode,
+        request: QuorumHelloRequest,
+    ) -> QuorumResponseFuture<'a, QuorumHelloResponse> {
         let from = request.way.sender_id;
         Box::pin(self.carry(from, to, request, async |node, request| node.handle_hello(request).await))
     }
@@ -132,7 +140,7 @@ fn voter(id: NodeId) -> QuorumNode {
 async fn start(
     fs: &MemoryFs,
     clock: &Arc<ManualClock>,
-    limits: SnapshotLimits,
+    limits: SnapshotThresholds,
     (net, id, voters): (&Arc<Net>, NodeId, &[NodeId]),
 ) -> Result<Arc<Controller>, ControllerError> {
     let options = ControllerOptions { voters: voters.iter().map(|id| voter(*id)).collect(), ..options(net, voter(id)) };
@@ -149,7 +157,7 @@ fn options(net: &Arc<Net>, node: QuorumNode) -> ControllerOptions {
         bootstrap_servers: Vec::new(),
         wants_vote: false,
         connector: Connector {
-            transport: Tcp::shared(),
+            transport: TcpTransport::shared(),
             clock: SystemClock::shared(),
             runtime,
             tokens: None,
@@ -159,7 +167,7 @@ fn options(net: &Arc<Net>, node: QuorumNode) -> ControllerOptions {
         clock: ManualClock::new(NOW),
         durable: true,
         limits: NEVER,
-        timing: QuorumTiming { seed: Some(1), ..QuorumTiming::default() },
+        timing: QuorumTimeouts { seed: Some(1), ..QuorumTimeouts::default() },
     }
 }
 

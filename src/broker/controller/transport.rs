@@ -19,7 +19,7 @@ use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteRe
 use strandline_protocol::{Request, Str};
 use tokio::sync::Mutex;
 
-use super::network::{QuorumNetwork, ResponseFuture};
+use super::network::{QuorumNetwork, QuorumResponseFuture};
 use super::types::QuorumNode;
 
 /// The version of the messages.
@@ -31,11 +31,11 @@ pub(super) struct QuorumConnections {
     connector: Connector,
     timeout: Duration,
     patience: Duration,
-    slots: parking_lot::Mutex<HashMap<(String, u16), Arc<ConnectionSlot>>>,
+    slots: parking_lot::Mutex<HashMap<(String, u16), Arc<QuorumConnectionSlot>>>,
 }
 
 #[derive(Debug, Default)]
-struct ConnectionSlot(Mutex<Option<Arc<Connection>>>);
+struct QuorumConnectionSlot(Mutex<Option<Arc<Connection>>>);
 
 impl QuorumConnections {
     /// A connection is closed if a response takes longer than `timeout`, and gets no new requests after `patience`.
@@ -67,7 +67,7 @@ impl QuorumConnections {
         &'a self,
         to: &'a QuorumNode,
         request: R,
-    ) -> ResponseFuture<'a, R::Response>
+    ) -> QuorumResponseFuture<'a, R::Response>
     where
         R::Response: Send,
     {
@@ -79,7 +79,11 @@ impl QuorumConnections {
 }
 
 impl QuorumNetwork for QuorumConnections {
-    fn vote<'a>(&'a self, to: &'a QuorumNode, request: QuorumVoteRequest) -> ResponseFuture<'a, QuorumVoteResponse> {
+    fn vote<'a>(
+        &'a self,
+        to: &'a QuorumNode,
+        request: QuorumVoteRequest,
+    ) -> QuorumResponseFuture<'a, QuorumVoteResponse> {
         self.ask(to, request)
     }
 
@@ -87,7 +91,7 @@ impl QuorumNetwork for QuorumConnections {
         &'a self,
         to: &'a QuorumNode,
         request: QuorumAppendRequest,
-    ) -> ResponseFuture<'a, QuorumAppendResponse> {
+    ) -> QuorumResponseFuture<'a, QuorumAppendResponse> {
         self.ask(to, request)
     }
 
@@ -95,11 +99,15 @@ impl QuorumNetwork for QuorumConnections {
         &'a self,
         to: &'a QuorumNode,
         request: QuorumSnapshotRequest,
-    ) -> ResponseFuture<'a, QuorumSnapshotResponse> {
+    ) -> QuorumResponseFuture<'a, QuorumSnapshotResponse> {
         self.ask(to, request)
     }
 
-    fn hello<'a>(&'a self, to: &'a QuorumNode, request: QuorumHelloRequest) -> ResponseFuture<'a, QuorumHelloResponse> {
+    fn hello<'a>(
+        &'a self,
+        to: &'a QuorumNode,
+        request: QuorumHelloRequest,
+    ) -> QuorumResponseFuture<'a, QuorumHelloResponse> {
         self.ask(to, request)
     }
 }

@@ -3,7 +3,7 @@
 //! An [`LogEntry`] is one batch of the metadata log. Its term is the batch's leader epoch. Its index is its number in the
 //! log, counted from the very first entry. Offsets count records, so they differ from indexes (`journal` knows both).
 //!
-//! A proposed change ([`Proposal`]) contains the term in which it was decided. openraft gives its entry the term of the
+//! A proposed change ([`MetadataProposal`]) contains the term in which it was decided. openraft gives its entry the term of the
 //! current leader when it is written. This may be the same node in a later term, after other changes. Such an entry is
 //! written as a no-op (`batches`), so that no reader of the log ever applies it.
 
@@ -48,7 +48,7 @@ pub(super) type Vote = openraft::Vote<NodeId>;
 pub(super) type Membership = openraft::Membership<NodeId, QuorumNode>;
 pub(super) type StoredMembership = openraft::StoredMembership<NodeId, QuorumNode>;
 pub(super) type SnapshotMeta = openraft::SnapshotMeta<NodeId, QuorumNode>;
-pub(super) type StorageFault = openraft::StorageError<NodeId>;
+pub(super) type RaftStorageError = openraft::StorageError<NodeId>;
 pub(super) type Raft = openraft::Raft<RaftTypeConfig>;
 
 /// The types that openraft is configured with.
@@ -56,8 +56,8 @@ pub(super) type Raft = openraft::Raft<RaftTypeConfig>;
 pub(super) struct RaftTypeConfig;
 
 impl openraft::RaftTypeConfig for RaftTypeConfig {
-    type D = Proposal;
-    type R = ApplyOutcome;
+    type D = MetadataProposal;
+    type R = RaftApplyOutcome;
     type NodeId = NodeId;
     type Node = QuorumNode;
     type Entry = LogEntry;
@@ -83,7 +83,7 @@ pub(super) fn membership(voters: &[BTreeSet<NodeId>], nodes: BTreeMap<NodeId, Qu
 
 /// A proposed change with its records.
 #[derive(Debug, Clone)]
-pub(super) struct Proposal {
+pub(super) struct MetadataProposal {
     /// The term in which it was decided.
     pub(super) term: u64,
     /// Its records.
@@ -94,7 +94,7 @@ pub(super) struct Proposal {
 
 /// The outcome of an applied entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ApplyOutcome {
+pub(super) enum RaftApplyOutcome {
     /// Its records were applied to the image.
     Applied,
     /// It had no records, or came too late.
@@ -109,7 +109,7 @@ pub(super) enum EntryPayload {
     /// The voters from this entry on.
     Membership(Membership),
     /// A proposed change that is not in the log yet.
-    Proposal(Proposal),
+    Proposal(MetadataProposal),
     /// Records in the log; `None` until they are decoded on first use.
     Records(Option<Arc<[MetadataRecord]>>),
 }
@@ -146,8 +146,8 @@ impl fmt::Display for LogEntry {
     }
 }
 
-impl FromAppData<Proposal> for LogEntry {
-    fn from_app_data(proposal: Proposal) -> LogEntry {
+impl FromAppData<MetadataProposal> for LogEntry {
+    fn from_app_data(proposal: MetadataProposal) -> LogEntry {
         LogEntry::new(LogId::default(), EntryPayload::Proposal(proposal))
     }
 }

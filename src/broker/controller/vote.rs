@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use strandline_common::ids::{NodeId, Uuid};
-use strandline_log::fs::{Durability, FileSystem, read_file, replace_file};
+use strandline_log::fs::{FileSystem, FsyncMode, read_file, replace_file};
 
 use super::error::ControllerError;
 use super::types::{QuorumNode, Vote, epoch};
@@ -56,7 +56,7 @@ pub(super) fn write(
     dir: &Path,
     vote: &Vote,
     directory: Uuid,
-    durability: Durability,
+    durability: FsyncMode,
 ) -> Result<(), ControllerError> {
     let path = dir.join(FILE);
     let whom = vote.leader_id.voted_for.unwrap_or(-1);
@@ -99,7 +99,7 @@ mod tests {
             (Vote::new_committed(9, 1), Vote::new(9, 1)),
             (undecided(10), undecided(10)),
         ] {
-            write(&fs, dir, &vote, Uuid::METADATA_TOPIC, Durability::Synced).unwrap();
+            write(&fs, dir, &vote, Uuid::METADATA_TOPIC, FsyncMode::Synced).unwrap();
             assert_eq!(read(&fs, dir, 1).unwrap(), Some(found));
         }
     }
@@ -111,10 +111,10 @@ mod tests {
         let old = r#"{"clusterId":"","leaderId":1,"leaderEpoch":3,"votedId":-1,"appliedOffset":0,"currentVoters":[{"voterId":1}],"data_version":0}"#;
         let new = r#"{"leaderId":-1,"leaderEpoch":4,"votedId":2,"votedDirectoryId":"AAAAAAAAAAAAAAAAAAAAAQ","data_version":1}"#;
         for (text, vote) in [(old, Vote::new_committed(3, 1)), (new, Vote::new(4, 2))] {
-            replace_file(&fs, &dir.join(FILE), text.as_bytes(), Durability::Synced).unwrap();
+            replace_file(&fs, &dir.join(FILE), text.as_bytes(), FsyncMode::Synced).unwrap();
             assert_eq!(read(&fs, dir, 9).unwrap(), Some(vote));
         }
-        replace_file(&fs, &dir.join(FILE), b"{\"leaderEpoch\":-4}", Durability::Synced).unwrap();
+        replace_file(&fs, &dir.join(FILE), b"{\"leaderEpoch\":-4}", FsyncMode::Synced).unwrap();
         assert!(read(&fs, dir, 9).unwrap_err().to_string().contains("quorum-state: leaderEpoch"));
     }
 }

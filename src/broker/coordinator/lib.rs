@@ -4,7 +4,7 @@
 //! | file | content |
 //! |---|---|
 //! | [`machine`] | [`Coordinator`]: the interface between a coordinator and its runtime |
-//! | [`shard`] | [`GroupShard`]: the groups and offsets of one partition of `__consumer_offsets`; the entry point of every request |
+//! | [`shard`] | [`GroupCoordinatorShard`]: the groups and offsets of one partition of `__consumer_offsets`; the entry point of every request |
 //! | [`result`] | the result of a request to the groups: replies, and how a failed write is undone |
 //! | [`timers`] | the shard's deadlines |
 //! | [`records`] | the records of `__consumer_offsets`, in Kafka's format |
@@ -26,13 +26,13 @@ mod timers;
 pub mod transactions;
 
 pub use machine::{
-    Coordinator, CoordinatorResultOf, ProducerIdAndEpoch, ReplyToken, TransactionEnd, TransactionalWrite,
-    TypedReplyToken, WriteId,
+    Coordinator, CoordinatorResultOf, CoordinatorWriteId, ProducerIdAndEpoch, ReplyToken, TransactionEnd,
+    TransactionalWrite, TypedReplyToken,
 };
-pub use result::{GroupResult, GroupWrite, Reply, TransactionEnded};
-pub use shard::{GroupConfig, GroupShard, MovedPartition, ShareOffsetsChanged};
-pub use share::ShareShard;
-pub use transactions::TransactionShard;
+pub use result::{GroupCoordinatorResult, GroupCoordinatorWrite, Reply, TxnMarkerWriteResult};
+pub use shard::{GroupCoordinatorConfig, GroupCoordinatorShard, ShareOffsetsChangeResult, SharePartitionOffsetReset};
+pub use share::ShareCoordinatorShard;
+pub use transactions::TxnCoordinatorShard;
 
 /// Returns the partition of an internal topic that stores a group or a transactional id: Java's hash of the id, without
 /// the sign, modulo `partitions`.

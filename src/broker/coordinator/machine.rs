@@ -37,11 +37,11 @@ use std::marker::PhantomData;
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, ProducerEpoch, ProducerId, Timestamp};
 use strandline_config::ConfigValues;
-use strandline_log::VerificationGuard;
+use strandline_log::TxnVerificationGuard;
 use strandline_metadata::MetadataImage;
 use strandline_protocol::{EncodeError, ErrorCode};
 
-use super::records::RecordError;
+use super::records::CoordinatorRecordError;
 
 /// A replicated state machine whose records are one partition of an internal topic.
 pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
@@ -77,7 +77,7 @@ pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
         key: Bytes,
         value: Option<Bytes>,
         producer: Option<ProducerIdAndEpoch>,
-    ) -> Result<(), RecordError>;
+    ) -> Result<(), CoordinatorRecordError>;
 
     /// Applies the end of a producer's transaction that is in the log.
     fn replay_marker(&mut self, producer: ProducerIdAndEpoch, committed: bool);
@@ -91,15 +91,20 @@ pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
     fn on_metadata(&mut self, image: &MetadataImage, deleted: &[&str], now: Timestamp) -> CoordinatorResultOf<Self>;
 
     /// Handles a write that is in the log, and that some in-sync replicas still lack.
-    fn on_appended(&mut self, _id: WriteId, _now: Timestamp) -> CoordinatorResultOf<Self> {
+    fn on_appended(&mut self, _id: CoordinatorWriteId, _now: Timestamp) -> CoordinatorResultOf<Self> {
         CoordinatorResult::default()
     }
 
     /// Answers the request of a write that is in the log, and that was not replicated in time.
-    fn on_late(&mut self, id: WriteId, error: ErrorCode, now: Timestamp) -> CoordinatorResultOf<Self>;
+    fn on_late(&mut self, id: CoordinatorWriteId, error: ErrorCode, now: Timestamp) -> CoordinatorResultOf<Self>;
 
     /// Handles the result of a write: its records are either permanently in the log, or not there.
-    fn on_written(&mut self, id: WriteId, result: Result<(), ErrorCode>, now: Timestamp) -> CoordinatorResultOf<Self>;
+    fn on_written(
+        &mut self,
+        id: CoordinatorWriteId,
+        result: Result<(), ErrorCode>,
+        now: Timestamp,
+    ) -> CoordinatorResultOf<Self>;
 
     /// Handles the answer to a call. Answers arrive in any order.
     fn on_answer(&mut self, answer: Self::Answer, now: Timestamp) -> CoordinatorResultOf<Self>;
@@ -176,13 +181,13 @@ impl<T> fmt::Debug for TypedReplyToken<T> {
 
 /// Identifies a write until [`Coordinator::on_written`] reports its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct WriteId(pub u64);
+pub struct CoordinatorWriteId(pub u64);
 
 /// Records to append together, as one batch, in this order.
 #[derive(Debug, Clone, PartialEq)]
-pub struct RecordWrite<R> {
+pub struct CoordinatorWrite<R> {
     /// The id to pass to `on_written`.
-    pub id: WriteId,
+    pub id: CoordinatorWriteId,
     /// The records to append. Without any, and without the end of a transaction, the write only waits until the earlier
     /// writes are replicated.
     pub records: Vec<R>,
@@ -190,10 +195,10 @@ pub struct RecordWrite<R> {
     pub transactional: Option<TransactionalWrite>,
 }
 
-impl<R> RecordWrite<R> {
+impl<R> CoordinatorWrite<R> {
     /// Creates a write of the coordinator's own records.
-    pub fn of(id: WriteId, records: Vec<R>) -> RecordWrite<R> {
-        RecordWrite { id, records, transactional: None }
+    pub fn of(id: CoordinatorWriteId, records: Vec<R>) -> CoordinatorWrite<R> {
+        CoordinatorWrite { id, records, transactional: None }
     }
 
     /// Returns whether there is nothing to append.
@@ -209,8 +214,8 @@ pub enum TransactionalWrite {
     Records {
         /// The producer.
         producer: ProducerIdAndEpoch,
-        /// The proof that the partition is in the transaction; see [`VerificationGuard`].
-        guard: VerificationGuard,
+        /// The proof that the partition is in the transaction; see [`TxnVerificationGuard`].
+        guard: TxnVerificationGuard,
     },
     /// The end of the transaction.
     End(TransactionEnd),
@@ -235,7 +240,7 @@ pub struct TransactionEnd {
 #[must_use]
 pub struct CoordinatorResult<R, A, C = Infallible> {
     /// Writes to append, in this order.
-    pub writes: Vec<RecordWrite<R>>,
+    pub writes: Vec<CoordinatorWrite<R>>,
     /// Replies to send, each to the request of its token.
     pub replies: Vec<(ReplyToken, A)>,
     /// Calls to send to other brokers.

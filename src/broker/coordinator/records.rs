@@ -17,10 +17,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use strandline_common::ids::{Timestamp, Uuid};
 use strandline_protocol::{DecodeError, EncodeError, Message, Str, message};
 
-use super::groups::consumer::records::{self as consumer, ConsumerRecord};
+use super::groups::consumer::records::{self as consumer, ConsumerGroupRecord};
 use super::groups::offsets::CommittedOffset;
-use super::groups::share::records::{self as share, ShareRecord};
-use super::groups::streams::records::{self as streams, StreamsRecord};
+use super::groups::share::records::{self as share, ShareGroupRecord};
+use super::groups::streams::records::{self as streams, StreamsGroupRecord};
 
 message! {
     /// The key of an offset's record.
@@ -94,34 +94,34 @@ pub enum GroupRecord {
         /// The group.
         group_id: String,
         /// The group; `None` if it was deleted.
-        value: Option<GroupSnapshot>,
+        value: Option<ClassicGroupSnapshot>,
     },
     /// A consumer group changed.
     Consumer {
         /// The group.
         group_id: String,
         /// The change.
-        record: ConsumerRecord,
+        record: ConsumerGroupRecord,
     },
     /// A share group changed.
     Share {
         /// The group.
         group_id: String,
         /// The change.
-        record: ShareRecord,
+        record: ShareGroupRecord,
     },
     /// A streams group changed.
     Streams {
         /// The group.
         group_id: String,
         /// The change.
-        record: StreamsRecord,
+        record: StreamsGroupRecord,
     },
 }
 
 /// The stored state of a classic group.
 #[derive(Debug, Clone, PartialEq)]
-pub struct GroupSnapshot {
+pub struct ClassicGroupSnapshot {
     /// Its protocol type; empty if it has none.
     pub protocol_type: String,
     /// Its generation.
@@ -133,12 +133,12 @@ pub struct GroupSnapshot {
     /// When it reached its state; -1 if unknown.
     pub state_since: Timestamp,
     /// Its members.
-    pub members: Vec<MemberSnapshot>,
+    pub members: Vec<ClassicMemberSnapshot>,
 }
 
-impl Default for GroupSnapshot {
-    fn default() -> GroupSnapshot {
-        GroupSnapshot {
+impl Default for ClassicGroupSnapshot {
+    fn default() -> ClassicGroupSnapshot {
+        ClassicGroupSnapshot {
             protocol_type: String::new(),
             generation_id: 0,
             protocol_name: None,
@@ -151,7 +151,7 @@ impl Default for GroupSnapshot {
 
 /// The stored state of a member.
 #[derive(Debug, Clone, PartialEq)]
-pub struct MemberSnapshot {
+pub struct ClassicMemberSnapshot {
     /// Its id.
     pub member_id: String,
     /// Its `group.instance.id`, if it is a static member.
@@ -172,7 +172,7 @@ pub struct MemberSnapshot {
 
 /// The reason why a record cannot be read. During a replay, the shard skips and counts such records.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-pub enum RecordError {
+pub enum CoordinatorRecordError {
     /// The key is shorter than its type.
     #[error("a record's key has {0} bytes: it must begin with a two-byte type")]
     ShortKey(usize),
@@ -189,7 +189,7 @@ impl GroupRecord {
         GroupRecord::Offset { group_id: group_id.to_owned(), topic: topic.to_owned(), partition, value }
     }
 
-    pub(super) fn group(group_id: &str, value: GroupSnapshot) -> GroupRecord {
+    pub(super) fn group(group_id: &str, value: ClassicGroupSnapshot) -> GroupRecord {
         GroupRecord::Group { group_id: group_id.to_owned(), value: Some(value) }
     }
 
@@ -199,11 +199,11 @@ impl GroupRecord {
 
     /// Returns the record's key and value as bytes.
     pub fn encode(&self) -> Result<(Bytes, Option<Bytes>), EncodeError> {
-        self.encode_with(consumer::StateCodes::Kafka)
+        self.encode_with(consumer::MemberStateCodes::Kafka)
     }
 
     /// Does the same with these codes for the states of members.
-    pub(super) fn encode_with(&self, codes: consumer::StateCodes) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+    pub(super) fn encode_with(&self, codes: consumer::MemberStateCodes) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         match self {
             GroupRecord::Offset { group_id, topic, partition, value } => {
                 let key = OffsetCommitKey { group: group_id.into(), topic: topic.into(), partition: *partition };
@@ -230,9 +230,9 @@ impl GroupRecord {
     }
 
     /// Decodes a record; `None` if its key type is not supported.
-    pub fn decode(mut key: Bytes, value: Option<Bytes>) -> Result<Option<GroupRecord>, RecordError> {
+    pub fn decode(mut key: Bytes, value: Option<Bytes>) -> Result<Option<GroupRecord>, CoordinatorRecordError> {
         let length = key.len();
-        let kind = key.try_get_i16().map_err(|_| RecordError::ShortKey(length))?;
+        let kind = key.try_get_i16().map_err(|_| CoordinatorRecordError::ShortKey(length))?;
         match kind {
             OFFSET_KEY_LEGACY | OFFSET_KEY => {
                 let key = OffsetCommitKey::from_bytes(key, 0)?;
@@ -271,9 +271,9 @@ fn versioned(version: i16, body: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
-fn version_of(value: &mut Bytes) -> Result<i16, RecordError> {
+fn version_of(value: &mut Bytes) -> Result<i16, CoordinatorRecordError> {
     let length = value.len();
-    value.try_get_i16().map_err(|_| RecordError::ShortValue(length))
+    value.try_get_i16().map_err(|_| CoordinatorRecordError::ShortValue(length))
 }
 
 fn encode_offset(value: &CommittedOffset) -> Result<Bytes, EncodeError> {
@@ -289,7 +289,7 @@ fn encode_offset(value: &CommittedOffset) -> Result<Bytes, EncodeError> {
     Ok(versioned(version, &message.to_bytes(version)?))
 }
 
-fn decode_offset(mut value: Bytes) -> Result<CommittedOffset, RecordError> {
+fn decode_offset(mut value: Bytes) -> Result<CommittedOffset, CoordinatorRecordError> {
     let version = version_of(&mut value)?;
     let message = OffsetCommitValue::from_bytes(value, version)?;
     Ok(CommittedOffset {
@@ -302,8 +302,8 @@ fn decode_offset(mut value: Bytes) -> Result<CommittedOffset, RecordError> {
     })
 }
 
-fn encode_group(value: &GroupSnapshot) -> Result<Bytes, EncodeError> {
-    let member = |member: &MemberSnapshot| MemberMetadata {
+fn encode_group(value: &ClassicGroupSnapshot) -> Result<Bytes, EncodeError> {
+    let member = |member: &ClassicMemberSnapshot| MemberMetadata {
         member_id: member.member_id.as_str().into(),
         group_instance_id: member.group_instance_id.as_deref().map(Str::from),
         client_id: member.client_id.as_str().into(),
@@ -324,11 +324,11 @@ fn encode_group(value: &GroupSnapshot) -> Result<Bytes, EncodeError> {
     Ok(versioned(GROUP_VALUE_VERSION, &message.to_bytes(GROUP_VALUE_VERSION)?))
 }
 
-fn decode_group(mut value: Bytes) -> Result<GroupSnapshot, RecordError> {
+fn decode_group(mut value: Bytes) -> Result<ClassicGroupSnapshot, CoordinatorRecordError> {
     let version = version_of(&mut value)?;
     let message = GroupMetadataValue::from_bytes(value, version)?;
     // The record's bytes are slices of a mapped segment. They are copied, so that the segment need not stay mapped.
-    let member = |member: MemberMetadata| MemberSnapshot {
+    let member = |member: MemberMetadata| ClassicMemberSnapshot {
         member_id: member.member_id.into(),
         group_instance_id: member.group_instance_id.map(String::from),
         client_id: member.client_id.into(),
@@ -338,7 +338,7 @@ fn decode_group(mut value: Bytes) -> Result<GroupSnapshot, RecordError> {
         subscription: Bytes::copy_from_slice(&member.subscription),
         assignment: Bytes::copy_from_slice(&member.assignment),
     };
-    Ok(GroupSnapshot {
+    Ok(ClassicGroupSnapshot {
         protocol_type: message.protocol_type.into(),
         generation_id: message.generation,
         protocol_name: message.protocol.map(String::from),

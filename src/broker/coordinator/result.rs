@@ -1,6 +1,6 @@
 //! The result of a group coordinator request: records to write and replies to send.
 //!
-//! The coordinator performs no I/O. Work that depends on a write is stored in [`PendingWrites`] until the runtime reports the
+//! The coordinator performs no I/O. Work that depends on a write is stored in [`PendingGroupWrites`] until the runtime reports the
 //! outcome, so that a client is never told of a change that a failover could lose.
 
 use std::collections::BTreeMap;
@@ -8,60 +8,65 @@ use std::collections::BTreeMap;
 use strandline_common::ids::ProducerId;
 use strandline_protocol::ErrorCode;
 
-use super::groups::admin::DeletedGroup;
-use super::groups::classic::join::JoinReply;
-use super::groups::classic::leave::LeaveReply;
-use super::groups::classic::member::Member;
-use super::groups::classic::sync::SyncReply;
-use super::groups::consumer::heartbeat::{HeartbeatResult, not_written};
-use super::groups::offsets::{CommitReply, DeleteOffsetsReply};
-use super::groups::share::ShareCall;
+use super::groups::admin::DeleteGroupOutcome;
+use super::groups::classic::join::JoinGroupReply;
+use super::groups::classic::leave::LeaveGroupReply;
+use super::groups::classic::member::ClassicGroupMember;
+use super::groups::classic::sync::SyncGroupReply;
+use super::groups::consumer::heartbeat::{ConsumerHeartbeatResult, not_written};
+use super::groups::offsets::{CommitOffsetsReply, DeleteOffsetsReply};
+use super::groups::share::ShareCoordinatorRpc;
 use super::groups::share::heartbeat::ShareHeartbeatResult;
 use super::groups::streams::heartbeat::StreamsHeartbeatResult;
-use super::machine::{self, ReplyToken, TransactionEnd, TransactionalWrite, TypedReplyToken, WriteId, replies};
+use super::machine::{
+    self, CoordinatorWriteId, ReplyToken, TransactionEnd, TransactionalWrite, TypedReplyToken, replies,
+};
 use super::records::GroupRecord;
-use super::shard::{ChangedGroup, ChangedShareGroup, ChangedStreamsGroup, ShareOffsetsChanged, ShareReplies};
+use super::shard::{
+    PendingConsumerGroupChange, PendingShareGroupChange, PendingStreamsGroupChange, ShareGroupPostWriteActions,
+    ShareOffsetsChangeResult,
+};
 
 /// Group records to append together.
-pub type GroupWrite = machine::RecordWrite<GroupRecord>;
+pub type GroupCoordinatorWrite = machine::CoordinatorWrite<GroupRecord>;
 
 /// The result of a group coordinator request.
-pub type GroupResult = machine::CoordinatorResult<GroupRecord, Reply, ShareCall>;
+pub type GroupCoordinatorResult = machine::CoordinatorResult<GroupRecord, Reply, ShareCoordinatorRpc>;
 
 replies! {
     /// The reply to JoinGroup.
-    Join(JoinReply),
+    Join(JoinGroupReply),
     /// The reply to SyncGroup.
-    Sync(SyncReply),
+    Sync(SyncGroupReply),
     /// The reply to Heartbeat.
     Heartbeat(ErrorCode),
     /// The reply to LeaveGroup.
-    Leave(LeaveReply),
+    Leave(LeaveGroupReply),
     /// The reply to OffsetCommit.
-    Commit(CommitReply),
+    Commit(CommitOffsetsReply),
     /// The reply to OffsetDelete.
     DeleteOffsets(DeleteOffsetsReply),
     /// The reply to DeleteGroups.
-    DeleteGroups(Vec<DeletedGroup>),
+    DeleteGroups(Vec<DeleteGroupOutcome>),
     /// The reply to WriteTxnMarkers.
-    EndTransaction(TransactionEnded),
+    EndTransaction(TxnMarkerWriteResult),
     /// The reply to ConsumerGroupHeartbeat.
-    ConsumerHeartbeat(HeartbeatResult),
+    ConsumerHeartbeat(ConsumerHeartbeatResult),
     /// The reply to ShareGroupHeartbeat.
     ShareHeartbeat(ShareHeartbeatResult),
     /// The reply to AlterShareGroupOffsets and DeleteShareGroupOffsets.
-    ShareOffsets(ShareOffsetsChanged),
+    ShareOffsets(ShareOffsetsChangeResult),
     /// The reply to StreamsGroupHeartbeat.
     StreamsHeartbeat(StreamsHeartbeatResult),
 }
 
 /// The result of writing the marker of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TransactionEnded(pub ErrorCode);
+pub struct TxnMarkerWriteResult(pub ErrorCode);
 
 /// The actions that wait for a write.
 #[derive(Debug)]
-pub(super) enum DeferredActions {
+pub(super) enum GroupPostWriteActions {
     /// A group was created, and these replies wait. If the write fails, the group is removed.
     GroupCreated { group_id: String, replies: Vec<(ReplyToken, Reply)> },
     /// A group became empty. Nothing waits for this write. If it fails, the last generation in the log will simply time
@@ -70,39 +75,39 @@ pub(super) enum DeferredActions {
     /// The leader's assignment. If the write succeeds, the members receive it. If it fails, the group rebalances again.
     AssignmentReceived { group_id: String, generation_id: i32, assignments: BTreeMap<String, bytes::Bytes> },
     /// A static member replaced its predecessor. If the write fails, the predecessor is restored.
-    StaticMemberReplaced(TypedReplyToken<JoinReply>, Box<StaticMemberReplacement>),
+    StaticMemberReplaced(TypedReplyToken<JoinGroupReply>, Box<StaticMemberReplacement>),
     /// The records are transactional offset commits. They become pending once they are in the log.
     TransactionalOffsets { reply: Option<(ReplyToken, Reply)>, producer: ProducerId, records: Vec<GroupRecord> },
     /// The write is the marker that commits or aborts a producer's transaction.
     TransactionMarker { reply: Option<(ReplyToken, Reply)>, end: TransactionEnd },
     /// A consumer group has changed. The change takes effect once it is in the log.
-    ConsumerGroupChanged { reply: Option<(ReplyToken, Reply)>, changed: Box<ChangedGroup> },
+    ConsumerGroupChanged { reply: Option<(ReplyToken, Reply)>, changed: Box<PendingConsumerGroupChange> },
     /// A streams group has changed. The change takes effect once it is in the log.
-    StreamsGroupChanged { reply: Option<(ReplyToken, Reply)>, changed: Box<ChangedStreamsGroup> },
+    StreamsGroupChanged { reply: Option<(ReplyToken, Reply)>, changed: Box<PendingStreamsGroupChange> },
     /// A share group has changed. The change takes effect once it is in the log, and is `None` then.
-    ShareGroupChanged { changed: Option<Box<ChangedShareGroup>>, then: ShareReplies },
+    ShareGroupChanged { changed: Option<Box<PendingShareGroupChange>>, then: ShareGroupPostWriteActions },
     /// The records change offsets or delete groups. They take effect once they are in the log.
     ApplyRecords { reply: Option<(ReplyToken, Reply)>, records: Vec<GroupRecord> },
     /// The records have taken effect. Readers see their offsets after the write.
     RecordsApplied { reply: Option<(ReplyToken, Reply)>, records: Vec<GroupRecord> },
 }
 
-impl DeferredActions {
+impl GroupPostWriteActions {
     /// Removes and returns the replies that wait for the write.
     pub(super) fn take_replies(&mut self) -> Vec<(ReplyToken, Reply)> {
         match self {
-            DeferredActions::GroupCreated { replies, .. } => std::mem::take(replies),
-            DeferredActions::StaticMemberReplaced(token, replaced) => {
+            GroupPostWriteActions::GroupCreated { replies, .. } => std::mem::take(replies),
+            GroupPostWriteActions::StaticMemberReplaced(token, replaced) => {
                 vec![(token.id(), replaced.success.clone().into())]
             }
-            DeferredActions::GroupEmptied | DeferredActions::AssignmentReceived { .. } => Vec::new(),
-            DeferredActions::ShareGroupChanged { then, .. } => then.take(),
-            DeferredActions::TransactionalOffsets { reply, .. }
-            | DeferredActions::TransactionMarker { reply, .. }
-            | DeferredActions::ConsumerGroupChanged { reply, .. }
-            | DeferredActions::StreamsGroupChanged { reply, .. }
-            | DeferredActions::ApplyRecords { reply, .. }
-            | DeferredActions::RecordsApplied { reply, .. } => reply.take().into_iter().collect(),
+            GroupPostWriteActions::GroupEmptied | GroupPostWriteActions::AssignmentReceived { .. } => Vec::new(),
+            GroupPostWriteActions::ShareGroupChanged { then, .. } => then.take(),
+            GroupPostWriteActions::TransactionalOffsets { reply, .. }
+            | GroupPostWriteActions::TransactionMarker { reply, .. }
+            | GroupPostWriteActions::ConsumerGroupChanged { reply, .. }
+            | GroupPostWriteActions::StreamsGroupChanged { reply, .. }
+            | GroupPostWriteActions::ApplyRecords { reply, .. }
+            | GroupPostWriteActions::RecordsApplied { reply, .. } => reply.take().into_iter().collect(),
         }
     }
 }
@@ -112,59 +117,64 @@ impl DeferredActions {
 pub(super) struct StaticMemberReplacement {
     pub(super) group_id: String,
     pub(super) new_member_id: String,
-    pub(super) predecessor: Member,
+    pub(super) predecessor: ClassicGroupMember,
     pub(super) previous_leader: Option<String>,
-    pub(super) success: JoinReply,
+    pub(super) success: JoinGroupReply,
 }
 
 /// The in-flight writes and their deferred actions.
 #[derive(Debug, Default)]
-pub(super) struct PendingWrites {
+pub(super) struct PendingGroupWrites {
     next_id: u64,
-    pending: BTreeMap<WriteId, DeferredActions>,
+    pending: BTreeMap<CoordinatorWriteId, GroupPostWriteActions>,
 }
 
-impl PendingWrites {
+impl PendingGroupWrites {
     /// Adds a write of `records` to `step`, and defers `actions` until it completes.
-    pub(super) fn begin(&mut self, step: &mut GroupResult, records: Vec<GroupRecord>, actions: DeferredActions) {
+    pub(super) fn begin(
+        &mut self,
+        step: &mut GroupCoordinatorResult,
+        records: Vec<GroupRecord>,
+        actions: GroupPostWriteActions,
+    ) {
         self.begin_transactional(step, records, None, actions);
     }
 
-    /// As [`PendingWrites::begin`], for records of a transaction or its end.
+    /// As [`PendingGroupWrites::begin`], for records of a transaction or its end.
     pub(super) fn begin_transactional(
         &mut self,
-        step: &mut GroupResult,
+        step: &mut GroupCoordinatorResult,
         records: Vec<GroupRecord>,
         transactional: Option<TransactionalWrite>,
-        actions: DeferredActions,
+        actions: GroupPostWriteActions,
     ) {
-        let id = WriteId(self.next_id);
+        let id = CoordinatorWriteId(self.next_id);
         self.next_id += 1;
         debug_assert!(!self.is_pending(id), "write ids are never reused");
 
         self.pending.insert(id, actions);
-        step.writes.push(GroupWrite { id, records, transactional });
+        step.writes.push(GroupCoordinatorWrite { id, records, transactional });
     }
 
     /// Removes and returns the actions that wait for a write.
-    pub(super) fn remove(&mut self, id: WriteId) -> Option<DeferredActions> {
+    pub(super) fn remove(&mut self, id: CoordinatorWriteId) -> Option<GroupPostWriteActions> {
         self.pending.remove(&id)
     }
 
     /// Defers `actions` until the in-flight write `id` completes.
-    pub(super) fn insert(&mut self, id: WriteId, actions: DeferredActions) {
+    pub(super) fn insert(&mut self, id: CoordinatorWriteId, actions: GroupPostWriteActions) {
         self.pending.insert(id, actions);
     }
 
-    pub(super) fn get_mut(&mut self, id: WriteId) -> Option<&mut DeferredActions> {
+    pub(super) fn get_mut(&mut self, id: CoordinatorWriteId) -> Option<&mut GroupPostWriteActions> {
         self.pending.get_mut(&id)
     }
 
-    pub(super) fn is_pending(&self, id: WriteId) -> bool {
+    pub(super) fn is_pending(&self, id: CoordinatorWriteId) -> bool {
         self.pending.contains_key(&id)
     }
 
-    pub(super) fn drain(&mut self) -> impl Iterator<Item = DeferredActions> {
+    pub(super) fn drain(&mut self) -> impl Iterator<Item = GroupPostWriteActions> {
         std::mem::take(&mut self.pending).into_values()
     }
 }
@@ -189,23 +199,23 @@ impl Reply {
     pub(super) fn failed(self, error: ErrorCode) -> Reply {
         let client_error = write_error(error);
         match self {
-            Reply::Join(reply) => Reply::Join(JoinReply::error(&reply.member_id, client_error)),
-            Reply::Sync(_) => Reply::Sync(SyncReply::error(client_error)),
+            Reply::Join(reply) => Reply::Join(JoinGroupReply::error(&reply.member_id, client_error)),
+            Reply::Sync(_) => Reply::Sync(SyncGroupReply::error(client_error)),
             Reply::Heartbeat(_) => Reply::Heartbeat(client_error),
-            Reply::Leave(_) => Reply::Leave(LeaveReply { error: client_error, members: Vec::new() }),
+            Reply::Leave(_) => Reply::Leave(LeaveGroupReply { error: client_error, members: Vec::new() }),
             Reply::Commit(reply) => Reply::Commit(reply.failed(client_error)),
             Reply::ConsumerHeartbeat(_) => Reply::ConsumerHeartbeat(Err(not_written(error))),
             Reply::ShareHeartbeat(_) => ShareHeartbeatResult(Err(not_written(error))).into(),
-            Reply::ShareOffsets(_) => ShareOffsetsChanged(Err(client_error)).into(),
+            Reply::ShareOffsets(_) => ShareOffsetsChangeResult(Err(client_error)).into(),
             Reply::StreamsHeartbeat(_) => StreamsHeartbeatResult(Err(not_written(error))).into(),
-            Reply::EndTransaction(_) => Reply::EndTransaction(TransactionEnded(error)),
+            Reply::EndTransaction(_) => Reply::EndTransaction(TxnMarkerWriteResult(error)),
             Reply::DeleteOffsets(_) => {
                 Reply::DeleteOffsets(DeleteOffsetsReply { error: client_error, topics: Vec::new() })
             }
             Reply::DeleteGroups(groups) => Reply::DeleteGroups(
                 groups
                     .into_iter()
-                    .map(|group| DeletedGroup { group_id: group.group_id, error: client_error })
+                    .map(|group| DeleteGroupOutcome { group_id: group.group_id, error: client_error })
                     .collect(),
             ),
         }

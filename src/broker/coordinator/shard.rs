@@ -10,44 +10,45 @@ use std::collections::BTreeMap;
 
 use strandline_common::ids::{ProducerId, Timestamp};
 use strandline_config::{ConfigValues, broker};
-use strandline_log::VerificationGuard;
+use strandline_log::TxnVerificationGuard;
 use strandline_metadata::MetadataImage;
 use strandline_protocol::ErrorCode;
 
-use super::groups::admin::{self, DeletedGroup, DescribedGroup, GroupProgress, ListedGroup};
-use super::groups::classic::group::{ClassicGroup, GroupState};
+use super::groups::admin::{self, DeleteGroupOutcome, DescribedGroup, GroupMetricsSnapshot, ListedGroup};
+use super::groups::classic::group::{ClassicGroup, ClassicGroupState};
 use super::groups::classic::heartbeat::{HeartbeatRequest, heartbeat};
-use super::groups::classic::join::{JoinReply, JoinRequest};
-use super::groups::classic::leave::{LeaveReply, LeaveRequest};
-use super::groups::classic::sync::{SyncReply, SyncRequest};
-use super::groups::classic::{TransitionContext, join, leave, sync};
-use super::groups::consumer::heartbeat::ConsumerConfig;
-use super::groups::consumer::records::StateCodes;
-use super::groups::kind::{Group, GroupKind};
+use super::groups::classic::join::{ClassicJoinRequest, JoinGroupReply};
+use super::groups::classic::leave::{ClassicLeaveRequest, LeaveGroupReply};
+use super::groups::classic::sync::{ClassicSyncRequest, SyncGroupReply};
+use super::groups::classic::{GroupTransitionContext, join, leave, sync};
+use super::groups::consumer::heartbeat::ConsumerGroupConfig;
+use super::groups::consumer::records::MemberStateCodes;
+use super::groups::kind::{Group, GroupOperations};
 use super::groups::offsets::{
-    self, CommitReply, CommitRequest, DeleteOffsetsReply, FetchTopics, FetchedTopic, OffsetStore,
+    self, CommitOffsetsReply, CommitOffsetsRequest, DeleteOffsetsReply, FetchedTopicOffsets, OffsetFetchSelection,
+    OffsetStore,
 };
-use super::groups::pending::PendingOffsets;
-use super::groups::share::heartbeat::ShareConfig;
-use super::groups::streams::heartbeat::StreamsConfig;
+use super::groups::pending::PendingTxnOffsets;
+use super::groups::share::heartbeat::ShareGroupConfig;
+use super::groups::streams::heartbeat::StreamsGroupConfig;
 use super::machine::{ProducerIdAndEpoch, TransactionEnd, TransactionalWrite, TypedReplyToken};
 use super::records::GroupRecord;
-use super::result::{DeferredActions, GroupResult, PendingWrites, Reply, TransactionEnded};
-use super::timers::Timers;
+use super::result::{GroupCoordinatorResult, GroupPostWriteActions, PendingGroupWrites, Reply, TxnMarkerWriteResult};
+use super::timers::CoordinatorTimers;
 use shares::ShareGroupsState;
 
-pub use shares::{MovedPartition, ShareOffsetsChanged};
+pub use shares::{ShareOffsetsChangeResult, SharePartitionOffsetReset};
 
-pub(super) use consumers::ChangedGroup;
-pub(super) use shares::{ChangedShareGroup, ShareReplies};
-pub(super) use streams::ChangedStreamsGroup;
+pub(super) use consumers::PendingConsumerGroupChange;
+pub(super) use shares::{PendingShareGroupChange, ShareGroupPostWriteActions};
+pub(super) use streams::PendingStreamsGroupChange;
 
 /// The maximum number of records in one write. The expiry of many offsets is split into several writes.
 const MAX_RECORDS_A_WRITE: usize = 1_000;
 
 /// The part of the broker's configuration that the coordinator uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GroupConfig {
+pub struct GroupCoordinatorConfig {
     /// group.initial.rebalance.delay.ms
     pub initial_rebalance_delay_ms: i64,
     /// group.min.session.timeout.ms
@@ -63,18 +64,18 @@ pub struct GroupConfig {
     /// offsets.retention.check.interval.ms
     pub offsets_retention_check_interval_ms: i64,
     /// The configuration of consumer groups.
-    pub consumer: ConsumerConfig,
+    pub consumer: ConsumerGroupConfig,
     /// The configuration of share groups.
-    pub share: ShareConfig,
+    pub share: ShareGroupConfig,
     /// The configuration of streams groups.
-    pub streams: StreamsConfig,
+    pub streams: StreamsGroupConfig,
 }
 
-impl GroupConfig {
+impl GroupCoordinatorConfig {
     /// Reads a broker's configuration.
-    pub fn new(values: &ConfigValues) -> GroupConfig {
+    pub fn new(values: &ConfigValues) -> GroupCoordinatorConfig {
         let size = |number: i64| usize::try_from(number).unwrap_or(usize::MAX);
-        GroupConfig {
+        GroupCoordinatorConfig {
             initial_rebalance_delay_ms: values.get(broker::GROUP_INITIAL_REBALANCE_DELAY_MS),
             min_session_timeout_ms: values.get(broker::GROUP_MIN_SESSION_TIMEOUT_MS),
             max_session_timeout_ms: values.get(broker::GROUP_MAX_SESSION_TIMEOUT_MS),
@@ -82,16 +83,16 @@ impl GroupConfig {
             offset_metadata_max: size(values.get(broker::OFFSET_METADATA_MAX_BYTES)),
             offsets_retention_ms: i64::from(values.get(broker::OFFSETS_RETENTION_MINUTES)) * 60_000,
             offsets_retention_check_interval_ms: values.get(broker::OFFSETS_RETENTION_CHECK_INTERVAL_MS),
-            consumer: ConsumerConfig::new(values),
-            share: ShareConfig::new(values),
-            streams: StreamsConfig::new(values),
+            consumer: ConsumerGroupConfig::new(values),
+            share: ShareGroupConfig::new(values),
+            streams: StreamsGroupConfig::new(values),
         }
     }
 }
 
 /// Counts of replayed records.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct ReplayCount {
+pub struct ReplayedRecordCounts {
     /// Records that were applied.
     pub applied: u64,
     /// Records of kinds that this version does not know.
@@ -102,51 +103,51 @@ pub struct ReplayCount {
 
 /// The groups and offsets of one partition of `__consumer_offsets`.
 #[derive(Debug)]
-pub struct GroupShard {
-    config: GroupConfig,
+pub struct GroupCoordinatorShard {
+    config: GroupCoordinatorConfig,
     groups: BTreeMap<String, Group>,
     offsets: OffsetStore,
     /// The configuration of consumer groups that have configs of their own.
-    configured: BTreeMap<String, ConsumerConfig>,
+    configured: BTreeMap<String, ConsumerGroupConfig>,
     /// The same for share groups.
-    configured_shares: BTreeMap<String, ShareConfig>,
+    configured_shares: BTreeMap<String, ShareGroupConfig>,
     /// The same for streams groups.
-    configured_streams: BTreeMap<String, StreamsConfig>,
+    configured_streams: BTreeMap<String, StreamsGroupConfig>,
     /// The codes of members' states that all brokers read.
-    state_codes: StateCodes,
+    state_codes: MemberStateCodes,
     /// What waits for the share coordinator.
     shares: ShareGroupsState,
-    timers: Timers,
-    writes: PendingWrites,
-    replayed: ReplayCount,
+    timers: CoordinatorTimers,
+    writes: PendingGroupWrites,
+    replayed: ReplayedRecordCounts,
     /// The offsets that were committed in open transactions.
-    pending: PendingOffsets,
+    pending: PendingTxnOffsets,
     /// When to look for expired offsets next; `None` until the shard has been loaded.
     next_expiry: Option<Timestamp>,
 }
 
-impl GroupShard {
+impl GroupCoordinatorShard {
     /// Creates a shard without groups.
-    pub fn new(config: GroupConfig) -> GroupShard {
-        GroupShard {
+    pub fn new(config: GroupCoordinatorConfig) -> GroupCoordinatorShard {
+        GroupCoordinatorShard {
             config,
             groups: BTreeMap::new(),
             offsets: OffsetStore::default(),
             configured: BTreeMap::new(),
             configured_shares: BTreeMap::new(),
             configured_streams: BTreeMap::new(),
-            state_codes: StateCodes::Kafka,
+            state_codes: MemberStateCodes::Kafka,
             shares: ShareGroupsState::default(),
-            timers: Timers::default(),
-            writes: PendingWrites::default(),
-            replayed: ReplayCount::default(),
-            pending: PendingOffsets::default(),
+            timers: CoordinatorTimers::default(),
+            writes: PendingGroupWrites::default(),
+            replayed: ReplayedRecordCounts::default(),
+            pending: PendingTxnOffsets::default(),
             next_expiry: None,
         }
     }
 
     /// Returns the counts of records replayed so far.
-    pub fn replay_count(&self) -> ReplayCount {
+    pub fn replay_count(&self) -> ReplayedRecordCounts {
         self.replayed
     }
 
@@ -203,12 +204,12 @@ impl GroupShard {
         &mut self,
         group_id: &str,
         now: Timestamp,
-        step: &mut GroupResult,
-        transition: impl FnOnce(&mut ClassicGroup, &mut TransitionContext<'_>),
+        step: &mut GroupCoordinatorResult,
+        transition: impl FnOnce(&mut ClassicGroup, &mut GroupTransitionContext<'_>),
     ) {
         if let Some(Group::Classic(group)) = self.groups.get_mut(group_id) {
             let (config, timers, writes) = (&self.config, &mut self.timers, &mut self.writes);
-            transition(group, &mut TransitionContext { config, timers, writes, step, now });
+            transition(group, &mut GroupTransitionContext { config, timers, writes, step, now });
         }
     }
 
@@ -217,21 +218,26 @@ impl GroupShard {
     /// Handles JoinGroup. The reply may be in a later step.
     pub fn join(
         &mut self,
-        token: TypedReplyToken<JoinReply>,
-        request: JoinRequest,
+        token: TypedReplyToken<JoinGroupReply>,
+        request: ClassicJoinRequest,
         image: &MetadataImage,
         now: Timestamp,
-    ) -> GroupResult {
+    ) -> GroupCoordinatorResult {
         match self.consumer_group(&request.group_id) {
             Some(group) if !group.members.is_empty() => self.join_consumers(token, &request, image, now),
             _ => self.join_classic(token, request, now),
         }
     }
 
-    fn join_classic(&mut self, token: TypedReplyToken<JoinReply>, request: JoinRequest, now: Timestamp) -> GroupResult {
-        let mut step = GroupResult::default();
-        let refused = |step: &mut GroupResult, error| {
-            step.reply(token, JoinReply::error(&request.member_id, error));
+    fn join_classic(
+        &mut self,
+        token: TypedReplyToken<JoinGroupReply>,
+        request: ClassicJoinRequest,
+        now: Timestamp,
+    ) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
+        let refused = |step: &mut GroupCoordinatorResult, error| {
+            step.reply(token, JoinGroupReply::error(&request.member_id, error));
         };
         if request.group_id.is_empty() {
             refused(&mut step, ErrorCode::INVALID_GROUP_ID);
@@ -269,7 +275,7 @@ impl GroupShard {
             let record = GroupRecord::group(&group_id, group.empty_snapshot());
             let replies = std::mem::take(&mut step.replies);
             tombstones.push(record);
-            self.writes.begin(&mut step, tombstones, DeferredActions::GroupCreated { group_id, replies });
+            self.writes.begin(&mut step, tombstones, GroupPostWriteActions::GroupCreated { group_id, replies });
         }
         step
     }
@@ -277,15 +283,15 @@ impl GroupShard {
     /// Handles SyncGroup. The reply may be in a later step.
     pub fn sync(
         &mut self,
-        token: TypedReplyToken<SyncReply>,
-        request: SyncRequest,
+        token: TypedReplyToken<SyncGroupReply>,
+        request: ClassicSyncRequest,
         image: &MetadataImage,
         now: Timestamp,
-    ) -> GroupResult {
-        let mut step = GroupResult::default();
+    ) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
         let group_id = request.group_id.clone();
         if let Some(error) = self.missing(&group_id) {
-            step.reply(token, SyncReply::error(error));
+            step.reply(token, SyncGroupReply::error(error));
             return step;
         }
         match self.sync_consumer(&request, image, now) {
@@ -301,8 +307,8 @@ impl GroupShard {
         token: TypedReplyToken<ErrorCode>,
         request: &HeartbeatRequest,
         now: Timestamp,
-    ) -> GroupResult {
-        let mut step = GroupResult::default();
+    ) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
         let missing = self.missing(&request.group_id);
         let mut error = missing.or_else(|| self.heartbeat_consumer(request, now)).unwrap_or(ErrorCode::NONE);
         self.with_group(&request.group_id, now, &mut step, |group, cx| error = heartbeat(group, cx, request));
@@ -311,17 +317,22 @@ impl GroupShard {
     }
 
     /// Handles LeaveGroup. The reply may be in a later step.
-    pub fn leave(&mut self, token: TypedReplyToken<LeaveReply>, request: LeaveRequest, now: Timestamp) -> GroupResult {
+    pub fn leave(
+        &mut self,
+        token: TypedReplyToken<LeaveGroupReply>,
+        request: ClassicLeaveRequest,
+        now: Timestamp,
+    ) -> GroupCoordinatorResult {
         if self.consumer_group(&request.group_id).is_some() {
             return self.leave_consumers(token, request, now);
         }
-        let mut step = GroupResult::default();
+        let mut step = GroupCoordinatorResult::default();
         let group_id = request.group_id.clone();
         match self.missing(&group_id) {
             Some(ErrorCode::UNKNOWN_MEMBER_ID) => {
-                step.reply(token, LeaveReply::all(request.members, ErrorCode::UNKNOWN_MEMBER_ID));
+                step.reply(token, LeaveGroupReply::all(request.members, ErrorCode::UNKNOWN_MEMBER_ID));
             }
-            Some(error) => step.reply(token, LeaveReply { error, members: Vec::new() }),
+            Some(error) => step.reply(token, LeaveGroupReply { error, members: Vec::new() }),
             None => self.with_group(&group_id, now, &mut step, |group, cx| leave::leave(group, cx, token, request)),
         }
         step
@@ -341,18 +352,18 @@ impl GroupShard {
     /// Handles OffsetCommit. The reply follows when the offsets are in the log.
     pub fn commit(
         &mut self,
-        token: TypedReplyToken<CommitReply>,
-        request: CommitRequest,
+        token: TypedReplyToken<CommitOffsetsReply>,
+        request: CommitOffsetsRequest,
         now: Timestamp,
-    ) -> GroupResult {
-        let mut step = GroupResult::default();
+    ) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
         if let Err(error) = self.check_commit(&request, false) {
-            step.reply(token, CommitReply::error(&request.topics, error));
+            step.reply(token, CommitOffsetsReply::error(&request.topics, error));
             return step;
         }
         // A commit also counts as a heartbeat.
         self.with_group(&request.group_id, now, &mut step, |group, cx| {
-            if matches!(group.state(), GroupState::Stable | GroupState::PreparingRebalance) {
+            if matches!(group.state(), ClassicGroupState::Stable | ClassicGroupState::PreparingRebalance) {
                 cx.expect_heartbeat(group, &request.member_id);
             }
         });
@@ -365,14 +376,14 @@ impl GroupShard {
     /// partition belongs to it. The reply follows when the offsets are in the log.
     pub fn commit_in_transaction(
         &mut self,
-        token: TypedReplyToken<CommitReply>,
-        request: CommitRequest,
-        (producer, guard): (ProducerIdAndEpoch, VerificationGuard),
+        token: TypedReplyToken<CommitOffsetsReply>,
+        request: CommitOffsetsRequest,
+        (producer, guard): (ProducerIdAndEpoch, TxnVerificationGuard),
         now: Timestamp,
-    ) -> GroupResult {
-        let mut step = GroupResult::default();
+    ) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
         if let Err(error) = self.check_commit(&request, true) {
-            step.reply(token, CommitReply::error(&request.topics, error));
+            step.reply(token, CommitOffsetsReply::error(&request.topics, error));
             return step;
         }
         let (reply, records) = offsets::commit(request, now, self.config.offset_metadata_max);
@@ -381,7 +392,8 @@ impl GroupShard {
             return step;
         }
         let reply = Some((token.id(), reply.into()));
-        let after = DeferredActions::TransactionalOffsets { reply, producer: producer.id, records: records.clone() };
+        let after =
+            GroupPostWriteActions::TransactionalOffsets { reply, producer: producer.id, records: records.clone() };
         let transactional = Some(TransactionalWrite::Records { producer, guard });
         self.writes.begin_transactional(&mut step, records, transactional, after);
         step
@@ -389,14 +401,18 @@ impl GroupShard {
 
     /// Handles WriteTxnMarkers: writes the marker of a transaction. Its offsets take effect or are dropped when the marker
     /// is in the log, and then the reply follows.
-    pub fn end_transaction(&mut self, token: TypedReplyToken<TransactionEnded>, end: TransactionEnd) -> GroupResult {
-        let mut step = GroupResult::default();
-        let reply = Some((token.id(), TransactionEnded(ErrorCode::NONE).into()));
+    pub fn end_transaction(
+        &mut self,
+        token: TypedReplyToken<TxnMarkerWriteResult>,
+        end: TransactionEnd,
+    ) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
+        let reply = Some((token.id(), TxnMarkerWriteResult(ErrorCode::NONE).into()));
         self.writes.begin_transactional(
             &mut step,
             Vec::new(),
             Some(TransactionalWrite::End(end)),
-            DeferredActions::TransactionMarker { reply, end },
+            GroupPostWriteActions::TransactionMarker { reply, end },
         );
         step
     }
@@ -406,7 +422,7 @@ impl GroupShard {
         self.pending.contains(group_id, topic, partition)
     }
 
-    fn check_commit(&self, request: &CommitRequest, is_transactional: bool) -> Result<(), ErrorCode> {
+    fn check_commit(&self, request: &CommitOffsetsRequest, is_transactional: bool) -> Result<(), ErrorCode> {
         match self.groups.get(&request.group_id) {
             Some(group) => group.kind().check_commit(request, is_transactional),
             None if request.generation_id < 0 => Ok(()),
@@ -426,7 +442,7 @@ impl GroupShard {
     }
 
     /// Handles OffsetFetch for one group. An unknown group has no committed offsets.
-    pub fn fetch_offsets(&self, group_id: &str, topics: &FetchTopics) -> Vec<FetchedTopic> {
+    pub fn fetch_offsets(&self, group_id: &str, topics: &OffsetFetchSelection) -> Vec<FetchedTopicOffsets> {
         self.offsets.fetch(group_id, topics)
     }
 
@@ -436,8 +452,8 @@ impl GroupShard {
         token: TypedReplyToken<DeleteOffsetsReply>,
         group_id: &str,
         topics: &[(String, Vec<i32>)],
-    ) -> GroupResult {
-        let mut step = GroupResult::default();
+    ) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
         let (reply, records) = match self.groups.get(group_id) {
             Some(group) => self.offsets.delete(group.kind(), topics, &self.pending),
             None => {
@@ -450,7 +466,7 @@ impl GroupShard {
         step
     }
 
-    fn expire(&mut self, now: Timestamp, step: &mut GroupResult) {
+    fn expire(&mut self, now: Timestamp, step: &mut GroupCoordinatorResult) {
         let mut records = Vec::new();
         for group in self.groups.values().map(Group::kind) {
             let (expired, nothing_left) =
@@ -465,7 +481,7 @@ impl GroupShard {
 
     fn apply_when_written<T: Into<Reply>>(
         &mut self,
-        step: &mut GroupResult,
+        step: &mut GroupCoordinatorResult,
         token: TypedReplyToken<T>,
         reply: T,
         records: Vec<GroupRecord>,
@@ -474,16 +490,16 @@ impl GroupShard {
             step.reply(token, reply);
         } else {
             let reply = Some((token.id(), reply.into()));
-            self.writes.begin(step, records.clone(), DeferredActions::ApplyRecords { reply, records });
+            self.writes.begin(step, records.clone(), GroupPostWriteActions::ApplyRecords { reply, records });
         }
     }
 
-    fn apply_in_pieces(&mut self, step: &mut GroupResult, records: Vec<GroupRecord>) {
+    fn apply_in_pieces(&mut self, step: &mut GroupCoordinatorResult, records: Vec<GroupRecord>) {
         for piece in records.chunks(MAX_RECORDS_A_WRITE) {
             self.writes.begin(
                 step,
                 piece.to_vec(),
-                DeferredActions::ApplyRecords { reply: None, records: piece.to_vec() },
+                GroupPostWriteActions::ApplyRecords { reply: None, records: piece.to_vec() },
             );
         }
     }
@@ -507,8 +523,8 @@ impl GroupShard {
     }
 
     /// Returns all groups with their committed offsets.
-    pub fn progress(&self) -> Vec<GroupProgress> {
-        let progress = |group: &dyn GroupKind| GroupProgress {
+    pub fn progress(&self) -> Vec<GroupMetricsSnapshot> {
+        let progress = |group: &dyn GroupOperations| GroupMetricsSnapshot {
             group_id: group.id().to_owned(),
             state: group.state_name(),
             members: group.member_count(),
@@ -519,15 +535,19 @@ impl GroupShard {
 
     /// Returns the groups with offsets that have expired by this time.
     pub fn expiring(&self, now: Timestamp) -> Vec<String> {
-        let expires = |group: &&dyn GroupKind| {
+        let expires = |group: &&dyn GroupOperations| {
             !self.offsets.expire(*group, now, self.config.offsets_retention_ms, &self.pending).0.is_empty()
         };
         self.groups.values().map(Group::kind).filter(expires).map(|group| group.id().to_owned()).collect()
     }
 
     /// Handles DeleteGroups. The reply follows when the deletion is in the log.
-    pub fn delete_groups(&mut self, token: TypedReplyToken<Vec<DeletedGroup>>, group_ids: &[String]) -> GroupResult {
-        let mut step = GroupResult::default();
+    pub fn delete_groups(
+        &mut self,
+        token: TypedReplyToken<Vec<DeleteGroupOutcome>>,
+        group_ids: &[String],
+    ) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
         let (mut records, mut reply) = (Vec::new(), Vec::new());
         for group_id in group_ids {
             let group = self.groups.get(group_id).map(Group::kind).ok_or(ErrorCode::GROUP_ID_NOT_FOUND);
@@ -538,7 +558,10 @@ impl GroupShard {
                 records.extend(pending.map(|(topic, partition)| GroupRecord::offset(group_id, topic, partition, None)));
                 records.extend(tombstones.iter().cloned());
             }
-            reply.push(DeletedGroup { group_id: group_id.clone(), error: deleted.err().unwrap_or(ErrorCode::NONE) });
+            reply.push(DeleteGroupOutcome {
+                group_id: group_id.clone(),
+                error: deleted.err().unwrap_or(ErrorCode::NONE),
+            });
         }
         self.apply_when_written(&mut step, token, reply, records);
         step

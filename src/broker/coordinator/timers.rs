@@ -6,7 +6,7 @@ use strandline_common::ids::Timestamp;
 
 /// The purpose of a deadline.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(super) enum TimerKey {
+pub(super) enum CoordinatorTimerKey {
     /// The end of a member's session, or of the time to use a pending id.
     Session { group_id: String, member_id: String },
     /// The end of a join phase.
@@ -21,28 +21,28 @@ pub(super) enum TimerKey {
 
 /// Deadlines, one per key.
 #[derive(Debug, Default)]
-pub(super) struct Timers {
-    deadlines: HashMap<TimerKey, Timestamp>,
-    order: BTreeSet<(Timestamp, TimerKey)>,
+pub(super) struct CoordinatorTimers {
+    deadlines: HashMap<CoordinatorTimerKey, Timestamp>,
+    order: BTreeSet<(Timestamp, CoordinatorTimerKey)>,
 }
 
-impl Timers {
+impl CoordinatorTimers {
     /// Sets or replaces a key's deadline.
-    pub(super) fn set(&mut self, key: TimerKey, deadline: Timestamp) {
+    pub(super) fn set(&mut self, key: CoordinatorTimerKey, deadline: Timestamp) {
         self.cancel(&key);
         self.order.insert((deadline, key.clone()));
         self.deadlines.insert(key, deadline);
     }
 
     /// Sets a key's deadline if it has none.
-    pub(super) fn set_once(&mut self, key: TimerKey, deadline: Timestamp) {
+    pub(super) fn set_once(&mut self, key: CoordinatorTimerKey, deadline: Timestamp) {
         if !self.deadlines.contains_key(&key) {
             self.set(key, deadline);
         }
     }
 
     /// Removes a key's deadline.
-    pub(super) fn cancel(&mut self, key: &TimerKey) {
+    pub(super) fn cancel(&mut self, key: &CoordinatorTimerKey) {
         if let Some(deadline) = self.deadlines.remove(key) {
             self.order.remove(&(deadline, key.clone()));
         }
@@ -54,7 +54,7 @@ impl Timers {
     }
 
     /// Removes and returns the first key whose deadline has passed.
-    pub(super) fn take_due(&mut self, now: Timestamp) -> Option<TimerKey> {
+    pub(super) fn take_due(&mut self, now: Timestamp) -> Option<CoordinatorTimerKey> {
         if self.next()? > now {
             return None;
         }
@@ -72,12 +72,12 @@ impl Timers {
 
     /// Removes all deadlines of a group.
     pub(super) fn cancel_group(&mut self, group: &str) {
-        let of_group = |key: &TimerKey| match key {
-            TimerKey::Session { group_id, .. }
-            | TimerKey::Join { group_id }
-            | TimerKey::Sync { group_id }
-            | TimerKey::Revocation { group_id, .. }
-            | TimerKey::Assignment { group_id } => group_id == group,
+        let of_group = |key: &CoordinatorTimerKey| match key {
+            CoordinatorTimerKey::Session { group_id, .. }
+            | CoordinatorTimerKey::Join { group_id }
+            | CoordinatorTimerKey::Sync { group_id }
+            | CoordinatorTimerKey::Revocation { group_id, .. }
+            | CoordinatorTimerKey::Assignment { group_id } => group_id == group,
         };
         self.order.retain(|(_, key)| !of_group(key));
         self.deadlines.retain(|key, _| !of_group(key));

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_record::{Batch, BatchError, EndTxnMarker, TimestampType};
 
-use super::error::{AppendError, RecordError, StorageError, timestamp_text};
-use super::fs::Durability;
+use super::error::{AppendError, RecordValidationError, StorageError, timestamp_text};
+use super::fs::FsyncMode;
 use super::log::Log;
-use super::producer_state::{ProducerBatch, SequenceCheck};
+use super::producer_state::{ProducerBatch, SequenceCheckResult};
 use super::segment::BatchInfo;
 use super::transaction_index::{self, AbortedTxn};
-use super::verification::{FirstTxnBatch, VerificationGuard};
+use super::verification::{FirstTxnBatch, TxnVerificationGuard};
 
 /// The maximum decompressed size of a batch.
 pub const DECOMPRESSED_LIMIT: usize = 256 << 20;
@@ -54,14 +54,14 @@ pub struct AppendOptions {
     /// The source.
     pub origin: AppendOrigin,
     /// The proof that the partition belongs to the transaction of the batches.
-    pub guard: VerificationGuard,
+    pub guard: TxnVerificationGuard,
     /// The `transaction.version` whose rules apply to the epochs of markers.
     pub transaction_version: i16,
 }
 
 impl From<AppendOrigin> for AppendOptions {
     fn from(origin: AppendOrigin) -> AppendOptions {
-        AppendOptions { origin, guard: VerificationGuard::Unchecked, transaction_version: 0 }
+        AppendOptions { origin, guard: TxnVerificationGuard::Unchecked, transaction_version: 0 }
     }
 }
 
@@ -158,7 +158,7 @@ impl Log {
             let marker = end_txn_marker(&batch)?;
 
             if let Some(producer) = &producer
-                && let SequenceCheck::Duplicate(original) =
+                && let SequenceCheckResult::Duplicate(original) =
                     self.check_producer(producer, marker, &producers, admission)?
             {
                 return Ok(AppendInfo {
@@ -307,9 +307,9 @@ impl Log {
         &mut self,
         batch: FirstTxnBatch,
         now: Timestamp,
-    ) -> Result<VerificationGuard, AppendError> {
+    ) -> Result<TxnVerificationGuard, AppendError> {
         match self.producers.is_open(batch.producer_id, batch.epoch)? {
-            true => Ok(VerificationGuard::Open),
+            true => Ok(TxnVerificationGuard::Open),
             false => Ok(self.verifications.note(batch, now)),
         }
     }
@@ -321,7 +321,7 @@ impl Log {
         marker: Option<EndTxnMarker>,
         earlier: &[ProducerBatch],
         admission: AppendOptions,
-    ) -> Result<SequenceCheck, AppendError> {
+    ) -> Result<SequenceCheckResult, AppendError> {
         let verified =
             || batch.transactional.then(|| self.verifications.verified(batch.producer_id, admission.guard)).flatten();
 
@@ -332,7 +332,7 @@ impl Log {
             (None, AppendOrigin::Client) => return Ok(self.producers.check(batch, earlier, verified())?),
             (None, AppendOrigin::Coordinator) => self.producers.check_unnumbered(batch, verified())?,
         }
-        Ok(SequenceCheck::Append)
+        Ok(SequenceCheckResult::Append)
     }
 
     /// Checks a batch against the topic's configuration and returns the frame to write. It is the received frame,
@@ -413,12 +413,17 @@ impl Log {
     }
 
     /// Returns an error for each record whose timestamp is out of range. Only called when there are such records.
-    fn timestamp_errors(&self, batch: &Batch<'_>, earliest: Timestamp, latest: Timestamp) -> Vec<RecordError> {
+    fn timestamp_errors(
+        &self,
+        batch: &Batch<'_>,
+        earliest: Timestamp,
+        latest: Timestamp,
+    ) -> Vec<RecordValidationError> {
         let Ok(body) = batch.body(DECOMPRESSED_LIMIT) else { return Vec::new() };
         let records = body.iter().filter_map(Result::ok).enumerate();
         records
             .filter(|(_, record)| record.timestamp != -1 && !(earliest..=latest).contains(&record.timestamp))
-            .map(|(index, record)| RecordError {
+            .map(|(index, record)| RecordValidationError {
                 batch_index: index as i32,
                 message: timestamp_text(record.timestamp, earliest, latest),
             })
@@ -494,7 +499,7 @@ impl Log {
 
         // A new epoch is written to its file with its first batch. If that fails, the next append tries again. The file
         // is not synced, because recovery also finds the epoch in the batches.
-        let _ = self.epochs.flush(self.handles.fs().as_ref(), &self.dir, Durability::Lazy);
+        let _ = self.epochs.flush(self.handles.fs().as_ref(), &self.dir, FsyncMode::Lazy);
         if self.log_end - self.recovery_point >= self.config.flush_messages {
             self.flush(now)?;
         }
@@ -537,11 +542,11 @@ impl Log {
 }
 
 /// Returns an error for each record without a key, so that a client retries the other records.
-fn missing_key_errors(batch: &Batch<'_>, message: &str) -> Vec<RecordError> {
+fn missing_key_errors(batch: &Batch<'_>, message: &str) -> Vec<RecordValidationError> {
     let Ok(body) = batch.body(DECOMPRESSED_LIMIT) else { return Vec::new() };
     let records = (0..).zip(body.iter().filter_map(Result::ok));
     let keyless = records.filter(|(_, record)| record.key.is_none());
-    keyless.map(|(batch_index, _)| RecordError { batch_index, message: message.to_owned() }).collect()
+    keyless.map(|(batch_index, _)| RecordValidationError { batch_index, message: message.to_owned() }).collect()
 }
 
 /// Iterates over the whole frames in `bytes`. Each one is a slice of `bytes`.
@@ -577,7 +582,9 @@ fn validation_error(error: BatchError) -> AppendError {
     }
     let message = error.to_string();
     let record_errors = match error {
-        BatchError::Record { index, .. } => vec![RecordError { batch_index: index, message: message.clone() }],
+        BatchError::Record { index, .. } => {
+            vec![RecordValidationError { batch_index: index, message: message.clone() }]
+        }
         _ => Vec::new(),
     };
     AppendError::InvalidRecord { record_errors, message }

@@ -21,8 +21,8 @@ use std::path::Path;
 
 use strandline_common::ids::{Offset, TopicPartition};
 
-use super::error::{Corruption, StorageError};
-use super::fs::{Durability, FileSystem, read_file, replace_file};
+use super::error::{FileCorruption, StorageError};
+use super::fs::{FileSystem, FsyncMode, read_file, replace_file};
 
 /// Recovery points: everything before them is synced.
 pub const RECOVERY_POINT: &str = "recovery-point-offset-checkpoint";
@@ -50,7 +50,7 @@ pub fn encode(offsets: &CheckpointOffsets) -> String {
 }
 
 /// Parses a checkpoint's text.
-pub fn decode(text: &[u8]) -> Result<CheckpointOffsets, Corruption> {
+pub fn decode(text: &[u8]) -> Result<CheckpointOffsets, FileCorruption> {
     let mut offsets = CheckpointOffsets::new();
     for line in lines(text)? {
         let mut words = line.split_ascii_whitespace();
@@ -60,15 +60,15 @@ pub fn decode(text: &[u8]) -> Result<CheckpointOffsets, Corruption> {
         })();
         match entry {
             Some((partition, offset)) => offsets.insert(partition, offset),
-            None => return Err(Corruption(format!("{line:?} is not \"topic partition offset\""))),
+            None => return Err(FileCorruption(format!("{line:?} is not \"topic partition offset\""))),
         };
     }
     Ok(offsets)
 }
 
 /// Returns the lines after the version and the count, which must match. Shared with the leader epoch checkpoint.
-pub(super) fn lines(text: &[u8]) -> Result<Vec<&str>, Corruption> {
-    let text = std::str::from_utf8(text).map_err(|_| Corruption("not a text file".to_owned()))?;
+pub(super) fn lines(text: &[u8]) -> Result<Vec<&str>, FileCorruption> {
+    let text = std::str::from_utf8(text).map_err(|_| FileCorruption("not a text file".to_owned()))?;
     // Kafka creates its checkpoints empty.
     if text.is_empty() {
         return Ok(Vec::new());
@@ -76,13 +76,13 @@ pub(super) fn lines(text: &[u8]) -> Result<Vec<&str>, Corruption> {
     let mut lines = text.lines();
     match lines.next() {
         Some("0") => {}
-        version => return Err(Corruption(format!("its version is {:?}: it must be \"0\"", version.unwrap_or("")))),
+        version => return Err(FileCorruption(format!("its version is {:?}: it must be \"0\"", version.unwrap_or("")))),
     }
     let count = lines.next().unwrap_or("");
     let lines: Vec<_> = lines.collect();
     match count.parse::<usize>() {
         Ok(count) if count == lines.len() => Ok(lines),
-        _ => Err(Corruption(format!("it has {} entries, but its second line is {count:?}", lines.len()))),
+        _ => Err(FileCorruption(format!("it has {} entries, but its second line is {count:?}", lines.len()))),
     }
 }
 
@@ -98,7 +98,7 @@ pub fn read(fs: &dyn FileSystem, root: &Path, name: &str) -> Result<CheckpointOf
 /// Replaces the checkpoint `name` of the log dir `root` and syncs it.
 pub fn write(fs: &dyn FileSystem, root: &Path, name: &str, offsets: &CheckpointOffsets) -> Result<(), StorageError> {
     let path = root.join(name);
-    replace_file(fs, &path, encode(offsets).as_bytes(), Durability::Synced).map_err(StorageError::io("writing", &path))
+    replace_file(fs, &path, encode(offsets).as_bytes(), FsyncMode::Synced).map_err(StorageError::io("writing", &path))
 }
 
 #[cfg(test)]

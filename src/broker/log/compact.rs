@@ -1,7 +1,7 @@
 //! Compaction: only the last record of each key is kept.
 //!
 //! It runs in steps, so that reading and writing gigabytes does not block the log. [`Log::compaction`] decides whether
-//! compaction is due and takes references to the closed segments. [`Compaction::read`] and [`SegmentRewriter::next`] read and
+//! compaction is due and takes references to the closed segments. [`CompactionJob::read`] and [`SegmentRewriter::next`] read and
 //! write without the log, one group of segments after another. [`Log::install`] puts each group in place, and
 //! [`Log::compacted`] records how far the log is compacted. [`Log::compact`] runs all steps.
 //!
@@ -35,20 +35,20 @@ use strandline_common::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
 use super::config::LogConfig;
 use super::error::StorageError;
 use super::fs::file_cache::FileCache;
-use super::fs::{Durability, remove_if_exists, with_suffix};
+use super::fs::{FsyncMode, remove_if_exists, with_suffix};
 use super::log::Log;
 use super::producer_snapshot;
-use super::producer_state::ProducerEntry;
+use super::producer_state::ProducerStateEntry;
 use super::retention::RemovedSegments;
 use super::segment::{self, LOG, Segment, TXN_INDEX};
 use super::transaction_index::{self, AbortedTxn};
-use markers::RewriteEffects;
+use markers::SegmentRewriteEffects;
 
 pub use rewrite::SegmentRewriter;
 
 /// Segments that are due for compaction.
 #[derive(Debug)]
-pub struct Compaction {
+pub struct CompactionJob {
     segments: Vec<Arc<Segment>>,
     /// The start and end offset of the dirty part.
     dirty: (Offset, Offset),
@@ -60,7 +60,7 @@ pub struct Compaction {
     /// The first offset of each aborted transaction, by its producer and last offset.
     aborted_starts: BTreeMap<(ProducerId, Offset), Offset>,
     /// The batches that hold the state of the active producers.
-    last_batches: HashMap<ProducerId, LastBatch>,
+    last_batches: HashMap<ProducerId, LastProducerBatch>,
     high_watermark: Offset,
     now: Timestamp,
     /// Tombstones and markers are removed if their delete horizon is at or before this time.
@@ -69,7 +69,7 @@ pub struct Compaction {
 
 /// The last batch of a producer that may still write. A log without it would forget the producer's epoch or sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum LastBatch {
+enum LastProducerBatch {
     /// The one with this last offset, which holds the last sequence.
     Records(Offset),
     /// The marker of its last transaction, which holds this epoch. There are no records in that epoch.
@@ -85,7 +85,7 @@ pub struct CleanedSegments {
     size: u64,
     /// The entries of its offset index and of its time index.
     indexes: (Vec<u8>, Vec<u8>),
-    effects: RewriteEffects,
+    effects: SegmentRewriteEffects,
 }
 
 /// The result of a compaction.
@@ -99,7 +99,7 @@ pub struct CompactionReport {
     pub cleaned_to: Offset,
 }
 
-impl Compaction {
+impl CompactionJob {
     /// Returns the dirty share of the bytes that it reads, from 0 to 1. The dirtiest log is compacted first.
     pub fn dirty_ratio(&self) -> f64 {
         self.ratio
@@ -123,7 +123,7 @@ impl Log {
     ///
     /// # Errors
     /// File system errors.
-    pub fn compaction(&self, now: Timestamp, high_watermark: Offset) -> Result<Option<Compaction>, StorageError> {
+    pub fn compaction(&self, now: Timestamp, high_watermark: Offset) -> Result<Option<CompactionJob>, StorageError> {
         if !self.config.compact || self.failed || self.closed {
             return Ok(None);
         }
@@ -148,7 +148,7 @@ impl Log {
             return Ok(None);
         }
         let aborted = self.shared.aborted.read().clone();
-        Ok(Some(Compaction {
+        Ok(Some(CompactionJob {
             dirty: (begin, self.segments[end].base_offset()),
             ratio,
             segments: self.segments[..end].to_vec(),
@@ -164,10 +164,10 @@ impl Log {
         }))
     }
 
-    fn last_batches(&self) -> HashMap<ProducerId, LastBatch> {
-        let last = |entry: &ProducerEntry| match entry.batches.back() {
-            Some(batch) => LastBatch::Records(batch.last_offset),
-            None => LastBatch::Marker(entry.epoch),
+    fn last_batches(&self) -> HashMap<ProducerId, LastProducerBatch> {
+        let last = |entry: &ProducerStateEntry| match entry.batches.back() {
+            Some(batch) => LastProducerBatch::Records(batch.last_offset),
+            None => LastProducerBatch::Marker(entry.epoch),
         };
         self.producers.describe().into_iter().map(|(id, entry)| (id, last(entry))).collect()
     }
@@ -256,7 +256,7 @@ impl Log {
             let segment = Segment::open_unindexed(&self.handles, &self.dir, base, cleaned.size, self.shape());
             let (offsets, times) = cleaned.indexes.clone();
             segment.set_indexes(offsets, times);
-            segment.flush_indexes(Durability::Synced)?;
+            segment.flush_indexes(FsyncMode::Synced)?;
             fs.sync_dir(&self.dir)?;
             Ok(segment)
         };

@@ -25,8 +25,8 @@ use super::checkpoint::{self, CheckpointOffsets};
 use super::config::LogConfig;
 use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::FileCache;
-use super::fs::names::NameRules;
-use super::fs::{Durability, FileLock, FileSystem, read_file, read_lock_holder, remove_if_exists, replace_file};
+use super::fs::names::FileNameRules;
+use super::fs::{FileLock, FileSystem, FsyncMode, read_file, read_lock_holder, remove_if_exists, replace_file};
 use super::log::{Log, LogOptions};
 use super::meta_properties::MetaProperties;
 use super::partition_metadata;
@@ -45,7 +45,7 @@ pub struct LogDir {
     root: PathBuf,
     handles: FileCache,
     lock: Box<dyn FileLock>,
-    name_rules: NameRules,
+    name_rules: FileNameRules,
     clean: bool,
     previous_broker_epoch: Option<i64>,
     recovery_points: CheckpointOffsets,
@@ -104,7 +104,7 @@ impl LogDir {
             root: root.to_owned(),
             handles,
             lock,
-            name_rules: NameRules::beside(fs.as_ref(), &path).map_err(StorageError::io("reading", root))?,
+            name_rules: FileNameRules::beside(fs.as_ref(), &path).map_err(StorageError::io("reading", root))?,
             clean: false,
             previous_broker_epoch: None,
             recovery_points: CheckpointOffsets::new(),
@@ -158,7 +158,7 @@ impl LogDir {
     }
 
     /// How the volume treats the names of folders.
-    pub fn name_rules(&self) -> NameRules {
+    pub fn name_rules(&self) -> FileNameRules {
         self.name_rules
     }
 
@@ -457,7 +457,7 @@ impl LogDir {
     pub fn mark_clean(&self, broker_epoch: i64) -> Result<(), StorageError> {
         let path = self.root.join(CLEAN_SHUTDOWN);
         let text = format!("{{\"version\":0,\"brokerEpoch\":{broker_epoch}}}");
-        replace_file(self.fs(), &path, text.as_bytes(), Durability::Synced).map_err(StorageError::io("writing", &path))
+        replace_file(self.fs(), &path, text.as_bytes(), FsyncMode::Synced).map_err(StorageError::io("writing", &path))
     }
 }
 

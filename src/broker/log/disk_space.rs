@@ -34,7 +34,7 @@ const INTERNAL: [&str; 3] = ["__consumer_offsets-", "__transaction_state-", "__s
 
 /// The configured size of the reserve (`log.dir.reserve.bytes`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DiskReserve {
+pub struct DiskSpaceReserve {
     /// The number of bytes.
     pub bytes: u64,
     /// Whether it is the default, which is less on a small volume.
@@ -43,7 +43,7 @@ pub struct DiskReserve {
 
 /// The result of a measurement, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SpaceMeasurement {
+pub struct DiskSpaceMeasurement {
     /// The free space of the volume, with the file of the reserve.
     pub free: u64,
     /// The reserve on this volume.
@@ -58,8 +58,8 @@ pub struct DiskSpace {
     /// Whether a part of the reserve is a file.
     has_file: bool,
     /// Also locked while the space is measured, or the file is changed.
-    reserve: Mutex<DiskReserve>,
-    measured: Mutex<Option<SpaceMeasurement>>,
+    reserve: Mutex<DiskSpaceReserve>,
+    measured: Mutex<Option<DiskSpaceMeasurement>>,
     is_full: AtomicBool,
     /// Whether the file system itself has refused a write since the last call of [`DiskSpace::take_exhaustion`].
     was_exhausted: AtomicBool,
@@ -84,13 +84,13 @@ pub(crate) fn is_bulk(path: &Path) -> bool {
 
 impl DiskSpace {
     /// Creates the room of the log dir `root`, which need not exist yet.
-    pub fn new(fs: SharedFs, root: PathBuf, reserve: DiskReserve, has_file: bool) -> DiskSpace {
+    pub fn new(fs: SharedFs, root: PathBuf, reserve: DiskSpaceReserve, has_file: bool) -> DiskSpace {
         let (measured, is_full, was_exhausted, unmeasured) = Default::default();
         DiskSpace { fs, root, has_file, reserve: Mutex::new(reserve), measured, is_full, was_exhausted, unmeasured }
     }
 
     /// Returns the result of the last measurement, without waiting for the disk.
-    pub fn last_measured(&self) -> Option<SpaceMeasurement> {
+    pub fn last_measured(&self) -> Option<DiskSpaceMeasurement> {
         *self.measured.lock()
     }
 
@@ -100,7 +100,7 @@ impl DiskSpace {
     }
 
     /// Changes the reserve.
-    pub fn set_reserve(&self, reserve: DiskReserve) {
+    pub fn set_reserve(&self, reserve: DiskSpaceReserve) {
         if std::mem::replace(&mut *self.reserve.lock(), reserve) != reserve {
             self.measure();
         }
@@ -125,15 +125,15 @@ impl DiskSpace {
     }
 
     /// Measures the free space, and decides whether the disk is full. Returns `None` if the file system does not report it.
-    pub fn measure(&self) -> Option<SpaceMeasurement> {
+    pub fn measure(&self) -> Option<DiskSpaceMeasurement> {
         let configured = self.reserve.lock();
         let held = self.held();
         let space = self.fs.volume(&self.root).ok().filter(|volume| volume.total > 0).map(|volume| {
             let most = if configured.is_default { volume.total / MAX_OF_VOLUME } else { u64::MAX };
-            SpaceMeasurement { free: volume.usable.saturating_add(held), reserve: configured.bytes.min(most) }
+            DiskSpaceMeasurement { free: volume.usable.saturating_add(held), reserve: configured.bytes.min(most) }
         });
-        let SpaceMeasurement { free, reserve } =
-            space.unwrap_or(SpaceMeasurement { free: u64::MAX, reserve: configured.bytes });
+        let DiskSpaceMeasurement { free, reserve } =
+            space.unwrap_or(DiskSpaceMeasurement { free: u64::MAX, reserve: configured.bytes });
         let was_full = self.was_full();
         let limit = reserve.saturating_add(if was_full { reserve / 4 } else { 0 });
         let len = if self.has_file { MAX_FILE.min(reserve / 4) } else { 0 };
@@ -239,10 +239,10 @@ mod tests {
         let fs = Arc::new(MemoryFs::new());
         fs.create_dir_all(Path::new("/d")).unwrap();
         let free = fs.volume(Path::new("/d")).unwrap().usable;
-        let room = DiskSpace::new(fs, "/d".into(), DiskReserve { bytes: u64::MAX, is_default: true }, false);
-        assert_eq!(room.measure(), Some(SpaceMeasurement { free, reserve: free / MAX_OF_VOLUME }));
+        let room = DiskSpace::new(fs, "/d".into(), DiskSpaceReserve { bytes: u64::MAX, is_default: true }, false);
+        assert_eq!(room.measure(), Some(DiskSpaceMeasurement { free, reserve: free / MAX_OF_VOLUME }));
         for (bytes, is_full) in [(free - 1, false), (free, true), (free - 1, true), (free / 2, false)] {
-            room.set_reserve(DiskReserve { bytes, is_default: false });
+            room.set_reserve(DiskSpaceReserve { bytes, is_default: false });
             assert_eq!(room.was_full(), is_full, "with a reserve of {bytes} bytes");
         }
         assert!(room.admit(free / 2).is_ok() && room.admit(free - free / 8).is_err());

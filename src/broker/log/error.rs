@@ -11,7 +11,7 @@ use super::producer_state::SequenceError;
 /// is shown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", shortened(.0))]
-pub struct Corruption(pub String);
+pub struct FileCorruption(pub String);
 
 /// How many characters of the text are shown.
 const SHOWN: usize = 300;
@@ -50,7 +50,7 @@ pub enum StorageError {
         /// Which file.
         path: PathBuf,
         /// What is wrong with it.
-        damage: Corruption,
+        damage: FileCorruption,
     },
     /// An earlier write failed and could not be undone. The log can be read, and accepts writes again after it is
     /// reopened.
@@ -110,7 +110,7 @@ impl StorageError {
 
 /// A record that is rejected. The other records of its batch are valid.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RecordError {
+pub struct RecordValidationError {
     /// The record's index in its request's partition, from 0.
     pub batch_index: i32,
     /// What is wrong with it.
@@ -130,7 +130,7 @@ pub enum AppendError {
     #[error("{message}")]
     InvalidRecord {
         /// The invalid records; empty if the batch itself is invalid.
-        record_errors: Vec<RecordError>,
+        record_errors: Vec<RecordValidationError>,
         /// What is wrong.
         message: String,
     },
@@ -138,7 +138,7 @@ pub enum AppendError {
     #[error("{message}")]
     InvalidTimestamp {
         /// The invalid records.
-        record_errors: Vec<RecordError>,
+        record_errors: Vec<RecordValidationError>,
         /// What is wrong.
         message: String,
     },

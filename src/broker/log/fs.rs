@@ -44,7 +44,7 @@ use strandline_common::ids::Timestamp;
 
 pub use read_only::ReadOnlyFs;
 pub use real::RealFs;
-pub use unsynced::UnsyncedFs;
+pub use unsynced::NoFsyncFs;
 
 /// The mode in which [`FileSystem::open`] opens a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -215,13 +215,13 @@ pub trait MappedFile: fmt::Debug + Send + Sync {
     }
     /// Returns a weak reference that is valid as long as the map or a slice of it exists, or `None` if slices are
     /// copies.
-    fn weak_ref(&self) -> Option<MapUsage> {
+    fn weak_ref(&self) -> Option<WeakMmapRef> {
         None
     }
 }
 
 /// A weak reference that shows whether a map is still in use.
-pub type MapUsage = Weak<dyn Any + Send + Sync>;
+pub type WeakMmapRef = Weak<dyn Any + Send + Sync>;
 
 /// Reads a small file as a whole, `None` if it does not exist. A file of more than `limit` bytes is an error.
 pub fn read_file(fs: &dyn FileSystem, path: &Path, limit: usize) -> io::Result<Option<Vec<u8>>> {
@@ -339,7 +339,7 @@ pub(super) fn read_lock_holder(fs: &dyn FileSystem, path: &Path) -> String {
 
 /// Whether a small file is synced before the call returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Durability {
+pub enum FsyncMode {
     /// Bytes and name are synced.
     Synced,
     /// Readers find the complete file or none, but a crash may lose it or leave it empty.
@@ -347,18 +347,18 @@ pub enum Durability {
 }
 
 /// Replaces a small file atomically: writes it as `name.tmp` and renames it.
-pub fn replace_file(fs: &dyn FileSystem, path: &Path, bytes: &[u8], durability: Durability) -> io::Result<()> {
+pub fn replace_file(fs: &dyn FileSystem, path: &Path, bytes: &[u8], durability: FsyncMode) -> io::Result<()> {
     let temp_path = with_suffix(path, ".tmp");
     let file = fs.open(&temp_path, OpenMode::Fresh)?;
     file.write_at(0, &mut [IoSlice::new(bytes)])?;
-    if durability == Durability::Synced {
+    if durability == FsyncMode::Synced {
         file.sync()?;
     }
     drop(file);
 
     fs.rename(&temp_path, path)?;
     match (durability, path.parent()) {
-        (Durability::Synced, Some(dir)) => fs.sync_dir(dir),
+        (FsyncMode::Synced, Some(dir)) => fs.sync_dir(dir),
         _ => Ok(()),
     }
 }
@@ -380,7 +380,7 @@ pub fn remove_if_exists(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::memory::{FileSharing, MemoryFs};
+    use super::memory::{FileLinkSupport, MemoryFs};
     use super::*;
 
     const ORIGINAL: &str = "/a.log";
@@ -390,7 +390,7 @@ mod tests {
         fs.open(Path::new(path), OpenMode::Create).unwrap().write_at(0, &mut [IoSlice::new(bytes)]).unwrap();
     }
 
-    fn copied(sharing: FileSharing) -> (u64, FileStat, MemoryFs) {
+    fn copied(sharing: FileLinkSupport) -> (u64, FileStat, MemoryFs) {
         let fs = MemoryFs::new();
         fs.set_sharing(sharing);
         write(&fs, ORIGINAL, b"records");
@@ -403,9 +403,11 @@ mod tests {
 
     #[test]
     fn a_closed_file_is_shared_by_blocks_or_else_by_name_or_else_copied() {
-        for (sharing, bytes, is_linked) in
-            [(FileSharing::Blocks, 0, false), (FileSharing::Names, 0, true), (FileSharing::Nothing, 7, false)]
-        {
+        for (sharing, bytes, is_linked) in [
+            (FileLinkSupport::Blocks, 0, false),
+            (FileLinkSupport::Names, 0, true),
+            (FileLinkSupport::Nothing, 7, false),
+        ] {
             let (copied, stat, fs) = copied(sharing);
             assert_eq!((copied, stat.is_linked), (bytes, is_linked), "{sharing:?}");
             unshare(&fs, Path::new(COPY)).unwrap();

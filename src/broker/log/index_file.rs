@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use strandline_common::blocking::{DiskMutex, DiskRwLock};
 
 use super::fs::file_cache::{CachedFile, FileCache};
-use super::fs::{Durability, remove_if_exists, replace_file, unshare};
+use super::fs::{FsyncMode, remove_if_exists, replace_file, unshare};
 
 /// The size at which the tail is written out. Unit tests use tiny limits, so that they all exceed them.
 const MAX_TAIL_BYTES: usize = if cfg!(test) { 48 } else { 2_000 };
@@ -41,21 +41,21 @@ pub(crate) struct IndexFile<const N: usize> {
 
 /// Identifies a prefix of a file by its length and CRC-32C.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Fingerprint {
+pub(crate) struct FilePrefixChecksum {
     pub(crate) len: usize,
     pub(crate) crc: u32,
 }
 
-impl Fingerprint {
-    fn extended(self, bytes: &[u8]) -> Fingerprint {
-        Fingerprint { len: self.len + bytes.len(), crc: crc32c::crc32c_append(self.crc, bytes) }
+impl FilePrefixChecksum {
+    fn extended(self, bytes: &[u8]) -> FilePrefixChecksum {
+        FilePrefixChecksum { len: self.len + bytes.len(), crc: crc32c::crc32c_append(self.crc, bytes) }
     }
 }
 
 #[derive(Debug)]
 struct IndexEntries<const N: usize> {
     /// The entries that are only in the file.
-    evicted: Fingerprint,
+    evicted: FilePrefixChecksum,
     tail: Vec<u8>,
     /// How many bytes are in the file. `None` if the file must be replaced, in which case nothing is evicted.
     written: Option<usize>,
@@ -63,7 +63,7 @@ struct IndexEntries<const N: usize> {
 
 impl<const N: usize> IndexEntries<N> {
     fn unwritten(bytes: Vec<u8>) -> Self {
-        IndexEntries { evicted: Fingerprint::default(), tail: bytes, written: None }
+        IndexEntries { evicted: FilePrefixChecksum::default(), tail: bytes, written: None }
     }
 
     fn from_file(bytes: Vec<u8>) -> Self {
@@ -204,12 +204,12 @@ impl<const N: usize> IndexFile<N> {
     }
 
     /// Returns the fingerprint of all entries, or `None` if they were not loaded yet.
-    pub(crate) fn fingerprint(&self) -> Option<Fingerprint> {
+    pub(crate) fn fingerprint(&self) -> Option<FilePrefixChecksum> {
         self.entries.read().as_ref().map(|entries| entries.evicted.extended(&entries.tail))
     }
 
     /// Truncates the index to `prefix`. Returns `false`, and changes nothing, if the file does not begin with it.
-    pub(crate) fn restore(&self, prefix: Fingerprint) -> io::Result<bool> {
+    pub(crate) fn restore(&self, prefix: FilePrefixChecksum) -> io::Result<bool> {
         let Some(mut bytes) = self.read_file()? else { return Ok(false) };
         let is_longer = bytes.len() > prefix.len;
         bytes.truncate(prefix.len / N * N);
@@ -237,9 +237,9 @@ impl<const N: usize> IndexFile<N> {
     }
 
     /// Writes the missing entries to the file, and syncs it if `durability` requires that.
-    pub(crate) fn flush(&self, durability: Durability) -> io::Result<()> {
+    pub(crate) fn flush(&self, durability: FsyncMode) -> io::Result<()> {
         self.write_tail()?;
-        if durability == Durability::Lazy {
+        if durability == FsyncMode::Lazy {
             return Ok(());
         }
 
@@ -275,7 +275,7 @@ impl<const N: usize> IndexFile<N> {
                 // Index writes are rare, so leave the file cache to the segments.
                 self.file.close();
             }
-            None => replace_file(fs, &path, &entries.tail, Durability::Lazy)?,
+            None => replace_file(fs, &path, &entries.tail, FsyncMode::Lazy)?,
         }
 
         self.is_unsynced.store(true, Ordering::Release);

@@ -21,15 +21,15 @@ use std::path::{Path, PathBuf};
 use strandline_common::ids::{LeaderEpoch, Offset};
 
 use super::checkpoint;
-use super::error::{Corruption, StorageError};
-use super::fs::{Durability, FileSystem, OpenMode, read_file, replace_file};
+use super::error::{FileCorruption, StorageError};
+use super::fs::{FileSystem, FsyncMode, OpenMode, read_file, replace_file};
 
 /// The file's name.
 pub const FILE: &str = "leader-epoch-checkpoint";
 
 /// A leader epoch and its first offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct EpochEntry {
+pub struct LeaderEpochEntry {
     /// The leader epoch.
     pub epoch: LeaderEpoch,
     /// The first offset written in this epoch.
@@ -39,7 +39,7 @@ pub struct EpochEntry {
 /// The leader epochs of a log, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaderEpochs {
-    entries: Vec<EpochEntry>,
+    entries: Vec<LeaderEpochEntry>,
     /// Whether the entries differ from the file.
     dirty: bool,
     /// Whether a power loss may lose the file.
@@ -53,7 +53,7 @@ impl LeaderEpochs {
     }
 
     /// Creates a list with these entries.
-    pub fn of(entries: &[EpochEntry]) -> LeaderEpochs {
+    pub fn of(entries: &[LeaderEpochEntry]) -> LeaderEpochs {
         let mut epochs = LeaderEpochs::new();
         entries.iter().for_each(|entry| epochs.assign(entry.epoch, entry.start_offset));
         epochs
@@ -67,7 +67,7 @@ impl LeaderEpochs {
         }
         // An epoch without records is removed.
         self.entries.retain(|entry| entry.start_offset < start_offset);
-        self.entries.push(EpochEntry { epoch, start_offset });
+        self.entries.push(LeaderEpochEntry { epoch, start_offset });
         self.dirty = true;
     }
 
@@ -87,7 +87,7 @@ impl LeaderEpochs {
     }
 
     /// Returns all entries, oldest first.
-    pub fn entries(&self) -> &[EpochEntry] {
+    pub fn entries(&self) -> &[LeaderEpochEntry] {
         &self.entries
     }
 
@@ -150,17 +150,17 @@ impl LeaderEpochs {
     }
 
     /// Parses the file's text.
-    pub fn decode(text: &[u8]) -> Result<LeaderEpochs, Corruption> {
+    pub fn decode(text: &[u8]) -> Result<LeaderEpochs, FileCorruption> {
         let mut epochs = LeaderEpochs::new();
         for line in checkpoint::lines(text)? {
             let pair = line.split_once(' ').map(|(epoch, offset)| (epoch.parse(), offset.parse()));
             let Some((Ok(epoch), Ok(start_offset))) = pair else {
-                return Err(Corruption(format!("{line:?} is not \"epoch offset\"")));
+                return Err(FileCorruption(format!("{line:?} is not \"epoch offset\"")));
             };
-            let entry = EpochEntry { epoch, start_offset };
-            let ascends = |last: &EpochEntry| last.epoch < entry.epoch && last.start_offset <= entry.start_offset;
+            let entry = LeaderEpochEntry { epoch, start_offset };
+            let ascends = |last: &LeaderEpochEntry| last.epoch < entry.epoch && last.start_offset <= entry.start_offset;
             if epoch < 0 || start_offset < 0 || !epochs.entries.last().is_none_or(ascends) {
-                return Err(Corruption(format!("{line:?} is lower than the line before it")));
+                return Err(FileCorruption(format!("{line:?} is lower than the line before it")));
             }
             epochs.entries.push(entry);
         }
@@ -184,8 +184,8 @@ impl LeaderEpochs {
     }
 
     /// Writes the file if the entries differ from it, or if it must be synced and is not known to be.
-    pub(crate) fn flush(&mut self, fs: &dyn FileSystem, dir: &Path, sync: Durability) -> Result<(), StorageError> {
-        let is_to_be_safe = sync == Durability::Synced;
+    pub(crate) fn flush(&mut self, fs: &dyn FileSystem, dir: &Path, sync: FsyncMode) -> Result<(), StorageError> {
+        let is_to_be_safe = sync == FsyncMode::Synced;
         if self.dirty || is_to_be_safe && self.unsynced {
             let path = path(dir);
             replace_file(fs, &path, self.encode().as_bytes(), sync).map_err(StorageError::io("writing", &path))?;

@@ -17,7 +17,7 @@
 //! ```
 //! A [`Log`] has one writer and any number of [`LogReader`]s. Reads return slices of the mapped segment. All disk
 //! access goes through a [`FileSystem`](fs::FileSystem), and each format documents in its own file what a crash leaves.
-//! A [`ReadOnlyDir`] reads the files that a broker left behind, and does not change them.
+//! A [`ReadOnlyDataDir`] reads the files that a broker left behind, and does not change them.
 //!
 //! This module does not know about sockets, tasks or messages, and does not read a clock: callers pass the time.
 
@@ -63,23 +63,23 @@ mod truncate;
 mod verification;
 
 pub use append::{AppendInfo, AppendOptions, AppendOrigin, DECOMPRESSED_LIMIT};
-pub use compact::{CleanedSegments, Compaction, CompactionReport, SegmentRewriter};
+pub use compact::{CleanedSegments, CompactionJob, CompactionReport, SegmentRewriter};
 pub use config::{LogConfig, TieringConfig};
 pub use dir::{DeletedLog, LogDir};
-pub use error::{AppendError, ReadError, RecordError, RecoveryReport, StorageError};
+pub use error::{AppendError, ReadError, RecordValidationError, RecoveryReport, StorageError};
 pub use fs::file_cache::FileCache;
 pub use log::{Log, LogOptions, LogReader};
-pub use point_in_time::PointInTimeError;
-pub use read::{LogRead, TimestampOffset, first_record};
-pub use read_only::{ReadOnlyDir, ReadOnlyLog};
+pub use point_in_time::TruncateToTimeError;
+pub use read::{LogReadResult, TimestampAndOffset, first_record};
+pub use read_only::{ReadOnlyDataDir, ReadOnlyLog};
 pub use recovery::damage_in;
 pub use retention::{RemovedSegments, RetentionLimits};
-pub use roll::{FlushJob, FlushResult, RollJob};
+pub use roll::{FlushJob, FlushResult, SegmentRollJob};
 pub use shared::shared_offsets;
 pub use snapshot::{LogSnapshot, copy_log};
-pub use tier::{ClosedSegment, CopyJob, LogStart, SegmentInfo};
+pub use tier::{ClosedSegment, SegmentInfo, SegmentUploadJob, TieredLogStart};
 pub use transaction_index::AbortedTxn;
-pub use verification::{FirstTxnBatch, VerificationGuard};
+pub use verification::{FirstTxnBatch, TxnVerificationGuard};
 
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;

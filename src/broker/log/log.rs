@@ -19,12 +19,12 @@ use super::config::LogConfig;
 use super::error::StorageError;
 use super::fs::file_cache::FileCache;
 use super::leader_epoch::LeaderEpochs;
-use super::page_cache::ReaderPositions;
+use super::page_cache::LogReaderPositions;
 use super::partition_metadata;
 use super::producer_state::ProducerStates;
 use super::segment::{Segment, SegmentConfig};
 use super::transaction_index::AbortedTxn;
-use super::verification::Verifications;
+use super::verification::TxnVerifications;
 
 /// One partition's log on disk, for writing.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub struct Log {
     pub(super) active: ActiveSegment,
     pub(super) producers: ProducerStates,
     /// The first batches of transactions that wait for an answer of the coordinator.
-    pub(super) verifications: Verifications,
+    pub(super) verifications: TxnVerifications,
     pub(super) epochs: LeaderEpochs,
     /// The first offset that can be read.
     pub(super) log_start: Offset,
@@ -100,7 +100,7 @@ pub(super) struct SharedLogState {
     pub(super) view: RwLock<LogView>,
     /// Aborted transactions, by the offset of their marker.
     pub(super) aborted: RwLock<Vec<AbortedTxn>>,
-    pub(super) readers: Arc<ReaderPositions>,
+    pub(super) readers: Arc<LogReaderPositions>,
 }
 
 /// A consistent view of the log.

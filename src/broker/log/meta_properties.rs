@@ -15,8 +15,8 @@ use std::path::Path;
 
 use strandline_common::ids::{NodeId, Uuid};
 
-use super::error::{Corruption, StorageError};
-use super::fs::{Durability, FileSystem, read_file, replace_file};
+use super::error::{FileCorruption, StorageError};
+use super::fs::{FileSystem, FsyncMode, read_file, replace_file};
 
 /// The file's name.
 pub const FILE: &str = "meta.properties";
@@ -42,24 +42,24 @@ impl MetaProperties {
     }
 
     /// Parses the file's text.
-    pub fn decode(text: &[u8]) -> Result<MetaProperties, Corruption> {
-        let text = std::str::from_utf8(text).map_err(|_| Corruption("not a text file".to_owned()))?;
+    pub fn decode(text: &[u8]) -> Result<MetaProperties, FileCorruption> {
+        let text = std::str::from_utf8(text).map_err(|_| FileCorruption("not a text file".to_owned()))?;
         let value = |key: &str| {
             let lines = text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='));
             lines.map(|(key, value)| (key.trim(), value.trim())).find(|pair| pair.0 == key).map(|pair| pair.1)
         };
-        let needed = |key: &str| value(key).ok_or_else(|| Corruption(format!("{key} is missing")));
+        let needed = |key: &str| value(key).ok_or_else(|| FileCorruption(format!("{key} is missing")));
         let (version, node_id) = (needed("version")?, needed("node.id")?);
         if version != "1" {
-            return Err(Corruption(format!("its version is {version}: it must be 1")));
+            return Err(FileCorruption(format!("its version is {version}: it must be 1")));
         }
         let directory_id = match value("directory.id") {
             None => Uuid::ZERO,
-            Some(text) => text.parse().map_err(|error| Corruption(format!("directory.id: {error}")))?,
+            Some(text) => text.parse().map_err(|error| FileCorruption(format!("directory.id: {error}")))?,
         };
         Ok(MetaProperties {
             cluster_id: needed("cluster.id")?.to_owned(),
-            node_id: node_id.parse().map_err(|_| Corruption(format!("node.id {node_id:?} is not a number")))?,
+            node_id: node_id.parse().map_err(|_| FileCorruption(format!("node.id {node_id:?} is not a number")))?,
             directory_id,
         })
     }
@@ -76,7 +76,7 @@ impl MetaProperties {
         for dir in [root].into_iter().chain(root.parent().filter(|_| is_one_of_several)) {
             if matches!(fs.stat(&dir.join(INCOMPLETE)), Ok(Some(_))) {
                 let text = "a restore or fork into this directory has not finished: wait for it, or run it again";
-                return Err(StorageError::Damaged { path: dir.to_owned(), damage: Corruption(text.to_owned()) });
+                return Err(StorageError::Damaged { path: dir.to_owned(), damage: FileCorruption(text.to_owned()) });
             }
         }
         let path = root.join(FILE);
@@ -91,8 +91,7 @@ impl MetaProperties {
     /// Writes the file of the log dir `root` and syncs it.
     pub fn write(&self, fs: &dyn FileSystem, root: &Path) -> Result<(), StorageError> {
         let path = root.join(FILE);
-        replace_file(fs, &path, self.encode().as_bytes(), Durability::Synced)
-            .map_err(StorageError::io("writing", &path))
+        replace_file(fs, &path, self.encode().as_bytes(), FsyncMode::Synced).map_err(StorageError::io("writing", &path))
     }
 }
 

@@ -36,20 +36,20 @@ const CHECKED_AGAIN: usize = 16;
 
 /// Where the readers of one log are.
 #[derive(Debug)]
-pub(crate) struct ReaderPositions {
+pub(crate) struct LogReaderPositions {
     /// The lowest offset that was read in the current period.
     lowest: AtomicI64,
     /// The current period, and the lowest offset that was read in the one before it.
     before: Mutex<(u64, Offset)>,
 }
 
-impl Default for ReaderPositions {
-    fn default() -> ReaderPositions {
-        ReaderPositions { lowest: AtomicI64::new(Offset::MAX), before: Mutex::new((0, Offset::MAX)) }
+impl Default for LogReaderPositions {
+    fn default() -> LogReaderPositions {
+        LogReaderPositions { lowest: AtomicI64::new(Offset::MAX), before: Mutex::new((0, Offset::MAX)) }
     }
 }
 
-impl ReaderPositions {
+impl LogReaderPositions {
     /// Records a read that begins at `offset`.
     pub(crate) fn read_at(&self, offset: Offset) {
         self.lowest.fetch_min(offset, Ordering::Relaxed);
@@ -67,15 +67,15 @@ impl ReaderPositions {
 
 /// A written part of a segment.
 #[derive(Debug)]
-struct WrittenRange {
+struct WrittenSegmentRange {
     path: PathBuf,
     bytes: Range<u64>,
     /// An offset after its last record.
     end: Offset,
-    readers: Arc<ReaderPositions>,
+    readers: Arc<LogReaderPositions>,
 }
 
-impl WrittenRange {
+impl WrittenSegmentRange {
     fn size(&self) -> u64 {
         self.bytes.end - self.bytes.start
     }
@@ -89,20 +89,20 @@ pub(crate) struct PageCacheBudget {
     /// How many bytes were ever counted.
     written: u64,
     /// The parts within the budget, the oldest first, and their size.
-    fresh: VecDeque<WrittenRange>,
+    fresh: VecDeque<WrittenSegmentRange>,
     fresh_bytes: u64,
     /// Older parts that a reader has not passed yet.
-    waiting: VecDeque<WrittenRange>,
+    waiting: VecDeque<WrittenSegmentRange>,
 }
 
 impl PageCacheBudget {
     /// Counts a part, and returns those that are to be dropped.
-    fn add(&mut self, part: WrittenRange) -> Vec<WrittenRange> {
+    fn add(&mut self, part: WrittenSegmentRange) -> Vec<WrittenSegmentRange> {
         let Some(limit) = self.limit else { return Vec::new() };
         let size = part.size();
         (self.written, self.fresh_bytes) = (self.written + size, self.fresh_bytes + size);
         self.fresh.push_back(part);
-        let mut due: Vec<WrittenRange> = self.waiting.drain(..self.waiting.len().min(CHECKED_AGAIN)).collect();
+        let mut due: Vec<WrittenSegmentRange> = self.waiting.drain(..self.waiting.len().min(CHECKED_AGAIN)).collect();
         while self.fresh_bytes > limit
             && let Some(oldest) = self.fresh.pop_front()
         {
@@ -115,12 +115,12 @@ impl PageCacheBudget {
     }
 
     /// Returns the oldest parts before the window of a follower's log, unless the log has a reader.
-    fn narrow(&mut self, log: &Arc<ReaderPositions>) -> Vec<WrittenRange> {
+    fn narrow(&mut self, log: &Arc<LogReaderPositions>) -> Vec<WrittenSegmentRange> {
         if self.limit.is_none_or(|limit| log.slowest(self.period(limit)) < Offset::MAX) {
             return Vec::new();
         }
-        let is_of_log = |part: &WrittenRange| Arc::ptr_eq(&part.readers, log);
-        let mut kept: u64 = self.fresh.iter().filter(|part| is_of_log(part)).map(WrittenRange::size).sum();
+        let is_of_log = |part: &WrittenSegmentRange| Arc::ptr_eq(&part.readers, log);
+        let mut kept: u64 = self.fresh.iter().filter(|part| is_of_log(part)).map(WrittenSegmentRange::size).sum();
         let mut due = Vec::new();
         // Only a few at a time, because the queue of the thread that drops them is short.
         while kept > FOLLOWER_WINDOW
@@ -161,13 +161,17 @@ impl Log {
         if bytes.is_empty() {
             return;
         }
-        let part =
-            WrittenRange { path: segment.path(), bytes, end: self.log_end, readers: Arc::clone(&self.shared.readers) };
+        let part = WrittenSegmentRange {
+            path: segment.path(),
+            bytes,
+            end: self.log_end,
+            readers: Arc::clone(&self.shared.readers),
+        };
         let due = self.handles.budget().lock().add(part);
         self.drop_pages(due);
     }
 
-    fn drop_pages(&self, due: Vec<WrittenRange>) {
+    fn drop_pages(&self, due: Vec<WrittenSegmentRange>) {
         due.into_iter().for_each(|part| self.handles.fs().drop_pages(part.path, part.bytes));
     }
 }
@@ -181,7 +185,7 @@ mod tests {
     /// A log whose step `n` has the one offset `n`.
     #[derive(Default)]
     struct Writer {
-        readers: Arc<ReaderPositions>,
+        readers: Arc<LogReaderPositions>,
         end: Offset,
     }
 
@@ -189,8 +193,12 @@ mod tests {
         /// Writes a step, and returns the offsets that are dropped.
         fn write(&mut self, budget: &mut PageCacheBudget) -> Vec<Offset> {
             self.end += 1;
-            let part =
-                WrittenRange { path: PathBuf::new(), bytes: 0..STEP, end: self.end, readers: self.readers.clone() };
+            let part = WrittenSegmentRange {
+                path: PathBuf::new(),
+                bytes: 0..STEP,
+                end: self.end,
+                readers: self.readers.clone(),
+            };
             budget.add(part).iter().map(|part| part.end - 1).collect()
         }
 

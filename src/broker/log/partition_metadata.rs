@@ -15,8 +15,8 @@ use std::path::Path;
 
 use strandline_common::ids::Uuid;
 
-use super::error::{Corruption, StorageError};
-use super::fs::{Durability, FileSystem, OpenMode, read_file, replace_file};
+use super::error::{FileCorruption, StorageError};
+use super::fs::{FileSystem, FsyncMode, OpenMode, read_file, replace_file};
 
 /// The file's name.
 pub const FILE: &str = "partition.metadata";
@@ -27,12 +27,12 @@ pub fn encode(topic_id: Uuid) -> String {
 }
 
 /// Parses the file's text.
-pub fn decode(text: &[u8]) -> Result<Uuid, Corruption> {
+pub fn decode(text: &[u8]) -> Result<Uuid, FileCorruption> {
     let text = String::from_utf8_lossy(text);
     let value = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(": "));
     match (value("version"), value("topic_id").map(str::parse)) {
         (Some("0"), Some(Ok(topic_id))) => Ok(topic_id),
-        _ => Err(Corruption(format!("{text:?} is not \"version: 0\" and a topic_id"))),
+        _ => Err(FileCorruption(format!("{text:?} is not \"version: 0\" and a topic_id"))),
     }
 }
 
@@ -46,7 +46,7 @@ pub fn read(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Uuid>, StorageErro
 /// Writes the id into the partition's folder `dir`.
 pub fn write(fs: &dyn FileSystem, dir: &Path, topic_id: Uuid) -> Result<(), StorageError> {
     let path = dir.join(FILE);
-    replace_file(fs, &path, encode(topic_id).as_bytes(), Durability::Lazy).map_err(StorageError::io("writing", &path))
+    replace_file(fs, &path, encode(topic_id).as_bytes(), FsyncMode::Lazy).map_err(StorageError::io("writing", &path))
 }
 
 /// Syncs the file in the partition's folder `dir`, if there is one.

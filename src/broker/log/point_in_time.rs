@@ -16,7 +16,7 @@ const READ: usize = 4 << 20;
 
 /// Why a log cannot be cut.
 #[derive(Debug, thiserror::Error)]
-pub enum PointInTimeError {
+pub enum TruncateToTimeError {
     /// Its records cannot be read.
     #[error(transparent)]
     Read(#[from] super::ReadError),
@@ -36,7 +36,7 @@ impl LogReader {
     ///
     /// # Errors
     /// The log cannot be read.
-    pub fn end_at(&self, timestamp: Timestamp) -> Result<Option<Offset>, PointInTimeError> {
+    pub fn end_at(&self, timestamp: Timestamp) -> Result<Option<Offset>, TruncateToTimeError> {
         let Some(first) = self.offset_for_timestamp(timestamp)? else { return Ok(None) };
         let (mut found, mut offset) = (Some(first.offset), first.offset);
         while offset < self.log_end_offset() {
@@ -63,7 +63,7 @@ impl Log {
     ///
     /// # Errors
     /// The log must be opened again.
-    pub fn cut_to(&mut self, end: Offset, now: Timestamp) -> Result<(), PointInTimeError> {
+    pub fn cut_to(&mut self, end: Offset, now: Timestamp) -> Result<(), TruncateToTimeError> {
         let records = self.reader().read(end, 1, Offset::MAX, true)?.records;
         let batch = Batch::parse(&records)?;
         // The first records of the batch may be older.
@@ -83,7 +83,7 @@ impl Log {
     ///
     /// # Errors
     /// The log must be opened again.
-    pub fn skip_to(&mut self, end: Offset, timestamp: Timestamp, now: Timestamp) -> Result<(), PointInTimeError> {
+    pub fn skip_to(&mut self, end: Offset, timestamp: Timestamp, now: Timestamp) -> Result<(), TruncateToTimeError> {
         if self.log_end_offset() >= end {
             return Ok(());
         }

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
     use crate::fs::RealFs;
     use crate::fs::faulty::DiskFaults;
-    use crate::fs::watched::WatchedFs;
+    use crate::fs::watched::ErrorReportingFs;
     use crate::tests::{NOW, all, batch, options};
     use crate::{LogConfig, LogOptions};
 
@@ -110,7 +110,7 @@ mod tests {
         for (ms_for_a_batch, is_fast) in [(1, true), (2_000, false)] {
             let dir = tempfile::tempdir().unwrap();
             let config = LogConfig { segment_bytes: LEAST_SEGMENT, ..LogConfig::default() };
-            let fs = WatchedFs::of(DiskFaults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
+            let fs = ErrorReportingFs::of(DiskFaults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
             let (mut log, _) = Log::open(options(&fs, dir.path().join("flights-0").to_str().unwrap(), config)).unwrap();
             let (value, active) = ("x".repeat(1_000_000), log.active_segment().path());
             for n in 0..6 {

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 
 use strandline_common::ids::Offset;
 
-use super::error::Corruption;
+use super::error::FileCorruption;
 use super::producer_snapshot::{self, i64_at, u32_at};
 use super::producer_state::{MAX_KNOWN_BATCHES, ProducerBatch, ProducerStates};
 
@@ -61,13 +61,15 @@ pub(super) fn encode(states: &ProducerStates) -> Option<Vec<u8>> {
 ///
 /// # Errors
 /// Any inconsistency.
-pub fn decode(bytes: &[u8]) -> Result<ProducerStates, Corruption> {
+pub fn decode(bytes: &[u8]) -> Result<ProducerStates, FileCorruption> {
     let mut states = ProducerStates::new();
     for entry in producer_snapshot::entries::<ENTRY_LEN>(bytes)? {
         let (last_sequence, last_offset, delta) =
             (u32_at(entry, 10) as i32, i64_at(entry, 14), u32_at(entry, 22) as i32);
         if !(0..=last_offset).contains(&i64::from(delta)) {
-            return Err(Corruption(format!("producer history: a batch of {delta} + 1 records ends at {last_offset}")));
+            return Err(FileCorruption(format!(
+                "producer history: a batch of {delta} + 1 records ends at {last_offset}"
+            )));
         }
         let batch = ProducerBatch {
             producer_id: i64_at(entry, 0),

@@ -9,7 +9,7 @@ use strandline_common::ids::Offset;
 use strandline_record::EndTxnMarker;
 
 use super::append::producer_batch;
-use super::error::{Corruption, StorageError};
+use super::error::{FileCorruption, StorageError};
 use super::fs::file_cache::FileCache;
 use super::fs::{read_file, remove_if_exists};
 use super::producer_state::ProducerStates;
@@ -106,7 +106,7 @@ fn find_producers_from(
         let bytes = read_file(fs, &path, producer_snapshot::MAX_LEN).map_err(StorageError::io("reading", &path))?;
         let decoded = producer_snapshot::decode(&bytes.unwrap_or_default()).and_then(|states| match states.end() {
             // An open transaction beyond the snapshot's offset would hold the last stable offset after the log's end.
-            end if end > offset => Err(Corruption(format!("it has offset {}, which is after its own", end - 1))),
+            end if end > offset => Err(FileCorruption(format!("it has offset {}, which is after its own", end - 1))),
             _ => Ok(states),
         });
         match decoded {

@@ -19,9 +19,9 @@ use std::path::{Path, PathBuf};
 
 use strandline_common::ids::{Offset, ProducerId};
 
-use super::error::Corruption;
+use super::error::FileCorruption;
 use super::producer_history;
-use super::producer_state::{BatchMetadata, ProducerEntry, ProducerStates};
+use super::producer_state::{BatchMetadata, ProducerStateEntry, ProducerStates};
 
 const VERSION: i16 = 1;
 const HEADER_LEN: usize = 10;
@@ -80,12 +80,12 @@ pub(super) fn seal(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-fn damage(what: String) -> Corruption {
-    Corruption(format!("producer snapshot: {what}"))
+fn damage(what: String) -> FileCorruption {
+    FileCorruption(format!("producer snapshot: {what}"))
 }
 
 /// Checks the header of a file, and returns its entries of `LEN` bytes.
-pub(super) fn entries<const LEN: usize>(bytes: &[u8]) -> Result<&[[u8; LEN]], Corruption> {
+pub(super) fn entries<const LEN: usize>(bytes: &[u8]) -> Result<&[[u8; LEN]], FileCorruption> {
     let Some((header, entries)) = bytes.split_at_checked(HEADER_LEN) else {
         return Err(damage(format!("it has {} bytes: it must have at least {HEADER_LEN}", bytes.len())));
     };
@@ -111,7 +111,7 @@ pub(super) fn entries<const LEN: usize>(bytes: &[u8]) -> Result<&[[u8; LEN]], Co
 }
 
 /// Parses a snapshot. Any inconsistency is an error.
-pub fn decode(bytes: &[u8]) -> Result<ProducerStates, Corruption> {
+pub fn decode(bytes: &[u8]) -> Result<ProducerStates, FileCorruption> {
     let mut states = ProducerStates::new();
     for entry in entries(bytes)? {
         let (producer_id, entry) = decode_entry(entry);
@@ -128,7 +128,7 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerStates, Corruption> {
     Ok(states)
 }
 
-fn decode_entry(bytes: &[u8; ENTRY_LEN]) -> (ProducerId, ProducerEntry) {
+fn decode_entry(bytes: &[u8; ENTRY_LEN]) -> (ProducerId, ProducerStateEntry) {
     let (last_offset, timestamp) = (i64_at(bytes, 14), i64_at(bytes, 26));
     let batch = BatchMetadata {
         last_sequence: u32_at(bytes, 10) as i32,
@@ -136,13 +136,13 @@ fn decode_entry(bytes: &[u8; ENTRY_LEN]) -> (ProducerId, ProducerEntry) {
         offset_delta: u32_at(bytes, 22) as i32,
         timestamp,
     };
-    let entry = ProducerEntry {
+    let entry = ProducerStateEntry {
         epoch: i16::from_be_bytes([bytes[8], bytes[9]]),
         batches: if last_offset >= 0 { VecDeque::from([batch]) } else { VecDeque::new() },
         last_timestamp: timestamp,
         coordinator_epoch: u32_at(bytes, 34) as i32,
         current_txn_first_offset: Some(i64_at(bytes, 38)).filter(|offset| *offset >= 0),
-        ..ProducerEntry::default()
+        ..ProducerStateEntry::default()
     };
     (i64_at(bytes, 0), entry)
 }
@@ -200,7 +200,7 @@ mod tests {
         let with = |last_offset, offset_delta| {
             let batch = BatchMetadata { last_sequence: 0, last_offset, offset_delta, timestamp: 0 };
             let mut states = ProducerStates::new();
-            states.restore(1, ProducerEntry { batches: [batch].into(), ..ProducerEntry::default() });
+            states.restore(1, ProducerStateEntry { batches: [batch].into(), ..ProducerStateEntry::default() });
             decode(&encode(&states))
         };
         assert!(with(7, 7).is_ok());

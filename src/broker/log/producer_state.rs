@@ -20,7 +20,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use strandline_common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
 pub use self::retained::RetainedBatches;
-use super::verification::VerificationStatus;
+use super::verification::TxnVerificationStatus;
 
 /// How many batches are kept for each producer.
 const BATCHES: usize = 5;
@@ -81,7 +81,7 @@ impl BatchMetadata {
 
 /// The state of one producer.
 #[derive(Debug, Clone, Eq)]
-pub struct ProducerEntry {
+pub struct ProducerStateEntry {
     /// Its highest epoch; -1 if unknown.
     pub epoch: ProducerEpoch,
     /// Its last batches in that epoch, oldest first; at most five.
@@ -97,8 +97,8 @@ pub struct ProducerEntry {
 }
 
 /// Ignores the retained batches, because a restored state may retain more than the original.
-impl PartialEq for ProducerEntry {
-    fn eq(&self, other: &ProducerEntry) -> bool {
+impl PartialEq for ProducerStateEntry {
+    fn eq(&self, other: &ProducerStateEntry) -> bool {
         self.epoch == other.epoch
             && self.batches == other.batches
             && self.last_timestamp == other.last_timestamp
@@ -107,9 +107,9 @@ impl PartialEq for ProducerEntry {
     }
 }
 
-impl Default for ProducerEntry {
-    fn default() -> ProducerEntry {
-        ProducerEntry {
+impl Default for ProducerStateEntry {
+    fn default() -> ProducerStateEntry {
+        ProducerStateEntry {
             epoch: -1,
             batches: VecDeque::new(),
             retained: RetainedBatches::default(),
@@ -120,7 +120,7 @@ impl Default for ProducerEntry {
     }
 }
 
-impl ProducerEntry {
+impl ProducerStateEntry {
     /// Returns the sequence of its last record, or -1 if unknown.
     pub fn last_sequence(&self) -> i32 {
         self.batches.back().map_or(-1, |batch| batch.last_sequence)
@@ -148,7 +148,7 @@ impl ProducerEntry {
     fn check_transaction(
         &self,
         batch: &ProducerBatch,
-        verified: Option<VerificationStatus>,
+        verified: Option<TxnVerificationStatus>,
     ) -> Result<(), SequenceError> {
         let producer_id = batch.producer_id;
         self.check_epoch(producer_id, batch.epoch)?;
@@ -189,7 +189,7 @@ impl ProducerEntry {
 
 /// The result of checking a producer's batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SequenceCheck {
+pub enum SequenceCheckResult {
     /// It is the expected next batch.
     Append,
     /// It was already appended as this batch.
@@ -262,7 +262,7 @@ pub struct CompletedTxn {
 /// The state of all producers of a partition.
 #[derive(Debug, Clone, Default)]
 pub struct ProducerStates {
-    producers: HashMap<ProducerId, ProducerEntry>,
+    producers: HashMap<ProducerId, ProducerStateEntry>,
     open_txns: BTreeSet<(Offset, ProducerId)>,
     /// The transactions whose marker may not be replicated yet, by the first offset and that of the marker.
     ended_txns: Vec<(Offset, Offset)>,
@@ -295,14 +295,14 @@ impl ProducerStates {
         &self,
         batch: &ProducerBatch,
         earlier: &[ProducerBatch],
-        verified: Option<VerificationStatus>,
-    ) -> Result<SequenceCheck, SequenceError> {
+        verified: Option<TxnVerificationStatus>,
+    ) -> Result<SequenceCheckResult, SequenceError> {
         let mut entry = self.producers.get(&batch.producer_id).map_or_else(Cow::default, Cow::Borrowed);
         for earlier in earlier.iter().filter(|earlier| earlier.producer_id == batch.producer_id) {
             entry.to_mut().update(earlier);
         }
         if let Some(known) = entry.find(batch) {
-            return Ok(SequenceCheck::Duplicate(*known));
+            return Ok(SequenceCheckResult::Duplicate(*known));
         }
         entry.check_transaction(batch, verified)?;
         // An unknown producer may begin at any sequence, because retention may have removed its records. But a transaction
@@ -320,7 +320,7 @@ impl ProducerStates {
             let (producer_id, sequence) = (batch.producer_id, batch.first_sequence);
             return Err(SequenceError::OutOfOrderSequence { producer_id, sequence, expected });
         }
-        Ok(SequenceCheck::Append)
+        Ok(SequenceCheckResult::Append)
     }
 
     /// Checks whether a coordinator may append a batch for a producer. Such a batch has no sequence.
@@ -330,11 +330,11 @@ impl ProducerStates {
     pub fn check_unnumbered(
         &self,
         batch: &ProducerBatch,
-        verified: Option<VerificationStatus>,
+        verified: Option<TxnVerificationStatus>,
     ) -> Result<(), SequenceError> {
         match self.producers.get(&batch.producer_id) {
             Some(entry) => entry.check_transaction(batch, verified),
-            None => ProducerEntry::default().check_transaction(batch, verified),
+            None => ProducerStateEntry::default().check_transaction(batch, verified),
         }
     }
 
@@ -410,7 +410,7 @@ impl ProducerStates {
 
     /// Takes the batches of each producer in `history` whose last batch is the same there.
     pub(super) fn add_history(&mut self, history: ProducerStates) {
-        let last = |entry: &ProducerEntry| {
+        let last = |entry: &ProducerStateEntry| {
             entry.batches.back().map(|batch| (entry.epoch, batch.last_sequence, batch.last_offset))
         };
         for (producer_id, earlier) in history.producers {
@@ -459,7 +459,7 @@ impl ProducerStates {
 
     /// Returns the offset after the last one in this state.
     pub(crate) fn end(&self) -> Offset {
-        let last = |entry: &ProducerEntry| {
+        let last = |entry: &ProducerStateEntry| {
             let batch = entry.batches.back().map_or(-1, |batch| batch.last_offset);
             batch.max(entry.current_txn_first_offset.unwrap_or(-1))
         };
@@ -494,12 +494,12 @@ impl ProducerStates {
     }
 
     /// Returns the state of a producer.
-    pub fn get(&self, producer_id: ProducerId) -> Option<&ProducerEntry> {
+    pub fn get(&self, producer_id: ProducerId) -> Option<&ProducerStateEntry> {
         self.producers.get(&producer_id)
     }
 
     /// Replaces the state of a producer with one from a snapshot.
-    pub fn restore(&mut self, producer_id: ProducerId, entry: ProducerEntry) {
+    pub fn restore(&mut self, producer_id: ProducerId, entry: ProducerStateEntry) {
         let opened = entry.current_txn_first_offset;
         let before = self.producers.insert(producer_id, entry).and_then(|before| before.current_txn_first_offset);
         // If the replaced transaction stayed in the list, it would hold back the last stable offset for ever.
@@ -512,7 +512,7 @@ impl ProducerStates {
     }
 
     /// Returns all producers, ordered by id, for DescribeProducers and snapshots.
-    pub fn describe(&self) -> Vec<(ProducerId, &ProducerEntry)> {
+    pub fn describe(&self) -> Vec<(ProducerId, &ProducerStateEntry)> {
         let mut all: Vec<_> = self.producers.iter().map(|(id, entry)| (*id, entry)).collect();
         all.sort_unstable_by_key(|(id, _)| *id);
         all

@@ -17,7 +17,7 @@ use super::transaction_index::AbortedTxn;
 
 /// The result of a read.
 #[derive(Debug, Clone)]
-pub struct LogRead {
+pub struct LogReadResult {
     /// Complete batches, beginning with the one that contains the requested offset; empty if there is none yet. A slice
     /// of the map.
     pub records: Bytes,
@@ -33,7 +33,7 @@ pub struct LogRead {
 
 /// A record found by its timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TimestampOffset {
+pub struct TimestampAndOffset {
     /// Its timestamp.
     pub timestamp: Timestamp,
     /// Its offset.
@@ -94,7 +94,7 @@ impl LogReader {
         max_bytes: usize,
         upper_bound: Offset,
         min_one: bool,
-    ) -> Result<LogRead, ReadError> {
+    ) -> Result<LogReadResult, ReadError> {
         match self.try_read(offset, max_bytes, upper_bound, min_one) {
             // The segment was removed after the view was copied and before its file was opened: retry with a new view.
             Err(ReadError::Storage(StorageError::Io { source, .. })) if is_gone(&source) => {
@@ -104,14 +104,20 @@ impl LogReader {
         }
     }
 
-    fn try_read(&self, offset: Offset, max_bytes: usize, upper: Offset, min_one: bool) -> Result<LogRead, ReadError> {
+    fn try_read(
+        &self,
+        offset: Offset,
+        max_bytes: usize,
+        upper: Offset,
+        min_one: bool,
+    ) -> Result<LogReadResult, ReadError> {
         let view = self.view();
         if offset < view.local_log_start || offset > view.log_end {
             let (log_start_offset, log_end_offset) = (view.log_start, view.log_end);
             return Err(ReadError::OffsetOutOfRange { offset, log_start_offset, log_end_offset });
         }
         self.shared.readers.read_at(offset);
-        let found = |(records, has_more)| LogRead {
+        let found = |(records, has_more)| LogReadResult {
             records,
             has_more,
             log_start_offset: view.log_start,
@@ -141,7 +147,7 @@ impl LogReader {
     ///
     /// # Errors
     /// [`ReadError::Storage`] and [`ReadError::Corrupt`].
-    pub fn offset_for_timestamp(&self, timestamp: Timestamp) -> Result<Option<TimestampOffset>, ReadError> {
+    pub fn offset_for_timestamp(&self, timestamp: Timestamp) -> Result<Option<TimestampAndOffset>, ReadError> {
         let view = self.view();
         for segment in view.segments.iter() {
             let error = |error| failed(segment, segment.base_offset(), error);
@@ -151,7 +157,7 @@ impl LogReader {
             let mut from = view.local_log_start.max(segment.base_offset());
             while let Some(info) = segment.find_timestamp(timestamp, from).map_err(error)? {
                 let bytes = segment.slice(info.position.into(), info.end()).map_err(error)?;
-                let wanted = |record: &TimestampOffset| record.timestamp >= timestamp && record.offset >= from;
+                let wanted = |record: &TimestampAndOffset| record.timestamp >= timestamp && record.offset >= from;
                 let found = first_record(&bytes, wanted).map_err(|text| corrupt(info.base_offset, text))?;
                 if let Some(found) = found {
                     return Ok((found.offset < view.log_end).then_some(found));
@@ -166,7 +172,7 @@ impl LogReader {
     ///
     /// # Errors
     /// As [`LogReader::offset_for_timestamp`].
-    pub fn max_timestamp_offset(&self) -> Result<Option<TimestampOffset>, ReadError> {
+    pub fn max_timestamp_offset(&self) -> Result<Option<TimestampAndOffset>, ReadError> {
         let view = self.view();
         let mut greatest: Option<(Timestamp, Offset, &Segment)> = None;
         for segment in view.segments.iter() {
@@ -258,14 +264,14 @@ fn last_whole_batch(segment: &Segment, start: u64, limit: u64) -> io::Result<u64
 /// Returns the first record of the batch in `bytes` for which `wanted` is true.
 pub fn first_record(
     bytes: &[u8],
-    wanted: impl Fn(&TimestampOffset) -> bool,
-) -> Result<Option<TimestampOffset>, String> {
+    wanted: impl Fn(&TimestampAndOffset) -> bool,
+) -> Result<Option<TimestampAndOffset>, String> {
     let batch = Batch::parse(bytes).map_err(|error| error.to_string())?;
     let body = batch.body(DECOMPRESSED_LIMIT).map_err(|error| error.to_string())?;
     for record in body.iter() {
         let record = record.map_err(|error| error.to_string())?;
         let leader_epoch = batch.partition_leader_epoch();
-        let found = TimestampOffset { timestamp: record.timestamp, offset: record.offset, leader_epoch };
+        let found = TimestampAndOffset { timestamp: record.timestamp, offset: record.offset, leader_epoch };
         if wanted(&found) {
             return Ok(Some(found));
         }

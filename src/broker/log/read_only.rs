@@ -31,12 +31,12 @@ use super::fs::{FileSystem, ReadOnlyFs, SharedFs};
 use super::log::{LogReader, LogView, SharedLogState};
 use super::meta_properties::MetaProperties;
 use super::producer_recovery::find_producers;
-use super::recovery::{DirectoryListing, SegmentCheck, base_of, check, sort_out, swapped_range};
+use super::recovery::{DirectoryListing, SegmentCheckResult, base_of, check, sort_out, swapped_range};
 use super::segment::{LOG, Segment, SegmentConfig};
 
 /// A data dir that is only read; see the module.
 #[derive(Debug, Clone)]
-pub struct ReadOnlyDir {
+pub struct ReadOnlyDataDir {
     root: PathBuf,
     handles: FileCache,
     meta: Option<MetaProperties>,
@@ -55,15 +55,15 @@ pub struct ReadOnlyLog {
     pub report: RecoveryReport,
 }
 
-impl ReadOnlyDir {
+impl ReadOnlyDataDir {
     /// Opens the data dir `root`.
     ///
     /// # Errors
     /// [`StorageError::InUse`] if a broker has locked it, [`StorageError::NoDataDir`] if it contains no broker's files,
     /// and file system errors.
-    pub fn open(fs: SharedFs, root: &Path) -> Result<ReadOnlyDir, StorageError> {
+    pub fn open(fs: SharedFs, root: &Path) -> Result<ReadOnlyDataDir, StorageError> {
         let handles = FileCache::of_process(ReadOnlyFs::over(fs), DEFAULT_LIMIT);
-        let mut dir = ReadOnlyDir { root: root.to_owned(), handles, meta: None, note: None };
+        let mut dir = ReadOnlyDataDir { root: root.to_owned(), handles, meta: None, note: None };
         let names = dir.fs().list(root).map_err(StorageError::io("listing", root))?;
         dir.check_free()?;
         dir.meta = MetaProperties::read(dir.fs(), root)?;
@@ -79,8 +79,8 @@ impl ReadOnlyDir {
 
     /// Adds a sentence to the report of each log.
     #[must_use]
-    pub fn with_note(self, note: Option<String>) -> ReadOnlyDir {
-        ReadOnlyDir { note, ..self }
+    pub fn with_note(self, note: Option<String>) -> ReadOnlyDataDir {
+        ReadOnlyDataDir { note, ..self }
     }
 
     /// Returns its file system, which rejects writes.
@@ -140,7 +140,7 @@ impl ReadOnlyDir {
         let mut found = BTreeMap::new();
         for partition in self.partitions()?.into_iter().filter(|partition| *partition.topic == *topic) {
             let at = |offsets: &CheckpointOffsets| offsets.get(&partition).copied().unwrap_or(0);
-            let looking = ReadOnlyLoader {
+            let looking = ReadOnlyLogLoader {
                 handles: &self.handles,
                 dir: self.root.join(partition.to_string()),
                 clean,
@@ -165,7 +165,7 @@ impl ReadOnlyDir {
 }
 
 /// The state while one partition's folder is read.
-struct ReadOnlyLoader<'a> {
+struct ReadOnlyLogLoader<'a> {
     handles: &'a FileCache,
     dir: PathBuf,
     clean: bool,
@@ -174,7 +174,7 @@ struct ReadOnlyLoader<'a> {
     report: RecoveryReport,
 }
 
-impl ReadOnlyLoader<'_> {
+impl ReadOnlyLogLoader<'_> {
     fn look(mut self) -> Result<ReadOnlyLog, StorageError> {
         let mut segments = self.segments()?;
         let first = segments.first().map_or(0, |segment| segment.base_offset());
@@ -279,7 +279,7 @@ impl ReadOnlyLoader<'_> {
     }
 
     /// Opens a segment up to its first bad batch, and builds its indexes in memory.
-    fn checked(&mut self, base: Offset, path: &Path, size: u64) -> Result<(Segment, SegmentCheck), StorageError> {
+    fn checked(&mut self, base: Offset, path: &Path, size: u64) -> Result<(Segment, SegmentCheckResult), StorageError> {
         let reading = || StorageError::io("reading", path);
         let segment = Segment::open_at(self.handles, path.to_owned(), base, size, shape(size));
         let bytes = segment.slice(0, size).map_err(reading())?;

@@ -32,7 +32,7 @@ use super::producer_state::ProducerStates;
 use super::segment::{self, INDEX, LOG, SUFFIXES, Segment, SegmentConfig, TIME_INDEX, TXN_INDEX};
 use super::segment_checkpoint::{self, SegmentCheckpoint};
 use super::transaction_index::AbortedTxn;
-use super::verification::Verifications;
+use super::verification::TxnVerifications;
 
 impl Log {
     /// Opens the log in a folder, or creates an empty one. The report says what was scanned, and what was dropped.
@@ -151,7 +151,7 @@ impl LogLoader {
             segments,
             active: ActiveSegment::reopened(created),
             producers,
-            verifications: Verifications::default(),
+            verifications: TxnVerifications::default(),
             epochs,
             log_start,
             local_log_start,
@@ -359,7 +359,7 @@ impl LogLoader {
         }
 
         let bytes = segment.slice(start.into(), size).map_err(StorageError::io("reading", &path))?;
-        let SegmentCheck { good, next, bad } =
+        let SegmentCheckResult { good, next, bad } =
             check_in_order(&bytes, order, |batch| epochs.found(batch.partition_leader_epoch(), batch.base_offset()));
         let good = u64::from(start) + good;
         drop(bytes);
@@ -443,7 +443,7 @@ pub(super) fn swapped_range(handles: &FileCache, dir: &Path, swaps: &[String]) -
 
 /// The result of checking a segment's batches.
 #[derive(Debug)]
-pub(super) struct SegmentCheck {
+pub(super) struct SegmentCheckResult {
     /// The size of the valid batches in bytes.
     pub(super) good: u64,
     /// The offset after the last valid batch.
@@ -454,11 +454,11 @@ pub(super) struct SegmentCheck {
 
 /// Checks the batches in `bytes`, a segment that begins at `base`, and calls `visit` for each one before the first bad
 /// one.
-pub(super) fn check(bytes: &[u8], base: Offset, visit: impl FnMut(&Batch<'_>)) -> SegmentCheck {
+pub(super) fn check(bytes: &[u8], base: Offset, visit: impl FnMut(&Batch<'_>)) -> SegmentCheckResult {
     check_in_order(bytes, OffsetOrderCheck::new(base), visit)
 }
 
-fn check_in_order(bytes: &[u8], mut order: OffsetOrderCheck, mut visit: impl FnMut(&Batch<'_>)) -> SegmentCheck {
+fn check_in_order(bytes: &[u8], mut order: OffsetOrderCheck, mut visit: impl FnMut(&Batch<'_>)) -> SegmentCheckResult {
     let mut good = 0;
     for batch in batches(bytes) {
         let whole = batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(|error| error.to_string());
@@ -467,10 +467,10 @@ fn check_in_order(bytes: &[u8], mut order: OffsetOrderCheck, mut visit: impl FnM
                 visit(&batch);
                 good += batch.size_in_bytes() as u64;
             }
-            Err(text) => return SegmentCheck { good, next: order.next(), bad: Some(text) },
+            Err(text) => return SegmentCheckResult { good, next: order.next(), bad: Some(text) },
         }
     }
-    SegmentCheck { good, next: order.next(), bad: None }
+    SegmentCheckResult { good, next: order.next(), bad: None }
 }
 
 /// Checks all batches in the file of a segment. Returns where the first damaged one is, and what is wrong with it.
@@ -487,7 +487,7 @@ pub fn damage_in(fs: &dyn FileSystem, path: &Path) -> io::Result<Option<String>>
     }
     // SAFETY: the file has `len` bytes, and the batches of a segment are never modified in place.
     let bytes = unsafe { file.map(len)?.slice(0, usize::try_from(len).map_err(|_| io::ErrorKind::InvalidData)?) }?;
-    let SegmentCheck { good, next, bad } = check(&bytes, base, |_| {});
+    let SegmentCheckResult { good, next, bad } = check(&bytes, base, |_| {});
     Ok(bad.map(|text| format!("damaged at byte {good}, offset {next}: {text}")))
 }
 

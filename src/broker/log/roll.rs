@@ -15,7 +15,7 @@ use strandline_common::ids::{Offset, Timestamp};
 
 use super::error::StorageError;
 use super::fs::file_cache::FileCache;
-use super::fs::{Durability, FileSystem, VolumeSpace, replace_file};
+use super::fs::{FileSystem, FsyncMode, VolumeSpace, replace_file};
 use super::leader_epoch::{self, LeaderEpochs};
 use super::log::{ActiveSegment, Log};
 use super::segment::Segment;
@@ -88,14 +88,14 @@ impl FlushJob {
 
 /// The work that lets a log close its active segment without waiting for the disk. It runs without access to the log.
 #[derive(Debug)]
-pub struct RollJob {
+pub struct SegmentRollJob {
     segment: Arc<Segment>,
     /// A compacted log syncs everything before it begins a segment.
     flush: Option<FlushJob>,
-    durability: Durability,
+    durability: FsyncMode,
 }
 
-impl RollJob {
+impl SegmentRollJob {
     /// Writes the indexes, and syncs what must be synced. Pass the result to [`Log::roll_prepared`].
     ///
     /// # Errors
@@ -114,7 +114,7 @@ impl Log {
     ///
     /// # Errors
     /// The segment cannot be read.
-    pub fn prepare_roll(&self, limit: u64) -> Result<Option<RollJob>, StorageError> {
+    pub fn prepare_roll(&self, limit: u64) -> Result<Option<SegmentRollJob>, StorageError> {
         let segment = self.active_segment();
         if segment.size() <= limit {
             return Ok(None);
@@ -122,11 +122,11 @@ impl Log {
         segment.index_max_timestamp().map_err(StorageError::io("reading", &segment.path()))?;
         let flush = if self.config.compact { self.flush_job() } else { None };
         let is_safe = self.config.compact || self.recovery_point >= self.log_end;
-        let durability = if is_safe { Durability::Synced } else { Durability::Lazy };
-        Ok(Some(RollJob { segment: segment.clone(), flush, durability }))
+        let durability = if is_safe { FsyncMode::Synced } else { FsyncMode::Lazy };
+        Ok(Some(SegmentRollJob { segment: segment.clone(), flush, durability }))
     }
 
-    /// Begins a new segment after a [`RollJob`]. Returns `false` if that would have to wait for the disk, because of what
+    /// Begins a new segment after a [`SegmentRollJob`]. Returns `false` if that would have to wait for the disk, because of what
     /// was appended to a compacted log meanwhile.
     ///
     /// # Errors
@@ -248,11 +248,11 @@ impl Log {
                 // Compaction creates gaps too, so recovery could not detect a gap from a power loss.
                 self.flush(now)?;
             }
-            self.write_snapshot(base_offset, Durability::Lazy)?;
+            self.write_snapshot(base_offset, FsyncMode::Lazy)?;
             // If the recovery point is at the end of this segment, the next broker checks neither its batches nor its
             // indexes.
             let is_safe = self.recovery_point >= base_offset;
-            let durability = if is_safe { Durability::Synced } else { Durability::Lazy };
+            let durability = if is_safe { FsyncMode::Synced } else { FsyncMode::Lazy };
             old.seal(durability).map_err(StorageError::io("closing", &old.path()))?;
             self.count_rest(&old);
         }
@@ -263,7 +263,7 @@ impl Log {
     }
 
     /// Saves the producer state as a snapshot at `offset`, with its history.
-    pub(super) fn write_snapshot(&self, offset: Offset, durability: Durability) -> Result<(), StorageError> {
+    pub(super) fn write_snapshot(&self, offset: Offset, durability: FsyncMode) -> Result<(), StorageError> {
         let write = |path: PathBuf, bytes: Vec<u8>| {
             replace_file(self.handles.fs().as_ref(), &path, &bytes, durability)
                 .map_err(StorageError::io("writing", &path))
@@ -343,7 +343,7 @@ impl Log {
         if let Some(epochs) = epochs {
             self.epochs.are_synced_as(&epochs);
         }
-        self.epochs.flush(self.handles.fs().as_ref(), &self.dir, Durability::Synced)?;
+        self.epochs.flush(self.handles.fs().as_ref(), &self.dir, FsyncMode::Synced)?;
         self.recovery_point = self.recovery_point.max(up_to);
         // Only if the active segment was synced too.
         if up_to > self.active_segment().base_offset() || up_to == self.log_end {
@@ -385,7 +385,7 @@ impl Log {
     /// # Errors
     /// If it fails, the shutdown is not clean.
     pub fn close(&mut self, now: Timestamp) -> Result<(), StorageError> {
-        self.close_as(now, Durability::Synced)
+        self.close_as(now, FsyncMode::Synced)
     }
 
     /// As [`Log::close`], but syncs nothing, because syncing ten thousand logs one by one takes minutes. The caller
@@ -394,7 +394,7 @@ impl Log {
     /// # Errors
     /// As [`Log::close`].
     pub fn close_unsynced(&mut self, now: Timestamp) -> Result<(), StorageError> {
-        self.close_as(now, Durability::Lazy)
+        self.close_as(now, FsyncMode::Lazy)
     }
 
     /// Records that the files that [`Log::close_unsynced`] wrote are synced.
@@ -405,13 +405,13 @@ impl Log {
         }
     }
 
-    fn close_as(&mut self, now: Timestamp, durability: Durability) -> Result<(), StorageError> {
+    fn close_as(&mut self, now: Timestamp, durability: FsyncMode) -> Result<(), StorageError> {
         self.prepare_for_write()?;
         let segment = Arc::clone(self.active_segment());
         if segment.size() > 0 {
             segment.seal(durability).map_err(StorageError::io("closing", &segment.path()))?;
         }
-        if durability == Durability::Synced {
+        if durability == FsyncMode::Synced {
             self.flush(now)?;
             if self.unsynced_removal {
                 segment.sync().inspect_err(|_| self.failed = true)?;

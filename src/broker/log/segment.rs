@@ -28,7 +28,7 @@ use strandline_record::{Batch, batches};
 
 use super::error::StorageError;
 use super::fs::file_cache::{CachedFile, FileCache};
-use super::fs::{Durability, MappedFile, OpenMode, remove_if_exists};
+use super::fs::{FsyncMode, MappedFile, OpenMode, remove_if_exists};
 use super::index_file::IndexFile;
 use super::offset_index;
 use super::order::OffsetOrderCheck;
@@ -92,7 +92,7 @@ pub(crate) struct SegmentConfig {
 
 /// A write that failed.
 #[derive(Debug)]
-pub(crate) struct WriteFailure {
+pub(crate) struct SegmentWriteFailure {
     /// The error.
     pub(crate) source: io::Error,
     /// Whether the partial write could not be truncated.
@@ -247,15 +247,15 @@ impl Segment {
     }
 
     /// Writes batches after the published ones, all or none of them. [`Segment::publish`] makes them visible.
-    pub(crate) fn write(&self, parts: &mut [IoSlice<'_>]) -> Result<(), WriteFailure> {
-        let failure = |source| WriteFailure { source, has_torn_tail: false };
+    pub(crate) fn write(&self, parts: &mut [IoSlice<'_>]) -> Result<(), SegmentWriteFailure> {
+        let failure = |source| SegmentWriteFailure { source, has_torn_tail: false };
         let file = self.log.file().map_err(failure)?;
 
         let position = self.size();
         file.write_at(position, parts).map_err(|source| {
             // No reader has the bytes after `position`, so the file may shrink to it.
             let has_torn_tail = file.set_len(position).is_err();
-            WriteFailure { source, has_torn_tail }
+            SegmentWriteFailure { source, has_torn_tail }
         })
     }
 
@@ -389,7 +389,7 @@ impl Segment {
             return Ok(());
         }
 
-        self.flush_indexes(Durability::Synced)?;
+        self.flush_indexes(FsyncMode::Synced)?;
         if self.has_aborted.load(Ordering::Acquire) {
             self.handles.fs().open(&path(dir, self.base_offset, TXN_INDEX), OpenMode::Create)?.sync()?;
         }
@@ -431,7 +431,7 @@ impl Segment {
     /// Closes the segment for appends: completes the time index and releases the in-memory indexes.
     ///
     /// Preallocated space is released unless the segment is full, where the gain would not justify stalling the next append.
-    pub(crate) fn seal(&self, durability: Durability) -> io::Result<()> {
+    pub(crate) fn seal(&self, durability: FsyncMode) -> io::Result<()> {
         let is_full = self.size() >= self.map_len - self.map_len / FULL_SLACK_DIVISOR;
         if !is_full {
             self.release_preallocation()?;

@@ -22,8 +22,8 @@ use strandline_common::ids::Offset;
 
 use super::error::StorageError;
 use super::fs::file_cache::FileCache;
-use super::fs::{Durability, FileSystem, read_file, remove_if_exists, replace_file};
-use super::index_file::Fingerprint;
+use super::fs::{FileSystem, FsyncMode, read_file, remove_if_exists, replace_file};
+use super::index_file::FilePrefixChecksum;
 use super::log::Log;
 use super::producer_state::ProducerStates;
 use super::segment::{self, Segment, TXN_INDEX};
@@ -44,7 +44,7 @@ pub(super) struct SegmentCheckpoint {
     pub(super) end_offset: Offset,
     pub(super) size: u32,
     tail_crc: u32,
-    indexes: [Fingerprint; 2],
+    indexes: [FilePrefixChecksum; 2],
     txn_index_len: u64,
     pub(super) producers: ProducerStates,
 }
@@ -110,7 +110,7 @@ impl SegmentCheckpoint {
         let end_offset = header.get_i64();
         let size = header.get_u32();
         let tail_crc = header.get_u32();
-        let indexes = [(); 2].map(|()| Fingerprint { len: header.get_u32() as usize, crc: header.get_u32() });
+        let indexes = [(); 2].map(|()| FilePrefixChecksum { len: header.get_u32() as usize, crc: header.get_u32() });
         let txn_index_len = header.get_u64();
 
         let (snapshot, history) = producer_bytes.split_at_checked(header.get_u32() as usize)?;
@@ -164,7 +164,7 @@ impl Log {
         debug_assert!(checkpoint.end_offset <= self.recovery_point, "a checkpoint describes only synced records");
 
         let path = self.dir.join(FILE);
-        replace_file(self.handles.fs().as_ref(), &path, &checkpoint.encode(), Durability::Lazy)
+        replace_file(self.handles.fs().as_ref(), &path, &checkpoint.encode(), FsyncMode::Lazy)
             .map_err(StorageError::io("writing", &path))?;
         if checkpoint.base_offset == self.active_segment().base_offset() {
             self.active.checkpointed_size = checkpoint.size.into();

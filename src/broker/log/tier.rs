@@ -19,18 +19,18 @@ use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_record::EndTxnMarker;
 
 use super::append::{AppendOptions, AppendOrigin};
-use super::error::{Corruption, StorageError};
+use super::error::{FileCorruption, StorageError};
 use super::fs::file_cache::FileCache;
-use super::fs::{Durability, replace_file};
-use super::leader_epoch::{EpochEntry, LeaderEpochs};
+use super::fs::{FsyncMode, replace_file};
+use super::leader_epoch::{LeaderEpochEntry, LeaderEpochs};
 use super::log::Log;
 use super::producer_recovery::find_producers;
 use super::producer_snapshot;
-use super::producer_state::{ProducerEntry, ProducerStates};
+use super::producer_state::{ProducerStateEntry, ProducerStates};
 use super::retention::newest;
 use super::segment::Segment;
 use super::transaction_index::AbortedTxn;
-use super::verification::VerificationGuard;
+use super::verification::TxnVerificationGuard;
 
 /// The size and the age of a segment on this disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,13 +49,13 @@ pub struct SegmentInfo {
 
 /// A closed segment that can be read without access to the log.
 #[derive(Debug)]
-pub struct CopyJob {
+pub struct SegmentUploadJob {
     segments: Vec<Arc<Segment>>,
     handles: FileCache,
     dir: PathBuf,
     from: Offset,
     end: Offset,
-    epochs: Vec<EpochEntry>,
+    epochs: Vec<LeaderEpochEntry>,
     aborted: Vec<AbortedTxn>,
 }
 
@@ -69,7 +69,7 @@ pub struct ClosedSegment {
     /// The batches, as a slice of the mapped file.
     pub batches: Bytes,
     /// The leader epochs from the log start offset to the segment's end.
-    pub epochs: Vec<EpochEntry>,
+    pub epochs: Vec<LeaderEpochEntry>,
     /// The aborted transactions with records or markers in the segment. All of them have ended.
     pub aborted: Vec<AbortedTxn>,
     /// The state of the producers at the segment's end, as in a producer snapshot.
@@ -78,13 +78,13 @@ pub struct ClosedSegment {
 
 /// How a log begins if its earlier records are in the object store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LogStart {
+pub struct TieredLogStart {
     /// The first offset that can be read.
     pub log_start: Offset,
     /// The first offset on this disk.
     pub offset: Offset,
     /// The leader epochs between them.
-    pub epochs: Vec<EpochEntry>,
+    pub epochs: Vec<LeaderEpochEntry>,
     /// The state of the producers at `offset`, as in a producer snapshot.
     pub producers: Vec<u8>,
     /// For a leader: its epoch, and the aborted transactions of the last segment. A segment is copied when its transactions
@@ -92,11 +92,11 @@ pub struct LogStart {
     pub markers: Option<(LeaderEpoch, Vec<AbortedTxn>)>,
 }
 
-impl LogStart {
+impl TieredLogStart {
     /// Returns the start of a log whose records before `offset` were deleted.
-    pub fn empty(offset: Offset) -> LogStart {
+    pub fn empty(offset: Offset) -> TieredLogStart {
         let producers = producer_snapshot::encode(&ProducerStates::new());
-        LogStart { log_start: offset, offset, epochs: Vec::new(), producers, markers: None }
+        TieredLogStart { log_start: offset, offset, epochs: Vec::new(), producers, markers: None }
     }
 
     /// Forgets the epochs and sequences of the producers, and keeps only their open transactions. The records are of another
@@ -104,12 +104,15 @@ impl LogStart {
     ///
     /// # Errors
     /// The state of the producers is damaged.
-    pub fn forget_producers(&mut self) -> Result<(), Corruption> {
+    pub fn forget_producers(&mut self) -> Result<(), FileCorruption> {
         let mut open = ProducerStates::new();
         for (id, entry) in producer_snapshot::decode(&self.producers)?.describe() {
-            if let ProducerEntry { current_txn_first_offset: first @ Some(_), last_timestamp, .. } = *entry {
-                let new = ProducerEntry::default();
-                open.restore(id, ProducerEntry { epoch: 0, last_timestamp, current_txn_first_offset: first, ..new });
+            if let ProducerStateEntry { current_txn_first_offset: first @ Some(_), last_timestamp, .. } = *entry {
+                let new = ProducerStateEntry::default();
+                open.restore(
+                    id,
+                    ProducerStateEntry { epoch: 0, last_timestamp, current_txn_first_offset: first, ..new },
+                );
             }
         }
         self.producers = producer_snapshot::encode(&open);
@@ -117,13 +120,13 @@ impl LogStart {
     }
 }
 
-impl CopyJob {
+impl SegmentUploadJob {
     /// Reads the segment. Blocks on disk I/O.
     ///
     /// # Errors
     /// File system errors, also if the segment was deleted in the meantime.
     pub fn read(self) -> Result<ClosedSegment, StorageError> {
-        let CopyJob { segments, handles, dir, from, end, epochs, aborted } = self;
+        let SegmentUploadJob { segments, handles, dir, from, end, epochs, aborted } = self;
         let found = find_producers(&handles, &dir, &segments, end, false, &mut Vec::new())?;
         let producers = producer_snapshot::encode(&found.states);
         let Some(segment) = segments.last() else { unreachable!("a job has the segment to copy") };
@@ -171,7 +174,7 @@ impl Log {
     }
 
     /// Returns the job that reads the closed segment with the records from `from` on; `None` if there is none.
-    pub fn copy_job(&self, from: Offset) -> Option<CopyJob> {
+    pub fn copy_job(&self, from: Offset) -> Option<SegmentUploadJob> {
         let index = self.segments.partition_point(|segment| segment.base_offset() <= from).checked_sub(1)?;
         let end = self.segments.get(index + 1)?.base_offset();
         let aborted = self.shared.aborted.read();
@@ -180,7 +183,7 @@ impl Log {
         let aborted = aborted.iter().filter(concerned).copied().collect();
         let mut epochs = self.epochs.clone();
         epochs.truncate_from_end(end);
-        (from < end).then(|| CopyJob {
+        (from < end).then(|| SegmentUploadJob {
             segments: self.segments[..=index].to_vec(),
             handles: self.handles.clone(),
             dir: self.dir.clone(),
@@ -195,16 +198,16 @@ impl Log {
     ///
     /// # Errors
     /// If it fails, the log accepts no more writes and must be reopened.
-    pub fn begin_behind(&mut self, start: &LogStart, now: Timestamp) -> Result<(), StorageError> {
-        let LogStart { log_start, offset, epochs, producers, markers } = start;
+    pub fn begin_behind(&mut self, start: &TieredLogStart, now: Timestamp) -> Result<(), StorageError> {
+        let TieredLogStart { log_start, offset, epochs, producers, markers } = start;
         self.restart(*offset, *log_start, now)?;
         let mut known = LeaderEpochs::of(epochs);
         known.truncate_from_end(*offset);
         self.epochs = known;
         let path = producer_snapshot::path(&self.dir, *offset);
-        replace_file(self.handles.fs().as_ref(), &path, producers, Durability::Synced)
+        replace_file(self.handles.fs().as_ref(), &path, producers, FsyncMode::Synced)
             .map_err(StorageError::io("writing", &path))?;
-        self.epochs.flush(self.handles.fs().as_ref(), &self.dir, Durability::Synced)?;
+        self.epochs.flush(self.handles.fs().as_ref(), &self.dir, FsyncMode::Synced)?;
         self.reload_producers(now)?;
         markers.as_ref().map_or(Ok(()), |(epoch, aborted)| self.end_transactions(*epoch, aborted, now))
     }
@@ -229,7 +232,7 @@ impl Log {
         for marker in markers {
             let admission = AppendOptions {
                 origin: AppendOrigin::Coordinator,
-                guard: VerificationGuard::Open,
+                guard: TxnVerificationGuard::Open,
                 transaction_version: 0,
             };
             self.append(marker, epoch, admission, now).map_err(|error| failed(error.to_string()))?;

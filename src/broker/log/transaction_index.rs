@@ -16,9 +16,9 @@ use std::path::Path;
 
 use strandline_common::ids::{Offset, ProducerId};
 
-use super::error::{Corruption, StorageError};
+use super::error::{FileCorruption, StorageError};
 use super::fs::file_cache::FileCache;
-use super::fs::{Durability, OpenMode, read_file, remove_if_exists, replace_file, unshare};
+use super::fs::{FsyncMode, OpenMode, read_file, remove_if_exists, replace_file, unshare};
 use super::producer_state::CompletedTxn;
 use super::segment::{self, TXN_INDEX};
 
@@ -59,10 +59,10 @@ impl AbortedTxn {
 }
 
 /// Parses a file's entries.
-pub fn decode(bytes: &[u8]) -> Result<Vec<AbortedTxn>, Corruption> {
+pub fn decode(bytes: &[u8]) -> Result<Vec<AbortedTxn>, FileCorruption> {
     let (entries, rest) = bytes.as_chunks::<ENTRY_LEN>();
     if !rest.is_empty() {
-        return Err(Corruption(format!("it has {} bytes after the last entry", rest.len())));
+        return Err(FileCorruption(format!("it has {} bytes after the last entry", rest.len())));
     }
     let mut all: Vec<AbortedTxn> = Vec::with_capacity(entries.len());
     for entry in entries {
@@ -72,7 +72,7 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<AbortedTxn>, Corruption> {
         let mut field = || fields.next().unwrap_or(-1);
         let (producer_id, first_offset, last_offset, last_stable_offset) = (field(), field(), field(), field());
         if version != VERSION || all.last().is_some_and(|last| last.last_offset >= last_offset) {
-            return Err(Corruption(format!(
+            return Err(FileCorruption(format!(
                 "an entry has version {version} and last offset {last_offset}: the version must \
                                        be {VERSION}, and the offsets must ascend"
             )));
@@ -104,7 +104,7 @@ pub(crate) fn replace(
     let bytes: Vec<u8> = entries.iter().flat_map(AbortedTxn::encode).collect();
     match bytes.is_empty() {
         true => remove_if_exists(fs, &path).map_err(StorageError::io("removing", &path)),
-        false => replace_file(fs, &path, &bytes, Durability::Synced).map_err(StorageError::io("writing", &path)),
+        false => replace_file(fs, &path, &bytes, FsyncMode::Synced).map_err(StorageError::io("writing", &path)),
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use strandline_common::ids::{Offset, Timestamp};
 
 use super::error::StorageError;
-use super::fs::{Durability, OpenMode, remove_if_exists, with_suffix};
+use super::fs::{FsyncMode, OpenMode, remove_if_exists, with_suffix};
 use super::log::{ActiveSegment, Log};
 use super::producer_recovery::{find_producers, load_producers};
 use super::producer_state::ProducerStates;
@@ -58,7 +58,7 @@ impl Log {
     /// Saves the state of the producers at the log's end, and continues with it.
     fn restore_producers(&mut self, producers: ProducerStates, now: Timestamp) -> Result<(), StorageError> {
         self.producers = producers;
-        self.write_snapshot(self.log_end, Durability::Lazy)?;
+        self.write_snapshot(self.log_end, FsyncMode::Lazy)?;
         self.reload_producers(now)
     }
 

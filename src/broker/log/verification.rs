@@ -16,7 +16,7 @@ use strandline_common::ids::{ProducerEpoch, ProducerId, Timestamp};
 
 /// What proves that a transaction contains the partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum VerificationGuard {
+pub enum TxnVerificationGuard {
     /// The transaction must be open in the partition already.
     #[default]
     Open,
@@ -28,16 +28,17 @@ pub enum VerificationGuard {
 
 /// The result of a verification that still holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct VerificationStatus {
+pub struct TxnVerificationStatus {
     /// Whether the epoch is raised with each transaction, so that its first sequence is 0.
     pub raises_epoch: bool,
     /// The lowest sequence that was sent. A later batch must not be appended before it.
     pub lowest_sequence: i32,
 }
 
-impl VerificationStatus {
+impl TxnVerificationStatus {
     /// Any batch may begin the transaction.
-    pub const UNCHECKED: VerificationStatus = VerificationStatus { raises_epoch: false, lowest_sequence: i32::MAX };
+    pub const UNCHECKED: TxnVerificationStatus =
+        TxnVerificationStatus { raises_epoch: false, lowest_sequence: i32::MAX };
 }
 
 /// The first batch of a transaction, as its leader notes it.
@@ -55,43 +56,47 @@ pub struct FirstTxnBatch {
 
 /// The guards of a partition, by producer.
 #[derive(Debug, Default)]
-pub(super) struct Verifications {
+pub(super) struct TxnVerifications {
     next: u64,
-    noted: HashMap<ProducerId, VerificationEntry>,
+    noted: HashMap<ProducerId, TxnVerificationEntry>,
 }
 
 #[derive(Debug)]
-struct VerificationEntry {
+struct TxnVerificationEntry {
     guard: u64,
     epoch: ProducerEpoch,
-    verified: VerificationStatus,
+    verified: TxnVerificationStatus,
     since: Timestamp,
 }
 
-impl Verifications {
+impl TxnVerifications {
     /// Notes a guard for a producer, or returns the one that it has.
-    pub(super) fn note(&mut self, batch: FirstTxnBatch, now: Timestamp) -> VerificationGuard {
+    pub(super) fn note(&mut self, batch: FirstTxnBatch, now: Timestamp) -> TxnVerificationGuard {
         let FirstTxnBatch { producer_id, epoch, sequence, raises_epoch } = batch;
         let next = &mut self.next;
         let noted = self.noted.entry(producer_id).or_insert_with(|| {
             *next += 1;
-            let verified = VerificationStatus { raises_epoch, lowest_sequence: sequence };
-            VerificationEntry { guard: *next, epoch, verified, since: now }
+            let verified = TxnVerificationStatus { raises_epoch, lowest_sequence: sequence };
+            TxnVerificationEntry { guard: *next, epoch, verified, since: now }
         });
         if epoch > noted.epoch {
             (noted.epoch, noted.verified.lowest_sequence) = (epoch, sequence);
         } else if epoch == noted.epoch {
             noted.verified.lowest_sequence = noted.verified.lowest_sequence.min(sequence);
         }
-        VerificationGuard::Noted(noted.guard)
+        TxnVerificationGuard::Noted(noted.guard)
     }
 
     /// Returns the verification of a producer if it still has this guard.
-    pub(super) fn verified(&self, producer_id: ProducerId, guard: VerificationGuard) -> Option<VerificationStatus> {
+    pub(super) fn verified(
+        &self,
+        producer_id: ProducerId,
+        guard: TxnVerificationGuard,
+    ) -> Option<TxnVerificationStatus> {
         match guard {
-            VerificationGuard::Open => None,
-            VerificationGuard::Unchecked => Some(VerificationStatus::UNCHECKED),
-            VerificationGuard::Noted(guard) => {
+            TxnVerificationGuard::Open => None,
+            TxnVerificationGuard::Unchecked => Some(TxnVerificationStatus::UNCHECKED),
+            TxnVerificationGuard::Noted(guard) => {
                 self.noted.get(&producer_id).filter(|noted| noted.guard == guard).map(|noted| noted.verified)
             }
         }
@@ -103,7 +108,7 @@ impl Verifications {
         if self.noted.is_empty() {
             return;
         }
-        let is_next = |noted: &VerificationEntry| is_marker && noted.verified.raises_epoch && noted.epoch == epoch;
+        let is_next = |noted: &TxnVerificationEntry| is_marker && noted.verified.raises_epoch && noted.epoch == epoch;
         if !self.noted.get(&producer_id).is_some_and(is_next) {
             self.noted.remove(&producer_id);
         }
@@ -125,7 +130,7 @@ mod tests {
 
     #[test]
     fn a_marker_removes_the_guard_of_an_old_client() {
-        let mut all = Verifications::default();
+        let mut all = TxnVerifications::default();
         let guard = all.note(first(3, 0, false), 0);
         assert!(all.verified(7, guard).is_some() && all.verified(8, guard).is_none());
         all.appended(7, 3, true);
@@ -135,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_marker_of_the_transaction_before_leaves_the_guard_of_the_next() {
-        let mut all = Verifications::default();
+        let mut all = TxnVerifications::default();
         let guard = all.note(first(4, 0, true), 0);
         all.appended(7, 4, true);
         assert!(all.verified(7, guard).is_some());
@@ -145,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_batch_waits_for_the_one_before_it() {
-        let mut all = Verifications::default();
+        let mut all = TxnVerifications::default();
         let guard = all.note(first(3, 10, false), 0);
         all.note(first(3, 20, false), 0);
         assert_eq!(all.verified(7, guard).unwrap().lowest_sequence, 10);

@@ -11,7 +11,7 @@ use strandline_config::topic as key;
 use strandline_protocol::Str;
 
 use super::ResourceType;
-use super::image::{ImageError, MetadataImage};
+use super::image::{MetadataImage, MetadataImageError};
 use super::records::{ConfigRecord, MetadataRecord, PartitionRecord, ProducerIdsRecord};
 
 /// Returns the brokers with a replica of a partition.
@@ -28,7 +28,7 @@ impl MetadataImage {
         is_copied: impl Fn(&str) -> bool,
         replicas: Option<ReplicaLookup<'_>>,
         epoch: impl Fn(&str, i32) -> Option<LeaderEpoch>,
-    ) -> Result<MetadataImage, ImageError> {
+    ) -> Result<MetadataImage, MetadataImageError> {
         let mut copy = MetadataImage::default();
         let mut left_out: HashSet<Uuid> = HashSet::new();
         for mut record in self.records() {
@@ -72,7 +72,7 @@ impl MetadataImage {
         (kind, resource): (ResourceType, &str),
         name: &str,
         value: Option<&str>,
-    ) -> Result<(), ImageError> {
+    ) -> Result<(), MetadataImageError> {
         self.apply(&MetadataRecord::Config(ConfigRecord {
             resource_type: kind as i8,
             resource_name: Str::from(resource),
@@ -95,7 +95,7 @@ impl MetadataImage {
     ///
     /// # Errors
     /// None for this record.
-    pub fn set_next_producer_id(&mut self, next_producer_id: ProducerId) -> Result<(), ImageError> {
+    pub fn set_next_producer_id(&mut self, next_producer_id: ProducerId) -> Result<(), MetadataImageError> {
         let ids = ProducerIdsRecord { broker_id: -1, broker_epoch: -1, next_producer_id };
         if next_producer_id > self.next_producer_id() { self.apply(&MetadataRecord::ProducerIds(ids)) } else { Ok(()) }
     }

@@ -5,7 +5,7 @@
 //!    |------- valid -------|------- valid ----- - - -------|----------|       end of its lifetime
 //!                          a renewal moves the expiry, but never beyond the end of the lifetime
 //! ```
-//! The image has no HMACs: [`TokenKey`](strandline_security::delegation::TokenKey) derives them from the ids.
+//! The image has no HMACs: [`DelegationTokenSecretKey`](strandline_security::delegation::DelegationTokenSecretKey) derives them from the ids.
 
 use std::collections::BTreeMap;
 

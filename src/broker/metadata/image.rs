@@ -9,11 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use strandline_common::ids::{LeaderEpoch, NodeId, ProducerId, Uuid};
-use strandline_security::sasl::scram::{Credential, Hash};
+use strandline_security::sasl::scram::{ScramHashAlgorithm, StoredScramCredential};
 
 use super::acls::Acls;
 use super::delegation_tokens::DelegationTokens;
-use super::quotas::Quotas;
+use super::quotas::ClientQuotasImage;
 use super::records::{
     BrokerEndpoint, BrokerRegistrationChangeRecord, ConfigRecord, MetadataRecord, PartitionChangeRecord,
     PartitionRecord, RegisterBrokerRecord,
@@ -47,7 +47,7 @@ impl ResourceType {
 }
 
 /// The explicit configs of one resource: name to value.
-pub type Configs = BTreeMap<String, String>;
+pub type ResourceConfigMap = BTreeMap<String, String>;
 
 /// One topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -160,7 +160,7 @@ impl BrokerImage {
 
 /// Why a record contradicts the image.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ImageError {
+pub enum MetadataImageError {
     /// The topic does not exist.
     #[error("{record} has topic id {id}, which does not exist")]
     UnknownTopic {
@@ -191,7 +191,7 @@ pub enum ImageError {
 pub struct MetadataImage {
     topics: HashMap<String, TopicImage>,
     names: HashMap<Uuid, String>,
-    pub(super) configs: HashMap<(ResourceType, String), Configs>,
+    pub(super) configs: HashMap<(ResourceType, String), ResourceConfigMap>,
     brokers: BTreeMap<NodeId, BrokerImage>,
     /// The highest epoch that a broker ever had. The next registration gets a higher one, even if that broker was
     /// unregistered.
@@ -202,24 +202,24 @@ pub struct MetadataImage {
     next_producer_id: ProducerId,
     partitions: usize,
     acls: Acls,
-    quotas: Quotas,
+    quotas: ClientQuotasImage,
     /// The credentials of users for SCRAM, by user and Kafka's number of the mechanism.
-    pub(super) scram: BTreeMap<(String, i8), Credential>,
+    pub(super) scram: BTreeMap<(String, i8), StoredScramCredential>,
     delegation_tokens: DelegationTokens,
     /// Records from Apache Kafka that this cluster does not use, in order. A snapshot keeps them.
-    pub(super) foreign: Vec<OpaqueRecord>,
+    pub(super) foreign: Vec<OpaqueMetadataRecord>,
 }
 
 /// Returns the hash function of a mechanism of SCRAM by Kafka's number.
-pub fn scram_hash(code: i8) -> Option<Hash> {
-    [Hash::Sha256, Hash::Sha512].into_iter().find(|hash| scram_code(*hash) == code)
+pub fn scram_hash(code: i8) -> Option<ScramHashAlgorithm> {
+    [ScramHashAlgorithm::Sha256, ScramHashAlgorithm::Sha512].into_iter().find(|hash| scram_code(*hash) == code)
 }
 
 /// Returns Kafka's number for a mechanism of SCRAM.
-pub fn scram_code(hash: Hash) -> i8 {
+pub fn scram_code(hash: ScramHashAlgorithm) -> i8 {
     match hash {
-        Hash::Sha256 => 1,
-        Hash::Sha512 => 2,
+        ScramHashAlgorithm::Sha256 => 1,
+        ScramHashAlgorithm::Sha512 => 2,
     }
 }
 
@@ -228,7 +228,7 @@ pub(super) const RECOVERING: i8 = 1;
 
 /// A record without effect here, unchanged.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct OpaqueRecord {
+pub(super) struct OpaqueMetadataRecord {
     pub(super) key: i16,
     pub(super) value: bytes::Bytes,
 }
@@ -264,7 +264,7 @@ impl MetadataImage {
     }
 
     /// Returns the explicit configs of a resource, if it has any.
-    pub fn configs(&self, kind: ResourceType, name: &str) -> Option<&Configs> {
+    pub fn configs(&self, kind: ResourceType, name: &str) -> Option<&ResourceConfigMap> {
         // The key is a pair of owned values; an allocation here is cheaper than a second map.
         self.configs.get(&(kind, name.to_owned()))
     }
@@ -316,12 +316,12 @@ impl MetadataImage {
     }
 
     /// Returns the credential of a user for SCRAM.
-    pub fn scram(&self, hash: Hash, user: &str) -> Option<&Credential> {
+    pub fn scram(&self, hash: ScramHashAlgorithm, user: &str) -> Option<&StoredScramCredential> {
         self.scram.get(&(user.to_owned(), scram_code(hash)))
     }
 
     /// Iterates over the credentials for SCRAM: user, Kafka's number of the mechanism, credential.
-    pub fn scram_users(&self) -> impl Iterator<Item = (&str, i8, &Credential)> {
+    pub fn scram_users(&self) -> impl Iterator<Item = (&str, i8, &StoredScramCredential)> {
         self.scram.iter().map(|((user, mechanism), credential)| (user.as_str(), *mechanism, credential))
     }
 
@@ -341,24 +341,24 @@ impl MetadataImage {
     }
 
     /// Returns the quotas of clients.
-    pub fn quotas(&self) -> &Quotas {
+    pub fn quotas(&self) -> &ClientQuotasImage {
         &self.quotas
     }
 
     /// Applies `record` to the image.
-    pub fn apply(&mut self, record: &MetadataRecord) -> Result<(), ImageError> {
+    pub fn apply(&mut self, record: &MetadataRecord) -> Result<(), MetadataImageError> {
         match record {
             MetadataRecord::Topic(topic) => {
                 let name = topic.name.to_string();
                 if self.topics.contains_key(&name) {
-                    return Err(ImageError::TopicExists(name));
+                    return Err(MetadataImageError::TopicExists(name));
                 }
                 let image = TopicImage { name: name.clone(), id: topic.topic_id, partitions: Vec::new() };
                 self.names.insert(topic.topic_id, name.clone());
                 self.topics.insert(name, image);
             }
             MetadataRecord::RemoveTopic(removed) => {
-                let unknown = ImageError::UnknownTopic { record: "RemoveTopicRecord", id: removed.topic_id };
+                let unknown = MetadataImageError::UnknownTopic { record: "RemoveTopicRecord", id: removed.topic_id };
                 let name = self.names.remove(&removed.topic_id).ok_or(unknown)?;
                 if let Some(topic) = self.topics.remove(&name) {
                     self.partitions -= topic.partitions.len();
@@ -390,7 +390,7 @@ impl MetadataImage {
                 if !self.acls.add(entry)
                     && let Ok(value) = record.encode()
                 {
-                    self.foreign.push(OpaqueRecord { key: 18, value });
+                    self.foreign.push(OpaqueMetadataRecord { key: 18, value });
                 }
             }
             MetadataRecord::RemoveAccessControlEntry(entry) => {
@@ -399,7 +399,7 @@ impl MetadataImage {
                 }
             }
             MetadataRecord::UserScram(user) => {
-                let credential = Credential {
+                let credential = StoredScramCredential {
                     salt: user.salt.to_vec(),
                     iterations: u32::try_from(user.iterations).unwrap_or(0),
                     stored_key: user.stored_key.to_vec(),
@@ -415,7 +415,7 @@ impl MetadataImage {
                 if !self.delegation_tokens.set(token)
                     && let Ok(value) = record.encode()
                 {
-                    self.foreign.push(OpaqueRecord { key: 10, value });
+                    self.foreign.push(OpaqueMetadataRecord { key: 10, value });
                 }
             }
             MetadataRecord::RemoveDelegationToken(token) => {
@@ -423,20 +423,20 @@ impl MetadataImage {
                 self.foreign.retain(|other| !is_token(other, &token.token_id));
             }
             MetadataRecord::Other { key, value } if !NOT_KEPT.contains(key) => {
-                self.foreign.push(OpaqueRecord { key: *key, value: value.clone() });
+                self.foreign.push(OpaqueMetadataRecord { key: *key, value: value.clone() });
             }
             MetadataRecord::Other { .. } => {}
         }
         Ok(())
     }
 
-    fn topic_of(&mut self, record: &'static str, id: Uuid) -> Result<&mut TopicImage, ImageError> {
-        let unknown = ImageError::UnknownTopic { record, id };
+    fn topic_of(&mut self, record: &'static str, id: Uuid) -> Result<&mut TopicImage, MetadataImageError> {
+        let unknown = MetadataImageError::UnknownTopic { record, id };
         let Some(name) = self.names.get(&id) else { return Err(unknown) };
         self.topics.get_mut(name).ok_or(unknown)
     }
 
-    fn apply_partition(&mut self, record: &PartitionRecord) -> Result<(), ImageError> {
+    fn apply_partition(&mut self, record: &PartitionRecord) -> Result<(), MetadataImageError> {
         let topic = self.topic_of("PartitionRecord", record.topic_id)?;
         let image = PartitionImage {
             replicas: record.replicas.clone(),
@@ -466,7 +466,7 @@ impl MetadataImage {
         }
     }
 
-    fn apply_partition_change(&mut self, record: &PartitionChangeRecord) -> Result<(), ImageError> {
+    fn apply_partition_change(&mut self, record: &PartitionChangeRecord) -> Result<(), MetadataImageError> {
         let topic = self.topic_of("PartitionChangeRecord", record.topic_id)?;
         let index = usize::try_from(record.partition_id).unwrap_or(usize::MAX);
         let missing = no_partition("PartitionChangeRecord", topic, record.partition_id);
@@ -508,7 +508,7 @@ impl MetadataImage {
         // Configs of resources that this cluster does not serve: client metrics.
         let Some(kind) = ResourceType::from_code(record.resource_type) else {
             if let Ok(value) = MetadataRecord::Config(record.clone()).encode() {
-                self.foreign.push(OpaqueRecord { key: 4, value });
+                self.foreign.push(OpaqueMetadataRecord { key: 4, value });
             }
             return;
         };
@@ -571,17 +571,17 @@ impl MetadataImage {
 }
 
 /// Returns whether a record of a later version is the ACL with this id.
-fn is_entry(other: &OpaqueRecord, id: Uuid) -> bool {
+fn is_entry(other: &OpaqueMetadataRecord, id: Uuid) -> bool {
     let record = (other.key == 18).then(|| MetadataRecord::decode(other.value.clone()));
     matches!(record, Some(Ok(MetadataRecord::AccessControlEntry(entry))) if entry.id == id)
 }
 
 /// Returns whether a record of a later version is the delegation token with this id.
-fn is_token(other: &OpaqueRecord, id: &str) -> bool {
+fn is_token(other: &OpaqueMetadataRecord, id: &str) -> bool {
     let record = (other.key == 10).then(|| MetadataRecord::decode(other.value.clone()));
     matches!(record, Some(Ok(MetadataRecord::DelegationToken(token))) if &*token.token_id == id)
 }
 
-fn no_partition(record: &'static str, topic: &TopicImage, partition: i32) -> ImageError {
-    ImageError::Partition { record, topic: topic.name.clone(), partition, partitions: topic.partitions.len() }
+fn no_partition(record: &'static str, topic: &TopicImage, partition: i32) -> MetadataImageError {
+    MetadataImageError::Partition { record, topic: topic.name.clone(), partition, partitions: topic.partitions.len() }
 }

@@ -14,7 +14,7 @@ use std::net::IpAddr;
 
 use strandline_protocol::{ErrorCode, Str};
 
-use super::plan::{ApiError, PlanResult};
+use super::plan::{ApiError, MetadataPlanResult};
 use super::records::{ClientQuotaEntity, ClientQuotaRecord, MetadataRecord};
 
 /// The type of users in an entity.
@@ -59,12 +59,12 @@ pub struct QuotaChange {
 
 /// The quotas of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Quotas {
+pub struct ClientQuotasImage {
     /// The values are stored as bits, because floats are not equal to themselves in all cases.
     entities: BTreeMap<QuotaEntity, BTreeMap<String, u64>>,
 }
 
-impl Quotas {
+impl ClientQuotasImage {
     /// Iterates over the entities and their values.
     pub fn entities(&self) -> impl Iterator<Item = (&QuotaEntity, impl Iterator<Item = (&str, f64)>)> {
         self.entities
@@ -149,7 +149,7 @@ fn record(entity: &QuotaEntity, key: &str, value: Option<f64>) -> MetadataRecord
 ///
 /// # Errors
 /// INVALID_REQUEST for an unknown entity or key, or a value that is not positive.
-pub fn alter_quotas(change: &QuotaChange) -> PlanResult {
+pub fn alter_quotas(change: &QuotaChange) -> MetadataPlanResult {
     let refuse = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
     let mut entity: QuotaEntity = change.entity.iter().cloned().collect();
     if entity.is_empty() || entity.len() != change.entity.len() {
@@ -203,7 +203,7 @@ fn is_valid(value: f64, is_whole: bool) -> bool {
 mod tests {
     use super::*;
 
-    fn set(quotas: &mut Quotas, entity: &[(&str, Option<&str>)], rate: Option<f64>) {
+    fn set(quotas: &mut ClientQuotasImage, entity: &[(&str, Option<&str>)], rate: Option<f64>) {
         let entity = entity.iter().map(|(kind, name)| ((*kind).to_owned(), name.map(str::to_owned))).collect();
         let change = QuotaChange { entity, values: vec![(PRODUCER_BYTE_RATE.to_owned(), rate)] };
         for record in alter_quotas(&change).unwrap() {
@@ -224,7 +224,7 @@ mod tests {
             vec![(USER, Some("u")), (CLIENT_ID, None)],
             vec![(USER, Some("u")), (CLIENT_ID, Some("c"))],
         ];
-        let mut quotas = Quotas::default();
+        let mut quotas = ClientQuotasImage::default();
         assert_eq!(quotas.find(PRODUCER_BYTE_RATE, "u", "c"), None);
         for (rate, entity) in (1..).zip(&all) {
             set(&mut quotas, entity, Some(f64::from(rate)));
@@ -233,7 +233,7 @@ mod tests {
         assert_eq!(quotas.find(PRODUCER_BYTE_RATE, "u", "other").unwrap().1, 7.0);
         assert_eq!(quotas.find(PRODUCER_BYTE_RATE, "other", "c").unwrap().1, 5.0);
         assert_eq!(quotas.find(CONSUMER_BYTE_RATE, "u", "c"), None);
-        let mut again = Quotas::default();
+        let mut again = ClientQuotasImage::default();
         for record in quotas.records() {
             let MetadataRecord::ClientQuota(record) = record else { panic!() };
             again.apply(&record);
@@ -242,12 +242,12 @@ mod tests {
         for entity in &all {
             set(&mut quotas, entity, None);
         }
-        assert_eq!(quotas, Quotas::default());
+        assert_eq!(quotas, ClientQuotasImage::default());
     }
 
     #[test]
     fn an_address_has_its_own_limit_or_the_default() {
-        let mut quotas = Quotas::default();
+        let mut quotas = ClientQuotasImage::default();
         let mut set = |name: Option<&str>, rate| {
             let (entity, key) = (vec![(IP.to_owned(), name.map(str::to_owned))], CONNECTION_CREATION_RATE.to_owned());
             for record in alter_quotas(&QuotaChange { entity, values: vec![(key, Some(rate))] }).unwrap() {

@@ -9,7 +9,7 @@ use strandline_config::ConfigValues;
 use strandline_config::alter::AlterConfigOp;
 use strandline_protocol::{ErrorCode, Str};
 
-use super::image::{Configs, ImageError};
+use super::image::{MetadataImageError, ResourceConfigMap};
 use super::plan::{self, CreateTopic};
 use super::records::{ConfigRecord, MetadataRecord, PartitionChangeRecord, RemoveTopicRecord, UnregisterBrokerRecord};
 use super::{MetadataImage, ResourceType};
@@ -23,7 +23,7 @@ fn cluster() -> MetadataImage {
     let mut image = MetadataImage::default();
     let records = plan::bootstrap(1);
     apply(&mut image, records);
-    let registration = plan::Registration::new(1, ("localhost", 9092), Uuid::random());
+    let registration = plan::NewBrokerRegistration::new(1, ("localhost", 9092), Uuid::random());
     let registered = plan::register_broker(&image, &registration, false).unwrap();
     apply(&mut image, registered);
     image
@@ -54,7 +54,7 @@ fn refusal(image: &MetadataImage, new_topic: &CreateTopic) -> (ErrorCode, String
 #[test]
 fn a_new_topic_has_its_partitions_and_configs() {
     let mut image = cluster();
-    let configs = Configs::from([("retention.ms".to_owned(), "1000".to_owned())]);
+    let configs = ResourceConfigMap::from([("retention.ms".to_owned(), "1000".to_owned())]);
     create(&mut image, &CreateTopic { configs: configs.clone(), ..new_topic("flights") });
     let topic = image.topic("flights").unwrap();
     assert_eq!((topic.partitions.len(), image.partitions()), (3, 3), "num.partitions");
@@ -67,14 +67,14 @@ fn a_new_topic_has_its_partitions_and_configs() {
 fn a_deleted_topic_leaves_nothing_in_the_image() {
     let mut image = cluster();
     let before = image.clone();
-    let configs = Configs::from([("retention.ms".to_owned(), "1000".to_owned())]);
+    let configs = ResourceConfigMap::from([("retention.ms".to_owned(), "1000".to_owned())]);
     create(&mut image, &CreateTopic { configs, ..new_topic("flights") });
     let gone = plan::delete_topic(image.topic("flights").unwrap());
     apply(&mut image, gone);
     assert_eq!(image, before);
     let unknown = RemoveTopicRecord { topic_id: Uuid::ZERO };
     let error = image.apply(&MetadataRecord::RemoveTopic(unknown)).unwrap_err();
-    assert!(matches!(error, ImageError::UnknownTopic { .. }));
+    assert!(matches!(error, MetadataImageError::UnknownTopic { .. }));
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn a_bad_topic_request_is_refused_with_a_reason() {
     assert_eq!(refusal(&image, &CreateTopic { partitions: 10_001, ..new_topic("t") }).0, ErrorCode::POLICY_VIOLATION);
     let three = CreateTopic { replication_factor: 3, ..new_topic("t") };
     assert_eq!(refusal(&image, &three).0, ErrorCode::INVALID_REPLICATION_FACTOR);
-    let configs = Configs::from([("retention.bytes".to_owned(), "-5".to_owned())]);
+    let configs = ResourceConfigMap::from([("retention.bytes".to_owned(), "-5".to_owned())]);
     let (code, sentence) = refusal(&image, &CreateTopic { configs, ..new_topic("t") });
     assert_eq!(code, ErrorCode::INVALID_CONFIG);
     assert!(sentence.contains("retention.bytes for topic \"t\" is -5"), "{sentence}");
@@ -144,7 +144,7 @@ fn configs_are_changed_by_key_or_replaced() {
     let configs = image.configs(ResourceType::Topic, "t").unwrap();
     assert_eq!((configs["retention.ms"].as_str(), configs["cleanup.policy"].as_str()), ("1000", "compact,delete"));
 
-    let records = plan::replace_configs(&image, &broker(), topic, Configs::new()).unwrap();
+    let records = plan::replace_configs(&image, &broker(), topic, ResourceConfigMap::new()).unwrap();
     apply(&mut image, records);
     assert_eq!(image.configs(ResourceType::Topic, "t"), None);
 
@@ -226,7 +226,7 @@ fn a_partition_without_leader_and_isr_gets_a_leader_again() {
 #[test]
 fn a_snapshot_restores_the_same_image() {
     let mut image = cluster();
-    let configs = Configs::from([("retention.ms".to_owned(), "1000".to_owned())]);
+    let configs = ResourceConfigMap::from([("retention.ms".to_owned(), "1000".to_owned())]);
     create(&mut image, &CreateTopic { configs, ..new_topic("flights") });
     create(&mut image, &new_topic("airports"));
     let id = image.topic("airports").unwrap().id;

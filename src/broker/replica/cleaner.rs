@@ -18,7 +18,7 @@ use std::{fmt, io};
 
 use parking_lot::Mutex;
 use strandline_common::ids::{Offset, TopicPartition, Uuid};
-use strandline_log::{Compaction, CompactionReport, StorageError, checkpoint};
+use strandline_log::{CompactionJob, CompactionReport, StorageError, checkpoint};
 
 use super::{Partition, PartitionSpec, ReplicaManager};
 
@@ -29,27 +29,32 @@ pub(super) struct LogCleaner {
     set_aside: Mutex<HashSet<(Uuid, i32)>>,
     /// Logs that are not open and have nothing to compact until they are opened.
     at_rest: Mutex<HashSet<TopicPartition>>,
-    limit: OnceLock<RemovalLimit>,
+    limit: OnceLock<CompactionOffsetLimit>,
 }
 
 /// Returns the offset below which records of a partition may be compacted, or deleted by their age.
-type RemovableOffsetFn = Box<dyn Fn(&Partition) -> Offset + Send + Sync>;
+type CompactionLimitFn = Box<dyn Fn(&Partition) -> Offset + Send + Sync>;
 
-struct RemovalLimit(RemovableOffsetFn);
+struct CompactionOffsetLimit(CompactionLimitFn);
 
-impl fmt::Debug for RemovalLimit {
+impl fmt::Debug for CompactionOffsetLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Limit")
     }
 }
 
 /// Returns whether to stop a compaction early.
-type ShouldStop<'a> = &'a dyn Fn() -> bool;
+type CleanerCancelCheck<'a> = &'a dyn Fn() -> bool;
 
 impl ReplicaManager {
     /// Compacts the logs that are due, the dirtiest first, until none is left or `stop` returns `true`. Keeps up to
     /// `room` bytes of keys in memory at a time. `spec` returns the description of a partition that is not open.
-    pub fn clean(&self, room: usize, stop: ShouldStop<'_>, spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>) {
+    pub fn clean(
+        &self,
+        room: usize,
+        stop: CleanerCancelCheck<'_>,
+        spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>,
+    ) {
         self.open_compacted(spec);
         let mut tried = HashSet::new();
         while let Some((partition, compaction)) = self.dirtiest(&tried).filter(|_| !stop()) {
@@ -78,8 +83,8 @@ impl ReplicaManager {
 
     /// Makes the cleaner and `retention.ms` leave the records from an offset on, which `limit` returns for each partition.
     /// Only the first call counts.
-    pub fn limit_removal(&self, limit: RemovableOffsetFn) {
-        self.cleaner.limit.get_or_init(|| RemovalLimit(limit));
+    pub fn limit_removal(&self, limit: CompactionLimitFn) {
+        self.cleaner.limit.get_or_init(|| CompactionOffsetLimit(limit));
     }
 
     /// Suspends time-based retention, compaction and producer expiry whenever `is_trusted` returns `false`. Only the first
@@ -97,7 +102,7 @@ impl ReplicaManager {
         if !self.trusts_clock() {
             return 0;
         }
-        self.cleaner.limit.get().map_or(Offset::MAX, |RemovalLimit(limit)| limit(partition))
+        self.cleaner.limit.get().map_or(Offset::MAX, |CompactionOffsetLimit(limit)| limit(partition))
     }
 
     /// Returns the number of logs that are skipped because they are damaged.
@@ -106,9 +111,9 @@ impl ReplicaManager {
     }
 
     /// Returns the due log with the largest dirty part, except those in `tried`.
-    fn dirtiest(&self, tried: &HashSet<(Uuid, i32)>) -> Option<(Arc<Partition>, Compaction)> {
+    fn dirtiest(&self, tried: &HashSet<(Uuid, i32)>) -> Option<(Arc<Partition>, CompactionJob)> {
         let now = self.clock.now();
-        let mut dirtiest: Option<(Arc<Partition>, Compaction)> = None;
+        let mut dirtiest: Option<(Arc<Partition>, CompactionJob)> = None;
         for partition in self.all_open() {
             let key = key_of(&partition);
             if tried.contains(&key) || self.cleaner.set_aside.lock().contains(&key) {
@@ -132,9 +137,9 @@ impl ReplicaManager {
     fn compact(
         &self,
         partition: &Partition,
-        mut compaction: Compaction,
+        mut compaction: CompactionJob,
         room: usize,
-        stop: ShouldStop<'_>,
+        stop: CleanerCancelCheck<'_>,
     ) -> Result<CompactionReport, StorageError> {
         let mut report = CompactionReport { bytes_before: 0, bytes_after: 0, cleaned_to: 0 };
         let stop = &|| stop() || partition.is_closed();

@@ -15,7 +15,7 @@ pub struct LeaderHint {
 
 /// Why an append failed.
 #[derive(Debug, thiserror::Error)]
-pub enum WriteError {
+pub enum PartitionAppendError {
     /// This broker is not the partition's leader.
     #[error("broker {} leads the partition in epoch {}, not this one", .0.leader_id, .0.leader_epoch)]
     NotLeader(LeaderHint),
@@ -58,19 +58,19 @@ pub enum WriteError {
     Log(#[from] AppendError),
 }
 
-impl WriteError {
+impl PartitionAppendError {
     /// Returns the error code that the response to a client contains.
     pub fn code(&self) -> ErrorCode {
         let error = match self {
-            WriteError::NotLeader(_) => return ErrorCode::NOT_LEADER_OR_FOLLOWER,
-            WriteError::NotEnoughReplicas { .. } => return ErrorCode::NOT_ENOUGH_REPLICAS,
-            WriteError::Mirror(_) => return ErrorCode::POLICY_VIOLATION,
-            WriteError::OtherEnd { .. } => return ErrorCode::OFFSET_OUT_OF_RANGE,
-            WriteError::Stopping { .. } => return ErrorCode::OFFSET_NOT_AVAILABLE,
-            WriteError::DiskFull(_) | WriteError::CacheFull | WriteError::StoreBehind => {
+            PartitionAppendError::NotLeader(_) => return ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            PartitionAppendError::NotEnoughReplicas { .. } => return ErrorCode::NOT_ENOUGH_REPLICAS,
+            PartitionAppendError::Mirror(_) => return ErrorCode::POLICY_VIOLATION,
+            PartitionAppendError::OtherEnd { .. } => return ErrorCode::OFFSET_OUT_OF_RANGE,
+            PartitionAppendError::Stopping { .. } => return ErrorCode::OFFSET_NOT_AVAILABLE,
+            PartitionAppendError::DiskFull(_) | PartitionAppendError::CacheFull | PartitionAppendError::StoreBehind => {
                 return ErrorCode::KAFKA_STORAGE_ERROR;
             }
-            WriteError::Log(error) => error,
+            PartitionAppendError::Log(error) => error,
         };
         match error {
             AppendError::CorruptMessage(_) => ErrorCode::CORRUPT_MESSAGE,
@@ -153,7 +153,7 @@ impl FetchError {
 
 /// Why a follower cannot use a leader's response.
 #[derive(Debug, thiserror::Error)]
-pub enum FollowError {
+pub enum FollowerAppendError {
     /// The response came too late: the partition is no longer followed, or from another epoch or offset.
     #[error("the partition changed its leader or offset during the fetch")]
     Overtaken,
@@ -165,11 +165,11 @@ pub enum FollowError {
     Storage(#[from] StorageError),
 }
 
-impl From<AppendError> for FollowError {
-    fn from(error: AppendError) -> FollowError {
+impl From<AppendError> for FollowerAppendError {
+    fn from(error: AppendError) -> FollowerAppendError {
         match error {
-            AppendError::Storage(error) => FollowError::Storage(error),
-            error => FollowError::Refused(error),
+            AppendError::Storage(error) => FollowerAppendError::Storage(error),
+            error => FollowerAppendError::Refused(error),
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Replica fetching: tasks for each leader that this broker follows.
 //!
 //! [`FetcherManager`] knows the leader of each followed partition, and notifies that leader's task of changes. A task sends a
-//! fetch request, waits for the response, applies it to each partition, and repeats. Its [`FetchPlan`] decides what to
+//! fetch request, waits for the response, applies it to each partition, and repeats. Its [`FollowerFetchPlan`] decides what to
 //! fetch. If a new partition is added while the leader waits for records, a second request is sent, and the leader
-//! answers the first one. To leave CPU time to other work, lagging partitions pause regularly (see [`CatchUpPacer`]) while the
+//! answers the first one. To leave CPU time to other work, lagging partitions pause regularly (see [`FollowerCatchUpThrottle`]) while the
 //! others are fetched, but only if they still catch up. If a leader is unreachable or returns an error, the partitions
 //! pause for up to `replica.fetch.backoff.ms`, because the next metadata image may name another leader.
 //!
@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
 use strandline_common::shutdown::Shutdown;
-use strandline_log::LogStart;
+use strandline_log::TieredLogStart;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, PartitionData};
 use strandline_protocol::messages::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
@@ -33,46 +33,46 @@ use tokio::sync::Notify;
 use self::in_flight::{InFlightFetch, MAX_IN_FLIGHT, next_response};
 use self::leader_offsets::{EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LeaderOffsetClient};
 use super::Partition;
-use super::error::FollowError;
-use super::following::{FetchPosition, LeaderData};
-use super::lost::LostLeaders;
-use super::pauses::CatchUpPacer;
-use super::session::{FetchLimits, FetchPlan, PartitionKey};
-use super::throttle::Throttles;
+use super::error::FollowerAppendError;
+use super::following::{FetchPosition, LeaderFetchData};
+use super::lost::UnreachableLeaders;
+use super::pauses::FollowerCatchUpThrottle;
+use super::session::{FetchLimits, FollowerFetchPlan, PartitionKey};
+use super::throttle::ReplicationThrottles;
 
 /// A pending response.
-pub type ResponseFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, LinkError>> + Send + 'a>>;
+pub type LeaderResponseFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, LeaderRequestError>> + Send + 'a>>;
 
 /// Why a request to a leader failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct LinkError(pub String);
+pub struct LeaderRequestError(pub String);
 
 /// The connection to one leader.
-pub trait LeaderLink: Send + Sync + fmt::Debug {
+pub trait LeaderClient: Send + Sync + fmt::Debug {
     /// Sends a fetch request.
-    fn fetch(&self, request: FetchRequest) -> ResponseFuture<'_, FetchResponse>;
+    fn fetch(&self, request: FetchRequest) -> LeaderResponseFuture<'_, FetchResponse>;
     /// Requests the start and end offsets of logs.
-    fn list_offsets(&self, request: ListOffsetsRequest) -> ResponseFuture<'_, ListOffsetsResponse>;
+    fn list_offsets(&self, request: ListOffsetsRequest) -> LeaderResponseFuture<'_, ListOffsetsResponse>;
 }
 
 /// Provides a connection to each leader.
 pub trait LeaderConnector: Send + Sync + fmt::Debug {
     /// Returns the link to `leader`. It may not be connected yet.
-    fn link(&self, leader: NodeId) -> Arc<dyn LeaderLink>;
+    fn link(&self, leader: NodeId) -> Arc<dyn LeaderClient>;
 }
 
 /// The pending start of a log.
-pub type LogStartFuture = Pin<Box<dyn Future<Output = Result<LogStart, String>> + Send>>;
+pub type RemoteLogStartFuture = Pin<Box<dyn Future<Output = Result<TieredLogStart, String>> + Send>>;
 
 /// Returns the start of a partition's log after an offset.
-pub type RemoteLogStart = Arc<dyn Fn(&Arc<Partition>, Offset) -> LogStartFuture + Send + Sync>;
+pub type RemoteLogStartLookup = Arc<dyn Fn(&Arc<Partition>, Offset) -> RemoteLogStartFuture + Send + Sync>;
 
 /// Determines where a follower restarts its log when the records it needs are in tiered storage.
 #[derive(Clone)]
 pub struct RemoteLogSource {
     /// Returns the start after the segment in the object store that has the record before an offset.
-    pub start_behind: RemoteLogStart,
+    pub start_behind: RemoteLogStartLookup,
     /// `follower.fetch.last.tiered.offset.enable`: only what is not in the object store is fetched from the leader.
     pub skips_tiered_records: bool,
 }
@@ -86,7 +86,7 @@ pub(super) struct FetcherConfig {
     pub(super) clock: SharedClock,
     pub(super) waits: SharedClock,
     /// Uses `clock` for throttling, like the leader side.
-    pub(super) throttles: Arc<Throttles>,
+    pub(super) throttles: Arc<ReplicationThrottles>,
     pub(super) shutdown: Shutdown,
     /// `num.replica.fetchers`
     pub(super) fetchers: i32,
@@ -96,7 +96,10 @@ pub(super) struct FetcherConfig {
 
 impl fmt::Debug for FetcherConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FetcherRules").field("local", &self.local).field("limits", &self.limits).finish_non_exhaustive()
+        f.debug_struct("FetcherConfig")
+            .field("local", &self.local)
+            .field("limits", &self.limits)
+            .finish_non_exhaustive()
     }
 }
 
@@ -105,7 +108,7 @@ impl fmt::Debug for FetcherConfig {
 pub(super) struct FetcherManager {
     state: Mutex<FetcherState>,
     /// The leaders that recently could not be reached.
-    pub(super) lost: Arc<LostLeaders>,
+    pub(super) lost: Arc<UnreachableLeaders>,
 }
 
 #[derive(Debug, Default)]
@@ -192,14 +195,14 @@ impl FetcherManager {
 }
 
 impl FetcherState {
-    fn unfollow(&mut self, id: &TopicPartition, lost: &Arc<LostLeaders>) {
+    fn unfollow(&mut self, id: &TopicPartition, lost: &Arc<UnreachableLeaders>) {
         if let Some((leader, _, partition)) = self.followed.remove(id) {
             self.send(leader, id, FetcherCommand::Unfollow((partition.topic_id(), id.partition)), lost);
         }
     }
 
     /// Sends a change to the task that fetches the partition from `leader`. Starts the task if there is none.
-    fn send(&mut self, leader: NodeId, id: &TopicPartition, change: FetcherCommand, lost: &Arc<LostLeaders>) {
+    fn send(&mut self, leader: NodeId, id: &TopicPartition, change: FetcherCommand, lost: &Arc<UnreachableLeaders>) {
         let Some(rules) = &self.rules else { return };
         let index = fetcher_index(id, rules.fetchers);
         let fetcher = self.tasks.entry((leader, index)).or_insert_with(|| {
@@ -210,9 +213,9 @@ impl FetcherState {
                 rules: rules.clone(),
                 fetcher: fetcher.clone(),
                 lost: lost.clone(),
-                plan: FetchPlan::new(rules.limits),
+                plan: FollowerFetchPlan::new(rules.limits),
                 partitions: HashMap::new(),
-                pauses: CatchUpPacer::default(),
+                pauses: FollowerCatchUpThrottle::default(),
                 restarting: HashSet::new(),
             };
             rules.shutdown.spawn(task.run());
@@ -235,13 +238,13 @@ fn fetcher_index(id: &TopicPartition, fetchers: i32) -> i32 {
 /// A task that fetches partitions from one leader.
 struct FetcherTask {
     leader: NodeId,
-    link: Arc<dyn LeaderLink>,
+    link: Arc<dyn LeaderClient>,
     rules: Arc<FetcherConfig>,
     fetcher: Arc<FetcherHandle>,
-    lost: Arc<LostLeaders>,
-    plan: FetchPlan,
+    lost: Arc<UnreachableLeaders>,
+    plan: FollowerFetchPlan,
     partitions: HashMap<PartitionKey, Arc<Partition>>,
-    pauses: CatchUpPacer,
+    pauses: FollowerCatchUpThrottle,
     /// The partitions whose start is being read from the object store.
     restarting: HashSet<PartitionKey>,
 }
@@ -379,13 +382,13 @@ impl FetcherTask {
                 self.partitions.insert(key, partition);
             }
             // This broker is the leader now, or is shutting down.
-            Some(Err(FollowError::Overtaken)) | None => {}
+            Some(Err(FollowerAppendError::Overtaken)) | None => {}
             Some(Err(error)) => self.mark_failed(key, &partition, &error),
         }
     }
 
     /// Stops fetching a partition after an error that a retry cannot fix.
-    fn mark_failed(&mut self, key: PartitionKey, partition: &Partition, error: &FollowError) {
+    fn mark_failed(&mut self, key: PartitionKey, partition: &Partition, error: &FollowerAppendError) {
         let id = partition.id();
         tracing::error!(partition = %id, %error, "stopped following a partition until its leader epoch changes");
         self.plan.leave(key);
@@ -393,7 +396,7 @@ impl FetcherTask {
     }
 
     /// Handles a response. Returns `false` if the remaining in-flight requests must be discarded.
-    async fn handle_response(&mut self, sequence: u64, result: Result<FetchResponse, LinkError>) -> bool {
+    async fn handle_response(&mut self, sequence: u64, result: Result<FetchResponse, LeaderRequestError>) -> bool {
         let now = self.rules.waits.monotonic();
         let response = match result {
             Ok(response) => {
@@ -478,8 +481,8 @@ impl FetcherTask {
             Ok(position) if out_of_range && position == requested => self.back_off(key),
             Ok(position) => self.plan.moved(key, position),
             // The change that made the response outdated is or will be in `changes`.
-            Err(FollowError::Overtaken) => self.back_off(key),
-            Err(error @ FollowError::Refused(_)) => {
+            Err(FollowerAppendError::Overtaken) => self.back_off(key),
+            Err(error @ FollowerAppendError::Refused(_)) => {
                 let id = partition.id();
                 let leader = self.leader;
                 let offset = requested.offset;
@@ -487,7 +490,7 @@ impl FetcherTask {
                 self.back_off(key);
             }
             // Some batches may have been appended, so the position is read from the log again.
-            Err(FollowError::Storage(error)) if error.is_out_of_space() => {
+            Err(FollowerAppendError::Storage(error)) if error.is_out_of_space() => {
                 self.follow(partition.clone()).await;
                 self.back_off(key);
             }
@@ -503,8 +506,8 @@ impl FetcherTask {
         requested: FetchPosition,
         data: PartitionData,
         now: Timestamp,
-    ) -> Result<FetchPosition, FollowError> {
-        let data = LeaderData {
+    ) -> Result<FetchPosition, FollowerAppendError> {
+        let data = LeaderFetchData {
             records: data.records.unwrap_or_default().0,
             high_watermark: data.high_watermark,
             log_start_offset: data.log_start_offset,
@@ -586,9 +589,9 @@ impl FetcherTask {
 
     async fn run_blocking(
         &self,
-        work: impl FnOnce() -> Result<FetchPosition, FollowError> + Send + 'static,
-    ) -> Result<FetchPosition, FollowError> {
-        self.rules.shutdown.blocking(work).await.unwrap_or(Err(FollowError::Overtaken))
+        work: impl FnOnce() -> Result<FetchPosition, FollowerAppendError> + Send + 'static,
+    ) -> Result<FetchPosition, FollowerAppendError> {
+        self.rules.shutdown.blocking(work).await.unwrap_or(Err(FollowerAppendError::Overtaken))
     }
 
     /// Returns the start and end offset of the leader's log.

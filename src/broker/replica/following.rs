@@ -12,11 +12,11 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use parking_lot::MutexGuard;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
-use strandline_log::{AppendError, Log, LogStart};
-use strandline_metrics::traffic::TrafficKind;
+use strandline_log::{AppendError, Log, TieredLogStart};
+use strandline_metrics::traffic::TopicCounterKind;
 use strandline_record::batches;
 
-use super::error::FollowError;
+use super::error::FollowerAppendError;
 use super::partition::{Partition, PartitionInner, ReplicaRole};
 
 /// A follower's fetch position.
@@ -36,7 +36,7 @@ pub struct FetchPosition {
 
 /// A leader's response for a partition.
 #[derive(Debug, Clone, Default)]
-pub struct LeaderData {
+pub struct LeaderFetchData {
     /// Batches. The last one may be incomplete.
     pub records: Bytes,
     /// The leader's high watermark.
@@ -49,12 +49,12 @@ impl Partition {
     /// Returns the position from which this follower fetches.
     ///
     /// # Errors
-    /// [`FollowError::Overtaken`] if this broker is not a follower; [`FollowError::Storage`] if its log cannot be
+    /// [`FollowerAppendError::Overtaken`] if this broker is not a follower; [`FollowerAppendError::Storage`] if its log cannot be
     /// written.
-    pub fn begin_following(&self, now: Timestamp) -> Result<FetchPosition, FollowError> {
+    pub fn begin_following(&self, now: Timestamp) -> Result<FetchPosition, FollowerAppendError> {
         let lock_if_following = || {
             let inner = self.inner.lock();
-            if matches!(inner.role, ReplicaRole::Following) { Ok(inner) } else { Err(FollowError::Overtaken) }
+            if matches!(inner.role, ReplicaRole::Following) { Ok(inner) } else { Err(FollowerAppendError::Overtaken) }
         };
 
         // Without epochs, the offset where this log diverges from the leader's cannot be found. So everything above the
@@ -76,13 +76,13 @@ impl Partition {
     /// Appends the leader's response to the fetch at `requested`, and applies its high watermark and log start offset.
     ///
     /// # Errors
-    /// [`FollowError`]. Batches that were appended before the failure stay.
+    /// [`FollowerAppendError`]. Batches that were appended before the failure stay.
     pub fn append_fetched(
         &self,
         requested: &FetchPosition,
-        data: LeaderData,
+        data: LeaderFetchData,
         now: Timestamp,
-    ) -> Result<FetchPosition, FollowError> {
+    ) -> Result<FetchPosition, FollowerAppendError> {
         let stalls = &self.shared_state.stalls;
         let (mut inner, lock_wait) = stalls.lock(&self.inner);
         self.check_fetch_position(&inner, requested)?;
@@ -102,7 +102,7 @@ impl Partition {
         }
 
         if let Some(traffic) = self.traffic() {
-            traffic.add(TrafficKind::ReplicationIn, data.records.len() as u64);
+            traffic.add(TopicCounterKind::ReplicationIn, data.records.len() as u64);
         }
 
         // DeleteRecords may set the log start offset inside a batch, which the leader sends as a whole.
@@ -146,13 +146,13 @@ impl Partition {
     /// Truncates the records that the leader lacks. The leader's log has `epoch` ending at `leader_end`.
     ///
     /// # Errors
-    /// [`FollowError`].
+    /// [`FollowerAppendError`].
     pub fn truncate_diverging(
         &self,
         requested: &FetchPosition,
         (epoch, leader_end): (LeaderEpoch, Offset),
         now: Timestamp,
-    ) -> Result<FetchPosition, FollowError> {
+    ) -> Result<FetchPosition, FollowerAppendError> {
         let inner = self.lock_as_follower(requested)?;
         let log_end = inner.log.log_end_offset();
         let (local_epoch, local_end) = inner.log.leader_epochs().end_offset_for(epoch, log_end);
@@ -171,13 +171,13 @@ impl Partition {
     /// Handles OFFSET_OUT_OF_RANGE by moving the log end offset into `leader_log`, the leader's offset range.
     ///
     /// # Errors
-    /// [`FollowError`].
+    /// [`FollowerAppendError`].
     pub fn handle_offset_out_of_range(
         &self,
         requested: &FetchPosition,
         leader_log: std::ops::Range<Offset>,
         now: Timestamp,
-    ) -> Result<FetchPosition, FollowError> {
+    ) -> Result<FetchPosition, FollowerAppendError> {
         let log_end = self.lock_as_follower(requested)?.log.log_end_offset();
         if leader_log.end < log_end {
             return self.truncate(requested, leader_log.end, now);
@@ -198,13 +198,13 @@ impl Partition {
     /// Removes all records, and restarts the log after those in the object store.
     ///
     /// # Errors
-    /// [`FollowError`].
+    /// [`FollowerAppendError`].
     pub fn restart_after_remote_log(
         &self,
         requested: &FetchPosition,
-        start: &LogStart,
+        start: &TieredLogStart,
         now: Timestamp,
-    ) -> Result<FetchPosition, FollowError> {
+    ) -> Result<FetchPosition, FollowerAppendError> {
         let mut inner = self.lock_as_follower(requested)?;
         let id = &self.id;
         let from = inner.log.log_end_offset();
@@ -216,7 +216,12 @@ impl Partition {
         Ok(self.position(&inner))
     }
 
-    fn truncate(&self, requested: &FetchPosition, to: Offset, now: Timestamp) -> Result<FetchPosition, FollowError> {
+    fn truncate(
+        &self,
+        requested: &FetchPosition,
+        to: Offset,
+        now: Timestamp,
+    ) -> Result<FetchPosition, FollowerAppendError> {
         self.shared_state.cut(&self.id, to, || {
             let mut inner = self.lock_as_follower(requested)?;
             self.truncate_locked(&mut inner, to, now)?;
@@ -224,7 +229,12 @@ impl Partition {
         })
     }
 
-    fn truncate_locked(&self, inner: &mut PartitionInner, to: Offset, now: Timestamp) -> Result<(), FollowError> {
+    fn truncate_locked(
+        &self,
+        inner: &mut PartitionInner,
+        to: Offset,
+        now: Timestamp,
+    ) -> Result<(), FollowerAppendError> {
         debug_assert!(matches!(inner.role, ReplicaRole::Following), "only a follower truncates its log");
 
         let id = &self.id;
@@ -251,18 +261,25 @@ impl Partition {
         Ok(())
     }
 
-    fn lock_as_follower(&self, requested: &FetchPosition) -> Result<MutexGuard<'_, PartitionInner>, FollowError> {
+    fn lock_as_follower(
+        &self,
+        requested: &FetchPosition,
+    ) -> Result<MutexGuard<'_, PartitionInner>, FollowerAppendError> {
         let inner = self.inner.lock();
         self.check_fetch_position(&inner, requested)?;
         Ok(inner)
     }
 
     /// Rejects a response if the role, leader epoch or log end offset changed while its request was in flight.
-    fn check_fetch_position(&self, inner: &PartitionInner, requested: &FetchPosition) -> Result<(), FollowError> {
+    fn check_fetch_position(
+        &self,
+        inner: &PartitionInner,
+        requested: &FetchPosition,
+    ) -> Result<(), FollowerAppendError> {
         let is_same_epoch =
             matches!(inner.role, ReplicaRole::Following) && self.leader_epoch() == requested.leader_epoch;
         let is_current = is_same_epoch && inner.log.log_end_offset() == requested.offset;
-        if is_current { Ok(()) } else { Err(FollowError::Overtaken) }
+        if is_current { Ok(()) } else { Err(FollowerAppendError::Overtaken) }
     }
 
     fn position(&self, inner: &PartitionInner) -> FetchPosition {

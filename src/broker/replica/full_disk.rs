@@ -2,7 +2,7 @@
 //!
 //! A leader refuses the records of producers before it writes them. Internal topics and transaction markers go on, and what
 //! is deleted frees its space without `file.delete.delay.ms`. The metadata decides who leads and who is in sync
-//! ([`FullReplicas`]).
+//! ([`DiskFullReplicas`]).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -11,24 +11,24 @@ use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
 use strandline_log::AppendOrigin;
 use strandline_log::disk_space::DiskSpace;
 use strandline_log::fs::RemoteFs;
-use strandline_metadata::plan::FullReplicas;
+use strandline_metadata::plan::DiskFullReplicas;
 use strandline_metadata::topic_name::is_internal;
 
-use super::{Partition, ReplicaManager, WriteError};
+use super::{Partition, PartitionAppendError, ReplicaManager};
 
 /// Returns the replicas of a partition that have no room, according to the metadata.
-pub(super) type FullReplicasLookup = Box<dyn Fn(&TopicPartition) -> Option<FullReplicas> + Send + Sync>;
+pub(super) type DiskFullReplicasLookup = Box<dyn Fn(&TopicPartition) -> Option<DiskFullReplicas> + Send + Sync>;
 
 /// What the partitions of a broker know about disks.
 #[derive(Default)]
 pub(super) struct DiskStatus {
-    known: OnceLock<(Arc<DiskSpace>, FullReplicasLookup)>,
+    known: OnceLock<(Arc<DiskSpace>, DiskFullReplicasLookup)>,
     /// Whether the metadata has any full broker. Otherwise an append need not read it.
     is_any_full: AtomicBool,
 }
 
 impl DiskStatus {
-    fn shortage(&self, id: &TopicPartition) -> Option<FullReplicas> {
+    fn shortage(&self, id: &TopicPartition) -> Option<DiskFullReplicas> {
         self.known.get().filter(|_| self.is_any_full.load(Ordering::Relaxed)).and_then(|(_, shortage)| shortage(id))
     }
 
@@ -40,24 +40,24 @@ impl DiskStatus {
 
 impl Partition {
     /// Checks that this disk has room for a producer's batch, and with `all` that enough in-sync replicas have.
-    pub(super) fn check_room(&self, origin: AppendOrigin, all: bool) -> Result<(), WriteError> {
+    pub(super) fn check_room(&self, origin: AppendOrigin, all: bool) -> Result<(), PartitionAppendError> {
         let disks = &self.shared_state.disks;
         if origin != AppendOrigin::Client {
             return Ok(());
         }
         if let Some(room) = disks.own_if_full().filter(|_| !is_internal(&self.id.topic)) {
             if self.is_in_bucket() {
-                return Err(WriteError::CacheFull);
+                return Err(PartitionAppendError::CacheFull);
             }
-            return Err(WriteError::DiskFull(format!("broker {} ({})", self.local, room.root().display())));
+            return Err(PartitionAppendError::DiskFull(format!("broker {} ({})", self.local, room.root().display())));
         }
         if self.is_in_bucket() && self.shared_state.remote().is_some_and(RemoteFs::is_behind) {
-            return Err(WriteError::StoreBehind);
+            return Err(PartitionAppendError::StoreBehind);
         }
         let shortage = disks.shortage(&self.id).filter(|shortage| all && !shortage.has_enough);
         // This broker knows its own disk better than the metadata does.
         match shortage.and_then(|shortage| shortage.full.into_iter().find(|id| *id != self.local)) {
-            Some(id) => Err(WriteError::DiskFull(format!("broker {id}, which has a replica,"))),
+            Some(id) => Err(PartitionAppendError::DiskFull(format!("broker {id}, which has a replica,"))),
             None => Ok(()),
         }
     }
@@ -71,7 +71,7 @@ impl Partition {
 
 impl ReplicaManager {
     /// Makes the partitions heed the room of this broker and of others. Only the first call counts.
-    pub fn heed_disks(&self, room: Arc<DiskSpace>, shortage: FullReplicasLookup) {
+    pub fn heed_disks(&self, room: Arc<DiskSpace>, shortage: DiskFullReplicasLookup) {
         self.shared_state.disks.known.get_or_init(|| (room, shortage));
     }
 

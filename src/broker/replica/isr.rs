@@ -114,7 +114,7 @@ impl FollowerState {
 
 /// An ISR request that was sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct SentProposal {
+struct InFlightIsrProposal {
     proposal: IsrProposal,
     /// The replica that would join; `None` if the request removes replicas.
     joining_replica: Option<NodeId>,
@@ -132,7 +132,7 @@ pub(super) struct LeaderState {
     epoch_start_offset: Offset,
     followers: Vec<FollowerState>,
     isr: Vec<NodeId>,
-    pending_proposal: Option<SentProposal>,
+    pending_proposal: Option<InFlightIsrProposal>,
     /// Whether a response is pending, even if a newer image has made the request obsolete.
     awaiting_response: bool,
     /// No request is sent before this time.
@@ -401,7 +401,8 @@ impl LeaderState {
             isr: isr.iter().map(|node| (*node, broker_epoch_of(node))).collect(),
         };
 
-        self.pending_proposal = Some(SentProposal { proposal: proposal.clone(), joining_replica, retry_at: None });
+        self.pending_proposal =
+            Some(InFlightIsrProposal { proposal: proposal.clone(), joining_replica, retry_at: None });
         self.awaiting_response = true;
         proposal
     }

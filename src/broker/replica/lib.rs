@@ -50,19 +50,20 @@ mod throttle;
 mod trash;
 mod waiters;
 
-pub use error::{FetchError, FollowError, LeaderHint, WriteError};
+pub use error::{FetchError, FollowerAppendError, LeaderHint, PartitionAppendError};
 pub use fetcher::{
-    LeaderConnector, LeaderLink, LinkError, LogStartFuture, RemoteLogSource, RemoteLogStart, ResponseFuture,
+    LeaderClient, LeaderConnector, LeaderRequestError, LeaderResponseFuture, RemoteLogSource, RemoteLogStartFuture,
+    RemoteLogStartLookup,
 };
-pub use following::{FetchPosition, LeaderData};
+pub use following::{FetchPosition, LeaderFetchData};
 pub use isr::IsrState;
-pub use link::AddressLookup;
+pub use link::BrokerAddressLookup;
 pub use manager::{PartitionSpec, ReplicaManager};
-pub use partition::{Partition, PendingAck};
-pub use reading::{FetchFrom, FetchResult, ReplicaFetch};
+pub use partition::{Partition, PendingProduceAck};
+pub use reading::{FetchResult, FetchingFollower, PartitionReadParams};
 pub use roles::FetcherOptions;
 pub use session::FetchLimits;
-pub use shared_state::{IsrEligibility, IsrRequest};
+pub use shared_state::{IsrChangeRequest, IsrEligibility};
 pub use snapshot::{PartitionSnapshot, ReplicaSnapshot};
-pub use throttle::{ThrottleRates, ThrottledRoles};
-pub use waiters::{ChangedPartitions, PartitionWatch, Waiter};
+pub use throttle::{ReplicationThrottleRates, ThrottledReplicaRoles};
+pub use waiters::{ChangedSessionPartitions, PartitionWaiter, PartitionWatch};

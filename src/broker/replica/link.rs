@@ -11,7 +11,7 @@ use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, ReplicaS
 use strandline_protocol::messages::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
 use strandline_protocol::{ApiKey, Request, Str};
 
-use super::fetcher::{LeaderConnector, LeaderLink, LinkError, ResponseFuture};
+use super::fetcher::{LeaderClient, LeaderConnector, LeaderRequestError, LeaderResponseFuture};
 
 /// The first version of Fetch that names topics by their ids, as a follower does.
 const BY_ID: i16 = 13;
@@ -21,25 +21,25 @@ const WITH_BROKER_EPOCH: i16 = 15;
 const CONNECT: Duration = Duration::from_secs(2);
 
 /// Returns the address of a broker.
-pub type AddressLookup = Arc<dyn Fn(NodeId) -> Option<(String, u16)> + Send + Sync>;
+pub type BrokerAddressLookup = Arc<dyn Fn(NodeId) -> Option<(String, u16)> + Send + Sync>;
 
 /// Connects to leaders by their addresses.
 pub(super) struct NetworkLeaderConnector {
     pub(super) local: NodeId,
     pub(super) connector: Connector,
-    pub(super) address_of: AddressLookup,
+    pub(super) address_of: BrokerAddressLookup,
     /// `replica.socket.timeout.ms`
     pub(super) timeout: Duration,
 }
 
 impl fmt::Debug for NetworkLeaderConnector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connected").field("local", &self.local).finish_non_exhaustive()
+        f.debug_struct("NetworkLeaderConnector").field("local", &self.local).finish_non_exhaustive()
     }
 }
 
 impl LeaderConnector for Arc<NetworkLeaderConnector> {
-    fn link(&self, leader: NodeId) -> Arc<dyn LeaderLink> {
+    fn link(&self, leader: NodeId) -> Arc<dyn LeaderClient> {
         Arc::new(LeaderConnection { all: self.clone(), leader, connection: tokio::sync::Mutex::default() })
     }
 }
@@ -53,12 +53,14 @@ struct LeaderConnection {
 }
 
 impl LeaderConnection {
-    async fn connection(&self) -> Result<Arc<Connection>, LinkError> {
+    async fn connection(&self) -> Result<Arc<Connection>, LeaderRequestError> {
         let mut known = self.connection.lock().await;
         let address = (self.all.address_of)(self.leader);
         let (host, port) = address.ok_or_else(|| {
             let leader = self.leader;
-            LinkError(format!("broker {leader} is not registered, or lacks this broker's inter.broker.listener.name"))
+            LeaderRequestError(format!(
+                "broker {leader} is not registered, or lacks this broker's inter.broker.listener.name"
+            ))
         })?;
         let address: Arc<str> = format!("{host}:{port}").into();
         // A restarted broker may have another address.
@@ -73,7 +75,7 @@ impl LeaderConnection {
             max_idle: None,
         };
         let opened = Connection::dial(&self.all.connector, &host, port, options).await;
-        let connection = opened.map_err(|error| LinkError(error.to_string()))?;
+        let connection = opened.map_err(|error| LeaderRequestError(error.to_string()))?;
         *known = Some(connection.clone());
         Ok(connection)
     }
@@ -83,21 +85,21 @@ impl LeaderConnection {
         connection: &Connection,
         request: &R,
         version: i16,
-    ) -> Result<R::Response, LinkError> {
+    ) -> Result<R::Response, LeaderRequestError> {
         let timeout = self.all.timeout;
-        connection.call_at(request, version, timeout).await.map_err(|error| LinkError(error.to_string()))
+        connection.call_at(request, version, timeout).await.map_err(|error| LeaderRequestError(error.to_string()))
     }
 
     /// Returns the connection, and the version of `api` to use on it.
-    async fn connection_for(&self, api: ApiKey) -> Result<(Arc<Connection>, i16), LinkError> {
+    async fn connection_for(&self, api: ApiKey) -> Result<(Arc<Connection>, i16), LeaderRequestError> {
         let connection = self.connection().await?;
-        let version = connection.version(api).map_err(|error| LinkError(error.to_string()))?;
+        let version = connection.version(api).map_err(|error| LeaderRequestError(error.to_string()))?;
         Ok((connection, version))
     }
 }
 
-impl LeaderLink for LeaderConnection {
-    fn fetch(&self, mut request: FetchRequest) -> ResponseFuture<'_, FetchResponse> {
+impl LeaderClient for LeaderConnection {
+    fn fetch(&self, mut request: FetchRequest) -> LeaderResponseFuture<'_, FetchResponse> {
         Box::pin(async move {
             let (connection, version) = self.connection_for(ApiKey::Fetch).await?;
             if version < BY_ID {
@@ -106,7 +108,7 @@ impl LeaderLink for LeaderConnection {
                                         {BY_ID}",
                     self.leader
                 );
-                return Err(LinkError(sentence));
+                return Err(LeaderRequestError(sentence));
             }
             if version < WITH_BROKER_EPOCH {
                 let state = std::mem::take(&mut request.replica_state);
@@ -117,7 +119,7 @@ impl LeaderLink for LeaderConnection {
         })
     }
 
-    fn list_offsets(&self, request: ListOffsetsRequest) -> ResponseFuture<'_, ListOffsetsResponse> {
+    fn list_offsets(&self, request: ListOffsetsRequest) -> LeaderResponseFuture<'_, ListOffsetsResponse> {
         Box::pin(async move {
             let (connection, version) = self.connection_for(ApiKey::ListOffsets).await?;
             self.call(&connection, &request, version).await

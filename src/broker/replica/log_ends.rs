@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use strandline_common::ids::TopicPartition;
 use strandline_log::checkpoint::CheckpointOffsets;
-use strandline_metadata::plan::{LeaderlessPartition, LogEnd};
+use strandline_metadata::plan::{LeaderlessPartition, ReportedReplicaLogEnd};
 
 use super::manager::ReplicaManager;
 
@@ -67,10 +67,19 @@ impl ReplicaManager {
     }
 
     /// Returns where the log of a partition without a leader ends. Does not open it.
-    pub fn log_end(&self, LeaderlessPartition { id, topic_id, leader_epoch, .. }: &LeaderlessPartition) -> LogEnd {
+    pub fn log_end(
+        &self,
+        LeaderlessPartition { id, topic_id, leader_epoch, .. }: &LeaderlessPartition,
+    ) -> ReportedReplicaLogEnd {
         let (topic_id, leader_epoch) = (*topic_id, *leader_epoch);
-        let empty =
-            LogEnd { topic_id, partition: id.partition, leader_epoch, last_epoch: -1, offset: 0, is_estimate: false };
+        let empty = ReportedReplicaLogEnd {
+            topic_id,
+            partition: id.partition,
+            leader_epoch,
+            last_epoch: -1,
+            offset: 0,
+            is_estimate: false,
+        };
         if !self.has(id) {
             return empty;
         }
@@ -81,9 +90,9 @@ impl ReplicaManager {
         {
             Some(partition) => {
                 let offset = partition.log_end_offset();
-                LogEnd { last_epoch: partition.epoch_of(offset - 1), offset, ..empty }
+                ReportedReplicaLogEnd { last_epoch: partition.epoch_of(offset - 1), offset, ..empty }
             }
-            None => LogEnd { offset: self.offsets(id).1, is_estimate: true, ..empty },
+            None => ReportedReplicaLogEnd { offset: self.offsets(id).1, is_estimate: true, ..empty },
         }
     }
 }

@@ -18,12 +18,12 @@ const LONG: Duration = Duration::from_secs(10);
 
 /// The leaders that are unreachable; see the module.
 #[derive(Debug, Default)]
-pub(super) struct LostLeaders {
+pub(super) struct UnreachableLeaders {
     /// The time of the loss and of the last attempt.
     lost: Mutex<HashMap<NodeId, (Duration, Duration)>>,
 }
 
-impl LostLeaders {
+impl UnreachableLeaders {
     /// Records that a leader could not be reached. Returns whether this is the first failure since its last response.
     pub(super) fn lost(&self, leader: NodeId, now: Duration) -> bool {
         let mut lost = self.lost.lock();
@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn a_lost_leader_is_forgotten_after_a_fixed_time() {
-        let (lost, start) = (LostLeaders::default(), Duration::from_secs(9));
+        let (lost, start) = (UnreachableLeaders::default(), Duration::from_secs(9));
         assert!(lost.lost(1, start) && !lost.lost(1, start));
         assert!(!lost.lost(1, start + MOMENT / 2));
         assert!(lost.is_lost(1, start + MOMENT / 2) && !lost.is_lost(2, start));

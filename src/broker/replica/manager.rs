@@ -26,11 +26,11 @@ use super::Partition;
 use super::cleaner::LogCleaner;
 use super::fetcher::FetcherManager;
 use super::log_ends;
-use super::opening::OpeningPartitions;
-use super::shared_state::{SharedState, TruncationHook};
+use super::opening::PartitionsBeingOpened;
+use super::shared_state::{SharedReplicaState, TruncationHook};
 use super::strays::set_aside;
-use super::throttle::ThrottledRoles;
-use super::trash::DeletionQueue;
+use super::throttle::ThrottledReplicaRoles;
+use super::trash::FileDeletionQueue;
 
 /// A partition's state in the metadata image, with everything that is needed to open its log.
 #[derive(Debug, Clone)]
@@ -56,7 +56,7 @@ pub struct PartitionSpec {
     /// `min.insync.replicas`.
     pub min_in_sync_replicas: i32,
     /// Whether `*.replication.throttled.replicas` contain this broker.
-    pub throttled: ThrottledRoles,
+    pub throttled: ThrottledReplicaRoles,
 }
 
 /// Up to this many logs are synced one by one at shutdown. More are synced at once, with everything else on their
@@ -69,14 +69,14 @@ pub struct ReplicaManager {
     pub(super) dir: Arc<LogDir>,
     pub(super) clock: SharedClock,
     pub(super) open: RwLock<HashMap<String, HashMap<i32, Arc<Partition>>>>,
-    pub(super) openings: OpeningPartitions,
+    pub(super) openings: PartitionsBeingOpened,
     /// The partitions that have a folder and are not open yet.
     pub(super) closed: Mutex<BTreeSet<TopicPartition>>,
     /// The checkpointed offsets of the partitions that are not open. Lock this before a partition, never after it.
-    pub(super) kept: Arc<Mutex<Checkpoints>>,
-    pub(super) trash: DeletionQueue,
+    pub(super) kept: Arc<Mutex<OffsetCheckpoints>>,
+    pub(super) trash: FileDeletionQueue,
     pub(super) cleaner: LogCleaner,
-    pub(super) shared_state: Arc<SharedState>,
+    pub(super) shared_state: Arc<SharedReplicaState>,
     pub(super) fetchers: FetcherManager,
     /// From the newest registration; -1 before the first one.
     broker_epoch: AtomicI64,
@@ -93,7 +93,7 @@ pub struct ReplicaManager {
 
 /// The offsets that a broker saves for each partition.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Checkpoints {
+pub(super) struct OffsetCheckpoints {
     recovery_points: CheckpointOffsets,
     log_starts: CheckpointOffsets,
     pub(super) high_watermarks: CheckpointOffsets,
@@ -101,7 +101,7 @@ pub(super) struct Checkpoints {
     pub(super) cleaned: CheckpointOffsets,
 }
 
-impl Checkpoints {
+impl OffsetCheckpoints {
     /// Returns all offsets with their file names.
     fn all(&mut self) -> [(&'static str, &mut CheckpointOffsets); 4] {
         [
@@ -140,7 +140,7 @@ impl ReplicaManager {
         }
         let fs = dir.handles().fs().clone();
         let read = |name| checkpoint::read(fs.as_ref(), dir.root(), name).unwrap_or_default();
-        let kept = Checkpoints {
+        let kept = OffsetCheckpoints {
             recovery_points: read(checkpoint::RECOVERY_POINT),
             log_starts: read(checkpoint::LOG_START),
             high_watermarks: read(checkpoint::HIGH_WATERMARK),
@@ -148,7 +148,7 @@ impl ReplicaManager {
         };
         let has_lost_logs = log_ends::are_logs_lost(&closed, &kept.high_watermarks, dir.was_clean());
         let (dir, kept) = (Arc::new(dir), Arc::new(Mutex::new(kept)));
-        let shared_state = SharedState::new(clock.clone(), socket_clock, metrics);
+        let shared_state = SharedReplicaState::new(clock.clone(), socket_clock, metrics);
         shared_state.set_cutting(lower_before_cutting(&dir, kept.clone()));
         if dir.is_remote() {
             shared_state.set_bucket(fs);
@@ -159,10 +159,10 @@ impl ReplicaManager {
             dir,
             clock,
             open: RwLock::default(),
-            openings: OpeningPartitions::default(),
+            openings: PartitionsBeingOpened::default(),
             closed: Mutex::new(closed),
             kept,
-            trash: DeletionQueue::default(),
+            trash: FileDeletionQueue::default(),
             cleaner: LogCleaner::default(),
             shared_state,
             fetchers: FetcherManager::default(),
@@ -481,7 +481,7 @@ impl ReplicaManager {
 
 /// Lowers the saved recovery point of a log before the log is truncated, and prevents others from raising it until the
 /// truncation is done.
-fn lower_before_cutting(dir: &Arc<LogDir>, kept: Arc<Mutex<Checkpoints>>) -> TruncationHook {
+fn lower_before_cutting(dir: &Arc<LogDir>, kept: Arc<Mutex<OffsetCheckpoints>>) -> TruncationHook {
     // A reader that still uses a partition must not keep the log dir of a stopped broker locked.
     let dir = Arc::downgrade(dir);
     Box::new(move |id, to, cut| {
@@ -512,7 +512,7 @@ fn put_or_remove(offsets: &mut CheckpointOffsets, id: &TopicPartition, offset: O
 mod tests {
     use strandline_common::clock::ManualClock;
     use strandline_log::FileCache;
-    use strandline_log::fs::memory::{Fault, MemoryFs};
+    use strandline_log::fs::memory::{MemoryFs, MemoryFsFault};
     use strandline_record::{BatchBuilder, BatchOptions};
 
     use super::*;
@@ -534,7 +534,7 @@ mod tests {
             isr: vec![1],
             config: LogConfig::default(),
             min_in_sync_replicas: 1,
-            throttled: ThrottledRoles::default(),
+            throttled: ThrottledReplicaRoles::default(),
         }
     }
 
@@ -554,7 +554,7 @@ mod tests {
         manager.checkpoint().unwrap();
         // Its folder is renamed, and everything after that fails.
         let (at, kind) = (fs.operations() + 1, std::io::ErrorKind::StorageFull);
-        fs.fail_at(Some(Fault { at, kind, stays: true, written: 0 }));
+        fs.fail_at(Some(MemoryFsFault { at, kind, stays: true, written: 0 }));
         assert!(manager.remove(vec![spec()]).is_err());
         fs.fail_at(None);
         assert!(!manager.has(&spec().id) && written().contains_key(&spec().id));

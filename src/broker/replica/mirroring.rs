@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_config::mirror::read_only;
-use strandline_log::{AppendInfo, AppendOptions, AppendOrigin, Log, LogStart};
-use strandline_metrics::traffic::TrafficKind;
+use strandline_log::{AppendInfo, AppendOptions, AppendOrigin, Log, TieredLogStart};
+use strandline_metrics::traffic::TopicCounterKind;
 use strandline_record::batches;
 
-use super::error::WriteError;
-use super::partition::{Partition, PendingAck, ReplicaRole};
+use super::error::PartitionAppendError;
+use super::partition::{Partition, PendingProduceAck, ReplicaRole};
 
 impl Partition {
     /// Returns why this partition refuses producers, if it belongs to a mirror topic.
@@ -18,9 +18,13 @@ impl Partition {
 
     /// Refuses an ordinary append. The marker of a transaction is acknowledged and not written, so that the transaction of a
     /// producer that was refused can end.
-    pub(super) fn refuse_as_mirror(&self, log: &Log, admission: AppendOptions) -> Result<AppendInfo, WriteError> {
+    pub(super) fn refuse_as_mirror(
+        &self,
+        log: &Log,
+        admission: AppendOptions,
+    ) -> Result<AppendInfo, PartitionAppendError> {
         if admission.origin == AppendOrigin::Client {
-            return Err(WriteError::Mirror(read_only(
+            return Err(PartitionAppendError::Mirror(read_only(
                 &self.id.topic,
                 log.config().mirror_of.as_deref().unwrap_or_default(),
             )));
@@ -41,47 +45,47 @@ impl Partition {
     /// replicas have it.
     ///
     /// # Errors
-    /// [`WriteError::OtherEnd`], [`WriteError::Stopping`], [`WriteError::Mirror`] for an ordinary topic, and the errors of any
+    /// [`PartitionAppendError::OtherEnd`], [`PartitionAppendError::Stopping`], [`PartitionAppendError::Mirror`] for an ordinary topic, and the errors of any
     /// append with `acks=all`.
     pub fn append_mirrored(
         &self,
         records: &Bytes,
         (expected_end, log_start): (Offset, Offset),
         now: Timestamp,
-    ) -> Result<(Offset, PendingAck), WriteError> {
+    ) -> Result<(Offset, PendingProduceAck), PartitionAppendError> {
         let stalls = &self.shared_state.stalls;
         let (mut guard, for_lock) = stalls.lock(&self.inner);
         let inner = &mut *guard;
         let ReplicaRole::Leading(leadership) = &mut inner.role else {
-            return Err(WriteError::NotLeader(self.leader_hint()));
+            return Err(PartitionAppendError::NotLeader(self.leader_hint()));
         };
         let (log, epoch) = (&mut inner.log, self.leader_epoch());
         if log.config().mirror_of.is_none() {
-            return Err(WriteError::Mirror(format!("topic {:?} is not mirroring", self.id.topic)));
+            return Err(PartitionAppendError::Mirror(format!("topic {:?} is not mirroring", self.id.topic)));
         }
         let (start, end) = (log.log_start_offset(), log.log_end_offset());
         if log.config().is_mirror_stopping {
             // Another leader may lack the records after the high watermark.
             let is_final = leadership.high_watermark() >= end;
-            return Err(WriteError::Stopping { end: if is_final { end } else { -1 } });
+            return Err(PartitionAppendError::Stopping { end: if is_final { end } else { -1 } });
         }
         if end != expected_end {
             let last = self.reader.read(end - 1, 1, end, true).map(|read| read.records).unwrap_or_default();
             let source_epoch = batches(&last).flatten().next().map_or(-1, |batch| batch.base_sequence());
-            return Err(WriteError::OtherEnd { end, source_epoch });
+            return Err(PartitionAppendError::OtherEnd { end, source_epoch });
         }
         if !records.is_empty() {
             self.check_room(AppendOrigin::Client, true)?;
         }
         if leadership.isr_size() < leadership.effective_min_isr() {
-            return Err(WriteError::NotEnoughReplicas {
+            return Err(PartitionAppendError::NotEnoughReplicas {
                 in_sync: leadership.isr_size(),
                 needed: leadership.effective_min_isr(),
             });
         }
         log.replicated(leadership.high_watermark());
         if (end + 1..Offset::MAX / 2).contains(&log_start) {
-            log.begin_behind(&LogStart::empty(log_start), now).map_err(strandline_log::AppendError::from)?;
+            log.begin_behind(&TieredLogStart::empty(log_start), now).map_err(strandline_log::AppendError::from)?;
             log.assign_leader_epoch(epoch);
         }
         log.delete_records(log_start.min(leadership.high_watermark()));
@@ -90,7 +94,8 @@ impl Partition {
         if log.log_start_offset() != start {
             self.shared_state.note_log_start();
         }
-        let replication = PendingAck { offset: log.log_end_offset(), leadership_period: inner.leadership_period };
+        let replication =
+            PendingProduceAck { offset: log.log_end_offset(), leadership_period: inner.leadership_period };
         let effects = leadership.handle_append(
             self.committable(replication.offset),
             self.shared_state.now(),
@@ -102,8 +107,8 @@ impl Partition {
         self.wake_followers();
         let count = appended?;
         if let Some(traffic) = self.traffic() {
-            traffic.add(TrafficKind::RecordsIn, count);
-            traffic.add(TrafficKind::BytesIn, records.len() as u64);
+            traffic.add(TopicCounterKind::RecordsIn, count);
+            traffic.add(TopicCounterKind::BytesIn, records.len() as u64);
         }
         Ok((replication.offset, replication))
     }

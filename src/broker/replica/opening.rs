@@ -11,34 +11,34 @@ use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
 use strandline_common::ids::TopicPartition;
-use strandline_log::{Log, LogDir, LogStart, StorageError};
+use strandline_log::{Log, LogDir, StorageError, TieredLogStart};
 
 use super::strays::{MissingTopicIdPolicy, adopt, set_aside};
 use super::{Partition, PartitionSpec, ReplicaManager};
 
 /// The partitions that are being opened.
 #[derive(Debug, Default)]
-pub(super) struct OpeningPartitions {
+pub(super) struct PartitionsBeingOpened {
     begun: Mutex<BTreeSet<TopicPartition>>,
     pub(super) ended: Condvar,
 }
 
 /// The right to open or remove a partition, which one thread has at a time.
-pub(super) struct OpenPermit<'a> {
-    openings: &'a OpeningPartitions,
+pub(super) struct PartitionOpenPermit<'a> {
+    openings: &'a PartitionsBeingOpened,
     id: &'a TopicPartition,
 }
 
-impl OpeningPartitions {
-    pub(super) fn claim<'a>(&'a self, id: &'a TopicPartition) -> OpenPermit<'a> {
+impl PartitionsBeingOpened {
+    pub(super) fn claim<'a>(&'a self, id: &'a TopicPartition) -> PartitionOpenPermit<'a> {
         let mut begun = self.begun.lock();
         self.ended.wait_while(&mut begun, |begun| begun.contains(id));
         begun.insert(id.clone());
-        OpenPermit { openings: self, id }
+        PartitionOpenPermit { openings: self, id }
     }
 }
 
-impl Drop for OpenPermit<'_> {
+impl Drop for PartitionOpenPermit<'_> {
     fn drop(&mut self) {
         self.openings.begun.lock().remove(self.id);
         self.openings.ended.notify_all();
@@ -69,7 +69,7 @@ impl ReplicaManager {
         &self,
         id: &TopicPartition,
         current: impl FnOnce() -> Option<PartitionSpec>,
-        start: Option<&LogStart>,
+        start: Option<&TieredLogStart>,
     ) -> Option<Result<Arc<Partition>, StorageError>> {
         let _claim = self.openings.claim(id);
         let spec = current().filter(|spec| spec.replicas.contains(&spec.local))?;
@@ -89,7 +89,7 @@ impl ReplicaManager {
     pub(super) fn open_claimed(
         &self,
         spec: &PartitionSpec,
-        start: Option<&LogStart>,
+        start: Option<&TieredLogStart>,
     ) -> Result<Arc<Partition>, StorageError> {
         let id = &spec.id;
         if let Some(partition) = self.get(&id.topic, id.partition) {
@@ -108,7 +108,7 @@ impl ReplicaManager {
         Ok(partition)
     }
 
-    fn open_log(&self, spec: &PartitionSpec, start: Option<&LogStart>) -> Result<Log, StorageError> {
+    fn open_log(&self, spec: &PartitionSpec, start: Option<&TieredLogStart>) -> Result<Log, StorageError> {
         let now = self.clock.now();
         let mut is_new = !self.closed.lock().contains(&spec.id);
         let topic_id = if is_new { Some(spec.topic_id) } else { self.dir.topic_id(&spec.id)? };

@@ -21,25 +21,25 @@ use std::time::Duration;
 
 use strandline_common::blocking::DiskMutex;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, ProducerId, Timestamp, TopicPartition, Uuid};
-use strandline_log::producer_state::ProducerEntry;
+use strandline_log::producer_state::ProducerStateEntry;
 use strandline_log::{
-    AppendOptions, AppendOrigin, Log, LogConfig, LogReader, LogStart, ReadError, StorageError, TimestampOffset,
-    VerificationGuard,
+    AppendOptions, AppendOrigin, Log, LogConfig, LogReader, ReadError, StorageError, TieredLogStart,
+    TimestampAndOffset, TxnVerificationGuard,
 };
-use strandline_metrics::traffic::TopicTraffic;
+use strandline_metrics::traffic::TopicTrafficCounters;
 use strandline_protocol::ErrorCode;
 
 use super::PartitionSpec;
 use super::error::LeaderHint;
 use super::isr::{IsrEffects, IsrProposal, IsrState, LeaderAndIsr, LeaderState};
 use super::remote_dir::ON_DISK;
-use super::shared_state::{IsrRequest, SharedState};
-use super::throttle::ThrottledRoles;
-use super::waiters::{PartitionWatches, Waiter, Waiters};
+use super::shared_state::{IsrChangeRequest, SharedReplicaState};
+use super::throttle::ThrottledReplicaRoles;
+use super::waiters::{PartitionWaiter, PartitionWaiters, PartitionWatches};
 
 /// The append options for non-transactional producers.
 pub(super) const NON_TRANSACTIONAL: AppendOptions =
-    AppendOptions { origin: AppendOrigin::Client, guard: VerificationGuard::Open, transaction_version: 0 };
+    AppendOptions { origin: AppendOrigin::Client, guard: TxnVerificationGuard::Open, transaction_version: 0 };
 
 /// This broker's role for a partition.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ pub(super) enum ReplicaRole {
 
 /// What an append with acks=all waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PendingAck {
+pub struct PendingProduceAck {
     /// The high watermark at which all in-sync replicas have the append.
     pub(super) offset: Offset,
     /// The period in which this broker was the leader. Between two periods, the log may have been truncated.
@@ -92,13 +92,13 @@ pub struct Partition {
     throttled_as_leader: AtomicBool,
     throttled_as_follower: AtomicBool,
     /// The requests that wait for the log to grow, and the fetch sessions that watch it.
-    pub(super) append_waiters: Waiters,
+    pub(super) append_waiters: PartitionWaiters,
     pub(super) watches: PartitionWatches,
     /// The requests that wait for the high watermark.
-    pub(super) commit_waiters: Waiters,
-    pub(super) shared_state: Arc<SharedState>,
+    pub(super) commit_waiters: PartitionWaiters,
+    pub(super) shared_state: Arc<SharedReplicaState>,
     /// The counters of the partition's topic, if the broker has metrics.
-    traffic: Option<Arc<TopicTraffic>>,
+    traffic: Option<Arc<TopicTrafficCounters>>,
 }
 
 impl Partition {
@@ -107,7 +107,7 @@ impl Partition {
         spec: &PartitionSpec,
         log: Log,
         high_watermark: Offset,
-        shared_state: Arc<SharedState>,
+        shared_state: Arc<SharedReplicaState>,
         now: Duration,
     ) -> Partition {
         // Recovery or retention may have shortened the log since the checkpoint.
@@ -135,9 +135,9 @@ impl Partition {
             min_in_sync_replicas: AtomicI32::new(spec.min_in_sync_replicas),
             throttled_as_leader: AtomicBool::new(false),
             throttled_as_follower: AtomicBool::new(false),
-            append_waiters: Waiters::default(),
+            append_waiters: PartitionWaiters::default(),
             watches: PartitionWatches::default(),
-            commit_waiters: Waiters::default(),
+            commit_waiters: PartitionWaiters::default(),
             traffic: shared_state.metrics.counters().map(|counters| counters.topics.of(&spec.id.topic)),
             shared_state,
         };
@@ -251,7 +251,7 @@ impl Partition {
         if let Some(IsrProposal { leader_epoch, partition_epoch, isr }) = effects.proposal {
             let id = self.id.clone();
             let topic_id = self.topic_id;
-            self.shared_state.request_isr(IsrRequest { id, topic_id, leader_epoch, partition_epoch, isr });
+            self.shared_state.request_isr(IsrChangeRequest { id, topic_id, leader_epoch, partition_epoch, isr });
         }
     }
 
@@ -305,7 +305,7 @@ impl Partition {
     }
 
     /// Returns the counters of the partition's topic; `None` if the broker has no metrics.
-    pub fn traffic(&self) -> Option<&Arc<TopicTraffic>> {
+    pub fn traffic(&self) -> Option<&Arc<TopicTrafficCounters>> {
         self.traffic.as_ref()
     }
 
@@ -373,7 +373,7 @@ impl Partition {
     ///
     /// # Errors
     /// The log cannot be written.
-    pub fn resume_after_remote_log(&self, start: &LogStart, now: Timestamp) -> Result<(), StorageError> {
+    pub fn resume_after_remote_log(&self, start: &TieredLogStart, now: Timestamp) -> Result<(), StorageError> {
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
         let ReplicaRole::Leading(leadership) = &mut inner.role else { return Ok(()) };
@@ -451,12 +451,12 @@ impl Partition {
     }
 
     /// Returns the first record at or after `timestamp`.
-    pub fn offset_for_timestamp(&self, timestamp: Timestamp) -> Result<Option<TimestampOffset>, ReadError> {
+    pub fn offset_for_timestamp(&self, timestamp: Timestamp) -> Result<Option<TimestampAndOffset>, ReadError> {
         self.reader.offset_for_timestamp(timestamp)
     }
 
     /// Returns the record with the largest timestamp.
-    pub fn offset_of_max_timestamp(&self) -> Result<Option<TimestampOffset>, ReadError> {
+    pub fn offset_of_max_timestamp(&self) -> Result<Option<TimestampAndOffset>, ReadError> {
         self.reader.max_timestamp_offset()
     }
 
@@ -505,35 +505,37 @@ impl Partition {
     }
 
     /// Registers `waiter` to be woken when the low watermark or the leader may have changed.
-    pub fn wait_for_low_watermark(&self, waiter: &Arc<Waiter>) {
+    pub fn wait_for_low_watermark(&self, waiter: &Arc<PartitionWaiter>) {
         self.commit_waiters.add(waiter, Offset::MAX);
     }
 
     /// Returns the state of the known producers.
-    pub fn producers(&self) -> Vec<(ProducerId, ProducerEntry)> {
+    pub fn producers(&self) -> Vec<(ProducerId, ProducerStateEntry)> {
         let inner = self.inner.lock();
         inner.log.producers().describe().into_iter().map(|(id, entry)| (id, entry.clone())).collect()
     }
 
     /// Applies a new configuration. Returns whether the partition is or was throttled.
-    pub fn reconfigure(&self, config: LogConfig, min_in_sync_replicas: i32, throttled: ThrottledRoles) -> bool {
+    pub fn reconfigure(&self, config: LogConfig, min_in_sync_replicas: i32, throttled: ThrottledReplicaRoles) -> bool {
         self.min_in_sync_replicas.store(min_in_sync_replicas, Ordering::Relaxed);
         self.with_log(|log| log.set_config(config));
         self.with_leadership(|leadership| {
             leadership.set_min_in_sync_replicas(min_in_sync_replicas, &self.isr_eligibility())
         });
 
-        let previous =
-            ThrottledRoles { as_leader: self.is_throttled_as_leader(), as_follower: self.is_throttled_as_follower() };
+        let previous = ThrottledReplicaRoles {
+            as_leader: self.is_throttled_as_leader(),
+            as_follower: self.is_throttled_as_follower(),
+        };
         self.set_throttled(throttled);
         if previous.as_leader {
             // The throttle may have been lifted or its rate raised, so delayed fetches must check again.
             self.wake_followers();
         }
-        [previous, throttled].iter().any(|throttled| *throttled != ThrottledRoles::default())
+        [previous, throttled].iter().any(|throttled| *throttled != ThrottledReplicaRoles::default())
     }
 
-    fn set_throttled(&self, throttled: ThrottledRoles) {
+    fn set_throttled(&self, throttled: ThrottledReplicaRoles) {
         self.throttled_as_leader.store(throttled.as_leader, Ordering::Relaxed);
         self.throttled_as_follower.store(throttled.as_follower, Ordering::Relaxed);
     }

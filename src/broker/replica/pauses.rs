@@ -18,12 +18,12 @@ const EACH: Duration = Duration::from_micros(20);
 
 /// The state of one task.
 #[derive(Debug, Default)]
-pub(super) struct CatchUpPacer {
+pub(super) struct FollowerCatchUpThrottle {
     /// How long the task has worked on lagging partitions since the last pause.
     worked: Duration,
 }
 
-impl CatchUpPacer {
+impl FollowerCatchUpThrottle {
     /// Adds time that was spent on a lagging partition.
     pub(super) fn worked(&mut self, took: Duration) {
         self.worked += took;
@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn lagging_partitions_pause_as_long_as_they_were_processed() {
-        let mut pauses = CatchUpPacer::default();
+        let mut pauses = FollowerCatchUpThrottle::default();
         pauses.worked(MS);
         // Too short for a timer, but added to the next pause.
         assert_eq!(pauses.due(1), None);
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn more_lag_means_longer_work_between_pauses() {
-        let mut pauses = CatchUpPacer::default();
+        let mut pauses = FollowerCatchUpThrottle::default();
         pauses.worked(19 * MS);
         assert_eq!(pauses.due(1_000), None);
         pauses.worked(MS);

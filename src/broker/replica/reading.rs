@@ -16,11 +16,11 @@ use strandline_log::{AbortedTxn, Log, ReadError};
 use super::error::FetchError;
 use super::isr::FollowerFetch;
 use super::partition::{Partition, ReplicaRole};
-use super::waiters::{PartitionWatch, Waiter};
+use super::waiters::{PartitionWaiter, PartitionWatch};
 
 /// The parameters of a fetch for one partition.
 #[derive(Debug, Clone, Copy)]
-pub struct FetchFrom {
+pub struct PartitionReadParams {
     /// The next offset that the client needs.
     pub offset: Offset,
     /// The client's current leader epoch, -1 if it sent none.
@@ -37,7 +37,7 @@ pub struct FetchFrom {
 
 /// The follower that fetches.
 #[derive(Debug, Clone, Copy)]
-pub struct ReplicaFetch {
+pub struct FetchingFollower {
     /// Its broker id.
     pub node: NodeId,
     /// The broker epoch of its registration, -1 if it sent none.
@@ -75,7 +75,7 @@ impl Partition {
     ///
     /// # Errors
     /// [`FetchError`].
-    pub fn fetch(&self, from: FetchFrom) -> Result<FetchResult, FetchError> {
+    pub fn fetch(&self, from: PartitionReadParams) -> Result<FetchResult, FetchError> {
         self.check_leader_epoch(from.current_leader_epoch)?;
         self.check_leader()?;
         self.fetch_here(from)
@@ -85,12 +85,12 @@ impl Partition {
     ///
     /// # Errors
     /// [`FetchError`].
-    pub fn fetch_nearby(&self, from: FetchFrom) -> Result<FetchResult, FetchError> {
+    pub fn fetch_nearby(&self, from: PartitionReadParams) -> Result<FetchResult, FetchError> {
         self.check_leader_epoch(from.current_leader_epoch)?;
         self.fetch_here(from)
     }
 
-    fn fetch_here(&self, from: FetchFrom) -> Result<FetchResult, FetchError> {
+    fn fetch_here(&self, from: PartitionReadParams) -> Result<FetchResult, FetchError> {
         if self.has_moved_on(&from)
             && let Some(end) = self.diverging_epoch(&self.inner.lock().log, &from)?
         {
@@ -110,8 +110,8 @@ impl Partition {
     /// [`FetchError`]. In this case no progress is recorded.
     pub fn fetch_as_replica(
         &self,
-        replica: ReplicaFetch,
-        from: FetchFrom,
+        replica: FetchingFollower,
+        from: PartitionReadParams,
         now: Duration,
     ) -> Result<FetchResult, FetchError> {
         self.check_leader_epoch(from.current_leader_epoch)?;
@@ -155,7 +155,7 @@ impl Partition {
     ///
     /// # Errors
     /// [`FetchError`].
-    pub fn fetch_again_as_replica(&self, node: NodeId, from: FetchFrom) -> Result<FetchResult, FetchError> {
+    pub fn fetch_again_as_replica(&self, node: NodeId, from: PartitionReadParams) -> Result<FetchResult, FetchError> {
         self.check_leader_epoch(from.current_leader_epoch)?;
         self.check_leader()?;
         if self.has_moved_on(&from)
@@ -200,12 +200,12 @@ impl Partition {
     }
 
     /// Registers `waiter` to be woken when the high watermark rises.
-    pub fn wait_with(&self, waiter: &Arc<Waiter>) {
+    pub fn wait_with(&self, waiter: &Arc<PartitionWaiter>) {
         self.commit_waiters.add(waiter, self.high_watermark() + 1);
     }
 
     /// Registers `waiter` to be woken when there is something new for a follower.
-    pub fn wait_as_replica(&self, waiter: &Arc<Waiter>) {
+    pub fn wait_as_replica(&self, waiter: &Arc<PartitionWaiter>) {
         self.append_waiters.add(waiter, 0);
     }
 
@@ -235,12 +235,16 @@ impl Partition {
 
     /// Returns whether the client's last record has another epoch than the current one. A client with a record of the
     /// current epoch cannot have diverged.
-    fn has_moved_on(&self, from: &FetchFrom) -> bool {
+    fn has_moved_on(&self, from: &PartitionReadParams) -> bool {
         from.last_fetched_epoch >= 0 && from.last_fetched_epoch != self.leader_epoch()
     }
 
     /// Returns the end of the epoch of the client's last record, if the client has records beyond it.
-    fn diverging_epoch(&self, log: &Log, from: &FetchFrom) -> Result<Option<(LeaderEpoch, Offset)>, FetchError> {
+    fn diverging_epoch(
+        &self,
+        log: &Log,
+        from: &PartitionReadParams,
+    ) -> Result<Option<(LeaderEpoch, Offset)>, FetchError> {
         let (log_start_offset, log_end_offset) = (log.log_start_offset(), log.log_end_offset());
         let (epoch, end) = log.leader_epochs().end_offset_for(from.last_fetched_epoch, log_end_offset);
         if epoch < 0 || end < 0 {
@@ -267,7 +271,7 @@ impl Partition {
         }
     }
 
-    fn read(&self, from: FetchFrom, upper: Offset) -> Result<FetchResult, FetchError> {
+    fn read(&self, from: PartitionReadParams, upper: Offset) -> Result<FetchResult, FetchError> {
         let nothing = self.nothing();
         let read = self.reader.read(from.offset, from.max_bytes, upper, from.min_one)?;
         let aborted = match from.read_committed {

@@ -14,10 +14,10 @@ use strandline_protocol::ErrorCode;
 use tokio::sync::mpsc;
 
 use super::fetcher::{FetcherConfig, RemoteLogSource};
-use super::link::{AddressLookup, NetworkLeaderConnector};
+use super::link::{BrokerAddressLookup, NetworkLeaderConnector};
 use super::session::FetchLimits;
-use super::shared_state::{IsrEligibility, IsrRequest};
-use super::throttle::ThrottleRates;
+use super::shared_state::{IsrChangeRequest, IsrEligibility};
+use super::throttle::ReplicationThrottleRates;
 use super::{IsrState, PartitionSpec, ReplicaManager};
 
 /// The options for following.
@@ -30,7 +30,7 @@ pub struct FetcherOptions {
     /// How to connect to leaders. Its clock is used for waiting.
     pub connector: Connector,
     /// Returns the address of a broker.
-    pub address_of: AddressLookup,
+    pub address_of: BrokerAddressLookup,
     /// Stops all fetching.
     pub shutdown: Shutdown,
     /// `num.replica.fetchers`
@@ -115,7 +115,7 @@ impl ReplicaManager {
     }
 
     /// Sets the limits of throttled replication (`*.replication.throttled.rate`).
-    pub fn set_throttle_rates(&self, rates: ThrottleRates) {
+    pub fn set_throttle_rates(&self, rates: ReplicationThrottleRates) {
         self.shared_state.throttles.set_rates(rates);
     }
 
@@ -131,7 +131,7 @@ impl ReplicaManager {
 
     /// Returns the ISR requests of the leaders on this broker. Each must be answered with
     /// [`ReplicaManager::isr_answered`], once and in order. Returns `None` if it was already called.
-    pub fn isr_requests(&self) -> Option<mpsc::UnboundedReceiver<IsrRequest>> {
+    pub fn isr_requests(&self) -> Option<mpsc::UnboundedReceiver<IsrChangeRequest>> {
         self.shared_state.take_isr_requests()
     }
 

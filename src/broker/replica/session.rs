@@ -1,10 +1,10 @@
 //! The fetch requests of a follower to one leader: a state machine without I/O, and the client side of a fetch session
 //! (KIP-227).
 //!
-//! A [`FetchPlan`] has the partitions that are fetched from one leader, with their positions. [`FetchPlan::request`]
+//! A [`FollowerFetchPlan`] has the partitions that are fetched from one leader, with their positions. [`FollowerFetchPlan::request`]
 //! returns the next request. Without a session, it contains all partitions that are ready. With a session, it contains
 //! only those that have changed since the leader got their position, and those to remove from the session.
-//! [`FetchPlan::answered`] handles the session in a response, and [`FetchPlan::requested_position`] returns the position that a
+//! [`FollowerFetchPlan::answered`] handles the session in a response, and [`FollowerFetchPlan::requested_position`] returns the position that a
 //! partition's data belongs to.
 //!
 //! A request can be sent before the previous one is answered, so that a new partition does not wait while the leader
@@ -13,10 +13,10 @@
 //!
 //! A partition whose fetch failed pauses, and is removed from the session during that time. A partition whose log
 //! failed is not fetched until it is followed again. While the follower's quota is exceeded, a throttled partition is
-//! held back and removed from the session too ([`FetchPlan::hold_back`]), unless it had reached the high watermark with
+//! held back and removed from the session too ([`FollowerFetchPlan::hold_back`]), unless it had reached the high watermark with
 //! its last records.
 //!
-//! Lagging partitions can pause for a while ([`FetchPlan::rest_from_catching_up`]), so that catching up leaves CPU time
+//! Lagging partitions can pause for a while ([`FollowerFetchPlan::rest_from_catching_up`]), so that catching up leaves CPU time
 //! to other work. Partitions that have reached the high watermark are still fetched.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -107,7 +107,7 @@ const FIRST_REST: Duration = Duration::from_millis(5);
 
 /// The plan of what to fetch from one leader.
 #[derive(Debug)]
-pub(super) struct FetchPlan {
+pub(super) struct FollowerFetchPlan {
     limits: FetchLimits,
     /// The session id, 0 if there is none, and the epoch of the next request.
     session: (i32, i32),
@@ -130,9 +130,9 @@ pub(super) struct FetchPlan {
     lagging: HashSet<PartitionKey>,
 }
 
-impl FetchPlan {
-    pub(super) fn new(limits: FetchLimits) -> FetchPlan {
-        FetchPlan {
+impl FollowerFetchPlan {
+    pub(super) fn new(limits: FetchLimits) -> FollowerFetchPlan {
+        FollowerFetchPlan {
             limits,
             session: (0, 0),
             settled: false,

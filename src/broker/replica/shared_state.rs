@@ -15,11 +15,11 @@ use strandline_log::fs::{RemoteFs, SharedFs};
 use strandline_metrics::Metrics;
 use tokio::sync::mpsc;
 
-use super::error::FollowError;
+use super::error::FollowerAppendError;
 use super::following::FetchPosition;
 use super::full_disk::DiskStatus;
-use super::stalls::StallMonitor;
-use super::throttle::Throttles;
+use super::stalls::DiskStallMonitor;
+use super::throttle::ReplicationThrottles;
 
 /// Returns whether a broker may join an ISR, by its id and the broker epoch that it sent (-1 for any).
 pub type IsrEligibility = Arc<dyn Fn(NodeId, i64) -> bool + Send + Sync>;
@@ -34,7 +34,7 @@ pub(super) type ClockCheck = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// An ISR that a leader requests from the controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct IsrRequest {
+pub struct IsrChangeRequest {
     /// The partition.
     pub id: TopicPartition,
     /// The topic id.
@@ -49,29 +49,29 @@ pub struct IsrRequest {
 }
 
 /// State that all partitions share; see [the module](self).
-pub(super) struct SharedState {
+pub(super) struct SharedReplicaState {
     clock: SharedClock,
     max_lag_ms: AtomicU64,
     eligible: RwLock<IsrEligibility>,
-    pub(super) throttles: Arc<Throttles>,
-    isr_requests: mpsc::UnboundedSender<IsrRequest>,
-    isr_receiver: Mutex<Option<mpsc::UnboundedReceiver<IsrRequest>>>,
+    pub(super) throttles: Arc<ReplicationThrottles>,
+    isr_requests: mpsc::UnboundedSender<IsrChangeRequest>,
+    isr_receiver: Mutex<Option<mpsc::UnboundedReceiver<IsrChangeRequest>>>,
     cutting: OnceLock<TruncationHook>,
     pub(super) clock_check: OnceLock<ClockCheck>,
     pub(super) metrics: Metrics,
     pub(super) disks: DiskStatus,
     /// The file system, if the log dir is in an object store.
     bucket: OnceLock<SharedFs>,
-    pub(super) stalls: StallMonitor,
+    pub(super) stalls: DiskStallMonitor,
     /// Whether the log start offset of a replicated partition has moved since the offsets were saved.
     pub(super) has_new_log_start: AtomicBool,
 }
 
-impl SharedState {
+impl SharedReplicaState {
     /// Creates the defaults: every broker may join an ISR, and may lag for Kafka's thirty seconds.
-    pub(super) fn new(clock: SharedClock, socket_clock: SharedClock, metrics: Metrics) -> Arc<SharedState> {
+    pub(super) fn new(clock: SharedClock, socket_clock: SharedClock, metrics: Metrics) -> Arc<SharedReplicaState> {
         let (isr_requests, isr_receiver) = mpsc::unbounded_channel();
-        Arc::new(SharedState {
+        Arc::new(SharedReplicaState {
             clock,
             max_lag_ms: AtomicU64::new(30_000),
             eligible: RwLock::new(Arc::new(|_, _| true)),
@@ -80,7 +80,7 @@ impl SharedState {
             isr_receiver: Mutex::new(Some(isr_receiver)),
             cutting: OnceLock::new(),
             clock_check: OnceLock::new(),
-            stalls: StallMonitor::new(socket_clock, metrics.clone()),
+            stalls: DiskStallMonitor::new(socket_clock, metrics.clone()),
             metrics,
             disks: DiskStatus::default(),
             bucket: OnceLock::new(),
@@ -125,7 +125,7 @@ impl SharedState {
         }
     }
 
-    pub(super) fn request_isr(&self, request: IsrRequest) {
+    pub(super) fn request_isr(&self, request: IsrChangeRequest) {
         // The channel is closed if the broker is shutting down.
         let _ = self.isr_requests.send(request);
     }
@@ -147,13 +147,13 @@ impl SharedState {
     /// as synced after a crash, and recovery would neither scan nor sync them.
     ///
     /// # Errors
-    /// [`FollowError::Storage`] if the checkpoint cannot be written, and the errors of `cut`.
+    /// [`FollowerAppendError::Storage`] if the checkpoint cannot be written, and the errors of `cut`.
     pub(super) fn cut(
         &self,
         id: &TopicPartition,
         to: Offset,
-        cut: impl FnOnce() -> Result<FetchPosition, FollowError>,
-    ) -> Result<FetchPosition, FollowError> {
+        cut: impl FnOnce() -> Result<FetchPosition, FollowerAppendError>,
+    ) -> Result<FetchPosition, FollowerAppendError> {
         let (mut cut, mut done) = (Some(cut), None);
         let mut once = || {
             done = cut.take().map(|cut| cut());
@@ -164,16 +164,16 @@ impl SharedState {
             None => _ = once(),
         }
         // The log was not truncated, because the broker is shutting down.
-        done.unwrap_or(Err(FollowError::Overtaken))
+        done.unwrap_or(Err(FollowerAppendError::Overtaken))
     }
 
-    pub(super) fn take_isr_requests(&self) -> Option<mpsc::UnboundedReceiver<IsrRequest>> {
+    pub(super) fn take_isr_requests(&self) -> Option<mpsc::UnboundedReceiver<IsrChangeRequest>> {
         self.isr_receiver.lock().take()
     }
 }
 
-impl fmt::Debug for SharedState {
+impl fmt::Debug for SharedReplicaState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SharedState").field("max_lag", &self.max_lag()).finish_non_exhaustive()
+        f.debug_struct("SharedReplicaState").field("max_lag", &self.max_lag()).finish_non_exhaustive()
     }
 }

@@ -25,35 +25,41 @@ use super::disk_latency::DiskLatency;
 const TICK: Duration = Duration::from_millis(5);
 
 /// Measures the appends of one broker.
-pub(super) struct StallMonitor {
+pub(super) struct DiskStallMonitor {
     clock: SharedClock,
     metrics: Metrics,
-    appends: Arc<AppendActivity>,
+    appends: Arc<InFlightAppendCounter>,
     latency: Mutex<DiskLatency>,
     /// Started by the first append on a runtime; `None` if that has only one thread.
     watchdog: OnceLock<Option<Thread>>,
 }
 
 #[derive(Default)]
-struct AppendActivity {
+struct InFlightAppendCounter {
     in_progress: AtomicUsize,
     /// Whether the broker is gone.
     have_ended: AtomicBool,
 }
 
 /// Counts an append as in progress until it is dropped.
-struct AppendGuard<'a>(&'a AppendActivity);
+struct InFlightAppendGuard<'a>(&'a InFlightAppendCounter);
 
-impl Drop for AppendGuard<'_> {
+impl Drop for InFlightAppendGuard<'_> {
     fn drop(&mut self) {
         self.0.in_progress.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
-impl StallMonitor {
+impl DiskStallMonitor {
     /// Creates it. `clock` is the one for sockets, which a test does not advance.
-    pub(super) fn new(clock: SharedClock, metrics: Metrics) -> StallMonitor {
-        StallMonitor { clock, metrics, appends: Arc::default(), latency: Mutex::default(), watchdog: OnceLock::new() }
+    pub(super) fn new(clock: SharedClock, metrics: Metrics) -> DiskStallMonitor {
+        DiskStallMonitor {
+            clock,
+            metrics,
+            appends: Arc::default(),
+            latency: Mutex::default(),
+            watchdog: OnceLock::new(),
+        }
     }
 
     /// Takes the lock of a partition, and returns for how long it has waited.
@@ -113,7 +119,7 @@ impl StallMonitor {
         result
     }
 
-    fn begin(&self) -> AppendGuard<'_> {
+    fn begin(&self) -> InFlightAppendGuard<'_> {
         self.appends.in_progress.fetch_add(1, Ordering::SeqCst);
         let start = || {
             Some(self.watchdog.get_or_init({
@@ -124,11 +130,11 @@ impl StallMonitor {
         if let Some(Some(watchdog)) = self.watchdog.get().or_else(start) {
             watchdog.unpark();
         }
-        AppendGuard(&self.appends)
+        InFlightAppendGuard(&self.appends)
     }
 }
 
-impl Drop for StallMonitor {
+impl Drop for DiskStallMonitor {
     fn drop(&mut self) {
         self.appends.have_ended.store(true, Ordering::SeqCst);
         if let Some(Some(watchdog)) = self.watchdog.get() {
@@ -138,7 +144,7 @@ impl Drop for StallMonitor {
 }
 
 /// Starts the watchdog. Returns `None` if it has no other thread to wake, or cannot be started.
-fn watch(runtime: Handle, appends: Arc<AppendActivity>) -> Option<Thread> {
+fn watch(runtime: Handle, appends: Arc<InFlightAppendCounter>) -> Option<Thread> {
     if runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
         return None;
     }
@@ -200,7 +206,7 @@ mod tests {
     #[test]
     fn an_append_counts_if_it_takes_too_long_with_its_wait_for_the_lock() {
         let (clock, metrics, mut log) = (ManualClock::new(0), Metrics::counting(), log());
-        let stalls = StallMonitor::new(clock.clone(), metrics.clone());
+        let stalls = DiskStallMonitor::new(clock.clone(), metrics.clone());
         for (for_lock, took, count) in [(0, 50, 0), (0, 51, 1), (30, 30, 2), (10, 10, 2)] {
             stalls.append(&mut log, Duration::from_millis(for_lock), |_| clock.advance(Duration::from_millis(took)));
             assert_eq!(metrics.counters().unwrap().append_stalls.get(), count);
@@ -210,7 +216,7 @@ mod tests {
     #[test]
     fn a_sync_counts_if_it_takes_too_long() {
         let (clock, metrics) = (ManualClock::new(0), Metrics::counting());
-        let stalls = StallMonitor::new(clock.clone(), metrics.clone());
+        let stalls = DiskStallMonitor::new(clock.clone(), metrics.clone());
         for (took, count) in [(50, 0), (51, 1), (10, 1)] {
             stalls.sync(&TopicPartition::new("flights", 0), || clock.advance(Duration::from_millis(took)));
             assert_eq!(metrics.counters().unwrap().sync_stalls.get(), count);
@@ -238,7 +244,7 @@ mod tests {
         let (mut log, (fired, has_fired)) = (log(), mpsc::channel());
         let appending = runtime.spawn(async move {
             let clock = SystemClock::shared();
-            let stalls = StallMonitor::new(clock.clone(), Metrics::default());
+            let stalls = DiskStallMonitor::new(clock.clone(), Metrics::default());
             let timer = clock.sleep(Duration::from_millis(100));
             tokio::spawn(async move {
                 timer.await;
@@ -255,7 +261,7 @@ mod tests {
     fn the_watchdog_ends_with_its_broker() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
         let (_entered, clock) = (runtime.enter(), SystemClock::shared());
-        let stalls = StallMonitor::new(clock.clone(), Metrics::default());
+        let stalls = DiskStallMonitor::new(clock.clone(), Metrics::default());
         drop(stalls.begin());
         let appends = Arc::downgrade(&stalls.appends);
         assert_eq!(appends.strong_count(), 2);

@@ -12,11 +12,11 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strandline_common::quota::{Quota, QuotaWindows};
+use strandline_common::quota::{ByteRateQuota, QuotaWindows};
 
 /// The roles in which this broker throttles a partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ThrottledRoles {
+pub struct ThrottledReplicaRoles {
     /// As leader.
     pub as_leader: bool,
     /// As follower.
@@ -25,7 +25,7 @@ pub struct ThrottledRoles {
 
 /// The limits of a broker, in bytes per second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ThrottleRates {
+pub struct ReplicationThrottleRates {
     /// `leader.replication.throttled.rate`
     pub leader: u64,
     /// `follower.replication.throttled.rate`
@@ -34,13 +34,13 @@ pub struct ThrottleRates {
 
 /// The throttles of both sides of a broker.
 #[derive(Debug, Default)]
-pub(super) struct Throttles {
-    pub(super) leader: Throttle,
-    pub(super) follower: Throttle,
+pub(super) struct ReplicationThrottles {
+    pub(super) leader: ReplicationThrottle,
+    pub(super) follower: ReplicationThrottle,
 }
 
-impl Throttles {
-    pub(super) fn set_rates(&self, rates: ThrottleRates) {
+impl ReplicationThrottles {
+    pub(super) fn set_rates(&self, rates: ReplicationThrottleRates) {
         self.leader.quota.lock().set_rate(rates.leader);
         self.follower.quota.lock().set_rate(rates.follower);
     }
@@ -53,11 +53,11 @@ impl Throttles {
 
 /// One side: a quota that all throttled partitions share.
 #[derive(Debug, Default)]
-pub(super) struct Throttle {
-    quota: Mutex<Quota>,
+pub(super) struct ReplicationThrottle {
+    quota: Mutex<ByteRateQuota>,
 }
 
-impl Throttle {
+impl ReplicationThrottle {
     /// Returns when bytes may be transferred again, or `None` if they may now.
     pub(super) fn free_at(&self, now: Duration) -> Option<Duration> {
         self.quota.lock().free_at(now)

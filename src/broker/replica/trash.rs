@@ -9,18 +9,18 @@ use strandline_log::StorageError;
 use strandline_log::dir::DeletedLog;
 
 /// Removed data whose files can be unlinked.
-pub(super) trait RemovedData: fmt::Debug + Send {
+pub(super) trait RemovedLogFiles: fmt::Debug + Send {
     /// Unlinks the files.
     fn unlink(&self) -> Result<(), StorageError>;
 }
 
-impl RemovedData for DeletedLog {
+impl RemovedLogFiles for DeletedLog {
     fn unlink(&self) -> Result<(), StorageError> {
         self.delete()
     }
 }
 
-impl RemovedData for RemovedSegments {
+impl RemovedLogFiles for RemovedSegments {
     fn unlink(&self) -> Result<(), StorageError> {
         self.delete()
     }
@@ -28,13 +28,13 @@ impl RemovedData for RemovedSegments {
 
 /// The files to unlink, with their due times.
 #[derive(Debug, Default)]
-pub(super) struct DeletionQueue {
-    waiting: Mutex<Vec<(Timestamp, Box<dyn RemovedData>)>>,
+pub(super) struct FileDeletionQueue {
+    waiting: Mutex<Vec<(Timestamp, Box<dyn RemovedLogFiles>)>>,
 }
 
-impl DeletionQueue {
+impl FileDeletionQueue {
     /// Unlinks `removed` at the time `due`.
-    pub(super) fn put(&self, removed: impl RemovedData + 'static, due: Timestamp) {
+    pub(super) fn put(&self, removed: impl RemovedLogFiles + 'static, due: Timestamp) {
         self.waiting.lock().push((due, Box::new(removed)));
     }
 

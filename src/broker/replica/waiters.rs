@@ -1,12 +1,12 @@
 //! Requests that wait for a partition to grow.
 //!
-//! A request that finds too few records registers a [`Waiter`] with each partition that it needs, checks once more, and
+//! A request that finds too few records registers a [`PartitionWaiter`] with each partition that it needs, checks once more, and
 //! sleeps. It is registered with the offset that it waits for. When that offset is reached, the waiter is woken and
 //! removed. A request that still has too few records registers again. The lists hold weak references, and waiters that
 //! gave up are removed before a list would grow.
 //!
 //! A follower reads thousands of partitions, and few of them have new records. So its session registers a [`PartitionWatch`]
-//! with each partition once. A change puts the watch's number on the session's [`ChangedPartitions`], and only those partitions are
+//! with each partition once. A change puts the watch's number on the session's [`ChangedSessionPartitions`], and only those partitions are
 //! read.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,13 +18,13 @@ use tokio::sync::Notify;
 
 /// A waiting request, possibly for many partitions.
 #[derive(Debug, Default)]
-pub struct Waiter {
+pub struct PartitionWaiter {
     notify: Notify,
 }
 
-impl Waiter {
+impl PartitionWaiter {
     /// Creates a waiter that is not registered yet.
-    pub fn new() -> Arc<Waiter> {
+    pub fn new() -> Arc<PartitionWaiter> {
         Arc::default()
     }
 
@@ -41,13 +41,13 @@ impl Waiter {
 
 /// The waiters of one partition, with the offsets that they wait for.
 #[derive(Debug, Default)]
-pub(super) struct Waiters {
-    list: Mutex<Vec<(Offset, Weak<Waiter>)>>,
+pub(super) struct PartitionWaiters {
+    list: Mutex<Vec<(Offset, Weak<PartitionWaiter>)>>,
 }
 
-impl Waiters {
+impl PartitionWaiters {
     /// Registers `waiter` until `offset` is reached.
-    pub(super) fn add(&self, waiter: &Arc<Waiter>, offset: Offset) {
+    pub(super) fn add(&self, waiter: &Arc<PartitionWaiter>, offset: Offset) {
         let mut list = self.list.lock();
         if list.len() == list.capacity() {
             list.retain(|(_, waiter)| waiter.strong_count() > 0);
@@ -75,14 +75,14 @@ impl Waiters {
 
 /// The changed partitions of a session.
 #[derive(Debug, Default)]
-pub struct ChangedPartitions {
+pub struct ChangedSessionPartitions {
     marked: Mutex<Vec<usize>>,
-    waiter: Waiter,
+    waiter: PartitionWaiter,
 }
 
-impl ChangedPartitions {
+impl ChangedSessionPartitions {
     /// Creates the marks of a session that watches nothing yet.
-    pub fn new() -> Arc<ChangedPartitions> {
+    pub fn new() -> Arc<ChangedSessionPartitions> {
         Arc::default()
     }
 
@@ -105,14 +105,14 @@ impl ChangedPartitions {
 /// A partition of a session. It is watched as long as this value exists.
 #[derive(Debug)]
 pub struct PartitionWatch {
-    marks: Arc<ChangedPartitions>,
+    marks: Arc<ChangedSessionPartitions>,
     number: usize,
     is_marked: AtomicBool,
 }
 
 impl PartitionWatch {
     /// Creates the watch with this number in `marks`. It begins marked, because the partition was not read yet.
-    pub fn new(marks: &Arc<ChangedPartitions>, number: usize) -> Arc<PartitionWatch> {
+    pub fn new(marks: &Arc<ChangedSessionPartitions>, number: usize) -> Arc<PartitionWatch> {
         Arc::new(PartitionWatch { marks: marks.clone(), number, is_marked: AtomicBool::new(true) })
     }
 
@@ -156,7 +156,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_wake_between_looking_and_sleeping_is_not_lost() {
-        let (waiters, waiter) = (Waiters::default(), Waiter::new());
+        let (waiters, waiter) = (PartitionWaiters::default(), PartitionWaiter::new());
         waiters.add(&waiter, 1);
         waiters.wake(1);
         waiter.woken().await;
@@ -164,8 +164,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_waiters_whose_offset_is_passed_are_woken() {
-        let waiters = Waiters::default();
-        let (early, late) = (Waiter::new(), Waiter::new());
+        let waiters = PartitionWaiters::default();
+        let (early, late) = (PartitionWaiter::new(), PartitionWaiter::new());
         waiters.add(&early, 5);
         waiters.add(&late, 6);
         waiters.wake(5);
@@ -177,7 +177,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_watch_is_marked_once_until_it_is_checked() {
-        let (watches, marks) = (PartitionWatches::default(), ChangedPartitions::new());
+        let (watches, marks) = (PartitionWatches::default(), ChangedSessionPartitions::new());
         let (first, second) = (PartitionWatch::new(&marks, 1), PartitionWatch::new(&marks, 2));
         watches.add(&first);
         watches.add(&second);
@@ -195,9 +195,9 @@ mod tests {
 
     #[test]
     fn dropped_waiters_are_removed() {
-        let waiters = Waiters::default();
+        let waiters = PartitionWaiters::default();
         for _ in 0..10_000 {
-            waiters.add(&Waiter::new(), 0);
+            waiters.add(&PartitionWaiter::new(), 0);
         }
         assert!(waiters.list.lock().len() < 100);
     }

@@ -16,49 +16,51 @@ use strandline_broker::{Listener, Reply};
 use strandline_protocol::ApiKey;
 use tokio::task::coop::unconstrained;
 
-use super::pipeline::{InFlightRequest, MAX_BUFFERED_BYTES, MAX_IN_FLIGHT_REQUESTS, RequestClass, RequestPipeline};
+use super::pipeline::{
+    InFlightRequest, MAX_BUFFERED_BYTES, MAX_IN_FLIGHT_REQUESTS, RequestConcurrencyClass, RequestPipeline,
+};
 
 /// How many bytes the writes that wait for a round may hold.
 const MAX_WRITE_BYTES: usize = 32 << 20;
 /// The approximate memory of a waiting write, in addition to its frame.
 const WRITE_OVERHEAD: usize = 4 << 10;
 
-fn shares_round(overlap: RequestClass) -> bool {
-    matches!(overlap, RequestClass::Produce | RequestClass::Group)
+fn shares_round(overlap: RequestConcurrencyClass) -> bool {
+    matches!(overlap, RequestConcurrencyClass::Produce | RequestConcurrencyClass::Group)
 }
 
 /// The pipeline; see the module.
 #[derive(Default)]
-pub(super) struct BucketPipeline {
+pub(super) struct ObjectStoreRequestPipeline {
     entries: VecDeque<QueuedRequest>,
     /// The sequence number of the first entry.
     first: u64,
     /// How many entries at the end have not begun.
     deferred: usize,
     /// How many requests of each kind have begun and are not complete.
-    running: BTreeMap<RequestClass, usize>,
-    held: HeldBytes,
-    wakeups: Arc<Mutex<Wakeups>>,
+    running: BTreeMap<RequestConcurrencyClass, usize>,
+    held: PipelineByteUsage,
+    wakeups: Arc<Mutex<RequestWakeups>>,
 }
 
 struct QueuedRequest {
     slot: InFlightRequest,
     waker: Waker,
-    held: HeldBytes,
+    held: PipelineByteUsage,
 }
 
 /// The bytes that count towards each limit.
 #[derive(Default, Clone, Copy)]
-struct HeldBytes {
+struct PipelineByteUsage {
     by_writes: usize,
     by_others: usize,
 }
 
-impl HeldBytes {
-    fn of(slot: &InFlightRequest, is_write: bool) -> HeldBytes {
+impl PipelineByteUsage {
+    fn of(slot: &InFlightRequest, is_write: bool) -> PipelineByteUsage {
         match is_write {
-            true => HeldBytes { by_writes: slot.buffered_bytes() + WRITE_OVERHEAD, by_others: 0 },
-            false => HeldBytes {
+            true => PipelineByteUsage { by_writes: slot.buffered_bytes() + WRITE_OVERHEAD, by_others: 0 },
+            false => PipelineByteUsage {
                 by_writes: 0,
                 by_others: slot.buffered_bytes().max(MAX_BUFFERED_BYTES / MAX_IN_FLIGHT_REQUESTS),
             },
@@ -66,7 +68,7 @@ impl HeldBytes {
     }
 
     /// Changes one entry's share of this total.
-    fn update(&mut self, share: &mut HeldBytes, new: HeldBytes) {
+    fn update(&mut self, share: &mut PipelineByteUsage, new: PipelineByteUsage) {
         self.by_writes = self.by_writes - share.by_writes + new.by_writes;
         self.by_others = self.by_others - share.by_others + new.by_others;
         *share = new;
@@ -74,7 +76,7 @@ impl HeldBytes {
 }
 
 #[derive(Default)]
-struct Wakeups {
+struct RequestWakeups {
     /// The sequence numbers of the requests to poll.
     requests: BTreeSet<u64>,
     task: Option<Waker>,
@@ -82,7 +84,7 @@ struct Wakeups {
 
 struct RequestWaker {
     sequence: u64,
-    wakeups: Arc<Mutex<Wakeups>>,
+    wakeups: Arc<Mutex<RequestWakeups>>,
 }
 
 impl Wake for RequestWaker {
@@ -97,10 +99,11 @@ impl Wake for RequestWaker {
     }
 }
 
-impl BucketPipeline {
+impl ObjectStoreRequestPipeline {
     /// Returns whether a request may overlap with all running ones.
-    fn allows(&self, next: RequestClass) -> bool {
-        let allows = |running: RequestClass| running.allows(next) || shares_round(running) && shares_round(next);
+    fn allows(&self, next: RequestConcurrencyClass) -> bool {
+        let allows =
+            |running: RequestConcurrencyClass| running.allows(next) || shares_round(running) && shares_round(next);
         self.running.iter().all(|(overlap, count)| *count == 0 || allows(*overlap))
     }
 
@@ -114,16 +117,18 @@ impl BucketPipeline {
             entry.slot = InFlightRequest::Done(reply);
             *self.running.entry(overlap).or_default() -= 1;
         }
-        self.held.update(&mut entry.held, HeldBytes::of(&entry.slot, shares_round(overlap)));
+        self.held.update(&mut entry.held, PipelineByteUsage::of(&entry.slot, shares_round(overlap)));
     }
 }
 
-impl RequestPipeline for BucketPipeline {
-    fn classify(listener: Listener, frame: &[u8]) -> RequestClass {
+impl RequestPipeline for ObjectStoreRequestPipeline {
+    fn classify(listener: Listener, frame: &[u8]) -> RequestConcurrencyClass {
         let key = frame.first_chunk().and_then(|key| ApiKey::from_i16(i16::from_be_bytes(*key)));
         match key {
-            Some(ApiKey::OffsetCommit | ApiKey::Heartbeat) if listener == Listener::Client => RequestClass::Group,
-            _ => RequestClass::of(listener, frame),
+            Some(ApiKey::OffsetCommit | ApiKey::Heartbeat) if listener == Listener::Client => {
+                RequestConcurrencyClass::Group
+            }
+            _ => RequestConcurrencyClass::of(listener, frame),
         }
     }
 
@@ -135,9 +140,9 @@ impl RequestPipeline for BucketPipeline {
         self.held.by_writes < MAX_WRITE_BYTES && self.held.by_others < MAX_BUFFERED_BYTES
     }
 
-    fn may_begin(&self, next: RequestClass) -> bool {
+    fn may_begin(&self, next: RequestConcurrencyClass) -> bool {
         // The produce requests of a burst have not queued for the lock yet, so a commit would overtake them.
-        next != RequestClass::Group && self.deferred == 0 && self.allows(next)
+        next != RequestConcurrencyClass::Group && self.deferred == 0 && self.allows(next)
     }
 
     fn has_writes(&self) -> bool {
@@ -163,8 +168,8 @@ impl RequestPipeline for BucketPipeline {
                 self.running.iter().any(|(overlap, count)| *count > 0 && shares_round(*overlap))
             }
         };
-        let mut held = HeldBytes::default();
-        self.held.update(&mut held, HeldBytes::of(&slot, is_write));
+        let mut held = PipelineByteUsage::default();
+        self.held.update(&mut held, PipelineByteUsage::of(&slot, is_write));
         let waker = Waker::from(Arc::new(RequestWaker { sequence, wakeups: self.wakeups.clone() }));
         self.entries.push_back(QueuedRequest { slot, waker, held });
     }
@@ -194,7 +199,7 @@ impl RequestPipeline for BucketPipeline {
     fn pop_reply(&mut self) -> Option<Reply> {
         let mut entry = self.entries.pop_front_if(|entry| matches!(entry.slot, InFlightRequest::Done(_)))?;
         self.first += 1;
-        self.held.update(&mut entry.held, HeldBytes::default());
+        self.held.update(&mut entry.held, PipelineByteUsage::default());
         match entry.slot {
             InFlightRequest::Done(reply) => Some(reply),
             InFlightRequest::Working(_) => None,
@@ -222,14 +227,14 @@ mod tests {
     /// A pipeline that records the order in which its requests are polled.
     #[derive(Default)]
     struct Harness {
-        pipeline: BucketPipeline,
+        pipeline: ObjectStoreRequestPipeline,
         polls: Arc<Mutex<Vec<usize>>>,
         /// Dropping a sender completes its request.
         pending: Vec<oneshot::Sender<()>>,
     }
 
     impl Harness {
-        fn send(&mut self, overlap: RequestClass, bytes: usize) {
+        fn send(&mut self, overlap: RequestConcurrencyClass, bytes: usize) {
             let (sender, mut receiver) = oneshot::channel();
             let (number, polls) = (self.pending.len(), self.polls.clone());
             self.pending.push(sender);
@@ -251,7 +256,7 @@ mod tests {
         let mut harness = Harness::default();
         for number in 0..5000 {
             assert!(harness.pipeline.may_read());
-            harness.send([RequestClass::Produce, RequestClass::Group][number % 2], 200);
+            harness.send([RequestConcurrencyClass::Produce, RequestConcurrencyClass::Group][number % 2], 200);
         }
         assert_eq!(*harness.polls.lock(), Vec::from_iter(0..5000));
         while harness.pending.pop().is_some() {
@@ -268,9 +273,9 @@ mod tests {
     #[test]
     fn writes_are_limited_by_bytes_and_other_requests_as_on_a_local_disk() {
         let limits = [
-            (RequestClass::Produce, 1 << 20, 32),
-            (RequestClass::Group, 0, 8192),
-            (RequestClass::Fetch, 100, MAX_IN_FLIGHT_REQUESTS),
+            (RequestConcurrencyClass::Produce, 1 << 20, 32),
+            (RequestConcurrencyClass::Group, 0, 8192),
+            (RequestConcurrencyClass::Fetch, 100, MAX_IN_FLIGHT_REQUESTS),
         ];
         for (overlap, bytes, expected) in limits {
             let mut harness = Harness::default();
@@ -284,7 +289,7 @@ mod tests {
     #[test]
     fn a_read_waits_for_earlier_commits_and_holds_back_later_ones() {
         let mut harness = Harness::default();
-        for overlap in [RequestClass::Group, RequestClass::None, RequestClass::Group] {
+        for overlap in [RequestConcurrencyClass::Group, RequestConcurrencyClass::None, RequestConcurrencyClass::Group] {
             harness.send(overlap, 100);
         }
         assert_eq!(*harness.polls.lock(), [0]);

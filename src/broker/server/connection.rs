@@ -1,7 +1,7 @@
 //! One connection: requests are read in sequence, handled concurrently if possible, and answered in order.
 //!
 //! Clients pipeline requests but expect Kafka's sequential semantics. A request therefore begins only after the earlier
-//! ones complete, unless the difference is unobservable ([`RequestClass`]). In-flight requests are still polled while a
+//! ones complete, unless the difference is unobservable ([`RequestConcurrencyClass`]). In-flight requests are still polled while a
 //! client reads a response slowly, because one may hold a lock that other connections need.
 //!
 //! Produce requests that arrive together form a burst of up to [`MAX_BURST_BYTES`]: their batches share one log write,
@@ -22,7 +22,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
-use strandline_broker::{Broker, ClientIdentity, CoalescingGuard, Connection, Listener, Reply, ReplyFuture};
+use strandline_broker::{Broker, ClientIdentity, Connection, Listener, ProduceCoalescingGuard, Reply, ReplyFuture};
 use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::BoxStream;
@@ -32,10 +32,10 @@ use strandline_security::tls_errors;
 use tokio::io::AsyncWriteExt;
 use tracing::{debug, info, warn};
 
-use super::bucket_pipeline::BucketPipeline;
+use super::bucket_pipeline::ObjectStoreRequestPipeline;
 use super::connection_limiter::ConnectionPermit;
 use super::frame::{FrameError, FrameReader};
-use super::pipeline::{InFlightRequest, RequestClass, RequestPipeline, RunningRequest};
+use super::pipeline::{InFlightRequest, RequestConcurrencyClass, RequestPipeline, RunningRequest};
 
 /// The total request size at which a burst is closed.
 const MAX_BURST_BYTES: usize = 256 << 10;
@@ -62,7 +62,7 @@ pub(super) struct ConnectionContext {
 
 /// Why a connection ended, other than an orderly close.
 #[derive(Debug, thiserror::Error)]
-enum CloseReason {
+enum ConnectionCloseReason {
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error("{0}")]
@@ -99,18 +99,24 @@ pub(super) async fn serve(mut session: ConnectionContext, stream: BoxStream, pee
 
     let connection = session.broker.connect_as(identity, peer, session.listener, session.name.clone());
     let requests: Pin<Box<dyn Future<Output = _> + Send>> = match session.broker.node().bucket.is_some() {
-        true => Box::pin(process_requests::<BucketPipeline>(&mut session, &connection, &mut stream)),
+        true => Box::pin(process_requests::<ObjectStoreRequestPipeline>(&mut session, &connection, &mut stream)),
         false => Box::pin(process_requests::<VecDeque<InFlightRequest>>(&mut session, &connection, &mut stream)),
     };
-    let result = supervisor.isolate(requests).await.unwrap_or(Err(CloseReason::Panicked));
+    let result = supervisor.isolate(requests).await.unwrap_or(Err(ConnectionCloseReason::Panicked));
     session.broker.disconnected(&connection);
 
     match result {
         Ok(()) => debug!(%peer, "connection closed"),
-        Err(CloseReason::Io(reason) | CloseReason::Frame(FrameError::Io(reason))) if is_disconnect(&reason) => {
+        Err(ConnectionCloseReason::Io(reason) | ConnectionCloseReason::Frame(FrameError::Io(reason)))
+            if is_disconnect(&reason) =>
+        {
             debug!(%peer, %reason, "connection lost")
         }
-        Err(reason @ (CloseReason::Idle(_) | CloseReason::Evicted | CloseReason::DrainTimeout)) => {
+        Err(
+            reason @ (ConnectionCloseReason::Idle(_)
+            | ConnectionCloseReason::Evicted
+            | ConnectionCloseReason::DrainTimeout),
+        ) => {
             debug!(%peer, %reason, "connection closed")
         }
         Err(reason) => warn!(%peer, %reason, "connection closed"),
@@ -174,7 +180,7 @@ async fn process_requests<P: RequestPipeline>(
     session: &mut ConnectionContext,
     connection: &Arc<Connection>,
     stream: &mut BoxStream,
-) -> Result<(), CloseReason> {
+) -> Result<(), ConnectionCloseReason> {
     let ConnectionContext { broker, listener, clock, shutdown, max_idle, reader, permit, .. } = session;
     let writer = ResponseWriter { clock, shutdown, max_idle: *max_idle, permit };
 
@@ -186,7 +192,7 @@ async fn process_requests<P: RequestPipeline>(
     // While the client is over its quota, no request is read.
     let mut throttle = None;
     // The burst that still accepts requests, and its size in bytes. The pipeline must not be polled while it is open.
-    let mut open_burst: Option<(CoalescingGuard<'_>, usize)> = None;
+    let mut open_burst: Option<(ProduceCoalescingGuard<'_>, usize)> = None;
 
     loop {
         if let Some(login) = &connection.login {
@@ -207,7 +213,7 @@ async fn process_requests<P: RequestPipeline>(
                 let Ok(Some(frame)) = frame else {
                     drop(burst);
                     Box::pin(finish_appends(connection, &mut pipeline, shutdown)).await;
-                    return frame.map(drop).map_err(CloseReason::Frame);
+                    return frame.map(drop).map_err(ConnectionCloseReason::Frame);
                 };
 
                 last_request_at = clock.monotonic();
@@ -226,7 +232,7 @@ async fn process_requests<P: RequestPipeline>(
                     continue;
                 }
 
-                let has_more = overlap == RequestClass::Produce && reader.has_more();
+                let has_more = overlap == RequestConcurrencyClass::Produce && reader.has_more();
                 let burst = burst.or_else(|| has_more.then(|| (connection.begin_burst(), 0)));
                 let mut work = RunningRequest::new(broker.handle(connection, frame), request_bytes, overlap, pipeline.is_empty());
                 // The request is polled once here, so that appends happen in the order of the requests.
@@ -255,13 +261,13 @@ async fn process_requests<P: RequestPipeline>(
                 let max_idle = max_idle.unwrap_or_default();
                 let idle = clock.monotonic().saturating_sub(last_request_at);
                 if idle >= max_idle && pipeline.is_empty() {
-                    return Err(CloseReason::Idle(idle));
+                    return Err(ConnectionCloseReason::Idle(idle));
                 }
 
                 let remaining = max_idle.saturating_sub(idle).max(Duration::from_millis(100));
                 idle_timer = Some(clock.sleep(remaining));
             },
-            () = &mut must_close => return Err(CloseReason::Evicted),
+            () = &mut must_close => return Err(ConnectionCloseReason::Evicted),
             () = &mut stopping => break,
         }
     }
@@ -345,7 +351,7 @@ impl<'a> ResponseWriter<'a> {
         stream: &mut BoxStream,
         reply: Reply,
         pipeline: &mut impl RequestPipeline,
-    ) -> Result<Option<Duration>, CloseReason> {
+    ) -> Result<Option<Duration>, ConnectionCloseReason> {
         let (frame, throttle) = match reply {
             Reply::Send(frame) => (frame, None),
             Reply::Mute(Some(frame), time) => (frame, Some(time)),
@@ -353,11 +359,11 @@ impl<'a> ResponseWriter<'a> {
             Reply::Nothing => return Ok(None),
             Reply::Last(frame, reason) => {
                 Box::pin(self.write_remaining(stream, frame, pipeline)).await?;
-                return Err(CloseReason::Rejected(reason));
+                return Err(ConnectionCloseReason::Rejected(reason));
             }
-            Reply::Close(reason) => return Err(CloseReason::Rejected(reason)),
+            Reply::Close(reason) => return Err(ConnectionCloseReason::Rejected(reason)),
             Reply::NotController => {
-                return Err(CloseReason::Rejected("this node is not the active controller".to_owned()));
+                return Err(ConnectionCloseReason::Rejected("this node is not the active controller".to_owned()));
             }
         };
 
@@ -385,7 +391,7 @@ impl<'a> ResponseWriter<'a> {
         stream: &mut BoxStream,
         mut frame: impl Buf,
         pipeline: &mut impl RequestPipeline,
-    ) -> Result<(), CloseReason> {
+    ) -> Result<(), ConnectionCloseReason> {
         let mut drain_deadline = pin!(async {
             self.shutdown.begun().await;
             self.clock.sleep(DRAIN_TIMEOUT).await;
@@ -413,9 +419,9 @@ impl<'a> ResponseWriter<'a> {
                     Some(0) => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
                     Some(_) => self.permit.touch(self.clock.monotonic()),
                 },
-                () = &mut drain_deadline => return Err(CloseReason::DrainTimeout),
-                () = &mut must_close => return Err(CloseReason::Evicted),
-                () = idle => return Err(CloseReason::Idle(self.max_idle.unwrap_or_default())),
+                () = &mut drain_deadline => return Err(ConnectionCloseReason::DrainTimeout),
+                () = &mut must_close => return Err(ConnectionCloseReason::Evicted),
+                () = idle => return Err(ConnectionCloseReason::Idle(self.max_idle.unwrap_or_default())),
                 never = drive_requests(pipeline) => match never {},
             }
         }
@@ -448,7 +454,7 @@ mod tests {
             Reply::Nothing
         });
         let working = |reply, overlap| InFlightRequest::Working(RunningRequest::new(reply, 0, overlap, false));
-        let mut pipeline = VecDeque::from([working(work, RequestClass::None)]);
+        let mut pipeline = VecDeque::from([working(work, RequestConcurrencyClass::None)]);
         let mut stream: BoxStream = Box::new(server);
         let reply = Reply::Send(Frame::sized(Bytes::from(vec![0; 100])));
 
@@ -472,7 +478,7 @@ mod tests {
         let waiting = InFlightRequest::Working(RunningRequest::new(
             Box::pin(std::future::pending()),
             0,
-            RequestClass::Produce,
+            RequestConcurrencyClass::Produce,
             false,
         ));
         let muting = InFlightRequest::Done(Reply::Mute(Some(frame(9, 1)), DRAIN_TIMEOUT));
@@ -492,7 +498,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_waits_for_earlier_ones_unless_the_order_cannot_matter() {
         // Returns whether the second request begins while the first one is in progress.
-        let begins = async |first: RequestClass, next: RequestClass| {
+        let begins = async |first: RequestConcurrencyClass, next: RequestConcurrencyClass| {
             let (begun, has_begun) = oneshot::channel::<()>();
             let waits: ReplyFuture = Box::pin(std::future::pending());
             let next_work: ReplyFuture = Box::pin(async move {
@@ -510,16 +516,16 @@ mod tests {
             drop(pipeline);
             has_begun.await.is_ok()
         };
-        assert!(begins(RequestClass::Produce, RequestClass::Produce).await);
-        assert!(begins(RequestClass::ShareFetch, RequestClass::ShareAcknowledge).await);
+        assert!(begins(RequestConcurrencyClass::Produce, RequestConcurrencyClass::Produce).await);
+        assert!(begins(RequestConcurrencyClass::ShareFetch, RequestConcurrencyClass::ShareAcknowledge).await);
         assert!(
-            !begins(RequestClass::Fetch, RequestClass::None).await,
+            !begins(RequestConcurrencyClass::Fetch, RequestConcurrencyClass::None).await,
             "it may ask for an offset that the fetch then passes"
         );
         assert!(
-            !begins(RequestClass::Produce, RequestClass::None).await,
+            !begins(RequestConcurrencyClass::Produce, RequestConcurrencyClass::None).await,
             "it may ask for the offset of what is appended"
         );
-        assert!(!begins(RequestClass::None, RequestClass::Fetch).await);
+        assert!(!begins(RequestConcurrencyClass::None, RequestConcurrencyClass::Fetch).await);
     }
 }

@@ -20,11 +20,11 @@ use tokio::sync::Notify;
 /// Counts the connections of a listener. Clones share the count.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ConnectionLimiter {
-    inner: Arc<LimiterInner>,
+    inner: Arc<ConnectionLimiterInner>,
 }
 
 #[derive(Debug, Default)]
-struct LimiterInner {
+struct ConnectionLimiterInner {
     here: Mutex<OpenConnections>,
     left: Notify,
 }

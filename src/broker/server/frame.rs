@@ -75,11 +75,11 @@ pub enum FrameError {
 pub struct RequestMemoryPool {
     pool: BufferPool,
     limit: usize,
-    budgets: Option<MemoryBudgets>,
+    budgets: Option<RequestMemoryBudgets>,
 }
 
 #[derive(Debug, Clone)]
-struct MemoryBudgets {
+struct RequestMemoryBudgets {
     /// The size of each budget.
     bytes: usize,
     client_writes: Arc<Semaphore>,
@@ -92,7 +92,7 @@ impl RequestMemoryPool {
     pub fn new(pool: BufferPool, limit: usize, budget: Option<usize>) -> RequestMemoryPool {
         let budget = budget.map(|bytes| bytes.min(Semaphore::MAX_PERMITS));
         let semaphore = |bytes| Arc::new(Semaphore::new(bytes));
-        let budgets = budget.map(|bytes| MemoryBudgets {
+        let budgets = budget.map(|bytes| RequestMemoryBudgets {
             bytes,
             client_writes: semaphore(bytes),
             other_requests: semaphore(bytes),
@@ -101,33 +101,33 @@ impl RequestMemoryPool {
     }
 
     /// Returns the wait for the share of a request of `length` bytes that begins with `head`; `None` if there is no limit.
-    fn share(&self, length: usize, head: &[u8]) -> Option<PermitFuture> {
+    fn share(&self, length: usize, head: &[u8]) -> Option<MemoryPermitFuture> {
         let budgets = self.budgets.as_ref()?;
         let is_write = CLIENT_WRITES.iter().any(|api| head.starts_with(&(*api as i16).to_be_bytes()));
         let budget = if is_write { &budgets.client_writes } else { &budgets.other_requests };
 
         // A frame that is larger than the whole budget gets the whole budget, because otherwise it would wait forever.
         let bytes = u32::try_from(length.min(budgets.bytes)).unwrap_or(u32::MAX);
-        Some(PermitFuture(Box::pin(budget.clone().acquire_many_owned(bytes))))
+        Some(MemoryPermitFuture(Box::pin(budget.clone().acquire_many_owned(bytes))))
     }
 }
 
 /// A pending share of the budget.
-struct PermitFuture(Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>);
+struct MemoryPermitFuture(Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>);
 
-impl fmt::Debug for PermitFuture {
+impl fmt::Debug for MemoryPermitFuture {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Share")
     }
 }
 
 /// A frame with its share of the budget.
-struct BudgetedFrame {
+struct FrameWithMemoryPermit {
     frame: Bytes,
     _share: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for BudgetedFrame {
+impl AsRef<[u8]> for FrameWithMemoryPermit {
     fn as_ref(&self) -> &[u8] {
         &self.frame
     }
@@ -181,7 +181,7 @@ pub struct FrameReader {
     /// The largest frame, if it is smaller than usual.
     most: Option<usize>,
     /// The share that the next frame waits for.
-    share: Option<PermitFuture>,
+    share: Option<MemoryPermitFuture>,
     body: Option<PartialFrame>,
 }
 
@@ -231,7 +231,7 @@ impl FrameReader {
                     FrameBuffer::Large(buffer, _) => buffer.freeze(),
                 };
                 let mut frame = match share {
-                    Some(share) => Bytes::from_owner(BudgetedFrame { frame, _share: share }),
+                    Some(share) => Bytes::from_owner(FrameWithMemoryPermit { frame, _share: share }),
                     None => frame,
                 };
                 frame.advance(PREFIX);

@@ -24,11 +24,11 @@ use strandline_broker::Broker;
 use strandline_common::buffer::BufferPool;
 use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
-use strandline_common::transport::{BoxStream, Listener, SharedTransport};
+use strandline_common::transport::{BoxStream, SharedTransport, TransportListener};
 use strandline_config::listener::ListenerSpec;
 use strandline_config::{ConfigValues, broker as key, rules};
 use strandline_protocol::Str;
-use strandline_security::SetupError;
+use strandline_security::SecurityConfigError;
 use strandline_security::listener::ListenerSecurity;
 use tracing::{info, warn};
 
@@ -72,7 +72,7 @@ impl ConnectionLimits {
 /// A listener that is bound but does not accept connections yet. Its address is known, so the broker can advertise it.
 #[derive(Debug)]
 pub struct Server {
-    listener: Box<dyn Listener>,
+    listener: Box<dyn TransportListener>,
     transport: SharedTransport,
     spec: ListenerSpec,
     security: Arc<ListenerSecurity>,
@@ -105,7 +105,7 @@ impl Server {
     ///
     /// # Errors
     /// A sentence with the config key.
-    pub fn check(&self) -> Result<(), SetupError> {
+    pub fn check(&self) -> Result<(), SecurityConfigError> {
         self.security.check(&self.spec)
     }
 

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 use strandline_broker::{Listener, Reply, ReplyFuture};
 use strandline_protocol::ApiKey;
 
-use super::wake_tracker::WakeTracker;
+use super::wake_tracker::RequestWakeTracker;
 
 /// The maximum number of in-flight requests per connection.
 pub(super) const MAX_IN_FLIGHT_REQUESTS: usize = 64;
@@ -17,7 +17,7 @@ pub(super) const MAX_BUFFERED_BYTES: usize = 1 << 20;
 /// A request's concurrency class, which determines what may begin while it is in flight. A response must never show
 /// older state than its predecessor, so reads overlap only with requests that enforce their own ordering.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum RequestClass {
+pub(super) enum RequestConcurrencyClass {
     /// Brokers and controllers share a connection for independent requests.
     BetweenNodes,
     /// Records are appended in the order of the requests, and only the replication is awaited.
@@ -33,27 +33,33 @@ pub(super) enum RequestClass {
     None,
 }
 
-impl RequestClass {
+impl RequestConcurrencyClass {
     #[inline]
-    pub(super) fn of(listener: Listener, frame: &[u8]) -> RequestClass {
+    pub(super) fn of(listener: Listener, frame: &[u8]) -> RequestConcurrencyClass {
         let key = frame.first_chunk().and_then(|key| ApiKey::from_i16(i16::from_be_bytes(*key)));
         match key {
-            _ if listener == Listener::Controller => RequestClass::BetweenNodes,
-            Some(ApiKey::Produce) => RequestClass::Produce,
-            Some(ApiKey::Fetch) => RequestClass::Fetch,
-            Some(ApiKey::ShareFetch) => RequestClass::ShareFetch,
-            Some(ApiKey::ShareAcknowledge) => RequestClass::ShareAcknowledge,
-            _ => RequestClass::None,
+            _ if listener == Listener::Controller => RequestConcurrencyClass::BetweenNodes,
+            Some(ApiKey::Produce) => RequestConcurrencyClass::Produce,
+            Some(ApiKey::Fetch) => RequestConcurrencyClass::Fetch,
+            Some(ApiKey::ShareFetch) => RequestConcurrencyClass::ShareFetch,
+            Some(ApiKey::ShareAcknowledge) => RequestConcurrencyClass::ShareAcknowledge,
+            _ => RequestConcurrencyClass::None,
         }
     }
 
     /// Returns whether `next` may begin while a request of this kind is in progress.
     #[inline]
-    pub(super) fn allows(self, next: RequestClass) -> bool {
+    pub(super) fn allows(self, next: RequestConcurrencyClass) -> bool {
         match self {
-            RequestClass::BetweenNodes | RequestClass::Produce | RequestClass::Fetch => next == self,
-            RequestClass::ShareFetch => matches!(next, RequestClass::ShareFetch | RequestClass::ShareAcknowledge),
-            RequestClass::ShareAcknowledge | RequestClass::Group | RequestClass::None => false,
+            RequestConcurrencyClass::BetweenNodes
+            | RequestConcurrencyClass::Produce
+            | RequestConcurrencyClass::Fetch => next == self,
+            RequestConcurrencyClass::ShareFetch => {
+                matches!(next, RequestConcurrencyClass::ShareFetch | RequestConcurrencyClass::ShareAcknowledge)
+            }
+            RequestConcurrencyClass::ShareAcknowledge
+            | RequestConcurrencyClass::Group
+            | RequestConcurrencyClass::None => false,
         }
     }
 }
@@ -68,10 +74,10 @@ pub(super) enum InFlightRequest {
 pub(super) struct RunningRequest {
     pub(super) reply: ReplyFuture,
     request_bytes: usize,
-    pub(super) overlap: RequestClass,
+    pub(super) overlap: RequestConcurrencyClass,
     pub(super) has_begun: bool,
     /// Skips polls until the request is woken. Without it, the request is polled on every connection event.
-    alarm: Option<WakeTracker>,
+    alarm: Option<RequestWakeTracker>,
 }
 
 impl RunningRequest {
@@ -79,11 +85,11 @@ impl RunningRequest {
     pub(super) fn new(
         reply: ReplyFuture,
         request_bytes: usize,
-        overlap: RequestClass,
+        overlap: RequestConcurrencyClass,
         is_first: bool,
     ) -> RunningRequest {
         // Only produce requests queue in large numbers. The append lock orders them even if polls are skipped.
-        let alarm = (overlap == RequestClass::Produce && !is_first).then(WakeTracker::default);
+        let alarm = (overlap == RequestConcurrencyClass::Produce && !is_first).then(RequestWakeTracker::default);
         RunningRequest { reply, request_bytes, overlap, has_begun: false, alarm }
     }
 
@@ -124,7 +130,7 @@ impl InFlightRequest {
 /// A queue of requests, in the order of their arrival.
 pub(super) trait RequestPipeline: Default {
     /// Classifies a request.
-    fn classify(listener: Listener, frame: &[u8]) -> RequestClass;
+    fn classify(listener: Listener, frame: &[u8]) -> RequestConcurrencyClass;
 
     fn is_empty(&self) -> bool;
 
@@ -132,7 +138,7 @@ pub(super) trait RequestPipeline: Default {
     fn may_read(&self) -> bool;
 
     /// Returns whether a new request may begin immediately. Otherwise [`RequestPipeline::advance`] begins it.
-    fn may_begin(&self, next: RequestClass) -> bool;
+    fn may_begin(&self, next: RequestConcurrencyClass) -> bool;
 
     /// Returns whether a request may still have to append to a log.
     fn has_writes(&self) -> bool;
@@ -154,8 +160,8 @@ pub(super) trait RequestPipeline: Default {
 /// The pipeline of a broker with a local disk. Few requests are in progress, so scanning them is cheapest.
 impl RequestPipeline for VecDeque<InFlightRequest> {
     #[inline]
-    fn classify(listener: Listener, frame: &[u8]) -> RequestClass {
-        RequestClass::of(listener, frame)
+    fn classify(listener: Listener, frame: &[u8]) -> RequestConcurrencyClass {
+        RequestConcurrencyClass::of(listener, frame)
     }
 
     #[inline]
@@ -170,7 +176,7 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
     }
 
     #[inline]
-    fn may_begin(&self, next: RequestClass) -> bool {
+    fn may_begin(&self, next: RequestConcurrencyClass) -> bool {
         may_begin(self.iter(), next)
     }
 
@@ -178,7 +184,11 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
         self.iter().any(|slot| {
             matches!(
                 slot,
-                InFlightRequest::Working(RunningRequest { overlap: RequestClass::Produce, has_begun: true, .. })
+                InFlightRequest::Working(RunningRequest {
+                    overlap: RequestConcurrencyClass::Produce,
+                    has_begun: true,
+                    ..
+                })
             )
         })
     }
@@ -228,7 +238,7 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
 }
 
 /// Returns whether every unfinished request in `earlier` allows `next` to begin.
-fn may_begin<'a>(mut earlier: impl Iterator<Item = &'a InFlightRequest>, next: RequestClass) -> bool {
+fn may_begin<'a>(mut earlier: impl Iterator<Item = &'a InFlightRequest>, next: RequestConcurrencyClass) -> bool {
     earlier.all(|slot| match slot {
         InFlightRequest::Working(work) => work.overlap.allows(next),
         InFlightRequest::Done(_) => true,
@@ -248,7 +258,7 @@ mod tests {
                 for number in numbers.clone() {
                     assert!(pipeline.may_read());
                     let reply: ReplyFuture = Box::pin(std::future::ready(Reply::Close(number.to_string())));
-                    let request = RunningRequest::new(reply, request_bytes, RequestClass::Fetch, false);
+                    let request = RunningRequest::new(reply, request_bytes, RequestConcurrencyClass::Fetch, false);
                     pipeline.push(InFlightRequest::Working(request));
                 }
                 assert!(!pipeline.may_read());

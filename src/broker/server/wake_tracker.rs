@@ -11,32 +11,31 @@ use strandline_broker::{Reply, ReplyFuture};
 
 /// Knows whether one request was woken since its last poll.
 #[derive(Default)]
-pub(super) struct WakeTracker(Option<Arc<WakeFlag>>);
+pub(super) struct RequestWakeTracker(Option<Arc<RequestWakeFlag>>);
 
-struct WakeFlag {
+struct RequestWakeFlag {
     is_woken: AtomicBool,
     task: Waker,
 }
 
-impl Wake for WakeFlag {
-    fn wake(self: Arc<WakeFlag>) {
+impl Wake for RequestWakeFlag {
+    fn wake(self: Arc<RequestWakeFlag>) {
         self.wake_by_ref();
     }
 
-    fn wake_by_ref(self: &Arc<WakeFlag>) {
+    fn wake_by_ref(self: &Arc<RequestWakeFlag>) {
         self.is_woken.store(true, Ordering::SeqCst);
         self.task.wake_by_ref();
     }
 }
 
-impl WakeTracker {
+impl RequestWakeTracker {
     /// Polls `reply`, unless it is still waiting.
     pub(super) fn poll(&mut self, reply: &mut ReplyFuture, context: &Context<'_>) -> Poll<Reply> {
         let flag = match &mut self.0 {
             Some(flag) if flag.task.will_wake(context.waker()) => flag,
-            other => {
-                other.insert(Arc::new(WakeFlag { is_woken: AtomicBool::new(true), task: context.waker().clone() }))
-            }
+            other => other
+                .insert(Arc::new(RequestWakeFlag { is_woken: AtomicBool::new(true), task: context.waker().clone() })),
         };
         if !(flag.is_woken.load(Ordering::SeqCst) && flag.is_woken.swap(false, Ordering::SeqCst)) {
             return Poll::Pending;
@@ -70,8 +69,8 @@ mod tests {
             counted.fetch_add(1, Ordering::Relaxed);
             pin!(&mut woken).poll(context).map(|_| Reply::Nothing)
         }));
-        let task = Arc::new(WakeFlag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() });
-        let (mut alarm, waker) = (WakeTracker::default(), Waker::from(task.clone()));
+        let task = Arc::new(RequestWakeFlag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() });
+        let (mut alarm, waker) = (RequestWakeTracker::default(), Waker::from(task.clone()));
         let context = Context::from_waker(&waker);
         assert!((0..10).all(|_| alarm.poll(&mut reply, &context).is_pending()));
         assert_eq!(polls.load(Ordering::Relaxed), 1);
@@ -90,8 +89,9 @@ mod tests {
         while coop::has_budget_remaining() {
             coop::consume_budget().await;
         }
-        let waker = Waker::from(Arc::new(WakeFlag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() }));
-        let (mut alarm, context) = (WakeTracker::default(), Context::from_waker(&waker));
+        let waker =
+            Waker::from(Arc::new(RequestWakeFlag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() }));
+        let (mut alarm, context) = (RequestWakeTracker::default(), Context::from_waker(&waker));
         assert!(alarm.poll(&mut reply, &context).is_pending());
         assert!(coop::unconstrained(async { alarm.poll(&mut reply, &context) }).await.is_ready());
     }

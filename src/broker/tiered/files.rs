@@ -17,10 +17,10 @@ use strandline_common::buffer::BufferPool;
 use strandline_common::ids::Uuid;
 use strandline_store::{self as store, Store, TABLES};
 
-use super::incarnations::NumberedState;
-use super::names::{self, PartitionName};
+use super::incarnations::VersionedRemoteLogState;
+use super::names::{self, RemotePartitionDir};
 use super::object::{CorruptSegment, SegmentFooter, SegmentObject};
-use super::state::{RemoteSegment, RemoteState};
+use super::state::{RemoteLogState, RemoteSegment};
 
 /// How many bytes of a segment are uploaded at once. Stores allow 10,000 parts of at least 5 MiB.
 const PART: usize = 16 << 20;
@@ -46,7 +46,7 @@ const OF_VOLUME: [&str; 8] = [
 
 /// Why the store could not be used.
 #[derive(Debug, thiserror::Error)]
-pub enum StoreError {
+pub enum RemoteStorageError {
     /// A request failed.
     #[error("{0}")]
     Request(#[from] Error),
@@ -55,7 +55,7 @@ pub enum StoreError {
     Disk(#[from] std::io::Error),
     /// A request that others waited for too failed.
     #[error("{0}")]
-    Shared(Arc<StoreError>),
+    Shared(Arc<RemoteStorageError>),
     /// An object has other bytes than were written.
     #[error("{0}")]
     Damaged(#[from] CorruptSegment),
@@ -64,40 +64,40 @@ pub enum StoreError {
     Behind(String),
 }
 
-impl StoreError {
+impl RemoteStorageError {
     /// Returns whether the object does not exist.
     pub fn is_missing(&self) -> bool {
         match self {
-            StoreError::Request(error) => matches!(error, Error::NotFound { .. }),
-            StoreError::Shared(error) => error.is_missing(),
-            StoreError::Disk(_) | StoreError::Damaged(_) | StoreError::Behind(_) => false,
+            RemoteStorageError::Request(error) => matches!(error, Error::NotFound { .. }),
+            RemoteStorageError::Shared(error) => error.is_missing(),
+            RemoteStorageError::Disk(_) | RemoteStorageError::Damaged(_) | RemoteStorageError::Behind(_) => false,
         }
     }
 }
 
 /// Accesses the files of remote segments in a store. Clones share it.
 #[derive(Debug, Clone)]
-pub struct RemoteFiles {
+pub struct RemoteSegmentStore {
     store: Store,
     part: usize,
     buffers: BufferPool,
 }
 
-impl RemoteFiles {
+impl RemoteSegmentStore {
     /// Creates the access to a store.
-    pub fn new(store: Store) -> RemoteFiles {
-        RemoteFiles { store, part: PART, buffers: BufferPool::new(KEPT_BUFFERS) }
+    pub fn new(store: Store) -> RemoteSegmentStore {
+        RemoteSegmentStore { store, part: PART, buffers: BufferPool::new(KEPT_BUFFERS) }
     }
 
     /// Returns the same access with buffers of its own, of which it keeps this many unused bytes.
-    pub fn with_buffers(&self, kept: usize) -> RemoteFiles {
-        RemoteFiles { buffers: BufferPool::new(kept), ..self.clone() }
+    pub fn with_buffers(&self, kept: usize) -> RemoteSegmentStore {
+        RemoteSegmentStore { buffers: BufferPool::new(kept), ..self.clone() }
     }
 
     /// Returns the same access with parts of this size, so that small segments have several.
     #[cfg(any(test, feature = "test-util"))]
-    pub fn in_parts_of(self, part: usize) -> RemoteFiles {
-        RemoteFiles { part, ..self }
+    pub fn in_parts_of(self, part: usize) -> RemoteSegmentStore {
+        RemoteSegmentStore { part, ..self }
     }
 
     /// Returns the URL of the store.
@@ -157,8 +157,8 @@ impl RemoteFiles {
     /// Returns the names of all objects in a folder, in order.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<String>, StoreError>> {
+    /// [`RemoteStorageError`].
+    pub fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<String>, RemoteStorageError>> {
         Box::pin(async move {
             let path = self.path(folder);
             let found = self.objects().list(Some(&path)).map_ok(|meta| self.name(&meta.location));
@@ -175,7 +175,7 @@ impl RemoteFiles {
     }
 
     /// Returns the folders in a folder.
-    async fn folders(&self, folder: Option<&str>) -> Result<Vec<String>, StoreError> {
+    async fn folders(&self, folder: Option<&str>) -> Result<Vec<String>, RemoteStorageError> {
         let path = folder.map_or_else(|| self.root(), |folder| self.path(folder));
         let found = self.objects().list_with_delimiter(Some(&path)).await?;
         let mut names = Vec::new();
@@ -190,7 +190,7 @@ impl RemoteFiles {
         Ok(names)
     }
 
-    async fn state_numbers(&self, partition: &PartitionName) -> Result<Vec<u64>, StoreError> {
+    async fn state_numbers(&self, partition: &RemotePartitionDir) -> Result<Vec<u64>, RemoteStorageError> {
         let names = self.list(&partition.states()).await?;
         Ok(names.iter().filter_map(|name| name.rsplit('/').next()?.parse().ok()).collect())
     }
@@ -198,11 +198,11 @@ impl RemoteFiles {
     /// Returns the newest state of a partition with its number; `None` if there is none.
     ///
     /// # Errors
-    /// [`StoreError`].
+    /// [`RemoteStorageError`].
     pub fn newest_state<'a>(
         &'a self,
-        partition: &'a PartitionName,
-    ) -> BoxFuture<'a, Result<Option<(u64, RemoteState)>, StoreError>> {
+        partition: &'a RemotePartitionDir,
+    ) -> BoxFuture<'a, Result<Option<(u64, RemoteLogState)>, RemoteStorageError>> {
         Box::pin(async move {
             loop {
                 let Some(number) = self.state_numbers(partition).await?.into_iter().max() else { return Ok(None) };
@@ -212,7 +212,7 @@ impl RemoteFiles {
                     Err(Error::NotFound { .. }) => continue,
                     found => found?.bytes().await?,
                 };
-                let state = RemoteState::decode(&bytes).map_err(|text| CorruptSegment(format!("{name}: {text}")))?;
+                let state = RemoteLogState::decode(&bytes).map_err(|text| CorruptSegment(format!("{name}: {text}")))?;
                 return Ok(Some((number, state)));
             }
         })
@@ -221,13 +221,13 @@ impl RemoteFiles {
     /// Creates a state file. Returns whether it did, and the file follows the one that had the highest number.
     ///
     /// # Errors
-    /// [`StoreError`]. The file may exist.
+    /// [`RemoteStorageError`]. The file may exist.
     pub fn create_state<'a>(
         &'a self,
-        partition: &'a PartitionName,
+        partition: &'a RemotePartitionDir,
         number: u64,
-        state: &'a RemoteState,
-    ) -> BoxFuture<'a, Result<bool, StoreError>> {
+        state: &'a RemoteLogState,
+    ) -> BoxFuture<'a, Result<bool, RemoteStorageError>> {
         Box::pin(async move {
             let options = PutOptions { mode: PutMode::Create, ..PutOptions::default() };
             let payload = PutPayload::from(state.encode());
@@ -254,8 +254,8 @@ impl RemoteFiles {
     /// Deletes objects. Succeeds if they do not exist.
     ///
     /// # Errors
-    /// [`StoreError`]. Some may remain.
-    pub fn delete(&self, names: Vec<String>) -> BoxFuture<'_, Result<(), StoreError>> {
+    /// [`RemoteStorageError`]. Some may remain.
+    pub fn delete(&self, names: Vec<String>) -> BoxFuture<'_, Result<(), RemoteStorageError>> {
         Box::pin(async move {
             let paths: Vec<Path> = names.iter().map(|name| self.path(name)).collect();
             let mut deleted = self.objects().delete_stream(futures_util::stream::iter(paths).map(Ok).boxed());
@@ -272,12 +272,12 @@ impl RemoteFiles {
     /// Uploads a segment in parts. `pace` is called before each part with its size.
     ///
     /// # Errors
-    /// [`StoreError`]. The parts are removed, but the object may exist.
+    /// [`RemoteStorageError`]. The parts are removed, but the object may exist.
     pub async fn upload<F: Future<Output = ()>>(
         &self,
         object: &SegmentObject,
         pace: impl Fn(usize) -> F,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), RemoteStorageError> {
         let parts = parts([object.batches.clone(), object.tail.clone()], self.part);
         Ok(self.store.upload(&self.path(&object.segment.object), parts, pace).await?)
     }
@@ -285,16 +285,16 @@ impl RemoteFiles {
     /// Reads a segment back, and compares it with what was uploaded.
     ///
     /// # Errors
-    /// [`StoreError`]: [`StoreError::Damaged`] if they differ.
-    pub fn compare<'a>(&'a self, object: &'a SegmentObject) -> BoxFuture<'a, Result<(), StoreError>> {
+    /// [`RemoteStorageError`]: [`RemoteStorageError::Damaged`] if they differ.
+    pub fn compare<'a>(&'a self, object: &'a SegmentObject) -> BoxFuture<'a, Result<(), RemoteStorageError>> {
         Box::pin(async move { self.check(&object.segment).await })
     }
 
     /// Reads a segment, and compares it with the checksum in its footer.
     ///
     /// # Errors
-    /// [`StoreError`]: [`StoreError::Damaged`] if they differ.
-    pub fn check<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<(), StoreError>> {
+    /// [`RemoteStorageError`]: [`RemoteStorageError::Damaged`] if they differ.
+    pub fn check<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<(), RemoteStorageError>> {
         Box::pin(async move {
             let crc = self.store.checksum(&self.path(&segment.object), segment.bytes, &self.buffers).await?;
             let tail = self.tail(segment).await?;
@@ -307,15 +307,15 @@ impl RemoteFiles {
         })
     }
 
-    async fn size(&self, object: &str) -> Result<u64, StoreError> {
+    async fn size(&self, object: &str) -> Result<u64, RemoteStorageError> {
         Ok(self.objects().head(&self.path(object)).await?.size)
     }
 
     /// Reads bytes of an object.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub fn read<'a>(&'a self, object: &'a str, range: Range<u64>) -> BoxFuture<'a, Result<Bytes, StoreError>> {
+    /// [`RemoteStorageError`].
+    pub fn read<'a>(&'a self, object: &'a str, range: Range<u64>) -> BoxFuture<'a, Result<Bytes, RemoteStorageError>> {
         Box::pin(async move {
             let expected = range.end - range.start;
             let bytes = store::read(&*self.objects(), &self.path(object), range, &self.buffers).await?;
@@ -331,8 +331,8 @@ impl RemoteFiles {
     /// Reads the part of a segment's object after the batches.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<SegmentFooter, StoreError>> {
+    /// [`RemoteStorageError`].
+    pub fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<SegmentFooter, RemoteStorageError>> {
         Box::pin(async move {
             let bytes = self.read(&segment.object, segment.bytes..segment.bytes + segment.tail).await?;
             Ok(SegmentFooter::parse(segment, &bytes)?)
@@ -342,8 +342,8 @@ impl RemoteFiles {
     /// Returns the ids of the clusters that have segments in the store.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub async fn clusters(&self) -> Result<Vec<String>, StoreError> {
+    /// [`RemoteStorageError`].
+    pub async fn clusters(&self) -> Result<Vec<String>, RemoteStorageError> {
         let mut folders = self.folders(None).await?;
         folders.retain(|folder| folder != TABLES && !OF_VOLUME.contains(&folder.as_str()));
         Ok(folders)
@@ -352,8 +352,8 @@ impl RemoteFiles {
     /// Returns the topics of a cluster with their ids.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub async fn topics(&self, cluster_id: &str) -> Result<Vec<(String, Uuid)>, StoreError> {
+    /// [`RemoteStorageError`].
+    pub async fn topics(&self, cluster_id: &str) -> Result<Vec<(String, Uuid)>, RemoteStorageError> {
         let folders = self.folders(Some(cluster_id)).await?;
         let known =
             folders.iter().filter_map(|folder| names::topic_of(folder.strip_prefix(cluster_id)?.strip_prefix('/')?));
@@ -361,15 +361,18 @@ impl RemoteFiles {
     }
 
     /// Returns the partitions that have a folder in the topic of `any`.
-    pub(super) async fn partition_indexes(&self, any: &PartitionName) -> Result<Vec<i32>, StoreError> {
+    pub(super) async fn partition_indexes(&self, any: &RemotePartitionDir) -> Result<Vec<i32>, RemoteStorageError> {
         let folders = self.folders(Some(&any.topic_folder())).await?;
         Ok(folders.iter().filter_map(|folder| folder.rsplit('/').next()?.parse().ok()).collect())
     }
 
     /// Returns the newest state of one partition in the topic of `any`; `None` if none has a state.
-    pub(super) async fn any_state(&self, any: &PartitionName) -> Result<Option<RemoteState>, StoreError> {
+    pub(super) async fn any_state(
+        &self,
+        any: &RemotePartitionDir,
+    ) -> Result<Option<RemoteLogState>, RemoteStorageError> {
         for partition in self.partition_indexes(any).await? {
-            if let Some((_, state)) = self.newest_state(&PartitionName { partition, ..any.clone() }).await? {
+            if let Some((_, state)) = self.newest_state(&RemotePartitionDir { partition, ..any.clone() }).await? {
                 return Ok(Some(state));
             }
         }
@@ -379,10 +382,13 @@ impl RemoteFiles {
     /// Returns the newest state of each partition in the topic of `any`.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub async fn partitions(&self, any: &PartitionName) -> Result<BTreeMap<i32, NumberedState>, StoreError> {
+    /// [`RemoteStorageError`].
+    pub async fn partitions(
+        &self,
+        any: &RemotePartitionDir,
+    ) -> Result<BTreeMap<i32, VersionedRemoteLogState>, RemoteStorageError> {
         let indexes = self.partition_indexes(any).await?.into_iter();
-        let names: Vec<_> = indexes.map(|partition| PartitionName { partition, ..any.clone() }).collect();
+        let names: Vec<_> = indexes.map(|partition| RemotePartitionDir { partition, ..any.clone() }).collect();
         // A closure that borrows its argument would make the future useless for other threads.
         let mut reading = FuturesUnordered::new();
         for name in names {

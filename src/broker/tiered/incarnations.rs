@@ -23,18 +23,18 @@ use strandline_common::ids::Offset;
 use strandline_config::tiered::TopicOrigin;
 use strandline_store::{TABLES, tables_folder};
 
-use super::files::{RemoteFiles, StoreError};
-use super::names::{self, PartitionName};
-use super::state::{ParentIncarnation, RemoteState};
+use super::files::{RemoteSegmentStore, RemoteStorageError};
+use super::names::{self, RemotePartitionDir};
+use super::state::{ParentTopicIncarnation, RemoteLogState};
 
 /// A state file with its number.
-pub type NumberedState = (u64, RemoteState);
+pub type VersionedRemoteLogState = (u64, RemoteLogState);
 
 /// How many origins are followed for a partition without a state. Only a damaged store has a cycle.
 const MAX_ANCESTORS: usize = 64;
 
 /// Returns whether `later` continues the life in `folder`, whose newest state has `number`, and that life has not gone on.
-pub(super) fn is_continued_by(folder: &str, number: Option<u64>, later: &RemoteState) -> bool {
+pub(super) fn is_continued_by(folder: &str, number: Option<u64>, later: &RemoteLogState) -> bool {
     later.ancestor().is_some_and(|ancestor| {
         // A state of an earlier release does not have the number.
         ancestor.folder == folder && !ancestor.is_fork && (later.origin.is_none() || ancestor.state == number)
@@ -42,9 +42,11 @@ pub(super) fn is_continued_by(folder: &str, number: Option<u64>, later: &RemoteS
 }
 
 /// Returns the lives that were replaced by another one of `lives`, each with that successor.
-fn replaced(lives: &BTreeMap<PartitionName, NumberedState>) -> BTreeMap<&PartitionName, &PartitionName> {
-    let successor = |name: &PartitionName, number: u64| {
-        let replaces = |(later, (_, state)): &(&PartitionName, &NumberedState)| {
+fn replaced(
+    lives: &BTreeMap<RemotePartitionDir, VersionedRemoteLogState>,
+) -> BTreeMap<&RemotePartitionDir, &RemotePartitionDir> {
+    let successor = |name: &RemotePartitionDir, number: u64| {
+        let replaces = |(later, (_, state)): &(&RemotePartitionDir, &VersionedRemoteLogState)| {
             later.cluster_id == name.cluster_id && is_continued_by(&name.topic_folder(), Some(number), state)
         };
         lives.iter().find(replaces).map(|(later, _)| later)
@@ -52,13 +54,17 @@ fn replaced(lives: &BTreeMap<PartitionName, NumberedState>) -> BTreeMap<&Partiti
     lives.iter().filter_map(|(name, (number, _))| Some((name, successor(name, *number)?))).collect()
 }
 
-impl RemoteFiles {
+impl RemoteSegmentStore {
     /// Returns the folders of all lives of a partition's topic in these clusters, each with the same partition index.
-    async fn namesakes(&self, name: &PartitionName, clusters: Vec<String>) -> Result<Vec<PartitionName>, StoreError> {
+    async fn namesakes(
+        &self,
+        name: &RemotePartitionDir,
+        clusters: Vec<String>,
+    ) -> Result<Vec<RemotePartitionDir>, RemoteStorageError> {
         let mut found = Vec::new();
         for cluster_id in clusters {
             let ids = self.topics(&cluster_id).await?.into_iter().filter(|(topic, _)| *topic == name.topic);
-            found.extend(ids.map(|(_, topic_id)| PartitionName {
+            found.extend(ids.map(|(_, topic_id)| RemotePartitionDir {
                 cluster_id: cluster_id.clone(),
                 topic_id,
                 ..name.clone()
@@ -68,7 +74,10 @@ impl RemoteFiles {
     }
 
     /// Returns the newest state of a partition in each life of its topic.
-    async fn lives(&self, name: &PartitionName) -> Result<BTreeMap<PartitionName, NumberedState>, StoreError> {
+    async fn lives(
+        &self,
+        name: &RemotePartitionDir,
+    ) -> Result<BTreeMap<RemotePartitionDir, VersionedRemoteLogState>, RemoteStorageError> {
         let mut lives = BTreeMap::new();
         for life in self.namesakes(name, self.clusters().await?).await? {
             if let Some(found) = self.newest_state(&life).await? {
@@ -81,8 +90,11 @@ impl RemoteFiles {
     /// Returns the generation of a new life: one more than that of all earlier topics with its name in its cluster.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub fn next_generation<'a>(&'a self, name: &'a PartitionName) -> BoxFuture<'a, Result<u32, StoreError>> {
+    /// [`RemoteStorageError`].
+    pub fn next_generation<'a>(
+        &'a self,
+        name: &'a RemotePartitionDir,
+    ) -> BoxFuture<'a, Result<u32, RemoteStorageError>> {
         Box::pin(async move {
             let mut latest = 0;
             for life in self.namesakes(name, vec![name.cluster_id.clone()]).await? {
@@ -99,17 +111,18 @@ impl RemoteFiles {
     /// life was restored from the store.
     ///
     /// # Errors
-    /// [`StoreError`].
+    /// [`RemoteStorageError`].
     pub fn with_inherited<'a>(
         &'a self,
-        own: &'a BTreeMap<i32, NumberedState>,
-    ) -> BoxFuture<'a, Result<BTreeMap<i32, RemoteState>, StoreError>> {
+        own: &'a BTreeMap<i32, VersionedRemoteLogState>,
+    ) -> BoxFuture<'a, Result<BTreeMap<i32, RemoteLogState>, RemoteStorageError>> {
         Box::pin(async move {
             let mut states: BTreeMap<_, _> = own.iter().map(|(index, (_, state))| (*index, state.clone())).collect();
             let count = states.values().map(|state| state.topic.partitions).max().unwrap_or(0);
-            let next = |life: &BTreeMap<i32, NumberedState>| {
+            let next = |life: &BTreeMap<i32, VersionedRemoteLogState>| {
                 let ancestor = life.values().find_map(|(_, state)| state.ancestor())?;
-                PartitionName::in_folder(&ancestor.folder, 0).filter(|_| !ancestor.is_complete && !ancestor.is_fork)
+                RemotePartitionDir::in_folder(&ancestor.folder, 0)
+                    .filter(|_| !ancestor.is_complete && !ancestor.is_fork)
             };
             let mut origin = next(own);
             for _ in 0..MAX_ANCESTORS {
@@ -128,19 +141,19 @@ impl RemoteFiles {
     /// records after the origin's end offset is left out, otherwise it is cut there.
     ///
     /// # Errors
-    /// [`StoreError`].
+    /// [`RemoteStorageError`].
     pub fn inherited<'a>(
         &'a self,
-        name: &'a PartitionName,
+        name: &'a RemotePartitionDir,
         origin: &'a TopicOrigin,
         whole_segments: bool,
-    ) -> BoxFuture<'a, Result<RemoteState, StoreError>> {
+    ) -> BoxFuture<'a, Result<RemoteLogState, RemoteStorageError>> {
         Box::pin(async move {
-            let Some(from) = PartitionName::in_folder(&origin.folder, name.partition) else {
-                return Ok(RemoteState::none());
+            let Some(from) = RemotePartitionDir::in_folder(&origin.folder, name.partition) else {
+                return Ok(RemoteLogState::none());
             };
             let (end, own) = (origin.end_of(name.partition), self.newest_state(&from).await?);
-            let ancestor = ParentIncarnation {
+            let ancestor = ParentTopicIncarnation {
                 folder: origin.folder.clone(),
                 state: own.as_ref().map(|(number, _)| *number),
                 end,
@@ -152,15 +165,15 @@ impl RemoteFiles {
                 Some((_, state)) => Some(state),
                 None => self.with_inherited(&self.partitions(&from).await?).await?.remove(&name.partition),
             };
-            let RemoteState { log_start, mut segments, topic, .. } = earlier.unwrap_or_default();
+            let RemoteLogState { log_start, mut segments, topic, .. } = earlier.unwrap_or_default();
             let end = end.unwrap_or(Offset::MAX);
             segments.retain(|segment| !whole_segments || segment.end <= end);
-            let mut state = RemoteState {
+            let mut state = RemoteLogState {
                 log_start: log_start.min(end),
                 segments,
                 topic,
                 origin: Some(ancestor),
-                ..RemoteState::none()
+                ..RemoteLogState::none()
             };
             state.end_at(end);
             state.begin_at(state.log_start);
@@ -171,16 +184,16 @@ impl RemoteFiles {
     /// Returns the newest state of a partition that continues `origin`. If it has none yet, writes its first one.
     ///
     /// # Errors
-    /// [`StoreError`].
+    /// [`RemoteStorageError`].
     pub fn adopt<'a>(
         &'a self,
-        name: &'a PartitionName,
+        name: &'a RemotePartitionDir,
         origin: &'a TopicOrigin,
         whole_segments: bool,
-    ) -> BoxFuture<'a, Result<NumberedState, StoreError>> {
+    ) -> BoxFuture<'a, Result<VersionedRemoteLogState, RemoteStorageError>> {
         Box::pin(async move {
             let generation = self.next_generation(name).await?;
-            let mut state = RemoteState { generation, ..self.inherited(name, origin, whole_segments).await? };
+            let mut state = RemoteLogState { generation, ..self.inherited(name, origin, whole_segments).await? };
             let mut number = 0;
             loop {
                 if !self.create_state(name, number, &state).await? {
@@ -198,7 +211,8 @@ impl RemoteFiles {
                 }
                 // The origin has released objects meanwhile, and may have deleted them.
                 let garbage = state.segments.into_iter().filter(|segment| !again.segments.contains(segment));
-                state = RemoteState { generation, garbage: garbage.map(|segment| segment.object).collect(), ..again };
+                state =
+                    RemoteLogState { generation, garbage: garbage.map(|segment| segment.object).collect(), ..again };
                 number += 1;
             }
         })
@@ -207,12 +221,12 @@ impl RemoteFiles {
     /// Deletes those of a partition's objects that no other life uses. Its own newest state must not list them.
     ///
     /// # Errors
-    /// [`StoreError`]. Some may remain.
+    /// [`RemoteStorageError`]. Some may remain.
     pub fn release<'a>(
         &'a self,
-        name: &'a PartitionName,
+        name: &'a RemotePartitionDir,
         objects: &'a [String],
-    ) -> BoxFuture<'a, Result<usize, StoreError>> {
+    ) -> BoxFuture<'a, Result<usize, RemoteStorageError>> {
         Box::pin(async move {
             let lives = self.lives(name).await?;
             let replaced = replaced(&lives);
@@ -229,20 +243,20 @@ impl RemoteFiles {
     /// many files it has changed; call it again until that is 0, because an upload may end meanwhile.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub fn delete_life<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<usize, StoreError>> {
+    /// [`RemoteStorageError`].
+    pub fn delete_life<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<usize, RemoteStorageError>> {
         Box::pin(async move {
-            let Some(any) = PartitionName::in_folder(folder, 0) else { return Ok(0) };
+            let Some(any) = RemotePartitionDir::in_folder(folder, 0) else { return Ok(0) };
             let mut changed = 0;
             for partition in self.partition_indexes(&any).await? {
-                changed += self.delete_partition(&PartitionName { partition, ..any.clone() }).await?;
+                changed += self.delete_partition(&RemotePartitionDir { partition, ..any.clone() }).await?;
             }
             self.remove_empty_folders(folder).await;
             Ok(changed)
         })
     }
 
-    async fn delete_partition(&self, name: &PartitionName) -> Result<usize, StoreError> {
+    async fn delete_partition(&self, name: &RemotePartitionDir) -> Result<usize, RemoteStorageError> {
         if let Some((number, mut state)) = self.newest_state(name).await?.filter(|(_, state)| !state.is_deleted()) {
             state.mark_deleted();
             if !self.create_state(name, number + 1, &state).await? {
@@ -283,11 +297,11 @@ impl RemoteFiles {
     /// Ends the lives of all topics of a cluster that has stopped for good, and deletes its tables.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub fn delete_cluster<'a>(&'a self, cluster_id: &'a str) -> BoxFuture<'a, Result<(), StoreError>> {
+    /// [`RemoteStorageError`].
+    pub fn delete_cluster<'a>(&'a self, cluster_id: &'a str) -> BoxFuture<'a, Result<(), RemoteStorageError>> {
         Box::pin(async move {
             for (topic, topic_id) in self.topics(cluster_id).await? {
-                let name = PartitionName { cluster_id: cluster_id.to_owned(), topic, topic_id, partition: 0 };
+                let name = RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic, topic_id, partition: 0 };
                 while self.delete_life(&name.topic_folder()).await? > 0 {}
             }
             let tables = format!("{TABLES}/{}", tables_folder(cluster_id));

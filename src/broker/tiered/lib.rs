@@ -34,8 +34,8 @@ pub mod state;
 mod tests;
 pub mod topics;
 
-pub use files::{RemoteFiles, StoreError};
-pub use manager::{LocalLogState, RemoteLogManager, TaskOutcome, TieringTask};
-pub use names::PartitionName;
+pub use files::{RemoteSegmentStore, RemoteStorageError};
+pub use manager::{LocalLogState, RemoteLogManager, TieringTask, TieringTaskOutcome};
+pub use names::RemotePartitionDir;
 pub use remote_log::{RemoteLog, SegmentReader};
-pub use state::{RemoteSegment, RemoteState};
+pub use state::{RemoteLogState, RemoteSegment};

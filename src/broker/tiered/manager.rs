@@ -1,6 +1,6 @@
 //! Decides what is copied to the store and deleted there, for one partition and its leader. A state machine without I/O.
 //!
-//! [`RemoteLogManager::next`] returns the next [`TieringTask`], and [`RemoteLogManager::done`] takes its [`TaskOutcome`].
+//! [`RemoteLogManager::next`] returns the next [`TieringTask`], and [`RemoteLogManager::done`] takes its [`TieringTaskOutcome`].
 //! There is one task at a time:
 //!
 //! | task | when |
@@ -21,11 +21,11 @@
 use std::ops::Range;
 
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
-use strandline_log::leader_epoch::EpochEntry;
+use strandline_log::leader_epoch::LeaderEpochEntry;
 use strandline_log::{SegmentInfo, TieringConfig};
 
 use super::names;
-use super::state::{RemoteSegment, RemoteState, TopicInfo};
+use super::state::{RemoteLogState, RemoteSegment, RemoteTopicMetadata};
 
 /// The partition on this broker's disk, and its configuration.
 #[derive(Debug, Clone)]
@@ -39,7 +39,7 @@ pub struct LocalLogState {
     /// All records before it are committed, and their transactions are complete.
     pub last_stable: Offset,
     /// The leader epochs of the log.
-    pub epochs: Vec<EpochEntry>,
+    pub epochs: Vec<LeaderEpochEntry>,
     /// The segments with records, the oldest first.
     pub segments: Vec<SegmentInfo>,
     /// `None` if the topic is no longer tiered: its objects are deleted.
@@ -51,7 +51,7 @@ pub struct LocalLogState {
     /// `retention.bytes`, if old records are deleted.
     pub retention_bytes: Option<u64>,
     /// The topic.
-    pub topic: TopicInfo,
+    pub topic: RemoteTopicMetadata,
 }
 
 /// The next step.
@@ -64,7 +64,7 @@ pub enum TieringTask {
         /// Its number.
         number: u64,
         /// Its content.
-        state: RemoteState,
+        state: RemoteLogState,
     },
     /// List all objects of the partition.
     Sweep,
@@ -76,9 +76,9 @@ pub enum TieringTask {
 
 /// The result of a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TaskOutcome {
+pub enum TieringTaskOutcome {
     /// The newest state file with its number; `None` if there is none.
-    Loaded(Option<(u64, RemoteState)>),
+    Loaded(Option<(u64, RemoteLogState)>),
     /// The state file was created, and its number is the highest.
     Written,
     /// The state file does not follow the newest one in the store.
@@ -98,7 +98,7 @@ pub enum TaskOutcome {
 pub struct RemoteLogManager {
     epoch: LeaderEpoch,
     /// The newest state file with its number; `None` if it is not known.
-    known: Option<(u64, RemoteState)>,
+    known: Option<(u64, RemoteLogState)>,
     /// A segment that is in the store, but not in its state yet.
     uploaded: Option<RemoteSegment>,
     /// Objects of failed uploads.
@@ -131,7 +131,7 @@ impl RemoteLogManager {
     }
 
     /// Returns the newest state in the store; `None` if it is not known.
-    pub fn state(&self) -> Option<&RemoteState> {
+    pub fn state(&self) -> Option<&RemoteLogState> {
         self.known.as_ref().map(|(_, state)| state)
     }
 
@@ -201,10 +201,10 @@ impl RemoteLogManager {
     }
 
     /// Applies the outcome of the last task.
-    pub fn done(&mut self, task: &TieringTask, outcome: TaskOutcome) {
+    pub fn done(&mut self, task: &TieringTask, outcome: TieringTaskOutcome) {
         match (task, outcome) {
-            (TieringTask::Load, TaskOutcome::Loaded(found)) => {
-                let (number, state) = found.unwrap_or_else(|| (0, RemoteState::none()));
+            (TieringTask::Load, TieringTaskOutcome::Loaded(found)) => {
+                let (number, state) = found.unwrap_or_else(|| (0, RemoteLogState::none()));
                 self.is_fenced = state.leader_epoch > self.epoch;
                 // A write may have been made although its answer was lost.
                 let has = |object: &str| state.segments.iter().any(|segment| segment.object == object);
@@ -212,16 +212,16 @@ impl RemoteLogManager {
                 self.left.retain(|object| !state.garbage.contains(object));
                 self.known = Some((number, state));
             }
-            (TieringTask::Write { number, state }, TaskOutcome::Written) => {
+            (TieringTask::Write { number, state }, TieringTaskOutcome::Written) => {
                 self.uploaded = None;
                 self.left.clear();
                 self.known = Some((*number, state.clone()));
             }
             // The last upload may have gone to another store. If it is in this one, the next sweep finds it.
-            (TieringTask::Write { .. }, TaskOutcome::Rejected) => *self = RemoteLogManager::new(self.epoch),
+            (TieringTask::Write { .. }, TieringTaskOutcome::Rejected) => *self = RemoteLogManager::new(self.epoch),
             // The file may exist: with this content, or with that of another leader.
             (TieringTask::Write { .. }, _) => self.known = None,
-            (TieringTask::Sweep, TaskOutcome::Swept(objects)) => {
+            (TieringTask::Sweep, TieringTaskOutcome::Swept(objects)) => {
                 self.has_swept = true;
                 let Some((_, state)) = &self.known else { return };
                 let named = |object: &String| {
@@ -230,21 +230,21 @@ impl RemoteLogManager {
                 let is_old = |object: &String| names::epoch_of(object).is_some_and(|epoch| epoch <= self.epoch);
                 self.left.extend(objects.into_iter().filter(|object| is_old(object) && !named(object)));
             }
-            (TieringTask::Delete(objects), TaskOutcome::Deleted) => {
+            (TieringTask::Delete(objects), TieringTaskOutcome::Deleted) => {
                 if let Some((_, state)) = &mut self.known {
                     // The next state file leaves them out too. Until then, a new leader deletes them again.
                     state.garbage.retain(|object| !objects.contains(object));
                 }
             }
-            (TieringTask::Copy(_), TaskOutcome::Copied(segment)) => self.uploaded = Some(segment),
-            (TieringTask::Copy(_), TaskOutcome::Failed(Some(object))) => self.left.push(object),
+            (TieringTask::Copy(_), TieringTaskOutcome::Copied(segment)) => self.uploaded = Some(segment),
+            (TieringTask::Copy(_), TieringTaskOutcome::Failed(Some(object))) => self.left.push(object),
             _ => {}
         }
     }
 
     /// Returns the state as it should be.
-    fn wanted(&self, state: &RemoteState, local: &LocalLogState, now: Timestamp) -> RemoteState {
-        let mut wanted = RemoteState { leader_epoch: self.epoch, topic: local.topic.clone(), ..state.clone() };
+    fn wanted(&self, state: &RemoteLogState, local: &LocalLogState, now: Timestamp) -> RemoteLogState {
+        let mut wanted = RemoteLogState { leader_epoch: self.epoch, topic: local.topic.clone(), ..state.clone() };
         if wanted.topic != state.topic {
             wanted.configured_at = now.max(state.configured_at.saturating_add(1));
         }
@@ -269,7 +269,7 @@ impl RemoteLogManager {
     }
 
     /// Returns the offset from which the next segment is copied, if it may be copied now.
-    fn next_copy(&self, state: &RemoteState, local: &LocalLogState, now: Timestamp) -> Option<Offset> {
+    fn next_copy(&self, state: &RemoteLogState, local: &LocalLogState, now: Timestamp) -> Option<Offset> {
         let tiering = local.tiering.filter(|tiering| !tiering.copy_disabled)?;
         let from = state.end().unwrap_or(0).max(local.log_start);
         let index = local.segments.partition_point(|segment| segment.end <= from);
@@ -289,7 +289,7 @@ impl RemoteLogManager {
 }
 
 /// Returns the log start offset after retention: the oldest segments go while they are too old, or the log is too large.
-fn log_start(state: &RemoteState, local: &LocalLogState, now: Timestamp) -> Offset {
+fn log_start(state: &RemoteLogState, local: &LocalLogState, now: Timestamp) -> Offset {
     let copied = state.end().unwrap_or(0);
     let remote = state.segments.iter().map(|segment| (segment.end, segment.bytes, segment.max_timestamp));
     let only_here = local.segments.iter().filter(|segment| segment.end > copied);
@@ -316,7 +316,7 @@ fn log_start(state: &RemoteState, local: &LocalLogState, now: Timestamp) -> Offs
 
 /// Returns the offset up to which the records in the store are those of this log. They differ after an unclean election,
 /// and the log may be shorter.
-fn agreed_end(state: &RemoteState, local: &LocalLogState) -> Offset {
+fn agreed_end(state: &RemoteLogState, local: &LocalLogState) -> Offset {
     let here = |offset: Offset| {
         let after = local.epochs.partition_point(|entry| entry.start_offset <= offset);
         local.epochs.get(after.wrapping_sub(1)).map(|entry| entry.epoch)

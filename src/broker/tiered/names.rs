@@ -9,7 +9,7 @@ pub const STORE_CHECKPOINT: &str = "object-store-checkpoint";
 
 /// A partition's folder in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct PartitionName {
+pub struct RemotePartitionDir {
     /// The id of the cluster. Only this cluster writes into the folder.
     pub cluster_id: String,
     /// The topic.
@@ -20,18 +20,18 @@ pub struct PartitionName {
     pub partition: i32,
 }
 
-impl fmt::Display for PartitionName {
+impl fmt::Display for RemotePartitionDir {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}-{}/{}", self.cluster_id, self.topic, self.topic_id, self.partition)
     }
 }
 
-impl PartitionName {
+impl RemotePartitionDir {
     /// Returns the name of a partition in a topic's folder; `None` if `folder` is not such a name.
-    pub fn in_folder(folder: &str, partition: i32) -> Option<PartitionName> {
+    pub fn in_folder(folder: &str, partition: i32) -> Option<RemotePartitionDir> {
         let (cluster_id, folder) = folder.rsplit_once('/')?;
         let (topic, topic_id) = topic_of(folder)?;
-        Some(PartitionName { cluster_id: cluster_id.to_owned(), topic: topic.to_owned(), topic_id, partition })
+        Some(RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic: topic.to_owned(), topic_id, partition })
     }
 
     /// Returns the topic's folder.
@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn names_describe_their_objects() {
         let topic_id = Uuid::random();
-        let name = PartitionName { cluster_id: "c".into(), topic: "a-b.c".into(), topic_id, partition: 3 };
+        let name = RemotePartitionDir { cluster_id: "c".into(), topic: "a-b.c".into(), topic_id, partition: 3 };
         let folder = name.topic_folder();
         assert_eq!(topic_of(folder.strip_prefix("c/").unwrap()), Some(("a-b.c", topic_id)));
         assert_eq!([topic_of("flights"), topic_of(&format!("-{topic_id}"))], [None, None]);

@@ -15,7 +15,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use strandline_common::ids::{Offset, Timestamp};
-use strandline_log::leader_epoch::{EpochEntry, LeaderEpochs};
+use strandline_log::leader_epoch::{LeaderEpochEntry, LeaderEpochs};
 use strandline_log::offset_index::{self, OffsetIndex};
 use strandline_log::time_index::{self, TimeIndex};
 use strandline_log::{AbortedTxn, ClosedSegment, transaction_index};
@@ -88,7 +88,7 @@ impl SegmentObject {
         parts.iter().for_each(|part| tail.put_u32(part.len() as u32));
         tail.put_u32(crc);
         tail.put_u32(crc32c::crc32c(&tail));
-        let of_segment = |entry: &&EpochEntry| entry.start_offset < closed.end;
+        let of_segment = |entry: &&LeaderEpochEntry| entry.start_offset < closed.end;
         let mut in_segment = epochs;
         in_segment.truncate_from_start(closed.start);
         let segment = RemoteSegment {
@@ -114,7 +114,7 @@ pub struct SegmentFooter {
     /// The aborted transactions with records or markers in the segment.
     pub aborted: Vec<AbortedTxn>,
     /// The leader epochs up to the segment's end.
-    pub epochs: Vec<EpochEntry>,
+    pub epochs: Vec<LeaderEpochEntry>,
     /// The producers at the segment's end, as in a producer snapshot.
     pub producers: Bytes,
     /// The CRC-32C of the batches.

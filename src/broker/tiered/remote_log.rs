@@ -10,13 +10,13 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_log::first_record;
-use strandline_log::{AbortedTxn, LogStart, TimestampOffset};
+use strandline_log::{AbortedTxn, TieredLogStart, TimestampAndOffset};
 use strandline_record::{LOG_OVERHEAD, batches};
 
-use super::files::{RemoteFiles, StoreError};
-use super::names::PartitionName;
+use super::files::{RemoteSegmentStore, RemoteStorageError};
+use super::names::RemotePartitionDir;
 use super::object::{CorruptSegment, SegmentFooter};
-use super::state::{RemoteSegment, RemoteState};
+use super::state::{RemoteLogState, RemoteSegment};
 
 /// How many bytes a search by time reads at once.
 const SEARCHED: usize = 1 << 20;
@@ -27,9 +27,13 @@ const BEFORE: usize = 128 << 10;
 pub trait SegmentReader: Send + Sync {
     /// Returns some bytes of the batches from the start of the range on: as many as are at hand without a copy, and at
     /// least one.
-    fn bytes<'a>(&'a self, segment: &'a RemoteSegment, range: Range<u64>) -> BoxFuture<'a, Result<Bytes, StoreError>>;
+    fn bytes<'a>(
+        &'a self,
+        segment: &'a RemoteSegment,
+        range: Range<u64>,
+    ) -> BoxFuture<'a, Result<Bytes, RemoteStorageError>>;
     /// Returns the part after the batches.
-    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<SegmentFooter>, StoreError>>;
+    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<SegmentFooter>, RemoteStorageError>>;
     /// Returns the position of the batch with `offset`, if it is known without the index.
     fn position(&self, _segment: &RemoteSegment, _offset: Offset) -> Option<u64> {
         None
@@ -38,13 +42,17 @@ pub trait SegmentReader: Send + Sync {
     fn stopped(&self, _segment: &RemoteSegment, _offset: Offset, _position: u64) {}
 }
 
-impl SegmentReader for RemoteFiles {
-    fn bytes<'a>(&'a self, segment: &'a RemoteSegment, range: Range<u64>) -> BoxFuture<'a, Result<Bytes, StoreError>> {
+impl SegmentReader for RemoteSegmentStore {
+    fn bytes<'a>(
+        &'a self,
+        segment: &'a RemoteSegment,
+        range: Range<u64>,
+    ) -> BoxFuture<'a, Result<Bytes, RemoteStorageError>> {
         Box::pin(self.read(&segment.object, range))
     }
 
-    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<SegmentFooter>, StoreError>> {
-        Box::pin(async move { Ok(Arc::new(RemoteFiles::tail(self, segment).await?)) })
+    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<SegmentFooter>, RemoteStorageError>> {
+        Box::pin(async move { Ok(Arc::new(RemoteSegmentStore::tail(self, segment).await?)) })
     }
 }
 
@@ -52,7 +60,7 @@ impl SegmentReader for RemoteFiles {
 #[derive(Clone, Copy)]
 pub struct RemoteLog<'a> {
     /// Its segments.
-    pub state: &'a RemoteState,
+    pub state: &'a RemoteLogState,
     /// Reads them.
     pub reader: &'a dyn SegmentReader,
 }
@@ -63,8 +71,13 @@ impl RemoteLog<'_> {
     /// has no record from `offset` on.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub async fn read(&self, offset: Offset, max_bytes: usize, min_one: bool) -> Result<Option<Bytes>, StoreError> {
+    /// [`RemoteStorageError`].
+    pub async fn read(
+        &self,
+        offset: Offset,
+        max_bytes: usize,
+        min_one: bool,
+    ) -> Result<Option<Bytes>, RemoteStorageError> {
         let Some(first) = self.state.find(offset) else { return Ok(None) };
         for segment in &self.state.segments[first..] {
             if let Some(records) = self.read_segment(segment, offset, max_bytes, min_one).await? {
@@ -80,7 +93,7 @@ impl RemoteLog<'_> {
         offset: Offset,
         max_bytes: usize,
         min_one: bool,
-    ) -> Result<Option<Bytes>, StoreError> {
+    ) -> Result<Option<Bytes>, RemoteStorageError> {
         let (mut at, before) = match self.reader.position(segment, offset) {
             Some(position) => (position, 0),
             None if offset > segment.start => (self.reader.tail(segment).await?.position_before(offset), BEFORE),
@@ -94,30 +107,30 @@ impl RemoteLog<'_> {
                 false => self.reader.bytes(segment, at..most).await?,
             };
             match select(&bytes, offset, segment.end, max_bytes, min_one) {
-                SelectedBatches::Batches { range, next } => {
+                RemoteBatchSelection::Batches { range, next } => {
                     self.reader.stopped(segment, next, at + range.end as u64);
                     return Ok(Some(bytes.slice(range)));
                 }
-                SelectedBatches::End => return Ok(None),
-                SelectedBatches::Skipped(0) if whole => {
+                RemoteBatchSelection::End => return Ok(None),
+                RemoteBatchSelection::Skipped(0) if whole => {
                     return Err(CorruptSegment(format!("{} has no valid batch at byte {at}", segment.object)).into());
                 }
                 // The first batch is not complete in these bytes.
-                SelectedBatches::Skipped(0) => whole = true,
-                SelectedBatches::Skipped(bytes) => (at, whole) = (at + bytes as u64, false),
+                RemoteBatchSelection::Skipped(0) => whole = true,
+                RemoteBatchSelection::Skipped(bytes) => (at, whole) = (at + bytes as u64, false),
             }
         }
         Ok(None)
     }
 
     /// Returns the batch at a position.
-    async fn whole_batch(&self, segment: &RemoteSegment, at: u64) -> Result<Bytes, StoreError> {
+    async fn whole_batch(&self, segment: &RemoteSegment, at: u64) -> Result<Bytes, RemoteStorageError> {
         let header = self.exactly(segment, at..segment.bytes.min(at + LOG_OVERHEAD as u64)).await?;
         let length = header.get(8..12).and_then(|length| length.try_into().ok()).map_or(0, u32::from_be_bytes);
         self.exactly(segment, at..segment.bytes.min(at + LOG_OVERHEAD as u64 + u64::from(length))).await
     }
 
-    async fn exactly(&self, segment: &RemoteSegment, range: Range<u64>) -> Result<Bytes, StoreError> {
+    async fn exactly(&self, segment: &RemoteSegment, range: Range<u64>) -> Result<Bytes, RemoteStorageError> {
         let first = self.reader.bytes(segment, range.clone()).await?;
         let mut at = range.start + first.len() as u64;
         if at >= range.end {
@@ -135,8 +148,8 @@ impl RemoteLog<'_> {
     /// Returns the aborted transactions with records in `from..to`.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub async fn aborted(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTxn>, StoreError> {
+    /// [`RemoteStorageError`].
+    pub async fn aborted(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTxn>, RemoteStorageError> {
         // A transaction may be in several segments.
         let mut found = BTreeMap::new();
         for segment in self.state.find(from).map_or(&[][..], |first| &self.state.segments[first..]) {
@@ -152,8 +165,8 @@ impl RemoteLog<'_> {
     /// Returns the first record at or after `timestamp`, and not before the log start offset.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub async fn find_time(&self, timestamp: Timestamp) -> Result<Option<TimestampOffset>, StoreError> {
+    /// [`RemoteStorageError`].
+    pub async fn find_time(&self, timestamp: Timestamp) -> Result<Option<TimestampAndOffset>, RemoteStorageError> {
         let late = self.state.segments.iter().filter(|segment| segment.max_timestamp >= timestamp);
         for segment in late {
             let tail = self.reader.tail(segment).await?;
@@ -164,7 +177,7 @@ impl RemoteLog<'_> {
                 let from = offset;
                 for batch in batches(&bytes).map_while(Result::ok) {
                     offset = batch.next_offset();
-                    let wanted = |record: &TimestampOffset| record.timestamp >= timestamp && record.offset >= from;
+                    let wanted = |record: &TimestampAndOffset| record.timestamp >= timestamp && record.offset >= from;
                     if batch.max_timestamp() >= timestamp
                         && let Some(found) = first_record(batch.as_bytes(), wanted).map_err(CorruptSegment)?
                     {
@@ -179,8 +192,8 @@ impl RemoteLog<'_> {
     /// Returns the first record with the largest timestamp in the store.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub async fn largest_timestamp(&self) -> Result<Option<TimestampOffset>, StoreError> {
+    /// [`RemoteStorageError`].
+    pub async fn largest_timestamp(&self) -> Result<Option<TimestampAndOffset>, RemoteStorageError> {
         match self.state.segments.iter().map(|segment| segment.max_timestamp).max() {
             Some(largest) => self.find_time(largest).await,
             None => Ok(None),
@@ -191,17 +204,17 @@ impl RemoteLog<'_> {
     /// `None` if the store does not have that record. `leader_epoch` is set for a leader.
     ///
     /// # Errors
-    /// [`StoreError`].
+    /// [`RemoteStorageError`].
     pub async fn start_behind(
         &self,
-        name: &PartitionName,
+        name: &RemotePartitionDir,
         offset: Offset,
         leader_epoch: Option<LeaderEpoch>,
-    ) -> Result<Option<LogStart>, StoreError> {
+    ) -> Result<Option<TieredLogStart>, RemoteStorageError> {
         let index = self.state.segments.partition_point(|segment| segment.end < offset);
         let Some(segment) = self.state.segments.get(index) else { return Ok(None) };
         let tail = self.reader.tail(segment).await?;
-        let mut start = LogStart {
+        let mut start = TieredLogStart {
             log_start: self.state.log_start,
             offset: segment.end,
             epochs: tail.epochs.clone(),
@@ -218,7 +231,7 @@ impl RemoteLog<'_> {
 }
 
 /// What some bytes of a segment have for a reader.
-enum SelectedBatches {
+enum RemoteBatchSelection {
     /// Batches for the reader, and the offset after them.
     Batches { range: Range<usize>, next: Offset },
     /// Only earlier batches, of this size in total.
@@ -227,21 +240,22 @@ enum SelectedBatches {
     End,
 }
 
-fn select(bytes: &[u8], offset: Offset, end: Offset, max_bytes: usize, min_one: bool) -> SelectedBatches {
+fn select(bytes: &[u8], offset: Offset, end: Offset, max_bytes: usize, min_one: bool) -> RemoteBatchSelection {
     let (mut at, mut start, mut next) = (0, None, offset);
     for batch in batches(bytes).map_while(Result::ok) {
         let size = batch.size_in_bytes();
         if batch.next_offset() > end {
-            return start.map_or(SelectedBatches::End, |start| SelectedBatches::Batches { range: start..at, next });
+            return start
+                .map_or(RemoteBatchSelection::End, |start| RemoteBatchSelection::Batches { range: start..at, next });
         }
         if batch.next_offset() > offset {
             let from = *start.get_or_insert(at);
             if at + size - from > max_bytes && !(min_one && at == from) {
-                return SelectedBatches::Batches { range: from..at, next };
+                return RemoteBatchSelection::Batches { range: from..at, next };
             }
             next = batch.next_offset();
         }
         at += size;
     }
-    start.map_or(SelectedBatches::Skipped(at), |start| SelectedBatches::Batches { range: start..at, next })
+    start.map_or(RemoteBatchSelection::Skipped(at), |start| RemoteBatchSelection::Batches { range: start..at, next })
 }

@@ -40,7 +40,7 @@ pub struct RemoteSegment {
 
 /// What is needed to create a topic again.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TopicInfo {
+pub struct RemoteTopicMetadata {
     /// The number of partitions.
     pub partitions: i32,
     /// The number of replicas.
@@ -55,7 +55,7 @@ pub struct TopicInfo {
 
 /// The life of a partition that another life continues.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ParentIncarnation {
+pub struct ParentTopicIncarnation {
     /// Its topic's folder.
     pub folder: String,
     /// The number of its newest state file when the new life began; `None` if it had none.
@@ -70,7 +70,7 @@ pub struct ParentIncarnation {
 
 /// The state of a partition in the store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RemoteState {
+pub struct RemoteLogState {
     /// The leader epoch of the broker that wrote the file.
     pub leader_epoch: LeaderEpoch,
     /// The first offset that can be read.
@@ -82,7 +82,7 @@ pub struct RemoteState {
     pub garbage: Vec<String>,
     /// The topic.
     #[serde(default)]
-    pub topic: TopicInfo,
+    pub topic: RemoteTopicMetadata,
     /// When `topic` was changed last.
     #[serde(default)]
     pub configured_at: Timestamp,
@@ -91,20 +91,20 @@ pub struct RemoteState {
     pub generation: u32,
     /// The life that this one continues.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub origin: Option<ParentIncarnation>,
+    pub origin: Option<ParentTopicIncarnation>,
 }
 
-impl RemoteState {
+impl RemoteLogState {
     /// Returns the state of a partition for which no leader has written.
-    pub fn none() -> RemoteState {
-        RemoteState { leader_epoch: -1, ..RemoteState::default() }
+    pub fn none() -> RemoteLogState {
+        RemoteLogState { leader_epoch: -1, ..RemoteLogState::default() }
     }
 
     /// Returns the life that this one continues. States of earlier releases have it only among the topic's configs.
-    pub fn ancestor(&self) -> Option<ParentIncarnation> {
+    pub fn ancestor(&self) -> Option<ParentTopicIncarnation> {
         self.origin.clone().or_else(|| {
             let origin = TopicOrigin::parse(self.topic.configs.get(key::REMOTE_LOG_RESTORE_FROM.name())?)?;
-            Some(ParentIncarnation {
+            Some(ParentTopicIncarnation {
                 folder: origin.folder,
                 state: None,
                 end: None,
@@ -135,8 +135,8 @@ impl RemoteState {
     ///
     /// # Errors
     /// A sentence about what is wrong.
-    pub fn decode(bytes: &[u8]) -> Result<RemoteState, String> {
-        let state: RemoteState = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+    pub fn decode(bytes: &[u8]) -> Result<RemoteLogState, String> {
+        let state: RemoteLogState = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         let is_ordered = state.segments.windows(2).all(|pair| pair[0].end <= pair[1].start);
         if !is_ordered || state.segments.iter().any(|segment| segment.start >= segment.end || segment.start < 0) {
             return Err("its segments are not in order".to_owned());

@@ -5,24 +5,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
-use strandline_log::leader_epoch::EpochEntry;
+use strandline_log::leader_epoch::LeaderEpochEntry;
 use strandline_log::{SegmentInfo, TieringConfig};
 
-use super::manager::{LocalLogState, RemoteLogManager, TaskOutcome, TieringTask};
-use super::names::PartitionName;
-use super::state::{RemoteSegment, RemoteState, TopicInfo};
+use super::manager::{LocalLogState, RemoteLogManager, TieringTask, TieringTaskOutcome};
+use super::names::RemotePartitionDir;
+use super::state::{RemoteLogState, RemoteSegment, RemoteTopicMetadata};
 
 const NOW: i64 = 1_000_000;
 
 /// A store with the condition "create if absent".
 #[derive(Default)]
 struct Store {
-    states: BTreeMap<u64, RemoteState>,
+    states: BTreeMap<u64, RemoteLogState>,
     objects: BTreeSet<String>,
 }
 
 impl Store {
-    fn create(&mut self, number: u64, state: &RemoteState) -> bool {
+    fn create(&mut self, number: u64, state: &RemoteLogState) -> bool {
         if self.states.contains_key(&number) {
             return false;
         }
@@ -34,7 +34,7 @@ impl Store {
         true
     }
 
-    fn newest(&self) -> Option<(u64, RemoteState)> {
+    fn newest(&self) -> Option<(u64, RemoteLogState)> {
         self.states.last_key_value().map(|(number, state)| (*number, state.clone()))
     }
 }
@@ -48,11 +48,11 @@ struct Broker {
 }
 
 struct World {
-    name: PartitionName,
+    name: RemotePartitionDir,
     store: Store,
     brokers: Vec<Broker>,
     leader: usize,
-    epochs: Vec<EpochEntry>,
+    epochs: Vec<LeaderEpochEntry>,
     end: Offset,
     retention: Option<u64>,
 }
@@ -60,10 +60,10 @@ struct World {
 impl World {
     fn new(retention: Option<u64>) -> World {
         let topic_id = Uuid([7; 16]);
-        let name = PartitionName { cluster_id: "c".into(), topic: "flights".into(), topic_id, partition: 0 };
+        let name = RemotePartitionDir { cluster_id: "c".into(), topic: "flights".into(), topic_id, partition: 0 };
         // The second broker was the leader before any record was written, and still considers itself leader.
         let broker = |epoch| Broker { manager: RemoteLogManager::new(epoch), log_start: 0, start: 0, ends: Vec::new() };
-        let epochs = vec![EpochEntry { epoch: 1, start_offset: 0 }];
+        let epochs = vec![LeaderEpochEntry { epoch: 1, start_offset: 0 }];
         let brokers = [1, 0].map(broker).into();
         World { name, store: Store::default(), brokers, leader: 0, epochs, end: 0, retention }
     }
@@ -94,7 +94,7 @@ impl World {
             retention_ms: None,
             expirable_to: Offset::MAX,
             retention_bytes: self.retention,
-            topic: TopicInfo::default(),
+            topic: RemoteTopicMetadata::default(),
         }
     }
 
@@ -103,16 +103,16 @@ impl World {
         let local = self.local(index);
         let Some(task) = self.brokers[index].manager.next(&local, NOW) else { return false };
         let outcome = match &task {
-            _ if fate == 1 => TaskOutcome::Failed(None),
-            TieringTask::Load => TaskOutcome::Loaded(self.store.newest()),
+            _ if fate == 1 => TieringTaskOutcome::Failed(None),
+            TieringTask::Load => TieringTaskOutcome::Loaded(self.store.newest()),
             TieringTask::Write { number, state } => match self.store.create(*number, state) {
-                true => TaskOutcome::Written,
-                false => TaskOutcome::Rejected,
+                true => TieringTaskOutcome::Written,
+                false => TieringTaskOutcome::Rejected,
             },
-            TieringTask::Sweep => TaskOutcome::Swept(self.store.objects.iter().cloned().collect()),
+            TieringTask::Sweep => TieringTaskOutcome::Swept(self.store.objects.iter().cloned().collect()),
             TieringTask::Delete(objects) => {
                 self.store.objects.retain(|object| !objects.contains(object));
-                TaskOutcome::Deleted
+                TieringTaskOutcome::Deleted
             }
             TieringTask::Copy(from) => {
                 let segment = local.segments.iter().find(|segment| segment.end > *from).unwrap();
@@ -123,7 +123,7 @@ impl World {
                 let first = self.epochs.iter().rfind(|entry| entry.start_offset <= *from).unwrap();
                 let inside = self.epochs.iter().filter(|entry| (from + 1..segment.end).contains(&entry.start_offset));
                 let epochs = [(first.epoch, *from)].into_iter().chain(inside.map(|e| (e.epoch, e.start_offset)));
-                TaskOutcome::Copied(RemoteSegment {
+                TieringTaskOutcome::Copied(RemoteSegment {
                     object,
                     start: *from,
                     end: segment.end,
@@ -136,11 +136,11 @@ impl World {
             }
         };
         let outcome = match outcome {
-            TaskOutcome::Copied(segment) if fate == 2 => TaskOutcome::Failed(Some(segment.object)),
-            _ if fate == 2 => TaskOutcome::Failed(None),
+            TieringTaskOutcome::Copied(segment) if fate == 2 => TieringTaskOutcome::Failed(Some(segment.object)),
+            _ if fate == 2 => TieringTaskOutcome::Failed(None),
             outcome => outcome,
         };
-        let has_failed = matches!(outcome, TaskOutcome::Failed(_) | TaskOutcome::Rejected);
+        let has_failed = matches!(outcome, TieringTaskOutcome::Failed(_) | TieringTaskOutcome::Rejected);
         let broker = &mut self.brokers[index];
         broker.manager.done(&task, outcome);
         if let (Some(copied), Some(state)) = (broker.manager.copied_to(), broker.manager.state()) {
@@ -156,7 +156,7 @@ impl World {
         self.leader = broker;
         let epoch = self.epoch() + 1;
         self.epochs.retain(|entry| entry.start_offset < self.end);
-        self.epochs.push(EpochEntry { epoch, start_offset: self.end });
+        self.epochs.push(LeaderEpochEntry { epoch, start_offset: self.end });
         self.brokers[broker].manager = RemoteLogManager::new(epoch);
     }
 
@@ -229,7 +229,7 @@ fn records_that_an_unclean_election_lost_leave_the_store() {
     while world.step(0, 0) {}
     assert_eq!(world.store.newest().unwrap().1.end(), Some(8));
     // The new leader has only the first six records, and writes others after them.
-    world.epochs.push(EpochEntry { epoch: 2, start_offset: 6 });
+    world.epochs.push(LeaderEpochEntry { epoch: 2, start_offset: 6 });
     world.brokers[1].ends = vec![9];
     world.brokers[1].manager = RemoteLogManager::new(2);
     while world.step(1, 0) {}
@@ -256,9 +256,9 @@ fn a_topic_that_is_no_longer_tiered_loses_its_objects() {
     let Some(TieringTask::Write { number, state }) = manager.next(&local, NOW) else { panic!("it writes first") };
     assert!(state.segments.is_empty() && state.garbage.len() == 2);
     let task = TieringTask::Write { number, state: state.clone() };
-    manager.done(&task, TaskOutcome::Written);
+    manager.done(&task, TieringTaskOutcome::Written);
     assert_eq!(manager.next(&local, NOW), Some(TieringTask::Delete(state.garbage.clone())));
-    manager.done(&TieringTask::Delete(state.garbage), TaskOutcome::Deleted);
+    manager.done(&TieringTask::Delete(state.garbage), TieringTaskOutcome::Deleted);
     assert_eq!(manager.next(&local, NOW), None);
 }
 
@@ -274,7 +274,7 @@ fn a_store_that_ends_before_the_disk_begins_gets_no_task() {
     world.brokers[0].ends.push(12);
     for (found, lacking) in [(None, 0..8), (older, 4..8)] {
         let (mut manager, local) = (RemoteLogManager::new(2), world.local(0));
-        manager.done(&TieringTask::Load, TaskOutcome::Loaded(found));
+        manager.done(&TieringTask::Load, TieringTaskOutcome::Loaded(found));
         assert_eq!((manager.lacking(&local), manager.next(&local, NOW)), (Some(lacking), None));
         assert!(manager.next(&LocalLogState { log_start: 8, ..local }, NOW).is_some(), "DeleteRecords gives them up");
     }
@@ -301,7 +301,10 @@ fn a_changed_config_is_written_without_a_new_segment() {
     world.end = 10;
     world.brokers[0].ends = vec![4, 8];
     while world.step(0, 0) {}
-    let topic = TopicInfo { configs: [("retention.ms".to_owned(), "-1".to_owned())].into(), ..TopicInfo::default() };
+    let topic = RemoteTopicMetadata {
+        configs: [("retention.ms".to_owned(), "-1".to_owned())].into(),
+        ..RemoteTopicMetadata::default()
+    };
     let local = LocalLogState { topic: topic.clone(), ..world.local(0) };
     let Some(TieringTask::Write { state, .. }) = world.brokers[0].manager.next(&local, NOW) else { panic!("no write") };
     assert_eq!((state.topic, state.configured_at), (topic, NOW));

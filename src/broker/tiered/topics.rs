@@ -16,26 +16,26 @@ use std::path::Path;
 use strandline_common::ids::{Offset, Uuid};
 use strandline_log::fs::{DirEntry, FileSystem};
 use strandline_log::meta_properties::MetaProperties;
-use strandline_store::{self as store, Options, Store};
+use strandline_store::{self as store, ObjectStoreOptions, Store};
 
-use super::files::{MORE, RemoteFiles, StoreError};
-use super::incarnations::{NumberedState, is_continued_by};
-use super::names::{PartitionName, topic_of};
-use super::state::{RemoteState, TopicInfo};
+use super::files::{MORE, RemoteSegmentStore, RemoteStorageError};
+use super::incarnations::{VersionedRemoteLogState, is_continued_by};
+use super::names::{RemotePartitionDir, topic_of};
+use super::state::{RemoteLogState, RemoteTopicMetadata};
 
 /// Why the topics in a store cannot be found.
 #[derive(Debug, thiserror::Error)]
-pub enum TopicsError {
+pub enum RemoteTopicLookupError {
     /// The store cannot be opened.
     #[error(transparent)]
-    Open(#[from] store::StoreError),
+    Open(#[from] store::OpenStoreError),
     /// A request failed.
     #[error("{url}: {source}")]
     Read {
         /// The URL of the store.
         url: String,
         /// The reason.
-        source: StoreError,
+        source: RemoteStorageError,
     },
     /// The store has no remote segments.
     #[error("{0} has no remote segments of topics")]
@@ -67,12 +67,12 @@ pub fn is_store(fs: &dyn FileSystem, root: &Path) -> bool {
     !MetaProperties::is_in(fs, root) && folders(root).any(has_topics)
 }
 
-impl TopicsError {
+impl RemoteTopicLookupError {
     /// Adapts the error for a caller that has already looked for a data directory at the URL.
     #[must_use]
-    pub fn without_data_dir(self) -> TopicsError {
+    pub fn without_data_dir(self) -> RemoteTopicLookupError {
         match self {
-            TopicsError::Empty(url) => TopicsError::NoData(url),
+            RemoteTopicLookupError::Empty(url) => RemoteTopicLookupError::NoData(url),
             other => other,
         }
     }
@@ -86,21 +86,21 @@ pub struct StoredTopic {
     /// Its id.
     pub topic_id: Uuid,
     /// Its latest configs and numbers.
-    pub info: TopicInfo,
+    pub info: RemoteTopicMetadata,
     /// The newest state of each partition.
-    pub partitions: BTreeMap<i32, RemoteState>,
+    pub partitions: BTreeMap<i32, RemoteLogState>,
     /// A sentence for each origin that has records which this life lacks.
     pub notes: Vec<String>,
 }
 
 /// A life of a topic with the newest state of each partition.
 struct TopicIncarnation {
-    name: PartitionName,
-    states: BTreeMap<i32, NumberedState>,
+    name: RemotePartitionDir,
+    states: BTreeMap<i32, VersionedRemoteLogState>,
 }
 
 impl TopicIncarnation {
-    fn each(&self) -> impl Iterator<Item = &RemoteState> {
+    fn each(&self) -> impl Iterator<Item = &RemoteLogState> {
         self.states.values().map(|(_, state)| state)
     }
 
@@ -116,7 +116,7 @@ impl TopicIncarnation {
 /// Compares a restored life with an origin. `shared` has the offsets before which both had the same records. Returns what
 /// only the origin has in the store, and whether the restored life can be taken all the same.
 fn passed_over(
-    own: &BTreeMap<i32, RemoteState>,
+    own: &BTreeMap<i32, RemoteLogState>,
     origin: &TopicIncarnation,
     shared: &BTreeMap<i32, Offset>,
 ) -> Option<(String, bool)> {
@@ -124,7 +124,7 @@ fn passed_over(
     for (index, (_, state)) in &origin.states {
         let Some(end) = state.end() else { continue };
         let parted = shared.get(index).copied().unwrap_or(Offset::MAX);
-        let (from, to) = (own.get(index).map_or(0, RemoteState::reach).max(state.log_start), end.min(parted));
+        let (from, to) = (own.get(index).map_or(0, RemoteLogState::reach).max(state.log_start), end.min(parted));
         if from < to {
             let last = to - 1;
             return Some((format!("has not uploaded the offsets {from} to {last} of {topic}-{index}"), false));
@@ -138,7 +138,7 @@ fn passed_over(
 }
 
 /// Returns the largest timestamp of a partition.
-fn newest_record(state: &RemoteState) -> Option<i64> {
+fn newest_record(state: &RemoteLogState) -> Option<i64> {
     state.segments.iter().map(|segment| segment.max_timestamp).max()
 }
 
@@ -152,14 +152,14 @@ struct StoredCluster {
 }
 
 impl StoredCluster {
-    async fn read(files: &RemoteFiles, cluster_id: &str) -> Result<StoredCluster, StoreError> {
+    async fn read(files: &RemoteSegmentStore, cluster_id: &str) -> Result<StoredCluster, RemoteStorageError> {
         let mut cluster = StoredCluster::default();
         for (topic, topic_id) in files.topics(cluster_id).await? {
-            let name = PartitionName { cluster_id: cluster_id.to_owned(), topic, topic_id, partition: 0 };
+            let name = RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic, topic_id, partition: 0 };
             // The folder of a deleted topic keeps the objects that other lives use.
             let Some(state) = files.any_state(&name).await?.filter(|state| !state.is_deleted()) else { continue };
             if let Some(ancestor) = state.ancestor()
-                && let Some(origin) = PartitionName::in_folder(&ancestor.folder, 0)
+                && let Some(origin) = RemotePartitionDir::in_folder(&ancestor.folder, 0)
                 && origin.cluster_id != cluster_id
             {
                 cluster.is_fork |= ancestor.is_fork;
@@ -167,7 +167,7 @@ impl StoredCluster {
             }
             // A fork of an earlier release has no record of its origin, but the same topic id.
             let owners = state.segments.iter().filter_map(|segment| segment.object.rsplitn(3, '/').nth(2));
-            let mut owners = owners.filter_map(|folder| PartitionName::in_folder(folder, 0));
+            let mut owners = owners.filter_map(|folder| RemotePartitionDir::in_folder(folder, 0));
             if state.ancestor().is_none()
                 && let Some(origin) = owners.find(|owner| owner.topic_id == topic_id && owner.cluster_id != cluster_id)
             {
@@ -194,7 +194,7 @@ impl StoredCluster {
 #[derive(Debug, Clone)]
 pub struct StoredTopics {
     /// The store.
-    pub files: RemoteFiles,
+    pub files: RemoteSegmentStore,
     /// The cluster's id. Of several, it is the one from which none was restored.
     pub cluster_id: String,
     /// The ids of the topics, by name. A topic that was created again has several.
@@ -208,10 +208,14 @@ impl StoredTopics {
     /// Lists the topics of a cluster; `None` for the only one that the store has, with its restored successors.
     ///
     /// # Errors
-    /// [`TopicsError`].
-    pub async fn list(url: &str, options: &Options, cluster_id: Option<&str>) -> Result<StoredTopics, TopicsError> {
-        let files = RemoteFiles::new(Store::open(url, options)?);
-        let failed = |source| TopicsError::Read { url: url.to_owned(), source };
+    /// [`RemoteTopicLookupError`].
+    pub async fn list(
+        url: &str,
+        options: &ObjectStoreOptions,
+        cluster_id: Option<&str>,
+    ) -> Result<StoredTopics, RemoteTopicLookupError> {
+        let files = RemoteSegmentStore::new(Store::open(url, options)?);
+        let failed = |source| RemoteTopicLookupError::Read { url: url.to_owned(), source };
         let mut ids = files.clusters().await.map_err(failed)?;
         if let Some(given) = cluster_id.filter(|given| ids.iter().any(|id| id == given)) {
             ids = vec![given.to_owned()];
@@ -229,7 +233,7 @@ impl StoredTopics {
             (forks, clusters) = clusters.into_iter().partition(|(_, cluster)| cluster.is_fork);
         } else if clusters.values().flat_map(|fork| &fork.origins).any(|origin| ids.contains(origin)) {
             // The origin has deleted its topics. A fork is no substitute, because it has the records of a trial.
-            return Err(TopicsError::Cluster { url: url.to_owned(), known });
+            return Err(RemoteTopicLookupError::Cluster { url: url.to_owned(), known });
         } else if cluster_id.is_none() && !known.is_empty() {
             tracing::warn!("{url} has only the segments of {}", known.join(", "));
         }
@@ -237,11 +241,11 @@ impl StoredTopics {
         if clusters.values().filter(is_first).count() > 1
             || cluster_id.is_some_and(|given| !clusters.is_empty() && !clusters.contains_key(given))
         {
-            return Err(TopicsError::Cluster { url: url.to_owned(), known });
+            return Err(RemoteTopicLookupError::Cluster { url: url.to_owned(), known });
         }
         let is_last = |id: &&String| !clusters.values().any(|cluster| cluster.origins.contains(*id));
         let Some(cluster_id) = clusters.keys().max_by_key(is_last).cloned() else {
-            return Err(TopicsError::Empty(url.to_owned()));
+            return Err(RemoteTopicLookupError::Empty(url.to_owned()));
         };
         let mut topics: BTreeMap<String, Vec<Uuid>> = BTreeMap::new();
         for (topic, id) in clusters.values().flat_map(|cluster| &cluster.topics) {
@@ -253,15 +257,15 @@ impl StoredTopics {
     /// Reads the state of the newest life of a topic. Returns `None` if there is none, or nothing of it was copied.
     ///
     /// # Errors
-    /// [`TopicsError::Read`]; [`TopicsError::Cluster`] if the topic has gone on in several clusters, or only in forks.
-    pub async fn topic(&self, name: &str) -> Result<Option<StoredTopic>, TopicsError> {
-        let failed = |source| TopicsError::Read { url: self.files.url(), source };
+    /// [`RemoteTopicLookupError::Read`]; [`RemoteTopicLookupError::Cluster`] if the topic has gone on in several clusters, or only in forks.
+    pub async fn topic(&self, name: &str) -> Result<Option<StoredTopic>, RemoteTopicLookupError> {
+        let failed = |source| RemoteTopicLookupError::Read { url: self.files.url(), source };
         let mut lives = Vec::new();
         for (cluster_id, cluster) in &self.clusters {
             for (topic, topic_id) in cluster.topics.iter().filter(|(topic, _)| topic == name).cloned() {
-                let name = PartitionName { cluster_id: cluster_id.clone(), topic, topic_id, partition: 0 };
+                let name = RemotePartitionDir { cluster_id: cluster_id.clone(), topic, topic_id, partition: 0 };
                 let life = TopicIncarnation { states: self.files.partitions(&name).await.map_err(failed)?, name };
-                if !life.states.is_empty() && !life.each().any(RemoteState::is_deleted) {
+                if !life.states.is_empty() && !life.each().any(RemoteLogState::is_deleted) {
                     lives.push(life);
                 }
             }
@@ -284,14 +288,14 @@ impl StoredTopics {
                 return if known.is_empty() {
                     Ok(None)
                 } else {
-                    Err(TopicsError::Cluster { url: self.files.url(), known })
+                    Err(RemoteTopicLookupError::Cluster { url: self.files.url(), known })
                 };
             }
             [only] => only,
             _ => {
                 let has = |id: &String| newest.iter().any(|life| life.name.cluster_id == *id);
                 let known = self.clusters.iter().filter(|(id, _)| has(id)).map(|(id, cluster)| cluster.describe(id));
-                return Err(TopicsError::Cluster { url: self.files.url(), known: known.collect() });
+                return Err(RemoteTopicLookupError::Cluster { url: self.files.url(), known: known.collect() });
             }
         };
         let partitions = self.files.with_inherited(&life.states).await.map_err(failed)?;
@@ -310,9 +314,9 @@ impl StoredTopics {
     fn check_origins(
         &self,
         life: &TopicIncarnation,
-        partitions: &BTreeMap<i32, RemoteState>,
+        partitions: &BTreeMap<i32, RemoteLogState>,
         lives: &[TopicIncarnation],
-    ) -> Result<Vec<String>, TopicsError> {
+    ) -> Result<Vec<String>, RemoteTopicLookupError> {
         let (own, mut later) = (&life.name.cluster_id, life);
         let (mut shared, mut notes) = (BTreeMap::new(), Vec::new());
         // Only a damaged store has a cycle.
@@ -331,7 +335,7 @@ impl StoredTopics {
             let restored = format!("{own} (restored from {other})");
             if !is_taken {
                 let known = vec![other.clone(), format!("{restored}, which {lack}")];
-                return Err(TopicsError::Cluster { url: self.files.url(), known });
+                return Err(RemoteTopicLookupError::Cluster { url: self.files.url(), known });
             }
             let note = format!(
                 "using cluster {restored}, which {lack} and has its own records: for those of the origin, name \

@@ -1,7 +1,7 @@
 //! The cluster itself: its brokers and their log directories.
 
 use strandline_common::ids::{NodeId, TopicPartition};
-use strandline_network::MetadataScope;
+use strandline_network::MetadataRequestScope;
 use strandline_network::metadata::BrokerView;
 use strandline_protocol::ApiKey;
 use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
@@ -72,9 +72,10 @@ impl Admin {
     /// # Errors
     /// The errors of the request.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription> {
-        let view =
-            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::Topics(&[]), false))
-                .await?;
+        let view = offsets::retrying(&self.network, self.timeout, || {
+            self.network.refresh(MetadataRequestScope::Topics(&[]), false)
+        })
+        .await?;
         let mut brokers: Vec<_> = view.brokers.values().cloned().collect();
         brokers.sort_by_key(|broker| broker.id);
         Ok(ClusterDescription { id: view.cluster_id.clone(), controller: view.controller, brokers })

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use strandline_common::ids::TopicPartition;
 use strandline_connection::{ClientError, Result};
 use strandline_network::ConnectionKind;
-use strandline_network::offsets::{self, CommitIdentity, CommittedOffset, group_error};
+use strandline_network::offsets::{self, CommittedOffset, OffsetCommitIdentity, group_error};
 use strandline_protocol::embedded::read_assignment;
 use strandline_protocol::messages::delete_groups::DeleteGroupsRequest;
 use strandline_protocol::messages::describe_groups::DescribeGroupsRequest;
@@ -194,7 +194,8 @@ impl Admin {
         group: &str,
         offsets: &HashMap<TopicPartition, CommittedOffset>,
     ) -> Result<()> {
-        let Err(error) = offsets::commit(&self.network, &CommitIdentity::anyone(group), offsets, self.timeout).await
+        let Err(error) =
+            offsets::commit(&self.network, &OffsetCommitIdentity::anyone(group), offsets, self.timeout).await
         else {
             return Ok(());
         };

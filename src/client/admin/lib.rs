@@ -81,7 +81,7 @@ pub struct Admin {
     network: Arc<Network>,
     /// `default.api.timeout.ms`
     timeout: Duration,
-    counts: record_counts::RecordCounts,
+    counts: record_counts::RecordCountCache,
     /// Whether the cluster has permanently rejected DescribeQuorum.
     is_quorum_hidden: AtomicBool,
 }
@@ -104,7 +104,7 @@ impl Admin {
         Admin {
             network,
             timeout,
-            counts: record_counts::RecordCounts::default(),
+            counts: record_counts::RecordCountCache::default(),
             is_quorum_hidden: AtomicBool::new(false),
         }
     }
@@ -180,7 +180,7 @@ impl Admin {
     /// others take over from a dead one.
     async fn of_all_brokers<T, F: Future<Output = Result<Vec<T>>>>(&self, ask: impl Fn(NodeId) -> F) -> Result<Vec<T>> {
         offsets::retrying(&self.network, self.timeout, || async {
-            let view = self.network.refresh(strandline_network::MetadataScope::Topics(&[]), false).await?;
+            let view = self.network.refresh(strandline_network::MetadataRequestScope::Topics(&[]), false).await?;
             let mut all = Vec::new();
             for node in view.brokers.keys() {
                 all.extend(ask(*node).await?);
@@ -194,7 +194,7 @@ impl Admin {
     async fn ask_broker<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response> {
         offsets::retrying(&self.network, self.timeout, || async {
             if !self.network.view().brokers.contains_key(&node) {
-                self.network.refresh(strandline_network::MetadataScope::Topics(&[]), false).await?;
+                self.network.refresh(strandline_network::MetadataRequestScope::Topics(&[]), false).await?;
             }
             self.network.call(node, request).await
         })

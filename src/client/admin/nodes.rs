@@ -10,7 +10,7 @@ use strandline_protocol::messages::unregister_broker::UnregisterBrokerRequest;
 use strandline_protocol::messages::unregister_controller::UnregisterControllerRequest;
 
 use super::configs::{ConfigChange, ConfigResource};
-use super::quorum::{Quorum, QuorumReplica};
+use super::quorum::{QuorumDescription, QuorumReplica};
 use super::{Admin, outcome};
 use crate::{ClientError, Result, offsets};
 
@@ -235,7 +235,7 @@ fn is_unsupported(error: &ClientError) -> bool {
 
 /// Returns the votes of the leaving voters. Each is removed if a majority of the remaining voters runs. Voters that are down
 /// go first, because that helps the majority.
-fn plan_votes(quorum: &Quorum, leaving: &[NodeId], fenced: &[NodeId]) -> Vec<(QuorumReplica, VoterChange)> {
+fn plan_votes(quorum: &QuorumDescription, leaving: &[NodeId], fenced: &[NodeId]) -> Vec<(QuorumReplica, VoterChange)> {
     let newest = quorum.voters.iter().filter_map(|voter| voter.last_fetch).max().unwrap_or(0);
     let is_recent = |fetch: i64| newest - fetch < SILENCE.as_millis() as i64;
     let runs = |voter: &QuorumReplica| {
@@ -271,7 +271,7 @@ mod tests {
             let voter =
                 |id, last_fetch| QuorumReplica { id, directory_id: Uuid::ZERO, log_end_offset: None, last_fetch };
             let voters = vec![voter(1, Some(60_000)), voter(2, Some(59_900)), voter(3, last_of_3)];
-            let quorum = Quorum { leader: 1, epoch: 1, high_watermark: 0, voters, observers: Vec::new() };
+            let quorum = QuorumDescription { leader: 1, epoch: 1, high_watermark: 0, voters, observers: Vec::new() };
             plan_votes(&quorum, leaving, fenced).into_iter().map(|(voter, vote)| (voter.id, vote)).collect()
         };
         let left = |voters: &[NodeId]| VoterChange::Removed(voters.to_vec());

@@ -19,7 +19,7 @@ const CONTROLLERS: i8 = 2;
 
 /// The state of the quorum, as its leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Quorum {
+pub struct QuorumDescription {
     /// The leader.
     pub leader: NodeId,
     /// The leader epoch.
@@ -61,7 +61,7 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the request.
-    pub async fn describe_quorum(&self) -> Result<Quorum> {
+    pub async fn describe_quorum(&self) -> Result<QuorumDescription> {
         let partitions = vec![PartitionData { partition_index: 0 }];
         let request = DescribeQuorumRequest { topics: vec![TopicData { topic_name: TOPIC.into(), partitions }] };
         let found = |response: &strandline_protocol::messages::describe_quorum::DescribeQuorumResponse| {
@@ -124,7 +124,7 @@ impl Admin {
     }
 }
 
-fn quorum(partition: PartitionQuorum) -> Quorum {
+fn quorum(partition: PartitionQuorum) -> QuorumDescription {
     let known = |number: i64| Some(number).filter(|number| *number >= 0);
     let replica = |replica: ReplicaState| QuorumReplica {
         id: replica.replica_id,
@@ -132,7 +132,7 @@ fn quorum(partition: PartitionQuorum) -> Quorum {
         log_end_offset: known(replica.log_end_offset),
         last_fetch: known(replica.last_fetch_timestamp),
     };
-    Quorum {
+    QuorumDescription {
         leader: partition.leader_id,
         epoch: partition.leader_epoch,
         high_watermark: partition.high_watermark,

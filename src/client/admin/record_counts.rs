@@ -13,7 +13,7 @@ use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use strandline_common::ids::{Offset, ProducerId, TopicPartition, Uuid};
 use strandline_network::Network;
-use strandline_network::fetch::FetchBatches;
+use strandline_network::fetch::FetchBatchesRequest;
 use strandline_record::{Batch, BatchError, EndTxnMarker, batches};
 
 use super::Admin;
@@ -79,27 +79,29 @@ impl RecordCounter {
 
 /// The results for ranges that begin at the same offset.
 #[derive(Debug, Clone, Default)]
-struct CachedCounts {
+struct CachedRecordCounts {
     tally: RecordCounter,
     /// The next offset to count.
     at: Offset,
 }
 
 /// A partition of the topic with this id, and the first offset of the range.
-type RangeKey = (Uuid, TopicPartition, Offset);
+type RecordCountCacheKey = (Uuid, TopicPartition, Offset);
 
 /// The results so far.
 #[derive(Debug, Default)]
-pub(super) struct RecordCounts(Mutex<HashMap<RangeKey, CachedCounts>>);
+pub(super) struct RecordCountCache(Mutex<HashMap<RecordCountCacheKey, CachedRecordCounts>>);
 
-impl RecordCounts {
-    fn get(&self, key: &RangeKey, end: Offset) -> CachedCounts {
+impl RecordCountCache {
+    fn get(&self, key: &RecordCountCacheKey, end: Offset) -> CachedRecordCounts {
         let known = self.0.lock().get(key).cloned();
         // The log may have been truncated since.
-        known.filter(|known| known.at <= end).unwrap_or(CachedCounts { tally: RecordCounter::default(), at: key.2 })
+        known
+            .filter(|known| known.at <= end)
+            .unwrap_or(CachedRecordCounts { tally: RecordCounter::default(), at: key.2 })
     }
 
-    fn set(&self, key: &RangeKey, known: CachedCounts) {
+    fn set(&self, key: &RecordCountCacheKey, known: CachedRecordCounts) {
         let mut all = self.0.lock();
         if all.len() >= MAX_KNOWN {
             all.clear();
@@ -108,12 +110,19 @@ impl RecordCounts {
     }
 
     /// Counts up to `end`, or until `budget` bytes were fetched. Ends early at an error.
-    async fn advance(&self, network: &Arc<Network>, key: &RangeKey, end: Offset, budget: usize, within: Duration) {
+    async fn advance(
+        &self,
+        network: &Arc<Network>,
+        key: &RecordCountCacheKey,
+        end: Offset,
+        budget: usize,
+        within: Duration,
+    ) {
         let (_, partition, start) = key;
         let mut known = self.get(key, end);
         let mut bytes = 0;
         while known.at < end && bytes < budget {
-            let fetch = FetchBatches {
+            let fetch = FetchBatchesRequest {
                 partition: partition.clone(),
                 offset: known.at,
                 max_bytes: CHUNK.min(i32::try_from(budget).unwrap_or(CHUNK)),
@@ -150,7 +159,7 @@ impl Admin {
         let counted = |(_, start, end): &&OffsetRange| (1..=MAX_OFFSETS).contains(&(end - start));
         let short = ranges.iter().filter(counted).map(|range| (key(range), range.2));
         let short = short.filter(|(key, end)| self.counts.get(key, *end).at < *end);
-        let short: Vec<(RangeKey, Offset)> = short.take(MAX_RANGES).collect();
+        let short: Vec<(RecordCountCacheKey, Offset)> = short.take(MAX_RANGES).collect();
         let budget = MAX_BYTES / short.len().max(1);
         let counting = stream::iter(&short).for_each_concurrent(AT_ONCE, |(key, end)| {
             self.counts.advance(&self.network, key, *end, budget.max(1), within)
@@ -163,7 +172,7 @@ impl Admin {
             let (_, start, end) = range;
             let known = match counted(&range) {
                 true => self.counts.get(&key(range), *end),
-                false => CachedCounts { at: *start, ..CachedCounts::default() },
+                false => CachedRecordCounts { at: *start, ..CachedRecordCounts::default() },
             };
             known.tally.total() + (end - known.at).max(0)
         };
@@ -173,7 +182,7 @@ impl Admin {
 
 #[cfg(test)]
 mod tests {
-    use strandline_record::{BatchBuilder, BatchOptions, ProducerState};
+    use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields};
 
     use super::*;
 
@@ -182,7 +191,7 @@ mod tests {
         let mut next = 0;
         let mut log = Vec::new();
         let mut append = |producer: ProducerId, records: i32, committed: Option<bool>| {
-            let state = ProducerState { id: producer, epoch: 0, base_sequence: 0 };
+            let state = BatchProducerFields { id: producer, epoch: 0, base_sequence: 0 };
             let batch = match committed {
                 Some(committed) => EndTxnMarker { committed, coordinator_epoch: 0 }.build(0, producer, 0).unwrap(),
                 None => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use strandline_common::ids::{NodeId, Offset, TopicPartition};
 use strandline_connection::{ClientError, Result};
-use strandline_network::MetadataScope;
+use strandline_network::MetadataRequestScope;
 use strandline_network::offsets::{self, CommittedOffset, group_error};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::alter_share_group_offsets::{
@@ -27,7 +27,7 @@ const COUNTING: Duration = Duration::from_secs(2);
 
 /// The jobs of a share group in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ShareBacklog {
+pub struct SharePartitionBacklog {
     /// The first offset that is not done.
     pub start: Offset,
     /// The number of jobs that are not done; `None` if the broker does not report it.
@@ -38,7 +38,7 @@ pub struct ShareBacklog {
     pub given_up: Option<i64>,
 }
 
-impl ShareBacklog {
+impl SharePartitionBacklog {
     /// Returns how many jobs wait for a member.
     pub fn waiting(&self) -> Option<i64> {
         Some((self.lag? - self.locked?).max(0))
@@ -51,7 +51,7 @@ pub struct GroupOffsets {
     /// Its committed offsets; for a share group the first offsets that are not done.
     pub committed: HashMap<TopicPartition, CommittedOffset>,
     /// The jobs of a share group; empty for other groups.
-    pub jobs: HashMap<TopicPartition, ShareBacklog>,
+    pub jobs: HashMap<TopicPartition, SharePartitionBacklog>,
 }
 
 impl GroupOffsets {
@@ -79,7 +79,7 @@ impl Admin {
     ///
     /// # Errors
     /// The error of the group; GROUP_ID_NOT_FOUND if there is no such share group.
-    pub async fn share_group_jobs(&self, id: &str) -> Result<HashMap<TopicPartition, ShareBacklog>> {
+    pub async fn share_group_jobs(&self, id: &str) -> Result<HashMap<TopicPartition, SharePartitionBacklog>> {
         let mut jobs = self.stored_jobs(id).await?;
         tokio::select! {
             () = self.count_jobs(id, &mut jobs) => {}
@@ -97,7 +97,7 @@ impl Admin {
     }
 
     /// Returns what the coordinator knows of the jobs.
-    async fn stored_jobs(&self, id: &str) -> Result<HashMap<TopicPartition, ShareBacklog>> {
+    async fn stored_jobs(&self, id: &str) -> Result<HashMap<TopicPartition, SharePartitionBacklog>> {
         let group = DescribeShareGroupOffsetsRequestGroup { group_id: id.into(), ..Default::default() };
         let request = DescribeShareGroupOffsetsRequest { groups: vec![group] };
         offsets::retrying(&self.network, self.timeout, || async {
@@ -117,7 +117,7 @@ impl Admin {
                         let lag = known(found.lag);
                         jobs.insert(
                             name,
-                            ShareBacklog { start: found.start_offset, lag, locked: None, given_up: None },
+                            SharePartitionBacklog { start: found.start_offset, lag, locked: None, given_up: None },
                         );
                     }
                 }
@@ -128,11 +128,11 @@ impl Admin {
     }
 
     /// Adds the numbers that the leaders of the partitions have. They stay unknown if a leader does not report them.
-    async fn count_jobs(&self, id: &str, jobs: &mut HashMap<TopicPartition, ShareBacklog>) {
+    async fn count_jobs(&self, id: &str, jobs: &mut HashMap<TopicPartition, SharePartitionBacklog>) {
         let mut names: Vec<std::sync::Arc<str>> = jobs.keys().map(|name| name.topic.as_str().into()).collect();
         names.sort_unstable();
         names.dedup();
-        let Ok(view) = self.network.refresh(MetadataScope::Topics(&names), false).await else { return };
+        let Ok(view) = self.network.refresh(MetadataRequestScope::Topics(&names), false).await else { return };
         let mut leaders: BTreeMap<NodeId, BTreeMap<String, Vec<i32>>> = BTreeMap::new();
         for name in jobs.keys() {
             let (topic, index) = (view.topics.get(name.topic.as_str()), usize::try_from(name.partition).ok());

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_connection::Result;
-use strandline_network::MetadataScope;
+use strandline_network::MetadataRequestScope;
 
 use super::configs::{ConfigChange, ConfigResource};
 use super::reassign::Reassignment;
@@ -47,7 +47,7 @@ impl Admin {
         let moving = self.list_reassignments(None).await?;
         let names: BTreeSet<&str> = targets.iter().map(|(partition, _)| partition.topic.as_str()).collect();
         let names: Vec<Arc<str>> = names.into_iter().map(Into::into).collect();
-        let view = self.network().refresh(MetadataScope::Topics(&names), false).await?;
+        let view = self.network().refresh(MetadataRequestScope::Topics(&names), false).await?;
         let holders = |id: &TopicPartition| {
             view.partition(&id.topic, id.partition).map(|partition| partition.replicas.clone()).unwrap_or_default()
         };
@@ -67,7 +67,7 @@ impl Admin {
     /// # Errors
     /// The errors of the request; the result has the error of each topic and broker.
     pub async fn lift_throttles(&self, topics: &[String]) -> Result<PerItemResults<ConfigResource, ()>> {
-        let view = self.network().refresh(MetadataScope::Topics(&[]), false).await?;
+        let view = self.network().refresh(MetadataRequestScope::Topics(&[]), false).await?;
         let delete = |keys: [&str; 2]| keys.map(|key| ConfigChange::Delete(key.to_owned())).to_vec();
         let brokers: BTreeSet<NodeId> = view.brokers.keys().copied().collect();
         let brokers =

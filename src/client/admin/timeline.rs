@@ -10,7 +10,7 @@ use super::Admin;
 
 /// The number of records in an interval of time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TimeSpan {
+pub struct IntervalRecordCount {
     /// Its start, in milliseconds since 1970.
     pub start: Timestamp,
     /// Its end, which is the start of the next interval.
@@ -29,7 +29,11 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of [`Admin::list_offsets`].
-    pub async fn records_over_time(&self, partitions: &[TopicPartition], count: usize) -> Result<Vec<TimeSpan>> {
+    pub async fn records_over_time(
+        &self,
+        partitions: &[TopicPartition],
+        count: usize,
+    ) -> Result<Vec<IntervalRecordCount>> {
         let ask = async |timestamp: Timestamp| -> Result<ListedOffsets> {
             self.list_offsets(&partitions.iter().map(|name| (name.clone(), timestamp)).collect()).await
         };
@@ -61,7 +65,7 @@ impl Admin {
             partitions.iter().map(|name| (at(name, span + 1) - at(name, span)).max(0)).sum()
         });
         let spans = edges.windows(2).zip(counts);
-        Ok(spans.map(|(edges, records)| TimeSpan { start: edges[0], end: edges[1], records }).collect())
+        Ok(spans.map(|(edges, records)| IntervalRecordCount { start: edges[0], end: edges[1], records }).collect())
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{NodeId, Offset, TopicPartition, Uuid};
-use strandline_network::MetadataScope;
+use strandline_network::MetadataRequestScope;
 use strandline_network::metadata::TopicView;
 use strandline_protocol::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use strandline_protocol::messages::create_topics::{
@@ -151,9 +151,10 @@ impl Admin {
     /// The errors of the request.
     pub fn list_topics(&self, internal: bool) -> BoxFuture<'_, Result<Vec<Arc<TopicView>>>> {
         Box::pin(async move {
-            let view =
-                offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::All, false))
-                    .await?;
+            let view = offsets::retrying(&self.network, self.timeout, || {
+                self.network.refresh(MetadataRequestScope::All, false)
+            })
+            .await?;
             let mut topics: Vec<_> =
                 view.topics.values().filter(|topic| internal || !topic.internal).cloned().collect();
             topics.sort_by(|a, b| a.name.cmp(&b.name));
@@ -168,7 +169,7 @@ impl Admin {
     pub async fn describe_topics(&self, names: &[String]) -> Result<PerItemResults<String, Arc<TopicView>>> {
         let topics: Vec<Arc<str>> = names.iter().map(|name| Arc::from(name.as_str())).collect();
         let view = offsets::retrying(&self.network, self.timeout, || {
-            self.network.refresh(MetadataScope::Topics(&topics), false)
+            self.network.refresh(MetadataRequestScope::Topics(&topics), false)
         })
         .await?;
         let each = names.iter().map(|name| {
@@ -255,7 +256,7 @@ impl Admin {
         let mut topics: Vec<Arc<str>> = before.iter().map(|(partition, _)| Arc::from(&*partition.topic)).collect();
         topics.sort();
         topics.dedup();
-        let view = self.network.refresh(MetadataScope::Topics(&topics), false).await?;
+        let view = self.network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
         let mut again = None;
         let mut requests: HashMap<NodeId, BTreeMap<&str, Vec<DeleteRecordsPartition>>> = HashMap::new();
         for (partition, offset) in before {

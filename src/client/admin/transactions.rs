@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use strandline_common::ids::{NodeId, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
 use strandline_connection::{ClientError, Result};
-use strandline_network::MetadataScope;
+use strandline_network::MetadataRequestScope;
 use strandline_network::offsets;
 use strandline_protocol::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
 use strandline_protocol::messages::describe_transactions::DescribeTransactionsRequest;
@@ -216,7 +216,7 @@ impl Admin {
         offsets::retrying(&self.network, self.timeout, || async {
             let context =
                 || format!("abort the transaction of producer {} in {}", hanging.producer_id, hanging.partition);
-            let view = self.network.refresh(MetadataScope::Topics(&topics), false).await?;
+            let view = self.network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
             let leader = view.leader(topic, *partition);
             let (leader, _) = leader.ok_or_else(|| ClientError::kafka(ErrorCode::LEADER_NOT_AVAILABLE, context()))?;
             let response = self.network.call(leader, &request).await?;
@@ -230,7 +230,7 @@ impl Admin {
     /// Returns the open transactions in partitions of these topics, or of all topics.
     pub(crate) async fn open_transactions(&self, topics: &[String]) -> Result<Vec<HangingTransaction>> {
         let names: Vec<Arc<str>> = topics.iter().map(|name| Arc::from(name.as_str())).collect();
-        let wanted = || if names.is_empty() { MetadataScope::All } else { MetadataScope::Topics(&names) };
+        let wanted = || if names.is_empty() { MetadataRequestScope::All } else { MetadataRequestScope::Topics(&names) };
         let view = offsets::retrying(&self.network, self.timeout, || self.network.refresh(wanted(), false)).await?;
         if let Some((name, code)) = names.iter().find_map(|name| Some((name, view.errors.get(name)?))) {
             return Err(ClientError::kafka(*code, format!("topic {name}")));
@@ -275,7 +275,7 @@ impl Admin {
     async fn ask_transaction_coordinator<R: Request>(&self, id: &str, request: &R) -> Result<R::Response> {
         let node = self.network.transaction_coordinator(id).await?;
         if !self.network.view().brokers.contains_key(&node) {
-            self.network.refresh(MetadataScope::Topics(&[]), false).await?;
+            self.network.refresh(MetadataRequestScope::Topics(&[]), false).await?;
         }
         self.network.call(node, request).await
     }

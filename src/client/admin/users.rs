@@ -12,24 +12,26 @@ use strandline_protocol::messages::alter_user_scram_credentials::{
 };
 use strandline_protocol::messages::describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, UserName};
 use strandline_security::Secret;
-use strandline_security::sasl::Mechanism;
-use strandline_security::sasl::scram::{Hash, LEAST_ITERATIONS};
+use strandline_security::sasl::SaslMechanism;
+use strandline_security::sasl::scram::{LEAST_ITERATIONS, ScramHashAlgorithm};
 
 use super::{Admin, PerItemResults, outcome, unanswered};
 
 /// The mechanisms of a user's passwords, with Kafka's numbers for them.
-const MECHANISMS: [(Mechanism, Hash, i8); 2] =
-    [(Mechanism::ScramSha256, Hash::Sha256, 1), (Mechanism::ScramSha512, Hash::Sha512, 2)];
+const MECHANISMS: [(SaslMechanism, ScramHashAlgorithm, i8); 2] = [
+    (SaslMechanism::ScramSha256, ScramHashAlgorithm::Sha256, 1),
+    (SaslMechanism::ScramSha512, ScramHashAlgorithm::Sha512, 2),
+];
 
 /// The mechanisms by which a user can log in, each with the iterations of its password.
-pub type UserMechanisms = Vec<(Mechanism, i32)>;
+pub type UserScramMechanisms = Vec<(SaslMechanism, i32)>;
 
 impl Admin {
     /// Returns these users, or all.
     ///
     /// # Errors
     /// CLUSTER_AUTHORIZATION_FAILED without DESCRIBE on the cluster; RESOURCE_NOT_FOUND for an unknown user.
-    pub async fn describe_users(&self, users: &[String]) -> Result<PerItemResults<String, UserMechanisms>> {
+    pub async fn describe_users(&self, users: &[String]) -> Result<PerItemResults<String, UserScramMechanisms>> {
         let names = users.iter().map(|user| UserName { name: Str::from(user.as_str()) }).collect();
         let request = DescribeUserScramCredentialsRequest { users: (!users.is_empty()).then_some(names) };
         let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
@@ -54,7 +56,7 @@ impl Admin {
         &self,
         user: &str,
         password: &Secret,
-        mechanisms: &[Mechanism],
+        mechanisms: &[SaslMechanism],
         iterations: Option<NonZeroU32>,
     ) -> Result<()> {
         if let Some(other) = mechanisms.iter().find(|wanted| MECHANISMS.iter().all(|(known, ..)| known != *wanted)) {
@@ -107,7 +109,7 @@ impl Admin {
         Ok(each)
     }
 
-    async fn delete_credentials(&self, user: &str, mechanisms: &UserMechanisms) -> Result<()> {
+    async fn delete_credentials(&self, user: &str, mechanisms: &UserScramMechanisms) -> Result<()> {
         for (.., code) in MECHANISMS.iter().filter(|(known, ..)| mechanisms.iter().any(|(has, _)| has == known)) {
             let deletion = ScramCredentialDeletion { user: Str::from(user), mechanism: *code };
             self.alter_user(user, AlterUserScramCredentialsRequest { deletions: vec![deletion], ..Default::default() })

@@ -6,7 +6,7 @@ use strandline_common::datetime::parse_duration_millis;
 use strandline_common::ids::Timestamp;
 use strandline_config::client::{self, consumer, producer};
 use strandline_config::listener::SecurityProtocol;
-use strandline_config::security::{self, SecurityKeys};
+use strandline_config::security::{self, SecurityConfigReader};
 use strandline_config::{ConfigScope, ConfigValues, rules};
 use strandline_connection::ConnectionOptions;
 use strandline_connection::{ClientError, Result};
@@ -78,12 +78,12 @@ impl Backoff {
 
 /// The jitter of a state machine: numbers from 0 to 1. A seed always gives the same ones.
 #[derive(Debug)]
-pub struct Jitter(u64);
+pub struct BackoffJitter(u64);
 
-impl Jitter {
+impl BackoffJitter {
     /// Creates the sequence of this seed.
-    pub fn new(seed: u64) -> Jitter {
-        Jitter(seed)
+    pub fn new(seed: u64) -> BackoffJitter {
+        BackoffJitter(seed)
     }
 
     /// Returns the next number of the sequence.
@@ -116,7 +116,7 @@ impl NetworkConfig {
         // The table of keys allows no other names.
         let protocol = SecurityProtocol::named(&values.get(client::SECURITY_PROTOCOL));
         let protocol = protocol.unwrap_or(SecurityProtocol::Plaintext);
-        let (mechanism, keys) = (values.get(security::SASL_MECHANISM), SecurityKeys::of_client(values));
+        let (mechanism, keys) = (values.get(security::SASL_MECHANISM), SecurityConfigReader::of_client(values));
         let security = ClientSecurity::of(protocol, &mechanism, &keys, connector.tokens.clone());
         let client_id = values.get(client::CLIENT_ID);
         Ok(NetworkConfig {
@@ -242,7 +242,7 @@ impl ProducerConfig {
 
 /// The start position if there is no committed offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OffsetReset {
+pub enum OffsetResetStrategy {
     /// After the last record.
     Latest,
     /// At the first available record.
@@ -267,7 +267,7 @@ pub struct ConsumerConfig {
     /// `group.remote.assignor`
     pub remote_assignor: Option<String>,
     /// `auto.offset.reset`
-    pub offset_reset: OffsetReset,
+    pub offset_reset: OffsetResetStrategy,
     /// Whether `auto.offset.reset` is not set.
     pub offset_reset_is_default: bool,
     /// `enable.auto.commit` and `auto.commit.interval.ms`
@@ -313,16 +313,16 @@ impl ConsumerConfig {
         debug_assert_eq!(values.owner().scope, ConfigScope::Consumer);
         let reset = values.get(consumer::AUTO_OFFSET_RESET);
         let offset_reset = match reset.as_str() {
-            "latest" => OffsetReset::Latest,
-            "earliest" => OffsetReset::Earliest,
-            "none" => OffsetReset::None,
+            "latest" => OffsetResetStrategy::Latest,
+            "earliest" => OffsetResetStrategy::Earliest,
+            "none" => OffsetResetStrategy::None,
             other => {
                 let millis = other.strip_prefix("by_duration:").and_then(parse_duration_millis).ok_or_else(|| {
                     ClientError::invalid(format!(
                         "auto.offset.reset is {other:?}: it must be latest, earliest, none, or by_duration:PnDTnHnMn.nS"
                     ))
                 })?;
-                OffsetReset::ByDuration(Duration::from_millis(millis.unsigned_abs()))
+                OffsetResetStrategy::ByDuration(Duration::from_millis(millis.unsigned_abs()))
             }
         };
         let interval = values.get(consumer::AUTO_COMMIT_INTERVAL_MS);
@@ -366,14 +366,14 @@ fn short(name: &str) -> String {
     }
 }
 
-impl OffsetReset {
+impl OffsetResetStrategy {
     /// Returns the timestamp for a ListOffsets request; `None` if there is nothing to look up.
     pub fn timestamp(self, now: Timestamp) -> Option<Timestamp> {
         match self {
-            OffsetReset::Latest => Some(-1),
-            OffsetReset::Earliest => Some(-2),
-            OffsetReset::None => None,
-            OffsetReset::ByDuration(age) => Some(now.saturating_sub(age.as_millis() as i64).max(0)),
+            OffsetResetStrategy::Latest => Some(-1),
+            OffsetResetStrategy::Earliest => Some(-2),
+            OffsetResetStrategy::None => None,
+            OffsetResetStrategy::ByDuration(age) => Some(now.saturating_sub(age.as_millis() as i64).max(0)),
         }
     }
 }

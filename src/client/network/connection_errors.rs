@@ -26,10 +26,10 @@ pub fn warn(error: &ClientError) {
 
 /// The current failures, by subject: an address, a topic, a group.
 #[derive(Debug, Default)]
-pub struct ConnectionErrors(Mutex<HashMap<String, OngoingError>>);
+pub struct ConnectionErrors(Mutex<HashMap<String, OngoingConnectionError>>);
 
 #[derive(Debug)]
-struct OngoingError {
+struct OngoingConnectionError {
     /// The first and the last failure, on the monotonic clock.
     since: Duration,
     last: Duration,
@@ -46,7 +46,7 @@ impl ConnectionErrors {
     /// Like [`ConnectionErrors::failed`], for a failure that began earlier.
     pub fn failed_since(&self, what: &str, since: Duration, now: Duration, error: &ClientError) {
         let mut troubles = self.0.lock();
-        let fresh = || OngoingError { since, last: now, error: error.clone(), logged: false };
+        let fresh = || OngoingConnectionError { since, last: now, error: error.clone(), logged: false };
         let trouble = troubles.entry(what.to_owned()).or_insert_with(fresh);
         (trouble.last, trouble.error) = (now, error.clone());
         let log = !trouble.logged && now.saturating_sub(trouble.since.min(since)) >= EARLY;

@@ -19,7 +19,7 @@ use strandline_protocol::messages::metadata::MetadataRequest;
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use crate::config::NetworkConfig;
-use crate::network::{MetadataScope, Network};
+use crate::network::{MetadataRequestScope, Network};
 
 fn options() -> ConnectionOptions {
     let (connect_timeout, request_timeout) = (Duration::from_secs(10), Duration::from_secs(30));
@@ -199,7 +199,7 @@ async fn a_silent_broker_is_tried_last() {
     let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &servers)).unwrap();
     let network = Network::new(connector, config);
     other.refuses.store(true, Ordering::SeqCst);
-    while_time_passes(&clock, network.refresh(MetadataScope::All, false)).await.unwrap();
+    while_time_passes(&clock, network.refresh(MetadataRequestScope::All, false)).await.unwrap();
     other.refuses.store(false, Ordering::SeqCst);
     let request = HeartbeatRequest::default();
     let asking = || network.call_any(&request);

@@ -12,7 +12,7 @@ use strandline_protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatRespon
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataResponseBroker};
 
 use crate::config::NetworkConfig;
-use crate::{ConnectionKind, MetadataScope, Network};
+use crate::{ConnectionKind, MetadataRequestScope, Network};
 
 const SOON: Duration = Duration::from_secs(5);
 
@@ -43,7 +43,7 @@ async fn connect(is_replaced: bool) -> (Arc<FakeBroker>, Arc<Network>, Arc<Manua
     let (connector, clock) = connector(&leader);
     let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
     let network = Network::new(connector, config);
-    network.refresh(MetadataScope::All, false).await.unwrap();
+    network.refresh(MetadataRequestScope::All, false).await.unwrap();
     (leader, network, clock)
 }
 
@@ -83,6 +83,6 @@ async fn a_responsive_leader_is_checked_only_if_it_makes_no_progress() {
 async fn an_unanswered_metadata_request_also_goes_to_another_broker() {
     let (leader, network, clock) = connect(false).await;
     leader.on(|_: MetadataRequest, _| ScriptedResponse::Silence);
-    while_time_passes(&clock, network.refresh(MetadataScope::All, false)).await.unwrap();
+    while_time_passes(&clock, network.refresh(MetadataRequestScope::All, false)).await.unwrap();
     assert!(clock.monotonic() < SOON);
 }

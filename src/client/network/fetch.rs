@@ -15,7 +15,7 @@ use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTo
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_record::{BatchError, batches};
 
-use super::network::{ConnectionKind, MetadataScope, Network};
+use super::network::{ConnectionKind, MetadataRequestScope, Network};
 use super::offsets::{local_start, retrying};
 
 /// The first version of Fetch that identifies topics by id.
@@ -25,7 +25,7 @@ const MAX_WAIT: Duration = Duration::from_millis(500);
 
 /// A fetch of one partition.
 #[derive(Debug, Clone)]
-pub struct FetchBatches {
+pub struct FetchBatchesRequest {
     /// The partition.
     pub partition: TopicPartition,
     /// The offset of the first record; the response has the whole batch that contains it.
@@ -49,7 +49,7 @@ pub struct FetchedBatches {
     pub end: Offset,
 }
 
-impl FetchBatches {
+impl FetchBatchesRequest {
     /// Sends the request to the leader, and retries until `within` is over, because the leader may change, and its
     /// object store may be slow.
     ///
@@ -64,7 +64,7 @@ impl FetchBatches {
                 let topic = &topic;
                 async move {
                     if refresh {
-                        network.refresh(MetadataScope::Topics(topic), false).await?;
+                        network.refresh(MetadataRequestScope::Topics(topic), false).await?;
                     }
                     let fetched = self.fetch_once(network).await?;
                     // A broker sends nothing while its object store is slow, or the quota for remote records is exceeded.

@@ -26,4 +26,4 @@ mod network;
 pub mod notices;
 pub mod offsets;
 
-pub use network::{ConnectionKind, MetadataScope, Network};
+pub use network::{ConnectionKind, MetadataRequestScope, Network};

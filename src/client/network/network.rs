@@ -52,7 +52,7 @@ const TRANSACTIONAL_ID: i8 = 1;
 
 /// The topics of a metadata request.
 #[derive(Debug, Clone, Copy)]
-pub enum MetadataScope<'a> {
+pub enum MetadataRequestScope<'a> {
     /// All topics.
     All,
     /// These topics.
@@ -80,7 +80,7 @@ pub struct Network {
     supervisor: Supervisor,
     config: NetworkConfig,
     view: RwLock<Arc<ClusterView>>,
-    slots: Mutex<HashMap<(String, u16, ConnectionKind), Arc<ConnectionSlot>>>,
+    slots: Mutex<HashMap<(String, u16, ConnectionKind), Arc<BrokerConnectionSlot>>>,
     /// One metadata request at a time.
     refreshing: tokio::sync::Mutex<()>,
     /// When the metadata was last requested, in milliseconds on the monotonic clock.
@@ -96,7 +96,7 @@ pub struct Network {
 
 /// The connection to one address.
 #[derive(Debug, Default)]
-struct ConnectionSlot {
+struct BrokerConnectionSlot {
     ready: RwLock<Option<Arc<Connection>>>,
     /// Whether its requests may wait at the broker, so that a late response means nothing.
     has_long_waits: bool,
@@ -365,7 +365,7 @@ impl Network {
     ) -> BoxFuture<'_, Result<Arc<Connection>>> {
         Box::pin(async move {
             let has_long_waits = matches!(address.2, ConnectionKind::Fetch | ConnectionKind::Join);
-            let new_slot = || Arc::new(ConnectionSlot { has_long_waits, ..ConnectionSlot::default() });
+            let new_slot = || Arc::new(BrokerConnectionSlot { has_long_waits, ..BrokerConnectionSlot::default() });
             let slot = self.slots.lock().entry(address.clone()).or_insert_with(new_slot).clone();
             if let Some(connection) = slot.open() {
                 return Ok(connection);
@@ -383,7 +383,7 @@ impl Network {
     /// Opens the connection of a slot after its backoff, unless another caller does so first.
     async fn reconnect(
         &self,
-        slot: &ConnectionSlot,
+        slot: &BrokerConnectionSlot,
         address: &(String, u16, ConnectionKind),
         advertised: Option<NodeId>,
     ) -> Result<Arc<Connection>> {
@@ -472,7 +472,11 @@ impl Network {
     ///
     /// # Errors
     /// Connection errors. A topic's own error is in [`ClusterView::errors`].
-    pub fn refresh<'a>(&'a self, wanted: MetadataScope<'a>, create: bool) -> BoxFuture<'a, Result<Arc<ClusterView>>> {
+    pub fn refresh<'a>(
+        &'a self,
+        wanted: MetadataRequestScope<'a>,
+        create: bool,
+    ) -> BoxFuture<'a, Result<Arc<ClusterView>>> {
         Box::pin(async move {
             let _one = self.refreshing.lock().await;
             let (response, address) = self.look_up(|version| metadata_request(wanted, create, version)).await?;
@@ -484,7 +488,7 @@ impl Network {
             if view.is_newer_than(&response) {
                 self.doubt_at(&address);
             }
-            *view = Arc::new(view.merged(&response, matches!(wanted, MetadataScope::All)));
+            *view = Arc::new(view.merged(&response, matches!(wanted, MetadataRequestScope::All)));
             self.refreshed.store(self.connector.clock.monotonic().as_millis() as u64, Ordering::Relaxed);
             self.watchdog.watch(&view, self);
             Ok(view.clone())
@@ -536,7 +540,7 @@ impl Network {
             loop {
                 let left = (began + within).saturating_sub(clock.monotonic());
                 let result = tokio::select! {
-                    result = self.refresh(MetadataScope::Topics(std::slice::from_ref(name)), create) => result,
+                    result = self.refresh(MetadataRequestScope::Topics(std::slice::from_ref(name)), create) => result,
                     () = clock.sleep(left) => {
                         return Err(ClientError::timeout(format!("metadata of {what}"), within).because(self.trouble()));
                     }
@@ -641,12 +645,12 @@ impl Network {
     }
 }
 
-fn metadata_request(wanted: MetadataScope<'_>, create: bool, version: i16) -> MetadataRequest {
+fn metadata_request(wanted: MetadataRequestScope<'_>, create: bool, version: i16) -> MetadataRequest {
     let topics = match wanted {
         // Version 0 requests all topics with an empty list; later versions with null.
-        MetadataScope::All if version == 0 => Some(Vec::new()),
-        MetadataScope::All => None,
-        MetadataScope::Topics(names) => Some(
+        MetadataRequestScope::All if version == 0 => Some(Vec::new()),
+        MetadataRequestScope::All => None,
+        MetadataRequestScope::Topics(names) => Some(
             names
                 .iter()
                 .map(|name| MetadataRequestTopic { name: Some(Str::from(&**name)), ..Default::default() })
@@ -663,7 +667,7 @@ fn coordinator_request(key_type: i8, key: &str, version: i16) -> FindCoordinator
     }
 }
 
-impl ConnectionSlot {
+impl BrokerConnectionSlot {
     fn open(&self) -> Option<Arc<Connection>> {
         let connection = self.ready.read().clone().filter(|connection| !connection.is_closed())?;
         let is_stalled = !self.has_long_waits && connection.is_stalled(STALL);

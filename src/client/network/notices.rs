@@ -11,7 +11,7 @@ use tracing::{Event, Level, Metadata, Subscriber};
 
 /// The level of a log line.
 #[derive(Debug, Clone, Copy)]
-pub enum Severity {
+pub enum LogSeverity {
     /// The client is waiting or retrying, or may not behave as intended.
     Warning,
     /// Records were lost.
@@ -20,16 +20,16 @@ pub enum Severity {
 
 /// Passes every warning of the clients to a function, on the thread that logs it: the function must not block.
 #[derive(Debug)]
-pub struct WarningSubscriber(pub fn(Severity, String));
+pub struct WarningLogSubscriber(pub fn(LogSeverity, String));
 
-impl WarningSubscriber {
+impl WarningLogSubscriber {
     /// Passes the clients' warnings to `show` from now on, unless the process already has a `tracing` subscriber.
-    pub fn show(show: fn(Severity, String)) {
-        let _ = tracing::subscriber::set_global_default(WarningSubscriber(show));
+    pub fn show(show: fn(LogSeverity, String)) {
+        let _ = tracing::subscriber::set_global_default(WarningLogSubscriber(show));
     }
 }
 
-impl Subscriber for WarningSubscriber {
+impl Subscriber for WarningLogSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         *metadata.level() <= Level::WARN && logger_of(metadata.target()).starts_with("strandline::client")
     }
@@ -39,9 +39,10 @@ impl Subscriber for WarningSubscriber {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let mut sentence = MessageVisitor::default();
+        let mut sentence = LogMessageVisitor::default();
         event.record(&mut sentence);
-        let severity = if *event.metadata().level() == Level::ERROR { Severity::Error } else { Severity::Warning };
+        let severity =
+            if *event.metadata().level() == Level::ERROR { LogSeverity::Error } else { LogSeverity::Warning };
         (self.0)(severity, sentence.message + &sentence.fields);
     }
 
@@ -60,12 +61,12 @@ impl Subscriber for WarningSubscriber {
 
 /// The message, followed by the other fields.
 #[derive(Default)]
-struct MessageVisitor {
+struct LogMessageVisitor {
     message: String,
     fields: String,
 }
 
-impl Visit for MessageVisitor {
+impl Visit for LogMessageVisitor {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let _ = match field.name() {
             "message" => write!(self.message, "{value:?}"),
@@ -85,7 +86,7 @@ mod tests {
 
     #[test]
     fn only_warnings_are_shown_with_their_fields() {
-        let notices = WarningSubscriber(|_, sentence| SHOWN.lock().unwrap().push(sentence));
+        let notices = WarningLogSubscriber(|_, sentence| SHOWN.lock().unwrap().push(sentence));
         tracing::subscriber::with_default(notices, || {
             tracing::debug!("a detail");
             tracing::warn!(group = "g", error = %"refused", "no commit");

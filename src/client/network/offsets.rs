@@ -20,11 +20,11 @@ use strandline_protocol::messages::offset_for_leader_epoch::{
 use strandline_protocol::{ApiKey, ErrorCode};
 
 pub use self::groups::{
-    CommitIdentity, CommittedOffset, check_committed, commit, commit_once, commit_request, committed,
+    CommittedOffset, OffsetCommitIdentity, check_committed, commit, commit_once, commit_request, committed,
     committed_request, explained, group_error, of_current_topics, read_committed,
 };
 use super::connection_errors::{self, EARLY, MISSING};
-use super::network::{MetadataScope, Network};
+use super::network::{MetadataRequestScope, Network};
 
 /// Requests the offset after the last record.
 pub const LATEST: Timestamp = -1;
@@ -148,7 +148,7 @@ pub fn list_offsets<'a>(
             let (found, topics) = (&found, &topics);
             async move {
                 if !known {
-                    network.refresh(MetadataScope::Topics(topics), false).await?;
+                    network.refresh(MetadataRequestScope::Topics(topics), false).await?;
                 }
                 match list_offsets_once(network, wanted, read_committed, found).await {
                     Err(error) if error.is_missing_topic() && clock.monotonic() >= missing_until => Ok(Err(error)),
@@ -194,7 +194,7 @@ pub fn epoch_end<'a>(
     Box::pin(async move {
         let topics = [Arc::from(partition.topic.as_str())];
         retrying(network, within, || async {
-            network.refresh(MetadataScope::Topics(&topics), false).await?;
+            network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
             let what = || format!("the end of leader epoch {epoch} in {partition}");
             let leader = network.view().leader_or_error(partition);
             let (leader, current_leader_epoch) = leader.map_err(|code| ClientError::kafka(code, what()))?;

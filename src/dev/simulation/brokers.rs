@@ -10,16 +10,16 @@ use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_log::fs::SharedFs;
 use strandline_log::fs::memory::MemoryFs;
-use strandline_log::fs::strict::StrictFs;
-use strandline_log::fs::watched::WatchedFs;
+use strandline_log::fs::strict::WindowsRulesFs;
+use strandline_log::fs::watched::ErrorReportingFs;
 use strandline_log::{FileCache, LogConfig, LogDir, ReadError};
 use strandline_metadata::MetadataImage;
-use strandline_metadata::plan::{self, Heartbeat, Registration};
+use strandline_metadata::plan::{self, BrokerHeartbeatState, NewBrokerRegistration};
 use strandline_protocol::ErrorCode;
 use strandline_record::batches;
 use strandline_replica::{
-    FetchError, FetchFrom, FetchPosition, FollowError, IsrRequest, IsrState, LeaderData, Partition, PartitionSpec,
-    ReplicaFetch, ReplicaManager, ThrottledRoles,
+    FetchError, FetchPosition, FetchingFollower, FollowerAppendError, IsrChangeRequest, IsrState, LeaderFetchData,
+    Partition, PartitionReadParams, PartitionSpec, ReplicaManager, ThrottledReplicaRoles,
 };
 
 use super::commits::Coordinator;
@@ -34,7 +34,7 @@ pub(super) const DATA: &str = "/data";
 pub(super) enum Message {
     Fetch { from: NodeId, to: NodeId, at: FetchPosition, epoch: i64 },
     Fetched { from: NodeId, to: NodeId, at: FetchPosition, answer: Answer },
-    AlterIsr { from: NodeId, epoch: i64, request: IsrRequest },
+    AlterIsr { from: NodeId, epoch: i64, request: IsrChangeRequest },
     Granted { to: NodeId, id: TopicPartition, answer: Result<IsrState, ErrorCode> },
 }
 
@@ -49,7 +49,7 @@ impl Message {
 }
 
 pub(super) enum Answer {
-    Records(LeaderData),
+    Records(LeaderFetchData),
     Diverging(i32, Offset),
     OutOfRange(std::ops::Range<Offset>),
     Refused,
@@ -60,7 +60,7 @@ pub(super) struct Up {
     pub(super) manager: ReplicaManager,
     /// Whether a write to its disk has failed.
     pub(super) failed: Arc<AtomicBool>,
-    isr_requests: tokio::sync::mpsc::UnboundedReceiver<IsrRequest>,
+    isr_requests: tokio::sync::mpsc::UnboundedReceiver<IsrChangeRequest>,
     image: MetadataImage,
     /// How much of the metadata log it has applied.
     applied: usize,
@@ -145,8 +145,9 @@ impl World {
         (node.full, node.stopped) = (false, None);
         let failed = Arc::new(AtomicBool::new(false));
         let has_failed = failed.clone();
-        let disk: SharedFs = if id == ON_WINDOWS { StrictFs::as_on_windows(node.fs.clone()) } else { node.fs.clone() };
-        let fs = WatchedFs::of(disk, move |_, _| has_failed.store(true, Ordering::Relaxed));
+        let disk: SharedFs =
+            if id == ON_WINDOWS { WindowsRulesFs::as_on_windows(node.fs.clone()) } else { node.fs.clone() };
+        let fs = ErrorReportingFs::of(disk, move |_, _| has_failed.store(true, Ordering::Relaxed));
         let dir = LogDir::open(FileCache::new(fs, 64), Path::new(DATA), "test").unwrap();
         let previous_epoch = dir.previous_broker_epoch();
         let manager = ReplicaManager::new(dir, node.clock.clone()).unwrap();
@@ -178,7 +179,7 @@ impl World {
         let (incarnation, previous_epoch) = (up.incarnation, up.previous_epoch);
         if let Some(epoch) = up.epoch {
             let is_caught_up = up.image.broker(id).is_some_and(|known| known.epoch == epoch);
-            let beat = Heartbeat { id, epoch, is_caught_up, want_fence: false, want_shut_down: up.leaving };
+            let beat = BrokerHeartbeatState { id, epoch, is_caught_up, want_fence: false, want_shut_down: up.leaving };
             self.decide(None, |image| match plan::heartbeat(image, &beat) {
                 Ok((_, records)) => Ok(records),
                 Err(refusal) => panic!("a heartbeat of {id} is refused: {refusal:?}"),
@@ -207,10 +208,10 @@ impl World {
         let mut log_dir = Uuid([u8::try_from(id).unwrap() + 1; 16]);
         log_dir.0[0] = if hides { 0 } else { self.nodes[&id].formatted };
         let has_lost_logs = !hides && self.up(id).unwrap().manager.has_lost_logs();
-        let mut registration = Registration {
+        let mut registration = NewBrokerRegistration {
             incarnation_id: incarnation,
             has_lost_logs,
-            ..Registration::new(id, ("localhost", 9092), log_dir)
+            ..NewBrokerRegistration::new(id, ("localhost", 9092), log_dir)
         };
         registration.previous_epoch = previous_epoch.unwrap_or(-1);
         if self.wrong == Wrong::HidesItsFall {
@@ -316,7 +317,7 @@ impl World {
             Some(position) => position,
             None => match partition.begin_following(now) {
                 Ok(position) => position,
-                Err(FollowError::Overtaken) => return,
+                Err(FollowerAppendError::Overtaken) => return,
                 Err(error) => return self.stop_on(id, &error),
             },
         };
@@ -327,7 +328,7 @@ impl World {
     fn serve(&mut self, to: NodeId, from: NodeId, at: FetchPosition, epoch: i64) {
         let now = self.monotonic(to);
         let Some(partition) = self.partition(to) else { return };
-        let fetch_from = FetchFrom {
+        let fetch_from = PartitionReadParams {
             offset: at.offset,
             current_leader_epoch: at.leader_epoch,
             last_fetched_epoch: at.last_fetched_epoch,
@@ -335,11 +336,11 @@ impl World {
             min_one: true,
             read_committed: false,
         };
-        let replica = ReplicaFetch { node: from, broker_epoch: epoch, log_start_offset: at.log_start_offset };
+        let replica = FetchingFollower { node: from, broker_epoch: epoch, log_start_offset: at.log_start_offset };
         let answer = match partition.fetch_as_replica(replica, fetch_from, now) {
             Ok(fetched) => match fetched.diverging_epoch {
                 Some((epoch, end)) => Answer::Diverging(epoch, end),
-                None => Answer::Records(LeaderData {
+                None => Answer::Records(LeaderFetchData {
                     // The records are mapped memory of a disk that may be cut, so the message needs a copy.
                     records: bytes::Bytes::copy_from_slice(&fetched.records),
                     high_watermark: fetched.high_watermark,
@@ -359,7 +360,7 @@ impl World {
         let now = self.wall(id);
         let done = match answer {
             Answer::Records(data) if self.wrong == Wrong::RefusesAnEarlierBatch && begins_before(&data, &at) => {
-                Err(FollowError::Overtaken)
+                Err(FollowerAppendError::Overtaken)
             }
             Answer::Records(data) => partition.append_fetched(&at, data, now),
             Answer::Diverging(epoch, end) => {
@@ -370,12 +371,12 @@ impl World {
                 partition.handle_offset_out_of_range(&at, log.end..log.end, now)
             }
             Answer::OutOfRange(log) => partition.handle_offset_out_of_range(&at, log, now),
-            Answer::Refused => Err(FollowError::Overtaken),
+            Answer::Refused => Err(FollowerAppendError::Overtaken),
         };
         let position = match done {
             Ok(position) => Some(position),
-            Err(FollowError::Overtaken) => None,
-            Err(FollowError::Refused(error)) => {
+            Err(FollowerAppendError::Overtaken) => None,
+            Err(FollowerAppendError::Refused(error)) => {
                 self.trace(|| format!("{id} cannot follow at {at:?}: {error}"));
                 None
             }
@@ -431,7 +432,7 @@ impl World {
 }
 
 /// Returns whether the first batch of a response begins before the offset of its fetch.
-fn begins_before(data: &LeaderData, at: &FetchPosition) -> bool {
+fn begins_before(data: &LeaderFetchData, at: &FetchPosition) -> bool {
     batches(&data.records).next().is_some_and(|batch| batch.unwrap().base_offset() < at.offset)
 }
 
@@ -449,6 +450,6 @@ fn spec(image: &MetadataImage, local: NodeId, min_in_sync_replicas: i32, config:
         isr: partition.isr.clone(),
         config,
         min_in_sync_replicas,
-        throttled: ThrottledRoles::default(),
+        throttled: ThrottledReplicaRoles::default(),
     })
 }

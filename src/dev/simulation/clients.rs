@@ -12,8 +12,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use strandline_common::ids::{NodeId, Offset, ProducerId, Timestamp};
 use strandline_log::AppendError;
-use strandline_record::{BatchBuilder, BatchOptions, ProducerState};
-use strandline_replica::{Partition, PendingAck, WriteError};
+use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields};
+use strandline_replica::{Partition, PartitionAppendError, PendingProduceAck};
 
 use super::{NODES, World};
 
@@ -42,7 +42,7 @@ struct Sent {
 /// A batch that the leader has appended, and that waits for replication.
 struct UnderWay {
     partition: Arc<Partition>,
-    append: PendingAck,
+    append: PendingProduceAck,
     offset: Offset,
 }
 
@@ -54,7 +54,7 @@ impl Producer {
     fn batch(&self, sequence: i32, now: Timestamp) -> Bytes {
         let base_sequence = if self.id < 0 { -1 } else { sequence * batch_len(self.id) };
         let epoch = if self.id < 0 { -1 } else { 0 };
-        let producer = ProducerState { id: self.id, epoch, base_sequence };
+        let producer = BatchProducerFields { id: self.id, epoch, base_sequence };
         let mut builder = BatchBuilder::new(BatchOptions { producer, ..BatchOptions::default() });
         for value in values(self.id, sequence) {
             builder.append(now, Some(KEY), Some(value.as_bytes()), std::iter::empty());
@@ -142,8 +142,8 @@ impl World {
                 producer.queue.remove(place);
                 self.acknowledge(appended.first_offset, id, sequence);
             }
-            Err(WriteError::Log(AppendError::Storage(error))) => self.stop_on(node, &error),
-            Err(WriteError::Log(AppendError::OutOfOrderSequence { expected, .. })) => {
+            Err(PartitionAppendError::Log(AppendError::Storage(error))) => self.stop_on(node, &error),
+            Err(PartitionAppendError::Log(AppendError::OutOfOrderSequence { expected, .. })) => {
                 producer.give_up();
                 // All batches before the first one that the producer waits for were acknowledged, so every leader must
                 // know them, and those after it that it has.
@@ -153,8 +153,10 @@ impl World {
                 );
             }
             // The broker's clock is wrong by more than an hour.
-            Err(WriteError::Log(AppendError::InvalidTimestamp { .. })) => producer.give_up(),
-            Err(WriteError::NotLeader(_) | WriteError::NotEnoughReplicas { .. }) => producer.give_up(),
+            Err(PartitionAppendError::Log(AppendError::InvalidTimestamp { .. })) => producer.give_up(),
+            Err(PartitionAppendError::NotLeader(_) | PartitionAppendError::NotEnoughReplicas { .. }) => {
+                producer.give_up()
+            }
             Err(error) => panic!("{node} refuses {sequence} of producer {id}: {error}"),
         }
     }
@@ -174,7 +176,7 @@ impl World {
         let batch = self.producers[which].batch(sequence, super::NOW);
         let (partition, now) = (self.partition(node).unwrap(), self.wall(node));
         // The broker must not append it again, whatever it responds. The checks of the logs verify this.
-        if let Err(WriteError::Log(AppendError::Storage(error))) = partition.append_acks_all(batch, now) {
+        if let Err(PartitionAppendError::Log(AppendError::Storage(error))) = partition.append_acks_all(batch, now) {
             self.stop_on(node, &error);
         }
     }

@@ -9,23 +9,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_broker::coordinators::loading::load;
-use strandline_broker::coordinators::shard::{CoordinatorShard, ShardReceivers, marker as marker_batch};
+use strandline_broker::coordinators::shard::{CoordinatorShard, CoordinatorShardChannels, marker as marker_batch};
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::{LeaderEpoch, NodeId, ProducerId, TopicPartition, Uuid};
 use strandline_config::ConfigValues;
-use strandline_coordinator::groups::offsets::FetchTopics;
-use strandline_coordinator::transactions::{ClusterCall, ClusterCallResult, TxnMarker};
+use strandline_coordinator::groups::offsets::OffsetFetchSelection;
+use strandline_coordinator::transactions::{TxnCoordinatorRpc, TxnCoordinatorRpcResult, TxnMarker};
 use strandline_coordinator::{
-    Coordinator, CoordinatorResultOf, GroupShard, ReplyToken, TransactionEnd, TransactionEnded, TransactionShard,
+    Coordinator, CoordinatorResultOf, GroupCoordinatorShard, ReplyToken, TransactionEnd, TxnCoordinatorShard,
+    TxnMarkerWriteResult,
 };
 use strandline_log::fs::SharedFs;
 use strandline_log::fs::memory::{MemoryFs, choices};
-use strandline_log::fs::strict::StrictFs;
-use strandline_log::{AppendOptions, AppendOrigin, FileCache, LogConfig, LogDir, VerificationGuard};
+use strandline_log::fs::strict::WindowsRulesFs;
+use strandline_log::{AppendOptions, AppendOrigin, FileCache, LogConfig, LogDir, TxnVerificationGuard};
 use strandline_metadata::records::{FeatureLevelRecord, PartitionRecord, TopicRecord};
 use strandline_metadata::{MetadataImage, MetadataRecord};
 use strandline_protocol::ErrorCode;
-use strandline_replica::{FetchFrom, Partition, PartitionSpec, ReplicaFetch, ReplicaManager, ThrottledRoles};
+use strandline_replica::{
+    FetchingFollower, Partition, PartitionReadParams, PartitionSpec, ReplicaManager, ThrottledReplicaRoles,
+};
 use tokio::sync::oneshot;
 
 use super::NOW;
@@ -45,7 +48,7 @@ pub(super) struct Broker {
 }
 
 /// A coordinator, and its requests to other brokers.
-pub(super) type Running<C> = (Arc<CoordinatorShard<C>>, ShardReceivers<C>);
+pub(super) type Running<C> = (Arc<CoordinatorShard<C>>, CoordinatorShardChannels<C>);
 
 impl Broker {
     pub(super) fn new(topic: &str, partition: i32) -> Broker {
@@ -91,7 +94,8 @@ impl Broker {
     pub(super) fn start(&mut self, clock: &Arc<ManualClock>) -> Arc<Partition> {
         self.epoch += 1;
         // Every eighth start is one on Windows.
-        let fs: SharedFs = if self.epoch % 8 == 2 { StrictFs::as_on_windows(self.fs.clone()) } else { self.fs.clone() };
+        let fs: SharedFs =
+            if self.epoch % 8 == 2 { WindowsRulesFs::as_on_windows(self.fs.clone()) } else { self.fs.clone() };
         let dir = LogDir::open(FileCache::new(fs, 64), Path::new("/data"), "test").unwrap();
         let manager = ReplicaManager::new(dir, clock.clone()).unwrap();
         let replicas = if self.copied.is_some() { vec![LEADER, FOLLOWER] } else { vec![LEADER] };
@@ -106,7 +110,7 @@ impl Broker {
             replicas,
             config: self.config.clone(),
             min_in_sync_replicas: 1,
-            throttled: ThrottledRoles::default(),
+            throttled: ThrottledReplicaRoles::default(),
         };
         let partition = manager.open_blocking(spec).unwrap();
         self.up = Some((Arc::new(manager), partition.clone()));
@@ -121,7 +125,7 @@ impl Broker {
     /// Lets the follower fetch all records, if there is one.
     pub(super) fn replicate(&mut self, now: Duration) {
         let (Some((_, partition)), Some(copied)) = (&self.up, &mut self.copied) else { return };
-        let from = FetchFrom {
+        let from = PartitionReadParams {
             offset: partition.log_end_offset(),
             current_leader_epoch: -1,
             last_fetched_epoch: -1,
@@ -129,7 +133,7 @@ impl Broker {
             min_one: false,
             read_committed: false,
         };
-        let follower = ReplicaFetch { node: FOLLOWER, broker_epoch: -1, log_start_offset: 0 };
+        let follower = FetchingFollower { node: FOLLOWER, broker_epoch: -1, log_start_offset: 0 };
         partition.fetch_as_replica(follower, from, now).unwrap();
         *copied = self.fs.operations();
     }
@@ -180,8 +184,8 @@ pub(super) struct Cluster {
     pub(super) clock: Arc<ManualClock>,
     pub(super) brokers: Vec<Broker>,
     pub(super) image: Arc<MetadataImage>,
-    transactions: Option<Running<TransactionShard>>,
-    groups: Option<Running<GroupShard>>,
+    transactions: Option<Running<TxnCoordinatorShard>>,
+    groups: Option<Running<GroupCoordinatorShard>>,
     /// The markers on their way to the partitions.
     markers: Vec<TxnMarker>,
     /// The transactional ids whose end the coordinator writes again.
@@ -287,8 +291,8 @@ impl Cluster {
     /// NOT_COORDINATOR if it does not run.
     pub(super) fn ask_groups(
         &mut self,
-        ask: impl FnOnce(&mut GroupShard, ReplyToken, i64) -> CoordinatorResultOf<GroupShard>,
-    ) -> Result<oneshot::Receiver<<GroupShard as Coordinator>::Reply>, ErrorCode> {
+        ask: impl FnOnce(&mut GroupCoordinatorShard, ReplyToken, i64) -> CoordinatorResultOf<GroupCoordinatorShard>,
+    ) -> Result<oneshot::Receiver<<GroupCoordinatorShard as Coordinator>::Reply>, ErrorCode> {
         let token = self.token();
         let (shard, _) = self.groups.as_ref().ok_or(ErrorCode::NOT_COORDINATOR)?;
         Ok(shard.ask(token, ask))
@@ -300,8 +304,8 @@ impl Cluster {
     /// NOT_COORDINATOR if it does not run.
     pub(super) fn ask_transactions(
         &mut self,
-        ask: impl FnOnce(&mut TransactionShard, ReplyToken, i64) -> CoordinatorResultOf<TransactionShard>,
-    ) -> Result<oneshot::Receiver<<TransactionShard as Coordinator>::Reply>, ErrorCode> {
+        ask: impl FnOnce(&mut TxnCoordinatorShard, ReplyToken, i64) -> CoordinatorResultOf<TxnCoordinatorShard>,
+    ) -> Result<oneshot::Receiver<<TxnCoordinatorShard as Coordinator>::Reply>, ErrorCode> {
         let token = self.token();
         let (shard, _) = self.transactions.as_ref().ok_or(ErrorCode::NOT_COORDINATOR)?;
         let reply = shard.ask(token, ask);
@@ -310,12 +314,12 @@ impl Cluster {
     }
 
     /// Reads from the group coordinator, if it runs.
-    pub(super) fn look_at_groups<R>(&self, look: impl FnOnce(&GroupShard) -> R) -> Option<R> {
+    pub(super) fn look_at_groups<R>(&self, look: impl FnOnce(&GroupCoordinatorShard) -> R) -> Option<R> {
         self.groups.as_ref().map(|(groups, _)| groups.look(look).unwrap())
     }
 
     /// Reads from the transaction coordinator, if it runs.
-    pub(super) fn look_at_transactions<R>(&self, look: impl FnOnce(&TransactionShard) -> R) -> Option<R> {
+    pub(super) fn look_at_transactions<R>(&self, look: impl FnOnce(&TxnCoordinatorShard) -> R) -> Option<R> {
         self.transactions.as_ref().map(|(transactions, _)| transactions.look(look).unwrap())
     }
 
@@ -331,18 +335,18 @@ impl Cluster {
             && let Ok(call) = inbox.calls.try_recv()
         {
             match call {
-                ClusterCall::WriteMarker(marker) => self.markers.push(marker),
-                ClusterCall::Rest(id) => self.resting.push(id),
-                ClusterCall::AllocateProducerId => {
+                TxnCoordinatorRpc::WriteMarker(marker) => self.markers.push(marker),
+                TxnCoordinatorRpc::Rest(id) => self.resting.push(id),
+                TxnCoordinatorRpc::AllocateProducerId => {
                     self.next_id += 1;
-                    let answer = ClusterCallResult::ProducerId(Ok(self.next_id));
+                    let answer = TxnCoordinatorRpcResult::ProducerId(Ok(self.next_id));
                     shard.step(self.clock.now(), |machine, now| machine.on_answer(answer, now));
                 }
             }
         }
     }
 
-    fn answer(&mut self, answer: ClusterCallResult) {
+    fn answer(&mut self, answer: TxnCoordinatorRpcResult) {
         if let Some((shard, _)) = &self.transactions {
             shard.step(self.now(), |machine, now| machine.on_answer(answer, now));
         }
@@ -357,7 +361,7 @@ impl Cluster {
     /// Delivers one of the markers. It is sent again if it cannot be written, or if the response is lost.
     pub(super) fn deliver_marker(&mut self) {
         if let Some(id) = self.resting.pop() {
-            self.answer(ClusterCallResult::Rested(id));
+            self.answer(TxnCoordinatorRpcResult::Rested(id));
         }
         if self.markers.is_empty() {
             return;
@@ -374,7 +378,7 @@ impl Cluster {
             self.markers.swap_remove(at);
             // A response to an earlier coordinator is lost.
             if marker.coordinator_epoch == self.brokers[self.transaction_coordinator()].epoch {
-                self.answer(ClusterCallResult::Marked(marker));
+                self.answer(TxnCoordinatorRpcResult::Marked(marker));
             }
         }
     }
@@ -385,7 +389,7 @@ impl Cluster {
         if partition == self.brokers[self.group_coordinator()].id {
             let pending = self.ask_groups(|groups, token, _| groups.end_transaction(token.into(), end));
             let Ok(mut reply) = pending else { return ErrorCode::NOT_COORDINATOR };
-            let TransactionEnded(code) = reply.try_recv().unwrap().try_into().unwrap();
+            let TxnMarkerWriteResult(code) = reply.try_recv().unwrap().try_into().unwrap();
             return code;
         }
         let now = self.now();
@@ -393,7 +397,7 @@ impl Cluster {
         let Some(found) = broker.partition() else { return ErrorCode::NOT_LEADER_OR_FOLLOWER };
         let admission = AppendOptions {
             origin: AppendOrigin::Coordinator,
-            guard: VerificationGuard::Open,
+            guard: TxnVerificationGuard::Open,
             transaction_version: version,
         };
         let appended = found.append_as_leader(marker_batch(&end, now).unwrap(), admission, now, true);
@@ -427,8 +431,8 @@ impl Cluster {
 
     /// Returns the offset that a group has committed, or `None` while a transaction may change it.
     pub(super) fn stable_offset(&self, group: &str, topic: &str, partition: i32) -> Option<i64> {
-        let read = |groups: &GroupShard| {
-            let topics = FetchTopics::Named(vec![(topic.to_owned(), Uuid::ZERO, vec![partition])]);
+        let read = |groups: &GroupCoordinatorShard| {
+            let topics = OffsetFetchSelection::Named(vec![(topic.to_owned(), Uuid::ZERO, vec![partition])]);
             let fetched = groups.fetch_offsets(group, &topics);
             let offset = fetched.first().and_then(|(_, found)| found[0].1.as_ref()).map_or(-1, |found| found.offset);
             (!groups.is_unstable(group, topic, partition)).then_some(offset)

@@ -14,14 +14,17 @@ use strandline_broker::coordinators::loading::{load, replay};
 use strandline_broker::coordinators::shard::batch;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Uuid};
 use strandline_config::ConfigValues;
-use strandline_coordinator::groups::offsets::{CommitPartition, CommitRequest, CommitTopic, FetchTopics};
+use strandline_coordinator::groups::offsets::{
+    CommitOffsetsRequest, OffsetFetchSelection, PartitionOffsetCommit, TopicOffsetCommit,
+};
 use strandline_coordinator::records::GroupRecord;
 use strandline_coordinator::{
-    Coordinator as _, GroupConfig, GroupResult, GroupShard, GroupWrite, Reply, ReplyToken, WriteId,
+    Coordinator as _, CoordinatorWriteId, GroupCoordinatorConfig, GroupCoordinatorResult, GroupCoordinatorShard,
+    GroupCoordinatorWrite, Reply, ReplyToken,
 };
 use strandline_log::AppendError;
 use strandline_protocol::ErrorCode;
-use strandline_replica::{Partition, PendingAck, WriteError};
+use strandline_replica::{Partition, PartitionAppendError, PendingProduceAck};
 
 use super::{NODES, World, Wrong};
 
@@ -32,12 +35,12 @@ const COMMITS: i64 = -2;
 
 /// The coordinator on a broker.
 pub(super) struct Coordinator {
-    groups: GroupShard,
+    groups: GroupCoordinatorShard,
     partition: Arc<Partition>,
     /// The leader epoch for which it was loaded.
     epoch: LeaderEpoch,
     /// Writes that wait for replication, with their offsets, in order.
-    under_way: VecDeque<(WriteId, Offset, Option<PendingAck>)>,
+    under_way: VecDeque<(CoordinatorWriteId, Offset, Option<PendingProduceAck>)>,
     /// The offset of the last write.
     written: Offset,
 }
@@ -95,13 +98,18 @@ impl World {
         let epoch = partition.leader_epoch();
         self.up(node).unwrap().coordinator.get_or_insert_with(|| {
             let none: [(&str, &str); 0] = [];
-            let mut groups = GroupShard::new(GroupConfig::new(&ConfigValues::broker(none).unwrap().0));
+            let mut groups =
+                GroupCoordinatorShard::new(GroupCoordinatorConfig::new(&ConfigValues::broker(none).unwrap().0));
             match wrong {
                 Wrong::LoadsWhatIsShown => replay(&partition, partition.high_watermark(), &mut groups),
                 _ => load(&partition, epoch, &mut groups),
             }
             .unwrap();
-            assert_eq!(groups.on_loaded(0, now), GroupResult::default(), "a group without members does not wait");
+            assert_eq!(
+                groups.on_loaded(0, now),
+                GroupCoordinatorResult::default(),
+                "a group without members does not wait"
+            );
             Coordinator { groups, partition, epoch, under_way: VecDeque::new(), written: -1 }
         })
     }
@@ -117,18 +125,18 @@ impl World {
     }
 
     /// Delivers the replies of a step, and performs its writes.
-    fn take_step(&mut self, node: NodeId, step: GroupResult) {
+    fn take_step(&mut self, node: NodeId, step: GroupCoordinatorResult) {
         for (token, reply) in step.replies {
             self.commit_answered(node, token, &reply);
         }
-        for GroupWrite { id, records, .. } in step.writes {
+        for GroupCoordinatorWrite { id, records, .. } in step.writes {
             let now = self.wall(node);
             let Some(coordinator) = self.up(node).and_then(|up| up.coordinator.as_mut()) else { return };
-            match coordinator.partition.append_acks_all(batch::<GroupShard>(&records, now).unwrap(), now) {
+            match coordinator.partition.append_acks_all(batch::<GroupCoordinatorShard>(&records, now).unwrap(), now) {
                 Ok((appended, replication)) => {
                     coordinator.under_way.push_back((id, appended.first_offset, replication));
                 }
-                Err(WriteError::Log(AppendError::Storage(error))) => return self.stop_on(node, &error),
+                Err(PartitionAppendError::Log(AppendError::Storage(error))) => return self.stop_on(node, &error),
                 Err(error) => {
                     let step = coordinator.groups.on_written(id, Err(error.code()), now);
                     self.take_step(node, step);
@@ -173,22 +181,22 @@ impl World {
     pub(super) fn check_commits(&mut self) {
         let Some((offset, _)) = self.committer.committed else { return };
         for node in NODES.into_iter().filter(|node| self.truly_leads(*node)).collect::<Vec<_>>() {
-            let fetched = self.coordinate(node).groups.fetch_offsets(GROUP, &FetchTopics::All);
+            let fetched = self.coordinate(node).groups.fetch_offsets(GROUP, &OffsetFetchSelection::All);
             let found = fetched.first().and_then(|(_, partitions)| partitions[0].1.as_ref()).map(|it| it.offset);
             assert!(found >= Some(offset), "{offset} was committed, and {node}, where it is {found:?}, lacks it");
         }
     }
 }
 
-fn request(offset: Offset) -> CommitRequest {
-    let partition = CommitPartition { partition: 0, offset, leader_epoch: -1, metadata: None };
-    CommitRequest {
+fn request(offset: Offset) -> CommitOffsetsRequest {
+    let partition = PartitionOffsetCommit { partition: 0, offset, leader_epoch: -1, metadata: None };
+    CommitOffsetsRequest {
         group_id: GROUP.into(),
         generation_id: -1,
         member_id: String::new(),
         group_instance_id: None,
         knows_member_epochs: true,
         retention_time_ms: -1,
-        topics: vec![CommitTopic { name: "flights".into(), topic_id: Uuid::ZERO, partitions: vec![partition] }],
+        topics: vec![TopicOffsetCommit { name: "flights".into(), topic_id: Uuid::ZERO, partitions: vec![partition] }],
     }
 }

@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_metadata::image::PartitionImage;
-use strandline_metadata::plan::{self, AlterIsr, LogEnds};
+use strandline_metadata::plan::{self, AlterIsr, ReportedReplicaLogEnds};
 use strandline_metadata::{MetadataImage, MetadataRecord};
 use strandline_protocol::ErrorCode;
-use strandline_replica::{IsrRequest, IsrState};
+use strandline_replica::{IsrChangeRequest, IsrState};
 
 use super::brokers::Message;
 use super::{TOPIC, World};
@@ -35,7 +35,7 @@ pub(super) struct Controllers {
     /// The time of the controllers.
     pub(super) now: Duration,
     /// What the brokers have reported to the active controller.
-    pub(super) log_ends: LogEnds,
+    pub(super) log_ends: ReportedReplicaLogEnds,
     under_way: Option<Decision>,
     /// The image as records, and how much of the log it includes.
     snapshot: (usize, Vec<MetadataRecord>),
@@ -191,7 +191,7 @@ impl World {
         assert!(rebuilt == *image, "a snapshot and the log after it rebuild another image");
         self.controllers.image = rebuilt;
         self.controllers.crashed = false;
-        self.controllers.log_ends = LogEnds::default();
+        self.controllers.log_ends = ReportedReplicaLogEnds::default();
         self.controllers.term += 1;
         let term = self.controllers.term;
         self.trace(|| format!("a controller is active in term {term}"));
@@ -203,7 +203,7 @@ impl World {
     }
 
     /// Handles a broker's request for a new ISR.
-    pub(super) fn decide_isr(&mut self, from: NodeId, epoch: i64, request: IsrRequest) {
+    pub(super) fn decide_isr(&mut self, from: NodeId, epoch: i64, request: IsrChangeRequest) {
         let alter = alteration(from, epoch, &request);
         let requester = Some((from, request.id.clone()));
         if !self.decide(requester, |image| plan::alter_isr(image, &alter).map_err(|refusal| refusal.code)) {
@@ -215,7 +215,7 @@ impl World {
 }
 
 /// Converts a broker's ISR request to the controller's type.
-fn alteration(from: NodeId, epoch: i64, request: &IsrRequest) -> AlterIsr {
+fn alteration(from: NodeId, epoch: i64, request: &IsrChangeRequest) -> AlterIsr {
     let isr = request.isr.iter().map(|(id, known)| (*id, if *id == from { epoch } else { *known }));
     AlterIsr {
         leader: (from, epoch),

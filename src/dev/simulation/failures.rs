@@ -10,7 +10,7 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_log::dir::CLEAN_SHUTDOWN;
 use strandline_log::fs::FileSystem;
-use strandline_log::fs::memory::{Fault, MemoryFs, choices};
+use strandline_log::fs::memory::{MemoryFs, MemoryFsFault, choices};
 use strandline_protocol::ErrorCode;
 
 use super::brokers::DATA;
@@ -155,7 +155,7 @@ impl World {
         let (soon, written) = (self.one_of(10), self.one_of(200));
         let node = self.nodes.get_mut(&id).unwrap();
         let at = node.fs.operations() + soon;
-        node.fs.fail_at(Some(Fault { at, kind: io::ErrorKind::StorageFull, stays: true, written }));
+        node.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written }));
         node.full = true;
         self.trace(|| format!("the disk of {id} is full"));
     }

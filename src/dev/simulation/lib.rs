@@ -75,7 +75,7 @@ use strandline_common::ids::{NodeId, Offset, Timestamp};
 use strandline_log::LogConfig;
 use strandline_log::fs::memory::choices;
 use strandline_metadata::MetadataImage;
-use strandline_metadata::plan::{self, CreateTopic, ElectionType, LogEnds};
+use strandline_metadata::plan::{self, CreateTopic, ElectionType, ReportedReplicaLogEnds};
 
 use self::brokers::{Message, Node};
 use self::clients::Producer;
@@ -330,8 +330,9 @@ impl World {
 
     /// Elects the preferred leader if it is in sync.
     fn prefer_leader(&mut self) {
-        let preferred =
-            |image: &MetadataImage| plan::elect_leader(image, TOPIC, 0, ElectionType::Preferred, &LogEnds::default());
+        let preferred = |image: &MetadataImage| {
+            plan::elect_leader(image, TOPIC, 0, ElectionType::Preferred, &ReportedReplicaLogEnds::default())
+        };
         self.decide(None, |image| preferred(image).map_err(|refusal| refusal.code));
     }
 

@@ -23,14 +23,17 @@ use std::time::Duration;
 
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
-use strandline_coordinator::share::partition::acknowledge::{AcknowledgeType, Acknowledgement};
-use strandline_coordinator::share::partition::acquire::{AcquireLimit, AcquiredRange, LogBatch};
+use strandline_coordinator::share::partition::acknowledge::{AcknowledgeType, ShareAcknowledgement};
+use strandline_coordinator::share::partition::acquire::{AcquiredOffsetRange, LogBatch, ShareAcquireLimit};
 use strandline_coordinator::share::partition::{
-    DeadLetters, MemberId, SharePartition, SharePartitionConfig, SharePartitionEffects, StateChange,
+    DeadLetterRange, MemberId, SharePartition, SharePartitionConfig, SharePartitionEffects, ShareStateChange,
 };
 use strandline_coordinator::share::records::ShareUpdate;
-use strandline_coordinator::share::shard::{ChangeResult, LogCall, LogCallResult, ReadState, Reply, ShareResult};
-use strandline_coordinator::share::{ShareKey, ShareShard};
+use strandline_coordinator::share::shard::{
+    Reply, ShareCoordinatorResult, ShareStateChangeResult, ShareStateLogRequest, ShareStateLogResponse,
+    ShareStateReadResult,
+};
+use strandline_coordinator::share::{ShareCoordinatorShard, ShareKey};
 use strandline_coordinator::{Coordinator, ReplyToken, TypedReplyToken};
 use strandline_log::fs::memory::choices;
 use strandline_metadata::MetadataImage;
@@ -54,7 +57,7 @@ struct Leader {
     machine: SharePartition,
     /// The write that is on its way to the share coordinator.
     writing: Option<ShareUpdate>,
-    letters: Vec<DeadLetters>,
+    letters: Vec<DeadLetterRange>,
 }
 
 /// An acknowledgement without a response.
@@ -82,7 +85,7 @@ struct Simulation {
     image: MetadataImage,
     /// The broker with the share coordinator.
     broker: Broker,
-    coordinator: Option<Running<ShareShard>>,
+    coordinator: Option<Running<ShareCoordinatorShard>>,
     next_token: u64,
     rules: SharePartitionConfig,
     leader: Option<Leader>,
@@ -137,7 +140,7 @@ impl Simulation {
         };
         simulation.coordinate();
         let created = simulation.ask(|shard, token, now| shard.initialize(token, key(), (STATE_EPOCH, 0), now));
-        assert_eq!(created, Some(ChangeResult(Ok(()))));
+        assert_eq!(created, Some(ShareStateChangeResult(Ok(()))));
         simulation
     }
 
@@ -170,7 +173,7 @@ impl Simulation {
     /// Sends a request to the share coordinator. Returns `None` if it does not run.
     fn ask<T: TryFrom<Reply>>(
         &mut self,
-        ask: impl FnOnce(&mut ShareShard, TypedReplyToken<T>, Timestamp) -> ShareResult,
+        ask: impl FnOnce(&mut ShareCoordinatorShard, TypedReplyToken<T>, Timestamp) -> ShareCoordinatorResult,
     ) -> Option<T> {
         self.next_token += 1;
         let (shard, inbox) = self.coordinator.as_mut()?;
@@ -178,10 +181,10 @@ impl Simulation {
         while let Ok(call) = inbox.calls.try_recv() {
             let partition = self.broker.partition()?;
             let answer = match call {
-                LogCall::End(_) => LogCallResult::End(Some(partition.log_end_offset())),
-                LogCall::Cut(_, offset) => {
+                ShareStateLogRequest::End(_) => ShareStateLogResponse::End(Some(partition.log_end_offset())),
+                ShareStateLogRequest::Cut(_, offset) => {
                     partition.delete_records(offset).unwrap();
-                    LogCallResult::Cut
+                    ShareStateLogResponse::Cut
                 }
             };
             shard.step(self.clock.now(), |machine, now| machine.on_answer(answer, now));
@@ -195,7 +198,9 @@ impl Simulation {
             return;
         }
         let epoch = self.leader_epoch + 1;
-        let Some(ReadState(read)) = self.ask(|shard, token, _| shard.read(token, key(), epoch)) else { return };
+        let Some(ShareStateReadResult(read)) = self.ask(|shard, token, _| shard.read(token, key(), epoch)) else {
+            return;
+        };
         if self.fails(10) {
             // The response is lost, and the leader reads again.
             return;
@@ -241,7 +246,7 @@ impl Simulation {
         }
         let Some(leader) = &mut self.leader else { return };
         leader.letters.extend(step.dead_letters);
-        if let Some(StateChange { start, done, batches }) = step.write {
+        if let Some(ShareStateChange { start, done, batches }) = step.write {
             assert!(leader.writing.is_none(), "two writes are under way");
             leader.writing = Some(ShareUpdate { leader_epoch: self.leader_epoch, start, done, batches });
         }
@@ -258,7 +263,7 @@ impl Simulation {
         let Some(update) = self.leader.as_ref().and_then(|leader| leader.writing.clone()) else { return };
         let written = self.ask(|shard, token, now| shard.change(token, key(), STATE_EPOCH, update, now));
         let result = match written {
-            Some(ChangeResult(result)) if !self.fails(15) => result,
+            Some(ShareStateChangeResult(result)) if !self.fails(15) => result,
             _ if self.chance(80) => return,
             _ => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         };
@@ -274,7 +279,7 @@ impl Simulation {
         let Some(update) = self.late.pop() else { return };
         let is_fenced = update.leader_epoch < self.leader_epoch;
         let written = self.ask(|shard, token, now| shard.change(token, key(), STATE_EPOCH, update, now));
-        if let (true, Some(ChangeResult(result))) = (is_fenced, written) {
+        if let (true, Some(ShareStateChangeResult(result))) = (is_fenced, written) {
             assert_eq!(result, Err(ErrorCode::FENCED_LEADER_EPOCH), "an earlier leader has changed the state");
         }
     }
@@ -343,7 +348,7 @@ impl Simulation {
     }
 
     fn fetch(&mut self, member: usize) {
-        let wanted = AcquireLimit {
+        let wanted = ShareAcquireLimit {
             records: 1 + self.one_of(30) as i64,
             is_strict: self.chance(50),
             range: 10,
@@ -356,7 +361,7 @@ impl Simulation {
         let batches: Vec<LogBatch> = self.log[from..].iter().take(read).copied().collect();
         let acquired = leader.machine.acquire(&MemberId::from(MEMBERS[member]), wanted, offset, batches, now);
         self.trace(format!("{} gets {acquired:?}", MEMBERS[member]));
-        for AcquiredRange { first, last, count } in acquired {
+        for AcquiredOffsetRange { first, last, count } in acquired {
             assert!(count <= LIMIT, "{first} to {last} are delivered {count} times");
             for offset in first..=last {
                 let record = self.records.get_mut(&offset).unwrap_or_else(|| panic!("there is no record at {offset}"));
@@ -397,7 +402,7 @@ impl Simulation {
         }
         self.requests.insert(token, Request { member, offsets, decision });
         let Some(leader) = &mut self.leader else { return };
-        let acknowledgement = Acknowledgement { first, last, decisions: vec![decision] };
+        let acknowledgement = ShareAcknowledgement { first, last, decisions: vec![decision] };
         let step = leader.machine.acknowledge(token, MEMBERS[member], &[acknowledgement], now);
         self.follow(step);
     }

@@ -31,11 +31,12 @@ use strandline_log::{LogConfig, TieringConfig};
 use strandline_record::{BatchBuilder, BatchOptions, batches};
 use strandline_replica::Partition;
 use strandline_store::Store;
-use strandline_store::faulty::{FaultyStore, InjectedFault};
+use strandline_store::faulty::{FaultyStore, InjectedStoreFault};
 use strandline_tiered::object::SegmentObject;
-use strandline_tiered::state::TopicInfo;
+use strandline_tiered::state::RemoteTopicMetadata;
 use strandline_tiered::{
-    PartitionName, RemoteFiles, RemoteLog, RemoteLogManager, RemoteState, TaskOutcome, TieringTask,
+    RemoteLog, RemoteLogManager, RemoteLogState, RemotePartitionDir, RemoteSegmentStore, TieringTask,
+    TieringTaskOutcome,
 };
 
 use super::cluster::{Broker, topic_id};
@@ -66,7 +67,7 @@ struct Simulation {
     /// Brokers that were the leader, and do not know yet that they are not.
     former: Vec<(Arc<Partition>, RemoteLogManager)>,
     store: FaultyStore,
-    files: RemoteFiles,
+    files: RemoteSegmentStore,
     weather: Weather,
     /// The number in each record of the log.
     sent: BTreeMap<Offset, u64>,
@@ -80,26 +81,38 @@ struct Simulation {
     story: Vec<String>,
 }
 
-fn name() -> PartitionName {
-    PartitionName { cluster_id: "c".into(), topic: TOPIC.into(), topic_id: topic_id(TOPIC), partition: 0 }
+fn name() -> RemotePartitionDir {
+    RemotePartitionDir { cluster_id: "c".into(), topic: TOPIC.into(), topic_id: topic_id(TOPIC), partition: 0 }
 }
 
 /// Carries out a task, as a broker does.
-async fn carry_out(files: &RemoteFiles, partition: &Partition, epoch: LeaderEpoch, task: &TieringTask) -> TaskOutcome {
+async fn carry_out(
+    files: &RemoteSegmentStore,
+    partition: &Partition,
+    epoch: LeaderEpoch,
+    task: &TieringTask,
+) -> TieringTaskOutcome {
     let name = name();
     match task {
-        TieringTask::Load => files.newest_state(&name).await.map_or(TaskOutcome::Failed(None), TaskOutcome::Loaded),
-        TieringTask::Write { number, state } => match files.create_state(&name, *number, state).await {
-            Ok(true) => TaskOutcome::Written,
-            Ok(false) => TaskOutcome::Rejected,
-            Err(_) => TaskOutcome::Failed(None),
-        },
-        TieringTask::Sweep => files.list(&name.to_string()).await.map_or(TaskOutcome::Failed(None), TaskOutcome::Swept),
-        TieringTask::Delete(objects) => {
-            files.delete(objects.clone()).await.map_or(TaskOutcome::Failed(None), |()| TaskOutcome::Deleted)
+        TieringTask::Load => {
+            files.newest_state(&name).await.map_or(TieringTaskOutcome::Failed(None), TieringTaskOutcome::Loaded)
         }
+        TieringTask::Write { number, state } => match files.create_state(&name, *number, state).await {
+            Ok(true) => TieringTaskOutcome::Written,
+            Ok(false) => TieringTaskOutcome::Rejected,
+            Err(_) => TieringTaskOutcome::Failed(None),
+        },
+        TieringTask::Sweep => {
+            files.list(&name.to_string()).await.map_or(TieringTaskOutcome::Failed(None), TieringTaskOutcome::Swept)
+        }
+        TieringTask::Delete(objects) => files
+            .delete(objects.clone())
+            .await
+            .map_or(TieringTaskOutcome::Failed(None), |()| TieringTaskOutcome::Deleted),
         TieringTask::Copy(from) => {
-            let Some(job) = partition.with_log(|log| log.copy_job(*from)) else { return TaskOutcome::Failed(None) };
+            let Some(job) = partition.with_log(|log| log.copy_job(*from)) else {
+                return TieringTaskOutcome::Failed(None);
+            };
             let closed = job.read().unwrap();
             let object = SegmentObject::new(name.segment(closed.start, closed.end, epoch), &closed).unwrap();
             let copied = async {
@@ -107,8 +120,8 @@ async fn carry_out(files: &RemoteFiles, partition: &Partition, epoch: LeaderEpoc
                 files.compare(&object).await
             };
             match copied.await {
-                Ok(()) => TaskOutcome::Copied(object.segment),
-                Err(_) => TaskOutcome::Failed(Some(object.segment.object)),
+                Ok(()) => TieringTaskOutcome::Copied(object.segment),
+                Err(_) => TieringTaskOutcome::Failed(Some(object.segment.object)),
             }
         }
     }
@@ -134,7 +147,7 @@ impl Simulation {
             manager: RemoteLogManager::new(0),
             former: Vec::new(),
             store,
-            files: RemoteFiles::new(objects).in_parts_of(PART),
+            files: RemoteSegmentStore::new(objects).in_parts_of(PART),
             weather: Weather::Fine,
             sent: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
@@ -198,18 +211,18 @@ impl Simulation {
 
     /// Chooses what happens to the requests of the next task.
     fn choose_fates(&mut self) {
-        let fates = [InjectedFault::Refused, InjectedFault::AnswerLost, InjectedFault::Hangs];
+        let fates = [InjectedStoreFault::Refused, InjectedStoreFault::AnswerLost, InjectedStoreFault::Hangs];
         let (fate, at, ends) = (fates[self.one_of(fates.len())], self.one_of(8), self.one_of(2) == 0);
         let (weather, mut count) = (self.weather, 0);
         self.store.set(move |_, _| {
             count += 1;
             match weather {
-                Weather::Fine => InjectedFault::Works,
-                Weather::Away => InjectedFault::Refused,
+                Weather::Fine => InjectedStoreFault::Works,
+                Weather::Away => InjectedStoreFault::Refused,
                 Weather::Rough if count - 1 == at => fate,
                 // The connection is gone.
-                Weather::Rough if count > at && ends => InjectedFault::Refused,
-                Weather::Rough => InjectedFault::Works,
+                Weather::Rough if count > at && ends => InjectedStoreFault::Refused,
+                Weather::Rough => InjectedStoreFault::Works,
             }
         });
     }
@@ -217,7 +230,7 @@ impl Simulation {
     /// Carries out the next task of the leader. Returns whether there was one.
     fn work(&mut self) -> bool {
         let (partition, now) = (self.partition(), self.clock.now());
-        let local = examined(&partition, TopicInfo::default(), self.manager.stored_end(), now).unwrap();
+        let local = examined(&partition, RemoteTopicMetadata::default(), self.manager.stored_end(), now).unwrap();
         assert_eq!(self.manager.lacking(&local), None, "{:#?}", self.story);
         let Some(task) = self.manager.next(&local, now) else { return false };
         self.choose_fates();
@@ -228,7 +241,7 @@ impl Simulation {
             self.replace();
             return true;
         };
-        if let TaskOutcome::Copied(segment) = &outcome {
+        if let TieringTaskOutcome::Copied(segment) = &outcome {
             self.copied += 1;
             if self.forgets_the_state {
                 partition.with_log(|log| log.set_copied_to(segment.end));
@@ -244,7 +257,8 @@ impl Simulation {
     /// Lets a broker that was replaced carry out one more task.
     fn work_late(&mut self) {
         let Some((partition, mut manager)) = self.former.pop() else { return };
-        let local = examined(&partition, TopicInfo::default(), manager.stored_end(), self.clock.now()).unwrap();
+        let local =
+            examined(&partition, RemoteTopicMetadata::default(), manager.stored_end(), self.clock.now()).unwrap();
         let Some(task) = manager.next(&local, self.clock.now()) else { return };
         self.choose_fates();
         let done = carry_out(&self.files, &partition, manager.epoch(), &task).now_or_never();
@@ -279,8 +293,8 @@ impl Simulation {
     }
 
     /// Returns the newest state in the store.
-    fn state(&self) -> RemoteState {
-        self.store.set(|_, _| InjectedFault::Works);
+    fn state(&self) -> RemoteLogState {
+        self.store.set(|_, _| InjectedStoreFault::Works);
         let newest = self.files.newest_state(&name()).now_or_never().unwrap().unwrap();
         newest.map(|(_, state)| state).unwrap_or_default()
     }

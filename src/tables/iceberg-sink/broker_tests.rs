@@ -7,7 +7,7 @@ use std::time::Duration;
 use object_store::memory::InMemory;
 use strandline_broker::{Broker, BrokerOptions, Listener};
 use strandline_common::clock::{Clock, ManualClock, SystemClock};
-use strandline_common::transport::Tcp;
+use strandline_common::transport::TcpTransport;
 use strandline_config::ConfigValues;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_metadata::records::BrokerEndpoint;
@@ -16,7 +16,7 @@ use strandline_protocol::encode_request;
 use strandline_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use strandline_record::{BatchBuilder, BatchOptions};
 use strandline_store::Store;
-use strandline_store::faulty::{FaultyStore, InjectedFault};
+use strandline_store::faulty::{FaultyStore, InjectedStoreFault};
 use tokio::sync::mpsc;
 
 /// Returns the result of work that must not wait for the store.
@@ -36,7 +36,7 @@ async fn with_a_table(clock: &Arc<ManualClock>, store: &FaultyStore) -> Arc<Brok
         ),
         clock: clock.clone(),
         socket_clock: SystemClock::shared(),
-        transport: Tcp::shared(),
+        transport: TcpTransport::shared(),
         metrics: Metrics::default(),
         file_system: Arc::new(MemoryFs::new()),
         durable: false,
@@ -68,8 +68,8 @@ async fn a_broker_ends_while_the_store_holds_up_a_table() {
         let broker = with_a_table(&clock, &store).await;
         let (requested, mut requests) = mpsc::unbounded_channel();
         store.set(move |_, path| match path.as_ref().ends_with(file) {
-            true => requested.send(()).map_or(InjectedFault::Refused, |()| InjectedFault::Hangs),
-            false => InjectedFault::Works,
+            true => requested.send(()).map_or(InjectedStoreFault::Refused, |()| InjectedStoreFault::Hangs),
+            false => InjectedStoreFault::Works,
         });
         clock.advance(Duration::from_secs(61));
         soon(requests.recv()).await;

@@ -16,13 +16,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use strandline_config::security::SecurityKeys;
+use strandline_config::security::SecurityConfigReader;
 use strandline_config::{ConfigScope, ConfigValues, broker as key};
 use strandline_connection::Connector;
 use strandline_iceberg::metadata::TableMetadata;
 use strandline_iceberg::rest::{self, Origin};
 use strandline_registry::percent;
-use strandline_security::http::{RequestBody, Url, exchange};
+use strandline_security::http::{HttpRequestSpec, HttpUrl, exchange};
 use strandline_security::tls::{TlsClient, TlsSettings};
 use strandline_store::tables_folder;
 use tokio::sync::OnceCell;
@@ -39,7 +39,7 @@ const LARGEST: usize = 64 << 20;
 /// Another catalog.
 #[derive(Debug)]
 pub(crate) struct ExternalCatalog {
-    url: Url,
+    url: HttpUrl,
     options: Vec<(String, String)>,
     tls: Option<TlsClient>,
     connector: Connector,
@@ -166,7 +166,9 @@ impl ExternalCatalog {
         let form: Vec<_> = form.iter().map(|(name, value)| format!("{name}={}", percent::encode(value))).collect();
         let form = form.join("&");
         let url = match self.option("oauth2-server-uri") {
-            Some(text) => Url::parse(text).ok_or_else(|| format!("oauth2-server-uri is {text}: it must be a URL"))?,
+            Some(text) => {
+                HttpUrl::parse(text).ok_or_else(|| format!("oauth2-server-uri is {text}: it must be a URL"))?
+            }
             None => self.at("/v1/oauth/tokens"),
         };
         let body = Some(("application/x-www-form-urlencoded", form.as_bytes()));
@@ -175,8 +177,8 @@ impl ExternalCatalog {
         token.map(Some).ok_or_else(|| format!("{}:{} did not return a token", url.host, url.port))
     }
 
-    fn at(&self, path: &str) -> Url {
-        Url { path: format!("{}{path}", self.url.path.trim_end_matches('/')), ..self.url.clone() }
+    fn at(&self, path: &str) -> HttpUrl {
+        HttpUrl { path: format!("{}{path}", self.url.path.trim_end_matches('/')), ..self.url.clone() }
     }
 
     async fn ask(
@@ -193,14 +195,14 @@ impl ExternalCatalog {
 
     async fn exchange(
         &self,
-        url: &Url,
+        url: &HttpUrl,
         method: &str,
         body: Option<(&str, &[u8])>,
         token: Option<&str>,
     ) -> Result<(u16, Value), String> {
         let headers: Vec<_> = token.map(|token| ("authorization", format!("Bearer {token}"))).into_iter().collect();
         let tls = self.tls.as_ref().filter(|_| url.is_secure);
-        let content = RequestBody { method, body, largest: LARGEST };
+        let content = HttpRequestSpec { method, body, largest: LARGEST };
         let response = tokio::select! {
             response = exchange(&self.connector.transport, tls, url, &headers, content) => response?,
             () = self.connector.clock.sleep(PATIENCE) => {
@@ -221,13 +223,13 @@ impl ExternalCatalog {
 }
 
 /// Reads the options of TLS, which are those of Kafka's clients.
-fn tls(url: &Url, options: &[(String, String)]) -> Result<TlsClient, String> {
+fn tls(url: &HttpUrl, options: &[(String, String)]) -> Result<TlsClient, String> {
     let server = format!("{}:{}", url.host, url.port);
     let own = options.iter().filter(|(name, _)| name.starts_with("ssl."));
     let own = own.map(|(name, value)| (name.as_str(), value.as_str())).chain([("bootstrap.servers", server.as_str())]);
     let name = key::ICEBERG_REST_CATALOG_OPTIONS.name();
     let (own, _) = ConfigValues::client(ConfigScope::Admin, own).map_err(|error| format!("{name}: {error}"))?;
-    let settings = TlsSettings::of(&SecurityKeys::of_client(&own)).map_err(|error| error.0)?;
+    let settings = TlsSettings::of(&SecurityConfigReader::of_client(&own)).map_err(|error| error.0)?;
     TlsClient::new(&settings, true).map_err(|error| error.0)
 }
 
@@ -254,10 +256,11 @@ pub(super) fn options(values: &ConfigValues) -> Result<Vec<(String, String)>, St
 }
 
 /// Returns the URL of the catalog in a broker's configs.
-fn url(values: &ConfigValues) -> Result<Option<Url>, String> {
+fn url(values: &ConfigValues) -> Result<Option<HttpUrl>, String> {
     let name = key::ICEBERG_REST_CATALOG_URL.name();
     let parse = |text: String| {
-        Url::parse(&text).ok_or_else(|| format!("{name} is {text}: it must be a URL such as https://host:8181/catalog"))
+        HttpUrl::parse(&text)
+            .ok_or_else(|| format!("{name} is {text}: it must be a URL such as https://host:8181/catalog"))
     };
     values.get(key::ICEBERG_REST_CATALOG_URL).map(parse).transpose()
 }

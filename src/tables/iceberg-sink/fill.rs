@@ -18,7 +18,7 @@ use strandline_iceberg::metadata::Partitioning;
 use strandline_iceberg::schema::Schema;
 use strandline_scan::ScanError;
 use strandline_scan::scan::{Scan, ScanBound, ScanOptions};
-use strandline_scan::schema::{Binary, Column, ScanSchema};
+use strandline_scan::schema::{Binary, ScanColumn, ScanSchema};
 use tokio::runtime::Handle;
 
 use super::folder::{Folder, Result, TableError};
@@ -204,8 +204,8 @@ impl Filling {
         }
         let (rows, reasons): (Vec<u32>, Vec<String>) = bad.into_iter().unzip();
         let (rows, reasons) = (UInt32Array::from(rows), Arc::new(StringArray::from(reasons)) as ArrayRef);
-        let mut columns = Vec::from_iter(files.own(Column::Error.name()).map(|id| (id, reasons)));
-        for name in Column::ALL.map(|column| column.name()) {
+        let mut columns = Vec::from_iter(files.own(ScanColumn::Error.name()).map(|id| (id, reasons)));
+        for name in ScanColumn::ALL.map(|column| column.name()) {
             if let (Some(id), Some(column)) = (files.own(name), batch.column_by_name(name)) {
                 columns.push((id, take(column, &rows, None).map_err(ScanError::from)?));
             }
@@ -216,5 +216,5 @@ impl Filling {
 
 /// Returns the offset of the last row.
 fn last_offset(batch: &RecordBatch) -> Option<Offset> {
-    batch.column_by_name(Column::Offset.name())?.as_primitive::<Int64Type>().values().last().copied()
+    batch.column_by_name(ScanColumn::Offset.name())?.as_primitive::<Int64Type>().values().last().copied()
 }

@@ -35,7 +35,7 @@ pub(super) enum TableError {
     Store(#[from] object_store::Error),
     /// The store is not known to be the right one.
     #[error(transparent)]
-    Unconfirmed(#[from] strandline_tiered::StoreError),
+    Unconfirmed(#[from] strandline_tiered::RemoteStorageError),
     /// The table's files cannot be used.
     #[error(transparent)]
     Iceberg(#[from] IcebergError),

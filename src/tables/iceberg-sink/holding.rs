@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_common::clock::WorkGuard;
+use strandline_common::clock::ClockWorkGuard;
 use strandline_common::ids::{Offset, Timestamp, Uuid};
 use strandline_config::topic as key;
 use strandline_metadata::image::TopicImage;
@@ -108,7 +108,7 @@ impl Tables {
     }
 
     /// Reads the offsets of the tables that other brokers commit, until this one stops.
-    pub(super) async fn follow_offsets(self: Arc<Tables>, mut turn: WorkGuard) {
+    pub(super) async fn follow_offsets(self: Arc<Tables>, mut turn: ClockWorkGuard) {
         let Some(store) = &self.store else { return };
         loop {
             let next = self.node.clock.turn(READ);

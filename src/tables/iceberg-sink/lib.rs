@@ -45,8 +45,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use strandline_broker::{BrokerHandle, Node, TableProvider, TableService};
-use strandline_common::clock::WorkGuard;
+use strandline_broker::{BrokerHandle, Node, TableService, TableServiceFactory};
+use strandline_common::clock::ClockWorkGuard;
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_config::Password;
@@ -54,10 +54,10 @@ use strandline_config::{ConfigValues, Key, broker as broker_key, topic as key};
 use strandline_iceberg::metadata::{Partitioning, TableMetadata};
 use strandline_metadata::image::TopicImage;
 use strandline_metadata::{MetadataImage, ResourceType, plan};
-use strandline_metrics::samples::Samples;
+use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 use strandline_network::Network;
-use strandline_store::{self as store, Options, Store};
+use strandline_store::{self as store, ObjectStoreOptions, Store};
 use tokio::sync::{Notify, Semaphore};
 
 use committer::{Heir, TopicTables, open_table};
@@ -68,7 +68,7 @@ pub use catalog::CatalogResponse;
 use external_catalog::ExternalCatalog;
 
 /// Gives a broker its [`Tables`].
-pub const PROVIDER: TableProvider = TableProvider { check: check_options, create: Tables::create };
+pub const PROVIDER: TableServiceFactory = TableServiceFactory { check: check_options, create: Tables::create };
 
 /// How often the broker looks for topics that have become tables, or that it leads now.
 const LOOK: Duration = Duration::from_secs(1);
@@ -127,7 +127,7 @@ fn check_options(values: &ConfigValues) -> Result<(), String> {
 /// Returns the options in a config: `name=value`, separated by commas.
 fn options(values: &ConfigValues, key: Key<Option<Password>>) -> Result<Vec<(String, String)>, String> {
     let parsed = store::parse(&values.get(key).unwrap_or_default());
-    parsed.map(Options::into_pairs).map_err(|error| format!("{}: {error}", key.name()))
+    parsed.map(ObjectStoreOptions::into_pairs).map_err(|error| format!("{}: {error}", key.name()))
 }
 
 /// Returns the name of a topic's folder. A topic that is created again has a table of its own.
@@ -216,7 +216,7 @@ impl Tables {
     }
 
     /// Commits a table until another broker leads its topic, or it is no table any more.
-    async fn keep(self: Arc<Tables>, name: String, id: Uuid, mut turn: WorkGuard) {
+    async fn keep(self: Arc<Tables>, name: String, id: Uuid, mut turn: ClockWorkGuard) {
         let mut table = None;
         loop {
             let led = self.broker.read(|image| self.led_in(image, image.topic_by_id(id)?));
@@ -363,7 +363,7 @@ impl TableService for Tables {
         self.running.lock().get(&id).map(|(_, at)| (self.node.clock.now() - at).max(0))
     }
 
-    fn add_metrics(&self, samples: &mut Samples) {
+    fn add_metrics(&self, samples: &mut MetricSamples) {
         let now = self.node.clock.now();
         for (topic, at) in self.running.lock().values() {
             samples.add(Metric::TableLag, &[topic], (now - at) as f64 / 1000.0);

@@ -11,8 +11,8 @@ use strandline_common::shutdown::Shutdown;
 use strandline_network::Network;
 use strandline_network::config::{Backoff, NetworkConfig};
 use strandline_network::offsets::{EARLIEST, LATEST, epoch_end, list_offsets};
-use strandline_scan::source::{LocalPartition, PartitionCursor, PartitionRange, ScanSource, SharedSource};
-use strandline_scan::{FetchSource, Form, LogSource, ScanError, ValueSchemas};
+use strandline_scan::source::{LocalPartition, PartitionCursor, PartitionOffsetRange, ScanSource, SharedScanSource};
+use strandline_scan::{Form, KafkaFetchSource, LocalLogSource, ScanError, ValueSchemas};
 
 use super::Tables;
 use super::folder::{Result, TableError};
@@ -23,9 +23,9 @@ const BACKOFF: Backoff = Backoff { first: Duration::from_millis(50), longest: Du
 /// A partition that can be read.
 #[derive(Debug, Clone)]
 pub(super) struct Readable {
-    pub(super) source: SharedSource,
+    pub(super) source: SharedScanSource,
     /// Its committed records.
-    pub(super) range: PartitionRange,
+    pub(super) range: PartitionOffsetRange,
     /// The leader epoch at their end; -1 if it is not known.
     pub(super) epoch: LeaderEpoch,
     /// The offset from which on the log lost records that the table has.
@@ -34,7 +34,7 @@ pub(super) struct Readable {
 
 impl Readable {
     /// Creates it for these offsets of a source that may have other partitions too.
-    pub(super) fn new(source: SharedSource, range: PartitionRange) -> Readable {
+    pub(super) fn new(source: SharedScanSource, range: PartitionOffsetRange) -> Readable {
         Readable { source: Arc::new(OnePartition { source, range }), range, epoch: -1, lost_from: None }
     }
 }
@@ -45,8 +45,8 @@ pub(super) type Reached = (Offset, LeaderEpoch);
 /// A source with one partition, whose offsets are known. Other partitions may have no leader.
 #[derive(Debug)]
 struct OnePartition {
-    source: SharedSource,
-    range: PartitionRange,
+    source: SharedScanSource,
+    range: PartitionOffsetRange,
 }
 
 impl ScanSource for OnePartition {
@@ -58,7 +58,7 @@ impl ScanSource for OnePartition {
         self.source.topic_id()
     }
 
-    fn bounds(&self, _: bool) -> std::result::Result<Vec<PartitionRange>, ScanError> {
+    fn bounds(&self, _: bool) -> std::result::Result<Vec<PartitionOffsetRange>, ScanError> {
         Ok(vec![self.range])
     }
 
@@ -72,7 +72,7 @@ impl ScanSource for OnePartition {
 
     fn open(
         &self,
-        range: PartitionRange,
+        range: PartitionOffsetRange,
         read_committed: bool,
     ) -> std::result::Result<Box<dyn PartitionCursor>, ScanError> {
         self.source.open(range, read_committed)
@@ -109,7 +109,7 @@ impl Tables {
                 continue;
             }
             let local = LocalPartition { reader: partition.log_reader(), end: partition.high_watermark() };
-            let source = LogSource::new(topic, [(index, local)].into()).with_id(partition.topic_id());
+            let source = LocalLogSource::new(topic, [(index, local)].into()).with_id(partition.topic_id());
             let range = source.bounds(true)?.into_iter().next();
             let range = range.ok_or(TableError::Partition(index, "it has no log"))?;
             let epoch = partition.epoch_of(range.end);
@@ -119,7 +119,8 @@ impl Tables {
             return Ok(readable);
         }
         let (network, within) = (self.network(), self.node.request_timeout());
-        let remote: SharedSource = Arc::new(FetchSource::new(network.clone(), topic, within).with_id(id).until(stop));
+        let remote: SharedScanSource =
+            Arc::new(KafkaFetchSource::new(network.clone(), topic, within).with_id(id).until(stop));
         let ends = async {
             let at = |timestamp| others.iter().map(move |name| (name.clone(), timestamp)).collect::<HashMap<_, _>>();
             let starts = list_offsets(&network, &at(EARLIEST), false, within).await?;
@@ -129,7 +130,7 @@ impl Tables {
         for name in &others {
             if let (Some(start), Some(end)) = (starts.get(name), ends.get(name)) {
                 let (partition, epoch, end) = (name.partition, end.leader_epoch, end.offset);
-                let range = PartitionRange { partition, start: start.offset.min(end), end };
+                let range = PartitionOffsetRange { partition, start: start.offset.min(end), end };
                 let mut lost_from = None;
                 // Records are only lost with a change of the leader.
                 if let Some((reached, epoch)) = next.get(&partition).filter(|(_, known)| *known >= 0 && *known != epoch)
@@ -150,8 +151,8 @@ impl Tables {
             let topic = image.topic(SCHEMAS_TOPIC)?;
             Some((topic.id, topic.partitions.iter().map(|partition| partition.leader).collect::<Vec<_>>()))
         });
-        let source: SharedSource = match topic {
-            None => Arc::new(LogSource::new(SCHEMAS_TOPIC, [].into())),
+        let source: SharedScanSource = match topic {
+            None => Arc::new(LocalLogSource::new(SCHEMAS_TOPIC, [].into())),
             Some((id, leaders)) => {
                 match self.partitions_of(SCHEMAS_TOPIC, id, &leaders, &BTreeMap::new(), stop).await?.into_iter().next()
                 {

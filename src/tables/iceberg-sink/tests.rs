@@ -24,7 +24,7 @@ use strandline_iceberg::metadata::{Partitioning, TableMetadata};
 use strandline_log::fs::memory::MemoryFs;
 use strandline_log::{FileCache, Log, LogConfig, LogOptions};
 use strandline_record::{BatchBuilder, BatchOptions};
-use strandline_scan::LogSource;
+use strandline_scan::LocalLogSource;
 use strandline_scan::source::{LocalPartition, ScanSource};
 use strandline_store::Store;
 
@@ -134,7 +134,7 @@ impl Topic {
     fn readable(&self) -> Vec<Readable> {
         let readable = |log: &Log| {
             let local = LocalPartition { reader: log.reader(), end: log.log_end_offset() };
-            let source = LogSource::new("t", [(log.partition().partition, local)].into());
+            let source = LocalLogSource::new("t", [(log.partition().partition, local)].into());
             let range = source.bounds(true).unwrap()[0];
             Readable::new(Arc::new(source), range)
         };

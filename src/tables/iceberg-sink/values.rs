@@ -12,7 +12,7 @@ use arrow_select::take::take;
 use strandline_codecs::alone::{Group, by_schema};
 use strandline_columns as json;
 use strandline_scan::ScanError;
-use strandline_scan::schema::Column;
+use strandline_scan::schema::ScanColumn;
 
 use super::classes::{MAX_DEPTH, most_lists};
 use super::fill::{Files, Uploads, Values};
@@ -35,14 +35,14 @@ pub(super) struct Writing<'a> {
 impl Writing<'_> {
     /// Writes the rows that can be read, and returns the others.
     pub(super) fn write(&mut self, kind: &Values) -> Result<Bad> {
-        let column = |column: Column| self.batch.column_by_name(column.name());
-        let (Some(values), Some(headers)) = (column(Column::Value), column(Column::Headers)) else {
+        let column = |column: ScanColumn| self.batch.column_by_name(column.name());
+        let (Some(values), Some(headers)) = (column(ScanColumn::Value), column(ScanColumn::Headers)) else {
             return Err(ScanError::Invalid("the scan of a table lacks the values".to_owned()).into());
         };
         let (bytes, mut bad) = (values.as_binary::<i32>(), Bad::new());
         match kind {
             Values::Bytes => {
-                let field = Field::new(Column::Value.name(), DataType::Binary, true);
+                let field = Field::new(ScanColumn::Value.name(), DataType::Binary, true);
                 self.typed(&(0..bytes.len() as u32).collect::<Vec<_>>(), &vec![field].into(), vec![values.clone()])?;
             }
             Values::Json => {
@@ -143,7 +143,7 @@ impl Writing<'_> {
             return Ok(());
         }
         let some = (rows.len() < self.batch.num_rows() || !rows.is_sorted()).then(|| UInt32Array::from(rows.to_vec()));
-        for own in Column::ALL.into_iter().filter(|own| *own != Column::Value) {
+        for own in ScanColumn::ALL.into_iter().filter(|own| *own != ScanColumn::Value) {
             if let (Some(id), Some(all)) = (self.files.own(own.name()), self.batch.column_by_name(own.name())) {
                 let column = some.as_ref().map_or_else(|| Ok(all.clone()), |rows| take(all, rows, None));
                 columns.push((id, column.map_err(ScanError::from)?));

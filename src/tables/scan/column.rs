@@ -13,10 +13,10 @@ use arrow_data::{ByteView, MAX_INLINE_VIEW_LEN};
 use arrow_schema::ArrowError;
 use strandline_columns::byte_array;
 
-use super::schema::{Binary, Decoding};
+use super::schema::{Binary, PayloadDecoding};
 
 /// The collected cells of a column.
-enum CellBuffer {
+enum ColumnValueBuffer {
     /// 16 bytes each: the value itself, or its length, its first bytes, and its position.
     Views(Vec<u128>),
     /// All bytes in one buffer, and the end of each value.
@@ -27,9 +27,9 @@ enum CellBuffer {
 
 /// Builds a column; see the module.
 pub(super) struct ColumnBuilder {
-    decoding: Decoding,
+    decoding: PayloadDecoding,
     binary: Binary,
-    cells: CellBuffer,
+    cells: ColumnValueBuffer,
     nulls: NullBufferBuilder,
     /// Rows with the wrong length, and their bytes.
     bad: Vec<(usize, Vec<u8>)>,
@@ -42,25 +42,25 @@ pub(super) struct FinishedColumn {
 }
 
 impl ColumnBuilder {
-    pub(super) fn new(decoding: Decoding, binary: Binary) -> ColumnBuilder {
+    pub(super) fn new(decoding: PayloadDecoding, binary: Binary) -> ColumnBuilder {
         let cells = match (decoding.width(), binary) {
-            (Some(width), _) => CellBuffer::Fixed { width, bytes: Vec::new() },
-            (None, Binary::View) => CellBuffer::Views(Vec::new()),
-            (None, _) => CellBuffer::Run { ends: vec![0], bytes: Vec::new() },
+            (Some(width), _) => ColumnValueBuffer::Fixed { width, bytes: Vec::new() },
+            (None, Binary::View) => ColumnValueBuffer::Views(Vec::new()),
+            (None, _) => ColumnValueBuffer::Run { ends: vec![0], bytes: Vec::new() },
         };
         ColumnBuilder { decoding, binary, cells, nulls: NullBufferBuilder::new(0), bad: Vec::new() }
     }
 
     /// Returns whether the added values must be in one of the blocks that `finish` gets.
     pub(super) fn wants_blocks(&self) -> bool {
-        matches!(self.cells, CellBuffer::Views(_))
+        matches!(self.cells, ColumnValueBuffer::Views(_))
     }
 
     /// Returns the number of copied bytes.
     pub(super) fn copied(&self) -> usize {
         match &self.cells {
-            CellBuffer::Views(views) => views.len() * 16,
-            CellBuffer::Run { bytes, .. } | CellBuffer::Fixed { bytes, .. } => bytes.len(),
+            ColumnValueBuffer::Views(views) => views.len() * 16,
+            ColumnValueBuffer::Run { bytes, .. } | ColumnValueBuffer::Fixed { bytes, .. } => bytes.len(),
         }
     }
 
@@ -68,16 +68,16 @@ impl ColumnBuilder {
     #[inline]
     pub(super) fn push(&mut self, value: Option<&[u8]>, block: u32, offset: u32) {
         match (&mut self.cells, value) {
-            (CellBuffer::Views(views), Some(value)) => views.push(view(value, block, offset)),
-            (CellBuffer::Views(views), None) => views.push(0),
-            (CellBuffer::Run { ends, bytes }, value) => {
+            (ColumnValueBuffer::Views(views), Some(value)) => views.push(view(value, block, offset)),
+            (ColumnValueBuffer::Views(views), None) => views.push(0),
+            (ColumnValueBuffer::Run { ends, bytes }, value) => {
                 bytes.extend_from_slice(value.unwrap_or_default());
                 ends.push(bytes.len() as i64);
             }
-            (CellBuffer::Fixed { width, bytes }, Some(value)) if value.len() == *width => {
+            (ColumnValueBuffer::Fixed { width, bytes }, Some(value)) if value.len() == *width => {
                 bytes.extend_from_slice(value)
             }
-            (CellBuffer::Fixed { width, bytes }, value) => {
+            (ColumnValueBuffer::Fixed { width, bytes }, value) => {
                 if let Some(value) = value {
                     self.bad.push((self.nulls.len(), value.to_vec()));
                 }
@@ -94,12 +94,12 @@ impl ColumnBuilder {
     /// Returns the column; `blocks` are the buffers that the views refer to.
     pub(super) fn finish(mut self, blocks: &[Buffer]) -> Result<FinishedColumn, ArrowError> {
         let nulls = self.nulls.finish();
-        let text = self.decoding == Decoding::Utf8;
+        let text = self.decoding == PayloadDecoding::Utf8;
         match self.cells {
-            CellBuffer::Fixed { bytes, .. } => {
+            ColumnValueBuffer::Fixed { bytes, .. } => {
                 Ok(FinishedColumn { array: numbers(self.decoding, &bytes, nulls), bad: self.bad })
             }
-            CellBuffer::Views(views) => {
+            ColumnValueBuffer::Views(views) => {
                 // An array without long values keeps no block: a null or empty block in the list breaks importers.
                 let long = views.iter().any(|view| *view as u32 > MAX_INLINE_VIEW_LEN);
                 let blocks = if long { blocks.to_vec() } else { Vec::new() };
@@ -117,7 +117,7 @@ impl ColumnBuilder {
                 let array = BinaryViewArray::try_new(views.into(), array.data_buffers().to_vec(), nulls)?;
                 Ok(FinishedColumn { array: Arc::new(array.to_string_view()?), bad })
             }
-            CellBuffer::Run { ends, bytes } => run(ends, bytes, nulls, text, self.binary),
+            ColumnValueBuffer::Run { ends, bytes } => run(ends, bytes, nulls, text, self.binary),
         }
     }
 }
@@ -197,7 +197,7 @@ fn run(
     Ok(FinishedColumn { array, bad })
 }
 
-fn numbers(decoding: Decoding, bytes: &[u8], nulls: Option<NullBuffer>) -> ArrayRef {
+fn numbers(decoding: PayloadDecoding, bytes: &[u8], nulls: Option<NullBuffer>) -> ArrayRef {
     fn array<T: ArrowPrimitiveType, const N: usize>(
         bytes: &[u8],
         nulls: Option<NullBuffer>,
@@ -208,11 +208,13 @@ fn numbers(decoding: Decoding, bytes: &[u8], nulls: Option<NullBuffer>) -> Array
         Arc::new(PrimitiveArray::<T>::new(values, nulls))
     }
     match decoding {
-        Decoding::Int16 => array::<Int16Type, 2>(bytes, nulls, i16::from_be_bytes),
-        Decoding::Int32 => array::<Int32Type, 4>(bytes, nulls, i32::from_be_bytes),
-        Decoding::Float32 => array::<Float32Type, 4>(bytes, nulls, f32::from_be_bytes),
-        Decoding::Float64 => array::<Float64Type, 8>(bytes, nulls, f64::from_be_bytes),
+        PayloadDecoding::Int16 => array::<Int16Type, 2>(bytes, nulls, i16::from_be_bytes),
+        PayloadDecoding::Int32 => array::<Int32Type, 4>(bytes, nulls, i32::from_be_bytes),
+        PayloadDecoding::Float32 => array::<Float32Type, 4>(bytes, nulls, f32::from_be_bytes),
+        PayloadDecoding::Float64 => array::<Float64Type, 8>(bytes, nulls, f64::from_be_bytes),
         // Bytes and text have no fixed width and never get here.
-        Decoding::Int64 | Decoding::Binary | Decoding::Utf8 => array::<Int64Type, 8>(bytes, nulls, i64::from_be_bytes),
+        PayloadDecoding::Int64 | PayloadDecoding::Binary | PayloadDecoding::Utf8 => {
+            array::<Int64Type, 8>(bytes, nulls, i64::from_be_bytes)
+        }
     }
 }

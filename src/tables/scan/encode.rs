@@ -16,13 +16,15 @@ use arrow_buffer::{Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow_schema::{ArrowError, DataType};
 use arrow_select::take::take;
 use strandline_client::ClientError;
-use strandline_client::producer::Record;
+use strandline_client::producer::ProducerRecord;
 use strandline_common::datetime::parse_nanos;
 use strandline_record::Header;
 use strandline_registry::framing::{KEY_HEADER, VALUE_HEADER};
 
 use super::objects::JsonRowWriter;
-use super::plan::{CellConversion, EncodingPlan, NO_VALUE, PartitionTarget, TablePlan, unpacking};
+use super::plan::{
+    CellToBytesConversion, KeyOrValueEncodingPlan, NO_VALUE, ResolvedPartitioning, TableSendPlan, unpacking,
+};
 use strandline_codecs::declared::{EncodedValues, RowWriter};
 use strandline_codecs::recast;
 use strandline_columns::types::{flat, per_second};
@@ -32,17 +34,17 @@ const MILLIS_OF_A_DAY: i64 = 86_400_000;
 /// The rows of a `RecordBatch`, cast to the few types that records are built from.
 pub(super) struct RowEncoder {
     count: usize,
-    key: FieldInput,
-    value: FieldInput,
+    key: KeyOrValueInput,
+    value: KeyOrValueInput,
     partition: Option<ArrayRef>,
     timestamp: Option<Int64Array>,
-    headers: Option<HeaderCells>,
+    headers: Option<HeaderColumnValues>,
     tombstones: Option<BooleanArray>,
 }
 
 /// The source of keys or values.
-enum FieldInput {
-    Cells(BinaryCells),
+enum KeyOrValueInput {
+    Cells(BinaryColumnValues),
     /// The columns of a JSON object.
     Object(Vec<ArrayRef>),
     /// The columns of a value with a schema, in the types that are written.
@@ -53,7 +55,7 @@ enum FieldInput {
 }
 
 /// The bytes of a column.
-enum BinaryCells {
+enum BinaryColumnValues {
     Null,
     Small(BinaryArray),
     Large(LargeBinaryArray),
@@ -62,8 +64,8 @@ enum BinaryCells {
 }
 
 /// The source of the next row's key or value.
-enum FieldCursor<'a> {
-    Cells(&'a BinaryCells),
+enum KeyOrValueCursor<'a> {
+    Cells(&'a BinaryColumnValues),
     Object(JsonRowWriter<'a>),
     Schema(RowWriter<'a>),
     Encoded(&'a EncodedValues, usize, Vec<u8>),
@@ -71,19 +73,19 @@ enum FieldCursor<'a> {
 }
 
 /// The headers of all rows, one after the other.
-struct HeaderCells {
+struct HeaderColumnValues {
     ends: OffsetBuffer<i64>,
     nulls: Option<NullBuffer>,
-    keys: BinaryCells,
-    values: BinaryCells,
+    keys: BinaryColumnValues,
+    values: BinaryColumnValues,
     /// The null buffer of the pairs.
     pairs: Option<NullBuffer>,
 }
 
 /// A row's record, or the reason why it has none.
-pub(super) type EncodeResult<'a> = Result<Record<'a>, ClientError>;
+pub(super) type RowEncodeResult<'a> = Result<ProducerRecord<'a>, ClientError>;
 
-impl TablePlan {
+impl TableSendPlan {
     /// Calls `sink` with the record of each row of `batch`, or with the reason why it has none, without sending
     /// anything.
     ///
@@ -93,7 +95,7 @@ impl TablePlan {
         &self,
         batch: &RecordBatch,
         topic: &str,
-        mut sink: impl FnMut(usize, Result<Record<'_>, ClientError>),
+        mut sink: impl FnMut(usize, Result<ProducerRecord<'_>, ClientError>),
     ) -> Result<(), ArrowError> {
         let all = RowEncoder::new(self, batch, 0)?.each(self, topic, 0, |row, made| {
             sink(row, made);
@@ -105,22 +107,24 @@ impl TablePlan {
 
 impl RowEncoder {
     /// Casts the columns of `batch`, whose schema is the plan's. It begins with row `first` of its table.
-    pub(super) fn new(plan: &TablePlan, batch: &RecordBatch, first: usize) -> Result<RowEncoder, ArrowError> {
-        let source = |recipe: &EncodingPlan| -> Result<FieldInput, ArrowError> {
+    pub(super) fn new(plan: &TableSendPlan, batch: &RecordBatch, first: usize) -> Result<RowEncoder, ArrowError> {
+        let source = |recipe: &KeyOrValueEncodingPlan| -> Result<KeyOrValueInput, ArrowError> {
             Ok(match recipe {
-                EncodingPlan::Null => FieldInput::Cells(BinaryCells::Null),
-                EncodingPlan::Column(index) => FieldInput::Cells(BinaryCells::new(batch.column(*index))?),
-                EncodingPlan::Object(object) => {
-                    FieldInput::Object(object.columns.iter().map(|at| batch.column(*at).clone()).collect())
+                KeyOrValueEncodingPlan::Null => KeyOrValueInput::Cells(BinaryColumnValues::Null),
+                KeyOrValueEncodingPlan::Column(index) => {
+                    KeyOrValueInput::Cells(BinaryColumnValues::new(batch.column(*index))?)
                 }
-                EncodingPlan::Schema(rows) => FieldInput::Schema(rows.prepared(batch)?),
-                EncodingPlan::Encoded(_) => FieldInput::Encoded(first),
-                EncodingPlan::Lacking => FieldInput::Lacking,
+                KeyOrValueEncodingPlan::Object(object) => {
+                    KeyOrValueInput::Object(object.columns.iter().map(|at| batch.column(*at).clone()).collect())
+                }
+                KeyOrValueEncodingPlan::Schema(rows) => KeyOrValueInput::Schema(rows.prepared(batch)?),
+                KeyOrValueEncodingPlan::Encoded(_) => KeyOrValueInput::Encoded(first),
+                KeyOrValueEncodingPlan::Lacking => KeyOrValueInput::Lacking,
             })
         };
         let partition = match plan.partition {
-            PartitionTarget::Column(index) => Some(integers(batch.column(index))?),
-            PartitionTarget::ByKey | PartitionTarget::At(_) => None,
+            ResolvedPartitioning::Column(index) => Some(integers(batch.column(index))?),
+            ResolvedPartitioning::ByKey | ResolvedPartitioning::At(_) => None,
         };
         let tombstones = plan.tombstones.map(|index| recast(&unpack(batch.column(index))?, &DataType::Boolean));
         Ok(RowEncoder {
@@ -130,7 +134,7 @@ impl RowEncoder {
             value: source(&plan.value)?,
             partition,
             timestamp: plan.timestamp.map(|index| millis(batch.column(index), plan)).transpose()?,
-            headers: plan.headers.map(|index| HeaderCells::new(batch.column(index))).transpose()?.flatten(),
+            headers: plan.headers.map(|index| HeaderColumnValues::new(batch.column(index))).transpose()?.flatten(),
         })
     }
 
@@ -143,10 +147,10 @@ impl RowEncoder {
     /// stopped.
     pub(super) fn each(
         &self,
-        plan: &TablePlan,
+        plan: &TableSendPlan,
         topic: &str,
         start: usize,
-        mut sink: impl FnMut(usize, EncodeResult<'_>) -> bool,
+        mut sink: impl FnMut(usize, RowEncodeResult<'_>) -> bool,
     ) -> Result<usize, ArrowError> {
         let mut key = self.key.next(&plan.key)?;
         let mut value = self.value.next(&plan.value)?;
@@ -170,7 +174,9 @@ impl RowEncoder {
             let is_tombstone = self.tombstones.as_ref().is_some_and(|marks| marks.is_valid(row) && marks.value(row));
             let made = match (problem, key.get(row, None), if is_tombstone { Ok(None) } else { value.get(row, advice) })
             {
-                (None, Ok(key), Ok(value)) => Ok(Record { topic, partition, timestamp, key, value, headers: &headers }),
+                (None, Ok(key), Ok(value)) => {
+                    Ok(ProducerRecord { topic, partition, timestamp, key, value, headers: &headers })
+                }
                 (Some(problem), ..) | (None, Err(problem), _) | (None, Ok(_), Err(problem)) => Err(problem),
             };
             if !sink(row, made) {
@@ -181,11 +187,11 @@ impl RowEncoder {
     }
 
     #[inline(always)]
-    fn partition(&self, target: &PartitionTarget, row: usize) -> Result<Option<i32>, ClientError> {
+    fn partition(&self, target: &ResolvedPartitioning, row: usize) -> Result<Option<i32>, ClientError> {
         let Some(column) = &self.partition else {
             return Ok(match target {
-                PartitionTarget::At(partition) => Some(*partition),
-                PartitionTarget::ByKey | PartitionTarget::Column(_) => None,
+                ResolvedPartitioning::At(partition) => Some(*partition),
+                ResolvedPartitioning::ByKey | ResolvedPartitioning::Column(_) => None,
             });
         };
         if column.is_null(row) {
@@ -205,34 +211,36 @@ impl RowEncoder {
     }
 }
 
-impl FieldInput {
-    fn next<'a>(&'a self, recipe: &'a EncodingPlan) -> Result<FieldCursor<'a>, ArrowError> {
+impl KeyOrValueInput {
+    fn next<'a>(&'a self, recipe: &'a KeyOrValueEncodingPlan) -> Result<KeyOrValueCursor<'a>, ArrowError> {
         match (self, recipe) {
-            (FieldInput::Object(columns), EncodingPlan::Object(recipe)) => {
-                Ok(FieldCursor::Object(JsonRowWriter::new(recipe, columns)?))
+            (KeyOrValueInput::Object(columns), KeyOrValueEncodingPlan::Object(recipe)) => {
+                Ok(KeyOrValueCursor::Object(JsonRowWriter::new(recipe, columns)?))
             }
-            (FieldInput::Schema(columns), EncodingPlan::Schema(rows)) => Ok(FieldCursor::Schema(rows.writer(columns))),
-            (FieldInput::Encoded(first), EncodingPlan::Encoded(values)) => {
-                Ok(FieldCursor::Encoded(values, *first, Vec::new()))
+            (KeyOrValueInput::Schema(columns), KeyOrValueEncodingPlan::Schema(rows)) => {
+                Ok(KeyOrValueCursor::Schema(rows.writer(columns)))
             }
-            (FieldInput::Cells(cells), _) => Ok(FieldCursor::Cells(cells)),
-            (FieldInput::Lacking, _) => Ok(FieldCursor::Lacking),
-            (FieldInput::Object(_) | FieldInput::Schema(_) | FieldInput::Encoded(_), _) => {
+            (KeyOrValueInput::Encoded(first), KeyOrValueEncodingPlan::Encoded(values)) => {
+                Ok(KeyOrValueCursor::Encoded(values, *first, Vec::new()))
+            }
+            (KeyOrValueInput::Cells(cells), _) => Ok(KeyOrValueCursor::Cells(cells)),
+            (KeyOrValueInput::Lacking, _) => Ok(KeyOrValueCursor::Lacking),
+            (KeyOrValueInput::Object(_) | KeyOrValueInput::Schema(_) | KeyOrValueInput::Encoded(_), _) => {
                 Err(ArrowError::InvalidArgumentError("these rows were encoded for another plan".to_owned()))
             }
         }
     }
 }
 
-impl FieldCursor<'_> {
+impl KeyOrValueCursor<'_> {
     #[inline]
     fn get(&mut self, row: usize, advice: Option<&str>) -> Result<Option<&[u8]>, ClientError> {
         let made = match self {
-            FieldCursor::Cells(cells) => return Ok(cells.get(row)),
-            FieldCursor::Object(objects) => objects.write(row).map(Some),
-            FieldCursor::Schema(writer) => writer.write(row),
-            FieldCursor::Encoded(values, first, buffer) => values.value(*first + row, buffer),
-            FieldCursor::Lacking => Err(NO_VALUE.to_owned()),
+            KeyOrValueCursor::Cells(cells) => return Ok(cells.get(row)),
+            KeyOrValueCursor::Object(objects) => objects.write(row).map(Some),
+            KeyOrValueCursor::Schema(writer) => writer.write(row),
+            KeyOrValueCursor::Encoded(values, first, buffer) => values.value(*first + row, buffer),
+            KeyOrValueCursor::Lacking => Err(NO_VALUE.to_owned()),
         };
         made.map_err(|reason| match advice {
             Some(advice) => ClientError::Invalid(format!("{reason}. {advice}").into()),
@@ -241,21 +249,21 @@ impl FieldCursor<'_> {
     }
 }
 
-impl BinaryCells {
-    fn new(column: &ArrayRef) -> Result<BinaryCells, ArrowError> {
+impl BinaryColumnValues {
+    fn new(column: &ArrayRef) -> Result<BinaryColumnValues, ArrowError> {
         let flat = unpack(column)?;
         Ok(match unpacking(flat.data_type()) {
-            Some(CellConversion::Null) => BinaryCells::Null,
-            Some(CellConversion::Bytes(kind)) => {
+            Some(CellToBytesConversion::Null) => BinaryColumnValues::Null,
+            Some(CellToBytesConversion::Bytes(kind)) => {
                 let bytes = recast(&flat, &kind)?;
                 match kind {
-                    DataType::Binary => BinaryCells::Small(bytes.as_binary().clone()),
-                    DataType::LargeBinary => BinaryCells::Large(bytes.as_binary().clone()),
-                    DataType::BinaryView => BinaryCells::View(bytes.as_binary_view().clone()),
-                    _ => BinaryCells::Fixed(bytes.as_fixed_size_binary().clone()),
+                    DataType::Binary => BinaryColumnValues::Small(bytes.as_binary().clone()),
+                    DataType::LargeBinary => BinaryColumnValues::Large(bytes.as_binary().clone()),
+                    DataType::BinaryView => BinaryColumnValues::View(bytes.as_binary_view().clone()),
+                    _ => BinaryColumnValues::Fixed(bytes.as_fixed_size_binary().clone()),
                 }
             }
-            Some(CellConversion::Number(kind)) => BinaryCells::Fixed(big_endian(&recast(&flat, &kind)?)?),
+            Some(CellToBytesConversion::Number(kind)) => BinaryColumnValues::Fixed(big_endian(&recast(&flat, &kind)?)?),
             None => {
                 let sentence = format!("type {} cannot be converted to bytes", flat.data_type());
                 return Err(ArrowError::InvalidArgumentError(sentence));
@@ -266,18 +274,18 @@ impl BinaryCells {
     #[inline]
     fn get(&self, row: usize) -> Option<&[u8]> {
         match self {
-            BinaryCells::Null => None,
-            BinaryCells::Small(cells) => cells.is_valid(row).then(|| cells.value(row)),
-            BinaryCells::Large(cells) => cells.is_valid(row).then(|| cells.value(row)),
-            BinaryCells::View(cells) => cells.is_valid(row).then(|| cells.value(row)),
-            BinaryCells::Fixed(cells) => cells.is_valid(row).then(|| cells.value(row)),
+            BinaryColumnValues::Null => None,
+            BinaryColumnValues::Small(cells) => cells.is_valid(row).then(|| cells.value(row)),
+            BinaryColumnValues::Large(cells) => cells.is_valid(row).then(|| cells.value(row)),
+            BinaryColumnValues::View(cells) => cells.is_valid(row).then(|| cells.value(row)),
+            BinaryColumnValues::Fixed(cells) => cells.is_valid(row).then(|| cells.value(row)),
         }
     }
 }
 
-impl HeaderCells {
+impl HeaderColumnValues {
     /// Returns `None` if no row has headers.
-    fn new(column: &ArrayRef) -> Result<Option<HeaderCells>, ArrowError> {
+    fn new(column: &ArrayRef) -> Result<Option<HeaderColumnValues>, ArrowError> {
         let column = unpack(column)?;
         let (ends, nulls, pairs) = match column.data_type() {
             DataType::Null => return Ok(None),
@@ -309,11 +317,11 @@ impl HeaderCells {
         let Some(fields) = pairs.as_struct_opt() else {
             // A list of nulls, which usually means that all lists are empty.
             let none = Some(NullBuffer::new_null(pairs.len()));
-            return Ok(Some(HeaderCells {
+            return Ok(Some(HeaderColumnValues {
                 ends,
                 nulls,
-                keys: BinaryCells::Null,
-                values: BinaryCells::Null,
+                keys: BinaryColumnValues::Null,
+                values: BinaryColumnValues::Null,
                 pairs: none,
             }));
         };
@@ -323,7 +331,13 @@ impl HeaderCells {
             _ => (named("key", 0), named("value", 1)),
         };
         let pairs = fields.nulls().cloned();
-        Ok(Some(HeaderCells { ends, nulls, keys: BinaryCells::new(&keys)?, values: BinaryCells::new(&values)?, pairs }))
+        Ok(Some(HeaderColumnValues {
+            ends,
+            nulls,
+            keys: BinaryColumnValues::new(&keys)?,
+            values: BinaryColumnValues::new(&values)?,
+            pairs,
+        }))
     }
 
     fn get<'a>(&'a self, row: usize, headers: &mut Vec<Header<'a>>) -> Result<(), ClientError> {
@@ -384,7 +398,7 @@ fn integers(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
 }
 
 /// Converts a column of timestamps or dates to milliseconds since 1970, and notes in the plan if digits are lost.
-fn millis(column: &ArrayRef, plan: &TablePlan) -> Result<Int64Array, ArrowError> {
+fn millis(column: &ArrayRef, plan: &TableSendPlan) -> Result<Int64Array, ArrowError> {
     let flat = unpack(column)?;
     let per_second = match flat.data_type() {
         DataType::Timestamp(unit, _) => per_second(*unit),
@@ -412,7 +426,7 @@ fn millis(column: &ArrayRef, plan: &TablePlan) -> Result<Int64Array, ArrowError>
 }
 
 /// Parses ISO 8601 strings as milliseconds since 1970.
-fn parse_millis(column: &ArrayRef, plan: &TablePlan) -> Result<Int64Array, ArrowError> {
+fn parse_millis(column: &ArrayRef, plan: &TableSendPlan) -> Result<Int64Array, ArrowError> {
     let parse = |text: &str| {
         let Some(nanos) = parse_nanos(text) else {
             let problem = format!("timestamp is {text:?}: expected ISO 8601, such as \"2026-01-31T12:00:00Z\"");

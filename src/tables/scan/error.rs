@@ -136,7 +136,7 @@ impl From<ScanError> for ArrowError {
 
 /// An error that ends the sending of a table. An error of a single row is reported for that row.
 #[derive(Debug, thiserror::Error)]
-pub enum SendError {
+pub enum TableSendError {
     /// An invalid argument; nothing was sent.
     #[error("{0}")]
     Invalid(String),
@@ -156,11 +156,11 @@ pub enum SendError {
     Client(#[from] ClientError),
 }
 
-impl From<strandline_codecs::Error> for SendError {
-    fn from(error: strandline_codecs::Error) -> SendError {
+impl From<strandline_codecs::Error> for TableSendError {
+    fn from(error: strandline_codecs::Error) -> TableSendError {
         match error {
             strandline_codecs::Error::Registry(error) => error.into(),
-            error => SendError::Invalid(error.to_string()),
+            error => TableSendError::Invalid(error.to_string()),
         }
     }
 }

@@ -10,21 +10,21 @@ use std::time::Duration;
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_common::shutdown::Shutdown;
-use strandline_network::fetch::{FetchBatches, FetchedBatches};
+use strandline_network::fetch::{FetchBatchesRequest, FetchedBatches};
 use strandline_network::offsets::{EARLIEST, LATEST, list_offsets, local_start, retrying};
-use strandline_network::{MetadataScope, Network};
+use strandline_network::{MetadataRequestScope, Network};
 use strandline_protocol::ErrorCode;
 use tokio::task::JoinHandle;
 
 use super::ScanError;
-use super::source::{LogChunk, PartitionCursor, PartitionRange, ScanSource, last_batch_end};
+use super::source::{LogChunk, PartitionCursor, PartitionOffsetRange, ScanSource, last_batch_end};
 
 /// The size of one fetch in bytes. The next fetch is in flight while one is processed, so a scan holds two.
 const CHUNK: i32 = 8 << 20;
 
 /// The source; see the module.
 #[derive(Clone)]
-pub struct FetchSource {
+pub struct KafkaFetchSource {
     topic: Arc<str>,
     /// The topic's id, once it is known: a topic that is deleted and created again gets another one.
     topic_id: Arc<OnceLock<Uuid>>,
@@ -36,16 +36,16 @@ pub struct FetchSource {
     stop: Shutdown,
 }
 
-impl fmt::Debug for FetchSource {
+impl fmt::Debug for KafkaFetchSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FetchSource").field("topic", &self.topic).finish_non_exhaustive()
+        f.debug_struct("KafkaFetchSource").field("topic", &self.topic).finish_non_exhaustive()
     }
 }
 
-impl FetchSource {
+impl KafkaFetchSource {
     /// Creates a source for a topic in the cluster of `network`. A call fails after `within`.
-    pub fn new(network: Arc<Network>, topic: &str, within: Duration) -> FetchSource {
-        FetchSource {
+    pub fn new(network: Arc<Network>, topic: &str, within: Duration) -> KafkaFetchSource {
+        KafkaFetchSource {
             topic: topic.into(),
             topic_id: Arc::default(),
             network,
@@ -56,14 +56,14 @@ impl FetchSource {
     }
 
     /// Returns the same source, restricted to the topic with this id; [`Uuid::ZERO`] means any.
-    pub fn with_id(self, topic_id: Uuid) -> FetchSource {
+    pub fn with_id(self, topic_id: Uuid) -> KafkaFetchSource {
         let known = if topic_id.is_zero() { OnceLock::new() } else { OnceLock::from(topic_id) };
-        FetchSource { topic_id: Arc::new(known), ..self }
+        KafkaFetchSource { topic_id: Arc::new(known), ..self }
     }
 
     /// Returns the same source, whose calls fail at once after this signal.
-    pub fn until(self, stop: &Shutdown) -> FetchSource {
-        FetchSource { stop: stop.clone(), ..self }
+    pub fn until(self, stop: &Shutdown) -> KafkaFetchSource {
+        KafkaFetchSource { stop: stop.clone(), ..self }
     }
 
     /// Returns the id of the cluster, once a broker has reported it.
@@ -110,7 +110,8 @@ impl FetchSource {
     async fn partition_count(&self) -> Result<usize> {
         let topic = [self.topic.clone()];
         let view =
-            retrying(&self.network, self.within, || self.network.refresh(MetadataScope::Topics(&topic), false)).await?;
+            retrying(&self.network, self.within, || self.network.refresh(MetadataRequestScope::Topics(&topic), false))
+                .await?;
         match (view.topics.get(&self.topic), view.errors.get(&self.topic)) {
             (Some(topic), None) => {
                 if !topic.id.is_zero() {
@@ -137,7 +138,7 @@ impl FetchSource {
     }
 }
 
-impl ScanSource for FetchSource {
+impl ScanSource for KafkaFetchSource {
     fn topic(&self) -> &str {
         &self.topic
     }
@@ -146,7 +147,7 @@ impl ScanSource for FetchSource {
         self.topic_id.get().copied().unwrap_or(Uuid::ZERO)
     }
 
-    fn bounds(&self, read_committed: bool) -> std::result::Result<Vec<PartitionRange>, ScanError> {
+    fn bounds(&self, read_committed: bool) -> std::result::Result<Vec<PartitionOffsetRange>, ScanError> {
         let this = self.clone();
         self.wait(async move {
             let count = this.partition_count().await?;
@@ -155,7 +156,7 @@ impl ScanSource for FetchSource {
             let ends = this.look_up(&partitions, LATEST, read_committed).await?;
             let range = |partition| {
                 let (start, end) = (starts.get(&partition)?, ends.get(&partition)?);
-                Some(PartitionRange { partition, start: *start.min(end), end: *end })
+                Some(PartitionOffsetRange { partition, start: *start.min(end), end: *end })
             };
             Ok(partitions.into_iter().filter_map(range).collect())
         })
@@ -176,27 +177,27 @@ impl ScanSource for FetchSource {
 
     fn open(
         &self,
-        range: PartitionRange,
+        range: PartitionOffsetRange,
         read_committed: bool,
     ) -> std::result::Result<Box<dyn PartitionCursor>, ScanError> {
-        Ok(Box::new(FetchCursor { source: self.clone(), range, read_committed, coming: None, idle_since: None }))
+        Ok(Box::new(KafkaFetchCursor { source: self.clone(), range, read_committed, coming: None, idle_since: None }))
     }
 }
 
 /// Reads one partition, with one fetch ahead.
-struct FetchCursor {
-    source: FetchSource,
-    range: PartitionRange,
+struct KafkaFetchCursor {
+    source: KafkaFetchSource,
+    range: PartitionOffsetRange,
     read_committed: bool,
     coming: Option<JoinHandle<Result<FetchedBatches>>>,
     /// Since when the responses have been empty, on the monotonic clock.
     idle_since: Option<Duration>,
 }
 
-impl FetchCursor {
+impl KafkaFetchCursor {
     fn ask(&self) -> JoinHandle<Result<FetchedBatches>> {
-        let FetchSource { network, within, check_crcs, .. } = self.source.clone();
-        let fetch = FetchBatches {
+        let KafkaFetchSource { network, within, check_crcs, .. } = self.source.clone();
+        let fetch = FetchBatchesRequest {
             partition: self.source.name(self.range.partition),
             offset: self.range.start,
             max_bytes: CHUNK,
@@ -215,7 +216,7 @@ impl FetchCursor {
         if error.code() != Some(ErrorCode::OFFSET_OUT_OF_RANGE) {
             return error.into();
         }
-        let PartitionRange { partition, start, end } = self.range;
+        let PartitionOffsetRange { partition, start, end } = self.range;
         let source = self.source.clone();
         let look_up = async move {
             let earliest = source.look_up(&[partition], EARLIEST, false).await?;
@@ -233,7 +234,7 @@ impl FetchCursor {
     }
 }
 
-impl PartitionCursor for FetchCursor {
+impl PartitionCursor for KafkaFetchCursor {
     fn next(&mut self) -> std::result::Result<Option<LogChunk>, ScanError> {
         while self.range.start < self.range.end {
             let coming = self.coming.take().unwrap_or_else(|| self.ask());
@@ -266,7 +267,7 @@ impl PartitionCursor for FetchCursor {
     }
 }
 
-impl Drop for FetchCursor {
+impl Drop for KafkaFetchCursor {
     fn drop(&mut self) {
         if let Some(coming) = &self.coming {
             coming.abort();

@@ -19,7 +19,7 @@ use strandline_registry::framing::{self, SchemaKey};
 
 use super::ScanError;
 use super::scan::{INFERRED_FROM, Scan, ScanOptions};
-use super::schema::{Column, Decoding, Inferred, OnError, ScanSchema};
+use super::schema::{DecodeErrorPolicy, Inferred, PayloadDecoding, ScanColumn, ScanSchema};
 
 /// Returns the schemas of one topic's keys or values; `None` if there is no registry. A call may read a topic, so it is made
 /// only for records that have the id of a schema.
@@ -27,7 +27,7 @@ pub type SchemaLookup = Arc<dyn Fn(Form) -> Result<Option<Arc<ValueSchemas>>, Sc
 
 /// A format that `auto` can choose.
 #[derive(Debug, Clone)]
-pub enum Format {
+pub enum DetectedPayloadFormat {
     /// Data with these schemas.
     Schema(Arc<ValueSchemas>),
     /// JSON objects.
@@ -38,14 +38,14 @@ pub enum Format {
     Binary,
 }
 
-impl Format {
+impl DetectedPayloadFormat {
     /// Returns the name by which users choose it.
     pub fn name(&self) -> &'static str {
         match self {
-            Format::Schema(_) => "schema",
-            Format::Json => "json",
-            Format::Text => "text",
-            Format::Binary => "binary",
+            DetectedPayloadFormat::Schema(_) => "schema",
+            DetectedPayloadFormat::Json => "json",
+            DetectedPayloadFormat::Text => "text",
+            DetectedPayloadFormat::Binary => "binary",
         }
     }
 }
@@ -64,7 +64,7 @@ pub fn printable(bytes: &[u8]) -> Option<&str> {
 
 /// What the keys or values so far have in common.
 #[derive(Default)]
-struct FormatDetector {
+struct PayloadFormatDetector {
     has_data: bool,
     ids: HashSet<SchemaKey>,
     lacks_ids: bool,
@@ -72,7 +72,7 @@ struct FormatDetector {
     lacks_text: bool,
 }
 
-impl FormatDetector {
+impl PayloadFormatDetector {
     fn add(&mut self, data: &[u8], header: Option<&[u8]>) {
         self.has_data = true;
         match framing::split(data, header) {
@@ -84,12 +84,12 @@ impl FormatDetector {
     }
 
     /// Returns the format for data without a schema.
-    fn plain_format(&self) -> Format {
+    fn plain_format(&self) -> DetectedPayloadFormat {
         match self {
-            FormatDetector { has_data: false, .. } => Format::Binary,
-            FormatDetector { lacks_objects: false, .. } => Format::Json,
-            FormatDetector { lacks_text: false, .. } => Format::Text,
-            _ => Format::Binary,
+            PayloadFormatDetector { has_data: false, .. } => DetectedPayloadFormat::Binary,
+            PayloadFormatDetector { lacks_objects: false, .. } => DetectedPayloadFormat::Json,
+            PayloadFormatDetector { lacks_text: false, .. } => DetectedPayloadFormat::Text,
+            _ => DetectedPayloadFormat::Binary,
         }
     }
 }
@@ -112,9 +112,14 @@ impl Scan {
     ///
     /// # Errors
     /// The errors of [`ScanReader::next_batch`](super::ScanReader::next_batch), and of a registry that does not answer.
-    pub fn format(&self, form: Form, catalog: &SchemaLookup, rows: Option<usize>) -> Result<Format, ScanError> {
+    pub fn format(
+        &self,
+        form: Form,
+        catalog: &SchemaLookup,
+        rows: Option<usize>,
+    ) -> Result<DetectedPayloadFormat, ScanError> {
         let survey = |scans: Vec<Scan>| {
-            let mut survey = FormatDetector::default();
+            let mut survey = PayloadFormatDetector::default();
             for scan in scans {
                 scan.look(form, &mut |data, header| {
                     survey.add(data, header);
@@ -140,8 +145,8 @@ impl Scan {
             }
         }
         // Other bytes may begin like an id, as the int64 16777216 does.
-        let is_usable = self.shape.on_error != OnError::Raise || surveyed.sample_decodes(&schemas)?;
-        Ok(if is_usable { Format::Schema(schemas) } else { found.plain_format() })
+        let is_usable = self.shape.on_error != DecodeErrorPolicy::Raise || surveyed.sample_decodes(&schemas)?;
+        Ok(if is_usable { DetectedPayloadFormat::Schema(schemas) } else { found.plain_format() })
     }
 
     /// Returns whether the keys or the values of a sample can be decoded with their schemas.
@@ -150,7 +155,7 @@ impl Scan {
         let shape = match schemas.form() {
             Form::Key => {
                 let key_schemas = Some((schemas.clone(), self.infer_key(schemas, rows)?));
-                ScanSchema { key_schemas, ..ScanSchema::of(&[Column::Key]) }
+                ScanSchema { key_schemas, ..ScanSchema::of(&[ScanColumn::Key]) }
             }
             Form::Value | Form::Debezium => {
                 let json = Some(Arc::new(self.infer_schemas(schemas, rows)?));
@@ -183,7 +188,11 @@ impl Scan {
     ///
     /// # Errors
     /// The errors of [`Scan::format`].
-    pub fn format_of_fields(&self, catalog: &SchemaLookup, rows: Option<usize>) -> Result<Option<Format>, ScanError> {
+    pub fn format_of_fields(
+        &self,
+        catalog: &SchemaLookup,
+        rows: Option<usize>,
+    ) -> Result<Option<DetectedPayloadFormat>, ScanError> {
         let mut has_object = false;
         let mut ids = HashSet::new();
         for part in self.sample_or_all(rows) {
@@ -193,7 +202,7 @@ impl Scan {
                 Ok(())
             })?;
             if has_object {
-                return Ok(Some(Format::Json));
+                return Ok(Some(DetectedPayloadFormat::Json));
             }
         }
         if ids.is_empty() {
@@ -203,7 +212,7 @@ impl Scan {
         schemas.set_topic(self.topic());
         for id in &ids {
             if is_known(&schemas, id)? {
-                return Ok(Some(Format::Schema(schemas)));
+                return Ok(Some(DetectedPayloadFormat::Schema(schemas)));
             }
         }
         Ok(None)
@@ -222,18 +231,18 @@ impl Scan {
         rows: Option<usize>,
     ) -> Result<ScanSchema, ScanError> {
         match keys.then(|| self.format(Form::Key, catalog, rows)).transpose()? {
-            Some(Format::Schema(schemas)) => {
+            Some(DetectedPayloadFormat::Schema(schemas)) => {
                 shape.key_schemas = Some((schemas.clone(), self.infer_key(&schemas, rows)?));
             }
-            Some(Format::Json) => shape.key_json = Some(self.infer_json_key(rows)?),
-            Some(Format::Text) => shape.key = Decoding::Utf8,
-            Some(Format::Binary) | None => {}
+            Some(DetectedPayloadFormat::Json) => shape.key_json = Some(self.infer_json_key(rows)?),
+            Some(DetectedPayloadFormat::Text) => shape.key = PayloadDecoding::Utf8,
+            Some(DetectedPayloadFormat::Binary) | None => {}
         }
         let fields = match values.then(|| self.format(Form::Value, catalog, rows)).transpose()? {
-            Some(Format::Schema(schemas)) => self.infer_schemas(shape.schemas.insert(schemas), rows)?,
-            Some(Format::Json) => self.infer_json(rows.unwrap_or(usize::MAX))?,
-            Some(Format::Text) => return Ok(ScanSchema { value: Decoding::Utf8, ..shape }),
-            Some(Format::Binary) | None => return Ok(shape),
+            Some(DetectedPayloadFormat::Schema(schemas)) => self.infer_schemas(shape.schemas.insert(schemas), rows)?,
+            Some(DetectedPayloadFormat::Json) => self.infer_json(rows.unwrap_or(usize::MAX))?,
+            Some(DetectedPayloadFormat::Text) => return Ok(ScanSchema { value: PayloadDecoding::Utf8, ..shape }),
+            Some(DetectedPayloadFormat::Binary) | None => return Ok(shape),
         };
         Ok(ScanSchema { json: Some(Arc::new(fields)), inferred: Inferred::Fields, ..shape })
     }
@@ -245,12 +254,12 @@ impl Scan {
     /// The errors of [`Scan::auto_shape`].
     pub fn displayed(&self, [keys, values]: [bool; 2], catalog: &SchemaLookup) -> Result<Scan, ScanError> {
         let has = |wanted| self.shape.columns.iter().any(|(_, column)| *column == wanted);
-        let parts = [keys && has(Column::Key), values && has(Column::Value)];
+        let parts = [keys && has(ScanColumn::Key), values && has(ScanColumn::Value)];
         let shape = self.auto_shape(self.shape.clone(), parts, catalog, None)?;
         if !parts[1] {
             return self.with_shape(shape);
         }
-        let own = self.shape.columns.iter().filter(|(_, column)| Column::ALL.contains(column));
+        let own = self.shape.columns.iter().filter(|(_, column)| ScanColumn::ALL.contains(column));
         let own: Vec<_> = own.map(|(name, column)| (name.clone(), column.name().to_owned())).collect();
         self.with_shape(shape.choose(Some(&own))?)
     }

@@ -15,8 +15,8 @@ use strandline_common::ids::Offset;
 
 use super::ScanError;
 use super::scan::{INFERRED_FROM, Scan};
-use super::schema::{Column, Inferred, OnError, ScanSchema};
-use super::source::PartitionRange;
+use super::schema::{DecodeErrorPolicy, Inferred, ScanColumn, ScanSchema};
+use super::source::PartitionOffsetRange;
 
 impl Scan {
     /// Infers the schema of JSON values from about `rows` records. They are from the beginning, the end and between of
@@ -71,7 +71,7 @@ impl Scan {
     /// Checks that each value is null or a JSON object.
     fn check_json(&self) -> Result<(), ScanError> {
         let json = Some(Arc::new(Schema::empty()));
-        let shape = ScanSchema { columns: Vec::new(), json, on_error: OnError::Raise, ..self.shape.clone() };
+        let shape = ScanSchema { columns: Vec::new(), json, on_error: DecodeErrorPolicy::Raise, ..self.shape.clone() };
         let mut reader = self.with_shape(shape)?.reader();
         loop {
             match reader.next_batch() {
@@ -146,18 +146,18 @@ impl Scan {
         let filled: Vec<_> = self.ranges.iter().filter(|range| range.start < range.end).collect();
         // The end may have only transaction markers, so a sample is not too small.
         let share = (rows / filled.len().max(1) as u64).max(30);
-        let some = |range: PartitionRange, most| self.within(&[range]).with_limit(most);
-        let of_range = |range: &&PartitionRange| {
+        let some = |range: PartitionOffsetRange, most| self.within(&[range]).with_limit(most);
+        let of_range = |range: &&PartitionOffsetRange| {
             if let Some(parts) = self.selected_samples(**range, usize::try_from(share).unwrap_or(usize::MAX)) {
                 return parts.into_iter().map(|part| some(part, share)).collect();
             }
-            let PartitionRange { partition, start, end } = **range;
+            let PartitionOffsetRange { partition, start, end } = **range;
             if (end - start) as u64 <= share {
                 return vec![some(**range, share)];
             }
             let third = (share / 3) as Offset;
             let starts = [start, start + (end - start - third) / 2, end - third];
-            starts.map(|start| some(PartitionRange { partition, start, end: start + third }, third as u64)).into()
+            starts.map(|start| some(PartitionOffsetRange { partition, start, end: start + third }, third as u64)).into()
         };
         filled.iter().flat_map(of_range).collect()
     }
@@ -166,7 +166,7 @@ impl Scan {
     fn infer(&self, scans: &[Scan], inference: Inference, rows: u64) -> Result<Schema, ScanError> {
         let mut inference = inference.parsing_dates(self.shape.date_fields.clone());
         for scan in scans {
-            let mut reader = scan.with_shape(ScanSchema::of(&[Column::Value]))?.reader();
+            let mut reader = scan.with_shape(ScanSchema::of(&[ScanColumn::Value]))?.reader();
             while let Some(batch) = reader.next_batch()? {
                 batch.column(0).as_binary_view().iter().flatten().for_each(|value| inference.push(value));
             }
@@ -220,8 +220,8 @@ impl Scan {
 
     /// Looks at the records of this scan.
     pub(crate) fn look(&self, form: Form, look: Look<'_>) -> Result<(), ScanError> {
-        let shown = if form == Form::Key { Column::Key } else { Column::Value };
-        let mut reader = self.with_shape(ScanSchema::of(&[shown, Column::Headers]))?.reader();
+        let shown = if form == Form::Key { ScanColumn::Key } else { ScanColumn::Value };
+        let mut reader = self.with_shape(ScanSchema::of(&[shown, ScanColumn::Headers]))?.reader();
         while let Some(batch) = reader.next_batch()? {
             let (data, headers) = (batch.column(0).as_binary_view(), batch.column(1).as_list::<i32>());
             for row in (0..batch.num_rows()).filter(|row| data.is_valid(*row)) {

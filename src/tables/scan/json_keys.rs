@@ -41,16 +41,16 @@ fn infer(scans: &[Scan], date_fields: &DateFields) -> Result<Fields, ScanError> 
 }
 
 /// Builds the column.
-pub(super) struct JsonKeys {
+pub(super) struct JsonKeyColumnBuilder {
     fields: Fields,
     json: JsonBuilder,
     nulls: NullBufferBuilder,
 }
 
-impl JsonKeys {
-    pub(super) fn new(fields: &Fields) -> JsonKeys {
+impl JsonKeyColumnBuilder {
+    pub(super) fn new(fields: &Fields) -> JsonKeyColumnBuilder {
         let json = JsonBuilder::new(&Arc::new(Schema::new(fields.clone())), Inferred::Fields);
-        JsonKeys { fields: fields.clone(), json, nulls: NullBufferBuilder::new(0) }
+        JsonKeyColumnBuilder { fields: fields.clone(), json, nulls: NullBufferBuilder::new(0) }
     }
 
     pub(super) fn push(&mut self, key: Option<&[u8]>) {

@@ -12,11 +12,11 @@ use super::index::keys::{KeyIndex, RecordVersion};
 use super::index::{NO_TIMESTAMP, check_capacity};
 use super::reader::ScanReader;
 use super::scan::Scan;
-use super::schema::{Column, ScanSchema};
+use super::schema::{ScanColumn, ScanSchema};
 use super::selection::OffsetSelection;
 
 /// The search for the last records of a scan. Its memory grows with the keys, not with the records.
-pub struct LastRecords {
+pub struct LatestByKeySearch {
     scan: Scan,
     reader: ScanReader,
     /// Only records before this time count.
@@ -25,16 +25,21 @@ pub struct LastRecords {
     keys: KeyIndex,
 }
 
-impl LastRecords {
+impl LatestByKeySearch {
     /// Begins the search among the records of a scan, or among those `before` a time.
     ///
     /// # Errors
     /// The errors of [`Scan::with_shape`].
-    pub fn new(scan: &Scan, before: Option<Timestamp>) -> Result<LastRecords, ScanError> {
-        let shape =
-            ScanSchema::of(&[Column::Partition, Column::Offset, Column::Timestamp, Column::Key, Column::Tombstone]);
+    pub fn new(scan: &Scan, before: Option<Timestamp>) -> Result<LatestByKeySearch, ScanError> {
+        let shape = ScanSchema::of(&[
+            ScanColumn::Partition,
+            ScanColumn::Offset,
+            ScanColumn::Timestamp,
+            ScanColumn::Key,
+            ScanColumn::Tombstone,
+        ]);
         let reader = scan.with_shape(shape)?.reader();
-        Ok(LastRecords { scan: scan.clone(), reader, before, has_later: false, keys: KeyIndex::default() })
+        Ok(LatestByKeySearch { scan: scan.clone(), reader, before, has_later: false, keys: KeyIndex::default() })
     }
 
     /// Reads the next batch of keys. Returns `false` if there is none.

@@ -13,7 +13,7 @@ use strandline_common::ids::{Offset, TopicPartition};
 use strandline_record::batches;
 
 use super::ScanError;
-use super::rows::RowsBuilder;
+use super::rows::ArrowRowsBuilder;
 
 /// The largest number of threads for one scan. With more, reading the log is the limit.
 const MAX_THREADS: usize = 16;
@@ -27,25 +27,25 @@ pub(super) struct BatchSlice {
 }
 
 /// How much more a part takes.
-pub(super) struct RemainingCapacity {
+pub(super) struct ScanPartCapacity {
     pub(super) bytes: usize,
     pub(super) rows: usize,
 }
 
-impl RemainingCapacity {
+impl ScanPartCapacity {
     pub(super) fn is_used(&self) -> bool {
         self.bytes == 0 || self.rows == 0
     }
 }
 
 impl BatchSlice {
-    pub(super) fn add_to(mut self, rows: &mut RowsBuilder<'_>) -> Result<(), ScanError> {
+    pub(super) fn add_to(mut self, rows: &mut ArrowRowsBuilder<'_>) -> Result<(), ScanError> {
         rows.add_chunk(&self.partition, &self.bytes, self.range, self.aborted.as_mut())
     }
 
     /// Keeps the record batches that use up the room, and returns the others. A slice with aborted transactions stays
     /// whole, because their markers decide about the batches after them. So does a damaged one, whose reader reports it.
-    pub(super) fn split_off(&mut self, room: &mut RemainingCapacity) -> Option<BatchSlice> {
+    pub(super) fn split_off(&mut self, room: &mut ScanPartCapacity) -> Option<BatchSlice> {
         let mut kept = 0;
         for batch in batches(&self.bytes).map_while(Result::ok) {
             if room.is_used() && self.aborted.is_none() {

@@ -1,6 +1,6 @@
 //! Splits scans, and converts them to plain data, from which another process can read the same rows.
 //!
-//! A [`Scan`] is plain data except for its source, which has logs or connections of this process. [`ScanParts`] is
+//! A [`Scan`] is plain data except for its source, which has logs or connections of this process. [`ScanDescriptor`] is
 //! everything else. Another process opens the topic itself and combines both with [`Scan::of_parts`]. The topic's id is
 //! included, so that a topic that was deleted and created again is not mistaken for the one that was scanned.
 
@@ -8,20 +8,20 @@ use strandline_common::ids::Uuid;
 
 use super::ScanError;
 use super::scan::Scan;
-use super::schema::{Column, ScanSchema};
+use super::schema::{ScanColumn, ScanSchema};
 use super::selection::OffsetSelection;
-use super::source::{PartitionRange, SharedSource};
+use super::source::{PartitionOffsetRange, SharedScanSource};
 use super::time_range::TimeRange;
 
 /// A scan without its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ScanParts {
+pub struct ScanDescriptor {
     /// The topic's name.
     pub topic: String,
     /// Its id; [`Uuid::ZERO`] if it is not known.
     pub topic_id: Uuid,
     /// The offsets to read.
-    pub ranges: Vec<PartitionRange>,
+    pub ranges: Vec<PartitionOffsetRange>,
     /// The columns.
     pub shape: ScanSchema,
     /// The largest number of rows in one record batch.
@@ -38,8 +38,8 @@ pub struct ScanParts {
 
 impl Scan {
     /// Returns the scan without its source.
-    pub fn parts(&self) -> ScanParts {
-        ScanParts {
+    pub fn parts(&self) -> ScanDescriptor {
+        ScanDescriptor {
             topic: self.source.topic().to_owned(),
             topic_id: self.source.topic_id(),
             ranges: self.ranges.clone(),
@@ -56,23 +56,32 @@ impl Scan {
     ///
     /// # Errors
     /// [`ScanError::Invalid`] for conflicting columns, batches without rows, and ranges that end before they begin.
-    pub fn of_parts(source: SharedSource, parts: ScanParts) -> Result<Scan, ScanError> {
-        let ScanParts { topic: _, topic_id: _, ranges, shape, batch_rows, limit, read_committed, times, selection } =
-            parts;
+    pub fn of_parts(source: SharedScanSource, parts: ScanDescriptor) -> Result<Scan, ScanError> {
+        let ScanDescriptor {
+            topic: _,
+            topic_id: _,
+            ranges,
+            shape,
+            batch_rows,
+            limit,
+            read_committed,
+            times,
+            selection,
+        } = parts;
         shape.check()?;
         if batch_rows == 0 {
             return Err(ScanError::Invalid("batch_rows is 0: a record batch must have at least 1 row".to_owned()));
         }
         let fields = shape.json.as_ref().map_or(0, |json| json.fields().len());
         if let Some((name, _)) =
-            shape.columns.iter().find(|(_, shown)| matches!(shown, Column::Field(index) if *index >= fields))
+            shape.columns.iter().find(|(_, shown)| matches!(shown, ScanColumn::Field(index) if *index >= fields))
         {
             return Err(ScanError::Invalid(format!(
                 "column {name:?} refers to a field that is missing from the value"
             )));
         }
         if let Some(range) = ranges.iter().find(|range| range.start < 0 || range.end < range.start) {
-            let PartitionRange { partition, start, end } = range;
+            let PartitionOffsetRange { partition, start, end } = range;
             return Err(ScanError::Invalid(format!(
                 "the offsets of partition {partition} are {start} to {end}: they must be non-negative and ascending"
             )));
@@ -106,7 +115,7 @@ impl Scan {
                 let room = end_of(parts.len() as u64 + 1) - at;
                 let taken = room.min((range.end - start) as u64);
                 let end = start + taken as i64;
-                part.push(PartitionRange { partition: range.partition, start, end });
+                part.push(PartitionOffsetRange { partition: range.partition, start, end });
                 (start, at) = (end, at + taken);
                 if taken == room {
                     parts.push(std::mem::take(&mut part));

@@ -26,9 +26,9 @@ use strandline_codecs::recast;
 use strandline_columns::encoder::is_uuid;
 use strandline_common::ids::Uuid;
 
-use super::SendError;
+use super::TableSendError;
 use super::objects::JsonEncodingPlan;
-use super::schema::Column;
+use super::schema::ScanColumn;
 use strandline_columns::types::{flat, item_of};
 use strandline_json::write::Style;
 
@@ -38,7 +38,7 @@ pub(super) const NO_VALUE: &str =
 
 /// The source of a record's key or value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum FieldSource {
+pub enum KeyOrValueSource {
     /// Nothing: it is null.
     #[default]
     Null,
@@ -54,7 +54,7 @@ pub enum FieldSource {
 
 /// How the partition of a record is chosen.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Partitioning {
+pub enum PartitioningStrategy {
     /// By the key, or by the producer if there is no key.
     #[default]
     ByKey,
@@ -66,13 +66,13 @@ pub enum Partitioning {
 
 /// The use of each table column.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct TableOptions {
+pub struct TableSendOptions {
     /// The key.
-    pub key: FieldSource,
+    pub key: KeyOrValueSource,
     /// The value.
-    pub value: FieldSource,
+    pub value: KeyOrValueSource,
     /// The partition.
-    pub partition: Partitioning,
+    pub partition: PartitioningStrategy,
     /// The column of timestamps; if `None`, each record has the time at which it is sent.
     pub timestamp: Option<String>,
     /// Whether the default value has that column too.
@@ -85,12 +85,12 @@ pub struct TableOptions {
     pub allow_nan: bool,
 }
 
-/// [`TableOptions`] resolved against a schema.
+/// [`TableSendOptions`] resolved against a schema.
 #[derive(Debug)]
-pub struct TablePlan {
-    pub(super) key: EncodingPlan,
-    pub(super) value: EncodingPlan,
-    pub(super) partition: PartitionTarget,
+pub struct TableSendPlan {
+    pub(super) key: KeyOrValueEncodingPlan,
+    pub(super) value: KeyOrValueEncodingPlan,
+    pub(super) partition: ResolvedPartitioning,
     pub(super) timestamp: Option<usize>,
     pub(super) headers: Option<usize>,
     pub(super) tombstones: Option<usize>,
@@ -112,7 +112,7 @@ pub struct TablePlan {
 
 /// How to create a key or a value.
 #[derive(Debug)]
-pub(super) enum EncodingPlan {
+pub(super) enum KeyOrValueEncodingPlan {
     Null,
     Column(usize),
     Object(Box<JsonEncodingPlan>),
@@ -124,14 +124,14 @@ pub(super) enum EncodingPlan {
 
 /// How the partition of a record is chosen.
 #[derive(Debug)]
-pub(super) enum PartitionTarget {
+pub(super) enum ResolvedPartitioning {
     ByKey,
     At(i32),
     Column(usize),
 }
 
 /// How the cells of a column are converted to bytes, after dictionaries and runs are expanded.
-pub(super) enum CellConversion {
+pub(super) enum CellToBytesConversion {
     /// All cells are null.
     Null,
     /// The cells are bytes or text, which are cast to this type.
@@ -140,17 +140,17 @@ pub(super) enum CellConversion {
     Number(DataType),
 }
 
-impl TableOptions {
+impl TableSendOptions {
     /// Returns the names of the columns that have a use, other than being a field of the default value.
     pub fn used(&self) -> HashSet<&String> {
         let mut used = HashSet::new();
-        for made in [&self.key, &self.value].into_iter().filter(|_| self.value != FieldSource::RestAndKey) {
+        for made in [&self.key, &self.value].into_iter().filter(|_| self.value != KeyOrValueSource::RestAndKey) {
             used.extend(made.names());
         }
         used.extend(
             self.timestamp.iter().filter(|_| !self.keeps_timestamp).chain(&self.headers).chain(&self.tombstones),
         );
-        if let Partitioning::Column(name) = &self.partition {
+        if let PartitioningStrategy::Column(name) = &self.partition {
             used.insert(name);
         }
         used
@@ -165,52 +165,54 @@ impl TableOptions {
     }
 }
 
-impl FieldSource {
+impl KeyOrValueSource {
     /// Returns the columns that it names.
     pub fn names(&self) -> &[String] {
         match self {
-            FieldSource::Column(name) => std::slice::from_ref(name),
-            FieldSource::Object(names) => names,
-            FieldSource::Null | FieldSource::Rest | FieldSource::RestAndKey => &[],
+            KeyOrValueSource::Column(name) => std::slice::from_ref(name),
+            KeyOrValueSource::Object(names) => names,
+            KeyOrValueSource::Null | KeyOrValueSource::Rest | KeyOrValueSource::RestAndKey => &[],
         }
     }
 }
 
-impl TablePlan {
+impl TableSendPlan {
     /// Finds the columns, and checks that their types suit their use.
     ///
     /// # Errors
-    /// [`SendError::Invalid`] for a missing column, with the names of all columns, or for a type without a byte format.
-    pub fn new(schema: &Schema, options: &TableOptions) -> Result<TablePlan, SendError> {
+    /// [`TableSendError::Invalid`] for a missing column, with the names of all columns, or for a type without a byte format.
+    pub fn new(schema: &Schema, options: &TableSendOptions) -> Result<TableSendPlan, TableSendError> {
         let columns = ColumnLookup::of(schema);
         let rest = options.rest(schema);
-        let make = |what: &str, made: &FieldSource| match made {
-            FieldSource::Null => Ok(EncodingPlan::Null),
-            FieldSource::Column(name) => {
+        let make = |what: &str, made: &KeyOrValueSource| match made {
+            KeyOrValueSource::Null => Ok(KeyOrValueEncodingPlan::Null),
+            KeyOrValueSource::Column(name) => {
                 let (index, field) = columns.find(what, name)?;
                 check_bytes(what, field)?;
-                Ok(EncodingPlan::Column(index))
+                Ok(KeyOrValueEncodingPlan::Column(index))
             }
-            FieldSource::Object(names) if names.is_empty() => {
-                Err(SendError::Invalid(format!("{what} is an empty list: name the columns of the JSON object")))
+            KeyOrValueSource::Object(names) if names.is_empty() => {
+                Err(TableSendError::Invalid(format!("{what} is an empty list: name the columns of the JSON object")))
             }
-            FieldSource::Object(names) => object(&columns, what, names),
-            FieldSource::Rest if rest.is_empty() && options.tombstones.is_some() => Ok(EncodingPlan::Lacking),
-            FieldSource::Rest if rest.is_empty() && !schema.fields().is_empty() => {
-                Err(SendError::Invalid(NO_VALUE.to_owned()))
+            KeyOrValueSource::Object(names) => object(&columns, what, names),
+            KeyOrValueSource::Rest if rest.is_empty() && options.tombstones.is_some() => {
+                Ok(KeyOrValueEncodingPlan::Lacking)
             }
-            FieldSource::Rest | FieldSource::RestAndKey => object(&columns, what, &rest),
+            KeyOrValueSource::Rest if rest.is_empty() && !schema.fields().is_empty() => {
+                Err(TableSendError::Invalid(NO_VALUE.to_owned()))
+            }
+            KeyOrValueSource::Rest | KeyOrValueSource::RestAndKey => object(&columns, what, &rest),
         };
         let partition = match &options.partition {
-            Partitioning::ByKey => PartitionTarget::ByKey,
-            Partitioning::At(partition) => PartitionTarget::At(*partition),
-            Partitioning::Column(name) => {
+            PartitioningStrategy::ByKey => ResolvedPartitioning::ByKey,
+            PartitioningStrategy::At(partition) => ResolvedPartitioning::At(*partition),
+            PartitioningStrategy::Column(name) => {
                 let (index, field) = columns.find("partition", name)?;
                 let kind = flat(field.data_type());
                 if !(kind.is_integer() || kind.is_null()) {
                     return Err(refused("partition", field, "it must contain integers"));
                 }
-                PartitionTarget::Column(index)
+                ResolvedPartitioning::Column(index)
             }
         };
         let timestamp = options.timestamp.as_ref().map(|name| {
@@ -242,16 +244,17 @@ impl TablePlan {
             }
         });
         let (key, mut value) = (make("key", &options.key)?, make("value", &options.value)?);
-        if let (EncodingPlan::Object(object), true) = (&mut value, options.allow_nan) {
+        if let (KeyOrValueEncodingPlan::Object(object), true) = (&mut value, options.allow_nan) {
             object.format.options.allow_nan = true;
         }
         let timestamp = timestamp.transpose()?;
-        let has_time = |recipe: &EncodingPlan| matches!(recipe, EncodingPlan::Object(it) if timestamp.is_some_and(|at| it.columns.contains(&at)));
+        let has_time = |recipe: &KeyOrValueEncodingPlan| matches!(recipe, KeyOrValueEncodingPlan::Object(it) if timestamp.is_some_and(|at| it.columns.contains(&at)));
         let only_timestamp = options.timestamp.clone().filter(|_| !has_time(&key) && !has_time(&value));
         let is_in_value = |name: &str| {
-            matches!(options.value, FieldSource::Rest | FieldSource::RestAndKey) && rest.iter().any(|it| it == name)
+            matches!(options.value, KeyOrValueSource::Rest | KeyOrValueSource::RestAndKey)
+                && rest.iter().any(|it| it == name)
         };
-        Ok(TablePlan {
+        Ok(TableSendPlan {
             untyped: None,
             declaration: None,
             hiding: names_of_record().find(|name| is_in_value(name) && is_in_value(&format!("value.{name}"))),
@@ -271,8 +274,8 @@ impl TablePlan {
     /// Returns the partition of all records, if there is only one.
     pub(super) fn fixed_partition(&self) -> Option<i32> {
         match self.partition {
-            PartitionTarget::At(partition) => Some(partition),
-            PartitionTarget::ByKey | PartitionTarget::Column(_) => None,
+            ResolvedPartitioning::At(partition) => Some(partition),
+            ResolvedPartitioning::ByKey | ResolvedPartitioning::Column(_) => None,
         }
     }
 }
@@ -310,7 +313,7 @@ fn with_dashes(uuids: &FixedSizeBinaryArray) -> ArrayRef {
 
 /// Returns the names of the columns that a scan has beside the fields of its values.
 fn names_of_record() -> impl Iterator<Item = &'static str> {
-    Column::ALL.into_iter().chain([Column::Error]).map(|column| column.name())
+    ScanColumn::ALL.into_iter().chain([ScanColumn::Error]).map(|column| column.name())
 }
 
 /// Returns the names of a value's fields. A scan shows the field `timestamp` as the column `value.timestamp`, so that column
@@ -325,12 +328,12 @@ pub(super) fn names_in_value(columns: &[Field]) -> Vec<String> {
 }
 
 /// Returns the recipe of a JSON object of the columns with these names.
-fn object(columns: &ColumnLookup<'_>, what: &str, names: &[String]) -> Result<EncodingPlan, SendError> {
+fn object(columns: &ColumnLookup<'_>, what: &str, names: &[String]) -> Result<KeyOrValueEncodingPlan, TableSendError> {
     let (mut found, mut seen) = (Vec::with_capacity(names.len()), HashSet::new());
     for name in names {
         found.push(columns.find(what, name)?);
         if !seen.insert(name) {
-            return Err(SendError::Invalid(format!("{what} has column {name:?} twice: name it once")));
+            return Err(TableSendError::Invalid(format!("{what} has column {name:?} twice: name it once")));
         }
     }
     let mut fields: Vec<Field> = found.iter().map(|(_, field)| (*field).clone()).collect();
@@ -338,10 +341,10 @@ fn object(columns: &ColumnLookup<'_>, what: &str, names: &[String]) -> Result<En
         names_in_value(&fields).into_iter().zip(&mut fields).for_each(|(name, field)| field.set_name(name));
     }
     let found: Vec<_> = found.iter().map(|(index, _)| *index).zip(&fields).collect();
-    Ok(EncodingPlan::Object(Box::new(json_recipe(what, &found)?)))
+    Ok(KeyOrValueEncodingPlan::Object(Box::new(json_recipe(what, &found)?)))
 }
 
-pub(super) fn json_recipe(what: &str, columns: &[(usize, &Field)]) -> Result<JsonEncodingPlan, SendError> {
+pub(super) fn json_recipe(what: &str, columns: &[(usize, &Field)]) -> Result<JsonEncodingPlan, TableSendError> {
     let style = if what == "key" { Style::Arrow } else { Style::Value };
     JsonEncodingPlan::new(columns, style).map_err(|(field, instead)| refused(what, field, instead))
 }
@@ -362,23 +365,23 @@ impl<'a> ColumnLookup<'a> {
         ColumnLookup { schema, by_name }
     }
 
-    fn find(&self, what: &str, name: &str) -> Result<(usize, &'a Field), SendError> {
+    fn find(&self, what: &str, name: &str) -> Result<(usize, &'a Field), TableSendError> {
         match self.by_name.get(name) {
             Some(Some(index)) => Ok((*index, self.schema.field(*index))),
             Some(None) => {
-                Err(SendError::Invalid(format!("{what}: two columns are named {name:?}: rename one of them")))
+                Err(TableSendError::Invalid(format!("{what}: two columns are named {name:?}: rename one of them")))
             }
             None => {
                 let names: Vec<_> = self.schema.fields().iter().map(|field| field.name().as_str()).collect();
                 let names = names.join(", ");
-                Err(SendError::Invalid(format!("{what}: there is no column {name:?}: the columns are {names}")))
+                Err(TableSendError::Invalid(format!("{what}: there is no column {name:?}: the columns are {names}")))
             }
         }
     }
 }
 
-fn refused(what: &str, field: &Field, instead: &str) -> SendError {
-    SendError::Invalid(format!("{what}: column {:?} is {}: {instead}", field.name(), field.data_type()))
+fn refused(what: &str, field: &Field, instead: &str) -> TableSendError {
+    TableSendError::Invalid(format!("{what}: column {:?} is {}: {instead}", field.name(), field.data_type()))
 }
 
 /// Returns whether a column has the row numbers of pandas: files and tables that it writes have them in a column with this
@@ -390,24 +393,24 @@ fn is_row_numbers(schema: &Schema, field: &Field) -> bool {
 }
 
 /// Returns how the cells of a column are converted to bytes, if they can be.
-pub(super) fn unpacking(kind: &DataType) -> Option<CellConversion> {
+pub(super) fn unpacking(kind: &DataType) -> Option<CellToBytesConversion> {
     use DataType::*;
     Some(match flat(kind) {
-        Null => CellConversion::Null,
-        Binary | Utf8 => CellConversion::Bytes(Binary),
-        LargeBinary | LargeUtf8 => CellConversion::Bytes(LargeBinary),
-        BinaryView | Utf8View => CellConversion::Bytes(BinaryView),
-        FixedSizeBinary(width) => CellConversion::Bytes(FixedSizeBinary(width)),
-        Int8 | UInt8 | Int16 => CellConversion::Number(Int16),
-        UInt16 | Int32 => CellConversion::Number(Int32),
-        UInt32 | Int64 => CellConversion::Number(Int64),
-        Float16 | Float32 => CellConversion::Number(Float32),
-        Float64 => CellConversion::Number(Float64),
+        Null => CellToBytesConversion::Null,
+        Binary | Utf8 => CellToBytesConversion::Bytes(Binary),
+        LargeBinary | LargeUtf8 => CellToBytesConversion::Bytes(LargeBinary),
+        BinaryView | Utf8View => CellToBytesConversion::Bytes(BinaryView),
+        FixedSizeBinary(width) => CellToBytesConversion::Bytes(FixedSizeBinary(width)),
+        Int8 | UInt8 | Int16 => CellToBytesConversion::Number(Int16),
+        UInt16 | Int32 => CellToBytesConversion::Number(Int32),
+        UInt32 | Int64 => CellToBytesConversion::Number(Int64),
+        Float16 | Float32 => CellToBytesConversion::Number(Float32),
+        Float64 => CellToBytesConversion::Number(Float64),
         _ => return None,
     })
 }
 
-fn check_bytes(what: &str, field: &Field) -> Result<(), SendError> {
+fn check_bytes(what: &str, field: &Field) -> Result<(), TableSendError> {
     match unpacking(field.data_type()) {
         Some(_) => Ok(()),
         None if flat(field.data_type()) == DataType::UInt64 => {
@@ -426,7 +429,7 @@ fn is_headers(kind: &DataType) -> bool {
     let entries = if let DataType::Map(entries, _) = kind { Some(entries) } else { item_of(kind) };
     let Some(pairs) = entries.map(|entries| entries.data_type()) else { return kind.is_null() };
     let is_bytes = |field: &FieldRef| {
-        matches!(unpacking(field.data_type()), Some(CellConversion::Bytes(_) | CellConversion::Null))
+        matches!(unpacking(field.data_type()), Some(CellToBytesConversion::Bytes(_) | CellToBytesConversion::Null))
     };
     match (pairs, kind) {
         // A column of empty lists.

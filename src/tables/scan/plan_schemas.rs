@@ -1,4 +1,4 @@
-//! Gives the keys and values of a [`TablePlan`] a schema: one that is declared, or one that is inferred from the columns.
+//! Gives the keys and values of a [`TableSendPlan`] a schema: one that is declared, or one that is inferred from the columns.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -12,47 +12,49 @@ use strandline_codecs::{avro_rows, given, protobuf_rows, written_columns};
 use strandline_registry::SchemaType;
 use strandline_registry::client::{RegistryClient, RegistryError};
 
-use super::SendError;
-use super::plan::{EncodingPlan, FieldSource, TableOptions, TablePlan, json_recipe, names_in_value};
-use super::source::SharedSource;
+use super::TableSendError;
+use super::plan::{
+    KeyOrValueEncodingPlan, KeyOrValueSource, TableSendOptions, TableSendPlan, json_recipe, names_in_value,
+};
+use super::source::SharedScanSource;
 use super::stored::newest_messages;
 
-impl TablePlan {
-    /// Like [`TablePlan::new`], with declared schemas for the keys and for the values. A column that the schema of the values
+impl TableSendPlan {
+    /// Like [`TableSendPlan::new`], with declared schemas for the keys and for the values. A column that the schema of the values
     /// names is in the value, even if it has another use.
     ///
     /// # Errors
-    /// Those of [`TablePlan::new`].
+    /// Those of [`TableSendPlan::new`].
     pub fn declared(
         schema: &Schema,
-        options: &TableOptions,
+        options: &TableSendOptions,
         [key, value]: [Option<Arc<Declared>>; 2],
-    ) -> Result<TablePlan, SendError> {
+    ) -> Result<TableSendPlan, TableSendError> {
         let mut own = options.clone();
         for (made, declared) in [(&mut own.key, &key), (&mut own.value, &value)] {
-            if let (FieldSource::Column(name), Some(_)) = (&*made, declared) {
-                *made = FieldSource::Object(vec![name.clone()]);
+            if let (KeyOrValueSource::Column(name), Some(_)) = (&*made, declared) {
+                *made = KeyOrValueSource::Object(vec![name.clone()]);
             }
         }
         if let Some(fields) = value
             .as_ref()
             .and_then(|it| it.fields())
-            .filter(|_| own.value == FieldSource::Rest || own.value == FieldSource::RestAndKey)
+            .filter(|_| own.value == KeyOrValueSource::Rest || own.value == KeyOrValueSource::RestAndKey)
         {
             let wanted: HashSet<String> = fields.into_iter().chain(own.rest(schema)).collect();
             let names: Vec<_> =
                 schema.fields().iter().map(|it| it.name().clone()).filter(|it| wanted.contains(it)).collect();
-            own.value = if names.is_empty() { own.value } else { FieldSource::Object(names) };
+            own.value = if names.is_empty() { own.value } else { KeyOrValueSource::Object(names) };
         }
-        let mut plan = TablePlan::new(schema, &own)?;
+        let mut plan = TableSendPlan::new(schema, &own)?;
         plan.is_declared = key.is_some() || value.is_some();
         for (recipe, made, declared) in [(&mut plan.key, &options.key, &key), (&mut plan.value, &options.value, &value)]
         {
-            if let (EncodingPlan::Object(object), Some(declared)) = (&*recipe, declared) {
+            if let (KeyOrValueEncodingPlan::Object(object), Some(declared)) = (&*recipe, declared) {
                 let columns: Vec<_> =
                     object.columns.iter().copied().zip(object.fields.iter().map(AsRef::as_ref)).collect();
-                let rows = DeclaredRows::new(declared.clone(), &columns, matches!(made, FieldSource::Column(_)));
-                *recipe = EncodingPlan::Schema(Box::new(rows));
+                let rows = DeclaredRows::new(declared.clone(), &columns, matches!(made, KeyOrValueSource::Column(_)));
+                *recipe = KeyOrValueEncodingPlan::Schema(Box::new(rows));
             }
         }
         [plan.has_key_id, plan.has_schema_id] =
@@ -63,19 +65,19 @@ impl TablePlan {
     /// Returns the same plan with values that are written already. `has_timestamp` says whether they have the column of
     /// timestamps as a field.
     #[must_use]
-    pub fn with_values(mut self, values: EncodedValues, has_timestamp: bool) -> TablePlan {
+    pub fn with_values(mut self, values: EncodedValues, has_timestamp: bool) -> TableSendPlan {
         self.only_timestamp.take_if(|_| has_timestamp);
-        TablePlan { value: EncodingPlan::Encoded(Box::new(values)), ..self }
+        TableSendPlan { value: KeyOrValueEncodingPlan::Encoded(Box::new(values)), ..self }
     }
 
     /// Returns the first row that gets no record, with the reason. Nothing is sent.
     ///
     /// # Errors
-    /// [`SendError::Invalid`] if the batches cannot be read.
+    /// [`TableSendError::Invalid`] if the batches cannot be read.
     pub fn first_misfit(
         &self,
         batches: &mut dyn Iterator<Item = Result<RecordBatch, ArrowError>>,
-    ) -> Result<Option<(u64, String)>, SendError> {
+    ) -> Result<Option<(u64, String)>, TableSendError> {
         let (mut before, mut found) = (0, None);
         while found.is_none()
             && let Some(batch) = batches.next()
@@ -87,7 +89,7 @@ impl TablePlan {
                 before += batch.num_rows() as u64;
                 each
             });
-            checked.map_err(|error| SendError::Invalid(error.to_string()))?;
+            checked.map_err(|error| TableSendError::Invalid(error.to_string()))?;
         }
         Ok(found)
     }
@@ -99,20 +101,23 @@ impl TablePlan {
     /// This is the only way into inference, whose results are frozen: a case that a declared schema solves gets no rule there.
     ///
     /// # Errors
-    /// [`SendError::Registry`], [`SendError::Invalid`] for a column that the format cannot have.
+    /// [`TableSendError::Registry`], [`TableSendError::Invalid`] for a column that the format cannot have.
     pub fn inferred<'a>(
         self,
         kind: SchemaType,
         (schema, first): (&'a Schema, Option<&'a RecordBatch>),
         registry: &'a RegistryClient,
-        source: &'a SharedSource,
-    ) -> BoxFuture<'a, Result<TablePlan, SendError>> {
+        source: &'a SharedScanSource,
+    ) -> BoxFuture<'a, Result<TableSendPlan, TableSendError>> {
         Box::pin(async move {
             let topic = source.topic();
             let (indexes, alone) = match &self.value {
-                EncodingPlan::Column(index) => (vec![*index], true),
-                EncodingPlan::Object(object) => (object.columns.clone(), false),
-                EncodingPlan::Null | EncodingPlan::Schema(_) | EncodingPlan::Encoded(_) | EncodingPlan::Lacking => {
+                KeyOrValueEncodingPlan::Column(index) => (vec![*index], true),
+                KeyOrValueEncodingPlan::Object(object) => (object.columns.clone(), false),
+                KeyOrValueEncodingPlan::Null
+                | KeyOrValueEncodingPlan::Schema(_)
+                | KeyOrValueEncodingPlan::Encoded(_)
+                | KeyOrValueEncodingPlan::Lacking => {
                     return Ok(self);
                 }
             };
@@ -139,28 +144,32 @@ impl TablePlan {
                 let written =
                     written_columns(registry, (topic, kind), indexes.into_iter().zip(fields).collect()).await?;
                 let columns: Vec<(usize, &Field)> = written.iter().map(|(index, field)| (*index, field)).collect();
-                Ok::<_, SendError>(match kind {
+                Ok::<_, TableSendError>(match kind {
                     SchemaType::Avro => {
-                        EncodingPlan::Schema(Box::new(avro_rows(registry, topic, &columns, alone).await?))
+                        KeyOrValueEncodingPlan::Schema(Box::new(avro_rows(registry, topic, &columns, alone).await?))
                     }
                     SchemaType::Json => {
                         let json = json_recipe("value", &columns)?;
                         let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
                         let framing = json_schema::framing(registry, topic, &fields, alone).await?;
-                        EncodingPlan::Object(Box::new(json.with_schema(framing)))
+                        KeyOrValueEncodingPlan::Object(Box::new(json.with_schema(framing)))
                     }
                     SchemaType::Protobuf => {
                         let newest = Box::pin(newest_messages(source.clone()));
-                        EncodingPlan::Schema(Box::new(protobuf_rows(registry, (topic, newest), &columns).await?))
+                        KeyOrValueEncodingPlan::Schema(Box::new(
+                            protobuf_rows(registry, (topic, newest), &columns).await?,
+                        ))
                     }
                 })
             };
             match recipe.await {
                 Ok(value) => {
-                    Ok(TablePlan { value, has_schema_id: true, untyped, declaration: Some(declaration), ..self })
+                    Ok(TableSendPlan { value, has_schema_id: true, untyped, declaration: Some(declaration), ..self })
                 }
-                Err(SendError::Invalid(problem)) => Err(SendError::Invalid(format!("{problem}. {declaration}"))),
-                Err(SendError::Registry(RegistryError::Refused { url, code: code @ (409 | 40901), message })) => {
+                Err(TableSendError::Invalid(problem)) => {
+                    Err(TableSendError::Invalid(format!("{problem}. {declaration}")))
+                }
+                Err(TableSendError::Registry(RegistryError::Refused { url, code: code @ (409 | 40901), message })) => {
                     Err(RegistryError::Refused { url, code, message: format!("{message}. {declaration}") }.into())
                 }
                 Err(error) => Err(error),

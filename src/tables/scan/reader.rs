@@ -17,12 +17,12 @@ use strandline_record::batches;
 use super::ScanError;
 use super::column::compacted;
 use super::decode_failures::DecodeWarnings;
-use super::parallel::{self, BatchSlice, RemainingCapacity};
-use super::rows::{FinishedRows, RowsBuilder};
+use super::parallel::{self, BatchSlice, ScanPartCapacity};
+use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
 use super::scan::{BATCH_ROWS, Scan};
-use super::schema::{Binary, OnError, ScanSchema};
+use super::schema::{Binary, DecodeErrorPolicy, ScanSchema};
 use super::selection::OffsetSelection;
-use super::source::{PartitionCursor, PartitionRange, SharedSource};
+use super::source::{PartitionCursor, PartitionOffsetRange, SharedScanSource};
 use super::time_range::TimeRange;
 
 /// About how many bytes are collected for one record batch.
@@ -203,9 +203,9 @@ impl ScanProgress {
 }
 
 /// The partition that is being read.
-struct OpenPartition {
+struct ActivePartitionScan {
     partition: Arc<TopicPartition>,
-    range: PartitionRange,
+    range: PartitionOffsetRange,
     cursor: Box<dyn PartitionCursor>,
     /// The next offset to read.
     at: Offset,
@@ -217,15 +217,15 @@ pub struct ScanReader {
     own: SchemaRef,
     schema: SchemaRef,
     shape: ScanSchema,
-    source: SharedSource,
-    waiting: VecDeque<PartitionRange>,
-    current: Option<OpenPartition>,
+    source: SharedScanSource,
+    waiting: VecDeque<PartitionOffsetRange>,
+    current: Option<ActivePartitionScan>,
     /// Whether several threads decode its values.
     is_parallel: bool,
     /// What is left of a chunk that was larger than a part.
     rest: Option<BatchSlice>,
     /// The parts that the threads have decoded, in their order.
-    decoded: VecDeque<Result<FinishedRows, ScanError>>,
+    decoded: VecDeque<Result<DecodedArrowRows, ScanError>>,
     /// Rows that were built but not returned yet.
     ready: Option<RecordBatch>,
     batch_rows: usize,
@@ -261,7 +261,7 @@ impl ScanReader {
 
     /// Returns whether a valid JSON value so far is null because it does not fit the inferred type of its column.
     pub fn has_lost_values(&self) -> bool {
-        self.has_misfits && self.shape.schemas.is_none() && self.shape.on_error == OnError::Null
+        self.has_misfits && self.shape.schemas.is_none() && self.shape.on_error == DecodeErrorPolicy::Null
     }
 
     /// Returns the next rows; `None` at the end. After an error there are no more.
@@ -317,7 +317,7 @@ impl ScanReader {
             return Err(error);
         }
         let next = if self.is_parallel { self.next_part() } else { self.collect() };
-        let Some(FinishedRows { batch, failed, misfits, notices }) = next? else { return Ok(None) };
+        let Some(DecodedArrowRows { batch, failed, misfits, notices }) = next? else { return Ok(None) };
         if self.may_outgrow && (misfits || !notices.left_out.is_empty()) {
             return Err(ScanError::Outgrown);
         }
@@ -335,10 +335,10 @@ impl ScanReader {
     }
 
     /// Converts the next chunks on this thread; returns `None` if they have no rows.
-    fn collect(&mut self) -> Result<Option<FinishedRows>, ScanError> {
+    fn collect(&mut self) -> Result<Option<DecodedArrowRows>, ScanError> {
         let (shape, selection) = (self.shape.clone(), self.selection.clone());
         let most = usize::try_from(self.left).unwrap_or(usize::MAX);
-        let mut rows = RowsBuilder::new(&shape, self.own.clone(), most, self.may_outgrow);
+        let mut rows = ArrowRowsBuilder::new(&shape, self.own.clone(), most, self.may_outgrow);
         (rows.times, rows.selection) = (self.times, selection.as_ref());
         while rows.len() < self.batch_rows
             && (rows.len() as u64) < self.left
@@ -351,7 +351,7 @@ impl ScanReader {
     }
 
     /// Returns the next decoded part that has rows or an error.
-    fn next_part(&mut self) -> Result<Option<FinishedRows>, ScanError> {
+    fn next_part(&mut self) -> Result<Option<DecodedArrowRows>, ScanError> {
         loop {
             if self.decoded.is_empty() {
                 self.decode_parts();
@@ -377,7 +377,7 @@ impl ScanReader {
         let (shape, schema, times, may_outgrow) = (&self.shape, &self.own, self.times, self.may_outgrow);
         let selection = self.selection.as_ref();
         self.decoded.extend(parallel::map(parts, |part| {
-            let mut rows = RowsBuilder::new(shape, schema.clone(), usize::MAX, may_outgrow);
+            let mut rows = ArrowRowsBuilder::new(shape, schema.clone(), usize::MAX, may_outgrow);
             (rows.times, rows.selection) = (times, selection);
             part.into_iter().try_for_each(|slice| slice.add_to(&mut rows))?;
             rows.finish()
@@ -387,7 +387,7 @@ impl ScanReader {
 
     /// Adds the next record batches to a part, until it is full.
     fn fill(&mut self, part: &mut Vec<BatchSlice>) -> Result<(), ScanError> {
-        let mut room = RemainingCapacity { bytes: PART_BYTES, rows: self.batch_rows.max(BATCH_ROWS) };
+        let mut room = ScanPartCapacity { bytes: PART_BYTES, rows: self.batch_rows.max(BATCH_ROWS) };
         while !room.is_used()
             && let Some(mut slice) = self.next_chunk()?
         {
@@ -409,7 +409,7 @@ impl ScanReader {
                     let Some(range) = self.waiting.pop_front() else { return Ok(None) };
                     let partition = Arc::new(TopicPartition::new(self.source.topic(), range.partition));
                     let cursor = self.source.open(range, self.read_committed)?;
-                    self.current.insert(OpenPartition { partition, range, cursor, at: range.start })
+                    self.current.insert(ActivePartitionScan { partition, range, cursor, at: range.start })
                 }
             };
             let Some(chunk) = open.cursor.next()? else {

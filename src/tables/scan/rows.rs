@@ -21,8 +21,8 @@ use super::column::ColumnBuilder;
 use super::declared_types;
 use super::decode_failures::{DecodeFailures, DecodeWarnings};
 use super::headers::HeadersBuilder;
-use super::json_keys::JsonKeys;
-use super::schema::{Column, Inferred, OnError, ScanSchema};
+use super::json_keys::JsonKeyColumnBuilder;
+use super::schema::{DecodeErrorPolicy, Inferred, ScanColumn, ScanSchema};
 use super::selection::OffsetSelection;
 use super::time_range::TimeRange;
 use strandline_codecs::{KEY, SchemaBuilder};
@@ -35,7 +35,7 @@ const MAX_DECOMPRESSED_BYTES: usize = 1 << 30;
 const INFERRED_TYPE_HINT: &str = "its type was inferred from other records, so pass a schema that covers all values";
 
 /// Decodes records into Arrow column builders.
-pub(super) struct RowsBuilder<'a> {
+pub(super) struct ArrowRowsBuilder<'a> {
     shape: &'a ScanSchema,
     schema: SchemaRef,
     /// The run-length encoded partition column: each partition with the exclusive end of its rows.
@@ -55,7 +55,7 @@ pub(super) struct RowsBuilder<'a> {
     uncast_values: Option<Vec<Vec<u8>>>,
     /// The builder for schema-encoded keys.
     schema_keys: Option<SchemaBuilder>,
-    json_keys: Option<JsonKeys>,
+    json_keys: Option<JsonKeyColumnBuilder>,
     /// Whether any record has a value.
     has_values: bool,
     blocks: Vec<Buffer>,
@@ -64,7 +64,7 @@ pub(super) struct RowsBuilder<'a> {
     copy_buffer: Vec<u8>,
     /// The row limit. Later records are not decoded.
     max_rows: usize,
-    /// The timestamp filter that [`RowsBuilder::add_chunk`] applies.
+    /// The timestamp filter that [`ArrowRowsBuilder::add_chunk`] applies.
     pub(super) times: TimeRange,
     /// The offset filter. `None` selects every offset.
     pub(super) selection: Option<&'a OffsetSelection>,
@@ -73,8 +73,8 @@ pub(super) struct RowsBuilder<'a> {
 }
 
 /// The collected rows.
-pub(super) struct FinishedRows {
-    /// The rows, truncated at the first decoding failure under [`OnError::Raise`].
+pub(super) struct DecodedArrowRows {
+    /// The rows, truncated at the first decoding failure under [`DecodeErrorPolicy::Raise`].
     pub(super) batch: RecordBatch,
     /// The error that truncated the batch.
     pub(super) failed: Option<ScanError>,
@@ -83,7 +83,7 @@ pub(super) struct FinishedRows {
     pub(super) notices: DecodeWarnings,
 }
 
-impl<'a> RowsBuilder<'a> {
+impl<'a> ArrowRowsBuilder<'a> {
     /// Creates a builder for up to `max_rows` rows. With `strict_nulls`, a value in a field inferred as always null is
     /// a type mismatch. Otherwise the field is read as text.
     pub(super) fn new(
@@ -91,14 +91,14 @@ impl<'a> RowsBuilder<'a> {
         schema: SchemaRef,
         max_rows: usize,
         strict_nulls: bool,
-    ) -> RowsBuilder<'a> {
+    ) -> ArrowRowsBuilder<'a> {
         let is_projected = |column| shape.columns.iter().any(|(_, projected)| *projected == column);
         let mut uncast_values = None;
         let (json, schema_values) = match (shape.json_wanted(strict_nulls), &shape.schemas) {
             (Some((projected, schema)), Some(schemas)) => {
                 let casts = shape.inferred == Inferred::No
                     && schema.fields().iter().any(|field| declared_types::needs_cast(field));
-                uncast_values = (casts && shape.on_error == OnError::Column).then(Vec::new);
+                uncast_values = (casts && shape.on_error == DecodeErrorPolicy::Column).then(Vec::new);
                 let schema = if casts { declared_types::decodable(&schema) } else { schema };
                 (None, Some((projected, SchemaBuilder::new(schemas, schema, shape.inferred))))
             }
@@ -107,24 +107,25 @@ impl<'a> RowsBuilder<'a> {
             }
         };
 
-        let schema_keys = shape.key_schemas.as_ref().filter(|_| is_projected(Column::Key)).map(|(schemas, _)| {
+        let schema_keys = shape.key_schemas.as_ref().filter(|_| is_projected(ScanColumn::Key)).map(|(schemas, _)| {
             let wanted = Schema::new(vec![Field::new(KEY, shape.key_type(), true)]);
             SchemaBuilder::new(schemas, Arc::new(wanted), Inferred::Types)
         });
-        let json_keys = shape.key_json.as_ref().filter(|_| is_projected(Column::Key)).map(JsonKeys::new);
+        let json_keys =
+            shape.key_json.as_ref().filter(|_| is_projected(ScanColumn::Key)).map(JsonKeyColumnBuilder::new);
 
-        RowsBuilder {
+        ArrowRowsBuilder {
             shape,
             schema,
             partition_runs: Vec::new(),
             offsets: Vec::new(),
             timestamps: Vec::new(),
             timestamp_validity: NullBufferBuilder::new(0),
-            key: (is_projected(Column::Key) && schema_keys.is_none() && json_keys.is_none())
+            key: (is_projected(ScanColumn::Key) && schema_keys.is_none() && json_keys.is_none())
                 .then(|| ColumnBuilder::new(shape.key, shape.binary)),
-            value: is_projected(Column::Value).then(|| ColumnBuilder::new(shape.value, shape.binary)),
-            headers: is_projected(Column::Headers).then(HeadersBuilder::new),
-            tombstones: is_projected(Column::Tombstone).then(|| BooleanBufferBuilder::new(0)),
+            value: is_projected(ScanColumn::Value).then(|| ColumnBuilder::new(shape.value, shape.binary)),
+            headers: is_projected(ScanColumn::Headers).then(HeadersBuilder::new),
+            tombstones: is_projected(ScanColumn::Tombstone).then(|| BooleanBufferBuilder::new(0)),
             json,
             schema_values,
             uncast_values,
@@ -227,7 +228,7 @@ impl<'a> RowsBuilder<'a> {
         Ok(())
     }
 
-    /// Adds a batch fetched by a consumer. Must not be mixed with [`RowsBuilder::add_chunk`]. The bytes are copied so that a
+    /// Adds a batch fetched by a consumer. Must not be mixed with [`ArrowRowsBuilder::add_chunk`]. The bytes are copied so that a
     /// streamed row does not keep the whole fetch response alive.
     pub(super) fn add_fetched(&mut self, batch: &FetchedBatch) {
         let block_index = self.blocks.len() as u32;
@@ -364,7 +365,7 @@ impl<'a> RowsBuilder<'a> {
     }
 
     /// Returns the rows as a `RecordBatch`.
-    pub(super) fn finish(mut self) -> Result<FinishedRows, ScanError> {
+    pub(super) fn finish(mut self) -> Result<DecodedArrowRows, ScanError> {
         let rows = self.offsets.len();
         debug_assert_eq!(self.timestamps.len(), rows, "every row has a timestamp slot");
 
@@ -400,12 +401,14 @@ impl<'a> RowsBuilder<'a> {
                 {
                     misfits = true;
                     match self.shape.on_error {
-                        OnError::Raise => misfit.problem = format!("{}: {INFERRED_TYPE_HINT}", misfit.problem),
-                        OnError::Null => {
+                        DecodeErrorPolicy::Raise => {
+                            misfit.problem = format!("{}: {INFERRED_TYPE_HINT}", misfit.problem)
+                        }
+                        DecodeErrorPolicy::Null => {
                             let warning = format!("values of {} are read as null: {INFERRED_TYPE_HINT}", misfit.field);
                             notices.warnings.insert(warning);
                         }
-                        OnError::Column => {}
+                        DecodeErrorPolicy::Column => {}
                     }
                 }
             }
@@ -455,8 +458,8 @@ impl<'a> RowsBuilder<'a> {
         }
 
         let failed = match self.shape.on_error {
-            OnError::Raise => self.first_failure(&problems),
-            OnError::Null | OnError::Column => None,
+            DecodeErrorPolicy::Raise => self.first_failure(&problems),
+            DecodeErrorPolicy::Null | DecodeErrorPolicy::Column => None,
         };
 
         let mut headers = self.headers.take().map(HeadersBuilder::finish).transpose()?;
@@ -465,33 +468,33 @@ impl<'a> RowsBuilder<'a> {
         let mut arrays: Vec<ArrayRef> = Vec::with_capacity(self.shape.columns.len());
         for ((_, column), field) in self.shape.columns.iter().zip(self.schema.fields()) {
             arrays.push(match column {
-                Column::Partition => Arc::new(self.partition_column()),
-                Column::Offset => Arc::new(Int64Array::from(std::mem::take(&mut self.offsets))),
-                Column::Timestamp => {
+                ScanColumn::Partition => Arc::new(self.partition_column()),
+                ScanColumn::Offset => Arc::new(Int64Array::from(std::mem::take(&mut self.offsets))),
+                ScanColumn::Timestamp => {
                     let values = std::mem::take(&mut self.timestamps);
                     Arc::new(
                         TimestampMillisecondArray::new(values.into(), timestamp_validity.take()).with_timezone("UTC"),
                     )
                 }
-                Column::Key => match keys.take() {
+                ScanColumn::Key => match keys.take() {
                     Some(keys) => keys,
                     None => key.take().ok_or_else(missing)?.array,
                 },
-                Column::Value => value.take().ok_or_else(missing)?.array,
-                Column::Headers => headers.take().ok_or_else(missing)?,
-                Column::Field(index) => match fields.get(index).cloned().ok_or_else(missing)? {
+                ScanColumn::Value => value.take().ok_or_else(missing)?.array,
+                ScanColumn::Headers => headers.take().ok_or_else(missing)?,
+                ScanColumn::Field(index) => match fields.get(index).cloned().ok_or_else(missing)? {
                     array if array.data_type() == field.data_type() => array,
                     nulls => cast(&nulls, field.data_type())?,
                 },
-                Column::Path(index) => {
+                ScanColumn::Path(index) => {
                     let path = self.shape.paths.get(*index).ok_or_else(missing)?;
                     let outer = fields.get(&path.field).ok_or_else(missing)?;
                     path.values(&cast(outer, &self.shape.json_field(path.field))?)?
                 }
-                Column::Tombstone => {
+                ScanColumn::Tombstone => {
                     Arc::new(BooleanArray::new(self.tombstones.take().ok_or_else(missing)?.finish(), None))
                 }
-                Column::Error => problems.column()?,
+                ScanColumn::Error => problems.column()?,
             });
         }
 
@@ -501,7 +504,7 @@ impl<'a> RowsBuilder<'a> {
             Some((row, error)) => (batch.slice(0, row), Some(error)),
             None => (batch, None),
         };
-        Ok(FinishedRows { batch, failed, misfits, notices })
+        Ok(DecodedArrowRows { batch, failed, misfits, notices })
     }
 
     fn partition_column(&self) -> Int32Array {

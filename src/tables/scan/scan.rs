@@ -11,10 +11,10 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_common::units;
 
 use super::ScanError;
-use super::parts::ScanParts;
+use super::parts::ScanDescriptor;
 use super::schema::ScanSchema;
 use super::selection::OffsetSelection;
-use super::source::{PartitionRange, SharedSource};
+use super::source::{PartitionOffsetRange, SharedScanSource};
 use super::time_range::{LateRecordSearch, TimeRange};
 
 /// The default of the largest number of rows in a record batch.
@@ -86,8 +86,8 @@ impl Default for ScanOptions {
 /// Fixed offsets and columns of a topic; see the module.
 #[derive(Debug, Clone)]
 pub struct Scan {
-    pub(super) source: SharedSource,
-    pub(super) ranges: Vec<PartitionRange>,
+    pub(super) source: SharedScanSource,
+    pub(super) ranges: Vec<PartitionOffsetRange>,
     pub(super) shape: ScanSchema,
     pub(super) batch_rows: usize,
     pub(super) limit: Option<u64>,
@@ -104,7 +104,7 @@ impl Scan {
     ///
     /// # Errors
     /// [`ScanError::Invalid`] for a missing partition and conflicting columns; the errors of the source.
-    pub fn new(source: SharedSource, options: ScanOptions) -> Result<Scan, ScanError> {
+    pub fn new(source: SharedScanSource, options: ScanOptions) -> Result<Scan, ScanError> {
         Scan::searching(source, options, false)
     }
 
@@ -113,7 +113,7 @@ impl Scan {
     ///
     /// # Errors
     /// The errors of [`Scan::new`].
-    pub fn searching(source: SharedSource, options: ScanOptions, to_end: bool) -> Result<Scan, ScanError> {
+    pub fn searching(source: SharedScanSource, options: ScanOptions, to_end: bool) -> Result<Scan, ScanError> {
         let ScanOptions { start, end, partitions, shape, batch_rows, limit, read_committed } = options;
         shape.check()?;
         if batch_rows == 0 {
@@ -136,9 +136,9 @@ impl Scan {
         for (bound, (start, end)) in bounds.iter().zip(begins.into_iter().zip(ends)) {
             let (start, mut end) = (start.clamp(bound.start, bound.end), end.clamp(bound.start, bound.end));
             if times.end.is_some() {
-                end = search.end_in(PartitionRange { start: start.max(end), ..*bound })?;
+                end = search.end_in(PartitionOffsetRange { start: start.max(end), ..*bound })?;
             }
-            ranges.push(PartitionRange { partition: bound.partition, start: start.min(end), end });
+            ranges.push(PartitionOffsetRange { partition: bound.partition, start: start.min(end), end });
         }
         let may_lack_rows = search.is_partial;
         Ok(Scan { ranges, source, shape, batch_rows, limit, read_committed, times, selection: None, may_lack_rows })
@@ -155,7 +155,7 @@ impl Scan {
     }
 
     /// Returns the offsets to read.
-    pub fn ranges(&self) -> &[PartitionRange] {
+    pub fn ranges(&self) -> &[PartitionOffsetRange] {
         &self.ranges
     }
 
@@ -183,11 +183,11 @@ impl Scan {
     /// # Errors
     /// The errors of [`Scan::of_parts`].
     pub fn read_with(&self, ScanOptions { shape, batch_rows, limit, .. }: ScanOptions) -> Result<Scan, ScanError> {
-        Scan::of_parts(self.source.clone(), ScanParts { shape, batch_rows, limit, ..self.parts() })
+        Scan::of_parts(self.source.clone(), ScanDescriptor { shape, batch_rows, limit, ..self.parts() })
     }
 
     /// Returns the source of its records.
-    pub fn source(&self) -> &SharedSource {
+    pub fn source(&self) -> &SharedScanSource {
         &self.source
     }
 
@@ -197,11 +197,11 @@ impl Scan {
     }
 
     /// Returns the same scan with only these offsets; partitions without a range are left out.
-    pub fn within(&self, ranges: &[PartitionRange]) -> Scan {
+    pub fn within(&self, ranges: &[PartitionOffsetRange]) -> Scan {
         let narrowed = self.ranges.iter().filter_map(|own| {
             let wanted = ranges.iter().find(|range| range.partition == own.partition)?;
             let end = own.end.min(wanted.end);
-            Some(PartitionRange { partition: own.partition, start: own.start.max(wanted.start).min(end), end })
+            Some(PartitionOffsetRange { partition: own.partition, start: own.start.max(wanted.start).min(end), end })
         });
         Scan { ranges: narrowed.collect(), ..self.clone() }
     }
@@ -226,7 +226,7 @@ impl Scan {
         let found = self.source.offsets_for_time(&partitions, timestamp)?;
         let later = self.ranges.iter().map(|range| {
             let start = found.get(&range.partition).copied().unwrap_or(range.end);
-            PartitionRange { start: start.clamp(range.start, range.end), ..*range }
+            PartitionOffsetRange { start: start.clamp(range.start, range.end), ..*range }
         });
         let times = TimeRange { start: self.times.start.max(Some(timestamp)), ..self.times };
         Ok(Scan { ranges: later.collect(), times, ..self.clone() })
@@ -245,10 +245,10 @@ impl Scan {
 
 /// Returns the offset of `position` in each partition.
 fn resolve(
-    source: &SharedSource,
-    bounds: &[PartitionRange],
+    source: &SharedScanSource,
+    bounds: &[PartitionOffsetRange],
     position: &ScanBound,
-    open: impl Fn(&PartitionRange) -> Offset,
+    open: impl Fn(&PartitionOffsetRange) -> Offset,
 ) -> Result<Vec<Offset>, ScanError> {
     let times = match position {
         ScanBound::Time(timestamp) => {
@@ -263,7 +263,7 @@ fn resolve(
         let sentence = format!("there is an offset for partition {unknown}, which this scan does not read");
         return Err(ScanError::Invalid(sentence));
     }
-    let offset = |bound: &PartitionRange| match position {
+    let offset = |bound: &PartitionOffsetRange| match position {
         ScanBound::Earliest => bound.start,
         ScanBound::Latest => bound.end,
         ScanBound::Offset(offset) => *offset,

@@ -5,7 +5,7 @@
 //! | `partition` | int32 | never |
 //! | `offset` | int64 | never |
 //! | `timestamp` | timestamp[ms, UTC] | if the record has none |
-//! | `key`, `value` | bytes, unless a [`Decoding`] gives another type | if the record's is null |
+//! | `key`, `value` | bytes, unless a [`PayloadDecoding`] gives another type | if the record's is null |
 //! | `headers` | list<struct<key: utf8, value: binary>> | never: an empty list |
 //! | the fields of a value with JSON or a schema, in its place | the type in the schema | if the value lacks the field |
 //! | `error`, optional | struct<column: utf8, bytes: binary, reason: utf8> | if everything could be decoded |
@@ -31,7 +31,7 @@ pub const MOVED_COLUMNS: &str = "If the column was passed to send_table() as key
 
 /// The content of a column of a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Column {
+pub enum ScanColumn {
     /// The partition of the record.
     Partition,
     /// Its offset in the partition.
@@ -50,35 +50,41 @@ pub enum Column {
     Path(usize),
     /// Whether its value is null. The fields of such a value are the same as those of an empty object.
     Tombstone,
-    /// The part of it that could not be decoded, and the reason: see [`OnError::Column`].
+    /// The part of it that could not be decoded, and the reason: see [`DecodeErrorPolicy::Column`].
     Error,
 }
 
-impl Column {
+impl ScanColumn {
     /// The columns that every record has, in the order of a scan.
-    pub const ALL: [Column; 6] =
-        [Column::Partition, Column::Offset, Column::Timestamp, Column::Key, Column::Value, Column::Headers];
+    pub const ALL: [ScanColumn; 6] = [
+        ScanColumn::Partition,
+        ScanColumn::Offset,
+        ScanColumn::Timestamp,
+        ScanColumn::Key,
+        ScanColumn::Value,
+        ScanColumn::Headers,
+    ];
 
     /// Returns its default name.
     pub fn name(self) -> &'static str {
         match self {
-            Column::Partition => "partition",
-            Column::Offset => "offset",
-            Column::Timestamp => "timestamp",
-            Column::Key => "key",
-            Column::Value => "value",
-            Column::Headers => "headers",
-            Column::Field(_) => "field",
-            Column::Path(_) => "path",
-            Column::Tombstone => "tombstone",
-            Column::Error => "error",
+            ScanColumn::Partition => "partition",
+            ScanColumn::Offset => "offset",
+            ScanColumn::Timestamp => "timestamp",
+            ScanColumn::Key => "key",
+            ScanColumn::Value => "value",
+            ScanColumn::Headers => "headers",
+            ScanColumn::Field(_) => "field",
+            ScanColumn::Path(_) => "path",
+            ScanColumn::Tombstone => "tombstone",
+            ScanColumn::Error => "error",
         }
     }
 }
 
 /// The format of a key's or value's bytes. Numbers are big-endian, as in Kafka's serializers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Decoding {
+pub enum PayloadDecoding {
     /// Bytes.
     #[default]
     Binary,
@@ -96,27 +102,27 @@ pub enum Decoding {
     Float64,
 }
 
-impl Decoding {
-    const ALL: [Decoding; 7] = [
-        Decoding::Binary,
-        Decoding::Utf8,
-        Decoding::Int16,
-        Decoding::Int32,
-        Decoding::Int64,
-        Decoding::Float32,
-        Decoding::Float64,
+impl PayloadDecoding {
+    const ALL: [PayloadDecoding; 7] = [
+        PayloadDecoding::Binary,
+        PayloadDecoding::Utf8,
+        PayloadDecoding::Int16,
+        PayloadDecoding::Int32,
+        PayloadDecoding::Int64,
+        PayloadDecoding::Float32,
+        PayloadDecoding::Float64,
     ];
 
     /// Returns the name by which users choose it.
     pub fn name(self) -> &'static str {
         match self {
-            Decoding::Binary => "binary",
-            Decoding::Utf8 => "text",
-            Decoding::Int16 => "int16",
-            Decoding::Int32 => "int32",
-            Decoding::Int64 => "int64",
-            Decoding::Float32 => "float32",
-            Decoding::Float64 => "float64",
+            PayloadDecoding::Binary => "binary",
+            PayloadDecoding::Utf8 => "text",
+            PayloadDecoding::Int16 => "int16",
+            PayloadDecoding::Int32 => "int32",
+            PayloadDecoding::Int64 => "int64",
+            PayloadDecoding::Float32 => "float32",
+            PayloadDecoding::Float64 => "float64",
         }
     }
 
@@ -124,11 +130,11 @@ impl Decoding {
     ///
     /// # Errors
     /// [`ScanError::Invalid`], with the valid names.
-    pub fn parse(what: &str, name: &str) -> Result<Decoding, ScanError> {
+    pub fn parse(what: &str, name: &str) -> Result<PayloadDecoding, ScanError> {
         // Arrow's name for text is accepted too.
         let name = if name == "utf8" { "text" } else { name };
-        Decoding::ALL.into_iter().find(|decoding| decoding.name() == name).ok_or_else(|| {
-            let names: Vec<_> = Decoding::ALL.iter().map(|decoding| decoding.name()).collect();
+        PayloadDecoding::ALL.into_iter().find(|decoding| decoding.name() == name).ok_or_else(|| {
+            let names: Vec<_> = PayloadDecoding::ALL.iter().map(|decoding| decoding.name()).collect();
             ScanError::Invalid(format!("{what} is {name:?}: it must be one of {}", names.join(", ")))
         })
     }
@@ -140,39 +146,39 @@ impl Decoding {
 
     fn data_type(self, binary: Binary) -> DataType {
         match self {
-            Decoding::Binary => binary.bytes(),
-            Decoding::Utf8 => binary.text(),
-            Decoding::Int16 => DataType::Int16,
-            Decoding::Int32 => DataType::Int32,
-            Decoding::Int64 => DataType::Int64,
-            Decoding::Float32 => DataType::Float32,
-            Decoding::Float64 => DataType::Float64,
+            PayloadDecoding::Binary => binary.bytes(),
+            PayloadDecoding::Utf8 => binary.text(),
+            PayloadDecoding::Int16 => DataType::Int16,
+            PayloadDecoding::Int32 => DataType::Int32,
+            PayloadDecoding::Int64 => DataType::Int64,
+            PayloadDecoding::Float32 => DataType::Float32,
+            PayloadDecoding::Float64 => DataType::Float64,
         }
     }
 }
 
 /// What to do with a record that cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum OnError {
+pub enum DecodeErrorPolicy {
     /// The scan ends with [`ScanError::Decode`].
     #[default]
     Raise,
     /// The cell is null; for a JSON value that is not an object, all its cells.
     Null,
-    /// Like [`OnError::Null`], with an additional column that has the name (key or value), the bytes and the reason:
+    /// Like [`DecodeErrorPolicy::Null`], with an additional column that has the name (key or value), the bytes and the reason:
     /// `error`, a struct<column: utf8, bytes: binary, reason: utf8> that is null if there is no error.
     Column,
 }
 
-impl OnError {
-    const ALL: [OnError; 3] = [OnError::Raise, OnError::Null, OnError::Column];
+impl DecodeErrorPolicy {
+    const ALL: [DecodeErrorPolicy; 3] = [DecodeErrorPolicy::Raise, DecodeErrorPolicy::Null, DecodeErrorPolicy::Column];
 
     /// Its name.
     pub fn name(self) -> &'static str {
         match self {
-            OnError::Raise => "raise",
-            OnError::Null => "null",
-            OnError::Column => "column",
+            DecodeErrorPolicy::Raise => "raise",
+            DecodeErrorPolicy::Null => "null",
+            DecodeErrorPolicy::Column => "column",
         }
     }
 
@@ -180,8 +186,8 @@ impl OnError {
     ///
     /// # Errors
     /// [`ScanError::Invalid`], with the valid names.
-    pub fn parse(name: &str) -> Result<OnError, ScanError> {
-        OnError::ALL
+    pub fn parse(name: &str) -> Result<DecodeErrorPolicy, ScanError> {
+        DecodeErrorPolicy::ALL
             .into_iter()
             .find(|policy| policy.name() == name)
             .ok_or_else(|| ScanError::Invalid(format!("errors is {name:?}: it must be 'raise', 'null' or 'column'")))
@@ -192,11 +198,11 @@ impl OnError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScanSchema {
     /// The columns in order, each with its name.
-    pub columns: Vec<(String, Column)>,
+    pub columns: Vec<(String, ScanColumn)>,
     /// The format of the key.
-    pub key: Decoding,
+    pub key: PayloadDecoding,
     /// The format of the value, unless it is JSON.
-    pub value: Decoding,
+    pub value: PayloadDecoding,
     /// The fields of a JSON value; `None` for other values.
     pub json: Option<SchemaRef>,
     /// The paths of the columns that are fields within objects.
@@ -214,16 +220,16 @@ pub struct ScanSchema {
     /// The memory layout of bytes and text.
     pub binary: Binary,
     /// What to do with records that cannot be decoded.
-    pub on_error: OnError,
+    pub on_error: DecodeErrorPolicy,
 }
 
 impl Default for ScanSchema {
     /// Returns all columns, as bytes, without a copy.
     fn default() -> ScanSchema {
         ScanSchema {
-            columns: Column::ALL.iter().map(|column| (column.name().to_owned(), *column)).collect(),
-            key: Decoding::Binary,
-            value: Decoding::Binary,
+            columns: ScanColumn::ALL.iter().map(|column| (column.name().to_owned(), *column)).collect(),
+            key: PayloadDecoding::Binary,
+            value: PayloadDecoding::Binary,
             json: None,
             paths: Vec::new(),
             schemas: None,
@@ -232,14 +238,14 @@ impl Default for ScanSchema {
             inferred: Inferred::No,
             date_fields: DateFields::None,
             binary: Binary::View,
-            on_error: OnError::Raise,
+            on_error: DecodeErrorPolicy::Raise,
         }
     }
 }
 
 impl ScanSchema {
     /// Returns only these columns of the records, as bytes, without a copy.
-    pub fn of(columns: &[Column]) -> ScanSchema {
+    pub fn of(columns: &[ScanColumn]) -> ScanSchema {
         ScanSchema {
             columns: columns.iter().map(|column| (column.name().to_owned(), *column)).collect(),
             ..ScanSchema::default()
@@ -261,7 +267,7 @@ impl ScanSchema {
         if let (Some(json), Some(wanted), true) = (&mut self.json, wanted, self.inferred != Inferred::No)
             && json.fields().is_empty()
         {
-            let is_other = |name: &&str| Column::ALL.iter().all(|column| column.name() != *name);
+            let is_other = |name: &&str| ScanColumn::ALL.iter().all(|column| column.name() != *name);
             let names = wanted.iter().map(|(_, shown)| shown.as_str());
             let names = names.filter_map(|shown| shown.strip_prefix("value.").or(Some(shown).filter(is_other)));
             *json = Arc::new(Schema::new(names.map(|name| Field::new(name, DataType::Null, true)).collect::<Fields>()));
@@ -271,21 +277,21 @@ impl ScanSchema {
         let by_name: HashMap<&str, usize> =
             fields.iter().enumerate().rev().map(|(index, name)| (name.as_str(), index)).collect();
         let find = |shown: &str| {
-            let field = |name: &str| by_name.get(name).copied().map(Column::Field);
+            let field = |name: &str| by_name.get(name).copied().map(ScanColumn::Field);
             let of_value = || shown.strip_prefix("value.").and_then(field);
-            Column::ALL.into_iter().find(|column| column.name() == shown).or_else(|| field(shown)).or_else(of_value)
+            ScanColumn::ALL.into_iter().find(|column| column.name() == shown).or_else(|| field(shown)).or_else(of_value)
         };
         let mut columns = Vec::new();
         match wanted {
-            None => columns.extend(Column::ALL.map(|column| (column.name().to_owned(), column))),
+            None => columns.extend(ScanColumn::ALL.map(|column| (column.name().to_owned(), column))),
             Some(wanted) => {
                 for (name, shown) in wanted {
                     let by_path = || {
                         self.paths.push(FieldPath::find(self.json.as_ref()?.fields(), shown)?);
-                        Some(Column::Path(self.paths.len() - 1))
+                        Some(ScanColumn::Path(self.paths.len() - 1))
                     };
                     let column = find(shown).or_else(by_path).ok_or_else(|| {
-                        let records = Column::ALL.iter().map(|column| column.name());
+                        let records = ScanColumn::ALL.iter().map(|column| column.name());
                         let names: Vec<&str> = records.chain(fields.iter().map(String::as_str)).collect();
                         let names = names.join(", ");
                         let advice = self.missing_column_advice();
@@ -295,13 +301,13 @@ impl ScanSchema {
                 }
             }
         }
-        columns.extend(self.columns.iter().filter(|(_, column)| *column == Column::Tombstone).cloned());
-        if self.on_error == OnError::Column {
-            columns.push((Column::Error.name().to_owned(), Column::Error));
+        columns.extend(self.columns.iter().filter(|(_, column)| *column == ScanColumn::Tombstone).cloned());
+        if self.on_error == DecodeErrorPolicy::Column {
+            columns.push((ScanColumn::Error.name().to_owned(), ScanColumn::Error));
         }
         let mut inferred = self.inferred;
         if self.json.is_some() {
-            match columns.iter().position(|(_, column)| *column == Column::Value) {
+            match columns.iter().position(|(_, column)| *column == ScanColumn::Value) {
                 Some(at) => {
                     columns.remove(at);
                     let others: Vec<usize> = (0..fields.len()).collect();
@@ -330,7 +336,7 @@ impl ScanSchema {
     }
 
     /// Returns the same shape with only these of its columns: fields that occur later are left out.
-    pub fn only(self, columns: Vec<(String, Column)>) -> ScanSchema {
+    pub fn only(self, columns: Vec<(String, ScanColumn)>) -> ScanSchema {
         let inferred = if self.inferred == Inferred::Fields { Inferred::Types } else { self.inferred };
         ScanSchema { columns, inferred, ..self }
     }
@@ -341,7 +347,7 @@ impl ScanSchema {
         let known = self.json.as_ref().map_or(0, |json| json.fields().len());
         let mut columns = self.columns.clone();
         if self.inferred == Inferred::Fields {
-            let last = columns.iter().rposition(|(_, column)| matches!(column, Column::Field(_)));
+            let last = columns.iter().rposition(|(_, column)| matches!(column, ScanColumn::Field(_)));
             let names: Vec<String> = json.fields().iter().map(|field| field.name().clone()).collect();
             let new: Vec<usize> = (known..names.len()).collect();
             insert_fields(&mut columns, last.map_or(0, |last| last + 1), &names, &new);
@@ -360,7 +366,7 @@ impl ScanSchema {
                 let sentence = format!("two columns are named {name:?}: rename one of them");
                 return Err(ScanError::Invalid(sentence));
             }
-            if matches!(column, Column::Path(index) if self.path_type(*index).is_none()) {
+            if matches!(column, ScanColumn::Path(index) if self.path_type(*index).is_none()) {
                 return Err(ScanError::Invalid(format!(
                     "the path of column {name:?} passes through a field that is not an object in some records: pass \
                      a schema"
@@ -383,18 +389,18 @@ impl ScanSchema {
     pub fn schema(&self) -> SchemaRef {
         let fields = self.columns.iter().map(|(name, column)| {
             let (data_type, nullable) = match column {
-                Column::Partition => (DataType::Int32, false),
-                Column::Offset => (DataType::Int64, false),
-                Column::Timestamp => (DataType::Timestamp(TimeUnit::Millisecond, Some("UTC".into())), true),
-                Column::Key => (self.key_type(), true),
-                Column::Value => (self.value.data_type(self.binary), true),
-                Column::Headers => (DataType::List(header_item()), false),
-                Column::Field(index) => (self.json_field(*index), true),
-                Column::Path(index) => (self.path_type(*index).unwrap_or(DataType::Null), true),
-                Column::Tombstone => (DataType::Boolean, false),
-                Column::Error => (DataType::Struct(error_fields()), true),
+                ScanColumn::Partition => (DataType::Int32, false),
+                ScanColumn::Offset => (DataType::Int64, false),
+                ScanColumn::Timestamp => (DataType::Timestamp(TimeUnit::Millisecond, Some("UTC".into())), true),
+                ScanColumn::Key => (self.key_type(), true),
+                ScanColumn::Value => (self.value.data_type(self.binary), true),
+                ScanColumn::Headers => (DataType::List(header_item()), false),
+                ScanColumn::Field(index) => (self.json_field(*index), true),
+                ScanColumn::Path(index) => (self.path_type(*index).unwrap_or(DataType::Null), true),
+                ScanColumn::Tombstone => (DataType::Boolean, false),
+                ScanColumn::Error => (DataType::Struct(error_fields()), true),
             };
-            let of_value = if let Column::Field(index) = column {
+            let of_value = if let ScanColumn::Field(index) = column {
                 self.json.as_ref().and_then(|json| json.fields().get(*index))
             } else {
                 None
@@ -426,10 +432,10 @@ impl ScanSchema {
     }
 
     /// Returns the index of the value's field that a column shows, whole or in part.
-    pub fn field_of(&self, column: Column) -> Option<usize> {
+    pub fn field_of(&self, column: ScanColumn) -> Option<usize> {
         match column {
-            Column::Field(index) => Some(index),
-            Column::Path(index) => self.paths.get(index).map(|path| path.field),
+            ScanColumn::Field(index) => Some(index),
+            ScanColumn::Path(index) => self.paths.get(index).map(|path| path.field),
             _ => None,
         }
     }
@@ -466,14 +472,14 @@ impl ScanSchema {
 }
 
 /// Inserts these fields at `at`, each with its name, or with the prefix `value.` if another column has that name.
-fn insert_fields(columns: &mut Vec<(String, Column)>, at: usize, names: &[String], fields: &[usize]) {
+fn insert_fields(columns: &mut Vec<(String, ScanColumn)>, at: usize, names: &[String], fields: &[usize]) {
     let mut taken: HashSet<String> = columns.iter().map(|(name, _)| name.clone()).collect();
     let named = fields.iter().map(|index| {
         let mut name = names[*index].clone();
         while !taken.insert(name.clone()) {
             name = format!("value.{name}");
         }
-        (name, Column::Field(*index))
+        (name, ScanColumn::Field(*index))
     });
     let named: Vec<_> = named.collect();
     columns.splice(at..at, named);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use strandline_common::ids::{Offset, Timestamp};
 
 use super::scan::Scan;
-use super::source::PartitionRange;
+use super::source::PartitionOffsetRange;
 use super::time_range::TimeRange;
 
 /// Offsets by partition, in ascending order. Each has had a row, so a reader that finds none reports an error.
@@ -47,14 +47,19 @@ impl Scan {
     }
 
     /// Returns the offsets of about `rows` rows at the beginning, the end and between of a range, if it has a selection.
-    pub(super) fn selected_samples(&self, range: PartitionRange, rows: usize) -> Option<Vec<PartitionRange>> {
+    pub(super) fn selected_samples(
+        &self,
+        range: PartitionOffsetRange,
+        rows: usize,
+    ) -> Option<Vec<PartitionOffsetRange>> {
         let offsets = self.selection.as_ref()?.within(range.partition, &(range.start..range.end));
         let (third, count) = (rows / 3, offsets.len());
         let parts = match count <= rows {
             true => vec![offsets],
             false => [0, (count - third) / 2, count - third].map(|at| &offsets[at..at + third]).into(),
         };
-        let around = |part: &[Offset]| Some(PartitionRange { start: *part.first()?, end: part.last()? + 1, ..range });
+        let around =
+            |part: &[Offset]| Some(PartitionOffsetRange { start: *part.first()?, end: part.last()? + 1, ..range });
         Some(parts.into_iter().filter_map(around).collect())
     }
 }

@@ -10,14 +10,14 @@ use std::time::Duration;
 use arrow_array::RecordBatch;
 use arrow_schema::ArrowError;
 use strandline_client::ClientError;
-use strandline_client::producer::{BulkSender, Record, bulk::BulkReport};
+use strandline_client::producer::{BulkSender, ProducerRecord, bulk::BulkSendReport};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::Timestamp;
 
-use super::SendError;
+use super::TableSendError;
 use super::encode::RowEncoder;
 use super::pace::ReplayRate;
-use super::plan::{EncodingPlan, TablePlan};
+use super::plan::{KeyOrValueEncodingPlan, TableSendPlan};
 
 /// The number of rows that are prepared at once, because a `RecordBatch` may have any number of them.
 const SLICE: usize = 8192;
@@ -26,7 +26,7 @@ const LOOK_UP: usize = 64;
 
 /// Sends a table; see the module.
 pub struct TableSender<'a, I> {
-    plan: TablePlan,
+    plan: TableSendPlan,
     batches: I,
     bulk: BulkSender<'a>,
     clock: SharedClock,
@@ -46,16 +46,16 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
     /// nothing yet.
     ///
     /// # Errors
-    /// [`SendError::Invalid`] for a partition that the topic lacks.
-    pub fn new(plan: TablePlan, batches: I, bulk: BulkSender<'a>) -> Result<TableSender<'a, I>, SendError> {
+    /// [`TableSendError::Invalid`] for a partition that the topic lacks.
+    pub fn new(plan: TableSendPlan, batches: I, bulk: BulkSender<'a>) -> Result<TableSender<'a, I>, TableSendError> {
         if let Some(partition) = plan.fixed_partition() {
             let (topic, known) = (bulk.topic(), bulk.partition_count());
             if usize::try_from(partition).is_err() {
-                return Err(SendError::Invalid(format!("partition is {partition}: it must be at least 0")));
+                return Err(TableSendError::Invalid(format!("partition is {partition}: it must be at least 0")));
             }
             if partition as usize >= known {
                 let sentence = format!("topic {topic} has no partition {partition}: it has {known}");
-                return Err(SendError::Invalid(sentence));
+                return Err(TableSendError::Invalid(sentence));
             }
         }
         let clock = bulk.producer().network().connector().clock.clone();
@@ -82,7 +82,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
     ///
     /// # Errors
     /// An error that ends the sending; the rows that were accepted by then are still sent.
-    pub fn advance(&mut self, within: Duration) -> Result<bool, SendError> {
+    pub fn advance(&mut self, within: Duration) -> Result<bool, TableSendError> {
         let deadline = self.clock.monotonic() + within;
         while !self.ended {
             if self.slice.is_none() && !self.prepare()? {
@@ -107,12 +107,14 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
     /// Returns the warnings about rows so far that were written otherwise than they may be meant.
     pub fn warnings(&self) -> Vec<String> {
         let mut of_cells: Vec<String> = match &self.plan.value {
-            EncodingPlan::Object(object) => object.warning.get().into_iter().cloned().collect(),
-            EncodingPlan::Schema(rows) => self.plan.untyped.iter().cloned().chain(rows.warnings()).collect(),
-            EncodingPlan::Encoded(values) => values.warnings(),
-            EncodingPlan::Null | EncodingPlan::Column(_) | EncodingPlan::Lacking => Vec::new(),
+            KeyOrValueEncodingPlan::Object(object) => object.warning.get().into_iter().cloned().collect(),
+            KeyOrValueEncodingPlan::Schema(rows) => self.plan.untyped.iter().cloned().chain(rows.warnings()).collect(),
+            KeyOrValueEncodingPlan::Encoded(values) => values.warnings(),
+            KeyOrValueEncodingPlan::Null | KeyOrValueEncodingPlan::Column(_) | KeyOrValueEncodingPlan::Lacking => {
+                Vec::new()
+            }
         };
-        if let EncodingPlan::Schema(keys) = &self.plan.key {
+        if let KeyOrValueEncodingPlan::Schema(keys) = &self.plan.key {
             of_cells.extend(keys.warnings());
         }
         let of_name = self.plan.hiding.map(|name| {
@@ -132,13 +134,13 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
 
     /// Returns the results of the rows, which are numbered from 0: complete after [`TableSender::advance`] has returned
     /// `true`.
-    pub fn into_report(self) -> BulkReport {
+    pub fn into_report(self) -> BulkSendReport {
         self.bulk.into_report()
     }
 
     /// Prepares the next slice; returns `false` if there is none.
-    fn prepare(&mut self) -> Result<bool, SendError> {
-        let broken = |row| move |source| SendError::Data { row, source };
+    fn prepare(&mut self) -> Result<bool, TableSendError> {
+        let broken = |row| move |source| TableSendError::Data { row, source };
         // Most of the earlier rows are done by now.
         self.bulk.harvest();
         loop {
@@ -161,7 +163,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
     }
 
     /// Sends rows of the slice, and removes it after its last row.
-    fn send(&mut self, deadline: Duration) -> Result<(), SendError> {
+    fn send(&mut self, deadline: Duration) -> Result<(), TableSendError> {
         let Some((rows, next)) = &mut self.slice else { return Ok(()) };
         let (bulk, clock, first) = (&mut self.bulk, &self.clock, self.sent);
         let topic = bulk.topic().clone();
@@ -187,7 +189,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
                     }
                     let valid_timestamp = record.timestamp.filter(|timestamp| *timestamp >= 0);
                     self.oldest = self.oldest.into_iter().chain(valid_timestamp).min();
-                    let record = Record { timestamp: record.timestamp.or(Some(now)), ..record };
+                    let record = ProducerRecord { timestamp: record.timestamp.or(Some(now)), ..record };
                     bulk.send(number, &record, deadline)
                 }
                 Err(ClientError::Invalid(problem)) if self.plan.is_declared => {
@@ -204,7 +206,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
                 false
             })
         });
-        *next = stopped.map_err(|source| SendError::Data { row: first, source })?;
+        *next = stopped.map_err(|source| TableSendError::Data { row: first, source })?;
         if let Some(error) = failed {
             return Err(error.into());
         }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use strandline_common::ids::{Offset, ProducerId, Timestamp, TopicPartition, Uuid};
-use strandline_log::{LogReader, ReadError, ReadOnlyDir, ReadOnlyLog, StorageError};
+use strandline_log::{LogReader, ReadError, ReadOnlyDataDir, ReadOnlyLog, StorageError};
 
 use super::ScanError;
 
@@ -20,7 +20,7 @@ const CHUNK_BYTES: usize = 8 << 20;
 
 /// The half-open offset range `start..end` of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PartitionRange {
+pub struct PartitionOffsetRange {
     /// The partition.
     pub partition: i32,
     /// The first offset.
@@ -66,7 +66,7 @@ pub trait ScanSource: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// Errors of the cluster.
-    fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionRange>, ScanError>;
+    fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionOffsetRange>, ScanError>;
 
     /// Returns each partition's first offset whose timestamp is at least `timestamp`. Partitions without such a record
     /// are omitted.
@@ -79,7 +79,7 @@ pub trait ScanSource: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// Errors of the log or the cluster.
-    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError>;
+    fn open(&self, range: PartitionOffsetRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError>;
 }
 
 /// One partition's log in this process.
@@ -93,7 +93,7 @@ pub struct LocalPartition {
 
 /// A topic with logs in this process: record batches are slices of the mapped segments.
 #[derive(Debug, Clone)]
-pub struct LogSource {
+pub struct LocalLogSource {
     topic: String,
     topic_id: Uuid,
     partitions: BTreeMap<i32, LocalPartition>,
@@ -101,33 +101,33 @@ pub struct LogSource {
     _temp_dir: Option<Arc<dyn Any + Send + Sync>>,
 }
 
-impl LogSource {
+impl LocalLogSource {
     /// Creates a source from the logs of a topic, by partition.
-    pub fn new(topic: impl Into<String>, partitions: BTreeMap<i32, LocalPartition>) -> LogSource {
-        LogSource { topic: topic.into(), topic_id: Uuid::ZERO, partitions, _temp_dir: None }
+    pub fn new(topic: impl Into<String>, partitions: BTreeMap<i32, LocalPartition>) -> LocalLogSource {
+        LocalLogSource { topic: topic.into(), topic_id: Uuid::ZERO, partitions, _temp_dir: None }
     }
 
     /// Sets the topic id.
-    pub fn with_id(self, topic_id: Uuid) -> LogSource {
-        LogSource { topic_id, ..self }
+    pub fn with_id(self, topic_id: Uuid) -> LocalLogSource {
+        LocalLogSource { topic_id, ..self }
     }
 
     /// Keeps the temporary directory that contains the logs alive until the last scan is dropped.
-    pub fn with_temp_dir(self, temp_dir: Arc<dyn Any + Send + Sync>) -> LogSource {
-        LogSource { _temp_dir: Some(temp_dir), ..self }
+    pub fn with_temp_dir(self, temp_dir: Arc<dyn Any + Send + Sync>) -> LocalLogSource {
+        LocalLogSource { _temp_dir: Some(temp_dir), ..self }
     }
 
     /// Opens a topic in a stopped broker's data directory, readable up to each log end offset. Also returns warnings
     /// about corrupt data that was skipped. Returns `None` if the directory contains no log for the topic.
     ///
     /// # Errors
-    /// The errors of [`ReadOnlyDir::open_topic`].
-    pub fn in_dir(dir: &ReadOnlyDir, topic: &str) -> Result<Option<(LogSource, Vec<String>)>, StorageError> {
-        Ok(LogSource::from_logs(topic, dir.open_topic(topic)?))
+    /// The errors of [`ReadOnlyDataDir::open_topic`].
+    pub fn in_dir(dir: &ReadOnlyDataDir, topic: &str) -> Result<Option<(LocalLogSource, Vec<String>)>, StorageError> {
+        Ok(LocalLogSource::from_logs(topic, dir.open_topic(topic)?))
     }
 
-    /// Like [`LogSource::in_dir`], for logs that are already open.
-    pub(crate) fn from_logs(topic: &str, logs: BTreeMap<i32, ReadOnlyLog>) -> Option<(LogSource, Vec<String>)> {
+    /// Like [`LocalLogSource::in_dir`], for logs that are already open.
+    pub(crate) fn from_logs(topic: &str, logs: BTreeMap<i32, ReadOnlyLog>) -> Option<(LocalLogSource, Vec<String>)> {
         let mut notes = Vec::new();
         let mut partitions = BTreeMap::new();
         for (partition, log) in logs {
@@ -137,7 +137,7 @@ impl LogSource {
             partitions.insert(partition, LocalPartition { reader: log.reader, end });
         }
 
-        (!partitions.is_empty()).then(|| (LogSource::new(topic, partitions), notes))
+        (!partitions.is_empty()).then(|| (LocalLogSource::new(topic, partitions), notes))
     }
 
     /// Returns the logs, by partition.
@@ -157,7 +157,7 @@ impl LogSource {
     }
 }
 
-impl ScanSource for LogSource {
+impl ScanSource for LocalLogSource {
     fn topic(&self) -> &str {
         &self.topic
     }
@@ -170,10 +170,10 @@ impl ScanSource for LogSource {
         true
     }
 
-    fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionRange>, ScanError> {
+    fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionOffsetRange>, ScanError> {
         let range = |(partition, local): (&i32, &LocalPartition)| {
             let end = if read_committed { local.reader.last_stable_below(local.end) } else { local.end };
-            PartitionRange { partition: *partition, start: local.reader.log_start_offset().min(end), end }
+            PartitionOffsetRange { partition: *partition, start: local.reader.log_start_offset().min(end), end }
         };
         Ok(self.partitions.iter().map(range).collect())
     }
@@ -191,7 +191,7 @@ impl ScanSource for LogSource {
         Ok(offsets)
     }
 
-    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {
+    fn open(&self, range: PartitionOffsetRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {
         let local = self.local_partition(range.partition)?.clone();
         let cursor = LogCursor { topic_partition: self.topic_partition(range.partition), local, range, read_committed };
         Ok(Box::new(cursor))
@@ -202,14 +202,14 @@ struct LogCursor {
     topic_partition: TopicPartition,
     local: LocalPartition,
     /// The offsets that remain to be read.
-    range: PartitionRange,
+    range: PartitionOffsetRange,
     read_committed: bool,
 }
 
 impl LogCursor {
     /// Translates a failed read into an error that explains how the log changed during the scan.
     fn scan_error(&self, error: ReadError) -> ScanError {
-        let PartitionRange { start, end, .. } = self.range;
+        let PartitionOffsetRange { start, end, .. } = self.range;
         match error {
             ReadError::OffsetOutOfRange { log_start_offset, .. } if start < log_start_offset => {
                 ScanError::Gone { partition: self.topic_partition.clone(), from: start, log_start: log_start_offset }
@@ -233,7 +233,7 @@ impl LogCursor {
 
 impl PartitionCursor for LogCursor {
     fn next(&mut self) -> Result<Option<LogChunk>, ScanError> {
-        let PartitionRange { start, end, .. } = self.range;
+        let PartitionOffsetRange { start, end, .. } = self.range;
         if start >= end {
             return Ok(None);
         }
@@ -262,4 +262,4 @@ pub(crate) fn last_batch_end(bytes: &[u8]) -> Option<Offset> {
 }
 
 /// A source that several scans share.
-pub type SharedSource = Arc<dyn ScanSource>;
+pub type SharedScanSource = Arc<dyn ScanSource>;

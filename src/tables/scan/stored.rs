@@ -11,9 +11,9 @@ use strandline_registry::framing::{self, SchemaKey};
 use strandline_registry::{Image, Record};
 
 use crate::scan::{Scan, ScanOptions};
-use crate::schema::{Column, ScanSchema};
-use crate::source::{PartitionRange, SharedSource};
-use crate::{ScanError, SendError};
+use crate::schema::{ScanColumn, ScanSchema};
+use crate::source::{PartitionOffsetRange, SharedScanSource};
+use crate::{ScanError, TableSendError};
 
 /// How many records at the end of a partition are looked at, and in how many partitions with records.
 const NEWEST: i64 = 20;
@@ -23,8 +23,8 @@ const PARTITIONS: usize = 8;
 ///
 /// # Errors
 /// The errors of a scan.
-pub fn stored_schemas(source: SharedSource, form: Form) -> Result<Arc<ValueSchemas>, ScanError> {
-    let shape = ScanSchema::of(&[Column::Key, Column::Value]);
+pub fn stored_schemas(source: SharedScanSource, form: Form) -> Result<Arc<ValueSchemas>, ScanError> {
+    let shape = ScanSchema::of(&[ScanColumn::Key, ScanColumn::Value]);
     let mut image = Image::default();
     let mut reader = Scan::new(source, ScanOptions { shape, ..ScanOptions::default() })?.reader();
     while let Some(batch) = reader.next_batch()? {
@@ -41,9 +41,11 @@ pub fn stored_schemas(source: SharedSource, form: Form) -> Result<Arc<ValueSchem
 }
 
 /// Returns the result of [`newest_indexes`]; nothing if the client may not read the topic.
-pub(crate) async fn newest_messages(source: SharedSource) -> Result<HashSet<(SchemaKey, Vec<usize>)>, SendError> {
+pub(crate) async fn newest_messages(
+    source: SharedScanSource,
+) -> Result<HashSet<(SchemaKey, Vec<usize>)>, TableSendError> {
     let read = tokio::task::spawn_blocking(move || newest_indexes(source)).await;
-    match read.map_err(|_| SendError::Invalid("the thread that read the topic failed".to_owned()))? {
+    match read.map_err(|_| TableSendError::Invalid("the thread that read the topic failed".to_owned()))? {
         Err(ScanError::Client(error)) => match error.code() {
             Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::TOPIC_AUTHORIZATION_FAILED) => Ok(HashSet::new()),
             _ => Err(error.into()),
@@ -54,10 +56,10 @@ pub(crate) async fn newest_messages(source: SharedSource) -> Result<HashSet<(Sch
 }
 
 /// Returns the schemas of the newest records, each with the indexes of its message.
-fn newest_indexes(source: SharedSource) -> Result<HashSet<(SchemaKey, Vec<usize>)>, ScanError> {
+fn newest_indexes(source: SharedScanSource) -> Result<HashSet<(SchemaKey, Vec<usize>)>, ScanError> {
     let scan = Scan::new(source, ScanOptions { read_committed: false, ..ScanOptions::default() })?;
     let filled = scan.ranges().iter().filter(|range| range.start < range.end).take(PARTITIONS);
-    let ends: Vec<_> = filled.map(|range| PartitionRange { start: range.end - NEWEST, ..*range }).collect();
+    let ends: Vec<_> = filled.map(|range| PartitionOffsetRange { start: range.end - NEWEST, ..*range }).collect();
     let mut found = HashSet::new();
     scan.within(&ends).look(Form::Value, &mut |data, header| {
         if let Ok((key, framed)) = framing::split(data, header) {

@@ -13,10 +13,10 @@ use proptest::prelude::*;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_log::fs::memory::MemoryFs;
 use strandline_log::{FileCache, Log, LogConfig, LogOptions};
-use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression, EndTxnMarker, Header, ProducerState};
+use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields, Codec, Compression, EndTxnMarker, Header};
 
 use super::scan::ScanBound;
-use super::schema::OnError;
+use super::schema::DecodeErrorPolicy;
 use super::source::LocalPartition;
 use super::*;
 
@@ -64,12 +64,12 @@ fn row(offset: Offset, value: &[u8]) -> Row {
     Row { partition: 0, offset, timestamp: NOW, key: None, value: Some(value.to_vec()), headers: Vec::new() }
 }
 
-fn source(logs: &[Log]) -> source::SharedSource {
+fn source(logs: &[Log]) -> source::SharedScanSource {
     let partitions = logs.iter().map(|log| {
         let local = LocalPartition { reader: log.reader(), end: log.log_end_offset() };
         (log.partition().partition, local)
     });
-    Arc::new(LogSource::new("t", partitions.collect()))
+    Arc::new(LocalLogSource::new("t", partitions.collect()))
 }
 
 fn scan(logs: &[Log], options: ScanOptions) -> Scan {
@@ -196,9 +196,9 @@ fn columns_are_chosen_named_and_decoded() {
         |offset, key: i64, value: &str| Row { key: Some(key.to_be_bytes().into()), ..row(offset, value.as_bytes()) };
     append(&mut log, &[typed(0, -7, "na\u{ef}ve, and longer than a view"), typed(1, i64::MAX, "")], Codec::Zstd);
     let shape = ScanSchema {
-        columns: vec![("text".to_owned(), Column::Value), ("id".to_owned(), Column::Key)],
-        key: Decoding::Int64,
-        value: Decoding::Utf8,
+        columns: vec![("text".to_owned(), ScanColumn::Value), ("id".to_owned(), ScanColumn::Key)],
+        key: PayloadDecoding::Int64,
+        value: PayloadDecoding::Utf8,
         ..ScanSchema::default()
     };
     let scan = scan(&[log], ScanOptions { shape, ..ScanOptions::default() });
@@ -217,7 +217,7 @@ fn undecodable_values_are_reported_or_null() {
         let mut log = new_log(0);
         let bad = [&[0xff; 20][..], b"\xffx"].map(|value| row(0, value));
         append(&mut log, &[row(0, b"fine, and longer than a view"), bad[0].clone(), bad[1].clone()], Codec::None);
-        let shape = ScanSchema { value: Decoding::Utf8, binary, ..ScanSchema::default() };
+        let shape = ScanSchema { value: PayloadDecoding::Utf8, binary, ..ScanSchema::default() };
         let logs = [log];
         let raise = scan(&logs, ScanOptions { shape: shape.clone(), ..ScanOptions::default() });
         let mut reader = raise.reader();
@@ -225,14 +225,14 @@ fn undecodable_values_are_reported_or_null() {
         let error = reader.next_batch().unwrap_err().to_string();
         assert_eq!(error, "the value of the record at offset 1 of t-0 is not text: its bytes are not UTF-8");
         assert!(reader.next_batch().unwrap().is_none(), "nothing follows an error");
-        let shape = ScanSchema { on_error: OnError::Null, ..shape };
+        let shape = ScanSchema { on_error: DecodeErrorPolicy::Null, ..shape };
         let found = rows(&raise.with_shape(shape).unwrap());
         let values: Vec<_> = found.into_iter().map(|row| row.value).collect();
         assert_eq!(values, [Some(b"fine, and longer than a view".to_vec()), None, None]);
     }
     let mut log = new_log(0);
     append(&mut log, &[row(0, &[0; 8]), row(1, &[0; 7])], Codec::None);
-    let shape = ScanSchema { value: Decoding::Float64, ..ScanSchema::default() };
+    let shape = ScanSchema { value: PayloadDecoding::Float64, ..ScanSchema::default() };
     let error = scan(&[log], ScanOptions { shape, ..ScanOptions::default() }).reader().nth(1).unwrap().unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -251,7 +251,8 @@ fn json_values_become_columns() {
     let schema = plain.infer_json(10).unwrap();
     let names: Vec<_> = schema.fields().iter().map(|field| field.name().as_str()).collect();
     assert_eq!(names, ["n", "s", "offset"]);
-    let shape = ScanSchema { json: Some(Arc::new(schema)), on_error: OnError::Column, ..ScanSchema::default() };
+    let shape =
+        ScanSchema { json: Some(Arc::new(schema)), on_error: DecodeErrorPolicy::Column, ..ScanSchema::default() };
     let chosen = |pairs: &[(&str, &str)]| {
         let pairs: Vec<_> = pairs.iter().map(|(name, shown)| ((*name).to_owned(), (*shown).to_owned())).collect();
         shape.clone().choose(Some(&pairs))
@@ -270,7 +271,7 @@ fn json_values_become_columns() {
     assert_eq!((0..4).filter(|row| errors.is_valid(*row)).collect::<Vec<_>>(), [1]);
     assert_eq!(errors.column(1).as_binary::<i32>().value(1), b"{\"n\": ");
     assert_eq!(errors.column(2).as_string::<i32>().value(1), "it is incomplete");
-    let raise = ScanSchema { on_error: OnError::Raise, ..chosen(&[("n", "n")]).unwrap() };
+    let raise = ScanSchema { on_error: DecodeErrorPolicy::Raise, ..chosen(&[("n", "n")]).unwrap() };
     let raise = ScanSchema { columns: raise.columns[..1].to_vec(), ..raise };
     let mut reader = plain.with_shape(raise).unwrap().reader();
     assert_eq!(reader.next_batch().unwrap().unwrap().num_rows(), 1);
@@ -349,7 +350,7 @@ fn a_requested_schema_is_applied_or_refused() {
     let mut log = new_log(0);
     append(&mut log, &[row(0, b"a value that is longer than a view")], Codec::None);
     let shape = ScanSchema {
-        columns: vec![("offset".into(), Column::Offset), ("value".into(), Column::Value)],
+        columns: vec![("offset".into(), ScanColumn::Offset), ("value".into(), ScanColumn::Value)],
         ..ScanSchema::default()
     };
     let scan = scan(&[log], ScanOptions { shape, ..ScanOptions::default() });
@@ -394,7 +395,7 @@ fn a_scan_is_a_snapshot_and_reports_deleted_records() {
     let expected =
         "retention, compaction or DeleteRecords deleted records 0 to 10 of t-0 before they were read: start a new scan";
     assert_eq!(error, expected);
-    assert_eq!(taken.within(&[PartitionRange { partition: 0, start: 10, end: 99 }]).count().unwrap(), 30);
+    assert_eq!(taken.within(&[PartitionOffsetRange { partition: 0, start: 10, end: 99 }]).count().unwrap(), 30);
     assert_eq!(cells(&kept, "value")[0].as_deref(), Some(&[b'x'; 400][..]));
 }
 
@@ -431,7 +432,7 @@ fn read_committed_excludes_aborted_records() {
     let mut log = new_log(0);
     let mut sequence = 0;
     let mut transaction = |log: &mut Log, value: &str, committed: Option<bool>| {
-        let producer = ProducerState { id: 7, epoch: 0, base_sequence: sequence };
+        let producer = BatchProducerFields { id: 7, epoch: 0, base_sequence: sequence };
         sequence += 1;
         let mut builder = BatchBuilder::new(BatchOptions { producer, transactional: true, ..Default::default() });
         builder.append(NOW, None, Some(value.as_bytes()), std::iter::empty());
@@ -480,7 +481,7 @@ fn splits_differ_by_one_row_and_can_be_restored_from_another_source() {
         let local = LocalPartition { reader: log.reader(), end: log.log_end_offset() };
         (partition as i32, local)
     });
-    let source: source::SharedSource = Arc::new(LogSource::new("t", partitions.collect()));
+    let source: source::SharedScanSource = Arc::new(LocalLogSource::new("t", partitions.collect()));
     let whole = Scan::new(source.clone(), ScanOptions { batch_rows: 2, ..ScanOptions::default() }).unwrap();
     let sizes = |parts: &[Scan]| parts.iter().map(|part| part.count().unwrap()).collect::<Vec<_>>();
     assert_eq!(sizes(&whole.splits(3).unwrap()), [3, 4, 4]);
@@ -489,8 +490,8 @@ fn splits_differ_by_one_row_and_can_be_restored_from_another_source() {
     let second = &whole.splits(3).unwrap()[1];
     let again = Scan::of_parts(source.clone(), second.parts()).unwrap();
     assert_eq!((again.parts(), rows(&again)), (second.parts(), rows(second)));
-    let range = PartitionRange { partition: 0, start: 2, end: 1 };
-    let wrong = ScanParts { ranges: vec![range], ..second.parts() };
+    let range = PartitionOffsetRange { partition: 0, start: 2, end: 1 };
+    let wrong = ScanDescriptor { ranges: vec![range], ..second.parts() };
     assert_eq!(
         Scan::of_parts(source, wrong).unwrap_err().to_string(),
         "the offsets of partition 0 are 2 to 1: they must be non-negative and ascending"

@@ -12,7 +12,7 @@ use strandline_log::DECOMPRESSED_LIMIT;
 use strandline_record::{Batch, BatchError, TimestampType, batches};
 
 use super::ScanError;
-use super::source::{PartitionRange, SharedSource};
+use super::source::{PartitionOffsetRange, SharedScanSource};
 
 /// How many bytes of a remote topic are searched by default: about two fetches.
 const REMOTE_BYTES: usize = 16 << 20;
@@ -66,7 +66,7 @@ impl TimeRange {
 
 /// Searches the records after the end of a scan for those that are in its times.
 pub(super) struct LateRecordSearch<'a> {
-    source: &'a SharedSource,
+    source: &'a SharedScanSource,
     times: TimeRange,
     /// How many more bytes may be read.
     left: usize,
@@ -76,13 +76,13 @@ pub(super) struct LateRecordSearch<'a> {
 
 impl<'a> LateRecordSearch<'a> {
     /// Creates a search; with `to_end` it has no limit.
-    pub(super) fn new(source: &'a SharedSource, times: TimeRange, to_end: bool) -> LateRecordSearch<'a> {
+    pub(super) fn new(source: &'a SharedScanSource, times: TimeRange, to_end: bool) -> LateRecordSearch<'a> {
         let left = if to_end || source.is_local() { usize::MAX } else { REMOTE_BYTES };
         LateRecordSearch { source, times, left, is_partial: false }
     }
 
     /// Returns the offset after the last record of `rest` that is in the times; the start of `rest` if there is none.
-    pub(super) fn end_in(&mut self, rest: PartitionRange) -> Result<Offset, ScanError> {
+    pub(super) fn end_in(&mut self, rest: PartitionOffsetRange) -> Result<Offset, ScanError> {
         let partition = || TopicPartition::new(self.source.topic(), rest.partition);
         let wrong = |source| ScanError::Batch { partition: partition(), source };
         let (mut end, mut at) = (rest.start, rest.start);

@@ -5,13 +5,13 @@ use arrow_array::{Array, RecordBatch};
 use arrow_schema::DataType;
 use strandline_columns::WITHOUT_STRINGS;
 
-use super::schema::{Column, ScanSchema};
+use super::schema::{ScanColumn, ScanSchema};
 
 impl ScanSchema {
     /// Returns a warning for each column that has text although its values are no strings.
     pub(super) fn text_warnings(&self) -> impl Iterator<Item = String> {
         self.columns.iter().filter_map(|(name, column)| {
-            let Column::Field(index) = column else { return None };
+            let ScanColumn::Field(index) = column else { return None };
             self.json.as_ref()?.fields().get(*index)?.metadata().get(WITHOUT_STRINGS)?;
             Some(format!(
                 "column {name} has mixed types, so it is read as JSON text, and sending the DataFrame back writes \
@@ -25,7 +25,7 @@ impl ScanSchema {
         self.columns.iter().zip(batch.columns()).filter_map(|((name, column), array)| {
             let field = self.json.as_ref()?.fields().get(self.field_of(*column)?)?;
             let inferred = match column {
-                Column::Path(index) => self.paths.get(*index)?.data_type(field.data_type())?,
+                ScanColumn::Path(index) => self.paths.get(*index)?.data_type(field.data_type())?,
                 _ => field.data_type().clone(),
             };
             (self.settles(field) && has_untyped(&inferred, array)).then_some(name)

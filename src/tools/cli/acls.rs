@@ -6,7 +6,7 @@ use strandline_admin::Admin;
 use strandline_common::principal::Principal;
 use strandline_config::ConfigScope;
 use strandline_protocol::acl::{
-    Acl, AclFilter, NameFilter, Operation, PatternType, Permission, ResourceKind, WILDCARD,
+    Acl, AclFilter, AclPatternFilter, Operation, PatternType, Permission, ResourceKind, WILDCARD,
 };
 
 use super::Failure;
@@ -100,7 +100,11 @@ impl Selection {
     fn filter(&self) -> AclFilter {
         let (kind, name) = self.resource.name().unzip();
         AclFilter {
-            pattern: if name.is_some() { NameFilter::Only(self.resource.pattern()) } else { NameFilter::Any },
+            pattern: if name.is_some() {
+                AclPatternFilter::Only(self.resource.pattern())
+            } else {
+                AclPatternFilter::Any
+            },
             kind,
             name,
             principal: self.principal.as_ref().map(Principal::to_string),

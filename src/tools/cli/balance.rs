@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 use strandline_admin::Admin;
-use strandline_admin::balance::{BalanceReport, BrokerLoad, MoveOptions, MoveProgress};
+use strandline_admin::balance::{BalanceReport, BrokerLoad, ReassignmentOptions, ReassignmentProgress};
 use strandline_common::ids::NodeId;
 
 use super::Failure;
@@ -45,8 +45,8 @@ impl Balance {
         self.write(&report, output, json)
     }
 
-    fn options(&self) -> MoveOptions {
-        MoveOptions { dry_run: self.dry_run, throttle: self.throttle, ..MoveOptions::default() }
+    fn options(&self) -> ReassignmentOptions {
+        ReassignmentOptions { dry_run: self.dry_run, throttle: self.throttle, ..ReassignmentOptions::default() }
     }
 
     fn write(&self, report: &BalanceReport, output: &mut Output, as_json: bool) -> Result<(), Failure> {
@@ -117,7 +117,7 @@ impl Drain {
 /// Waits for the moves, and prints their progress whenever it changes.
 async fn with_progress(
     admin: &Admin,
-    options: &MoveOptions,
+    options: &ReassignmentOptions,
     moving: impl Future<Output = strandline_client::Result<BalanceReport>>,
 ) -> Result<BalanceReport, Failure> {
     let (mut changes, mut moving) = (options.progress.subscribe(), Box::pin(moving));
@@ -131,7 +131,7 @@ async fn with_progress(
             report = &mut moving => return Ok(report?),
             Ok(()) = next => {}
         }
-        let progress: MoveProgress = changes.borrow_and_update().clone();
+        let progress: ReassignmentProgress = changes.borrow_and_update().clone();
         eprintln!("strandline: {progress}");
         pause = BETWEEN_LINES;
     }

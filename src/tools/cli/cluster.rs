@@ -9,7 +9,7 @@ use strandline_admin::Admin;
 use strandline_admin::cluster::DescribedBroker;
 use strandline_admin::configs::ConfigResource;
 use strandline_admin::health::ClusterHealth;
-use strandline_admin::quorum::{Quorum, QuorumReplica};
+use strandline_admin::quorum::{QuorumDescription, QuorumReplica};
 use strandline_admin::reassign::Reassignment;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_config::ConfigScope;
@@ -131,7 +131,7 @@ struct Status {
     id: Option<String>,
     controller: Option<NodeId>,
     brokers: Vec<DescribedBroker>,
-    quorum: Quorum,
+    quorum: QuorumDescription,
     partitions: Vec<Partition>,
     topics: usize,
     health: ClusterHealth,

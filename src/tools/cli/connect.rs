@@ -9,10 +9,10 @@ use clap::Args;
 use strandline_admin::Admin;
 use strandline_client::Connector;
 use strandline_common::clock::SystemClock;
-use strandline_common::transport::Tcp;
-use strandline_config::adopt::{NormalizedSettings, SettingOrigin, adopt, is_for_registry};
+use strandline_common::transport::TcpTransport;
+use strandline_config::adopt::{ClientSettingOrigin, NormalizedClientSettings, adopt, is_for_registry};
 use strandline_config::{ConfigScope, ConfigValues, find, properties};
-use strandline_network::notices::WarningSubscriber;
+use strandline_network::notices::WarningLogSubscriber;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::client::settings::Settings;
 use strandline_scan::ValueSchemas;
@@ -123,13 +123,13 @@ impl Connect {
     }
 
     /// Returns the configs in the file of --command-config.
-    fn file(&self) -> Result<NormalizedSettings, Failure> {
-        let Some(path) = &self.command_config else { return Ok(NormalizedSettings::default()) };
+    fn file(&self) -> Result<NormalizedClientSettings, Failure> {
+        let Some(path) = &self.command_config else { return Ok(NormalizedClientSettings::default()) };
         let option = self.file_option.unwrap_or("--command-config");
         let fail = |cause: &dyn Display| Failure::Sentence(format!("{option} {}: {cause}", path.display()));
         let bytes = std::fs::read(path).map_err(|cause| fail(&cause))?;
         let pairs = properties::read(&bytes).map_err(|cause| fail(&cause))?;
-        adopt(ConfigScope::Client, SettingOrigin::Shared, pairs).map_err(|cause| fail(&cause))
+        adopt(ConfigScope::Client, ClientSettingOrigin::Shared, pairs).map_err(|cause| fail(&cause))
     }
 }
 
@@ -162,7 +162,7 @@ pub(super) fn pair<'a>(option: &str, text: &'a str) -> Result<(&'a str, String),
 pub(super) fn run_outside(command: impl FnOnce(Connector) -> Result<(), Failure>) -> Result<(), Failure> {
     let runtime = runtime()?;
     let connector = Connector {
-        transport: Tcp::shared(),
+        transport: TcpTransport::shared(),
         clock: SystemClock::shared(),
         runtime: runtime.handle().clone(),
         tokens: None,
@@ -174,7 +174,7 @@ pub(super) fn run_outside(command: impl FnOnce(Connector) -> Result<(), Failure>
 }
 
 fn runtime() -> std::io::Result<Runtime> {
-    WarningSubscriber::show(|_, sentence| eprintln!("strandline: {sentence}"));
+    WarningLogSubscriber::show(|_, sentence| eprintln!("strandline: {sentence}"));
     Builder::new_multi_thread().worker_threads(2).thread_name("strandline").enable_all().build()
 }
 
@@ -213,7 +213,7 @@ pub(super) fn run<F: Future<Output = Result<(), Failure>>>(
     let done = runtime.block_on(async {
         let runtime = Handle::current();
         command(Connector {
-            transport: Tcp::shared(),
+            transport: TcpTransport::shared(),
             clock: SystemClock::shared(),
             runtime,
             tokens: None,

@@ -15,7 +15,7 @@ use strandline_client::{ClientError, Connector};
 use strandline_common::datetime;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_config::ConfigScope;
-use strandline_network::MetadataScope;
+use strandline_network::MetadataRequestScope;
 use strandline_network::offsets::{EARLIEST, LATEST};
 
 use super::Failure;
@@ -233,7 +233,7 @@ impl Consume {
             return Ok(reading.consumer.subscribe_pattern(&self.topics.join("|"))?);
         }
         let names: Vec<Arc<str>> = self.topics.iter().map(|topic| topic.as_str().into()).collect();
-        let view = network.refresh(MetadataScope::Topics(&names), false).await?;
+        let view = network.refresh(MetadataRequestScope::Topics(&names), false).await?;
         let mut partitions = Vec::new();
         for name in &names {
             if let Some(code) = view.errors.get(name) {

@@ -18,8 +18,8 @@ use strandline_config::{ConfigScope, bucket};
 use strandline_scan::find::{GroupOffsetsByTopic, LIMIT, OFFSETS_TOPIC, SearchResult, TopicSearcher};
 use strandline_scan::scan::ScanBound;
 use strandline_scan::store::data_dir::OfflineTopic;
-use strandline_scan::{FetchSource, LogSource, ScanError};
-use strandline_store::Options;
+use strandline_scan::{KafkaFetchSource, LocalLogSource, ScanError};
+use strandline_store::ObjectStoreOptions;
 
 use super::Failure;
 use super::connect::{self, Connect};
@@ -97,7 +97,7 @@ impl Find {
         names.sort_unstable();
         names.dedup();
         let added = names.into_iter().try_for_each(|name| {
-            let source = FetchSource::new(admin.network().clone(), name, admin.timeout()).until(&stop);
+            let source = KafkaFetchSource::new(admin.network().clone(), name, admin.timeout()).until(&stop);
             finder.add(Arc::new(source), &catalog, positions.clone())
         });
         let searched = added.and_then(|()| search(&mut finder, connector, &stop));
@@ -119,7 +119,9 @@ impl Find {
         positions: &[ScanBound; 2],
     ) -> Result<(), Failure> {
         let dir = match dir.to_str().filter(|dir| bucket::is_url(dir)) {
-            Some(url) => read_dir(url, Options::default())?.ok_or_else(|| format!("{url} is not a data directory"))?,
+            Some(url) => {
+                read_dir(url, ObjectStoreOptions::default())?.ok_or_else(|| format!("{url} is not a data directory"))?
+            }
             None => super::open_data_dir(dir)?,
         };
         let mut names = self.topics.clone();
@@ -133,15 +135,15 @@ impl Find {
         let catalog = scan::catalog_in(&dir);
         for name in names {
             let missing = || format!("topic {name} not found in {}", dir.root().display());
-            let topic =
-                OfflineTopic::open(&dir, &name, &Options::default(), &connector.runtime)?.ok_or_else(missing)?;
+            let topic = OfflineTopic::open(&dir, &name, &ObjectStoreOptions::default(), &connector.runtime)?
+                .ok_or_else(missing)?;
             topic.notes().for_each(|note| eprintln!("strandline: {note}"));
             finder.add(topic.source(), &catalog, positions.clone())?;
         }
         let stop = stop_signal(connector)?;
         let searched = search(&mut finder, connector, &stop);
-        let groups =
-            LogSource::in_dir(&dir, OFFSETS_TOPIC)?.map(|(source, _)| GroupOffsetsByTopic::of_log(Arc::new(source)));
+        let groups = LocalLogSource::in_dir(&dir, OFFSETS_TOPIC)?
+            .map(|(source, _)| GroupOffsetsByTopic::of_log(Arc::new(source)));
         self.print(&finder.finish(), Some(groups.transpose()?.unwrap_or_default()), searched, &stop)
     }
 

@@ -28,7 +28,7 @@ use strandline_log::meta_properties::MetaProperties;
 use strandline_metadata::MetadataRecord;
 use strandline_metadata::plan::credential_record;
 use strandline_security::Secret;
-use strandline_security::sasl::scram::{Credential, Hash, LEAST_ITERATIONS};
+use strandline_security::sasl::scram::{LEAST_ITERATIONS, ScramHashAlgorithm, StoredScramCredential};
 
 use super::Failure;
 
@@ -201,8 +201,8 @@ pub(super) fn scram_user(text: &str) -> Result<MetadataRecord, Failure> {
     };
     let (mechanism, options) = text.split_once('=').ok_or_else(|| fail("it must be MECHANISM=[name=...]"))?;
     let (hash, code) = match mechanism {
-        "SCRAM-SHA-256" => (Hash::Sha256, 1),
-        "SCRAM-SHA-512" => (Hash::Sha512, 2),
+        "SCRAM-SHA-256" => (ScramHashAlgorithm::Sha256, 1),
+        "SCRAM-SHA-512" => (ScramHashAlgorithm::Sha512, 2),
         _ => return Err(fail("the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512")),
     };
     let options = options.strip_prefix('[').and_then(|options| options.strip_suffix(']'));
@@ -225,7 +225,7 @@ pub(super) fn scram_user(text: &str) -> Result<MetadataRecord, Failure> {
         (None, Some(salted)) => salted,
         _ => return Err(fail("the options must have either password or saltedpassword")),
     };
-    let credential = Credential::of_salted(hash, &salted, salt, iterations.get());
+    let credential = StoredScramCredential::of_salted(hash, &salted, salt, iterations.get());
     Ok(credential_record(&name, code, &credential))
 }
 

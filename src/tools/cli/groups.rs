@@ -9,14 +9,14 @@ use serde_json::json;
 use strandline_admin::Admin;
 use strandline_admin::groups::GroupDescription;
 use strandline_admin::record_counts::OffsetRange;
-use strandline_admin::share_groups::{GroupOffsets, ShareBacklog};
+use strandline_admin::share_groups::{GroupOffsets, SharePartitionBacklog};
 use strandline_client::consumer::Consumer;
 use strandline_client::producer::Producer;
 use strandline_client::queue::redrive;
 use strandline_common::datetime;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_config::ConfigScope;
-use strandline_network::MetadataScope;
+use strandline_network::MetadataRequestScope;
 use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 
 use super::Failure;
@@ -262,7 +262,7 @@ impl Groups {
                 json!(jobs.map(|jobs| jobs.start)),
                 json!(ends.get(partition)),
                 json!(jobs.and_then(|jobs| jobs.lag)),
-                json!(jobs.and_then(ShareBacklog::waiting)),
+                json!(jobs.and_then(SharePartitionBacklog::waiting)),
                 json!(jobs.and_then(|jobs| jobs.locked)),
                 json!(jobs.and_then(|jobs| jobs.given_up)),
                 json!(group.members.iter().filter(|member| member.assignment.contains(partition)).count()),
@@ -359,7 +359,7 @@ async fn described(admin: &Admin, id: &str) -> Result<GroupDescription, Failure>
 async fn wanted(admin: &Admin, topics: &[String]) -> Result<Vec<TopicPartition>, Failure> {
     let parsed: Vec<_> = topics.iter().map(|text| topic_and_partitions(text)).collect::<Result<_, _>>()?;
     let names: Vec<Arc<str>> = parsed.iter().map(|(name, _)| Arc::from(*name)).collect();
-    let view = admin.network().refresh(MetadataScope::Topics(&names), false).await?;
+    let view = admin.network().refresh(MetadataRequestScope::Topics(&names), false).await?;
     let mut partitions = Vec::new();
     for (name, chosen) in parsed {
         if let Some(code) = view.errors.get(name) {

@@ -58,7 +58,7 @@ use std::path::{Path, PathBuf};
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use strandline_cluster::owner::blocking_address;
-use strandline_log::ReadOnlyDir;
+use strandline_log::ReadOnlyDataDir;
 use strandline_log::fs::RealFs;
 
 pub use jobs::DeleteWithDatabase;
@@ -186,8 +186,8 @@ fn data_dir() -> impl TypedValueParser<Value = PathBuf> {
 }
 
 /// Opens a stopped broker's data directory. If the broker is running, the error names its address.
-fn open_data_dir(dir: &Path) -> Result<ReadOnlyDir, String> {
-    ReadOnlyDir::open(RealFs::shared(), dir).map_err(|error| match blocking_address(&error) {
+fn open_data_dir(dir: &Path) -> Result<ReadOnlyDataDir, String> {
+    ReadOnlyDataDir::open(RealFs::shared(), dir).map_err(|error| match blocking_address(&error) {
         Some(address) => format!("{error}. Replace --data-dir with -b {address}"),
         None => error.to_string(),
     })

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use clap::Args;
 use strandline_client::Connector;
-use strandline_client::producer::{Delivery, NotSent, Producer, Record};
+use strandline_client::producer::{Delivery, Producer, ProducerRecord, RecordNotAccepted};
 use strandline_codecs::declared::{Datum, Declared, Fit, Warnings};
 use strandline_config::ConfigScope;
 use strandline_load::text::without_mark;
@@ -118,12 +118,12 @@ impl Produce {
             let producer = Producer::new(connector, &values)?;
             let mut sending = Sending {
                 producer: &producer,
-                template: Record {
+                template: ProducerRecord {
                     topic: &topic,
                     partition: self.partition,
                     key: self.key.as_deref().map(str::as_bytes),
                     headers: &headers,
-                    ..Record::default()
+                    ..ProducerRecord::default()
                 },
                 delimiter: (!self.whole_file).then_some(&delimiter[..]),
                 lines: lines.then(Lines::default),
@@ -185,7 +185,7 @@ fn read(files: Vec<PathBuf>, text: bool, blocks: &mpsc::Sender<Result<Input, Fai
 struct Sending<'a> {
     producer: &'a Producer,
     /// The fields that all records share.
-    template: Record<'a>,
+    template: ProducerRecord<'a>,
     /// The separator between records; `None` if each file is one record.
     delimiter: Option<&'a [u8]>,
     /// The format of this file's lines, if records are lines.
@@ -276,7 +276,7 @@ impl Sending<'_> {
                 Err(reason) => return self.refuse(reason.to_owned()).await,
             },
         };
-        let mut record = Record { value: Some(bytes), ..self.template };
+        let mut record = ProducerRecord { value: Some(bytes), ..self.template };
         if let Some(delimiter) = self.key_delimiter
             && let Some(len) = find(bytes, delimiter)
         {
@@ -305,8 +305,8 @@ impl Sending<'_> {
         }
         let sent = match self.producer.try_send(&record) {
             Ok(delivery) => Ok(delivery),
-            Err(NotSent::WouldBlock) => self.producer.send_async(&record).await,
-            Err(NotSent::Failed(error)) => Err(error),
+            Err(RecordNotAccepted::WouldBlock) => self.producer.send_async(&record).await,
+            Err(RecordNotAccepted::Failed(error)) => Err(error),
         };
         match sent {
             Ok(delivery) => self.waiting.push_back(delivery),

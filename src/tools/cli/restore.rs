@@ -12,7 +12,7 @@ use strandline_scan::scan::ScanBound;
 use strandline_security::Secret;
 use strandline_snapshot::{Manifest, RestoreOptions, Restored, Workspace, check_references, is_archive, unpack};
 use strandline_store::Store;
-use strandline_tiered::RemoteFiles;
+use strandline_tiered::RemoteSegmentStore;
 
 use super::Failure;
 use super::connect;
@@ -151,7 +151,7 @@ impl Verify {
         manifest.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
         references.iter().for_each(|reference| eprintln!("strandline: {reference}"));
         if let Some(url) = self.store.as_ref().filter(|_| !references.is_empty()) {
-            let files = RemoteFiles::new(Store::open(url, &store_options(&self.options)?)?);
+            let files = RemoteSegmentStore::new(Store::open(url, &store_options(&self.options)?)?);
             connect::run_outside(|connector| Ok(connector.runtime.block_on(check_references(&files, &references))?))?;
         }
         let state = match (&self.store, references.is_empty()) {

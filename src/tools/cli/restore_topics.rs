@@ -14,10 +14,10 @@ use strandline_common::clock::SystemClock;
 use strandline_common::datetime;
 use strandline_common::ids::TopicPartition;
 use strandline_config::topic as key;
-use strandline_log::ReadOnlyDir;
+use strandline_log::ReadOnlyDataDir;
 use strandline_network::offsets::LATEST;
 use strandline_snapshot::{expired_records, origin_in_store};
-use strandline_store::Options;
+use strandline_store::ObjectStoreOptions;
 use strandline_tiered::topics::{StoredTopic, StoredTopics};
 
 use super::Failure;
@@ -48,7 +48,7 @@ impl StoreArgs {
     }
 
     /// Opens the data dir at `url`; `None` if there is none, or the remote segments of a cluster are wanted.
-    pub(super) fn data_dir(&self, url: &str) -> Result<Option<ReadOnlyDir>, Failure> {
+    pub(super) fn data_dir(&self, url: &str) -> Result<Option<ReadOnlyDataDir>, Failure> {
         if self.cluster_id.is_some() {
             return Ok(None);
         }
@@ -56,7 +56,7 @@ impl StoreArgs {
     }
 
     /// Returns the options of the store.
-    pub(super) fn options(&self) -> Result<Options, Failure> {
+    pub(super) fn options(&self) -> Result<ObjectStoreOptions, Failure> {
         store_options(&self.options)
     }
 
@@ -73,7 +73,7 @@ impl StoreArgs {
 }
 
 /// Parses the arguments of `--store-option`.
-pub(super) fn store_options(given: &[String]) -> Result<Options, Failure> {
+pub(super) fn store_options(given: &[String]) -> Result<ObjectStoreOptions, Failure> {
     let pairs = given.iter().map(|option| pair("--store-option", option));
     pairs.map(|pair| pair.map(|(name, value)| (name.to_owned(), value))).collect()
 }

@@ -19,17 +19,18 @@ use strandline_common::clock::SystemClock;
 use strandline_common::datetime;
 use strandline_common::ids::Timestamp;
 use strandline_config::ConfigScope;
-use strandline_log::ReadOnlyDir;
+use strandline_log::ReadOnlyDataDir;
 use strandline_log::fs::RealFs;
 use strandline_registry::client::RegistryClient;
 use strandline_scan::formats::{SchemaLookup, for_reading};
 use strandline_scan::scan::{BATCH_ROWS, ScanBound};
-use strandline_scan::schema::{Inferred, OnError};
-use strandline_scan::source::SharedSource;
-use strandline_scan::store::StoreSource;
+use strandline_scan::schema::{DecodeErrorPolicy, Inferred};
+use strandline_scan::source::SharedScanSource;
+use strandline_scan::store::ObjectStoreSource;
 use strandline_scan::store::data_dir::OfflineTopic;
 use strandline_scan::{
-    Binary, Column, Decoding, FetchSource, Form, LogSource, Scan, ScanError, ScanOptions, ScanSchema, ValueSchemas,
+    Binary, Form, KafkaFetchSource, LocalLogSource, PayloadDecoding, Scan, ScanColumn, ScanError, ScanOptions,
+    ScanSchema, ValueSchemas,
 };
 
 use super::Failure;
@@ -86,8 +87,8 @@ pub(super) struct ScanTopic {
     #[arg(long, value_name = "URL")]
     schema_registry: Option<String>,
     /// How to handle values that cannot be decoded: raise, null, or column (use null and add an error column)
-    #[arg(long, value_parser = OnError::parse, value_name = "WHAT", default_value = "raise")]
-    errors: OnError,
+    #[arg(long, value_parser = DecodeErrorPolicy::parse, value_name = "WHAT", default_value = "raise")]
+    errors: DecodeErrorPolicy,
     /// Transaction isolation level. read_uncommitted includes records from open and aborted transactions
     #[arg(long, alias = "isolation", value_enum, value_name = "LEVEL", default_value = "read_committed")]
     isolation_level: Isolation,
@@ -185,15 +186,20 @@ impl ScanTopic {
                 });
                 let (files, topic) = stored?;
                 topic.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
-                let source =
-                    StoreSource::new(files, connector.runtime.clone(), &self.topic, topic.topic_id, topic.partitions);
+                let source = ObjectStoreSource::new(
+                    files,
+                    connector.runtime.clone(),
+                    &self.topic,
+                    topic.topic_id,
+                    topic.partitions,
+                );
                 self.write(Arc::new(source), options, schemas, &(Arc::new(|_| Ok(None)) as SchemaLookup))
             });
         }
         let values = self.connect.values(ConfigScope::Admin, &[])?;
         connect::run_outside(|connector| {
             let admin = Admin::new(connector.clone(), &values)?;
-            let source = Arc::new(FetchSource::new(admin.network().clone(), &self.topic, admin.timeout()));
+            let source = Arc::new(KafkaFetchSource::new(admin.network().clone(), &self.topic, admin.timeout()));
             let schemas = self.schemas(|form| self.in_registry(&connector, form));
             let catalog = || self.connect.catalog(self.schema_registry.as_deref(), &connector);
             let done = schemas.and_then(|schemas| self.write(source, options, schemas, &catalog()?));
@@ -204,7 +210,7 @@ impl ScanTopic {
 
     /// Returns the formats of keys and values. The default is `binary`, or `auto` if `--columns` selects a field.
     fn formats(&self) -> [&str; 2] {
-        let is_field = |column: &String| Column::ALL.iter().all(|known| known.name() != named(column).1);
+        let is_field = |column: &String| ScanColumn::ALL.iter().all(|known| known.name() != named(column).1);
         let default = if self.columns.iter().flatten().any(is_field) { "auto" } else { "binary" };
         [self.key_format.as_deref().unwrap_or("binary"), self.value_format.as_deref().unwrap_or(default)]
             .map(for_reading)
@@ -238,7 +244,7 @@ impl ScanTopic {
     }
 
     /// Opens the topic in a data dir.
-    fn topic_in(&self, dir: &ReadOnlyDir, connector: &Connector) -> Result<SharedSource, Failure> {
+    fn topic_in(&self, dir: &ReadOnlyDataDir, connector: &Connector) -> Result<SharedScanSource, Failure> {
         let Some(topic) = OfflineTopic::open(dir, &self.topic, &self.store.options()?, &connector.runtime)? else {
             let sentence = format!("topic {} not found in {}", self.topic, dir.root().display());
             return Err(Failure::Sentence(sentence));
@@ -251,12 +257,12 @@ impl ScanTopic {
         let [key, value] = self.formats();
         let shape = ScanSchema {
             key: match key {
-                "auto" | "json" | "schema" => Decoding::Binary,
-                key => Decoding::parse("--key-format", key)?,
+                "auto" | "json" | "schema" => PayloadDecoding::Binary,
+                key => PayloadDecoding::parse("--key-format", key)?,
             },
             value: match value {
-                "auto" | "json" | "schema" | "debezium" => Decoding::Binary,
-                value => Decoding::parse("--value-format", value)?,
+                "auto" | "json" | "schema" | "debezium" => PayloadDecoding::Binary,
+                value => PayloadDecoding::parse("--value-format", value)?,
             },
             // Most programs that read Arrow's files can process this layout, but not views.
             binary: if matches!(self.format, Format::Arrow | Format::Parquet) { Binary::Large } else { Binary::View },
@@ -277,7 +283,7 @@ impl ScanTopic {
 
     fn write(
         &self,
-        source: SharedSource,
+        source: SharedScanSource,
         options: ScanOptions,
         schemas: Schemas,
         catalog: &SchemaLookup,
@@ -368,8 +374,8 @@ pub(super) fn print<E: std::fmt::Display>(
 }
 
 /// Returns the schemas in a data dir.
-pub(super) fn catalog_in(dir: &ReadOnlyDir) -> SchemaLookup {
-    let log = LogSource::in_dir(dir, SCHEMAS_TOPIC).map_err(|error| error.to_string());
+pub(super) fn catalog_in(dir: &ReadOnlyDataDir) -> SchemaLookup {
+    let log = LocalLogSource::in_dir(dir, SCHEMAS_TOPIC).map_err(|error| error.to_string());
     Arc::new(move |form| {
         let log = log.clone().map_err(ScanError::Store)?;
         log.map(|(source, _)| strandline_scan::stored_schemas(Arc::new(source), form)).transpose()
@@ -383,8 +389,8 @@ struct Schemas {
 }
 
 /// Returns the schemas in a data dir.
-fn in_dir(dir: &ReadOnlyDir, form: Form) -> Result<Arc<ValueSchemas>, Failure> {
-    match LogSource::in_dir(dir, SCHEMAS_TOPIC)? {
+fn in_dir(dir: &ReadOnlyDataDir, form: Form) -> Result<Arc<ValueSchemas>, Failure> {
+    match LocalLogSource::in_dir(dir, SCHEMAS_TOPIC)? {
         Some((source, _)) => Ok(strandline_scan::stored_schemas(Arc::new(source), form)?),
         None if form == Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
         None => {

@@ -10,7 +10,7 @@ use clap::Args;
 use serde_json::{Map, Value};
 use strandline_common::clock::SystemClock;
 use strandline_scan::scan::ScanBound;
-use strandline_scan::schema::OnError;
+use strandline_scan::schema::DecodeErrorPolicy;
 
 use super::Failure;
 use super::connect::Connect;
@@ -75,8 +75,8 @@ pub(super) struct Sql {
     #[arg(long)]
     parse_dates: bool,
     /// How to handle values that cannot be decoded: raise, null, or column (use null and add an error column)
-    #[arg(long, value_parser = OnError::parse, value_name = "WHAT", default_value = "raise")]
-    errors: OnError,
+    #[arg(long, value_parser = DecodeErrorPolicy::parse, value_name = "WHAT", default_value = "raise")]
+    errors: DecodeErrorPolicy,
     /// String to bind to $NAME in the query (may be repeated)
     #[arg(long, value_parser = param, value_name = "NAME=VALUE")]
     param: Vec<(String, String)>,

@@ -10,7 +10,7 @@ use strandline_admin::{Admin, PerItemResults};
 use strandline_common::datetime;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_config::ConfigScope;
-use strandline_network::MetadataScope;
+use strandline_network::MetadataRequestScope;
 use strandline_network::metadata::TopicView;
 use strandline_network::offsets::{
     EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED, MAX_TIMESTAMP,
@@ -295,7 +295,7 @@ pub(super) async fn known(admin: &Admin, names: &[String]) -> Result<Vec<Arc<Top
         return Ok(admin.list_topics(false).await?);
     }
     let wanted: Vec<Arc<str>> = names.iter().map(|name| name.as_str().into()).collect();
-    let view = admin.network().refresh(MetadataScope::Topics(&wanted), false).await?;
+    let view = admin.network().refresh(MetadataRequestScope::Topics(&wanted), false).await?;
     let found = wanted.iter().map(|name| match (view.topics.get(name), view.errors.get(name)) {
         (Some(topic), None) => Ok(topic.clone()),
         (_, Some(code)) => Err(Failure::Sentence(format!("topic {name}: {code}"))),

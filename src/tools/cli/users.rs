@@ -8,7 +8,7 @@ use serde_json::json;
 use strandline_admin::Admin;
 use strandline_config::ConfigScope;
 use strandline_security::Secret;
-use strandline_security::sasl::Mechanism;
+use strandline_security::sasl::SaslMechanism;
 use tokio::runtime::Builder;
 
 use super::connect::{self, Connect};
@@ -46,7 +46,7 @@ enum Action {
         password: Option<Secret>,
         /// SCRAM-SHA-256 or SCRAM-SHA-512 (may be repeated) [default: both]
         #[arg(long = "mechanism", value_name = "MECHANISM", value_parser = mechanism)]
-        mechanisms: Vec<Mechanism>,
+        mechanisms: Vec<SaslMechanism>,
         /// Number of hash iterations, from 4096 to 16384 [default: 4096]
         #[arg(long, value_name = "NUMBER")]
         iterations: Option<NonZeroU32>,
@@ -59,8 +59,9 @@ enum Action {
     },
 }
 
-fn mechanism(name: &str) -> Result<Mechanism, String> {
-    let known = Mechanism::named(name).filter(|found| matches!(found, Mechanism::ScramSha256 | Mechanism::ScramSha512));
+fn mechanism(name: &str) -> Result<SaslMechanism, String> {
+    let known = SaslMechanism::named(name)
+        .filter(|found| matches!(found, SaslMechanism::ScramSha256 | SaslMechanism::ScramSha512));
     known.ok_or_else(|| "it must be SCRAM-SHA-256 or SCRAM-SHA-512".to_owned())
 }
 

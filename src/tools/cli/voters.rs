@@ -53,7 +53,7 @@ impl AddVoter {
         }
         let does = if self.dry_run { "DRY RUN of adding" } else { "Added" };
         let NewVoter { id, directory_id, listener: (name, host, port) } = &voter;
-        let endpoint = listener::Endpoint { name: name.clone(), host: host.clone(), port: *port };
+        let endpoint = listener::ListenerEndpoint { name: name.clone(), host: host.clone(), port: *port };
         writeln!(output, "{does} controller {id} with directory id {directory_id} and endpoints: {endpoint}")?;
         Ok(())
     }

@@ -8,7 +8,7 @@ use rcgen::{
 };
 use strandline_common::datetime;
 use strandline_common::ids::{NodeId, Timestamp};
-use strandline_security::expiry::Certificate;
+use strandline_security::expiry::CertificateSummary;
 
 /// The name of a cluster's CA begins with this.
 pub(super) const NAME: &str = "Strandline cluster CA";
@@ -78,9 +78,9 @@ impl CertificateAuthority {
 
     /// Reads a CA that [`CertificateAuthority::new`] has made, from its key and a text with its certificate among others.
     /// Returns it with that certificate.
-    pub(super) fn read(certificates: &str, key: &str) -> Result<(CertificateAuthority, Certificate), String> {
+    pub(super) fn read(certificates: &str, key: &str) -> Result<(CertificateAuthority, CertificateSummary), String> {
         let pair = KeyPair::from_pem(key).map_err(|cause| format!("ca.key: {cause}"))?;
-        let own = Certificate::all_in(certificates).into_iter().find(|one| one.public_key == pair.der_bytes());
+        let own = CertificateSummary::all_in(certificates).into_iter().find(|one| one.public_key == pair.der_bytes());
         let own = own.ok_or("ca.key does not match any certificate in ca.pem")?;
         let name = own.subject.strip_prefix("CN=").filter(|name| name.starts_with(NAME));
         let name = name.ok_or_else(|| format!("the CA {} was not made by strandline init", own.subject))?;

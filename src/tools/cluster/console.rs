@@ -9,7 +9,7 @@ use strandline_common::ids::NodeId;
 use strandline_common::units;
 use strandline_console::clients::PushedMetrics;
 use strandline_console::control::{self, Change, ClusterState, Control, Pending};
-use strandline_metrics::samples::Sample;
+use strandline_metrics::samples::MetricSample;
 use strandline_network::Network;
 
 use super::local::LocalCluster;
@@ -95,7 +95,7 @@ impl Control for LocalControl {
 }
 
 impl PushedMetrics for LocalControl {
-    fn samples(&self) -> Pending<'_, Vec<(NodeId, Vec<Sample>)>> {
+    fn samples(&self) -> Pending<'_, Vec<(NodeId, Vec<MetricSample>)>> {
         Box::pin(self.cluster.metrics())
     }
 }

@@ -13,7 +13,7 @@ use std::path::Path;
 
 use strandline_broker::has_started_before;
 use strandline_config::listener::{self, ListenerRole};
-use strandline_config::security::{self as key, SecurityKeys};
+use strandline_config::security::{self as key, SecurityConfigReader};
 use strandline_config::{ConfigScope, ConfigValues, find, properties, rules};
 use strandline_metadata::plan::CreateTopic;
 use strandline_security::jaas;
@@ -124,7 +124,7 @@ impl BrokerSettings {
             }
             let own = format!("{}.KafkaServer", name.to_ascii_lowercase());
             let section = if modules.iter().any(|(section, _)| *section == own) { &own } else { "KafkaServer" };
-            let keys = SecurityKeys::of_listener(values, &name);
+            let keys = SecurityConfigReader::of_listener(values, &name);
             let between_nodes = [key::SASL_MECHANISM_CONTROLLER_PROTOCOL, key::SASL_MECHANISM_INTER_BROKER_PROTOCOL];
             for mechanism in
                 keys.get(key::SASL_ENABLED_MECHANISMS).into_iter().chain(between_nodes.map(|it| values.get(it)))

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use strandline_broker::{
-    FaultEffect, KafkaRelease, LoggedRequest, RequestFault, RequestSelector, TransportFault, can_be_refused,
+    KafkaRelease, LoggedRequest, RequestFault, RequestFaultEffect, RequestFaultFilter, TransportFault, can_be_refused,
     can_be_refused_for_a_topic,
 };
 use strandline_common::ids::NodeId;
@@ -47,7 +47,7 @@ pub struct InterruptedRequests {
     /// Only requests of this client (`client.id`).
     pub client_id: Option<String>,
     /// Which of these requests.
-    pub selection: RequestSelector,
+    pub selection: RequestFaultFilter,
 }
 
 impl LocalCluster {
@@ -102,7 +102,7 @@ impl LocalCluster {
             return Err(LocalError::CannotRefuseTopic { api });
         }
         let fault = self.refusals.fetch_add(1, Ordering::Relaxed);
-        let effect = FaultEffect::Refuse(code.code());
+        let effect = RequestFaultEffect::Refuse(code.code());
         let order = RequestFault { id: fault, api: api as i16, effect, left: times, topic, client_id };
         self.ask_of(id, Order::Refuse(order)).await.map(|_| fault)
     }
@@ -114,7 +114,7 @@ impl LocalCluster {
     pub async fn interrupt(&self, id: NodeId, requests: InterruptedRequests) -> Result<u64, LocalError> {
         let InterruptedRequests { api, interruption, times, topic, client_id, selection } = requests;
         let fault = self.refusals.fetch_add(1, Ordering::Relaxed);
-        let effect = FaultEffect::Interrupt(interruption, selection);
+        let effect = RequestFaultEffect::Interrupt(interruption, selection);
         let order = RequestFault { id: fault, api: api as i16, effect, left: times, topic, client_id };
         self.ask_of(id, Order::Refuse(order)).await.map(|_| fault)
     }

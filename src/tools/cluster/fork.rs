@@ -21,15 +21,15 @@ use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
 use strandline_config::{ConfigValues, broker as key};
 use strandline_controller::{QuorumNode, read_metadata};
-use strandline_log::fs::{Durability, SharedFs};
+use strandline_log::fs::{FsyncMode, SharedFs};
 use strandline_metadata::MetadataImage;
 use strandline_snapshot::{
     Assembled, CopyError, CopySpec, Destination, Lineage, Parts, Target, WAREHOUSE, assemble, clear, distribute,
     identity,
 };
 use strandline_store::{self as store, Store};
-use strandline_tiered::RemoteFiles;
-use strandline_tiered::topics::TopicsError;
+use strandline_tiered::RemoteSegmentStore;
+use strandline_tiered::topics::RemoteTopicLookupError;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::local::{LocalCluster, LocalError, Member, voters};
@@ -71,13 +71,13 @@ pub(super) struct Selection<'a> {
 impl LocalCluster {
     /// Returns the store with the remote segments of a copy of this cluster, before the copy begins its life; `None` if
     /// there is none.
-    pub(super) async fn store_for(&self, copy: &Assembled) -> Result<Option<RemoteFiles>, CopyError> {
+    pub(super) async fn store_for(&self, copy: &Assembled) -> Result<Option<RemoteSegmentStore>, CopyError> {
         let Some((url, options)) = self.store_of_remote_segments() else {
             let remote = copy.remote_ranges(self.file_system().as_ref())?;
             return remote.into_keys().next().map_or(Ok(None), |partition| Err(CopyError::NoStore(partition)));
         };
         let store = store::parse(&options).and_then(|options| Store::open(&url, &options));
-        let files = RemoteFiles::new(store.map_err(TopicsError::from)?);
+        let files = RemoteSegmentStore::new(store.map_err(RemoteTopicLookupError::from)?);
         copy.check_remote_segments(self.file_system().as_ref(), &files, &self.cluster_id().await?).await?;
         // This cluster may have been restored so recently that it has no states of its own.
         copy.share_remote_segments(&files, &self.cluster_id().await?, false).await?;
@@ -114,9 +114,10 @@ impl LocalCluster {
         }
         let options = store::parse(&values.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default());
         let store = options.and_then(|options| Store::open(&url, &options));
-        let files = RemoteFiles::new(store.map_err(|error| CopyError::from(TopicsError::from(error)))?);
+        let files =
+            RemoteSegmentStore::new(store.map_err(|error| CopyError::from(RemoteTopicLookupError::from(error)))?);
         let deleted = files.delete_cluster(&self.cluster_id().await?).await;
-        Ok(deleted.map_err(|source| CopyError::from(TopicsError::Read { url, source }))?)
+        Ok(deleted.map_err(|source| CopyError::from(RemoteTopicLookupError::Read { url, source }))?)
     }
 
     /// Returns the configs of a broker.
@@ -133,7 +134,7 @@ impl LocalCluster {
         // No broker is added or removed meanwhile.
         let resizing = self.next_id.lock().await;
         let (is_alone, next_id) = (self.members.len() == 1, *resizing);
-        let durability = if options.durable { Durability::Synced } else { Durability::Lazy };
+        let durability = if options.durable { FsyncMode::Synced } else { FsyncMode::Lazy };
         let destination = in_place(|| Destination::claim(&self.file_system(), dir, durability))?;
         let staged = if is_alone { dir.to_owned() } else { dir.join("copy") };
         let mut copy =

@@ -29,16 +29,16 @@ use strandline_broker::Broker;
 use strandline_client::Connector;
 use strandline_common::ids::NodeId;
 use strandline_common::supervisor::Supervisor;
-use strandline_common::transport::{self, BoxStream, Listener, SharedTransport, Transport};
-use strandline_config::listener::{self, Endpoint, SecurityProtocol};
+use strandline_common::transport::{self, BoxStream, SharedTransport, Transport, TransportListener};
+use strandline_config::listener::{self, ListenerEndpoint, SecurityProtocol};
 use strandline_config::{ConfigScope, ConfigValues, broker as key};
 use strandline_console as console;
 use strandline_console::clients::PushedMetrics;
 use strandline_console::control::Pending;
 use strandline_console::http;
 use strandline_metadata::records::BrokerEndpoint;
-use strandline_metrics::samples::{Sample, Samples};
-use strandline_metrics::text::{Format, encode};
+use strandline_metrics::samples::{MetricSample, MetricSamples};
+use strandline_metrics::text::{ExpositionFormat, encode};
 use strandline_protocol::messages::describe_cluster::HealthProblem;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::client::settings::Settings;
@@ -56,8 +56,8 @@ const DRAIN: Duration = Duration::from_secs(2);
 /// A bound HTTP server that does not answer yet.
 #[derive(Debug)]
 pub(super) struct HttpServer {
-    listener: Box<dyn Listener>,
-    endpoint: Endpoint,
+    listener: Box<dyn TransportListener>,
+    endpoint: ListenerEndpoint,
     address: SocketAddr,
     runtime: HttpRuntime,
 }
@@ -100,7 +100,7 @@ impl HttpServer {
         bound.map(Some).map_err(|source| StartError::Bind { endpoint, source })
     }
 
-    async fn bind_endpoint(transport: SharedTransport, endpoint: Endpoint) -> io::Result<HttpServer> {
+    async fn bind_endpoint(transport: SharedTransport, endpoint: ListenerEndpoint) -> io::Result<HttpServer> {
         let runtime = HttpRuntime::new()?;
         let mut binding = transport.bind(&endpoint.host, endpoint.port);
         // A socket belongs to the runtime in whose context it is created.
@@ -119,7 +119,7 @@ impl HttpServer {
 
     /// Returns the address in the settings, with the port that was bound.
     pub(super) fn advertised(&self) -> String {
-        let advertised = Endpoint { port: self.address.port(), ..self.endpoint.clone() }.to_string();
+        let advertised = ListenerEndpoint { port: self.address.port(), ..self.endpoint.clone() }.to_string();
         advertised.trim_start_matches("HTTP://").to_owned()
     }
 
@@ -208,7 +208,7 @@ struct Direct {
 }
 
 impl Transport for Direct {
-    fn bind<'a>(&'a self, host: &'a str, port: u16) -> transport::IoFuture<'a, Box<dyn Listener>> {
+    fn bind<'a>(&'a self, host: &'a str, port: u16) -> transport::IoFuture<'a, Box<dyn TransportListener>> {
         self.inner.bind(host, port)
     }
 
@@ -257,7 +257,7 @@ type Served = Weak<Broker>;
 struct Pushed(NodeId, Served);
 
 impl PushedMetrics for Pushed {
-    fn samples(&self) -> Pending<'_, Vec<(NodeId, Vec<Sample>)>> {
+    fn samples(&self) -> Pending<'_, Vec<(NodeId, Vec<MetricSample>)>> {
         let samples = self.1.upgrade().map(|broker| (self.0, broker.client_metrics().all().collect()));
         Box::pin(async { Vec::from_iter(samples) })
     }
@@ -279,7 +279,7 @@ fn router(broker: &Served) -> Router {
 async fn metrics(State(broker): State<Served>, headers: HeaderMap, broker_runtime: Handle) -> Response {
     let Some(broker) = broker.upgrade() else { return ending() };
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    let format = Format::accepted(accept);
+    let format = ExpositionFormat::accepted(accept);
     let samples = tokio::select! {
         biased;
         samples = broker.metrics_once_disk_stalls() => Some(samples),
@@ -294,7 +294,7 @@ async fn metrics(State(broker): State<Served>, headers: HeaderMap, broker_runtim
 }
 
 /// Collects all metrics on the broker's threads, because that can block on the disk. Returns `None` if the broker ends.
-async fn collect(broker: Arc<Broker>, broker_runtime: &Handle) -> Option<Samples> {
+async fn collect(broker: Arc<Broker>, broker_runtime: &Handle) -> Option<MetricSamples> {
     let (mut sender, receiver) = oneshot::channel();
     let shutdown = broker.node().shutdown.clone();
     let supervisor = shutdown.supervisor().clone();

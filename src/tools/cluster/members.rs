@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::NodeId;
 use strandline_config::rules;
-use strandline_log::fs::{Durability, FileSystem, read_file, replace_file};
+use strandline_log::fs::{FileSystem, FsyncMode, read_file, replace_file};
 use strandline_log::meta_properties::MetaProperties;
 
 use super::local::{LocalError, Member, voters};
@@ -118,7 +118,7 @@ impl Roster {
     }
 
     pub(super) fn write(&self, fs: &dyn FileSystem, data_dir: &Path, is_durable: bool) -> Result<(), LocalError> {
-        let (path, durability) = (data_dir.join(FILE), if is_durable { Durability::Synced } else { Durability::Lazy });
+        let (path, durability) = (data_dir.join(FILE), if is_durable { FsyncMode::Synced } else { FsyncMode::Lazy });
         let written = serde_json::to_vec(self)
             .map_err(io::Error::other)
             .and_then(|bytes| replace_file(fs, &path, &bytes, durability));

@@ -14,7 +14,7 @@ use arrow_array::builder::{Float64Builder, Int32Builder, StringBuilder};
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::ArrowError;
 use strandline_common::ids::NodeId;
-use strandline_metrics::samples::Sample;
+use strandline_metrics::samples::MetricSample;
 use strandline_metrics::table::Metric;
 
 use super::local::LocalCluster;
@@ -22,7 +22,7 @@ use super::orders::{Answer, Order};
 
 impl LocalCluster {
     /// Returns the metrics of each running broker, with its node id.
-    pub async fn metrics(&self) -> Vec<(NodeId, Vec<Sample>)> {
+    pub async fn metrics(&self) -> Vec<(NodeId, Vec<MetricSample>)> {
         let asking = self.responsive().into_iter().map(|member| async {
             match member.runner.ask(Order::Metrics).await {
                 Some(Answer::Metrics(samples)) => Some((member.id, samples)),
@@ -48,7 +48,7 @@ fn label_names() -> Vec<&'static str> {
 ///
 /// # Errors
 /// The table would be too large for Arrow.
-pub fn metrics_table(metrics: &[(NodeId, Vec<Sample>)]) -> Result<RecordBatch, ArrowError> {
+pub fn metrics_table(metrics: &[(NodeId, Vec<MetricSample>)]) -> Result<RecordBatch, ArrowError> {
     let names = label_names();
     let mut labels: Vec<StringBuilder> = names.iter().map(|_| StringBuilder::new()).collect();
     let (mut name, mut kind) = (StringBuilder::new(), StringBuilder::new());
@@ -76,13 +76,13 @@ pub fn metrics_table(metrics: &[(NodeId, Vec<Sample>)]) -> Result<RecordBatch, A
 #[cfg(test)]
 mod tests {
     use arrow_array::Array;
-    use strandline_metrics::samples::Samples;
+    use strandline_metrics::samples::MetricSamples;
 
     use super::*;
 
     #[test]
     fn every_label_has_its_own_column() {
-        let mut samples = Samples::default();
+        let mut samples = MetricSamples::default();
         samples.add(Metric::TopicPartitions, &["flights"], 4);
         samples.add(Metric::Brokers, &[], 1);
         let table = metrics_table(&[(3, samples.all().collect())]).unwrap();

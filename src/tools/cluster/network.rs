@@ -27,9 +27,9 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strandline_common::clock::{SharedClock, Sleep};
+use strandline_common::clock::{SharedClock, SleepFuture};
 use strandline_common::ids::NodeId;
-use strandline_common::transport::{BoxStream, IoFuture, Listener, SharedTransport, Transport};
+use strandline_common::transport::{BoxStream, IoFuture, SharedTransport, Transport, TransportListener};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::links::Links;
@@ -171,12 +171,12 @@ struct Port {
 }
 
 impl Transport for Port {
-    fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn Listener>> {
+    fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn TransportListener>> {
         Box::pin(async move {
             let listener = self.network.under.bind(host, port).await?;
             self.network.ports.lock().insert(listener.local_addr()?.port(), self.id);
             let gate = self.network.gate(self.id);
-            Ok(Box::new(GatedListener { listener, gate, network: self.network.clone() }) as Box<dyn Listener>)
+            Ok(Box::new(GatedListener { listener, gate, network: self.network.clone() }) as Box<dyn TransportListener>)
         })
     }
 
@@ -206,12 +206,12 @@ fn all_open<'a>(mut gates: impl Iterator<Item = &'a Arc<Gate>>, context: &Contex
 /// A broker's listener.
 #[derive(Debug)]
 struct GatedListener {
-    listener: Box<dyn Listener>,
+    listener: Box<dyn TransportListener>,
     gate: Arc<Gate>,
     network: Arc<Network>,
 }
 
-impl Listener for GatedListener {
+impl TransportListener for GatedListener {
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
@@ -239,7 +239,7 @@ struct Gated {
     faults: Arc<Faults>,
     clock: SharedClock,
     /// Data that was read, and whose delay is not over yet.
-    late: Option<(Sleep, Vec<u8>)>,
+    late: Option<(SleepFuture, Vec<u8>)>,
 }
 
 impl fmt::Debug for Gated {
@@ -330,7 +330,7 @@ mod tests {
 
     use futures_util::FutureExt;
     use strandline_common::clock::{ManualClock, SystemClock};
-    use strandline_common::transport::Tcp;
+    use strandline_common::transport::TcpTransport;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
@@ -352,7 +352,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_cut_link_delays_data_without_losing_it() {
-        let network = Network::new(Tcp::shared(), SystemClock::shared());
+        let network = Network::new(TcpTransport::shared(), SystemClock::shared());
         let (mut zero, mut one) = pair(&network).await;
         network.set(&links(|links| links.block(0, 1)));
         zero.write_all(b"late").await.unwrap();
@@ -371,7 +371,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_across_groups_waits_until_the_network_is_healed() {
-        let network = Network::new(Tcp::shared(), SystemClock::shared());
+        let network = Network::new(TcpTransport::shared(), SystemClock::shared());
         let listener = network.of(0).bind("127.0.0.1", 0).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         network.set(&links(|links| links.partition(&[BTreeSet::from([0]), BTreeSet::from([1, 2])])));
@@ -386,7 +386,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_paused_broker_neither_sends_nor_receives() {
-        let network = Network::new(Tcp::shared(), SystemClock::shared());
+        let network = Network::new(TcpTransport::shared(), SystemClock::shared());
         let (mut zero, mut one) = pair(&network).await;
         network.pause(0);
         assert!(one.write_all(b"x").now_or_never().is_none());
@@ -400,7 +400,7 @@ mod tests {
     #[tokio::test]
     async fn delays_and_broken_connections_apply_to_links() {
         let clock = ManualClock::new(0);
-        let network = Network::new(Tcp::shared(), clock.clone());
+        let network = Network::new(TcpTransport::shared(), clock.clone());
         let (mut zero, mut one) = pair(&network).await;
         network.set(&links(|links| links.delay(Duration::from_millis(50))));
         zero.write_all(b"ab").await.unwrap();

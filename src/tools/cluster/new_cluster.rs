@@ -21,7 +21,7 @@ use strandline_log::meta_properties::MetaProperties;
 use strandline_metadata::MetadataRecord;
 use strandline_metadata::plan::credential_record;
 use strandline_security::Secret;
-use strandline_security::sasl::scram::{Credential, Hash, LEAST_ITERATIONS};
+use strandline_security::sasl::scram::{LEAST_ITERATIONS, ScramHashAlgorithm, StoredScramCredential};
 
 use super::ca::{self, CertificateAuthority, Validity, names_of};
 
@@ -174,10 +174,10 @@ impl NewCluster {
 /// Returns the records of a user's password, for each mechanism.
 fn credentials(user: &str, password: &Secret) -> impl Iterator<Item = MetadataRecord> {
     let iterations = NonZeroU32::new(LEAST_ITERATIONS).unwrap_or(NonZeroU32::MIN);
-    [(Hash::Sha256, 1), (Hash::Sha512, 2)].into_iter().map(move |(hash, code)| {
+    [(ScramHashAlgorithm::Sha256, 1), (ScramHashAlgorithm::Sha512, 2)].into_iter().map(move |(hash, code)| {
         let salt = rand::random::<[u8; 20]>().to_vec();
         let salted = hash.salted(password, &salt, iterations);
-        credential_record(user, code, &Credential::of_salted(hash, &salted, salt, iterations.get()))
+        credential_record(user, code, &StoredScramCredential::of_salted(hash, &salted, salt, iterations.get()))
     })
 }
 
@@ -255,7 +255,7 @@ ssl.truststore.certificates={authority}
 
 #[cfg(test)]
 mod tests {
-    use strandline_config::adopt::{SettingOrigin, adopt};
+    use strandline_config::adopt::{ClientSettingOrigin, adopt};
     use strandline_config::{ConfigScope, ConfigValues, broker, properties};
 
     use super::*;
@@ -285,7 +285,7 @@ mod tests {
         let names: Vec<&str> = cluster.files.iter().map(|file| file.name.as_str()).collect();
         assert_eq!(names, ["ca.pem", "ca.key", "admin.properties", "alice.properties"]);
         let pairs = properties::parse(&cluster.files[3].text).unwrap();
-        let adopted = adopt(ConfigScope::Admin, SettingOrigin::Shared, pairs).unwrap();
+        let adopted = adopt(ConfigScope::Admin, ClientSettingOrigin::Shared, pairs).unwrap();
         assert!(adopted.notices.is_empty() && adopted.pairs.contains(&("bootstrap.servers", "[::1]:9092".to_owned())));
         assert!(cluster.files.iter().all(|file| file.is_secret != (file.name == "ca.pem")));
     }

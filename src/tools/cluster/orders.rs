@@ -15,14 +15,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use strandline_broker::{Broker, BrokerSnapshot, CopiedPartition, KafkaRelease, LoggedRequest, RequestFault};
+use strandline_broker::{Broker, BrokerSnapshot, BrokerSnapshotPartition, KafkaRelease, LoggedRequest, RequestFault};
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{NodeId, Offset};
 use strandline_controller::{QuorumNode, write_metadata};
 use strandline_log::fs::faulty::{DiskFault, DiskFaults};
-use strandline_log::fs::{Durability, RealFs};
+use strandline_log::fs::{FsyncMode, RealFs};
 use strandline_metadata::MetadataImage;
-use strandline_metrics::samples::Sample;
+use strandline_metrics::samples::MetricSample;
 use strandline_snapshot::CopyError;
 
 use super::fork::files_of;
@@ -104,11 +104,11 @@ pub(super) enum Answer {
     /// The leader.
     Leader(NodeId),
     /// The values of all metrics.
-    Metrics(Vec<Sample>),
+    Metrics(Vec<MetricSample>),
     /// The id of the cluster.
     ClusterId(String),
     /// The partitions that were written, the others with records, and how far the metadata was applied.
-    Written(Vec<CopiedPartition>, Vec<(String, i32)>, Offset),
+    Written(Vec<BrokerSnapshotPartition>, Vec<(String, i32)>, Offset),
     /// Why the copy could not be written.
     NotWritten(String),
 }
@@ -166,7 +166,7 @@ impl Subject {
                     let (image, applied) =
                         (broker.controller().read(MetadataImage::clone), broker.controller().last_applied());
                     let now = SystemClock::shared().now();
-                    write_metadata(fs.as_ref(), &dir, &image, &[], Durability::Lazy, now)?;
+                    write_metadata(fs.as_ref(), &dir, &image, &[], FsyncMode::Lazy, now)?;
                     let followed = cut.followed().iter().map(|id| (id.topic.clone(), id.partition));
                     Ok(Answer::Written(led, followed.collect(), applied))
                 };

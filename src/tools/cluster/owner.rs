@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use strandline_config::{ConfigValues, rules};
 use strandline_log::StorageError;
 use strandline_log::dir::LOCK;
-use strandline_log::fs::{Durability, RealFs, read_file, replace_file};
+use strandline_log::fs::{FsyncMode, RealFs, read_file, replace_file};
 
 const ADDRESS: &str = ".address";
 const MAX_BYTES: usize = 4096;
@@ -85,7 +85,7 @@ fn read(dir: &Path) -> Option<DirectoryOwner> {
 
 fn write(dir: &Path, content: &[u8]) {
     let path = dir.join(ADDRESS);
-    if let Err(error) = replace_file(&*RealFs::shared(), &path, content, Durability::Lazy) {
+    if let Err(error) = replace_file(&*RealFs::shared(), &path, content, FsyncMode::Lazy) {
         tracing::warn!("could not write {}, so open_cluster() cannot find this broker: {error}", path.display());
     }
 }

@@ -8,7 +8,7 @@
 use std::path::PathBuf;
 
 use strandline_admin::Admin;
-use strandline_admin::balance::{BalanceReport, MoveOptions};
+use strandline_admin::balance::{BalanceReport, ReassignmentOptions};
 use strandline_admin::nodes::VoterChange;
 use strandline_admin::quorum::NewVoter;
 use strandline_common::ids::NodeId;
@@ -86,7 +86,7 @@ impl LocalCluster {
         &self,
         admin: &Admin,
         id: NodeId,
-        options: &MoveOptions,
+        options: &ReassignmentOptions,
     ) -> Result<BalanceReport, LocalError> {
         let next = self.next_id.lock().await;
         let member = self.member(id)?;

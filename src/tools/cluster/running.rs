@@ -9,11 +9,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_broker::{Broker, BrokerOptions, OpenError, has_started_before};
+use strandline_broker::{Broker, BrokerOptions, BrokerStartError, has_started_before};
 use strandline_common::ids::NodeId;
 use strandline_common::os::host_name;
 use strandline_common::supervisor::Supervisor;
-use strandline_config::listener::{self, Endpoint, ListenerRole, ListenerSpec, advertised, bound};
+use strandline_config::listener::{self, ListenerEndpoint, ListenerRole, ListenerSpec, advertised, bound};
 use strandline_config::{ConfigError, ConfigValues, broker as key, rules};
 use strandline_controller::QuorumNode;
 use strandline_metadata::ApiError;
@@ -50,7 +50,7 @@ pub enum StartError {
     #[error("cannot listen on {endpoint}: {source}")]
     Bind {
         /// The endpoint.
-        endpoint: Endpoint,
+        endpoint: ListenerEndpoint,
         /// The reason.
         source: std::io::Error,
     },
@@ -62,7 +62,7 @@ pub enum StartError {
     Stopped,
     /// The broker cannot be opened.
     #[error(transparent)]
-    Open(#[from] OpenError),
+    Open(#[from] BrokerStartError),
     /// The error of a broker in a process of its own.
     #[error("{sentence}")]
     Reported {
@@ -179,7 +179,7 @@ impl BoundBroker {
                 let host = listeners.first().map(|spec| spec.endpoint.host.clone()).unwrap_or_default();
                 let names = properties.get(key::CONTROLLER_LISTENER_NAMES);
                 let name = names.first().map_or_else(|| "CONTROLLER".to_owned(), |name| name.to_ascii_uppercase());
-                let endpoint = Endpoint { name, host, port: 0 };
+                let endpoint = ListenerEndpoint { name, host, port: 0 };
                 let protocol = listener::protocol_of(&properties, &endpoint.name).map_err(StartError::Listeners)?;
                 let spec = ListenerSpec { endpoint, role: ListenerRole::Controller, protocol };
                 Some(bind(&settings, &properties, spec).await?)
@@ -219,8 +219,9 @@ impl BoundBroker {
 
     /// Returns `listeners`, with the ports that were bound.
     fn listeners(&self) -> String {
-        let endpoint =
-            |server: &Server| Endpoint { port: server.address().port(), ..server.spec().endpoint.clone() }.to_string();
+        let endpoint = |server: &Server| {
+            ListenerEndpoint { port: server.address().port(), ..server.spec().endpoint.clone() }.to_string()
+        };
         // A listener for controllers that the properties do not have gets another port at each start.
         let has_controllers = bound(&self.properties, ListenerRole::Controller).is_ok_and(|specs| !specs.is_empty());
         let controllers = self.controllers.iter().filter(|_| has_controllers);
@@ -291,7 +292,7 @@ impl BoundBroker {
             Some(reason) = broker.controller().superseded() => {
                 Err(StartError::Join(ApiError::new(ErrorCode::INCONSISTENT_VOTER_SET, reason)))
             }
-            cause = broker.node().shutdown.supervisor().failed() => Err(OpenError::Panicked(cause).into()),
+            cause = broker.node().shutdown.supervisor().failed() => Err(BrokerStartError::Panicked(cause).into()),
             () = stopped => Err(StartError::Stopped),
         };
         let checked = joined.and_then(|()| {
@@ -482,7 +483,7 @@ impl RunningBroker {
     ///
     /// # Errors
     /// An error if a log cannot be closed.
-    pub async fn stop(self) -> Result<(), OpenError> {
+    pub async fn stop(self) -> Result<(), BrokerStartError> {
         self.stopped(true).await
     }
 
@@ -490,11 +491,11 @@ impl RunningBroker {
     ///
     /// # Errors
     /// An error if a log cannot be closed.
-    pub async fn stop_with_all(self) -> Result<(), OpenError> {
+    pub async fn stop_with_all(self) -> Result<(), BrokerStartError> {
         self.stopped(false).await
     }
 
-    async fn stopped(self, hands_over: bool) -> Result<(), OpenError> {
+    async fn stopped(self, hands_over: bool) -> Result<(), BrokerStartError> {
         self.broker.stop(hands_over).await?;
         tracing::info!(node = self.broker.node().id, "node has stopped");
         Ok(())

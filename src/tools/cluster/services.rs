@@ -26,9 +26,9 @@ use strandline_broker::Broker;
 use strandline_common::clock::SharedClock;
 use strandline_common::principal::Principal;
 use strandline_common::shutdown::Shutdown;
-use strandline_common::transport::{BoxStream, Listener};
+use strandline_common::transport::{BoxStream, TransportListener};
 use strandline_config::ConfigValues;
-use strandline_config::listener::{self, Endpoint, ListenerSpec};
+use strandline_config::listener::{self, ListenerEndpoint, ListenerSpec};
 use strandline_console::http;
 use strandline_security::listener::ListenerSecurity;
 
@@ -100,7 +100,7 @@ pub(super) struct HttpRequest<'a> {
 #[derive(Debug)]
 pub(super) struct ServiceServer {
     service: Service,
-    listener: Box<dyn Listener>,
+    listener: Box<dyn TransportListener>,
     spec: ListenerSpec,
     security: ListenerSecurity,
     address: SocketAddr,
@@ -128,12 +128,12 @@ impl ServiceServer {
 
     /// Returns the listener in the settings, with the port that was bound.
     pub(super) fn advertised(&self) -> String {
-        Endpoint { port: self.address.port(), ..self.spec.endpoint.clone() }.to_string()
+        ListenerEndpoint { port: self.address.port(), ..self.spec.endpoint.clone() }.to_string()
     }
 
     /// Returns its URL, with the port that was bound.
     pub(super) fn url(&self) -> String {
-        let endpoint = Endpoint { port: self.address.port(), ..self.spec.endpoint.clone() };
+        let endpoint = ListenerEndpoint { port: self.address.port(), ..self.spec.endpoint.clone() };
         ListenerSpec { endpoint, ..self.spec.clone() }.url()
     }
 
@@ -159,7 +159,7 @@ impl ServiceServer {
 }
 
 /// Accepts connections, and serves them beside each other.
-async fn accept(listener: Box<dyn Listener>, served: Arc<Served>, shutdown: Shutdown) {
+async fn accept(listener: Box<dyn TransportListener>, served: Arc<Served>, shutdown: Shutdown) {
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,

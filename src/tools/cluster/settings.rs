@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use strandline_common::clock::{SharedClock, SystemClock};
-use strandline_common::transport::{SharedTransport, Tcp};
+use strandline_common::transport::{SharedTransport, TcpTransport};
 use strandline_config::{ConfigError, ConfigScope, ConfigValues, broker, bucket, find, is_foreign, properties};
 use strandline_log::fs::faulty::DiskFaults;
-use strandline_log::fs::{FileSystem, RealFs, UnsyncedFs, read_file};
+use strandline_log::fs::{FileSystem, NoFsyncFs, RealFs, read_file};
 use strandline_metadata::plan::CreateTopic;
 
 use super::properties::Properties;
@@ -89,7 +89,7 @@ impl BrokerSettings {
             foreign: Vec::new(),
             clock: clock.clone(),
             socket_clock: clock,
-            transport: Tcp::shared(),
+            transport: TcpTransport::shared(),
             file_system: RealFs::shared(),
             disk_faults: None,
             durable: true,
@@ -206,7 +206,7 @@ impl BrokerSettings {
     pub(super) fn data_file_system(&self) -> Arc<dyn FileSystem> {
         let mut file_system = self.file_system.clone();
         if !self.durable {
-            file_system = UnsyncedFs::over(file_system);
+            file_system = NoFsyncFs::over(file_system);
         }
         // Injected faults also apply to the syncs that are skipped.
         match &self.disk_faults {

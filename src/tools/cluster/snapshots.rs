@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use strandline_bucket::{Bucket, BucketOptions};
 use strandline_common::ids::{NodeId, Offset, TopicPartition};
 use strandline_config::{ConfigValues, bucket, rules};
-use strandline_log::fs::{Durability, SharedFs};
+use strandline_log::fs::{FsyncMode, SharedFs};
 use strandline_log::meta_properties::MetaProperties;
 use strandline_log::shared_offsets;
 use strandline_snapshot::{
@@ -121,7 +121,7 @@ impl BrokerSettings {
         let opening = opening.map_err(|error| failed(to, error))?;
         // A claim would end a broker that runs there. The changes of a reader stay on this machine.
         if let Some((existing, _)) = Bucket::read(opening.clone()).map_err(|error| failed(to, error))? {
-            Destination::claim(&(existing as SharedFs), to, Durability::Lazy)?;
+            Destination::claim(&(existing as SharedFs), to, FsyncMode::Lazy)?;
         }
         let bucket = Bucket::open(opening).map_err(|error| failed(to, error))?;
         // An archive is unpacked on the local disk, so that its bytes are uploaded once.

@@ -3,7 +3,7 @@
 use strandline_common::ids::Uuid;
 use strandline_config::broker as key;
 use strandline_protocol::ErrorCode;
-use strandline_scan::LogSource;
+use strandline_scan::LocalLogSource;
 use strandline_scan::source::LocalPartition;
 
 use crate::LocalCluster;
@@ -13,7 +13,7 @@ use crate::LocalCluster;
 /// # Errors
 /// UNKNOWN_TOPIC_OR_PARTITION; LEADER_NOT_AVAILABLE if the leader of a partition does not run; KAFKA_STORAGE_ERROR if a
 /// log cannot be opened; OFFSET_MOVED_TO_TIERED_STORAGE if records are only in the object store.
-pub async fn log_source(cluster: &LocalCluster, topic: &str) -> Result<LogSource, ErrorCode> {
+pub async fn log_source(cluster: &LocalCluster, topic: &str) -> Result<LocalLogSource, ErrorCode> {
     let any = cluster.running().into_iter().next().ok_or(ErrorCode::LEADER_NOT_AVAILABLE)?;
     let leaders = any.controller().read(|image| {
         let topic = image.topic(topic)?;
@@ -31,7 +31,7 @@ pub async fn log_source(cluster: &LocalCluster, topic: &str) -> Result<LogSource
         topic_id = partition.topic_id();
         local.push((index, LocalPartition { reader: partition.log_reader(), end: partition.high_watermark() }));
     }
-    Ok(LogSource::new(topic, local.into_iter().collect()).with_id(topic_id))
+    Ok(LocalLogSource::new(topic, local.into_iter().collect()).with_id(topic_id))
 }
 
 impl LocalCluster {

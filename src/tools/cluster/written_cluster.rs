@@ -15,7 +15,7 @@ use strandline_config::listener::{self, ListenerRole};
 use strandline_config::{broker as key, rules};
 use strandline_log::fs::{FileSystem, read_file};
 use strandline_log::meta_properties::{self, MetaProperties};
-use strandline_security::expiry::Certificate;
+use strandline_security::expiry::CertificateSummary;
 
 use super::BrokerSettings;
 use super::ca::{self, CertificateAuthority, Validity, names_of};
@@ -159,12 +159,13 @@ impl<'a> WrittenCluster<'a> {
     pub fn drop_old_authorities(&self) -> Result<Vec<NewFile>, String> {
         let (authority, own) = self.authority()?;
         for WrittenNode { id, .. } in &self.nodes {
-            let chain = Certificate::all_in(&self.text(&format!("node-{id}/keystore.pem"))?);
+            let chain = CertificateSummary::all_in(&self.text(&format!("node-{id}/keystore.pem"))?);
             if chain.first().is_none_or(|certificate| certificate.issuer != own.subject) {
                 return Err(format!("the certificate of node {id} is still signed by an old CA: use --renew first"));
             }
         }
-        let block = authority.certificate.split_inclusive(END).find(|block| Certificate::all_in(block).contains(&own));
+        let block =
+            authority.certificate.split_inclusive(END).find(|block| CertificateSummary::all_in(block).contains(&own));
         self.trusting(&format!("{}\n", block.unwrap_or(&authority.certificate).trim()))
     }
 
@@ -182,7 +183,7 @@ impl<'a> WrittenCluster<'a> {
         Ok(files)
     }
 
-    fn authority(&self) -> Result<(CertificateAuthority, Certificate), String> {
+    fn authority(&self) -> Result<(CertificateAuthority, CertificateSummary), String> {
         CertificateAuthority::read(&self.text("ca.pem")?, &self.text("ca.key")?)
     }
 

@@ -10,7 +10,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::NodeId;
-use strandline_metrics::samples::Sample;
+use strandline_metrics::samples::MetricSample;
 use strandline_metrics::table::{Metric, MetricType};
 
 use super::Console;
@@ -20,7 +20,7 @@ use super::control::Pending;
 /// The metrics that clients have pushed to the brokers of this process.
 pub trait PushedMetrics: Debug + Send + Sync {
     /// Returns the metrics of each broker. There may be others among them.
-    fn samples(&self) -> Pending<'_, Vec<(NodeId, Vec<Sample>)>>;
+    fn samples(&self) -> Pending<'_, Vec<(NodeId, Vec<MetricSample>)>>;
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -98,7 +98,7 @@ pub(super) async fn get(
 }
 
 /// Returns each client with its values, by its instance id.
-fn grouped(samples: Vec<(NodeId, Vec<Sample>)>) -> BTreeMap<String, (ClientRow, Vec<ValueRow>)> {
+fn grouped(samples: Vec<(NodeId, Vec<MetricSample>)>) -> BTreeMap<String, (ClientRow, Vec<ValueRow>)> {
     let mut clients: BTreeMap<String, (ClientRow, Vec<ValueRow>)> = BTreeMap::new();
     let prefix = Metric::ClientInfo.row().name.trim_end_matches("info");
     for (broker, sample) in samples.into_iter().flat_map(|(id, of_one)| of_one.into_iter().map(move |one| (id, one))) {
@@ -127,13 +127,13 @@ fn grouped(samples: Vec<(NodeId, Vec<Sample>)>) -> BTreeMap<String, (ClientRow, 
 
 #[cfg(test)]
 mod tests {
-    use strandline_metrics::samples::Samples;
+    use strandline_metrics::samples::MetricSamples;
 
     use super::*;
 
     #[test]
     fn the_values_of_a_client_are_under_its_instance() {
-        let mut samples = Samples::default();
+        let mut samples = MetricSamples::default();
         samples.add(Metric::ClientInfo, &["billing", "a1", "librdkafka 2.12.0", "group_id=payments"], 1);
         samples.add(Metric::ClientInfo, &["other", "b2", "", ""], 1);
         samples.add(Metric::ClientGauge, &["billing", "a1", "poll.idle.ratio.avg", ""], 0.5);

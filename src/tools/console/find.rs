@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_scan::find::{GroupOffsetsByTopic, SearchResult, TopicSearcher};
 use strandline_scan::scan::ScanBound;
-use strandline_scan::{FetchSource, ScanError};
+use strandline_scan::{KafkaFetchSource, ScanError};
 
 use crate::answer::{Params, Problem};
 use crate::{Console, PATIENCE};
@@ -102,7 +102,7 @@ fn read(
         if index > 0 && clock.monotonic() >= until {
             return Ok((finder.finish(), Some((topic.clone(), (0, 0)))));
         }
-        let source = FetchSource::new(network.clone(), topic, PATIENCE);
+        let source = KafkaFetchSource::new(network.clone(), topic, PATIENCE);
         finder.add(Arc::new(source), &catalog, [start.clone(), ScanBound::Latest])?;
         if let Some(position) = resume.take() {
             finder.skip_to(position);

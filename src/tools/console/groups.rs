@@ -8,7 +8,7 @@ use axum::extract::State;
 use futures_util::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
 use strandline_admin::groups::GroupDescription;
-use strandline_admin::share_groups::{GroupOffsets, ShareBacklog};
+use strandline_admin::share_groups::{GroupOffsets, SharePartitionBacklog};
 use strandline_common::ids::{Offset, TopicPartition};
 
 use super::Console;
@@ -129,9 +129,9 @@ struct JobCounts {
 }
 
 impl JobCounts {
-    fn of<'a>(jobs: impl Iterator<Item = &'a ShareBacklog> + Clone) -> JobCounts {
+    fn of<'a>(jobs: impl Iterator<Item = &'a SharePartitionBacklog> + Clone) -> JobCounts {
         JobCounts {
-            waiting: jobs.clone().map(ShareBacklog::waiting).sum(),
+            waiting: jobs.clone().map(SharePartitionBacklog::waiting).sum(),
             locked: jobs.clone().map(|jobs| jobs.locked).sum(),
             given_up: jobs.map(|jobs| jobs.given_up).sum(),
         }

@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use strandline_common::clock::SharedClock;
-use strandline_common::transport::{BoxStream, Listener};
+use strandline_common::transport::{BoxStream, TransportListener};
 
 /// The delay before the next connection is accepted if the system refused one, for example because the process has too
 /// many open files.
@@ -23,7 +23,7 @@ const RETRY: Duration = Duration::from_millis(100);
 /// # Errors
 /// The listener has no address.
 pub async fn serve(
-    listener: Box<dyn Listener>,
+    listener: Box<dyn TransportListener>,
     clock: SharedClock,
     router: Router,
     ending: impl Future<Output = ()> + Send + 'static,
@@ -34,7 +34,7 @@ pub async fn serve(
 
 /// A listener for `axum`.
 struct Accepting {
-    listener: Box<dyn Listener>,
+    listener: Box<dyn TransportListener>,
     clock: SharedClock,
     address: SocketAddr,
 }

@@ -6,7 +6,7 @@ use futures_util::stream::{self, StreamExt};
 use strandline_admin::record_counts::OffsetRange;
 use strandline_admin::share_groups::GroupOffsets;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
-use strandline_network::fetch::FetchBatches;
+use strandline_network::fetch::FetchBatchesRequest;
 use strandline_network::offsets::{LATEST, MAX_TIMESTAMP};
 use strandline_record::batches;
 
@@ -82,7 +82,7 @@ pub(super) async fn behind(
 
 /// Returns the timestamp of the first record at or after `offset`.
 async fn timestamp(console: &Console, partition: &TopicPartition, offset: Offset) -> Option<Timestamp> {
-    let fetch = FetchBatches {
+    let fetch = FetchBatchesRequest {
         partition: partition.clone(),
         offset,
         // The first batch is returned whole.

@@ -15,9 +15,9 @@ use futures_util::stream::{self, StreamExt};
 use strandline_admin::share_groups::GroupOffsets;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_metrics::groups::add_progress;
-use strandline_metrics::samples::Samples;
+use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
-use strandline_metrics::text::{Format, encode};
+use strandline_metrics::text::{ExpositionFormat, encode};
 use strandline_network::metadata::TopicView;
 use strandline_network::offsets::{EARLIEST, LATEST};
 
@@ -32,13 +32,13 @@ pub(super) fn router(console: Arc<Console>) -> Router {
 }
 
 async fn metrics(State(console): State<Arc<Console>>, headers: HeaderMap) -> Result<Response, Problem> {
-    let mut samples = Samples::default();
+    let mut samples = MetricSamples::default();
     let topics = console.ask(console.admin().list_topics(true)).await?;
     samples.add(Metric::Brokers, &[], console.admin().network().view().brokers.len());
     let ends = add_topics(&console, &topics, &mut samples).await;
     add_groups(&console, &ends, &mut samples).await?;
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    let format = Format::accepted(accept);
+    let format = ExpositionFormat::accepted(accept);
     Ok(([(CONTENT_TYPE, format.content_type())], encode(&samples, format)).into_response())
 }
 
@@ -46,7 +46,7 @@ async fn metrics(State(console): State<Arc<Console>>, headers: HeaderMap) -> Res
 async fn add_topics(
     console: &Console,
     topics: &[Arc<TopicView>],
-    samples: &mut Samples,
+    samples: &mut MetricSamples,
 ) -> HashMap<TopicPartition, Offset> {
     let mut names: Vec<TopicPartition> = Vec::new();
     for topic in topics {
@@ -87,7 +87,7 @@ async fn add_topics(
 async fn add_groups(
     console: &Console,
     ends: &HashMap<TopicPartition, Offset>,
-    samples: &mut Samples,
+    samples: &mut MetricSamples,
 ) -> Result<(), Problem> {
     let admin = console.admin();
     let ids: Vec<String> = console.ask(admin.list_groups()).await?.into_iter().map(|group| group.id).collect();

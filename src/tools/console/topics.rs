@@ -9,7 +9,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use serde::{Deserialize, Serialize};
 use strandline_admin::configs::{ConfigResource, mirror_state};
-use strandline_admin::jobs::Job;
+use strandline_admin::jobs::JobDescription;
 use strandline_admin::record_counts::OffsetRange;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::metadata::TopicView;
@@ -76,7 +76,7 @@ pub(super) async fn list(
     let with_internal = query.internal.unwrap_or(false);
     let mut topics = console.ask(console.admin().list_topics(with_internal)).await?;
     let jobs = super::jobs::available(&console).await;
-    let of_jobs: HashSet<String> = jobs.iter().flat_map(Job::internal_topics).collect();
+    let of_jobs: HashSet<String> = jobs.iter().flat_map(JobDescription::internal_topics).collect();
     topics.retain(|topic| with_internal || !of_jobs.contains(&*topic.name));
     if let Some(search) = query.search.map(|search| search.to_lowercase()) {
         topics.retain(|topic| topic.name.to_lowercase().contains(&search));

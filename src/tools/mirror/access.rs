@@ -10,7 +10,7 @@ use strandline_admin::quotas::QuotaEntity;
 use strandline_connection::ClientError;
 use strandline_connection::Result as ClientResult;
 use strandline_protocol::ErrorCode;
-use strandline_protocol::acl::{Acl, AclFilter, NameFilter};
+use strandline_protocol::acl::{Acl, AclFilter, AclPatternFilter};
 
 use super::{Mirror, MirrorError};
 
@@ -84,7 +84,7 @@ fn only(acl: &Acl) -> AclFilter {
     AclFilter {
         kind: Some(acl.kind),
         name: Some(acl.name.clone()),
-        pattern: NameFilter::Only(acl.pattern),
+        pattern: AclPatternFilter::Only(acl.pattern),
         principal: Some(acl.principal.to_string()),
         host: Some(acl.host.clone()),
         operation: Some(acl.operation),

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use strandline_common::ids::{LeaderEpoch, NodeId, TopicPartition};
 use strandline_connection::ClientError;
-use strandline_network::MetadataScope;
+use strandline_network::MetadataRequestScope;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::PartitionData;
 use strandline_protocol::messages::produce::PartitionProduceResponse;
@@ -166,7 +166,7 @@ impl Run {
         let topics = Vec::from_iter(topics);
         tokio::select! {
             // The network logs an outage, and the lanes ask again.
-            _ = admin.network().refresh(MetadataScope::Topics(&topics), false) => {}
+            _ = admin.network().refresh(MetadataRequestScope::Topics(&topics), false) => {}
             // Other requests for metadata wait for this one.
             () = self.mirror.clock().sleep(CALL) => {}
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition, Uuid};
 use strandline_connection::{ClientError, Result};
-use strandline_network::fetch::FetchBatches;
+use strandline_network::fetch::FetchBatchesRequest;
 use strandline_network::offsets::{EARLIEST, LATEST, list_offsets};
 use strandline_network::{ConnectionKind, Network};
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
@@ -172,7 +172,7 @@ pub(super) async fn ranges(source: &Network, tickets: &[Ticket]) -> Answers<(Off
 /// Returns the last stable offset of a partition if it has no batch from the ticket's offset up to there.
 pub(super) async fn end_of_hole(source: &Arc<Network>, ticket: &Ticket) -> Result<Option<Offset>> {
     let (partition, offset) = (TopicPartition::clone(&ticket.id), ticket.offset);
-    let fetch = FetchBatches { partition, offset, max_bytes: 1, read_committed: true, check_crcs: false };
+    let fetch = FetchBatchesRequest { partition, offset, max_bytes: 1, read_committed: true, check_crcs: false };
     let fetched = fetch.fetch(source, CALL).await?;
     Ok(fetched.batches.is_empty().then_some(fetched.end))
 }

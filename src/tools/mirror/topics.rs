@@ -11,7 +11,7 @@ use strandline_common::ids::{Offset, TopicPartition, Uuid};
 use strandline_config::mirror::{self, MIRRORING, STOPPED, STOPPING};
 use strandline_config::topic as key;
 use strandline_connection::{ClientError, Result as ClientResult};
-use strandline_network::MetadataScope;
+use strandline_network::MetadataRequestScope;
 use strandline_network::metadata::{ClusterView, TopicView};
 use strandline_network::offsets::{self, LATEST};
 use strandline_protocol::ErrorCode;
@@ -101,7 +101,7 @@ impl Copies {
 }
 
 async fn view_of(cluster: &Admin) -> ClientResult<Arc<ClusterView>> {
-    offsets::retrying(cluster.network(), CALL, || cluster.network().refresh(MetadataScope::All, false)).await
+    offsets::retrying(cluster.network(), CALL, || cluster.network().refresh(MetadataRequestScope::All, false)).await
 }
 
 /// Returns the state of a topic after a request for it has failed. `operation` is the permission that the request needs.

@@ -10,7 +10,7 @@ use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_config::mirror::STOPPED;
 use strandline_config::topic as key;
 use strandline_connection::ClientError;
-use strandline_network::{MetadataScope, Network, offsets};
+use strandline_network::{MetadataRequestScope, Network, offsets};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::produce::PartitionProduceResponse;
 
@@ -95,7 +95,7 @@ async fn check_writable(target: &Network, topics: &[String]) -> Result<(), Clien
 /// partition. A topic that does not exist is left out.
 pub(super) async fn ask_leaders(target: &Network, topics: &[String]) -> Result<Responses, ClientError> {
     let names: Vec<Arc<str>> = topics.iter().map(|name| name.as_str().into()).collect();
-    let view = target.refresh(MetadataScope::Topics(&names), false).await?;
+    let view = target.refresh(MetadataRequestScope::Topics(&names), false).await?;
     let topics: Vec<_> = names.iter().filter_map(|name| view.topics.get(name)).collect();
     let mut by_leader: BTreeMap<NodeId, Vec<Ticket>> = BTreeMap::new();
     for topic in &topics {

@@ -9,13 +9,13 @@ use strandline_admin::configs::{ConfigEntry, ConfigResource};
 use strandline_admin::quotas::QuotaEntity;
 use strandline_client::ClientError;
 use strandline_common::ids::Uuid;
-use strandline_metadata::plan::{self, NewScram, ScramChange};
+use strandline_metadata::plan::{self, NewScramCredential, ScramCredentialChange};
 use strandline_metadata::quotas::{QuotaChange, alter_quotas};
 use strandline_metadata::records::ConfigRecord;
 use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType};
 use strandline_protocol::acl::{Acl, AclFilter, ResourceKind};
 use strandline_protocol::{ErrorCode, Str};
-use strandline_security::sasl::Mechanism;
+use strandline_security::sasl::SaslMechanism;
 
 /// Kafka's numbers for a dynamic config of one broker, and of all.
 const OF_BROKER: i8 = 2;
@@ -117,12 +117,16 @@ impl Access {
         for (user, mechanisms) in users {
             let changes = mechanisms?.into_iter().filter_map(|(mechanism, iterations)| {
                 let mechanism = match mechanism {
-                    Mechanism::ScramSha256 => 1,
-                    Mechanism::ScramSha512 => 2,
-                    Mechanism::Plain | Mechanism::OauthBearer | Mechanism::Gssapi => return None,
+                    SaslMechanism::ScramSha256 => 1,
+                    SaslMechanism::ScramSha512 => 2,
+                    SaslMechanism::Plain | SaslMechanism::OauthBearer | SaslMechanism::Gssapi => return None,
                 };
                 let (salt, salted) = (rand::random::<[u8; 20]>().to_vec(), rand::random::<[u8; 32]>().to_vec());
-                Some(ScramChange { user: user.clone(), mechanism, new: Some(NewScram { salt, salted, iterations }) })
+                Some(ScramCredentialChange {
+                    user: user.clone(),
+                    mechanism,
+                    new: Some(NewScramCredential { salt, salted, iterations }),
+                })
             });
             // A request may change only one credential of a user.
             self.records.extend(changes.flat_map(|change| plan::alter_scram(image, vec![change]).1));

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use strandline_broker::PointInTime;
+use strandline_broker::PointInTimeRestore;
 use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_log::LogReader;
-use strandline_log::PointInTimeError;
+use strandline_log::TruncateToTimeError;
 use strandline_log::fs::SharedFs;
 use strandline_record::{Batch, EndTxnMarker, RecordView, batches};
 
@@ -21,7 +21,7 @@ const READ: usize = 4 << 20;
 const LIMIT: usize = 256 << 20;
 
 /// Calls `visit` for each batch from `offset` on.
-fn walk(reader: &LogReader, mut offset: Offset, mut visit: impl FnMut(&Batch<'_>)) -> Result<(), PointInTimeError> {
+fn walk(reader: &LogReader, mut offset: Offset, mut visit: impl FnMut(&Batch<'_>)) -> Result<(), TruncateToTimeError> {
     while offset < reader.log_end_offset() {
         let records = reader.read(offset, READ, Offset::MAX, true)?.records;
         if records.is_empty() {
@@ -41,9 +41,9 @@ pub(super) fn walk_records(
     reader: &LogReader,
     offset: Offset,
     mut visit: impl FnMut(&RecordView<'_>),
-) -> Result<(), PointInTimeError> {
+) -> Result<(), TruncateToTimeError> {
     let mut result = Ok(());
-    let mut visit_all = |batch: &Batch<'_>| -> Result<(), PointInTimeError> {
+    let mut visit_all = |batch: &Batch<'_>| -> Result<(), TruncateToTimeError> {
         for record in batch.body(LIMIT)?.iter() {
             Some(record?).iter().filter(|record| record.offset >= offset).for_each(&mut visit);
         }
@@ -63,7 +63,7 @@ fn outcome(batch: &Batch<'_>) -> Option<bool> {
 }
 
 /// Returns whether a log lacks one of the offsets from `start` up to `end`.
-fn has_gaps(reader: &LogReader, start: Offset, end: Offset) -> Result<bool, PointInTimeError> {
+fn has_gaps(reader: &LogReader, start: Offset, end: Offset) -> Result<bool, TruncateToTimeError> {
     let (mut next, mut has_gaps) = (start, false);
     walk(reader, reader.log_start_offset().max(start), |batch| {
         let is_thinned = batch.record_count() <= batch.last_offset_delta();
@@ -74,7 +74,7 @@ fn has_gaps(reader: &LogReader, start: Offset, end: Offset) -> Result<bool, Poin
 }
 
 /// Returns the offset after the last record before `end`, or 0 if the log has none.
-fn after_last_record(reader: &LogReader, end: Offset) -> Result<Offset, PointInTimeError> {
+fn after_last_record(reader: &LogReader, end: Offset) -> Result<Offset, TruncateToTimeError> {
     // Most logs have the record before the end, so the search begins there.
     let (mut from, mut step) = (end, 1);
     while from > reader.log_start_offset() {
@@ -110,15 +110,16 @@ impl Assembled {
         fs: &SharedFs,
         moment: Timestamp,
         now: Timestamp,
-    ) -> Result<PointInTime, CopyError> {
-        let (mut as_of, remote) = (PointInTime { moment, ..PointInTime::default() }, self.remote_ranges(fs.as_ref())?);
+    ) -> Result<PointInTimeRestore, CopyError> {
+        let (mut as_of, remote) =
+            (PointInTimeRestore { moment, ..PointInTimeRestore::default() }, self.remote_ranges(fs.as_ref())?);
         let mut lost: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
         // The offsets of groups are needed for the other logs.
         let (internal, others): (Vec<_>, Vec<_>) =
             self.unchecked.iter().cloned().partition(|id| id.topic.starts_with("__"));
         for id in internal.into_iter().chain(others) {
             let dir = self.root.join(id.to_string());
-            let fail = |error: PointInTimeError| CopyError::file(&dir)(std::io::Error::other(error.to_string()));
+            let fail = |error: TruncateToTimeError| CopyError::file(&dir)(std::io::Error::other(error.to_string()));
             let mut log = open_log(fs, &self.root, &id, true, now)?;
             let (reader, start) = (log.reader(), self.starts.get(&id).copied().unwrap_or(0));
             let cut = reader.end_at(moment).map_err(fail)?;
@@ -139,7 +140,7 @@ impl Assembled {
                 }
             }
             as_of.add_offsets(&id, &reader, parted)?;
-            if let Some(cut) = cut.filter(|_| PointInTime::is_truncated(&id.topic)) {
+            if let Some(cut) = cut.filter(|_| PointInTimeRestore::is_truncated(&id.topic)) {
                 let (mut schemas, mut has_older) = (Vec::new(), false);
                 if id.topic == SCHEMAS_TOPIC {
                     schemas = later_schemas::read(&reader, cut).map_err(fail)?;
@@ -195,7 +196,7 @@ impl Assembled {
 
     /// Returns the offset up to which pipelines have read a partition. A pipeline has its positions in the topic `NAME-state`,
     /// where they cannot be limited to the end of the log, and commits them for the group `NAME` too.
-    fn read_by_pipelines(&self, as_of: &PointInTime, id: &TopicPartition) -> Offset {
+    fn read_by_pipelines(&self, as_of: &PointInTimeRestore, id: &TopicPartition) -> Offset {
         let is_pipeline = |group: &str| self.image.topic(&format!("{group}-state")).is_some();
         let read = as_of.highest.iter().filter(|((group, read), _)| read == id && is_pipeline(group));
         read.map(|(_, offset)| *offset).max().unwrap_or(0)
@@ -208,7 +209,7 @@ impl Assembled {
         reader: &LogReader,
         start: Offset,
         cut: Offset,
-    ) -> Result<Option<&'static str>, PointInTimeError> {
+    ) -> Result<Option<&'static str>, TruncateToTimeError> {
         // A snapshot that was read through the protocol does not know how far compaction had come. The policy
         // may have changed since, so only the gaps show it.
         let has_passed = self.cleaned.get(id).map_or(cut < reader.log_end_offset(), |to| *to > cut && *to > start);

@@ -7,17 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use strandline_broker::{CopiedPartition, FinalizeCopyError, is_copied};
+use strandline_broker::{BrokerSnapshotPartition, SnapshotRecoveryError, is_copied};
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_controller::{ControllerError, QuorumNode, write_metadata};
 use strandline_log::checkpoint::{self, CheckpointOffsets};
 use strandline_log::dir::CLEAN_SHUTDOWN;
 use strandline_log::fs::names::check_topics;
-use strandline_log::fs::{Durability, FileSystem, SharedFs, replace_file};
+use strandline_log::fs::{FileSystem, FsyncMode, SharedFs, replace_file};
 use strandline_log::meta_properties::{self, MetaProperties};
 use strandline_log::{FileCache, Log, LogConfig, LogOptions, StorageError, copy_log};
 use strandline_metadata::MetadataImage;
-use strandline_tiered::topics::TopicsError;
+use strandline_tiered::topics::RemoteTopicLookupError;
 
 /// How many files of a log stay open.
 const MAX_OPEN_FILES: usize = 64;
@@ -38,7 +38,7 @@ pub enum CopyError {
     Storage(#[from] StorageError),
     /// Transactions and groups cannot be ended.
     #[error(transparent)]
-    Settle(#[from] FinalizeCopyError),
+    Settle(#[from] SnapshotRecoveryError),
     /// The metadata cannot be written.
     #[error(transparent)]
     Metadata(#[from] ControllerError),
@@ -52,7 +52,7 @@ pub enum CopyError {
     },
     /// The metadata contradicts itself.
     #[error("the metadata cannot be copied: {0}")]
-    Image(#[from] strandline_metadata::image::ImageError),
+    Image(#[from] strandline_metadata::image::MetadataImageError),
     /// The folder for the copy has other files.
     #[error("directory {0} is not empty: specify a new directory")]
     NotEmpty(PathBuf),
@@ -75,7 +75,7 @@ pub enum CopyError {
     },
     /// The copy cannot read the remote segments in the object store.
     #[error(transparent)]
-    RemoteSegments(#[from] TopicsError),
+    RemoteSegments(#[from] RemoteTopicLookupError),
 }
 
 impl CopyError {
@@ -93,7 +93,7 @@ pub struct Parts {
     /// The folder with its partitions.
     pub dir: PathBuf,
     /// The partitions that it led.
-    pub led: Vec<CopiedPartition>,
+    pub led: Vec<BrokerSnapshotPartition>,
     /// The partitions with records that it did not lead.
     pub followed: Vec<TopicPartition>,
 }
@@ -141,7 +141,7 @@ pub(super) fn open_log(
 }
 
 /// For each partition, the broker that led it, and what that broker has written.
-type Chosen<'a> = BTreeMap<TopicPartition, (&'a Parts, &'a CopiedPartition)>;
+type Chosen<'a> = BTreeMap<TopicPartition, (&'a Parts, &'a BrokerSnapshotPartition)>;
 
 /// Chooses the leader's copy of each partition. `image` was read after the cut.
 ///
@@ -224,7 +224,7 @@ pub fn assemble(
     let copy = image.copy(|topic| is_copied(topic, spec.topics), replicas, latest)?;
     let unchecked: Vec<TopicPartition> =
         chosen.iter().filter(|(_, (_, copied))| copied.has_open_transaction).map(|(id, _)| id.clone()).collect();
-    let offsets = |offset: fn(&CopiedPartition) -> i64| -> CheckpointOffsets {
+    let offsets = |offset: fn(&BrokerSnapshotPartition) -> i64| -> CheckpointOffsets {
         chosen.iter().map(|(id, (_, copied))| (id.clone(), offset(copied))).filter(|(_, offset)| *offset > 0).collect()
     };
     let ends = offsets(|copied| copied.log_end);
@@ -259,7 +259,7 @@ impl Assembled {
         fs: &dyn FileSystem,
         target: &Target,
         voters: &[QuorumNode],
-        durability: Durability,
+        durability: FsyncMode,
         now: Timestamp,
     ) -> Result<(), CopyError> {
         let write = |name: &str, text: &str| {
@@ -326,7 +326,7 @@ pub fn distribute(
     copy: &Assembled,
     targets: &[Target],
     voters: &[QuorumNode],
-    durability: Durability,
+    durability: FsyncMode,
     now: Timestamp,
 ) -> Result<(), CopyError> {
     let folders = fs.list(&copy.root).map_err(CopyError::file(&copy.root))?;

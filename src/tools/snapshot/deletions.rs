@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use strandline_common::ids::Uuid;
 use strandline_common::shutdown::{Shutdown, ShutdownOnDrop};
-use strandline_network::{MetadataScope, Network};
+use strandline_network::{MetadataRequestScope, Network};
 
 /// The pause between two looks at the client's metadata. A reader that fails refreshes it.
 const BETWEEN_LOOKS: Duration = Duration::from_millis(500);
@@ -45,7 +45,8 @@ impl Watch {
     /// Returns whether one of the topics was deleted, as far as the cluster answers.
     pub(super) async fn has_deletions(&self) -> bool {
         self.deleted.has_begun()
-            || self.network.refresh(MetadataScope::All, false).await.is_ok() && lacks_any(&self.network, &self.ids)
+            || self.network.refresh(MetadataRequestScope::All, false).await.is_ok()
+                && lacks_any(&self.network, &self.ids)
     }
 }
 

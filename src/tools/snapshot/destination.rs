@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use strandline_log::dir::CLEAN_SHUTDOWN;
-use strandline_log::fs::{DirEntry, Durability, FileLock, FileSystem, SharedFs};
+use strandline_log::fs::{DirEntry, FileLock, FileSystem, FsyncMode, SharedFs};
 use strandline_log::meta_properties::{self, INCOMPLETE};
 
 use super::CopyError;
@@ -25,7 +25,7 @@ pub const WAREHOUSE: &str = "warehouse";
 pub struct Destination {
     fs: SharedFs,
     dir: PathBuf,
-    durability: Durability,
+    durability: FsyncMode,
     is_complete: bool,
     _lock: Box<dyn FileLock>,
 }
@@ -69,7 +69,7 @@ impl Destination {
     ///
     /// # Errors
     /// [`CopyError::NotEmpty`] if it has other files, or another command writes into it; file system errors.
-    pub fn claim(fs: &SharedFs, dir: &Path, durability: Durability) -> Result<Destination, CopyError> {
+    pub fn claim(fs: &SharedFs, dir: &Path, durability: FsyncMode) -> Result<Destination, CopyError> {
         let (mark, failed) = (dir.join(INCOMPLETE), || CopyError::file(dir));
         fs.create_dir_all(dir).map_err(failed())?;
         let entries = contents(fs.as_ref(), dir).map_err(failed())?;
@@ -95,7 +95,7 @@ impl Destination {
     /// # Errors
     /// File system errors.
     pub fn complete(mut self) -> Result<(), CopyError> {
-        if matches!(self.durability, Durability::Synced) {
+        if matches!(self.durability, FsyncMode::Synced) {
             sync_all(self.fs.as_ref(), &self.dir)?;
         }
         self.remove_mark()?;
@@ -108,7 +108,7 @@ impl Destination {
     }
 
     fn sync_names(&self) -> Result<(), CopyError> {
-        match matches!(self.durability, Durability::Synced) {
+        match matches!(self.durability, FsyncMode::Synced) {
             true => self.fs.sync_dir(&self.dir).map_err(CopyError::file(&self.dir)),
             false => Ok(()),
         }

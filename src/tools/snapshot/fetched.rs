@@ -40,8 +40,8 @@ use strandline_network::metadata::TopicView;
 use strandline_network::offsets::{EARLIEST, LATEST};
 use strandline_protocol::Str;
 use strandline_record::{Batch, BatchError, batches};
-use strandline_scan::source::{PartitionRange, ScanSource};
-use strandline_scan::{FetchSource, ScanError};
+use strandline_scan::source::{PartitionOffsetRange, ScanSource};
+use strandline_scan::{KafkaFetchSource, ScanError};
 
 use super::access::{Access, listed};
 use super::assemble::{Assembled, CopyError, open_log};
@@ -91,8 +91,8 @@ impl From<strandline_log::StorageError> for FetchedError {
     }
 }
 
-impl From<strandline_metadata::image::ImageError> for FetchedError {
-    fn from(error: strandline_metadata::image::ImageError) -> FetchedError {
+impl From<strandline_metadata::image::MetadataImageError> for FetchedError {
+    fn from(error: strandline_metadata::image::MetadataImageError) -> FetchedError {
         FetchedError::Copy(error.into())
     }
 }
@@ -145,7 +145,7 @@ struct FetchedTopic {
 
 /// A partition that is read in a round.
 struct Part {
-    source: FetchSource,
+    source: KafkaFetchSource,
     id: TopicPartition,
     /// The id of its topic in the copy.
     topic_id: Uuid,
@@ -352,7 +352,8 @@ impl Fetched<'_> {
         let mut all = BTreeMap::new();
         for ((id, end), start) in ends.into_iter().zip(starts.into_values()) {
             let Some(ids) = self.topics.get(&id.topic).map(|topic| topic.ids) else { continue };
-            let source = FetchSource::new(self.admin.network().clone(), &id.topic, self.admin.timeout()).with_id(ids.0);
+            let source =
+                KafkaFetchSource::new(self.admin.network().clone(), &id.topic, self.admin.timeout()).with_id(ids.0);
             let source = source.until(stop);
             let part = Part { source, topic_id: ids.1, recent: before.get(&id).copied().unwrap_or(end), id };
             let found = self.add_partition(&part, start.min(end)..end, mask)?;
@@ -409,7 +410,7 @@ impl Fetched<'_> {
         let first = copied.map_or(offsets.start, |_| self.copy.starts.get(id).copied().unwrap_or(0));
         let start = copied.unwrap_or(first);
         let (mut log_start, mut range) =
-            (first, PartitionRange { partition: id.partition, start, end: offsets.end.max(start) });
+            (first, PartitionOffsetRange { partition: id.partition, start, end: offsets.end.max(start) });
         let found = loop {
             match self.add_records(part, range, mask) {
                 Err(FetchedError::Scan(ScanError::Gone { log_start: now, .. })) if now.min(range.end) > range.start => {
@@ -430,7 +431,7 @@ impl Fetched<'_> {
     fn add_records(
         &mut self,
         Part { source, id: partition, topic_id, recent }: &Part,
-        range: PartitionRange,
+        range: PartitionOffsetRange,
         mask: &mut Option<Mask>,
     ) -> Result<Found, FetchedError> {
         let mut log = open_log(self.fs, &self.copy.root, partition, self.copy.ends.contains_key(partition), self.now)?;

@@ -18,7 +18,7 @@ use std::{fmt, io};
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition};
 use strandline_config::ConfigValues;
-use strandline_log::fs::{Durability, FileSystem, OpenMode, SharedFs, read_file, replace_file};
+use strandline_log::fs::{FileSystem, FsyncMode, OpenMode, SharedFs, read_file, replace_file};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 
 use super::archive;
@@ -154,7 +154,7 @@ fn seal(fs: &dyn FileSystem, root: &Path, manifest: Manifest) -> Result<Manifest
     manifest.crc = Some(manifest.checksum());
     let path = root.join(MANIFEST);
     let text = serde_json::to_vec_pretty(&manifest).map_err(|error| damaged(&path, error.to_string()))?;
-    replace_file(fs, &path, &text, Durability::Synced).map_err(CopyError::file(&path))?;
+    replace_file(fs, &path, &text, FsyncMode::Synced).map_err(CopyError::file(&path))?;
     Ok(manifest)
 }
 
@@ -267,7 +267,7 @@ impl Assembled {
         let lineage = Lineage { origin: Some(origin).filter(|_| !is_masked), ..Lineage::default() };
         let cluster_id = self.begin_life(fs, &lineage, values, now)?;
         let target = Target { root: self.root.clone(), meta: identity(&cluster_id, node) };
-        self.finish(fs.as_ref(), &target, &target.voters(), Durability::Lazy, now)?;
+        self.finish(fs.as_ref(), &target, &target.voters(), FsyncMode::Lazy, now)?;
         let Assembled { replicas, notes, defaults, root, .. } = self;
         let manifest = Manifest {
             cluster_id: origin.to_owned(),
@@ -328,7 +328,7 @@ fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<bool, CopyError> {
 mod tests {
     use std::sync::Arc;
 
-    use strandline_log::fs::memory::{Fault, MemoryFs};
+    use strandline_log::fs::memory::{MemoryFs, MemoryFsFault};
 
     use super::*;
 
@@ -347,7 +347,12 @@ mod tests {
             write(&fs, path, "old");
             let workspace = begin(&shared, path).unwrap();
             write(&fs, &workspace.folder(), "new");
-            fs.fail_at(Some(Fault { at: fs.operations() + step, kind: io::ErrorKind::Other, stays: true, written: 0 }));
+            fs.fail_at(Some(MemoryFsFault {
+                at: fs.operations() + step,
+                kind: io::ErrorKind::Other,
+                stays: true,
+                written: 0,
+            }));
             let is_complete = publish(&workspace).is_ok();
             drop(workspace);
             fs.fail_at(None);

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use strandline_admin::Admin;
 use strandline_admin::configs::ConfigResource;
-use strandline_broker::GroupPositions;
+use strandline_broker::ClusterGroupOffsets;
 use strandline_client::ClientError;
 use strandline_common::ids::TopicPartition;
-use strandline_metadata::image::ImageError;
+use strandline_metadata::image::MetadataImageError;
 use strandline_metadata::{MetadataImage, ResourceType};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::list_config_resources::ListConfigResourcesRequest;
@@ -21,7 +21,7 @@ const OF_GROUP: i8 = 8;
 /// The groups of a cluster.
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    pub(super) positions: GroupPositions,
+    pub(super) positions: ClusterGroupOffsets,
     /// The group, the name and the value of each config.
     configs: Vec<(String, String, String)>,
     /// A sentence for each group that is left out.
@@ -114,7 +114,7 @@ impl Groups {
     }
 
     /// Adds the configs of the groups to the metadata.
-    pub(super) fn configure(&self, image: &mut MetadataImage) -> Result<(), ImageError> {
+    pub(super) fn configure(&self, image: &mut MetadataImage) -> Result<(), MetadataImageError> {
         let mut configs = self.configs.iter();
         configs.try_for_each(|(group, name, value)| image.set_config((ResourceType::Group, group), name, Some(value)))
     }

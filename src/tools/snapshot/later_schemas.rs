@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 
 use strandline_common::ids::{Offset, Timestamp};
-use strandline_log::{Log, LogReader, PointInTimeError};
+use strandline_log::{Log, LogReader, TruncateToTimeError};
 use strandline_record::{BatchBuilder, BatchOptions};
 use strandline_registry::Record;
 
 use super::as_of::walk_records;
 
 /// Returns the records that keep the schemas from offset `cut` on in a log of `_schemas`.
-pub(super) fn read(reader: &LogReader, cut: Offset) -> Result<Vec<Record>, PointInTimeError> {
+pub(super) fn read(reader: &LogReader, cut: Offset) -> Result<Vec<Record>, TruncateToTimeError> {
     // The id of each version.
     let (mut ids, mut later) = (BTreeMap::new(), Vec::new());
     walk_records(reader, reader.log_start_offset(), |record| {
@@ -45,7 +45,7 @@ pub(super) fn append(
     records: &[Record],
     timestamp: Timestamp,
     now: Timestamp,
-) -> Result<(), PointInTimeError> {
+) -> Result<(), TruncateToTimeError> {
     for (key, value) in records.iter().map(Record::encode) {
         let (base_offset, leader_epoch) = (log.log_end_offset(), log.leader_epochs().latest().unwrap_or(0));
         let mut builder = BatchBuilder::new(BatchOptions { base_offset, leader_epoch, ..BatchOptions::default() });

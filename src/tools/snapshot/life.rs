@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use strandline_broker::{PointInTime, UnfinalizedCopy, is_tiered, settle};
+use strandline_broker::{PointInTimeRestore, UnrecoveredSnapshot, is_tiered, settle};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_config::tiered::{RolledBackRecords, TopicOrigin};
 use strandline_config::{ConfigValues, mirror, topic as key};
@@ -24,7 +24,7 @@ use strandline_log::checkpoint::CheckpointOffsets;
 use strandline_log::fs::{FileSystem, SharedFs};
 use strandline_metadata::{MetadataImage, ResourceType};
 use strandline_tiered::topics::StoredTopic;
-use strandline_tiered::{PartitionName, RemoteState};
+use strandline_tiered::{RemoteLogState, RemotePartitionDir};
 
 use super::assemble::{Assembled, CopyError};
 
@@ -38,12 +38,13 @@ pub struct Lineage<'a> {
     /// Whether it uses all remote segments of its origin, and not only those that its logs lack.
     pub shares_segments: bool,
     /// Set if the logs were cut at a moment.
-    pub as_of: Option<&'a PointInTime>,
+    pub as_of: Option<&'a PointInTimeRestore>,
 }
 
 /// Returns the folder of a topic in the object store.
 pub(super) fn folder_in_store(cluster_id: &str, topic: &str, topic_id: Uuid) -> String {
-    PartitionName { cluster_id: cluster_id.to_owned(), topic: topic.to_owned(), topic_id, partition: 0 }.topic_folder()
+    RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic: topic.to_owned(), topic_id, partition: 0 }
+        .topic_folder()
 }
 
 /// Returns the offsets of each partition of a log dir that are only in the object store.
@@ -74,7 +75,7 @@ pub(super) fn remote_ranges(
 
 /// Returns the origin of a topic that continues what a store has of it.
 pub fn origin_in_store(name: &str, topic: &StoredTopic) -> TopicOrigin {
-    let latest_epoch = |state: &RemoteState| {
+    let latest_epoch = |state: &RemoteLogState| {
         let epochs = state.segments.iter().flat_map(|segment| segment.epochs.iter().map(|(epoch, _)| *epoch));
         epochs.fold(state.leader_epoch, i32::max)
     };
@@ -114,7 +115,7 @@ impl Assembled {
         // Markers follow, which the origin does not have.
         let mut continued = self.ends.clone();
         continued.extend(lineage.as_of.into_iter().flat_map(|as_of| as_of.cuts.clone()));
-        let copy = UnfinalizedCopy {
+        let copy = UnrecoveredSnapshot {
             root: &self.root,
             image: &self.image,
             ends: &self.ends,

@@ -9,8 +9,10 @@ use strandline_common::ids::{Offset, TopicPartition};
 use strandline_log::fs::{FileSystem, OpenMode, remove_if_exists, share_or_copy};
 use strandline_log::{AbortedTxn, partition_metadata};
 use strandline_tiered::object::CorruptSegment;
-use strandline_tiered::topics::TopicsError;
-use strandline_tiered::{PartitionName, RemoteFiles, RemoteLog, RemoteSegment, RemoteState, StoreError};
+use strandline_tiered::topics::RemoteTopicLookupError;
+use strandline_tiered::{
+    RemoteLog, RemoteLogState, RemotePartitionDir, RemoteSegment, RemoteSegmentStore, RemoteStorageError,
+};
 
 use super::assemble::{Assembled, CopyError};
 use super::folder::Reference;
@@ -20,12 +22,12 @@ const AT_ONCE: usize = 16;
 /// How many bytes are downloaded with one request.
 const READ: usize = 16 << 20;
 
-fn failed(files: &RemoteFiles) -> impl Fn(StoreError) -> CopyError {
-    |source| TopicsError::Read { url: files.url(), source }.into()
+fn failed(files: &RemoteSegmentStore) -> impl Fn(RemoteStorageError) -> CopyError {
+    |source| RemoteTopicLookupError::Read { url: files.url(), source }.into()
 }
 
 /// Returns the error for records that are neither in a log nor in the store.
-fn missing(files: &RemoteFiles, name: &PartitionName, offsets: Range<Offset>) -> CopyError {
+fn missing(files: &RemoteSegmentStore, name: &RemotePartitionDir, offsets: Range<Offset>) -> CopyError {
     failed(files)(CorruptSegment(format!("{name} lacks the offsets {} to {}", offsets.start, offsets.end - 1)).into())
 }
 
@@ -50,19 +52,23 @@ impl Assembled {
     pub async fn check_remote_segments(
         &self,
         fs: &dyn FileSystem,
-        files: &RemoteFiles,
+        files: &RemoteSegmentStore,
         origin: &str,
     ) -> Result<(), CopyError> {
         let checks = self.remote_ranges(fs)?.into_iter().filter_map(|(id, offsets)| {
             let (topic_id, earlier) = (self.image.topic(&id.topic)?.id, self.image.origin_of(&id.topic));
-            let name =
-                PartitionName { cluster_id: origin.to_owned(), topic: id.topic, topic_id, partition: id.partition };
+            let name = RemotePartitionDir {
+                cluster_id: origin.to_owned(),
+                topic: id.topic,
+                topic_id,
+                partition: id.partition,
+            };
             let files = files.clone();
             Some(async move {
                 let state = match (files.newest_state(&name).await.map_err(failed(&files))?, earlier) {
                     (Some((_, state)), _) => state,
                     (None, Some(earlier)) => files.inherited(&name, &earlier, false).await.map_err(failed(&files))?,
-                    (None, None) => RemoteState::none(),
+                    (None, None) => RemoteLogState::none(),
                 };
                 let lacking = state.reach().max(offsets.start)..offsets.end;
                 if lacking.is_empty() { Ok(()) } else { Err(missing(&files, &name, lacking)) }
@@ -78,7 +84,7 @@ impl Assembled {
     /// [`CopyError::RemoteSegments`].
     pub async fn share_remote_segments(
         &self,
-        files: &RemoteFiles,
+        files: &RemoteSegmentStore,
         cluster_id: &str,
         is_new: bool,
     ) -> Result<(), CopyError> {
@@ -88,7 +94,7 @@ impl Assembled {
             let origin = std::sync::Arc::new(origin);
             for (partition, _) in (0..).zip(&topic.partitions).filter(|(index, _)| origin.end_of(*index) != Some(0)) {
                 let (cluster_id, origin, files) = (cluster_id.to_owned(), origin.clone(), files.clone());
-                let name = PartitionName { cluster_id, topic: topic.name.clone(), topic_id: topic.id, partition };
+                let name = RemotePartitionDir { cluster_id, topic: topic.name.clone(), topic_id: topic.id, partition };
                 adoptions.push(async move {
                     if is_new || files.newest_state(&name).await?.is_none() {
                         // A segment that ends after the cut is on the disk of a new fork too.
@@ -109,14 +115,14 @@ impl Assembled {
     pub async fn download_remote_segments(
         &mut self,
         fs: &dyn FileSystem,
-        files: &RemoteFiles,
+        files: &RemoteSegmentStore,
         origin: &str,
         earlier: Option<&Path>,
     ) -> Result<(), CopyError> {
         for (id, offsets) in self.remote_ranges(fs)? {
             let Some(topic_id) = self.image.topic(&id.topic).map(|topic| topic.id) else { continue };
             let (cluster_id, topic) = (origin.to_owned(), id.topic.clone());
-            let name = PartitionName { cluster_id, topic, topic_id, partition: id.partition };
+            let name = RemotePartitionDir { cluster_id, topic, topic_id, partition: id.partition };
             let earlier = earlier.map(|earlier| earlier.join(id.to_string()));
             let earlier =
                 earlier.filter(|dir| matches!(partition_metadata::read(fs, dir), Ok(Some(id)) if id == topic_id));
@@ -136,14 +142,14 @@ impl Assembled {
 /// The download of one partition.
 struct Download<'a> {
     fs: &'a dyn FileSystem,
-    files: &'a RemoteFiles,
-    name: PartitionName,
+    files: &'a RemoteSegmentStore,
+    name: RemotePartitionDir,
     dir: PathBuf,
     earlier: Option<PathBuf>,
 }
 
 impl Download<'_> {
-    async fn state(&self) -> Result<RemoteState, CopyError> {
+    async fn state(&self) -> Result<RemoteLogState, CopyError> {
         let found = self.files.newest_state(&self.name).await.map_err(failed(self.files))?;
         Ok(found.map(|(_, state)| state).unwrap_or_default())
     }
@@ -209,7 +215,7 @@ impl Download<'_> {
 
     async fn batches(&self, segment: &RemoteSegment, path: &Path) -> Result<(), CopyError> {
         let file = self.fs.open(path, OpenMode::Fresh).map_err(CopyError::file(path))?;
-        let state = RemoteState { segments: vec![segment.clone()], ..RemoteState::default() };
+        let state = RemoteLogState { segments: vec![segment.clone()], ..RemoteLogState::default() };
         let (log, mut offset, mut position) = (RemoteLog { state: &state, reader: self.files }, segment.start, 0);
         while let Some(bytes) = log.read(offset, READ, true).await.map_err(failed(self.files))? {
             for batch in strandline_record::batches(&bytes) {
@@ -233,9 +239,9 @@ impl Download<'_> {
 ///
 /// # Errors
 /// The first offsets that the store lacks, or its error.
-pub async fn check_references(files: &RemoteFiles, references: &[Reference]) -> Result<(), CopyError> {
+pub async fn check_references(files: &RemoteSegmentStore, references: &[Reference]) -> Result<(), CopyError> {
     for Reference { partition: TopicPartition { partition, .. }, offsets, folder } in references {
-        let Some(name) = PartitionName::in_folder(folder, *partition) else { continue };
+        let Some(name) = RemotePartitionDir::in_folder(folder, *partition) else { continue };
         let own = files.partitions(&name).await.map_err(failed(files))?;
         let state = files.with_inherited(&own).await.map_err(failed(files))?.remove(partition).unwrap_or_default();
         let (first, end) = (state.segments.first().map_or(offsets.end, |first| first.start), state.end().unwrap_or(0));

@@ -15,7 +15,7 @@ use strandline_common::ids::{NodeId, Timestamp};
 use strandline_config::{ConfigValues, broker as broker_key, topic as key};
 use strandline_controller::read_metadata;
 use strandline_log::fs::names::check_topics;
-use strandline_log::fs::{Durability, FileSystem, SharedFs};
+use strandline_log::fs::{FileSystem, FsyncMode, SharedFs};
 use strandline_log::{checkpoint, copy_log};
 use strandline_metadata::{MetadataRecord, ResourceType};
 
@@ -43,8 +43,8 @@ pub struct RestoreOptions {
 }
 
 impl RestoreOptions {
-    fn durability(&self) -> Durability {
-        if self.durable { Durability::Synced } else { Durability::Lazy }
+    fn durability(&self) -> FsyncMode {
+        if self.durable { FsyncMode::Synced } else { FsyncMode::Lazy }
     }
 }
 

@@ -7,7 +7,7 @@ use strandline_common::clock::SharedClock;
 use strandline_common::supervisor::Supervisor;
 use strandline_common::transport::SharedTransport;
 use strandline_security::ClientSecurity;
-use strandline_security::token::TokenSource;
+use strandline_security::token::OAuthTokenSource;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
@@ -21,7 +21,7 @@ pub struct Connector {
     /// Runs the client's tasks.
     pub runtime: Handle,
     /// Provides the tokens for logins by OAUTHBEARER, if the program does so.
-    pub tokens: Option<Arc<dyn TokenSource>>,
+    pub tokens: Option<Arc<dyn OAuthTokenSource>>,
     /// How connections are protected. A client reads it from its configuration.
     pub security: ClientSecurity,
 }

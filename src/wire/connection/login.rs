@@ -9,7 +9,7 @@ use std::time::Duration;
 use strandline_protocol::messages::sasl_authenticate::SaslAuthenticateRequest;
 use strandline_protocol::messages::sasl_handshake::SaslHandshakeRequest;
 use strandline_protocol::{ApiKey, ErrorCode, Str};
-use strandline_security::Login;
+use strandline_security::SaslClientLogin;
 use tokio::sync::mpsc;
 
 use super::{Connection, OutgoingRequest};
@@ -43,9 +43,9 @@ pub(super) async fn renew(mut due: mpsc::UnboundedReceiver<Reauthentication>, co
 }
 
 /// Holds back new requests until it is dropped.
-struct RequestPauseGuard<'a>(&'a Connection);
+struct ReauthPauseGuard<'a>(&'a Connection);
 
-impl Drop for RequestPauseGuard<'_> {
+impl Drop for ReauthPauseGuard<'_> {
     fn drop(&mut self) {
         // The lock is held until all are queued, so that later requests stay behind them.
         let mut held = self.0.held.lock();
@@ -57,9 +57,9 @@ impl Drop for RequestPauseGuard<'_> {
 }
 
 impl Connection {
-    fn hold(&self) -> RequestPauseGuard<'_> {
+    fn hold(&self) -> ReauthPauseGuard<'_> {
         self.held.lock().get_or_insert_default();
-        RequestPauseGuard(self)
+        ReauthPauseGuard(self)
     }
 
     /// Queues a request; during a login it waits for the end of the login.
@@ -89,7 +89,7 @@ impl Connection {
     }
 
     /// Returns how long the session lasts; zero if it has no end.
-    async fn exchange_login(&self, login: &Login) -> Result<Duration> {
+    async fn exchange_login(&self, login: &SaslClientLogin) -> Result<Duration> {
         let user = login.user().map(|user| format!(" as {user}")).unwrap_or_default();
         let context = format!("login at {}{user} by {}", self.address(), login.mechanism);
         let refused = |code, message: &str| ClientError::with_message(code, context.as_str(), Some(message));

@@ -25,11 +25,11 @@ const READ_AHEAD: usize = 64 << 10;
 /// The error of a port that belongs to another program.
 #[derive(Debug, thiserror::Error)]
 #[error("is an HTTP server, not a Kafka broker: check the port")]
-struct NonKafkaServer;
+struct NonKafkaServerError;
 
 /// Returns whether an error of the stream means that the port is that of another program.
 pub(super) fn is_other_server(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|inner| inner.is::<NonKafkaServer>())
+    error.get_ref().is_some_and(|inner| inner.is::<NonKafkaServerError>())
 }
 
 /// Reads responses until an error occurs, and returns the error.
@@ -80,7 +80,7 @@ async fn read_frame(
         return Err(io::Error::new(io::ErrorKind::InvalidData, tls_errors::UnexpectedTlsResponse));
     }
     if is_first && buffer.starts_with(b"HTTP") {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, NonKafkaServer));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, NonKafkaServerError));
     }
     let size = usize::try_from(size).ok().filter(|size| *size <= MAX_RESPONSE).ok_or_else(|| {
         io::Error::new(io::ErrorKind::InvalidData, format!("the size of the response is invalid: {size} bytes"))

@@ -11,7 +11,7 @@ use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::Uuid;
-use strandline_common::transport::{BoxStream, IoFuture, Listener, Transport};
+use strandline_common::transport::{BoxStream, IoFuture, Transport, TransportListener};
 use strandline_config::{ConfigScope, ConfigValues};
 use strandline_protocol::messages::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
 use strandline_protocol::messages::metadata::{
@@ -141,7 +141,7 @@ impl FakeBroker {
 struct FakeTransport(Arc<FakeBroker>);
 
 impl Transport for FakeTransport {
-    fn bind<'a>(&'a self, _: &'a str, _: u16) -> IoFuture<'a, Box<dyn Listener>> {
+    fn bind<'a>(&'a self, _: &'a str, _: u16) -> IoFuture<'a, Box<dyn TransportListener>> {
         Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
     }
 

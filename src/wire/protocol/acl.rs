@@ -8,7 +8,7 @@ mod entry;
 use std::fmt;
 use std::str::FromStr;
 
-pub use entry::{Acl, AclFilter, NameFilter, WILDCARD};
+pub use entry::{Acl, AclFilter, AclPatternFilter, WILDCARD};
 
 /// The number for "any" in a filter.
 pub const ANY: i8 = 1;

@@ -11,14 +11,14 @@ use strandline_common::ids::Uuid;
 
 use super::api::ApiKey;
 use super::error::ErrorCode;
-use super::fields::{Field, Fields, List, Value};
+use super::fields::{Field, Fields, MessageArray, Value};
 use super::message::{AnyMessage, Request};
 use super::messages::{new_request, new_response};
 use super::primitives::Str;
 
 /// A topic by its name and id, because messages use either.
 #[derive(Debug, Clone)]
-pub struct NamedTopic {
+pub struct TopicNameAndId {
     /// Its name.
     pub name: String,
     /// Its id; `None` if there is no such topic.
@@ -40,7 +40,7 @@ pub fn refuse_any(api: ApiKey, request: &mut dyn Fields, version: i16, code: Err
 fn refuse_in(response: &mut dyn Fields, api: ApiKey, request: &mut dyn Fields, version: i16, code: ErrorCode) -> bool {
     let named = read_struct(request, version);
     // The error of a whole Fetch is about its session: clients do not report it to the application.
-    let refusal = ErrorPlacement { version, code, items_first: api == ApiKey::Fetch };
+    let refusal = ResponseErrorPlacement { version, code, items_first: api == ApiKey::Fetch };
     refusal.copy_names(response, &named);
     refusal.fill(response, &named)
 }
@@ -54,12 +54,12 @@ pub fn refuse_items(
 ) -> Option<Box<dyn AnyMessage>> {
     let mut response = new_response(api);
     let named = read_struct(request, version);
-    ErrorPlacement { version, code, items_first: true }.fill(&mut *response, &named).then_some(response)
+    ResponseErrorPlacement { version, code, items_first: true }.fill(&mut *response, &named).then_some(response)
 }
 
 /// An item in a list of a request: what it names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RequestItem {
+pub struct RequestListItem {
     /// The name of a topic, group or resource.
     pub name: Option<Str>,
     /// The id of a topic.
@@ -68,19 +68,23 @@ pub struct RequestItem {
     pub kind: Option<i64>,
 }
 
-impl RequestItem {
-    fn of(value: Value<'_>, version: i16) -> RequestItem {
-        let mut item = RequestItem::default();
+impl RequestListItem {
+    fn of(value: Value<'_>, version: i16) -> RequestListItem {
+        let mut item = RequestListItem::default();
         match value {
             Value::Text(name) => item.name = Some(name.clone()),
             Value::Struct(fields) => {
                 fields.each_field(version, &mut |field| match (meaning(field.name), read(field.value, version)) {
-                    (Some("group_id" | "transactional_id"), Some(EchoedValue::Text(name))) => item.name = Some(name),
-                    (Some("topic" | "resource_name"), Some(EchoedValue::Text(name))) => {
+                    (Some("group_id" | "transactional_id"), Some(EchoedRequestField::Text(name))) => {
+                        item.name = Some(name)
+                    }
+                    (Some("topic" | "resource_name"), Some(EchoedRequestField::Text(name))) => {
                         item.name = Some(name).filter(|name| !name.is_empty());
                     }
-                    (Some("topic_id"), Some(EchoedValue::Id(id))) => item.id = Some(id).filter(|id| *id != Uuid::ZERO),
-                    (Some("resource_type"), Some(EchoedValue::Int(kind))) => item.kind = Some(kind),
+                    (Some("topic_id"), Some(EchoedRequestField::Id(id))) => {
+                        item.id = Some(id).filter(|id| *id != Uuid::ZERO)
+                    }
+                    (Some("resource_type"), Some(EchoedRequestField::Int(kind))) => item.kind = Some(kind),
                     _ => {}
                 })
             }
@@ -96,12 +100,12 @@ pub fn remove(
     request: &mut dyn AnyMessage,
     version: i16,
     list: &str,
-    allows: &mut dyn FnMut(&RequestItem) -> bool,
+    allows: &mut dyn FnMut(&RequestListItem) -> bool,
 ) -> Option<(Box<dyn AnyMessage>, bool)> {
     let mut is_allowed = Vec::new();
     request.each_field(version, &mut |field| {
         if let (true, Value::List(items)) = (field.name.starts_with(list), field.value) {
-            items.each_item(&mut |item| is_allowed.push(allows(&RequestItem::of(item, version))));
+            items.each_item(&mut |item| is_allowed.push(allows(&RequestListItem::of(item, version))));
         }
     });
     if is_allowed.iter().all(|is_allowed| *is_allowed) {
@@ -123,7 +127,7 @@ pub fn remove(
 pub fn has_topic_errors(api: ApiKey) -> bool {
     let version = api.spec().served.max;
     // Some versions have only the name, and some only the id.
-    let topic = NamedTopic { name: "t".to_owned(), id: Some(Uuid([1; 16])) };
+    let topic = TopicNameAndId { name: "t".to_owned(), id: Some(Uuid([1; 16])) };
     let mut request = new_request(api);
     let mut has_topic = false;
     request.each_field(version, &mut |field| {
@@ -137,10 +141,10 @@ pub fn has_topic_errors(api: ApiKey) -> bool {
 }
 
 /// The part of a request about a topic, and the rest, if there is any.
-pub type SplitRequest = (Box<dyn AnyMessage>, Option<Box<dyn AnyMessage>>);
+pub type RequestSplitByTopic = (Box<dyn AnyMessage>, Option<Box<dyn AnyMessage>>);
 
 /// Splits `request` into the part about `topic` and the rest; `None` if it does not name the topic.
-pub fn split(request: &dyn AnyMessage, version: i16, topic: &NamedTopic) -> Option<SplitRequest> {
+pub fn split(request: &dyn AnyMessage, version: i16, topic: &TopicNameAndId) -> Option<RequestSplitByTopic> {
     let keep = |is_wanted: bool| {
         let (mut part, mut count) = (request.clone_any(), 0);
         part.each_field(version, &mut |field| {
@@ -159,7 +163,7 @@ pub fn split(request: &dyn AnyMessage, version: i16, topic: &NamedTopic) -> Opti
 
 /// Appends the items of `part` to `response`.
 pub fn merge(response: &mut dyn Fields, version: i16, part: &mut dyn Fields) {
-    let mut lists: Vec<(&str, &mut dyn List)> = Vec::new();
+    let mut lists: Vec<(&str, &mut dyn MessageArray)> = Vec::new();
     part.each_field(version, &mut |field| {
         if let Value::List(list) = field.value {
             lists.push((field.name, list));
@@ -175,8 +179,8 @@ pub fn merge(response: &mut dyn Fields, version: i16, part: &mut dyn Fields) {
 
 /// Replaces the results of `topic` in `response` by the error `code`, or those of all topics if it is `None`. Returns
 /// whether there were any.
-pub fn refuse_topics(response: &mut dyn Fields, version: i16, topic: Option<&NamedTopic>, code: ErrorCode) -> bool {
-    let refusal = ErrorPlacement { version, code, items_first: false };
+pub fn refuse_topics(response: &mut dyn Fields, version: i16, topic: Option<&TopicNameAndId>, code: ErrorCode) -> bool {
+    let refusal = ResponseErrorPlacement { version, code, items_first: false };
     let mut is_refused = false;
     response.each_field(version, &mut |field| {
         let Value::List(list) = field.value else { return };
@@ -207,7 +211,7 @@ pub fn int(request: &mut dyn Fields, version: i16, name: &str) -> Option<i64> {
     request.each_field(version, &mut |field| match field.value {
         Value::Struct(inner) => found = found.or_else(|| int(inner, version, name)),
         value if field.name == name => {
-            if let Some(EchoedValue::Int(int)) = read(value, version) {
+            if let Some(EchoedRequestField::Int(int)) = read(value, version) {
                 found = Some(int);
             }
         }
@@ -220,7 +224,7 @@ pub fn int(request: &mut dyn Fields, version: i16, name: &str) -> Option<i64> {
 pub fn text(request: &mut dyn Fields, version: i16, name: &str) -> Option<Str> {
     let mut found = None;
     request.each_field(version, &mut |field| {
-        if let (true, Some(EchoedValue::Text(text))) = (field.name == name, read(field.value, version)) {
+        if let (true, Some(EchoedRequestField::Text(text))) = (field.name == name, read(field.value, version)) {
             found = Some(text);
         }
     });
@@ -228,34 +232,34 @@ pub fn text(request: &mut dyn Fields, version: i16, name: &str) -> Option<Str> {
 }
 
 /// A value of the request that the response may repeat.
-enum EchoedValue {
+enum EchoedRequestField {
     Text(Str),
     Id(Uuid),
     Int(i64),
-    List(Vec<EchoedValue>),
-    Struct(Vec<(&'static str, EchoedValue)>),
+    List(Vec<EchoedRequestField>),
+    Struct(Vec<(&'static str, EchoedRequestField)>),
 }
 
-fn read(value: Value<'_>, version: i16) -> Option<EchoedValue> {
+fn read(value: Value<'_>, version: i16) -> Option<EchoedRequestField> {
     Some(match value {
-        Value::Text(text) => EchoedValue::Text(text.clone()),
-        Value::NullableText(text) => EchoedValue::Text(text.clone()?),
-        Value::Id(id) => EchoedValue::Id(*id),
-        Value::I8(int) => EchoedValue::Int((*int).into()),
-        Value::I16(int) => EchoedValue::Int((*int).into()),
-        Value::I32(int) => EchoedValue::Int((*int).into()),
-        Value::I64(int) => EchoedValue::Int(*int),
+        Value::Text(text) => EchoedRequestField::Text(text.clone()),
+        Value::NullableText(text) => EchoedRequestField::Text(text.clone()?),
+        Value::Id(id) => EchoedRequestField::Id(*id),
+        Value::I8(int) => EchoedRequestField::Int((*int).into()),
+        Value::I16(int) => EchoedRequestField::Int((*int).into()),
+        Value::I32(int) => EchoedRequestField::Int((*int).into()),
+        Value::I64(int) => EchoedRequestField::Int(*int),
         Value::Struct(fields) => read_struct(fields, version),
         Value::List(list) => {
             let mut items = Vec::new();
             list.each_item(&mut |item| items.extend(read(item, version)));
-            EchoedValue::List(items)
+            EchoedRequestField::List(items)
         }
         Value::Error(_) | Value::Other => return None,
     })
 }
 
-fn read_struct(fields: &mut dyn Fields, version: i16) -> EchoedValue {
+fn read_struct(fields: &mut dyn Fields, version: i16) -> EchoedRequestField {
     let mut named = Vec::new();
     fields.each_field(version, &mut |field| {
         // These partitions are only removed from a fetch session.
@@ -263,7 +267,7 @@ fn read_struct(fields: &mut dyn Fields, version: i16) -> EchoedValue {
             named.extend(read(field.value, version).map(|value| (field.name, value)));
         }
     });
-    EchoedValue::Struct(named)
+    EchoedRequestField::Struct(named)
 }
 
 /// Returns what a field identifies, because requests and responses use different names for it; `None` if it does not
@@ -284,7 +288,7 @@ fn is_topics(name: &str) -> bool {
 }
 
 /// Returns whether an item of a request or a response is `topic`.
-fn is_topic(item: &mut Value<'_>, version: i16, topic: &NamedTopic) -> bool {
+fn is_topic(item: &mut Value<'_>, version: i16, topic: &TopicNameAndId) -> bool {
     match item {
         Value::Text(name) => name.as_str() == topic.name,
         Value::Struct(item) => {
@@ -309,7 +313,7 @@ fn has_topic_name(item: &mut Value<'_>, version: i16) -> bool {
     has_name
 }
 
-fn set_topic(item: &mut Value<'_>, version: i16, topic: &NamedTopic) -> bool {
+fn set_topic(item: &mut Value<'_>, version: i16, topic: &TopicNameAndId) -> bool {
     let mut is_set = false;
     match item {
         Value::Text(text) => (**text, is_set) = (topic.name.as_str().into(), true),
@@ -327,16 +331,16 @@ fn set_topic(item: &mut Value<'_>, version: i16, topic: &NamedTopic) -> bool {
 }
 
 /// The error to set, and where.
-struct ErrorPlacement {
+struct ResponseErrorPlacement {
     version: i16,
     code: ErrorCode,
     /// Whether the items get the error even if the response has an error code of its own.
     items_first: bool,
 }
 
-impl ErrorPlacement {
+impl ResponseErrorPlacement {
     /// Sets the error in a response's struct that has its default values. Returns whether it has a field for it.
-    fn fill(&self, response: &mut dyn Fields, named: &EchoedValue) -> bool {
+    fn fill(&self, response: &mut dyn Fields, named: &EchoedRequestField) -> bool {
         let (mut error, mut lists) = (None, Vec::new());
         response.each_field(self.version, &mut |field| match field {
             Field { name: "error_code" | "partition_error_code", value: Value::Error(code), .. } => error = Some(code),
@@ -358,19 +362,21 @@ impl ErrorPlacement {
     }
 
     /// Does the same for an item, which must repeat something that `named` names.
-    fn fill_item(&self, item: &mut dyn Fields, named: &EchoedValue) -> bool {
+    fn fill_item(&self, item: &mut dyn Fields, named: &EchoedRequestField) -> bool {
         self.fill(item, named) && self.copy_names(item, named).is_none_or(|is_named| is_named)
     }
 
     /// Copies the names into the fields that repeat them. Returns whether there was one; `None` if there is no such
     /// field.
-    fn copy_names(&self, response: &mut dyn Fields, named: &EchoedValue) -> Option<bool> {
+    fn copy_names(&self, response: &mut dyn Fields, named: &EchoedRequestField) -> Option<bool> {
         let mut is_named = None;
         response.each_field(self.version, &mut |mut field| {
             // The entity of a quota is a list of names.
-            if let (EchoedValue::Struct(fields), "entity", Value::List(list)) = (named, field.name, &mut field.value) {
+            if let (EchoedRequestField::Struct(fields), "entity", Value::List(list)) =
+                (named, field.name, &mut field.value)
+            {
                 let entity = fields.iter().find_map(|(name, value)| match value {
-                    EchoedValue::List(parts) if *name == "entity" => Some(parts),
+                    EchoedRequestField::List(parts) if *name == "entity" => Some(parts),
                     _ => None,
                 });
                 for part in entity.into_iter().flatten() {
@@ -381,7 +387,7 @@ impl ErrorPlacement {
                 }
             }
             let Some(meaning) = meaning(field.name) else { return };
-            let is_free = matches!(named, EchoedValue::Struct(_)) || is_named != Some(true);
+            let is_free = matches!(named, EchoedRequestField::Struct(_)) || is_named != Some(true);
             let is_copied = is_free && copy(named, meaning, &mut field.value);
             is_named = Some(is_copied || is_named == Some(true));
         });
@@ -389,14 +395,14 @@ impl ErrorPlacement {
     }
 
     /// Appends an item with the error for each item of the lists in `named`. Returns whether there are any.
-    fn fill_list(&self, list: &mut dyn List, named: &EchoedValue) -> bool {
-        let EchoedValue::Struct(fields) = named else { return false };
+    fn fill_list(&self, list: &mut dyn MessageArray, named: &EchoedRequestField) -> bool {
+        let EchoedRequestField::Struct(fields) = named else { return false };
         let lists = fields
             .iter()
-            .filter_map(|(_, value)| if let EchoedValue::List(items) = value { Some(items) } else { None });
+            .filter_map(|(_, value)| if let EchoedRequestField::List(items) = value { Some(items) } else { None });
         let mut has_items = false;
         for item in lists.flatten() {
-            let refusal = ErrorPlacement { items_first: false, ..*self };
+            let refusal = ResponseErrorPlacement { items_first: false, ..*self };
             let is_filled = list.push(&mut |value| match value {
                 Value::Struct(fields) => refusal.fill_item(fields, item),
                 _ => false,
@@ -409,27 +415,27 @@ impl ErrorPlacement {
 }
 
 /// Copies what the request names into the field of the response that has the same meaning, and type.
-fn copy(named: &EchoedValue, wanted: &str, to: &mut Value<'_>) -> bool {
+fn copy(named: &EchoedRequestField, wanted: &str, to: &mut Value<'_>) -> bool {
     match (named, to) {
-        (EchoedValue::Struct(fields), to) => {
+        (EchoedRequestField::Struct(fields), to) => {
             let same = fields.iter().find(|(name, _)| meaning(name) == Some(wanted));
-            same.is_some_and(|(_, value)| !matches!(value, EchoedValue::Struct(_)) && copy(value, wanted, to))
+            same.is_some_and(|(_, value)| !matches!(value, EchoedRequestField::Struct(_)) && copy(value, wanted, to))
         }
-        (EchoedValue::Text(text), Value::Text(to)) => {
+        (EchoedRequestField::Text(text), Value::Text(to)) => {
             **to = text.clone();
             true
         }
-        (EchoedValue::Text(text), Value::NullableText(to)) => {
+        (EchoedRequestField::Text(text), Value::NullableText(to)) => {
             **to = Some(text.clone());
             true
         }
-        (EchoedValue::Id(id), Value::Id(to)) => {
+        (EchoedRequestField::Id(id), Value::Id(to)) => {
             **to = *id;
             true
         }
-        (EchoedValue::Int(int), Value::I8(to)) => i8::try_from(*int).map(|int| **to = int).is_ok(),
-        (EchoedValue::Int(int), Value::I32(to)) => i32::try_from(*int).map(|int| **to = int).is_ok(),
-        (EchoedValue::Int(int), Value::I64(to)) => {
+        (EchoedRequestField::Int(int), Value::I8(to)) => i8::try_from(*int).map(|int| **to = int).is_ok(),
+        (EchoedRequestField::Int(int), Value::I32(to)) => i32::try_from(*int).map(|int| **to = int).is_ok(),
+        (EchoedRequestField::Int(int), Value::I64(to)) => {
             **to = *int;
             true
         }
@@ -449,8 +455,8 @@ mod tests {
 
     const CODE: ErrorCode = ErrorCode::REQUEST_TIMED_OUT;
 
-    fn topic() -> NamedTopic {
-        NamedTopic { name: "terns".into(), id: Some(Uuid::random()) }
+    fn topic() -> TopicNameAndId {
+        TopicNameAndId { name: "terns".into(), id: Some(Uuid::random()) }
     }
 
     #[test]

@@ -47,20 +47,20 @@ pub enum Value<'a> {
     /// A struct.
     Struct(&'a mut dyn Fields),
     /// An array.
-    List(&'a mut dyn List),
+    List(&'a mut dyn MessageArray),
     /// A value of another type, or null.
     Other,
 }
 
 /// An array.
-pub trait List: Any {
+pub trait MessageArray: Any {
     /// Calls `visit` with each item.
     fn each_item(&mut self, visit: &mut dyn FnMut(Value<'_>));
 
     /// Returns the number of items.
     fn count(&self) -> usize;
 
-    /// Returns the item at an index below [`List::count`].
+    /// Returns the item at an index below [`MessageArray::count`].
     fn item(&mut self, at: usize) -> Value<'_>;
 
     /// Exchanges two items.
@@ -73,11 +73,11 @@ pub trait List: Any {
     fn truncate(&mut self, count: usize);
 
     /// Appends the items of `other` if both arrays have the same type.
-    fn append(&mut self, other: &mut dyn List);
+    fn append(&mut self, other: &mut dyn MessageArray);
 }
 
 // Not methods of the trait, which are compiled for each type of item.
-impl dyn List + '_ {
+impl dyn MessageArray + '_ {
     /// Appends an item with the default value. Removes it again if `fill` returns `false`.
     pub fn push(&mut self, fill: &mut dyn FnMut(Value<'_>) -> bool) -> bool {
         let end = self.count();
@@ -113,7 +113,7 @@ impl dyn List + '_ {
     }
 }
 
-impl<T: Wire> List for Vec<T> {
+impl<T: Wire> MessageArray for Vec<T> {
     fn each_item(&mut self, visit: &mut dyn FnMut(Value<'_>)) {
         self.iter_mut().for_each(|item| visit(item.value()));
     }
@@ -138,7 +138,7 @@ impl<T: Wire> List for Vec<T> {
         Vec::truncate(self, count);
     }
 
-    fn append(&mut self, other: &mut dyn List) {
+    fn append(&mut self, other: &mut dyn MessageArray) {
         if let Some(other) = (other as &mut dyn Any).downcast_mut::<Vec<T>>() {
             Vec::append(self, other);
         }

@@ -401,25 +401,25 @@ pub fn decrement_sequence(sequence: i32, by: i32) -> i32 {
 /// Iterates over the consecutive batches in `bytes`.
 ///
 /// The iterator ends at the end of `bytes`. If a batch is invalid or incomplete, the last item is the error.
-pub fn batches(bytes: &[u8]) -> Batches<'_> {
-    Batches { bytes, position: 0 }
+pub fn batches(bytes: &[u8]) -> RecordBatchIter<'_> {
+    RecordBatchIter { bytes, position: 0 }
 }
 
 /// The iterator of [`batches`].
 #[derive(Debug, Clone)]
-pub struct Batches<'a> {
+pub struct RecordBatchIter<'a> {
     bytes: &'a [u8],
     position: usize,
 }
 
-impl Batches<'_> {
+impl RecordBatchIter<'_> {
     /// Returns the position of the next batch, after the last valid one.
     pub fn position(&self) -> usize {
         self.position
     }
 }
 
-impl<'a> Iterator for Batches<'a> {
+impl<'a> Iterator for RecordBatchIter<'a> {
     type Item = Result<Batch<'a>, BatchError>;
 
     #[inline]

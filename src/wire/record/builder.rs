@@ -20,7 +20,7 @@ use super::varint::{
 
 /// The producer of a batch, and the batch's position in the producer's sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ProducerState {
+pub struct BatchProducerFields {
     /// The producer's id.
     pub id: ProducerId,
     /// The producer's epoch.
@@ -29,9 +29,9 @@ pub struct ProducerState {
     pub base_sequence: i32,
 }
 
-impl ProducerState {
+impl BatchProducerFields {
     /// No idempotent producer.
-    pub const NONE: ProducerState = ProducerState { id: -1, epoch: -1, base_sequence: -1 };
+    pub const NONE: BatchProducerFields = BatchProducerFields { id: -1, epoch: -1, base_sequence: -1 };
 }
 
 /// The fields of a batch besides its records.
@@ -44,7 +44,7 @@ pub struct BatchOptions {
     /// The leader epoch; -1 by default.
     pub leader_epoch: LeaderEpoch,
     /// The producer; none by default.
-    pub producer: ProducerState,
+    pub producer: BatchProducerFields,
     /// Whether the batch belongs to a transaction.
     pub transactional: bool,
     /// Whether the batch contains control records.
@@ -61,7 +61,7 @@ impl Default for BatchOptions {
             compression: Compression::NONE,
             base_offset: 0,
             leader_epoch: -1,
-            producer: ProducerState::NONE,
+            producer: BatchProducerFields::NONE,
             transactional: false,
             control: false,
             timestamp_type: TimestampType::CreateTime,
@@ -244,7 +244,7 @@ impl BatchBuilder {
     }
 
     /// Sets the producer, after its id is known.
-    pub fn set_producer(&mut self, producer: ProducerState) {
+    pub fn set_producer(&mut self, producer: BatchProducerFields) {
         self.options.producer = producer;
     }
 

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use strandline_common::ids::{ProducerEpoch, ProducerId, Timestamp};
 
 use super::batch::Batch;
-use super::builder::{BatchBuilder, BatchOptions, ProducerState};
+use super::builder::{BatchBuilder, BatchOptions, BatchProducerFields};
 use super::error::BatchError;
 
 /// The type of a control record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ControlType {
+pub enum ControlRecordType {
     /// A transaction was aborted.
     Abort,
     /// A transaction was committed.
@@ -34,23 +34,23 @@ pub enum ControlType {
     Unknown(i16),
 }
 
-impl ControlType {
+impl ControlRecordType {
     /// Parses the key of a control record. Returns `None` if it is invalid.
-    pub fn from_key(key: &[u8]) -> Option<ControlType> {
+    pub fn from_key(key: &[u8]) -> Option<ControlRecordType> {
         let (version, rest) = key.split_first_chunk()?;
         let (id, _) = rest.split_first_chunk()?;
         if i16::from_be_bytes(*version) < 0 {
             return None;
         }
         Some(match i16::from_be_bytes(*id) {
-            0 => ControlType::Abort,
-            1 => ControlType::Commit,
-            2 => ControlType::LeaderChange,
-            3 => ControlType::SnapshotHeader,
-            4 => ControlType::SnapshotFooter,
-            5 => ControlType::KRaftVersion,
-            6 => ControlType::KRaftVoters,
-            other => ControlType::Unknown(other),
+            0 => ControlRecordType::Abort,
+            1 => ControlRecordType::Commit,
+            2 => ControlRecordType::LeaderChange,
+            3 => ControlRecordType::SnapshotHeader,
+            4 => ControlRecordType::SnapshotFooter,
+            5 => ControlRecordType::KRaftVersion,
+            6 => ControlRecordType::KRaftVoters,
+            other => ControlRecordType::Unknown(other),
         })
     }
 }
@@ -71,7 +71,7 @@ impl EndTxnMarker {
     /// The errors of the builder, which cannot occur for a marker.
     pub fn build(self, now: Timestamp, id: ProducerId, epoch: ProducerEpoch) -> Result<Bytes, BatchError> {
         let mut builder = BatchBuilder::new(BatchOptions {
-            producer: ProducerState { id, epoch, base_sequence: -1 },
+            producer: BatchProducerFields { id, epoch, base_sequence: -1 },
             transactional: true,
             control: true,
             capacity: 128,
@@ -94,9 +94,9 @@ impl EndTxnMarker {
         }
         let malformed = |what| BatchError::Record { base_offset: batch.base_offset(), index: 0, what };
         let Some(record) = batch.records(batch.body_bytes()).next().transpose()? else { return Ok(None) };
-        let committed = match record.key.and_then(ControlType::from_key) {
-            Some(ControlType::Commit) => true,
-            Some(ControlType::Abort) => false,
+        let committed = match record.key.and_then(ControlRecordType::from_key) {
+            Some(ControlRecordType::Commit) => true,
+            Some(ControlRecordType::Abort) => false,
             Some(_) => return Ok(None),
             None => return Err(malformed("its key is not that of a control record")),
         };
@@ -124,8 +124,8 @@ mod tests {
 
     #[test]
     fn other_control_types_are_recognised() {
-        assert_eq!(ControlType::from_key(&[0, 0, 0, 2]), Some(ControlType::LeaderChange));
-        assert_eq!(ControlType::from_key(&[0, 0, 0, 77]), Some(ControlType::Unknown(77)));
-        assert_eq!(ControlType::from_key(&[0, 0, 0]), None);
+        assert_eq!(ControlRecordType::from_key(&[0, 0, 0, 2]), Some(ControlRecordType::LeaderChange));
+        assert_eq!(ControlRecordType::from_key(&[0, 0, 0, 77]), Some(ControlRecordType::Unknown(77)));
+        assert_eq!(ControlRecordType::from_key(&[0, 0, 0]), None);
     }
 }

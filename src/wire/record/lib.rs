@@ -30,10 +30,10 @@ mod varint;
 #[cfg(test)]
 mod tests;
 
-pub use batch::{Batch, Batches, HEADER_LEN, LOG_OVERHEAD, TimestampType, batches};
-pub use builder::{BatchBuilder, BatchOptions, ProducerState};
+pub use batch::{Batch, HEADER_LEN, LOG_OVERHEAD, RecordBatchIter, TimestampType, batches};
+pub use builder::{BatchBuilder, BatchOptions, BatchProducerFields};
 pub use compression::{Codec, Compression};
-pub use control::{ControlType, EndTxnMarker};
+pub use control::{ControlRecordType, EndTxnMarker};
 pub use error::BatchError;
 pub use filter::RecordContent;
-pub use records::{BatchBody, Header, Headers, RecordView, ValidationSummary};
+pub use records::{BatchBody, BatchValidationSummary, Header, Headers, RecordView};

@@ -67,7 +67,7 @@ pub struct Headers<'a> {
 
 /// The results of validating a produced batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ValidationSummary {
+pub struct BatchValidationSummary {
     /// The number of records.
     pub record_count: i32,
     /// The index of the first record without a key. A compacted topic rejects such a record.
@@ -76,7 +76,7 @@ pub struct ValidationSummary {
     pub max_timestamp: Timestamp,
     /// The smallest timestamp of the records.
     pub min_timestamp: Timestamp,
-    /// The index of the first record with [`ValidationSummary::max_timestamp`].
+    /// The index of the first record with [`BatchValidationSummary::max_timestamp`].
     pub index_of_max_timestamp: i32,
 }
 
@@ -112,14 +112,14 @@ impl<'a> Batch<'a> {
 
     /// Iterates over the records in `body`, which must come from [`Batch::body`] or [`Batch::decompress_into`] for this
     /// batch.
-    pub fn records<'b>(&self, body: &'b [u8]) -> Records<'b> {
+    pub fn records<'b>(&self, body: &'b [u8]) -> RecordIter<'b> {
         self.records_from(body, 0, 0)
     }
 
     /// As [`Batch::records`], but starts at the record with this `index`, which begins at byte `at` of `body`. Both
-    /// values come from [`Records::position`] and [`Records::index`].
-    pub fn records_from<'b>(&self, body: &'b [u8], at: usize, index: i32) -> Records<'b> {
-        Records {
+    /// values come from [`RecordIter::position`] and [`RecordIter::index`].
+    pub fn records_from<'b>(&self, body: &'b [u8], at: usize, index: i32) -> RecordIter<'b> {
+        RecordIter {
             body,
             at: at.min(body.len()),
             index,
@@ -139,7 +139,7 @@ impl<'a> Batch<'a> {
     ///
     /// # Errors
     /// Any [`BatchError`] except `Incomplete`, `Length`, `Magic` and `Crc`.
-    pub fn validate(&self, limit: usize, scratch: &mut Vec<u8>) -> Result<ValidationSummary, BatchError> {
+    pub fn validate(&self, limit: usize, scratch: &mut Vec<u8>) -> Result<BatchValidationSummary, BatchError> {
         let count = self.record_count();
         if count <= 0 {
             return Err(self.contradiction("record count", i64::from(count), 1));
@@ -164,7 +164,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    fn survey(&self, body: &[u8]) -> Result<ValidationSummary, BatchError> {
+    fn survey(&self, body: &[u8]) -> Result<BatchValidationSummary, BatchError> {
         let count = self.record_count();
         let base = self.base_timestamp();
         let (mut at, mut first_null_key) = (0, None);
@@ -189,7 +189,7 @@ impl<'a> Batch<'a> {
             TimestampType::CreateTime => (base.saturating_add(max), base.saturating_add(min), index_of_max),
             TimestampType::LogAppendTime => (self.max_timestamp(), self.max_timestamp(), 0),
         };
-        Ok(ValidationSummary {
+        Ok(BatchValidationSummary {
             record_count: count,
             first_null_key,
             max_timestamp: max,
@@ -219,14 +219,14 @@ impl<'a> BatchBody<'a> {
     }
 
     /// Iterates over the records.
-    pub fn iter(&self) -> Records<'_> {
+    pub fn iter(&self) -> RecordIter<'_> {
         self.batch.records(&self.bytes)
     }
 }
 
 /// Iterates over the records of a batch in order. If a record is invalid, the last item is the error.
 #[derive(Debug, Clone)]
-pub struct Records<'a> {
+pub struct RecordIter<'a> {
     body: &'a [u8],
     at: usize,
     index: i32,
@@ -237,7 +237,7 @@ pub struct Records<'a> {
     append_time: Option<Timestamp>,
 }
 
-impl Records<'_> {
+impl RecordIter<'_> {
     /// Returns the position of the next record in the body.
     pub fn position(&self) -> usize {
         self.at
@@ -256,7 +256,7 @@ impl Records<'_> {
     }
 }
 
-impl<'a> Iterator for Records<'a> {
+impl<'a> Iterator for RecordIter<'a> {
     type Item = Result<RecordView<'a>, BatchError>;
 
     #[inline]

@@ -85,7 +85,7 @@ fn an_uncompressed_batch_is_built_byte_for_byte_as_kafka_builds_it() {
     let mut builder = BatchBuilder::new(BatchOptions {
         base_offset: 10,
         leader_epoch: 5,
-        producer: ProducerState { id: 42, epoch: 3, base_sequence: 7 },
+        producer: BatchProducerFields { id: 42, epoch: 3, base_sequence: 7 },
         transactional: true,
         ..BatchOptions::default()
     });

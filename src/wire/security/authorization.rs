@@ -12,8 +12,8 @@ use strandline_common::ids::Timestamp;
 
 use super::Secret;
 use super::listener::SaslSettings;
-use super::sasl::{Mechanism, oauthbearer, scram};
-use super::session::{Credentials, LoginProgress, SaslSession};
+use super::sasl::{SaslMechanism, oauthbearer, scram};
+use super::session::{ClusterCredentials, SaslLoginProgress, SaslSession};
 
 /// Returns the user of an `Authorization` header. `wall` is the time by which tokens expire.
 ///
@@ -22,14 +22,14 @@ use super::session::{Credentials, LoginProgress, SaslSession};
 pub fn log_in(
     logins: &Arc<SaslSettings>,
     header: &str,
-    users: &dyn Credentials,
+    users: &dyn ClusterCredentials,
     wall: Timestamp,
 ) -> Result<String, String> {
     let (scheme, value) = header.split_once(' ').ok_or("the header has no scheme")?;
     let value = value.trim();
     if scheme.eq_ignore_ascii_case("bearer") {
-        let message = oauthbearer::Client::first(&Secret::new(value), &[]);
-        return exchange(logins, Mechanism::OauthBearer, users, wall, message, |_| None);
+        let message = oauthbearer::OAuthBearerClient::first(&Secret::new(value), &[]);
+        return exchange(logins, SaslMechanism::OauthBearer, users, wall, message, |_| None);
     }
     if !scheme.eq_ignore_ascii_case("basic") {
         return Err(format!("the scheme is {scheme}: it must be Basic or Bearer"));
@@ -43,16 +43,16 @@ pub fn log_in(
     let mut refused = "the listener has no mechanism for passwords".to_owned();
     for mechanism in &logins.mechanisms {
         let hash = match mechanism {
-            Mechanism::Plain => None,
-            Mechanism::ScramSha256 => Some(scram::Hash::Sha256),
-            Mechanism::ScramSha512 => Some(scram::Hash::Sha512),
-            Mechanism::OauthBearer | Mechanism::Gssapi => continue,
+            SaslMechanism::Plain => None,
+            SaslMechanism::ScramSha256 => Some(scram::ScramHashAlgorithm::Sha256),
+            SaslMechanism::ScramSha512 => Some(scram::ScramHashAlgorithm::Sha512),
+            SaslMechanism::OauthBearer | SaslMechanism::Gssapi => continue,
         };
         let logged_in = match hash {
             None => exchange(logins, *mechanism, users, wall, format!("\0{user}\0{password}").into_bytes(), |_| None),
             Some(hash) => {
                 let nonce = format!("{:032x}", rand::random::<u128>());
-                let (mut client, first) = scram::Client::first(hash, user, Secret::new(password), nonce, &[]);
+                let (mut client, first) = scram::ScramClient::first(hash, user, Secret::new(password), nonce, &[]);
                 exchange(logins, *mechanism, users, wall, first, move |message| client.next(message).ok().flatten())
             }
         };
@@ -67,8 +67,8 @@ pub fn log_in(
 /// Plays both sides of a login.
 fn exchange(
     logins: &Arc<SaslSettings>,
-    mechanism: Mechanism,
-    users: &dyn Credentials,
+    mechanism: SaslMechanism,
+    users: &dyn ClusterCredentials,
     wall: Timestamp,
     first: Vec<u8>,
     mut next: impl FnMut(&[u8]) -> Option<Vec<u8>>,
@@ -80,10 +80,10 @@ fn exchange(
     let mut message = first;
     loop {
         match session.respond(&message, users, Duration::ZERO, wall) {
-            LoginProgress::LoggedIn { user, .. } => return Ok(user),
-            LoginProgress::Refused { cause, .. } => return Err(cause),
-            LoginProgress::NoHandshake => return Err("the login has ended".to_owned()),
-            LoginProgress::Continue(challenge) => {
+            SaslLoginProgress::LoggedIn { user, .. } => return Ok(user),
+            SaslLoginProgress::Refused { cause, .. } => return Err(cause),
+            SaslLoginProgress::NoHandshake => return Err("the login has ended".to_owned()),
+            SaslLoginProgress::Continue(challenge) => {
                 message = next(&challenge).ok_or("the login was not completed")?;
             }
         }
@@ -95,19 +95,19 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::delegation::TokenCredential;
+    use crate::delegation::DelegationTokenCredential;
     use crate::jaas;
-    use crate::sasl::scram::{Credential, Hash};
-    use crate::sasl::server::Passwords;
+    use crate::sasl::scram::{ScramHashAlgorithm, StoredScramCredential};
+    use crate::sasl::server::SaslPlainPasswords;
 
     struct NoUsers;
 
-    impl Credentials for NoUsers {
-        fn credential(&self, _: Hash, _: &str) -> Option<Credential> {
+    impl ClusterCredentials for NoUsers {
+        fn credential(&self, _: ScramHashAlgorithm, _: &str) -> Option<StoredScramCredential> {
             None
         }
 
-        fn delegation_token(&self, _: Hash, _: &str, _: Timestamp) -> Option<TokenCredential> {
+        fn delegation_token(&self, _: ScramHashAlgorithm, _: &str, _: Timestamp) -> Option<DelegationTokenCredential> {
             None
         }
     }
@@ -119,11 +119,11 @@ mod tests {
     #[test]
     fn users_of_every_mechanism_log_in_with_their_password() {
         let module = jaas::parse("module required user_app=\"secret\";").unwrap();
-        for mechanism in [Mechanism::Plain, Mechanism::ScramSha256, Mechanism::ScramSha512] {
+        for mechanism in [SaslMechanism::Plain, SaslMechanism::ScramSha256, SaslMechanism::ScramSha512] {
             let logins = Arc::new(SaslSettings {
                 mechanisms: vec![mechanism],
-                passwords: Passwords::of(&module),
-                scram: Passwords::of(&module),
+                passwords: SaslPlainPasswords::of(&module),
+                scram: SaslPlainPasswords::of(&module),
                 issuer: None,
                 kerberos: None,
                 max_sessions: BTreeMap::new(),

@@ -8,15 +8,15 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use strandline_common::clock::SharedClock;
 use strandline_common::transport::SharedTransport;
 use strandline_config::listener::SecurityProtocol;
-use strandline_config::security::{self as key, SecurityKeys};
+use strandline_config::security::{self as key, SecurityConfigReader};
 
-use super::http::Url;
-use super::jaas::{self, LoginModule};
-use super::kerberos::Initiator;
-use super::sasl::{ClientExchange, Mechanism, oauthbearer, plain, scram};
+use super::http::HttpUrl;
+use super::jaas::{self, JaasLoginModule};
+use super::kerberos::KerberosInitiator;
+use super::sasl::{SaslClientExchange, SaslMechanism, oauthbearer, plain, scram};
 use super::tls::{TlsClient, TlsSettings};
-use super::token::{TokenCache, TokenEndpoint, TokenError, TokenSource, UnsignedTokenSource};
-use super::{Secret, SetupError};
+use super::token::{OAuthTokenCache, OAuthTokenEndpoint, OAuthTokenError, OAuthTokenSource, UnsignedTokenSource};
+use super::{Secret, SecurityConfigError};
 
 /// How the connections of a client are protected. The default is not at all.
 #[derive(Debug, Clone, Default)]
@@ -24,7 +24,7 @@ pub struct ClientSecurity {
     /// TLS.
     pub tls: Option<TlsClient>,
     /// The login.
-    pub login: Option<Arc<Login>>,
+    pub login: Option<Arc<SaslClientLogin>>,
 }
 
 impl ClientSecurity {
@@ -36,63 +36,63 @@ impl ClientSecurity {
     pub fn of(
         protocol: SecurityProtocol,
         mechanism: &str,
-        keys: &SecurityKeys<'_>,
-        tokens: Option<Arc<dyn TokenSource>>,
-    ) -> Result<ClientSecurity, SetupError> {
+        keys: &SecurityConfigReader<'_>,
+        tokens: Option<Arc<dyn OAuthTokenSource>>,
+    ) -> Result<ClientSecurity, SecurityConfigError> {
         let verifies = keys.client_only(key::ENABLE_SSL_CERTIFICATE_VERIFICATION);
         let tls = match protocol.has_tls() {
             true => Some(TlsClient::new(&TlsSettings::of(keys)?, verifies)?),
             false => None,
         };
-        let login = protocol.has_login().then(|| Login::of(mechanism, keys, tokens)).transpose()?;
+        let login = protocol.has_login().then(|| SaslClientLogin::of(mechanism, keys, tokens)).transpose()?;
         Ok(ClientSecurity { tls, login: login.map(Arc::new) })
     }
 }
 
 /// The login of a client.
 #[derive(Debug)]
-pub struct Login {
+pub struct SaslClientLogin {
     /// Its mechanism.
-    pub mechanism: Mechanism,
-    credentials: Credentials,
+    pub mechanism: SaslMechanism,
+    credentials: SaslClientCredentials,
 }
 
 #[derive(Debug)]
-enum Credentials {
+enum SaslClientCredentials {
     Password { user: String, password: Secret, is_token: bool },
-    Tokens { tokens: TokenCache, extensions: Vec<(String, String)> },
-    Kerberos(Arc<Initiator>),
+    Tokens { tokens: OAuthTokenCache, extensions: Vec<(String, String)> },
+    Kerberos(Arc<KerberosInitiator>),
 }
 
-impl Login {
+impl SaslClientLogin {
     pub(super) fn of(
         name: &str,
-        keys: &SecurityKeys<'_>,
-        tokens: Option<Arc<dyn TokenSource>>,
-    ) -> Result<Login, SetupError> {
-        let mechanism = Mechanism::named(name).ok_or_else(|| unknown(name))?;
+        keys: &SecurityConfigReader<'_>,
+        tokens: Option<Arc<dyn OAuthTokenSource>>,
+    ) -> Result<SaslClientLogin, SecurityConfigError> {
+        let mechanism = SaslMechanism::named(name).ok_or_else(|| unknown(name))?;
         let module = keys.get(key::SASL_JAAS_CONFIG).map(|text| jaas::parse(&text)).transpose();
-        let module = module.map_err(|problem| SetupError(format!("sasl.jaas.config: {problem}")))?;
+        let module = module.map_err(|problem| SecurityConfigError(format!("sasl.jaas.config: {problem}")))?;
         let credentials = match mechanism {
-            Mechanism::OauthBearer => Credentials::Tokens {
-                tokens: TokenCache::new(match tokens {
+            SaslMechanism::OauthBearer => SaslClientCredentials::Tokens {
+                tokens: OAuthTokenCache::new(match tokens {
                     Some(tokens) => tokens,
                     None => token_source(keys, module.as_ref())?,
                 }),
                 extensions: extensions(keys, module.as_ref()),
             },
-            Mechanism::Gssapi => kerberos(keys, module.as_ref())?,
+            SaslMechanism::Gssapi => kerberos(keys, module.as_ref())?,
             _ => password(mechanism, keys, module.as_ref())?,
         };
-        Ok(Login { mechanism, credentials })
+        Ok(SaslClientLogin { mechanism, credentials })
     }
 
     /// Returns the name of the user, if the client knows it: a token has its own.
     pub fn user(&self) -> Option<&str> {
         match &self.credentials {
-            Credentials::Password { user, .. } => Some(user),
-            Credentials::Tokens { .. } => None,
-            Credentials::Kerberos(initiator) => initiator.principal(),
+            SaslClientCredentials::Password { user, .. } => Some(user),
+            SaslClientCredentials::Tokens { .. } => None,
+            SaslClientCredentials::Kerberos(initiator) => initiator.principal(),
         }
     }
 
@@ -105,73 +105,76 @@ impl Login {
         host: &str,
         transport: &SharedTransport,
         clock: &SharedClock,
-    ) -> Result<(ClientExchange, Vec<u8>), TokenError> {
+    ) -> Result<(SaslClientExchange, Vec<u8>), OAuthTokenError> {
         match &self.credentials {
-            Credentials::Tokens { tokens, extensions } => {
+            SaslClientCredentials::Tokens { tokens, extensions } => {
                 let token = tokens.current(transport, clock).await?;
-                let first = oauthbearer::Client::first(&token.value, extensions);
-                Ok((ClientExchange::OauthBearer(oauthbearer::Client::default()), first))
+                let first = oauthbearer::OAuthBearerClient::first(&token.value, extensions);
+                Ok((SaslClientExchange::OauthBearer(oauthbearer::OAuthBearerClient::default()), first))
             }
-            Credentials::Kerberos(initiator) => {
+            SaslClientCredentials::Kerberos(initiator) => {
                 let (client, first) = initiator.begin(host).await?;
-                Ok((ClientExchange::Kerberos(Box::new(client)), first))
+                Ok((SaslClientExchange::Kerberos(Box::new(client)), first))
             }
-            Credentials::Password { user, password, is_token } => {
+            SaslClientCredentials::Password { user, password, is_token } => {
                 let hash = match self.mechanism {
-                    Mechanism::ScramSha256 => scram::Hash::Sha256,
-                    Mechanism::ScramSha512 => scram::Hash::Sha512,
-                    _ => return Ok((ClientExchange::Plain, plain::first(user, password))),
+                    SaslMechanism::ScramSha256 => scram::ScramHashAlgorithm::Sha256,
+                    SaslMechanism::ScramSha512 => scram::ScramHashAlgorithm::Sha512,
+                    _ => return Ok((SaslClientExchange::Plain, plain::first(user, password))),
                 };
                 let nonce = STANDARD_NO_PAD.encode(rand::random::<[u8; 24]>());
                 let extensions = [("tokenauth", "true")];
                 let extensions = if *is_token { &extensions[..] } else { &[] };
-                let (client, first) = scram::Client::first(hash, user, password.clone(), nonce, extensions);
-                Ok((ClientExchange::Scram(Box::new(client)), first))
+                let (client, first) = scram::ScramClient::first(hash, user, password.clone(), nonce, extensions);
+                Ok((SaslClientExchange::Scram(Box::new(client)), first))
             }
         }
     }
 }
 
-fn unknown(name: &str) -> SetupError {
-    let known = Mechanism::ALL.map(Mechanism::name).join(", ");
+fn unknown(name: &str) -> SecurityConfigError {
+    let known = SaslMechanism::ALL.map(SaslMechanism::name).join(", ");
     let hint = match name {
         "AWS_MSK_IAM" => "use OAUTHBEARER with a token from the package aws-msk-iam-sasl-signer-python",
         _ => "it is not supported",
     };
-    SetupError(format!("sasl.mechanism is {name}: {hint}; it must be one of {known}"))
+    SecurityConfigError(format!("sasl.mechanism is {name}: {hint}; it must be one of {known}"))
 }
 
-fn kerberos(keys: &SecurityKeys<'_>, module: Option<&LoginModule>) -> Result<Credentials, SetupError> {
+fn kerberos(
+    keys: &SecurityConfigReader<'_>,
+    module: Option<&JaasLoginModule>,
+) -> Result<SaslClientCredentials, SecurityConfigError> {
     let has_password = keys.client_only(key::SASL_PASSWORD).is_some()
         || module.is_some_and(|module| module.option("password").is_some());
     if has_password {
         let sentence = "sasl.mechanism is GSSAPI, which is Kafka's default, and Kerberos does not use a password: set \
                         sasl.mechanism to PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512, or omit the password";
-        return Err(SetupError(sentence.to_owned()));
+        return Err(SecurityConfigError(sentence.to_owned()));
     }
-    Ok(Credentials::Kerberos(Arc::new(Initiator::of(keys, module)?)))
+    Ok(SaslClientCredentials::Kerberos(Arc::new(KerberosInitiator::of(keys, module)?)))
 }
 
 fn password(
-    mechanism: Mechanism,
-    keys: &SecurityKeys<'_>,
-    module: Option<&LoginModule>,
-) -> Result<Credentials, SetupError> {
+    mechanism: SaslMechanism,
+    keys: &SecurityConfigReader<'_>,
+    module: Option<&JaasLoginModule>,
+) -> Result<SaslClientCredentials, SecurityConfigError> {
     let option = |name: &str| module.and_then(|module| module.option(name)).cloned();
     let user = keys.client_only(key::SASL_USERNAME).or_else(|| Some(option("username")?.reveal().to_owned()));
     let password = keys.client_only(key::SASL_PASSWORD).map(Secret::new).or_else(|| option("password"));
     let is_token = keys.client_only(key::SASL_TOKENAUTH)
         || option("tokenauth").is_some_and(|value| value.reveal().eq_ignore_ascii_case("true"));
-    if is_token && mechanism == Mechanism::Plain {
+    if is_token && mechanism == SaslMechanism::Plain {
         let sentence = "sasl.tokenauth is true: delegation tokens require SCRAM-SHA-256 or SCRAM-SHA-512, so set \
                         sasl.mechanism to one of them";
-        return Err(SetupError(sentence.to_owned()));
+        return Err(SecurityConfigError(sentence.to_owned()));
     }
     match (user.filter(|user| !user.is_empty()), password) {
-        (Some(user), Some(password)) => Ok(Credentials::Password { user, password, is_token }),
+        (Some(user), Some(password)) => Ok(SaslClientCredentials::Password { user, password, is_token }),
         (user, _) => {
             let missing = if user.is_none() { "sasl.username" } else { "sasl.password" };
-            Err(SetupError(format!(
+            Err(SecurityConfigError(format!(
                 "{missing} is not set: {mechanism} needs sasl.username and sasl.password, or both in sasl.jaas.config"
             )))
         }
@@ -179,7 +182,10 @@ fn password(
 }
 
 /// Returns where tokens come from: a token endpoint, or the client itself for development.
-fn token_source(keys: &SecurityKeys<'_>, module: Option<&LoginModule>) -> Result<Arc<dyn TokenSource>, SetupError> {
+fn token_source(
+    keys: &SecurityConfigReader<'_>,
+    module: Option<&JaasLoginModule>,
+) -> Result<Arc<dyn OAuthTokenSource>, SecurityConfigError> {
     let option = |name: &str| module.and_then(|module| module.option(name)).cloned();
     if let Some(subject) = option("unsecuredLoginStringClaim_sub") {
         return Ok(Arc::new(UnsignedTokenSource { subject: subject.reveal().to_owned() }));
@@ -187,10 +193,12 @@ fn token_source(keys: &SecurityKeys<'_>, module: Option<&LoginModule>) -> Result
     let url = keys.get(key::SASL_OAUTHBEARER_TOKEN_ENDPOINT_URL).ok_or_else(|| {
         let sentence = "OAUTHBEARER needs tokens: set sasl.oauthbearer.token.endpoint.url, or in Python \
                         sasl_oauth_token_provider";
-        SetupError(sentence.to_owned())
+        SecurityConfigError(sentence.to_owned())
     })?;
-    let parsed = Url::parse(&url).ok_or_else(|| {
-        SetupError(format!("sasl.oauthbearer.token.endpoint.url is {url}: it must be https://HOST/PATH or http://..."))
+    let parsed = HttpUrl::parse(&url).ok_or_else(|| {
+        SecurityConfigError(format!(
+            "sasl.oauthbearer.token.endpoint.url is {url}: it must be https://HOST/PATH or http://..."
+        ))
     })?;
     let id = keys.get(key::SASL_OAUTHBEARER_CLIENT_CREDENTIALS_CLIENT_ID);
     let id = id.or_else(|| Some(option("clientId")?.reveal().to_owned()));
@@ -198,11 +206,11 @@ fn token_source(keys: &SecurityKeys<'_>, module: Option<&LoginModule>) -> Result
     let (Some(id), Some(secret)) = (id, secret.or_else(|| option("clientSecret"))) else {
         let sentence = "sasl.oauthbearer.token.endpoint.url is set: sasl.oauthbearer.client.credentials.client.id and \
                         sasl.oauthbearer.client.credentials.client.secret must be set too";
-        return Err(SetupError(sentence.to_owned()));
+        return Err(SecurityConfigError(sentence.to_owned()));
     };
     let scope = keys.get(key::SASL_OAUTHBEARER_SCOPE).or_else(|| Some(option("scope")?.reveal().to_owned()));
     let millis = keys.get(key::SASL_LOGIN_READ_TIMEOUT_MS).and_then(|millis| u64::try_from(millis).ok());
-    Ok(Arc::new(TokenEndpoint {
+    Ok(Arc::new(OAuthTokenEndpoint {
         tls: parsed.is_secure.then(|| TlsClient::new(&TlsSettings::of(keys)?, true)).transpose()?,
         url: parsed,
         client: (id, secret),
@@ -213,7 +221,7 @@ fn token_source(keys: &SecurityKeys<'_>, module: Option<&LoginModule>) -> Result
 }
 
 /// Returns the extensions of the login: `extension_logicalCluster="lkc-1"`, or `logicalCluster=lkc-1`.
-fn extensions(keys: &SecurityKeys<'_>, module: Option<&LoginModule>) -> Vec<(String, String)> {
+fn extensions(keys: &SecurityConfigReader<'_>, module: Option<&JaasLoginModule>) -> Vec<(String, String)> {
     let options = module.into_iter().flat_map(|module| module.options("extension_"));
     let options = options.map(|(name, value)| (name.to_owned(), value.reveal().to_owned()));
     let pairs = keys.client_only(key::SASL_OAUTHBEARER_EXTENSIONS);

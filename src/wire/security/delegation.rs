@@ -15,18 +15,18 @@ use ring::hmac;
 use strandline_common::ids::Timestamp;
 
 use super::Secret;
-use super::sasl::scram::{Credential, Hash};
+use super::sasl::scram::{ScramHashAlgorithm, StoredScramCredential};
 use super::sasl::server;
 
 /// The key that signs the ids of tokens.
 #[derive(Clone)]
-pub struct TokenKey(hmac::Key);
+pub struct DelegationTokenSecretKey(hmac::Key);
 
-impl TokenKey {
+impl DelegationTokenSecretKey {
     /// Returns the key for `delegation.token.secret.key`; `None` for an empty text, which disables tokens.
-    pub fn new(secret: &Secret) -> Option<TokenKey> {
+    pub fn new(secret: &Secret) -> Option<DelegationTokenSecretKey> {
         let bytes = secret.reveal().as_bytes();
-        (!bytes.is_empty()).then(|| TokenKey(hmac::Key::new(hmac::HMAC_SHA512, bytes)))
+        (!bytes.is_empty()).then(|| DelegationTokenSecretKey(hmac::Key::new(hmac::HMAC_SHA512, bytes)))
     }
 
     /// Returns the HMAC of a token.
@@ -40,12 +40,12 @@ impl TokenKey {
     }
 
     /// Returns the credential of a token for SCRAM.
-    pub fn credential(&self, hash: Hash, id: &str) -> Option<Credential> {
+    pub fn credential(&self, hash: ScramHashAlgorithm, id: &str) -> Option<StoredScramCredential> {
         server::credential(hash, id, &password(&self.hmac(id)))
     }
 }
 
-impl fmt::Debug for TokenKey {
+impl fmt::Debug for DelegationTokenSecretKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("***")
     }
@@ -63,11 +63,11 @@ pub fn hmac_of(password: &Secret) -> Option<Vec<u8>> {
 
 /// A token that can log in.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TokenCredential {
+pub struct DelegationTokenCredential {
     /// The user that the token acts for.
     pub owner: String,
     /// Its credential for SCRAM.
-    pub credential: Credential,
+    pub credential: StoredScramCredential,
     /// When it expires, unless it is renewed.
     pub expires: Timestamp,
 }
@@ -79,12 +79,12 @@ mod tests {
     #[test]
     fn the_hmac_is_that_of_kafka() {
         // Computed by `DelegationTokenManager.createHmac` of Apache Kafka 4.4.
-        let key = TokenKey::new(&Secret::new("secret-key")).unwrap();
+        let key = DelegationTokenSecretKey::new(&Secret::new("secret-key")).unwrap();
         let expected = "DQIRHvfVrdGPHRpUm5Kn+EqQxe5bf5mzgOLbtdOJBt+yrlEDM72Z4HtW4ZmQNezl2TL3NQ281jNID+iRbbPl6w==";
         assert_eq!(password(&key.hmac("0ScTPqdPRWOdoWUi-gyuTA")).reveal(), expected);
         assert!(key.is_hmac("0ScTPqdPRWOdoWUi-gyuTA", &hmac_of(&Secret::new(expected)).unwrap()));
         assert!(!key.is_hmac("0ScTPqdPRWOdoWUi-gyuTB", &hmac_of(&Secret::new(expected)).unwrap()));
         assert_eq!(format!("{key:?}"), "***");
-        assert!(TokenKey::new(&Secret::new("")).is_none());
+        assert!(DelegationTokenSecretKey::new(&Secret::new("")).is_none());
     }
 }

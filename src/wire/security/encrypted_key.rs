@@ -34,7 +34,7 @@ const CONVERT: &str = "convert it with openssl pkcs8 -topk8 -in OLD.key -out NEW
 
 /// The ciphers, all in CBC mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Cipher {
+enum PrivateKeyCipher {
     Des,
     TripleDes,
     Aes128,
@@ -42,24 +42,24 @@ enum Cipher {
     Aes256,
 }
 
-impl Cipher {
+impl PrivateKeyCipher {
     fn key_length(self) -> usize {
         match self {
-            Cipher::Des => 8,
-            Cipher::Aes128 => 16,
-            Cipher::TripleDes | Cipher::Aes192 => 24,
-            Cipher::Aes256 => 32,
+            PrivateKeyCipher::Des => 8,
+            PrivateKeyCipher::Aes128 => 16,
+            PrivateKeyCipher::TripleDes | PrivateKeyCipher::Aes192 => 24,
+            PrivateKeyCipher::Aes256 => 32,
         }
     }
 
     /// Returns the content; `None` if the key is wrong.
     fn decrypt(self, key: &[u8], iv: &[u8], data: &[u8]) -> Option<Vec<u8>> {
         let content = match self {
-            Cipher::Des => decrypt::<des::Des>(key, iv, data),
-            Cipher::TripleDes => decrypt::<des::TdesEde3>(key, iv, data),
-            Cipher::Aes128 => decrypt::<aes::Aes128>(key, iv, data),
-            Cipher::Aes192 => decrypt::<aes::Aes192>(key, iv, data),
-            Cipher::Aes256 => decrypt::<aes::Aes256>(key, iv, data),
+            PrivateKeyCipher::Des => decrypt::<des::Des>(key, iv, data),
+            PrivateKeyCipher::TripleDes => decrypt::<des::TdesEde3>(key, iv, data),
+            PrivateKeyCipher::Aes128 => decrypt::<aes::Aes128>(key, iv, data),
+            PrivateKeyCipher::Aes192 => decrypt::<aes::Aes192>(key, iv, data),
+            PrivateKeyCipher::Aes256 => decrypt::<aes::Aes256>(key, iv, data),
         };
         content.filter(|content| is_key(content))
     }
@@ -96,11 +96,11 @@ fn damaged() -> String {
 pub fn traditional(cipher: &str, data: &[u8], password: &str) -> Result<Vec<u8>, String> {
     let (name, iv) = cipher.split_once(',').ok_or_else(damaged)?;
     let cipher = match name {
-        "DES-CBC" => Cipher::Des,
-        "DES-EDE3-CBC" => Cipher::TripleDes,
-        "AES-128-CBC" => Cipher::Aes128,
-        "AES-192-CBC" => Cipher::Aes192,
-        "AES-256-CBC" => Cipher::Aes256,
+        "DES-CBC" => PrivateKeyCipher::Des,
+        "DES-EDE3-CBC" => PrivateKeyCipher::TripleDes,
+        "AES-128-CBC" => PrivateKeyCipher::Aes128,
+        "AES-192-CBC" => PrivateKeyCipher::Aes192,
+        "AES-256-CBC" => PrivateKeyCipher::Aes256,
         _ => return Err(format!("its key is encrypted with {name}, which is not supported: {CONVERT}")),
     };
     let iv = hex::decode(iv).map_err(|_| damaged())?;
@@ -134,17 +134,17 @@ pub fn pkcs8(key: &[u8], password: &str) -> Result<Vec<u8>, String> {
 }
 
 /// An algorithm's name in numbers, and its parameters.
-type Algorithm<'a> = (String, &'a [u8]);
+type DerAlgorithmIdentifier<'a> = (String, &'a [u8]);
 
 /// Returns the algorithm that a key is encrypted with, and the encrypted key.
-fn parts(key: &[u8]) -> Option<(Algorithm<'_>, &[u8])> {
+fn parts(key: &[u8]) -> Option<(DerAlgorithmIdentifier<'_>, &[u8])> {
     let (content, _) = value(key, SEQUENCE)?;
     let (name, rest) = algorithm(content)?;
     Some((name, value(rest, OCTET_STRING)?.0))
 }
 
 /// Returns the algorithm at the start, and the bytes after it.
-fn algorithm(der: &[u8]) -> Option<(Algorithm<'_>, &[u8])> {
+fn algorithm(der: &[u8]) -> Option<(DerAlgorithmIdentifier<'_>, &[u8])> {
     let (content, rest) = value(der, SEQUENCE)?;
     let (name, parameters) = value(content, OBJECT_ID)?;
     Some(((dotted(name), parameters), rest))
@@ -194,12 +194,12 @@ fn pbes1(hash: fn(&[u8]) -> Vec<u8>, parameters: &[u8], data: &[u8], password: &
     for _ in 0..rounds.get() {
         key = hash(&key);
     }
-    Cipher::Des.decrypt(&key[..8], &key[8..16], data).ok_or_else(wrong)
+    PrivateKeyCipher::Des.decrypt(&key[..8], &key[8..16], data).ok_or_else(wrong)
 }
 
 fn pkcs12(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, String> {
     let (salt, rounds) = salted(value(parameters, SEQUENCE).ok_or_else(damaged)?.0)?;
-    let cipher = Cipher::TripleDes;
+    let cipher = PrivateKeyCipher::TripleDes;
     let key = pkcs12_bytes(1, cipher.key_length(), salt, rounds, password);
     cipher.decrypt(&key, &pkcs12_bytes(2, 8, salt, rounds, password), data).ok_or_else(wrong)
 }

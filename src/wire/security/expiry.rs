@@ -8,7 +8,7 @@ use super::pem;
 
 /// What an operator needs to know of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Certificate {
+pub struct CertificateSummary {
     /// Its subject, such as `CN=node-1`.
     pub subject: String,
     /// The subject of the CA that signed it.
@@ -19,11 +19,11 @@ pub struct Certificate {
     pub public_key: Vec<u8>,
 }
 
-impl Certificate {
+impl CertificateSummary {
     /// Parses a certificate in DER; `None` if it is damaged.
-    pub fn of(der: &[u8]) -> Option<Certificate> {
+    pub fn of(der: &[u8]) -> Option<CertificateSummary> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
-        Some(Certificate {
+        Some(CertificateSummary {
             subject: parsed.subject().to_string(),
             issuer: parsed.issuer().to_string(),
             until: parsed.validity().not_after.timestamp().saturating_mul(1000),
@@ -32,18 +32,22 @@ impl Certificate {
     }
 
     /// Returns the certificates in a text in PEM. Damaged ones are left out.
-    pub fn all_in(text: &str) -> Vec<Certificate> {
+    pub fn all_in(text: &str) -> Vec<CertificateSummary> {
         let blocks = pem::blocks(text).unwrap_or_default();
         let certificates = blocks.iter().filter(|block| block.label == "CERTIFICATE");
-        certificates.filter_map(|block| Certificate::of(&block.bytes)).collect()
+        certificates.filter_map(|block| CertificateSummary::of(&block.bytes)).collect()
     }
 }
 
 /// Returns the certificate that expires first on the way from the first one of `chain` to its root CA. If an issuer has
 /// several certificates in `chain` and `trusted`, the one that is valid longest counts.
-pub(crate) fn first_to_expire(chain: &[CertificateDer<'_>], trusted: &[CertificateDer<'_>]) -> Option<Certificate> {
-    let mut way = vec![Certificate::of(chain.first()?)?];
-    let others: Vec<Certificate> = chain.iter().skip(1).chain(trusted).filter_map(|der| Certificate::of(der)).collect();
+pub(crate) fn first_to_expire(
+    chain: &[CertificateDer<'_>],
+    trusted: &[CertificateDer<'_>],
+) -> Option<CertificateSummary> {
+    let mut way = vec![CertificateSummary::of(chain.first()?)?];
+    let others: Vec<CertificateSummary> =
+        chain.iter().skip(1).chain(trusted).filter_map(|der| CertificateSummary::of(der)).collect();
     while let Some(last) = way.last().filter(|last| way.iter().all(|known| known.subject != last.issuer)) {
         let issuers = others.iter().filter(|other| other.subject == last.issuer);
         let Some(issuer) = issuers.max_by_key(|issuer| issuer.until) else { break };

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Read;
 use std::time::SystemTime;
 
-use super::SetupError;
+use super::SecurityConfigError;
 
 /// The largest file that is read: a file of certificates is far smaller.
 const LARGEST: u64 = 16 << 20;
@@ -13,8 +13,8 @@ const LARGEST: u64 = 16 << 20;
 ///
 /// # Errors
 /// A sentence with the key and the path.
-pub fn read(key: &str, path: &str) -> Result<Vec<u8>, SetupError> {
-    let fail = |cause: &dyn std::fmt::Display| SetupError(format!("{key} is {path}: {cause}"));
+pub fn read(key: &str, path: &str) -> Result<Vec<u8>, SecurityConfigError> {
+    let fail = |cause: &dyn std::fmt::Display| SecurityConfigError(format!("{key} is {path}: {cause}"));
     let file = File::open(path).map_err(|cause| fail(&cause))?;
     let mut bytes = Vec::new();
     file.take(LARGEST + 1).read_to_end(&mut bytes).map_err(|cause| fail(&cause))?;

@@ -10,7 +10,7 @@ use hyper::header::PROXY_AUTHORIZATION;
 use hyper::{HeaderMap, Request};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use strandline_common::transport::{BoxStream, SharedTransport, Stream};
+use strandline_common::transport::{BoxStream, SharedTransport, TransportStream};
 
 use super::tls::TlsClient;
 use super::{Secret, tls_errors};
@@ -20,7 +20,7 @@ const LARGEST: usize = 1 << 20;
 
 /// The parts of a URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Url {
+pub struct HttpUrl {
     /// Whether the scheme is `https`.
     pub is_secure: bool,
     /// The host.
@@ -31,9 +31,9 @@ pub struct Url {
     pub path: String,
 }
 
-impl Url {
+impl HttpUrl {
     /// Parses `http://` and `https://` URLs without user and password.
-    pub fn parse(text: &str) -> Option<Url> {
+    pub fn parse(text: &str) -> Option<HttpUrl> {
         let (scheme, rest) = text.trim().split_once("://")?;
         let is_secure = match scheme.to_ascii_lowercase().as_str() {
             "https" => true,
@@ -50,28 +50,28 @@ impl Url {
         let is_plain = !host.is_empty() && !text.contains(['@', ' ', '\r', '\n']);
         let path = path.split('#').next().unwrap_or_default();
         let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
-        is_plain.then(|| Url { is_secure, host: host.to_owned(), port, path })
+        is_plain.then(|| HttpUrl { is_secure, host: host.to_owned(), port, path })
     }
 
     /// Returns `host:port`, with brackets around an IPv6 address.
     pub fn authority(&self) -> String {
-        let Url { host, port, .. } = self;
+        let HttpUrl { host, port, .. } = self;
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 }
 
 /// An HTTP proxy.
 #[derive(Debug, Clone)]
-pub struct Proxy {
+pub struct HttpProxy {
     /// Its address.
-    pub url: Url,
+    pub url: HttpUrl,
     /// The value of the header `proxy-authorization`, if it requires one.
     pub authorization: Option<Secret>,
 }
 
 /// A response.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Response {
+pub struct HttpClientResponse {
     /// The status, such as 200.
     pub status: u16,
     /// The content.
@@ -80,7 +80,7 @@ pub struct Response {
 
 /// The method, type and content of a request, and the largest response that is read.
 #[derive(Debug, Clone, Copy)]
-pub struct RequestBody<'a> {
+pub struct HttpRequestSpec<'a> {
     /// The method, such as `POST`.
     pub method: &'a str,
     /// The media type and the bytes; `None` for a request without content.
@@ -96,14 +96,14 @@ pub struct RequestBody<'a> {
 pub fn send<'a>(
     transport: &'a SharedTransport,
     tls: Option<&'a TlsClient>,
-    url: &'a Url,
+    url: &'a HttpUrl,
     headers: &'a [(&'a str, String)],
     form: Option<&'a str>,
-) -> BoxFuture<'a, Result<Response, String>> {
+) -> BoxFuture<'a, Result<HttpClientResponse, String>> {
     Box::pin(async move {
         let body = form.map(|form| ("application/x-www-form-urlencoded", form.as_bytes()));
         let method = if form.is_some() { "POST" } else { "GET" };
-        exchange(transport, tls, url, headers, RequestBody { method, body, largest: LARGEST }).await
+        exchange(transport, tls, url, headers, HttpRequestSpec { method, body, largest: LARGEST }).await
     })
 }
 
@@ -114,10 +114,10 @@ pub fn send<'a>(
 pub async fn exchange(
     transport: &SharedTransport,
     tls: Option<&TlsClient>,
-    url: &Url,
+    url: &HttpUrl,
     headers: &[(&str, String)],
-    content: RequestBody<'_>,
-) -> Result<Response, String> {
+    content: HttpRequestSpec<'_>,
+) -> Result<HttpClientResponse, String> {
     exchange_through(None, transport, tls, url, headers, content).await.map(|(response, _)| response)
 }
 
@@ -127,13 +127,13 @@ pub async fn exchange(
 /// # Errors
 /// A sentence about the server; the response may still have any status.
 pub fn exchange_through<'a>(
-    proxy: Option<&'a Proxy>,
+    proxy: Option<&'a HttpProxy>,
     transport: &'a SharedTransport,
     tls: Option<&'a TlsClient>,
-    url: &'a Url,
+    url: &'a HttpUrl,
     headers: &'a [(&'a str, String)],
-    content: RequestBody<'a>,
-) -> BoxFuture<'a, Result<(Response, HeaderMap), String>> {
+    content: HttpRequestSpec<'a>,
+) -> BoxFuture<'a, Result<(HttpClientResponse, HeaderMap), String>> {
     Box::pin(async move {
         let at = url.authority();
         let fail = |problem: String| match proxy {
@@ -166,7 +166,7 @@ pub fn exchange_through<'a>(
 }
 
 /// Returns the connection with TLS if the URL needs it.
-async fn secured(stream: BoxStream, tls: Option<&TlsClient>, url: &Url) -> Result<BoxStream, String> {
+async fn secured(stream: BoxStream, tls: Option<&TlsClient>, url: &HttpUrl) -> Result<BoxStream, String> {
     match (url.is_secure, tls) {
         (false, _) => Ok(stream),
         (true, None) => Err("it needs TLS".to_owned()),
@@ -190,7 +190,11 @@ fn lenient() -> http1::Builder {
 }
 
 /// Returns the response to a request, with at most `largest` bytes.
-fn round_trip(stream: impl Stream, request: Request<Full<Bytes>>, largest: usize) -> HttpFuture<(Response, HeaderMap)> {
+fn round_trip(
+    stream: impl TransportStream,
+    request: Request<Full<Bytes>>,
+    largest: usize,
+) -> HttpFuture<(HttpClientResponse, HeaderMap)> {
     Box::pin(async move {
         let (mut sender, connection) =
             lenient().handshake(TokioIo::new(stream)).await.map_err(|error| explained(&error))?;
@@ -204,14 +208,14 @@ fn round_trip(stream: impl Stream, request: Request<Full<Bytes>>, largest: usize
                     return Err(format!("its response has more than {largest} bytes"));
                 }
             }
-            Ok((Response { status: head.status.as_u16(), body }, head.headers))
+            Ok((HttpClientResponse { status: head.status.as_u16(), body }, head.headers))
         };
         beside(connection, receiving).await
     })
 }
 
 /// Returns a connection to `at` through the proxy at the other end of `stream`.
-fn tunnel(stream: impl Stream, at: &str, authorization: Option<&Secret>) -> HttpFuture<BoxStream> {
+fn tunnel(stream: impl TransportStream, at: &str, authorization: Option<&Secret>) -> HttpFuture<BoxStream> {
     let request = Request::connect(at).header("host", at);
     let request = authorization.iter().fold(request, |request, it| request.header(PROXY_AUTHORIZATION, it.reveal()));
     let request = request.body(Full::new(Bytes::new())).map_err(|error| explained(&error));
@@ -257,7 +261,7 @@ mod tests {
 
     #[test]
     fn urls_have_a_host_a_port_and_a_path() {
-        let parts = |text: &str| Url::parse(text).map(|url| (url.is_secure, url.host, url.port, url.path));
+        let parts = |text: &str| HttpUrl::parse(text).map(|url| (url.is_secure, url.host, url.port, url.path));
         assert_eq!(parts("https://a.b/c?d#e"), Some((true, "a.b".to_owned(), 443, "/c?d".to_owned())));
         assert_eq!(parts("http://[::1]:8080"), Some((false, "::1".to_owned(), 8080, "/".to_owned())));
         for wrong in ["", "a.b", "ftp://a", "http://", "http://u:p@a/", "http://a:x/", "http://a/\r\nx"] {
@@ -267,7 +271,7 @@ mod tests {
 
     #[test]
     fn an_ipv6_address_has_brackets_before_its_port() {
-        assert_eq!(Url::parse("http://[::1]:8080").unwrap().authority(), "[::1]:8080");
+        assert_eq!(HttpUrl::parse("http://[::1]:8080").unwrap().authority(), "[::1]:8080");
     }
 
     #[test]

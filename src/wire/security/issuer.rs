@@ -11,13 +11,13 @@ use parking_lot::RwLock;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::Timestamp;
 use strandline_common::transport::SharedTransport;
-use strandline_config::security::{self as key, SecurityKeys};
+use strandline_config::security::{self as key, SecurityConfigReader};
 use tokio::sync::Notify;
 
-use super::http::{self, Url};
-use super::jwt::{self, ExpectedClaims, Key, TokenRejection};
+use super::http::{self, HttpUrl};
+use super::jwt::{self, ExpectedJwtClaims, JsonWebKey, JwtRejection};
 use super::tls::{TlsClient, TlsSettings};
-use super::{SetupError, files};
+use super::{SecurityConfigError, files};
 
 /// The least time between two early readings.
 const EARLY: Duration = Duration::from_secs(60);
@@ -28,30 +28,30 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Where the keys are.
 #[derive(Debug)]
-enum KeySource {
+enum JwksSource {
     /// Tokens need no signature.
     Nowhere,
     File(String),
-    Web(Url, Option<TlsClient>),
+    Web(HttpUrl, Option<TlsClient>),
 }
 
 /// The issuer of a listener.
 #[derive(Debug)]
-pub struct Issuer {
-    place: KeySource,
-    expected: ExpectedClaims,
-    keys: RwLock<Vec<Key>>,
+pub struct OAuthIssuer {
+    place: JwksSource,
+    expected: ExpectedJwtClaims,
+    keys: RwLock<Vec<JsonWebKey>>,
     refresh: Duration,
     wanted: Notify,
 }
 
-impl Issuer {
+impl OAuthIssuer {
     /// Reads the settings. Keys in a file are read too.
     ///
     /// # Errors
     /// A sentence with the config key.
-    pub fn of(keys: &SecurityKeys<'_>) -> Result<Issuer, SetupError> {
-        let expected = ExpectedClaims {
+    pub fn of(keys: &SecurityConfigReader<'_>) -> Result<OAuthIssuer, SecurityConfigError> {
+        let expected = ExpectedJwtClaims {
             audiences: keys.get(key::SASL_OAUTHBEARER_EXPECTED_AUDIENCE),
             issuer: keys.get(key::SASL_OAUTHBEARER_EXPECTED_ISSUER),
             subject_claim: keys.get(key::SASL_OAUTHBEARER_SUB_CLAIM_NAME),
@@ -60,7 +60,7 @@ impl Issuer {
         let url = keys.get(key::SASL_OAUTHBEARER_JWKS_ENDPOINT_URL);
         let place = match url {
             None if keys.get(key::SASL_SERVER_CALLBACK_HANDLER_CLASS).as_deref() == Some(key::UNSIGNED_TOKENS) => {
-                KeySource::Nowhere
+                JwksSource::Nowhere
             }
             None => {
                 let sentence = format!(
@@ -68,31 +68,31 @@ impl Issuer {
                      For development, sasl.server.callback.handler.class={} accepts tokens without a signature",
                     key::UNSIGNED_TOKENS
                 );
-                return Err(SetupError(sentence));
+                return Err(SecurityConfigError(sentence));
             }
             Some(url) => match url.strip_prefix("file:") {
                 Some(path) => {
                     let path = format!("/{}", path.trim_start_matches('/'));
-                    KeySource::File(strandline_common::os::path_in_url(&path).to_owned())
+                    JwksSource::File(strandline_common::os::path_in_url(&path).to_owned())
                 }
                 None => {
-                    let parsed = Url::parse(&url).ok_or_else(|| {
+                    let parsed = HttpUrl::parse(&url).ok_or_else(|| {
                         let must = "it must be https://..., http://... or file:///...";
-                        SetupError(format!("sasl.oauthbearer.jwks.endpoint.url is {url}: {must}"))
+                        SecurityConfigError(format!("sasl.oauthbearer.jwks.endpoint.url is {url}: {must}"))
                     })?;
                     let tls =
                         parsed.is_secure.then(|| TlsClient::new(&TlsSettings::of(keys)?.without_identity(), true));
-                    KeySource::Web(parsed, tls.transpose()?)
+                    JwksSource::Web(parsed, tls.transpose()?)
                 }
             },
         };
         let known = match &place {
-            KeySource::File(path) => read_file(path)?,
+            JwksSource::File(path) => read_file(path)?,
             _ => Vec::new(),
         };
         let refresh = u64::try_from(keys.get(key::SASL_OAUTHBEARER_JWKS_ENDPOINT_REFRESH_MS)).unwrap_or(0);
         let refresh = Duration::from_millis(refresh).max(EARLY);
-        Ok(Issuer { place, expected, keys: RwLock::new(known), refresh, wanted: Notify::new() })
+        Ok(OAuthIssuer { place, expected, keys: RwLock::new(known), refresh, wanted: Notify::new() })
     }
 
     /// Returns the user of a token, and when it expires.
@@ -101,11 +101,11 @@ impl Issuer {
     /// Why the token is refused.
     pub fn check(&self, token: &str, now: Timestamp) -> Result<(String, Timestamp), String> {
         let checked = match self.place {
-            KeySource::Nowhere => jwt::check_claims(token, &self.expected, now),
+            JwksSource::Nowhere => jwt::check_claims(token, &self.expected, now),
             _ => jwt::check(token, &self.keys.read(), &self.expected, now),
         };
         checked.map_err(|refused| {
-            if matches!(refused, TokenRejection::UnknownKey(_)) {
+            if matches!(refused, JwtRejection::UnknownKey(_)) {
                 self.wanted.notify_one();
             }
             refused.to_string()
@@ -118,8 +118,8 @@ impl Issuer {
             let mut changed: Option<files::ModificationTime> = None;
             loop {
                 let next = match &self.place {
-                    KeySource::Nowhere => return,
-                    KeySource::File(path) => {
+                    JwksSource::Nowhere => return,
+                    JwksSource::File(path) => {
                         let now = files::changed(path);
                         if now != changed {
                             changed = now;
@@ -127,7 +127,7 @@ impl Issuer {
                         }
                         LOOK
                     }
-                    KeySource::Web(url, tls) => {
+                    JwksSource::Web(url, tls) => {
                         let fetched = tokio::select! {
                             fetched = fetch(&transport, tls.as_ref(), url) => fetched,
                             () = clock.sleep(PATIENCE) => Err(format!("{} did not respond within {PATIENCE:?}", url.host)),
@@ -149,7 +149,7 @@ impl Issuer {
         })
     }
 
-    fn replace(&self, keys: Result<Vec<Key>, String>) {
+    fn replace(&self, keys: Result<Vec<JsonWebKey>, String>) {
         match keys {
             Ok(keys) => *self.keys.write() = keys,
             Err(error) => tracing::warn!(error, "could not read the token issuer's keys"),
@@ -157,13 +157,13 @@ impl Issuer {
     }
 }
 
-fn read_file(path: &str) -> Result<Vec<Key>, SetupError> {
+fn read_file(path: &str) -> Result<Vec<JsonWebKey>, SecurityConfigError> {
     let name = key::SASL_OAUTHBEARER_JWKS_ENDPOINT_URL.name();
     let bytes = files::read(name, path)?;
-    jwt::keys(&bytes).map_err(|problem| SetupError(format!("{name} is file://{path}: {problem}")))
+    jwt::keys(&bytes).map_err(|problem| SecurityConfigError(format!("{name} is file://{path}: {problem}")))
 }
 
-async fn fetch(transport: &SharedTransport, tls: Option<&TlsClient>, url: &Url) -> Result<Vec<Key>, String> {
+async fn fetch(transport: &SharedTransport, tls: Option<&TlsClient>, url: &HttpUrl) -> Result<Vec<JsonWebKey>, String> {
     let response = http::send(transport, tls, url, &[("accept", "application/json".to_owned())], None).await?;
     match response.status {
         200 => jwt::keys(&response.body).map_err(|problem| format!("the key set of {}: {problem}", url.host)),

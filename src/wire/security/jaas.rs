@@ -8,13 +8,13 @@ use super::Secret;
 
 /// A login module.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LoginModule {
+pub struct JaasLoginModule {
     /// The name of its class.
     pub class: String,
     options: Vec<(String, Secret)>,
 }
 
-impl LoginModule {
+impl JaasLoginModule {
     /// Returns the value of an option.
     pub fn option(&self, name: &str) -> Option<&Secret> {
         self.options.iter().find(|(known, _)| known == name).map(|(_, value)| value)
@@ -30,7 +30,7 @@ impl LoginModule {
 ///
 /// # Errors
 /// What is wrong, as the end of a sentence about the config key.
-pub fn parse(text: &str) -> Result<LoginModule, String> {
+pub fn parse(text: &str) -> Result<JaasLoginModule, String> {
     let mut words = words(text)?.into_iter();
     let must = || "it must be CLASS required key=\"value\" ... ;".to_owned();
     let class = words.next().ok_or_else(must)?;
@@ -53,7 +53,7 @@ pub fn parse(text: &str) -> Result<LoginModule, String> {
     if words.next().is_some() {
         return Err("it must have one login module".to_owned());
     }
-    Ok(LoginModule { class, options })
+    Ok(JaasLoginModule { class, options })
 }
 
 /// Returns the text of each login module in a JAAS file, with the name of its section.

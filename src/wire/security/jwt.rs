@@ -14,16 +14,16 @@ use super::token::claims;
 
 /// A public key of the issuer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Key {
+pub struct JsonWebKey {
     /// Its id.
     pub id: Option<String>,
     /// The only algorithm that it may be used with (`alg`), if the key set names one.
     algorithm: Option<String>,
-    material: KeyMaterial,
+    material: JwkKeyMaterial,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum KeyMaterial {
+enum JwkKeyMaterial {
     Rsa { n: Vec<u8>, e: Vec<u8> },
     Ec(Vec<u8>),
 }
@@ -32,14 +32,14 @@ enum KeyMaterial {
 ///
 /// # Errors
 /// It is no key set, or has no key that can be used.
-pub fn keys(json: &[u8]) -> Result<Vec<Key>, String> {
+pub fn keys(json: &[u8]) -> Result<Vec<JsonWebKey>, String> {
     let set: Value = serde_json::from_slice(json).map_err(|_| "it is not JSON")?;
     let all = set.get("keys").and_then(Value::as_array).ok_or("it has no list of keys")?;
-    let keys: Vec<Key> = all.iter().filter_map(key).collect();
+    let keys: Vec<JsonWebKey> = all.iter().filter_map(key).collect();
     if keys.is_empty() { Err("it has no RSA or EC key for signatures".to_owned()) } else { Ok(keys) }
 }
 
-fn key(json: &Value) -> Option<Key> {
+fn key(json: &Value) -> Option<JsonWebKey> {
     let text = |name: &str| json.get(name).and_then(Value::as_str);
     let bytes = |name: &str| URL_SAFE_NO_PAD.decode(text(name)?.trim_end_matches('=')).ok();
     let may_verify = |operations: &Value| operations.as_array().is_some_and(|all| all.contains(&"verify".into()));
@@ -51,16 +51,16 @@ fn key(json: &Value) -> Option<Key> {
         return None;
     }
     let material = match text("kty")? {
-        "RSA" => KeyMaterial::Rsa { n: bytes("n")?, e: bytes("e")? },
-        "EC" => KeyMaterial::Ec([vec![4], bytes("x")?, bytes("y")?].concat()),
+        "RSA" => JwkKeyMaterial::Rsa { n: bytes("n")?, e: bytes("e")? },
+        "EC" => JwkKeyMaterial::Ec([vec![4], bytes("x")?, bytes("y")?].concat()),
         _ => return None,
     };
-    Some(Key { id: text("kid").map(str::to_owned), algorithm: text("alg").map(str::to_owned), material })
+    Some(JsonWebKey { id: text("kid").map(str::to_owned), algorithm: text("alg").map(str::to_owned), material })
 }
 
 /// What a token must have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ExpectedClaims {
+pub struct ExpectedJwtClaims {
     /// One of these audiences; any if the list is empty.
     pub audiences: Vec<String>,
     /// This issuer.
@@ -73,7 +73,7 @@ pub struct ExpectedClaims {
 
 /// Why a token is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TokenRejection {
+pub enum JwtRejection {
     /// No known key has the id in the token: the issuer may have a new one.
     #[error("the issuer has no key with id {0:?}")]
     UnknownKey(String),
@@ -82,9 +82,9 @@ pub enum TokenRejection {
     Other(String),
 }
 
-impl From<&str> for TokenRejection {
-    fn from(sentence: &str) -> TokenRejection {
-        TokenRejection::Other(sentence.to_owned())
+impl From<&str> for JwtRejection {
+    fn from(sentence: &str) -> JwtRejection {
+        JwtRejection::Other(sentence.to_owned())
     }
 }
 
@@ -94,39 +94,39 @@ impl From<&str> for TokenRejection {
 /// Why the token is refused.
 pub fn check(
     token: &str,
-    keys: &[Key],
-    expected: &ExpectedClaims,
+    keys: &[JsonWebKey],
+    expected: &ExpectedJwtClaims,
     now: Timestamp,
-) -> Result<(String, Timestamp), TokenRejection> {
+) -> Result<(String, Timestamp), JwtRejection> {
     let (signed, signature) = token.rsplit_once('.').ok_or("it is not a JSON web token")?;
     let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| "its signature is not base64")?;
     let header = signed.split('.').next().and_then(|header| URL_SAFE_NO_PAD.decode(header).ok());
     let header: Value =
         header.and_then(|header| serde_json::from_slice(&header).ok()).ok_or("its header is invalid")?;
     if let Some(critical) = header.get("crit") {
-        return Err(TokenRejection::Other(format!(
+        return Err(JwtRejection::Other(format!(
             "its header requires the extensions {critical}, and none is supported"
         )));
     }
     let algorithm = header.get("alg").and_then(Value::as_str).unwrap_or("none");
     let id = header.get("kid").and_then(Value::as_str);
-    let fits = |key: &&Key| id.is_none() || key.id.is_none() || key.id.as_deref() == id;
+    let fits = |key: &&JsonWebKey| id.is_none() || key.id.is_none() || key.id.as_deref() == id;
     let mut candidates = keys.iter().filter(fits).peekable();
     if candidates.peek().is_none() {
-        return Err(TokenRejection::UnknownKey(id.unwrap_or_default().to_owned()));
+        return Err(JwtRejection::UnknownKey(id.unwrap_or_default().to_owned()));
     }
     if !candidates.any(|key| is_signed(key, algorithm, signed.as_bytes(), &signature)) {
-        return Err(TokenRejection::Other(format!("its signature is wrong (algorithm {algorithm})")));
+        return Err(JwtRejection::Other(format!("its signature is wrong (algorithm {algorithm})")));
     }
     check_claims(token, expected, now)
 }
 
-fn is_signed(key: &Key, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
+fn is_signed(key: &JsonWebKey, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
     if key.algorithm.as_ref().is_some_and(|only| only != algorithm) {
         return false;
     }
     match &key.material {
-        KeyMaterial::Rsa { n, e } => {
+        JwkKeyMaterial::Rsa { n, e } => {
             let parameters: &'static RsaParameters = match algorithm {
                 "RS256" => &RSA_PKCS1_2048_8192_SHA256,
                 "RS384" => &RSA_PKCS1_2048_8192_SHA384,
@@ -138,7 +138,7 @@ fn is_signed(key: &Key, algorithm: &str, message: &[u8], signature: &[u8]) -> bo
             };
             RsaPublicKeyComponents { n, e }.verify(parameters, message, signature).is_ok()
         }
-        KeyMaterial::Ec(point) => {
+        JwkKeyMaterial::Ec(point) => {
             let parameters: &'static EcdsaVerificationAlgorithm = match algorithm {
                 "ES256" => &ECDSA_P256_SHA256_FIXED,
                 "ES384" => &ECDSA_P384_SHA384_FIXED,
@@ -155,9 +155,9 @@ fn is_signed(key: &Key, algorithm: &str, message: &[u8], signature: &[u8]) -> bo
 /// Why the token is refused.
 pub fn check_claims(
     token: &str,
-    expected: &ExpectedClaims,
+    expected: &ExpectedJwtClaims,
     now: Timestamp,
-) -> Result<(String, Timestamp), TokenRejection> {
+) -> Result<(String, Timestamp), JwtRejection> {
     let claims = claims(token).ok_or("its claims are invalid")?;
     let seconds = |name: &str| claims.get(name).and_then(Value::as_f64).map(|seconds| seconds as i64);
     let now = now / 1000;
@@ -174,17 +174,17 @@ pub fn check_claims(
     }
     let text = |name: &str| claims.get(name).and_then(Value::as_str);
     if expected.issuer.is_some() && text("iss") != expected.issuer.as_deref() {
-        return Err(TokenRejection::Other(format!("its issuer is {:?}", text("iss").unwrap_or_default())));
+        return Err(JwtRejection::Other(format!("its issuer is {:?}", text("iss").unwrap_or_default())));
     }
     let audiences: Vec<&str> = match claims.get("aud") {
         Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).collect(),
         other => other.and_then(Value::as_str).into_iter().collect(),
     };
     if !expected.audiences.is_empty() && !expected.audiences.iter().any(|known| audiences.contains(&known.as_str())) {
-        return Err(TokenRejection::Other(format!("its audience is {audiences:?}")));
+        return Err(JwtRejection::Other(format!("its audience is {audiences:?}")));
     }
     let user = text(&expected.subject_claim).filter(|user| !user.trim().is_empty());
-    let user = user.ok_or_else(|| TokenRejection::Other(format!("it has no {}", expected.subject_claim)))?;
+    let user = user.ok_or_else(|| JwtRejection::Other(format!("it has no {}", expected.subject_claim)))?;
     Ok((user.to_owned(), expires.saturating_mul(1000)))
 }
 
@@ -203,7 +203,7 @@ mod tests {
     }
 
     /// Returns a key set and a function that signs tokens with these claims.
-    fn issuer() -> (Vec<Key>, impl Fn(Value) -> String) {
+    fn issuer() -> (Vec<JsonWebKey>, impl Fn(Value) -> String) {
         let (set, sign) = signer();
         (keys(set.to_string().as_bytes()).unwrap(), move |claims| sign(json!({"alg": "ES256", "kid": "k"}), claims))
     }
@@ -227,7 +227,7 @@ mod tests {
     #[test]
     fn a_token_must_be_signed_current_and_for_this_cluster() {
         let (keys, sign) = issuer();
-        let expected = ExpectedClaims {
+        let expected = ExpectedJwtClaims {
             audiences: vec!["kafka".to_owned()],
             issuer: Some("idp".to_owned()),
             subject_claim: "sub".to_owned(),
@@ -257,13 +257,13 @@ mod tests {
         assert!(check(&good, &others, &expected, NOW).unwrap_err().to_string().contains("signature is wrong"));
         let unknown =
             good.replacen(&part(&json!({"alg": "ES256", "kid": "k"})), &part(&json!({"alg": "ES256", "kid": "n"})), 1);
-        assert_eq!(check(&unknown, &keys, &expected, NOW), Err(TokenRejection::UnknownKey("n".to_owned())));
+        assert_eq!(check(&unknown, &keys, &expected, NOW), Err(JwtRejection::UnknownKey("n".to_owned())));
     }
 
     #[test]
     fn the_restrictions_of_keys_and_headers_hold() {
         let (set, sign) = signer();
-        let expected = ExpectedClaims { subject_claim: "sub".to_owned(), skew: 30, ..ExpectedClaims::default() };
+        let expected = ExpectedJwtClaims { subject_claim: "sub".to_owned(), skew: 30, ..ExpectedJwtClaims::default() };
         let claims = json!({"sub": "app", "iat": 0, "exp": 1e300});
         let checked = |(name, value): (&str, Value), header: Value| {
             let mut set = set.clone();
@@ -292,7 +292,7 @@ mod tests {
         #[test]
         fn any_text_is_refused(token in "[ -~]{0,80}") {
             let (keys, _) = issuer();
-            proptest::prop_assert!(check(&token, &keys, &ExpectedClaims::default(), NOW).is_err());
+            proptest::prop_assert!(check(&token, &keys, &ExpectedJwtClaims::default(), NOW).is_err());
         }
     }
 }

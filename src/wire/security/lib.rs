@@ -60,7 +60,7 @@ mod trust;
 
 use std::fmt;
 
-pub use client::{ClientSecurity, Login};
+pub use client::{ClientSecurity, SaslClientLogin};
 
 /// A text that is never shown.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -94,11 +94,11 @@ impl fmt::Debug for Secret {
 /// Why settings of TLS or SASL cannot be used: a sentence with the key, and what would be right.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct SetupError(pub String);
+pub struct SecurityConfigError(pub String);
 
-impl From<String> for SetupError {
-    fn from(sentence: String) -> SetupError {
-        SetupError(sentence)
+impl From<String> for SecurityConfigError {
+    fn from(sentence: String) -> SecurityConfigError {
+        SecurityConfigError(sentence)
     }
 }
 

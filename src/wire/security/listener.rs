@@ -11,26 +11,26 @@ use parking_lot::Mutex;
 use strandline_common::transport::BoxStream;
 use strandline_config::ConfigValues;
 use strandline_config::listener::ListenerSpec;
-use strandline_config::security::{self as key, SecurityKeys};
+use strandline_config::security::{self as key, SecurityConfigReader};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::SetupError;
-use super::expiry::{Certificate, first_to_expire};
-use super::issuer::Issuer;
+use super::SecurityConfigError;
+use super::expiry::{CertificateSummary, first_to_expire};
+use super::issuer::OAuthIssuer;
 use super::jaas;
-use super::kerberos::Acceptor;
-use super::names::{MappingRules, subject};
-use super::reloading::ReloadingConfig;
-use super::sasl::Mechanism;
-use super::sasl::server::Passwords;
+use super::kerberos::KerberosAcceptor;
+use super::names::{SslPrincipalMapper, subject};
+use super::reloading::ReloadingTlsConfig;
+use super::sasl::SaslMechanism;
+use super::sasl::server::SaslPlainPasswords;
 use super::store;
 use super::tls::{TlsSettings, system};
 use super::tls_eof::EofTolerantStream;
-use super::trust::{ClientTrust, is_for};
+use super::trust::{ClientCertificateVerifier, is_for};
 
 /// How often the files of certificates are looked at, at most.
 const LOOK: Duration = Duration::from_secs(1);
@@ -49,8 +49,8 @@ impl ListenerSecurity {
     ///
     /// # Errors
     /// A sentence with the config key.
-    pub fn of(values: &ConfigValues, spec: &ListenerSpec) -> Result<ListenerSecurity, SetupError> {
-        let keys = SecurityKeys::of_listener(values, &spec.endpoint.name);
+    pub fn of(values: &ConfigValues, spec: &ListenerSpec) -> Result<ListenerSecurity, SecurityConfigError> {
+        let keys = SecurityConfigReader::of_listener(values, &spec.endpoint.name);
         let named = named(spec);
         let tls = spec.protocol.has_tls().then(|| TlsServer::new(&keys, spec.protocol.has_login())).transpose();
         let logins = spec.protocol.has_login().then(|| SaslSettings::new(values, &keys)).transpose();
@@ -61,7 +61,7 @@ impl ListenerSecurity {
     ///
     /// # Errors
     /// A sentence with the config key.
-    pub fn check(&self, spec: &ListenerSpec) -> Result<(), SetupError> {
+    pub fn check(&self, spec: &ListenerSpec) -> Result<(), SecurityConfigError> {
         let checked = self.tls.as_ref().map(|tls| tls.config.get().map(drop));
         checked.transpose().map(drop).map_err(named(spec))
     }
@@ -70,17 +70,17 @@ impl ListenerSecurity {
     ///
     /// # Errors
     /// They cannot be read. The old ones stay in use.
-    pub fn follow(&self, values: &ConfigValues, spec: &ListenerSpec) -> Result<bool, SetupError> {
+    pub fn follow(&self, values: &ConfigValues, spec: &ListenerSpec) -> Result<bool, SecurityConfigError> {
         let Some(tls) = &self.tls else { return Ok(false) };
-        let settings = TlsSettings::of(&SecurityKeys::of_listener(values, &spec.endpoint.name));
+        let settings = TlsSettings::of(&SecurityConfigReader::of_listener(values, &spec.endpoint.name));
         settings.and_then(|settings| tls.config.set(settings)).map_err(named(spec))
     }
 }
 
 /// Names the listener in an error.
-fn named(spec: &ListenerSpec) -> impl Fn(SetupError) -> SetupError {
+fn named(spec: &ListenerSpec) -> impl Fn(SecurityConfigError) -> SecurityConfigError {
     let listener = spec.endpoint.to_string();
-    move |error| SetupError(format!("listener {listener}: {error}"))
+    move |error| SecurityConfigError(format!("listener {listener}: {error}"))
 }
 
 /// The certificates that a listener presents.
@@ -89,9 +89,9 @@ pub struct ServerCertificates {
     /// A number that differs each time that the certificates are read.
     pub reading: u64,
     /// The certificate of the chain that expires first, with the CA in the truststore.
-    pub first_to_expire: Option<Certificate>,
+    pub first_to_expire: Option<CertificateSummary>,
     /// Why changed files could not be read. The next start would fail for the same reason.
-    pub unreadable: Option<SetupError>,
+    pub unreadable: Option<SecurityConfigError>,
     /// The listener's own certificate.
     own: Option<CertificateDer<'static>>,
 }
@@ -108,28 +108,28 @@ impl ServerCertificates {
 struct LoadedTlsConfig {
     config: Arc<ServerConfig>,
     reading: u64,
-    first_to_expire: Option<Certificate>,
+    first_to_expire: Option<CertificateSummary>,
     own: Option<CertificateDer<'static>>,
 }
 
 /// Accepts TLS connections.
 #[derive(Debug)]
 pub struct TlsServer {
-    config: ReloadingConfig<LoadedTlsConfig>,
-    rules: MappingRules,
+    config: ReloadingTlsConfig<LoadedTlsConfig>,
+    rules: SslPrincipalMapper,
     /// When the files were last looked at, on the monotonic clock.
     looked: Mutex<Duration>,
 }
 
 impl TlsServer {
-    fn new(keys: &SecurityKeys<'_>, has_login: bool) -> Result<TlsServer, SetupError> {
+    fn new(keys: &SecurityConfigReader<'_>, has_login: bool) -> Result<TlsServer, SecurityConfigError> {
         let settings = TlsSettings::of(keys)?;
         // With a login only the listener's own key counts, as in Kafka.
         let client_auth = if has_login { keys.own(key::SSL_CLIENT_AUTH) } else { Some(keys.get(key::SSL_CLIENT_AUTH)) };
         let client_auth = client_auth.unwrap_or_else(|| "none".to_owned());
-        let rules = MappingRules::parse(&keys.get(key::SSL_PRINCIPAL_MAPPING_RULES))?;
+        let rules = SslPrincipalMapper::parse(&keys.get(key::SSL_PRINCIPAL_MAPPING_RULES))?;
         let readings = AtomicU64::new(0);
-        let config = ReloadingConfig::new(settings, move |settings| {
+        let config = ReloadingTlsConfig::new(settings, move |settings| {
             load(settings, &client_auth, readings.fetch_add(1, Ordering::Relaxed))
         });
         Ok(TlsServer { config, rules, looked: Mutex::default() })
@@ -178,11 +178,12 @@ impl TlsServer {
     }
 }
 
-fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<LoadedTlsConfig>, SetupError> {
+fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<LoadedTlsConfig>, SecurityConfigError> {
     let provider = settings.provider()?;
-    let builder = ServerConfig::builder_with_provider(provider.clone())
-        .with_protocol_versions(&settings.versions()?)
-        .map_err(|cause| SetupError(format!("ssl.cipher.suites and ssl.enabled.protocols: {cause}")))?;
+    let builder =
+        ServerConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(&settings.versions()?)
+            .map_err(|cause| SecurityConfigError(format!("ssl.cipher.suites and ssl.enabled.protocols: {cause}")))?;
     let builder = if client_auth == "none" {
         builder.with_no_client_auth()
     } else {
@@ -190,11 +191,11 @@ fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<L
             Some((source, password)) => store::trusted(source, password.as_ref())?,
             None => system()?.to_vec(),
         };
-        let trust = ClientTrust::new(provider, trusted, client_auth == "required")?;
+        let trust = ClientCertificateVerifier::new(provider, trusted, client_auth == "required")?;
         builder.with_client_cert_verifier(Arc::new(trust))
     };
     let source = settings.identity.as_ref().ok_or_else(|| {
-        SetupError("ssl.keystore.location is not set: TLS needs a certificate with its key".to_owned())
+        SecurityConfigError("ssl.keystore.location is not set: TLS needs a certificate with its key".to_owned())
     })?;
     let identity = source.load(builder.crypto_provider())?;
     // A listener that asks for no certificates works without a readable truststore.
@@ -209,17 +210,17 @@ fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<L
 #[derive(Debug)]
 pub struct SaslSettings {
     /// The mechanisms that it offers.
-    pub mechanisms: Vec<Mechanism>,
+    pub mechanisms: Vec<SaslMechanism>,
     /// The users of PLAIN.
-    pub passwords: Passwords,
+    pub passwords: SaslPlainPasswords,
     /// The users of SCRAM that the listener itself has, as `user_NAME="PASSWORD"`. Others are in the metadata.
-    pub scram: Passwords,
+    pub scram: SaslPlainPasswords,
     /// The issuer of tokens, for OAUTHBEARER.
-    pub issuer: Option<Arc<Issuer>>,
+    pub issuer: Option<Arc<OAuthIssuer>>,
     /// The keytab and the rules, for GSSAPI.
-    pub kerberos: Option<Acceptor>,
+    pub kerberos: Option<KerberosAcceptor>,
     /// `connections.max.reauth.ms` of each mechanism whose sessions have an end.
-    pub max_sessions: BTreeMap<Mechanism, Duration>,
+    pub max_sessions: BTreeMap<SaslMechanism, Duration>,
     /// `connection.failed.authentication.delay.ms`
     pub delay: Duration,
     /// `sasl.server.max.receive.size`
@@ -227,23 +228,25 @@ pub struct SaslSettings {
 }
 
 impl SaslSettings {
-    fn new(values: &ConfigValues, keys: &SecurityKeys<'_>) -> Result<SaslSettings, SetupError> {
+    fn new(values: &ConfigValues, keys: &SecurityConfigReader<'_>) -> Result<SaslSettings, SecurityConfigError> {
         let names = keys.get(key::SASL_ENABLED_MECHANISMS);
-        let known = Mechanism::ALL.map(Mechanism::name).join(", ");
+        let known = SaslMechanism::ALL.map(SaslMechanism::name).join(", ");
         let mechanism = |name: &String| {
-            Mechanism::named(name).ok_or_else(|| {
-                SetupError(format!(
+            SaslMechanism::named(name).ok_or_else(|| {
+                SecurityConfigError(format!(
                     "sasl.enabled.mechanisms contains the unknown mechanism {name}: expected one or more of {known}"
                 ))
             })
         };
         let mechanisms = names.iter().map(mechanism).collect::<Result<Vec<_>, _>>()?;
         if mechanisms.is_empty() {
-            return Err(SetupError(format!("sasl.enabled.mechanisms is empty: expected one or more of {known}")));
+            return Err(SecurityConfigError(format!(
+                "sasl.enabled.mechanisms is empty: expected one or more of {known}"
+            )));
         }
         let mut logins = SaslSettings {
-            passwords: Passwords::default(),
-            scram: Passwords::default(),
+            passwords: SaslPlainPasswords::default(),
+            scram: SaslPlainPasswords::default(),
             issuer: None,
             kerberos: None,
             max_sessions: mechanisms
@@ -257,29 +260,33 @@ impl SaslSettings {
             largest_message: usize::try_from(values.get(key::SASL_SERVER_MAX_RECEIVE_SIZE)).unwrap_or(0),
             mechanisms,
         };
-        if logins.mechanisms.contains(&Mechanism::Plain) {
-            let keys = keys.of_mechanism(Mechanism::Plain.name());
+        if logins.mechanisms.contains(&SaslMechanism::Plain) {
+            let keys = keys.of_mechanism(SaslMechanism::Plain.name());
             let text = keys.own(key::SASL_JAAS_CONFIG).flatten().ok_or_else(|| {
                 let name = keys.name_of(key::SASL_JAAS_CONFIG);
-                SetupError(format!("{name} is not set: PLAIN needs users, as in CLASS required user_app=\"secret\";"))
+                SecurityConfigError(format!(
+                    "{name} is not set: PLAIN needs users, as in CLASS required user_app=\"secret\";"
+                ))
             })?;
-            let module = jaas::parse(&text)
-                .map_err(|problem| SetupError(format!("{}: {problem}", keys.name_of(key::SASL_JAAS_CONFIG))))?;
-            logins.passwords = Passwords::of(&module);
+            let module = jaas::parse(&text).map_err(|problem| {
+                SecurityConfigError(format!("{}: {problem}", keys.name_of(key::SASL_JAAS_CONFIG)))
+            })?;
+            logins.passwords = SaslPlainPasswords::of(&module);
         }
-        for mechanism in [Mechanism::ScramSha256, Mechanism::ScramSha512] {
+        for mechanism in [SaslMechanism::ScramSha256, SaslMechanism::ScramSha512] {
             let keys = keys.of_mechanism(mechanism.name());
             if let Some(text) = keys.own(key::SASL_JAAS_CONFIG).flatten() {
                 let name = || keys.name_of(key::SASL_JAAS_CONFIG);
-                let module = jaas::parse(&text).map_err(|problem| SetupError(format!("{}: {problem}", name())))?;
-                logins.scram = Passwords::of(&module);
+                let module =
+                    jaas::parse(&text).map_err(|problem| SecurityConfigError(format!("{}: {problem}", name())))?;
+                logins.scram = SaslPlainPasswords::of(&module);
             }
         }
-        if logins.mechanisms.contains(&Mechanism::OauthBearer) {
-            logins.issuer = Some(Arc::new(Issuer::of(&keys.of_mechanism(Mechanism::OauthBearer.name()))?));
+        if logins.mechanisms.contains(&SaslMechanism::OauthBearer) {
+            logins.issuer = Some(Arc::new(OAuthIssuer::of(&keys.of_mechanism(SaslMechanism::OauthBearer.name()))?));
         }
-        if logins.mechanisms.contains(&Mechanism::Gssapi) {
-            logins.kerberos = Some(Acceptor::of(&keys.of_mechanism(Mechanism::Gssapi.name()))?);
+        if logins.mechanisms.contains(&SaslMechanism::Gssapi) {
+            logins.kerberos = Some(KerberosAcceptor::of(&keys.of_mechanism(SaslMechanism::Gssapi.name()))?);
         }
         Ok(logins)
     }

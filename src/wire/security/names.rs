@@ -11,7 +11,7 @@ use regex::Regex;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::SetupError;
+use super::SecurityConfigError;
 
 /// The attributes that have a name in RFC 2253. Others appear with their dotted number.
 const NAMES: [(&str, &str); 9] = [
@@ -73,30 +73,30 @@ fn escaped(value: &str) -> String {
 
 /// The rules of `ssl.principal.mapping.rules`.
 #[derive(Debug, Clone)]
-pub struct MappingRules(Vec<Rule>);
+pub struct SslPrincipalMapper(Vec<SslPrincipalMappingRule>);
 
 #[derive(Debug, Clone)]
-enum Rule {
+enum SslPrincipalMappingRule {
     Default,
     Replace { pattern: Regex, replacement: String, case: Option<char> },
 }
 
-impl MappingRules {
+impl SslPrincipalMapper {
     /// Parses the rules.
     ///
     /// # Errors
     /// A sentence with the rule that is invalid.
-    pub fn parse(text: &str) -> Result<MappingRules, SetupError> {
+    pub fn parse(text: &str) -> Result<SslPrincipalMapper, SecurityConfigError> {
         let mut rules = Vec::new();
-        let groups = Regex::new(r"\$(\d+)").map_err(|cause| SetupError(cause.to_string()))?;
+        let groups = Regex::new(r"\$(\d+)").map_err(|cause| SecurityConfigError(cause.to_string()))?;
         let mut rest = text.trim();
         while !rest.is_empty() {
             let must = || {
                 let form = "DEFAULT, or RULE:pattern/replacement/ with L or U at its end";
-                SetupError(format!("ssl.principal.mapping.rules has {rest}: a rule must be {form}"))
+                SecurityConfigError(format!("ssl.principal.mapping.rules has {rest}: a rule must be {form}"))
             };
             let after = if let Some(after) = rest.strip_prefix("DEFAULT") {
-                rules.push(Rule::Default);
+                rules.push(SslPrincipalMappingRule::Default);
                 after
             } else {
                 let (pattern, after) = rest.strip_prefix("RULE:").and_then(split_at_slash).ok_or_else(must)?;
@@ -105,7 +105,7 @@ impl MappingRules {
                 // Java writes $1, and the regex crate reads $1_ as a longer name.
                 let replacement = groups.replace_all(&replacement, "$${$1}").into_owned();
                 let pattern = Regex::new(&format!("^(?:{pattern})$")).map_err(|_| must())?;
-                rules.push(Rule::Replace { pattern, replacement, case });
+                rules.push(SslPrincipalMappingRule::Replace { pattern, replacement, case });
                 after.strip_prefix(['L', 'U']).unwrap_or(after)
             };
             let after = after.trim_start();
@@ -115,14 +115,14 @@ impl MappingRules {
                 None => return Err(must()),
             };
         }
-        Ok(MappingRules(rules))
+        Ok(SslPrincipalMapper(rules))
     }
 
     /// Returns the user for a subject; `None` if no rule matches.
     pub fn apply(&self, subject: &str) -> Option<String> {
         self.0.iter().find_map(|rule| match rule {
-            Rule::Default => Some(subject.to_owned()),
-            Rule::Replace { pattern, replacement, case } => {
+            SslPrincipalMappingRule::Default => Some(subject.to_owned()),
+            SslPrincipalMappingRule::Replace { pattern, replacement, case } => {
                 let user = pattern.is_match(subject).then(|| pattern.replace(subject, replacement).into_owned())?;
                 Some(match case {
                     Some('L') => user.to_lowercase(),
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn rules_change_subjects_as_in_kafka() {
-        let apply = |rules: &str, subject: &str| MappingRules::parse(rules).unwrap().apply(subject);
+        let apply = |rules: &str, subject: &str| SslPrincipalMapper::parse(rules).unwrap().apply(subject);
         let subject = "CN=Duke,OU=ServiceUsers,O=Org,C=US";
         assert_eq!(apply("DEFAULT", subject).as_deref(), Some(subject));
         assert_eq!(apply("RULE:^CN=(.*?),OU=ServiceUsers.*$/$1/", subject).as_deref(), Some("Duke"));
@@ -160,7 +160,7 @@ mod tests {
         assert_eq!(apply(second, subject).as_deref(), Some("duke@serviceusers"));
         assert_eq!(apply("RULE:^CN=x$/y/", subject), None);
         for wrong in ["RULE:x", "RULE:(/x/", "RULES", "DEFAULT DEFAULT"] {
-            assert!(MappingRules::parse(wrong).is_err(), "{wrong}");
+            assert!(SslPrincipalMapper::parse(wrong).is_err(), "{wrong}");
         }
     }
 

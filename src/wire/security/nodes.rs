@@ -9,22 +9,22 @@ use std::sync::Arc;
 use strandline_common::ids::Timestamp;
 use strandline_common::principal::Principal;
 use strandline_config::listener::{self, ListenerRole, ListenerSpec, SecurityProtocol};
-use strandline_config::security::{self as key, SecurityKeys};
+use strandline_config::security::{self as key, SecurityConfigReader};
 use strandline_config::{ConfigValues, broker, rules};
 
-use super::client::Login;
-use super::jaas::{self, LoginModule};
+use super::client::SaslClientLogin;
+use super::jaas::{self, JaasLoginModule};
 use super::listener::ServerCertificates;
-use super::sasl::Mechanism;
+use super::sasl::SaslMechanism;
 use super::tls::{TlsClient, TlsSettings};
-use super::{ClientSecurity, SetupError};
+use super::{ClientSecurity, SecurityConfigError};
 
 /// Returns the protection of connections to controllers, and of those to other brokers. [`check`] reports certificates and
 /// keys for other brokers that cannot be read.
 ///
 /// # Errors
 /// A sentence with the listener and the config key.
-pub fn between(values: &ConfigValues) -> Result<(ClientSecurity, ClientSecurity), SetupError> {
+pub fn between(values: &ConfigValues) -> Result<(ClientSecurity, ClientSecurity), SecurityConfigError> {
     let to_controllers = match controllers(values) {
         Some(name) => to(values, &name, &values.get(key::SASL_MECHANISM_CONTROLLER_PROTOCOL))?,
         None => ClientSecurity::default(),
@@ -35,23 +35,23 @@ pub fn between(values: &ConfigValues) -> Result<(ClientSecurity, ClientSecurity)
     Ok((to_controllers, to_brokers))
 }
 
-fn to(values: &ConfigValues, name: &str, mechanism: &str) -> Result<ClientSecurity, SetupError> {
+fn to(values: &ConfigValues, name: &str, mechanism: &str) -> Result<ClientSecurity, SecurityConfigError> {
     let protocol = listener::protocol_of(values, name)?;
     if protocol == SecurityProtocol::Plaintext {
         return Ok(ClientSecurity::default());
     }
-    let named = |error| SetupError(format!("connections to other nodes on listener {name}: {error}"));
-    let keys = SecurityKeys::of_listener(values, name).of_mechanism(mechanism);
-    let is_kerberos = protocol.has_login() && Mechanism::named(mechanism) == Some(Mechanism::Gssapi);
+    let named = |error| SecurityConfigError(format!("connections to other nodes on listener {name}: {error}"));
+    let keys = SecurityConfigReader::of_listener(values, name).of_mechanism(mechanism);
+    let is_kerberos = protocol.has_login() && SaslMechanism::named(mechanism) == Some(SaslMechanism::Gssapi);
     if is_kerberos && keys.own(key::SASL_JAAS_CONFIG).flatten().is_none() {
-        return Err(named(SetupError(format!(
+        return Err(named(SecurityConfigError(format!(
             "their mechanism is GSSAPI, which is Kafka's default, and {} is not set: name a keytab there, or choose another \
              mechanism with sasl.mechanism.inter.broker.protocol and sasl.mechanism.controller.protocol",
             keys.name_of(key::SASL_JAAS_CONFIG)
         ))));
     }
     let tls = protocol.has_tls().then(|| TlsSettings::of(&keys)).transpose().map_err(named)?;
-    let login = protocol.has_login().then(|| Login::of(mechanism, &keys, None)).transpose().map_err(named)?;
+    let login = protocol.has_login().then(|| SaslClientLogin::of(mechanism, &keys, None)).transpose().map_err(named)?;
     Ok(ClientSecurity { tls: tls.map(|settings| TlsClient::unchecked(settings, true)), login: login.map(Arc::new) })
 }
 
@@ -59,7 +59,7 @@ fn to(values: &ConfigValues, name: &str, mechanism: &str) -> Result<ClientSecuri
 ///
 /// # Errors
 /// A sentence with the config key.
-pub fn check(security: &ClientSecurity) -> Result<(), SetupError> {
+pub fn check(security: &ClientSecurity) -> Result<(), SecurityConfigError> {
     security.tls.as_ref().map_or(Ok(()), TlsClient::check).map_err(named)
 }
 
@@ -67,15 +67,15 @@ pub fn check(security: &ClientSecurity) -> Result<(), SetupError> {
 ///
 /// # Errors
 /// They cannot be read. The old ones stay in use.
-pub fn follow(to_brokers: &ClientSecurity, values: &ConfigValues) -> Result<(), SetupError> {
+pub fn follow(to_brokers: &ClientSecurity, values: &ConfigValues) -> Result<(), SecurityConfigError> {
     let Some(tls) = &to_brokers.tls else { return Ok(()) };
-    let keys = SecurityKeys::of_listener(values, &listener::inter_broker(values)?);
+    let keys = SecurityConfigReader::of_listener(values, &listener::inter_broker(values)?);
     let keys = keys.of_mechanism(&values.get(key::SASL_MECHANISM_INTER_BROKER_PROTOCOL));
     TlsSettings::of(&keys).and_then(|settings| tls.follow(settings)).map(drop).map_err(named)
 }
 
-fn named(error: SetupError) -> SetupError {
-    SetupError(format!("connections to other nodes: {error}"))
+fn named(error: SecurityConfigError) -> SecurityConfigError {
+    SecurityConfigError(format!("connections to other nodes: {error}"))
 }
 
 /// Returns the name of the listener for controllers.
@@ -92,7 +92,7 @@ pub fn controller_login(values: &ConfigValues) -> (Option<Principal>, String) {
 }
 
 fn principal(values: &ConfigValues, name: &str, mechanism: &str) -> Option<Principal> {
-    let keys = SecurityKeys::of_listener(values, name);
+    let keys = SecurityConfigReader::of_listener(values, name);
     match listener::protocol_of(values, name).ok()? {
         protocol if protocol.has_login() => {
             let module = login_module(&keys, mechanism)?;
@@ -103,7 +103,7 @@ fn principal(values: &ConfigValues, name: &str, mechanism: &str) -> Option<Princ
     }
 }
 
-fn login_module(keys: &SecurityKeys<'_>, mechanism: &str) -> Option<LoginModule> {
+fn login_module(keys: &SecurityConfigReader<'_>, mechanism: &str) -> Option<JaasLoginModule> {
     jaas::parse(&keys.of_mechanism(mechanism).own(key::SASL_JAAS_CONFIG)??).ok()
 }
 
@@ -112,11 +112,11 @@ fn login_module(keys: &SecurityKeys<'_>, mechanism: &str) -> Option<LoginModule>
 ///
 /// # Errors
 /// A sentence about a setting that cannot work.
-pub fn review(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, SetupError> {
+pub fn review(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, SecurityConfigError> {
     let mut warnings = open_listeners(values)?;
     for (name, (chooses, mechanism), role) in links(values)? {
         let protocol = listener::protocol_of(values, &name)?;
-        let keys = SecurityKeys::of_listener(values, &name);
+        let keys = SecurityConfigReader::of_listener(values, &name);
         // Nodes without the role have no such listener themselves.
         let accepts = role == ListenerRole::Client || listener::has_role(values, "controller");
         if protocol.has_login() && accepts {
@@ -134,11 +134,11 @@ pub fn review(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, Setu
 ///
 /// # Errors
 /// A sentence about a setting that cannot work.
-pub fn review_certificates(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, SetupError> {
+pub fn review_certificates(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, SecurityConfigError> {
     let mut warnings = Vec::new();
     for (name, _, role) in links(values)? {
         if listener::protocol_of(values, &name)?.has_tls() {
-            let (keys, host) = (SecurityKeys::of_listener(values, &name), host(values, &name, role)?);
+            let (keys, host) = (SecurityConfigReader::of_listener(values, &name), host(values, &name, role)?);
             warnings.extend(own_certificate(&keys, &name, &host, now));
         }
     }
@@ -148,12 +148,12 @@ pub fn review_certificates(values: &ConfigValues, now: Timestamp) -> Result<Vec<
 /// Notices a new certificate that lacks the advertised host of its listener, although an earlier one had it. A certificate that
 /// never had it is fine, because its clients cannot be checking names.
 #[derive(Debug, Clone, Default)]
-pub struct NamedHosts {
+pub struct CertificateHostMonitor {
     /// The listeners whose certificate has had their host, each with that host.
     known: BTreeSet<(String, String)>,
 }
 
-impl NamedHosts {
+impl CertificateHostMonitor {
     /// Returns a warning if the certificate of the listener `name` has lost its advertised host.
     pub fn review(&mut self, values: &ConfigValues, name: &str, presented: &ServerCertificates) -> Option<String> {
         // The start of a node checks its listeners.
@@ -214,14 +214,14 @@ fn host(values: &ConfigValues, name: &str, role: ListenerRole) -> Result<String,
 
 /// Checks that a listener accepts the login of the nodes themselves.
 fn check_login(
-    keys: &SecurityKeys<'_>,
+    keys: &SecurityConfigReader<'_>,
     (name, role): (&str, ListenerRole),
     (chooses, mechanism): (&str, &str),
-) -> Result<(), SetupError> {
+) -> Result<(), SecurityConfigError> {
     let enabled = keys.get(key::SASL_ENABLED_MECHANISMS);
     if !enabled.iter().any(|known| known == mechanism) {
         let (has, key) = (enabled.join(", "), keys.name_of(key::SASL_ENABLED_MECHANISMS));
-        return Err(SetupError(format!(
+        return Err(SecurityConfigError(format!(
             "{chooses} is {mechanism}, and listener {name} accepts {has}: other nodes could not log in; add {mechanism} to {key}"
         )));
     }
@@ -229,12 +229,14 @@ fn check_login(
     let Some(user) = module.option("username").map(|user| user.reveal().to_owned()) else { return Ok(()) };
     let is_known = module.options("user_").any(|(known, _)| known == user);
     let jaas = keys.of_mechanism(mechanism).name_of(key::SASL_JAAS_CONFIG);
-    match Mechanism::named(mechanism) {
-        Some(Mechanism::Plain) if !is_known => Err(SetupError(format!(
+    match SaslMechanism::named(mechanism) {
+        Some(SaslMechanism::Plain) if !is_known => Err(SecurityConfigError(format!(
             "{jaas} logs in as {user}, and has no user_{user}: other nodes could not log in; add user_{user}=\"PASSWORD\""
         ))),
-        Some(Mechanism::ScramSha256 | Mechanism::ScramSha512) if role == ListenerRole::Controller && !is_known => {
-            Err(SetupError(format!(
+        Some(SaslMechanism::ScramSha256 | SaslMechanism::ScramSha512)
+            if role == ListenerRole::Controller && !is_known =>
+        {
+            Err(SecurityConfigError(format!(
                 "{chooses} is {mechanism}: controllers cannot log in to each other by it, because they read its passwords from \
                  the log that they must first join. Use PLAIN, with username=\"{user}\" and user_{user}=\"PASSWORD\" in \
                  listener.name.{}.plain.sasl.jaas.config",
@@ -247,7 +249,7 @@ fn check_login(
 
 /// Returns a warning if this node would refuse its own certificate: those of the other nodes are likely to be of the same
 /// authority.
-fn own_certificate(keys: &SecurityKeys<'_>, name: &str, host: &str, now: Timestamp) -> Option<String> {
+fn own_certificate(keys: &SecurityConfigReader<'_>, name: &str, host: &str, now: Timestamp) -> Option<String> {
     let problem = TlsSettings::of(keys).ok()?.refusal_of_itself(host, now)?;
     Some(format!(
         "other nodes would be refused at listener {name} with a certificate like that of this node: {problem}"
@@ -279,7 +281,7 @@ fn open_listeners(values: &ConfigValues) -> Result<Vec<String>, String> {
     let is_open = |spec: &ListenerSpec| match spec.protocol {
         SecurityProtocol::Plaintext => true,
         SecurityProtocol::Ssl => {
-            SecurityKeys::of_listener(values, &spec.endpoint.name).get(key::SSL_CLIENT_AUTH) != "required"
+            SecurityConfigReader::of_listener(values, &spec.endpoint.name).get(key::SSL_CLIENT_AUTH) != "required"
         }
         _ => false,
     };

@@ -7,45 +7,45 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::SetupError;
+use super::SecurityConfigError;
 use super::files::{self, ModificationTime};
 use super::tls::TlsSettings;
 
 /// Makes the configuration from the settings.
-type ConfigLoader<C> = Box<dyn Fn(&TlsSettings) -> Result<Arc<C>, SetupError> + Send + Sync>;
+type TlsConfigLoader<C> = Box<dyn Fn(&TlsSettings) -> Result<Arc<C>, SecurityConfigError> + Send + Sync>;
 
 /// A configuration for servers or clients.
-pub(super) struct ReloadingConfig<C> {
-    read: ConfigLoader<C>,
-    last: Mutex<LastLoaded<C>>,
+pub(super) struct ReloadingTlsConfig<C> {
+    read: TlsConfigLoader<C>,
+    last: Mutex<LastLoadedTlsConfig<C>>,
 }
 
 /// What was read last.
-struct LastLoaded<C> {
+struct LastLoadedTlsConfig<C> {
     settings: TlsSettings,
     /// When each file was changed, as far as it is known.
     files: Vec<(String, Option<ModificationTime>)>,
     /// The configuration, or why there has been none yet.
-    config: Result<Arc<C>, SetupError>,
+    config: Result<Arc<C>, SecurityConfigError>,
     /// Why the files could not be read after their last change.
-    unreadable: Option<SetupError>,
+    unreadable: Option<SecurityConfigError>,
 }
 
-impl<C> fmt::Debug for ReloadingConfig<C> {
+impl<C> fmt::Debug for ReloadingTlsConfig<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Renewed").field("settings", &self.last.lock().settings).finish_non_exhaustive()
+        f.debug_struct("ReloadingTlsConfig").field("settings", &self.last.lock().settings).finish_non_exhaustive()
     }
 }
 
-impl<C> ReloadingConfig<C> {
+impl<C> ReloadingTlsConfig<C> {
     pub(super) fn new(
         settings: TlsSettings,
-        read: impl Fn(&TlsSettings) -> Result<Arc<C>, SetupError> + Send + Sync + 'static,
-    ) -> ReloadingConfig<C> {
+        read: impl Fn(&TlsSettings) -> Result<Arc<C>, SecurityConfigError> + Send + Sync + 'static,
+    ) -> ReloadingTlsConfig<C> {
         let (files, config) = (stamps(&settings), read(&settings));
-        ReloadingConfig {
+        ReloadingTlsConfig {
             read: Box::new(read),
-            last: Mutex::new(LastLoaded { settings, files, config, unreadable: None }),
+            last: Mutex::new(LastLoadedTlsConfig { settings, files, config, unreadable: None }),
         }
     }
 
@@ -53,7 +53,7 @@ impl<C> ReloadingConfig<C> {
     ///
     /// # Errors
     /// It could never be read.
-    pub(super) fn get(&self) -> Result<Arc<C>, SetupError> {
+    pub(super) fn get(&self) -> Result<Arc<C>, SecurityConfigError> {
         self.last.lock().config.clone()
     }
 
@@ -79,7 +79,7 @@ impl<C> ReloadingConfig<C> {
     }
 
     /// Returns why the files could not be read after their last change.
-    pub(super) fn unreadable(&self) -> Option<SetupError> {
+    pub(super) fn unreadable(&self) -> Option<SecurityConfigError> {
         self.last.lock().unreadable.clone()
     }
 
@@ -87,13 +87,13 @@ impl<C> ReloadingConfig<C> {
     ///
     /// # Errors
     /// What they name cannot be read. The old configuration stays in use.
-    pub(super) fn set(&self, settings: TlsSettings) -> Result<bool, SetupError> {
+    pub(super) fn set(&self, settings: TlsSettings) -> Result<bool, SecurityConfigError> {
         let mut last = self.last.lock();
         if last.settings == settings && last.config.is_ok() {
             return Ok(false);
         }
         let (files, config) = (stamps(&settings), (self.read)(&settings)?);
-        *last = LastLoaded { settings, files, config: Ok(config), unreadable: None };
+        *last = LastLoadedTlsConfig { settings, files, config: Ok(config), unreadable: None };
         Ok(true)
     }
 }

@@ -43,7 +43,7 @@ pub enum CertificateOwner {
 
 /// A certificate in version 3 that may not sign others.
 #[derive(Debug)]
-pub struct RewrittenCertificate {
+pub struct NormalizedCertificate {
     certificate: CertificateDer<'static>,
     /// The signed part, as it is now,
     signed: Vec<u8>,
@@ -51,9 +51,9 @@ pub struct RewrittenCertificate {
     original: Vec<u8>,
 }
 
-impl RewrittenCertificate {
+impl NormalizedCertificate {
     /// Rewrites a certificate; `None` if it has neither of the forms above.
-    pub fn of(certificate: &CertificateDer<'_>) -> Option<RewrittenCertificate> {
+    pub fn of(certificate: &CertificateDer<'_>) -> Option<NormalizedCertificate> {
         let parts = CertificateParts::of(certificate)?;
         let mut extensions = parts.extensions.clone();
         extensions.retain(|(name, _)| name != BASIC_CONSTRAINTS);
@@ -118,7 +118,7 @@ pub fn in_version_3(certificate: &CertificateDer<'_>) -> Option<CertificateDer<'
 #[derive(Debug)]
 struct OriginalSignatureVerifier<'a> {
     algorithm: &'static dyn SignatureVerificationAlgorithm,
-    rewritten: &'a RewrittenCertificate,
+    rewritten: &'a NormalizedCertificate,
 }
 
 impl SignatureVerificationAlgorithm for OriginalSignatureVerifier<'_> {
@@ -183,7 +183,7 @@ impl<'a> CertificateParts<'a> {
     }
 
     /// Returns the certificate in version 3 with these extensions.
-    fn rewritten(&self, extensions: &[(String, &[u8])]) -> RewrittenCertificate {
+    fn rewritten(&self, extensions: &[(String, &[u8])]) -> NormalizedCertificate {
         let extensions: Vec<&[u8]> = extensions.iter().map(|(_, extension)| *extension).collect();
         let extensions = match extensions.is_empty() {
             true => Vec::new(),
@@ -192,7 +192,7 @@ impl<'a> CertificateParts<'a> {
         let version = wrap(VERSION, &[&[INTEGER, 1, 2]]);
         let signed = wrap(SEQUENCE, &[&version, self.fields, &extensions]);
         let certificate = wrap(SEQUENCE, &[&signed, self.signature]).into();
-        RewrittenCertificate { certificate, signed, original: self.signed.to_vec() }
+        NormalizedCertificate { certificate, signed, original: self.signed.to_vec() }
     }
 }
 
@@ -205,7 +205,7 @@ mod tests {
     proptest! {
         #[test]
         fn random_bytes_are_no_certificate(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
-            prop_assert!(RewrittenCertificate::of(&bytes.into()).is_none());
+            prop_assert!(NormalizedCertificate::of(&bytes.into()).is_none());
         }
     }
 }

@@ -13,12 +13,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_common::ids::Timestamp;
 
-use super::delegation::TokenCredential;
-use super::kerberos::Acceptor;
+use super::delegation::DelegationTokenCredential;
+use super::kerberos::KerberosAcceptor;
 use super::listener::SaslSettings;
-use super::sasl::Mechanism;
-use super::sasl::scram::{Credential, Hash};
-use super::sasl::server::{Accounts, SaslResponse, ServerExchange};
+use super::sasl::SaslMechanism;
+use super::sasl::scram::{ScramHashAlgorithm, StoredScramCredential};
+use super::sasl::server::{SaslAccounts, SaslResponse, SaslServerExchange};
 
 /// The time before which a client may not log in again.
 const SOONEST: Duration = Duration::from_secs(1);
@@ -27,21 +27,21 @@ const SOONEST: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct SaslSession {
     logins: Arc<SaslSettings>,
-    state: Mutex<SessionState>,
+    state: Mutex<SaslSessionState>,
 }
 
 #[derive(Debug)]
-struct SessionState {
-    user: Option<LoggedIn>,
-    exchange: Option<(Mechanism, ServerExchange)>,
+struct SaslSessionState {
+    user: Option<AuthenticatedUser>,
+    exchange: Option<(SaslMechanism, SaslServerExchange)>,
     /// Whether the messages of the login come without request headers (SaslHandshake 0).
     is_bare: bool,
 }
 
 #[derive(Debug, Clone)]
-struct LoggedIn {
+struct AuthenticatedUser {
     user: String,
-    mechanism: Mechanism,
+    mechanism: SaslMechanism,
     since: Duration,
     /// When the client must have logged in again.
     until: Option<Duration>,
@@ -49,7 +49,7 @@ struct LoggedIn {
 
 /// What a frame from the client is.
 #[derive(Debug, PartialEq, Eq)]
-pub enum FrameKind {
+pub enum SaslFrameKind {
     /// A request that is allowed now.
     Request,
     /// A message of the login without a request header.
@@ -60,7 +60,7 @@ pub enum FrameKind {
 
 /// Why a mechanism is refused.
 #[derive(Debug, PartialEq, Eq)]
-pub enum HandshakeError {
+pub enum SaslHandshakeError {
     /// The listener does not offer it.
     Unsupported,
     /// The client is logged in, and its session has no end.
@@ -71,7 +71,7 @@ pub enum HandshakeError {
 
 /// The result of a message.
 #[derive(Debug, PartialEq, Eq)]
-pub enum LoginProgress {
+pub enum SaslLoginProgress {
     /// The login continues with this message.
     Continue(Vec<u8>),
     /// The client is logged in.
@@ -99,7 +99,7 @@ pub enum LoginProgress {
 impl SaslSession {
     /// Begins without a user.
     pub fn new(logins: Arc<SaslSettings>) -> SaslSession {
-        SaslSession { logins, state: Mutex::new(SessionState { user: None, exchange: None, is_bare: false }) }
+        SaslSession { logins, state: Mutex::new(SaslSessionState { user: None, exchange: None, is_bare: false }) }
     }
 
     /// Returns the settings of the listener.
@@ -113,24 +113,24 @@ impl SaslSession {
     }
 
     /// Judges a frame by its first bytes, the API key. `is_of_login` says whether an API may be used before the login.
-    pub fn judge(&self, frame: &[u8], is_of_login: impl Fn(i16) -> bool, now: Duration) -> FrameKind {
+    pub fn judge(&self, frame: &[u8], is_of_login: impl Fn(i16) -> bool, now: Duration) -> SaslFrameKind {
         let state = self.state.lock();
         if state.is_bare && state.exchange.is_some() {
-            return FrameKind::Message;
+            return SaslFrameKind::Message;
         }
         let key = frame.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
         if is_of_login(key) {
-            return FrameKind::Request;
+            return SaslFrameKind::Request;
         }
         match &state.user {
             _ if state.exchange.is_some() => {
-                FrameKind::Forbidden(format!("API {key} was requested during authentication"))
+                SaslFrameKind::Forbidden(format!("API {key} was requested during authentication"))
             }
-            Some(LoggedIn { until: Some(until), .. }) if now > *until => {
-                FrameKind::Forbidden("its session expired without re-authentication".to_owned())
+            Some(AuthenticatedUser { until: Some(until), .. }) if now > *until => {
+                SaslFrameKind::Forbidden("its session expired without re-authentication".to_owned())
             }
-            Some(_) => FrameKind::Request,
-            None => FrameKind::Forbidden(format!(
+            Some(_) => SaslFrameKind::Request,
+            None => SaslFrameKind::Forbidden(format!(
                 "API {key} was requested before authentication, which this listener requires"
             )),
         }
@@ -140,42 +140,48 @@ impl SaslSession {
     ///
     /// # Errors
     /// The mechanism is refused.
-    pub fn handshake(&self, name: &str, version: i16, now: Duration) -> Result<(), HandshakeError> {
+    pub fn handshake(&self, name: &str, version: i16, now: Duration) -> Result<(), SaslHandshakeError> {
         let mut state = self.state.lock();
-        let mechanism = Mechanism::named(name).filter(|mechanism| self.logins.mechanisms.contains(mechanism));
-        let mechanism = mechanism.ok_or(HandshakeError::Unsupported)?;
+        let mechanism = SaslMechanism::named(name).filter(|mechanism| self.logins.mechanisms.contains(mechanism));
+        let mechanism = mechanism.ok_or(SaslHandshakeError::Unsupported)?;
         if let Some(known) = &state.user {
             if known.until.is_none() || now < known.since + SOONEST {
-                return Err(HandshakeError::AlreadyLoggedIn);
+                return Err(SaslHandshakeError::AlreadyLoggedIn);
             }
             if known.mechanism != mechanism {
-                return Err(HandshakeError::Changed);
+                return Err(SaslHandshakeError::Changed);
             }
         }
         state.is_bare = version == 0;
-        state.exchange = Some((mechanism, ServerExchange::new(mechanism)));
+        state.exchange = Some((mechanism, SaslServerExchange::new(mechanism)));
         Ok(())
     }
 
     /// Handles a message of the login. `wall` is the time by which tokens expire.
-    pub fn respond(&self, message: &[u8], users: &dyn Credentials, now: Duration, wall: Timestamp) -> LoginProgress {
+    pub fn respond(
+        &self,
+        message: &[u8],
+        users: &dyn ClusterCredentials,
+        now: Duration,
+        wall: Timestamp,
+    ) -> SaslLoginProgress {
         let mut state = self.state.lock();
-        let Some((mechanism, exchange)) = &mut state.exchange else { return LoginProgress::NoHandshake };
+        let Some((mechanism, exchange)) = &mut state.exchange else { return SaslLoginProgress::NoHandshake };
         let mechanism = *mechanism;
         let nonce = format!("{:032x}", rand::random::<u128>());
-        let known = KnownAccounts { logins: &self.logins, users };
+        let known = CombinedSaslAccounts { logins: &self.logins, users };
         let (message, user, expires, is_delegated) = match exchange.respond(message, &known, &nonce, wall) {
-            SaslResponse::Continue(message) => return LoginProgress::Continue(message),
+            SaslResponse::Continue(message) => return SaslLoginProgress::Continue(message),
             SaslResponse::Refused { sentence, cause } => {
                 state.exchange = None;
-                return LoginProgress::Refused { sentence, cause };
+                return SaslLoginProgress::Refused { sentence, cause };
             }
             SaslResponse::Accepted { message, user, expires, is_delegated } => (message, user, expires, is_delegated),
         };
         state.exchange = None;
         if let Some(before) = state.user.as_ref().filter(|before| before.user != user) {
             let cause = format!("{} logged in again as {user}", before.user);
-            return LoginProgress::Refused {
+            return SaslLoginProgress::Refused {
                 sentence: "Cannot change principals during re-authentication".to_owned(),
                 cause,
             };
@@ -183,36 +189,42 @@ impl SaslSession {
         let left = |expires: Timestamp| Duration::from_millis(u64::try_from(expires - wall).unwrap_or(0));
         let lifetime = self.logins.max_sessions.get(&mechanism).copied().into_iter().chain(expires.map(left)).min();
         let until = lifetime.map(|lifetime| now + lifetime);
-        state.user = Some(LoggedIn { user: user.clone(), mechanism, since: now, until });
-        LoginProgress::LoggedIn { message, user, is_delegated, lifetime: lifetime.unwrap_or_default() }
+        state.user = Some(AuthenticatedUser { user: user.clone(), mechanism, since: now, until });
+        SaslLoginProgress::LoggedIn { message, user, is_delegated, lifetime: lifetime.unwrap_or_default() }
     }
 }
 
 /// The users whose credentials the cluster stores.
-pub trait Credentials {
+pub trait ClusterCredentials {
     /// Returns a user's credential for SCRAM.
-    fn credential(&self, hash: Hash, user: &str) -> Option<Credential>;
+    fn credential(&self, hash: ScramHashAlgorithm, user: &str) -> Option<StoredScramCredential>;
 
     /// Returns a delegation token by its id, unless it is unknown or expired.
-    fn delegation_token(&self, hash: Hash, id: &str, now: Timestamp) -> Option<TokenCredential>;
+    fn delegation_token(&self, hash: ScramHashAlgorithm, id: &str, now: Timestamp)
+    -> Option<DelegationTokenCredential>;
 }
 
 /// The users of the listener and of the cluster.
-struct KnownAccounts<'a> {
+struct CombinedSaslAccounts<'a> {
     logins: &'a SaslSettings,
-    users: &'a dyn Credentials,
+    users: &'a dyn ClusterCredentials,
 }
 
-impl Accounts for KnownAccounts<'_> {
+impl SaslAccounts for CombinedSaslAccounts<'_> {
     fn is_password(&self, user: &str, password: &str) -> bool {
         self.logins.passwords.is(user, password)
     }
 
-    fn credential(&self, hash: Hash, user: &str) -> Option<Credential> {
+    fn credential(&self, hash: ScramHashAlgorithm, user: &str) -> Option<StoredScramCredential> {
         self.users.credential(hash, user).or_else(|| self.logins.scram.credential(hash, user))
     }
 
-    fn delegation_token(&self, hash: Hash, id: &str, now: Timestamp) -> Option<TokenCredential> {
+    fn delegation_token(
+        &self,
+        hash: ScramHashAlgorithm,
+        id: &str,
+        now: Timestamp,
+    ) -> Option<DelegationTokenCredential> {
         self.users.delegation_token(hash, id, now)
     }
 
@@ -221,7 +233,7 @@ impl Accounts for KnownAccounts<'_> {
         issuer.check(token, now)
     }
 
-    fn kerberos(&self) -> Option<&Acceptor> {
+    fn kerberos(&self) -> Option<&KerberosAcceptor> {
         self.logins.kerberos.as_ref()
     }
 }
@@ -230,17 +242,17 @@ impl Accounts for KnownAccounts<'_> {
 mod tests {
     use super::*;
     use crate::Secret;
-    use crate::sasl::server::Passwords;
+    use crate::sasl::server::SaslPlainPasswords;
     use crate::sasl::{scram, server};
 
     struct NoUsers;
 
-    impl Credentials for NoUsers {
-        fn credential(&self, _: Hash, _: &str) -> Option<Credential> {
+    impl ClusterCredentials for NoUsers {
+        fn credential(&self, _: ScramHashAlgorithm, _: &str) -> Option<StoredScramCredential> {
             None
         }
 
-        fn delegation_token(&self, _: Hash, _: &str, _: Timestamp) -> Option<TokenCredential> {
+        fn delegation_token(&self, _: ScramHashAlgorithm, _: &str, _: Timestamp) -> Option<DelegationTokenCredential> {
             None
         }
     }
@@ -248,14 +260,19 @@ mod tests {
     /// Knows the delegation token `id` of `app`, which expires at 30,000 ms.
     struct Token;
 
-    impl Credentials for Token {
-        fn credential(&self, _: Hash, _: &str) -> Option<Credential> {
+    impl ClusterCredentials for Token {
+        fn credential(&self, _: ScramHashAlgorithm, _: &str) -> Option<StoredScramCredential> {
             None
         }
 
-        fn delegation_token(&self, hash: Hash, id: &str, now: Timestamp) -> Option<TokenCredential> {
+        fn delegation_token(
+            &self,
+            hash: ScramHashAlgorithm,
+            id: &str,
+            now: Timestamp,
+        ) -> Option<DelegationTokenCredential> {
             let credential = server::credential(hash, id, &Secret::new("hmac"))?;
-            (id == "id" && now <= 30_000).then(|| TokenCredential {
+            (id == "id" && now <= 30_000).then(|| DelegationTokenCredential {
                 owner: "app".to_owned(),
                 credential,
                 expires: 30_000,
@@ -267,15 +284,15 @@ mod tests {
     const HANDSHAKE: [u8; 2] = [0, 17];
 
     fn session(max_session: Option<Duration>) -> SaslSession {
-        session_by(Mechanism::Plain, max_session)
+        session_by(SaslMechanism::Plain, max_session)
     }
 
-    fn session_by(mechanism: Mechanism, max_session: Option<Duration>) -> SaslSession {
+    fn session_by(mechanism: SaslMechanism, max_session: Option<Duration>) -> SaslSession {
         let module = crate::jaas::parse("P required user_app=\"secret\" user_other=\"secret\";").unwrap();
         SaslSession::new(Arc::new(SaslSettings {
             mechanisms: vec![mechanism],
-            passwords: Passwords::of(&module),
-            scram: Passwords::of(&module),
+            passwords: SaslPlainPasswords::of(&module),
+            scram: SaslPlainPasswords::of(&module),
             issuer: None,
             kerberos: None,
             max_sessions: max_session.into_iter().map(|most| (mechanism, most)).collect(),
@@ -284,11 +301,11 @@ mod tests {
         }))
     }
 
-    fn judge(session: &SaslSession, frame: &[u8], now: u64) -> FrameKind {
+    fn judge(session: &SaslSession, frame: &[u8], now: u64) -> SaslFrameKind {
         session.judge(frame, |key| matches!(key, 17 | 18 | 36), Duration::from_secs(now))
     }
 
-    fn log_in(session: &SaslSession, user: &str, now: u64) -> LoginProgress {
+    fn log_in(session: &SaslSession, user: &str, now: u64) -> SaslLoginProgress {
         session.respond(format!("\0{user}\0secret").as_bytes(), &NoUsers, Duration::from_secs(now), 0)
     }
 
@@ -296,17 +313,17 @@ mod tests {
     fn only_a_login_is_allowed_before_a_login() {
         let session = session(None);
         let now = Duration::ZERO;
-        assert!(matches!(judge(&session, &METADATA, 0), FrameKind::Forbidden(_)));
-        assert_eq!(judge(&session, &HANDSHAKE, 0), FrameKind::Request);
-        assert_eq!(log_in(&session, "app", 0), LoginProgress::NoHandshake);
-        assert_eq!(session.handshake("SCRAM-SHA-256", 1, now), Err(HandshakeError::Unsupported));
+        assert!(matches!(judge(&session, &METADATA, 0), SaslFrameKind::Forbidden(_)));
+        assert_eq!(judge(&session, &HANDSHAKE, 0), SaslFrameKind::Request);
+        assert_eq!(log_in(&session, "app", 0), SaslLoginProgress::NoHandshake);
+        assert_eq!(session.handshake("SCRAM-SHA-256", 1, now), Err(SaslHandshakeError::Unsupported));
         session.handshake("PLAIN", 1, now).unwrap();
-        assert!(matches!(judge(&session, &METADATA, 0), FrameKind::Forbidden(_)));
+        assert!(matches!(judge(&session, &METADATA, 0), SaslFrameKind::Forbidden(_)));
         assert_eq!(session.largest_frame(), Some(100));
-        assert!(matches!(log_in(&session, "app", 0), LoginProgress::LoggedIn { lifetime: Duration::ZERO, .. }));
+        assert!(matches!(log_in(&session, "app", 0), SaslLoginProgress::LoggedIn { lifetime: Duration::ZERO, .. }));
         assert_eq!(session.largest_frame(), None);
-        assert_eq!(judge(&session, &METADATA, 1_000_000), FrameKind::Request);
-        assert_eq!(session.handshake("PLAIN", 1, now), Err(HandshakeError::AlreadyLoggedIn));
+        assert_eq!(judge(&session, &METADATA, 1_000_000), SaslFrameKind::Request);
+        assert_eq!(session.handshake("PLAIN", 1, now), Err(SaslHandshakeError::AlreadyLoggedIn));
     }
 
     #[test]
@@ -314,32 +331,33 @@ mod tests {
         let session = session(Some(Duration::from_secs(60)));
         let handshake = |now| session.handshake("PLAIN", 1, Duration::from_secs(now));
         handshake(0).unwrap();
-        assert!(matches!(log_in(&session, "app", 0), LoginProgress::LoggedIn { .. }));
-        assert_eq!(judge(&session, &METADATA, 60), FrameKind::Request);
-        assert!(matches!(judge(&session, &METADATA, 61), FrameKind::Forbidden(_)));
+        assert!(matches!(log_in(&session, "app", 0), SaslLoginProgress::LoggedIn { .. }));
+        assert_eq!(judge(&session, &METADATA, 60), SaslFrameKind::Request);
+        assert!(matches!(judge(&session, &METADATA, 61), SaslFrameKind::Forbidden(_)));
         handshake(50).unwrap();
-        assert!(matches!(log_in(&session, "app", 50), LoginProgress::LoggedIn { .. }));
-        assert_eq!(judge(&session, &METADATA, 110), FrameKind::Request);
+        assert!(matches!(log_in(&session, "app", 50), SaslLoginProgress::LoggedIn { .. }));
+        assert_eq!(judge(&session, &METADATA, 110), SaslFrameKind::Request);
         handshake(100).unwrap();
-        assert!(matches!(log_in(&session, "other", 100), LoginProgress::Refused { .. }));
+        assert!(matches!(log_in(&session, "other", 100), SaslLoginProgress::Refused { .. }));
     }
 
     #[test]
     fn a_session_ends_with_its_delegation_token() {
         for (max_session, wall, expected) in [(None, 0, 30), (Some(60), 10_000, 20), (Some(5), 0, 5)] {
-            let session = session_by(Mechanism::ScramSha256, max_session.map(Duration::from_secs));
+            let session = session_by(SaslMechanism::ScramSha256, max_session.map(Duration::from_secs));
             session.handshake("SCRAM-SHA-256", 1, Duration::ZERO).unwrap();
             let (extensions, nonce) = ([("tokenauth", "true")], "nonce".to_owned());
-            let (mut client, first) = scram::Client::first(Hash::Sha256, "id", Secret::new("hmac"), nonce, &extensions);
+            let (mut client, first) =
+                scram::ScramClient::first(ScramHashAlgorithm::Sha256, "id", Secret::new("hmac"), nonce, &extensions);
             let respond = |message: &[u8]| session.respond(message, &Token, Duration::ZERO, wall);
-            let LoginProgress::Continue(challenge) = respond(&first) else { panic!("no challenge") };
+            let SaslLoginProgress::Continue(challenge) = respond(&first) else { panic!("no challenge") };
             let proof = client.next(&challenge).unwrap().unwrap();
-            let LoginProgress::LoggedIn { user, is_delegated, lifetime, .. } = respond(&proof) else {
+            let SaslLoginProgress::LoggedIn { user, is_delegated, lifetime, .. } = respond(&proof) else {
                 panic!("refused")
             };
             assert_eq!((user.as_str(), is_delegated, lifetime), ("app", true, Duration::from_secs(expected)));
-            assert_eq!(judge(&session, &METADATA, expected), FrameKind::Request);
-            assert!(matches!(judge(&session, &METADATA, expected + 1), FrameKind::Forbidden(_)));
+            assert_eq!(judge(&session, &METADATA, expected), SaslFrameKind::Request);
+            assert!(matches!(judge(&session, &METADATA, expected + 1), SaslFrameKind::Forbidden(_)));
         }
     }
 
@@ -347,8 +365,8 @@ mod tests {
     fn an_old_client_sends_messages_without_headers() {
         let session = session(None);
         session.handshake("PLAIN", 0, Duration::ZERO).unwrap();
-        assert_eq!(judge(&session, b"\0app\0secret", 0), FrameKind::Message);
-        assert!(matches!(log_in(&session, "app", 0), LoginProgress::LoggedIn { .. }));
-        assert_eq!(judge(&session, &METADATA, 0), FrameKind::Request);
+        assert_eq!(judge(&session, b"\0app\0secret", 0), SaslFrameKind::Message);
+        assert!(matches!(log_in(&session, "app", 0), SaslLoginProgress::LoggedIn { .. }));
+        assert_eq!(judge(&session, &METADATA, 0), SaslFrameKind::Request);
     }
 }

@@ -9,8 +9,8 @@ use rustls::sign::CertifiedKey;
 use tokio_rustls::rustls;
 
 use super::der::{INTEGER, OBJECT_ID, OCTET_STRING, SEQUENCE, number, value, whole};
-use super::store_cache::StoreCache;
-use super::{Secret, SetupError, encrypted_key, files, identity, jks, pem};
+use super::store_cache::KeystoreCache;
+use super::{Secret, SecurityConfigError, encrypted_key, files, identity, jks, pem};
 
 /// The content of a store, in its order.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ impl Clone for KeystoreContent {
     }
 }
 
-static DECRYPTED: StoreCache<KeystoreContent> = StoreCache::new();
+static DECRYPTED: KeystoreCache<KeystoreContent> = KeystoreCache::new();
 
 /// The source of certificates or keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl KeystoreSource {
         }
     }
 
-    fn read(&self) -> Result<Vec<u8>, SetupError> {
+    fn read(&self) -> Result<Vec<u8>, SecurityConfigError> {
         match self {
             KeystoreSource::File(key, path) => files::read(key, path),
             KeystoreSource::Inline(_, text) => Ok(text.reveal().as_bytes().to_vec()),
@@ -55,10 +55,10 @@ impl KeystoreSource {
     }
 
     /// Returns how the source is named in an error: an inline text is not shown.
-    fn fail(&self, problem: impl std::fmt::Display) -> SetupError {
+    fn fail(&self, problem: impl std::fmt::Display) -> SecurityConfigError {
         match self {
-            KeystoreSource::File(key, path) => SetupError(format!("{key} is {path}: {problem}")),
-            KeystoreSource::Inline(key, _) => SetupError(format!("{key}: {problem}")),
+            KeystoreSource::File(key, path) => SecurityConfigError(format!("{key} is {path}: {problem}")),
+            KeystoreSource::Inline(key, _) => SecurityConfigError(format!("{key}: {problem}")),
         }
     }
 }
@@ -70,7 +70,7 @@ impl KeystoreSource {
 pub(crate) fn trusted(
     source: &KeystoreSource,
     password: Option<&Secret>,
-) -> Result<Vec<CertificateDer<'static>>, SetupError> {
+) -> Result<Vec<CertificateDer<'static>>, SecurityConfigError> {
     // A file that people made for both purposes also has a key, which does not matter here.
     let KeystoreContent { certificates, .. } = read(source, (password, None), KeystorePurpose::Trust)?;
     if certificates.is_empty() {
@@ -88,7 +88,7 @@ pub(crate) fn identity(
     apart: Option<&KeystoreSource>,
     passwords: (Option<&Secret>, Option<&Secret>),
     provider: &CryptoProvider,
-) -> Result<Arc<CertifiedKey>, SetupError> {
+) -> Result<Arc<CertifiedKey>, SecurityConfigError> {
     let KeystoreContent { mut certificates, mut keys } = read(store, passwords, KeystorePurpose::Identity)?;
     if let Some(source) = apart {
         let other = read(source, passwords, KeystorePurpose::Identity)?;
@@ -111,13 +111,13 @@ enum KeystorePurpose {
 }
 
 /// The passwords of a store and of its key.
-type Passwords<'a> = (Option<&'a str>, Option<&'a str>);
+type KeystorePasswords<'a> = (Option<&'a str>, Option<&'a str>);
 
 fn read(
     source: &KeystoreSource,
     passwords: (Option<&Secret>, Option<&Secret>),
     purpose: KeystorePurpose,
-) -> Result<KeystoreContent, SetupError> {
+) -> Result<KeystoreContent, SecurityConfigError> {
     let bytes = source.read()?;
     let passwords = (passwords.0.map(Secret::reveal), passwords.1.map(Secret::reveal));
     let text = pem::text(&bytes);
@@ -136,7 +136,7 @@ fn read(
 
 fn from_jks(
     bytes: &[u8],
-    (password, key_password): Passwords<'_>,
+    (password, key_password): KeystorePasswords<'_>,
     purpose: KeystorePurpose,
 ) -> Result<KeystoreContent, String> {
     let decrypts_keys = purpose == KeystorePurpose::Identity;
@@ -163,7 +163,7 @@ fn from_pkcs12(bytes: &[u8], password: Option<&str>) -> Result<KeystoreContent, 
     })
 }
 
-fn from_pem(text: &str, passwords: Passwords<'_>, purpose: KeystorePurpose) -> Result<KeystoreContent, String> {
+fn from_pem(text: &str, passwords: KeystorePasswords<'_>, purpose: KeystorePurpose) -> Result<KeystoreContent, String> {
     let mut content = KeystoreContent::default();
     let mut others = Vec::new();
     for pem::PemBlock { label, cipher, bytes } in pem::blocks(text)? {
@@ -199,7 +199,7 @@ fn private_key(
     label: &str,
     cipher: Option<&str>,
     mut bytes: Vec<u8>,
-    (password, key_password): Passwords<'_>,
+    (password, key_password): KeystorePasswords<'_>,
 ) -> Result<PrivateKeyDer<'static>, String> {
     let password = || key_password.or(password).ok_or("its key is encrypted: set ssl.key.password");
     if let Some(cipher) = cipher {
@@ -227,7 +227,11 @@ fn private_key(
 /// SEQUENCE { INTEGER, INTEGER ... }                an RSA key
 /// SEQUENCE { OBJECT IDENTIFIER ... }               PKCS#7
 /// ```
-fn from_der(bytes: &[u8], passwords: Passwords<'_>, purpose: KeystorePurpose) -> Result<KeystoreContent, String> {
+fn from_der(
+    bytes: &[u8],
+    passwords: KeystorePasswords<'_>,
+    purpose: KeystorePurpose,
+) -> Result<KeystoreContent, String> {
     let unknown = || match bytes {
         [] => "it is empty".to_owned(),
         [0xCE, 0xCE, 0xCE, 0xCE, ..] => {

@@ -9,11 +9,11 @@ use ring::digest::{Context, SHA256};
 const CAPACITY: usize = 16;
 
 /// Digests and their values, least recently used first.
-pub(crate) struct StoreCache<T>(Mutex<Vec<(Vec<u8>, T)>>);
+pub(crate) struct KeystoreCache<T>(Mutex<Vec<(Vec<u8>, T)>>);
 
-impl<T: Clone> StoreCache<T> {
-    pub(crate) const fn new() -> StoreCache<T> {
-        StoreCache(Mutex::new(Vec::new()))
+impl<T: Clone> KeystoreCache<T> {
+    pub(crate) const fn new() -> KeystoreCache<T> {
+        KeystoreCache(Mutex::new(Vec::new()))
     }
 
     /// Returns the result of `decrypt`, which must depend only on `inputs`.
@@ -52,7 +52,7 @@ fn digest(inputs: &[Option<&[u8]>]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn is_cached(cache: &StoreCache<()>, store: &str, password: Option<&str>) -> bool {
+    fn is_cached(cache: &KeystoreCache<()>, store: &str, password: Option<&str>) -> bool {
         let mut is_hit = true;
         let decrypt = || {
             is_hit = false;
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn only_the_same_bytes_and_password_hit_the_cache() {
-        let cache = StoreCache::new();
+        let cache = KeystoreCache::new();
         for (store, password) in [("ab", Some("c")), ("a", Some("bc")), ("ab", Some("")), ("ab", None), ("x", None)] {
             assert!(!is_cached(&cache, store, password));
             assert!(is_cached(&cache, store, password));
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn the_least_recently_used_store_is_evicted() {
-        let cache = StoreCache::new();
+        let cache = KeystoreCache::new();
         is_cached(&cache, "in use", None);
         for number in 0..CAPACITY {
             is_cached(&cache, &number.to_string(), None);
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn concurrent_readers_of_a_full_cache_get_their_own_store() {
-        let cache = &StoreCache::<usize>::new();
+        let cache = &KeystoreCache::<usize>::new();
         let read = move |number: usize| {
             let store = number.to_string();
             assert_eq!(cache.get(&[Some(store.as_bytes())], || Ok::<usize, ()>(number)), Ok(number));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use strandline_common::ids::Timestamp;
 use strandline_common::transport::BoxStream;
-use strandline_config::security::{self as key, SecurityKeys};
+use strandline_config::security::{self as key, SecurityConfigReader};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -14,12 +14,12 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion, version};
 
-use super::reloading::ReloadingConfig;
+use super::reloading::ReloadingTlsConfig;
 use super::store::{self, KeystoreSource};
 use super::tls_eof::EofTolerantStream;
 use super::tls_errors::explain;
-use super::trust::ServerTrust;
-use super::{Secret, SetupError};
+use super::trust::ServerCertificateVerifier;
+use super::{Secret, SecurityConfigError};
 
 /// Cipher suites by Java's name, which is also rustls's, and by OpenSSL's.
 const SUITES: [(&str, &str); 9] = [
@@ -36,7 +36,7 @@ const SUITES: [(&str, &str); 9] = [
 
 /// Where the own key is, and its passwords.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct IdentitySource {
+pub struct TlsIdentitySource {
     store: KeystoreSource,
     /// The source of the key, if it is not in the store.
     key: Option<KeystoreSource>,
@@ -44,12 +44,12 @@ pub struct IdentitySource {
     key_password: Option<Secret>,
 }
 
-impl IdentitySource {
+impl TlsIdentitySource {
     /// Reads the key and its certificates.
     ///
     /// # Errors
     /// A sentence with the config key.
-    pub fn load(&self, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, SetupError> {
+    pub fn load(&self, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, SecurityConfigError> {
         let passwords = (self.password.as_ref(), self.key_password.as_ref());
         store::identity(&self.store, self.key.as_ref(), passwords, provider)
     }
@@ -67,7 +67,7 @@ fn file(source: &KeystoreSource) -> Option<&str> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsSettings {
     /// The own key.
-    pub identity: Option<IdentitySource>,
+    pub identity: Option<TlsIdentitySource>,
     /// The certificates to trust; `None`: the system's.
     pub trust: Option<(KeystoreSource, Option<Secret>)>,
     /// Whether the name in the broker's certificate is compared with the name that was connected to.
@@ -81,7 +81,7 @@ impl TlsSettings {
     ///
     /// # Errors
     /// A sentence with the config key.
-    pub fn of(keys: &SecurityKeys<'_>) -> Result<TlsSettings, SetupError> {
+    pub fn of(keys: &SecurityConfigReader<'_>) -> Result<TlsSettings, SecurityConfigError> {
         let secret = |text: Option<String>| text.filter(|text| !text.is_empty()).map(Secret::new);
         let inline = |key: &'static str, text| secret(text).map(|text| KeystoreSource::Inline(key, text));
         let path = |key: &'static str, text: Option<String>| {
@@ -93,14 +93,14 @@ impl TlsSettings {
         let own_key = inline(key::SSL_KEYSTORE_KEY.name(), keys.get(key::SSL_KEYSTORE_KEY))
             .or_else(|| path(key::SSL_KEY_LOCATION.name(), keys.client_only(key::SSL_KEY_LOCATION)));
         let identity = match (store, own_key) {
-            (Some(store), key) => Some(IdentitySource {
+            (Some(store), key) => Some(TlsIdentitySource {
                 store,
                 key,
                 password: secret(keys.get(key::SSL_KEYSTORE_PASSWORD)),
                 key_password: secret(keys.get(key::SSL_KEY_PASSWORD)),
             }),
             (None, Some(key)) => {
-                return Err(SetupError(format!("{} is set: its certificate must be set too", key.key())));
+                return Err(SecurityConfigError(format!("{} is set: its certificate must be set too", key.key())));
             }
             (None, None) => None,
         };
@@ -131,7 +131,7 @@ impl TlsSettings {
     ///
     /// # Errors
     /// A sentence if none of them is supported.
-    pub fn provider(&self) -> Result<Arc<CryptoProvider>, SetupError> {
+    pub fn provider(&self) -> Result<Arc<CryptoProvider>, SecurityConfigError> {
         // rustls prefers a provider with post-quantum algorithms, whose C library is far larger.
         #[allow(deprecated)]
         let mut provider = ring::default_provider();
@@ -150,19 +150,25 @@ impl TlsSettings {
         if provider.cipher_suites.is_empty() {
             let known = SUITES.map(|(java, _)| java).join(", ");
             let suites = self.suites.join(",");
-            return Err(SetupError(format!("ssl.cipher.suites is {suites}: it must include at least one of {known}")));
+            return Err(SecurityConfigError(format!(
+                "ssl.cipher.suites is {suites}: it must include at least one of {known}"
+            )));
         }
         Ok(Arc::new(provider))
     }
 
     /// Returns the check of servers' certificates. `verifies` is false if any certificate is accepted.
-    fn trust(&self, provider: &Arc<CryptoProvider>, verifies: bool) -> Result<ServerTrust, SetupError> {
+    fn trust(
+        &self,
+        provider: &Arc<CryptoProvider>,
+        verifies: bool,
+    ) -> Result<ServerCertificateVerifier, SecurityConfigError> {
         let trusted = match &self.trust {
             _ if !verifies => None,
             Some((source, password)) => Some(store::trusted(source, password.as_ref())?),
             None => Some(system()?.to_vec()),
         };
-        ServerTrust::new(provider.clone(), trusted, self.checks_name)
+        ServerCertificateVerifier::new(provider.clone(), trusted, self.checks_name)
     }
 
     /// Returns why a client with these settings refuses the own certificate, if a server at `host` presents it; `None` if it
@@ -185,13 +191,15 @@ impl TlsSettings {
     ///
     /// # Errors
     /// A sentence if none of them is supported.
-    pub fn versions(&self) -> Result<Vec<&'static SupportedProtocolVersion>, SetupError> {
+    pub fn versions(&self) -> Result<Vec<&'static SupportedProtocolVersion>, SecurityConfigError> {
         let known = [("TLSv1.3", &version::TLS13), ("TLSv1.2", &version::TLS12)];
         let has = |name: &str| self.versions.iter().any(|wanted| wanted == name);
         let versions: Vec<_> = known.into_iter().filter(|(name, _)| has(name)).map(|(_, version)| version).collect();
         if versions.is_empty() {
             let given = self.versions.join(",");
-            return Err(SetupError(format!("ssl.enabled.protocols is {given}: it must include TLSv1.2 or TLSv1.3")));
+            return Err(SecurityConfigError(format!(
+                "ssl.enabled.protocols is {given}: it must include TLSv1.2 or TLSv1.3"
+            )));
         }
         Ok(versions)
     }
@@ -200,7 +208,7 @@ impl TlsSettings {
 /// Connects by TLS. Clones share the certificates and keys, which are read again when their files change.
 #[derive(Debug, Clone)]
 pub struct TlsClient {
-    config: Arc<ReloadingConfig<ClientConfig>>,
+    config: Arc<ReloadingTlsConfig<ClientConfig>>,
 }
 
 impl TlsClient {
@@ -208,7 +216,7 @@ impl TlsClient {
     ///
     /// # Errors
     /// A sentence with the config key.
-    pub fn new(settings: &TlsSettings, verifies: bool) -> Result<TlsClient, SetupError> {
+    pub fn new(settings: &TlsSettings, verifies: bool) -> Result<TlsClient, SecurityConfigError> {
         let client = TlsClient::unchecked(settings.clone(), verifies);
         client.check()?;
         Ok(client)
@@ -216,14 +224,14 @@ impl TlsClient {
 
     /// Does the same for a node, whose settings may change before it connects ([`TlsClient::follow`]).
     pub(super) fn unchecked(settings: TlsSettings, verifies: bool) -> TlsClient {
-        TlsClient { config: Arc::new(ReloadingConfig::new(settings, move |settings| load(settings, verifies))) }
+        TlsClient { config: Arc::new(ReloadingTlsConfig::new(settings, move |settings| load(settings, verifies))) }
     }
 
     /// Checks that the certificates and keys could be read.
     ///
     /// # Errors
     /// A sentence with the config key.
-    pub fn check(&self) -> Result<(), SetupError> {
+    pub fn check(&self) -> Result<(), SecurityConfigError> {
         self.config.get().map(drop)
     }
 
@@ -231,7 +239,7 @@ impl TlsClient {
     ///
     /// # Errors
     /// They cannot be read. The old ones stay in use.
-    pub fn follow(&self, settings: TlsSettings) -> Result<bool, SetupError> {
+    pub fn follow(&self, settings: TlsSettings) -> Result<bool, SecurityConfigError> {
         self.config.set(settings)
     }
 
@@ -249,13 +257,13 @@ impl TlsClient {
     }
 }
 
-fn load(settings: &TlsSettings, verifies: bool) -> Result<Arc<ClientConfig>, SetupError> {
+fn load(settings: &TlsSettings, verifies: bool) -> Result<Arc<ClientConfig>, SecurityConfigError> {
     let provider = settings.provider()?;
     let trust = settings.trust(&provider, verifies)?;
     let own = settings.identity.as_ref().map(|source| source.load(&provider)).transpose()?;
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&settings.versions()?)
-        .map_err(|cause| SetupError(format!("ssl.cipher.suites and ssl.enabled.protocols: {cause}")))?
+        .map_err(|cause| SecurityConfigError(format!("ssl.cipher.suites and ssl.enabled.protocols: {cause}")))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(trust));
     let config = match own {
@@ -266,13 +274,13 @@ fn load(settings: &TlsSettings, verifies: bool) -> Result<Arc<ClientConfig>, Set
 }
 
 /// Returns the certificates that the system trusts. They are read once.
-pub(super) fn system() -> Result<&'static [CertificateDer<'static>], SetupError> {
+pub(super) fn system() -> Result<&'static [CertificateDer<'static>], SecurityConfigError> {
     static SYSTEM: OnceLock<Vec<CertificateDer<'static>>> = OnceLock::new();
     let certificates = SYSTEM.get_or_init(|| rustls_native_certs::load_native_certs().certs);
     if certificates.is_empty() {
         let sentence = "this system has no trusted certificates (Debian: the package ca-certificates): install them, \
                         or specify a CA file with ssl.truststore.location";
-        return Err(SetupError(sentence.to_owned()));
+        return Err(SecurityConfigError(sentence.to_owned()));
     }
     Ok(certificates)
 }

@@ -14,7 +14,7 @@ use strandline_common::ids::Timestamp;
 use strandline_common::transport::SharedTransport;
 
 use super::Secret;
-use super::http::{self, Url, form_encoded};
+use super::http::{self, HttpUrl, form_encoded};
 use super::tls::TlsClient;
 
 /// The part of its lifetime after which a token is replaced (`sasl.login.refresh.window.factor`).
@@ -22,7 +22,7 @@ const RENEW: f64 = 0.8;
 
 /// A token.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Token {
+pub struct OAuthToken {
     /// The token itself.
     pub value: Secret,
     /// When it expires; `None` if that is not known.
@@ -32,15 +32,15 @@ pub struct Token {
 /// The end of the year 9999, in seconds since 1970. Sums with it do not overflow.
 const LAST_SECOND: Timestamp = 253_402_300_799;
 
-impl Token {
+impl OAuthToken {
     /// Creates a token. If it is a JWT and no expiry is given, the expiry is read from it.
-    pub fn new(value: impl Into<String>, expires: Option<Timestamp>) -> Token {
+    pub fn new(value: impl Into<String>, expires: Option<Timestamp>) -> OAuthToken {
         let value = Secret::new(value);
         let expires = expires.or_else(|| {
             let seconds = claims(value.reveal())?.get("exp")?.as_f64()? as Timestamp;
             Some(seconds.clamp(0, LAST_SECOND) * 1000)
         });
-        Token { value, expires }
+        OAuthToken { value, expires }
     }
 }
 
@@ -53,41 +53,41 @@ pub(super) fn claims(token: &str) -> Option<Value> {
 /// Why there is no token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{sentence}")]
-pub struct TokenError {
+pub struct OAuthTokenError {
     /// The reason, without secrets.
     pub sentence: String,
     /// Whether the next try may succeed.
     pub retriable: bool,
 }
 
-impl TokenError {
+impl OAuthTokenError {
     /// Creates an error after which no retry helps.
-    pub fn lasting(sentence: impl Into<String>) -> TokenError {
-        TokenError { sentence: sentence.into(), retriable: false }
+    pub fn lasting(sentence: impl Into<String>) -> OAuthTokenError {
+        OAuthTokenError { sentence: sentence.into(), retriable: false }
     }
 }
 
 /// A pending token.
-pub type TokenFuture<'a> = Pin<Box<dyn Future<Output = Result<Token, TokenError>> + Send + 'a>>;
+pub type OAuthTokenFuture<'a> = Pin<Box<dyn Future<Output = Result<OAuthToken, OAuthTokenError>> + Send + 'a>>;
 
 /// Provides tokens.
-pub trait TokenSource: Send + Sync + fmt::Debug {
+pub trait OAuthTokenSource: Send + Sync + fmt::Debug {
     /// Returns a new token.
-    fn fetch<'a>(&'a self, transport: &'a SharedTransport, clock: &'a SharedClock) -> TokenFuture<'a>;
+    fn fetch<'a>(&'a self, transport: &'a SharedTransport, clock: &'a SharedClock) -> OAuthTokenFuture<'a>;
 }
 
 /// The tokens of a client: each is used for several connections, and replaced before it expires.
 #[derive(Debug)]
-pub struct TokenCache {
-    source: Arc<dyn TokenSource>,
+pub struct OAuthTokenCache {
+    source: Arc<dyn OAuthTokenSource>,
     /// The last token, and when it is replaced.
-    kept: tokio::sync::Mutex<Option<(Token, Timestamp)>>,
+    kept: tokio::sync::Mutex<Option<(OAuthToken, Timestamp)>>,
 }
 
-impl TokenCache {
+impl OAuthTokenCache {
     /// Creates an empty store of tokens from `source`.
-    pub fn new(source: Arc<dyn TokenSource>) -> TokenCache {
-        TokenCache { source, kept: tokio::sync::Mutex::default() }
+    pub fn new(source: Arc<dyn OAuthTokenSource>) -> OAuthTokenCache {
+        OAuthTokenCache { source, kept: tokio::sync::Mutex::default() }
     }
 
     /// Returns a valid token.
@@ -98,7 +98,7 @@ impl TokenCache {
         &'a self,
         transport: &'a SharedTransport,
         clock: &'a SharedClock,
-    ) -> BoxFuture<'a, Result<Token, TokenError>> {
+    ) -> BoxFuture<'a, Result<OAuthToken, OAuthTokenError>> {
         Box::pin(async move {
             let mut kept = self.kept.lock().await;
             let now = clock.now();
@@ -124,9 +124,9 @@ impl TokenCache {
 
 /// A token endpoint (`sasl.oauthbearer.token.endpoint.url`) that is asked with client credentials.
 #[derive(Debug)]
-pub struct TokenEndpoint {
+pub struct OAuthTokenEndpoint {
     /// Its URL.
-    pub url: Url,
+    pub url: HttpUrl,
     /// For https.
     pub tls: Option<TlsClient>,
     /// The client's id and secret.
@@ -139,8 +139,8 @@ pub struct TokenEndpoint {
     pub timeout: Duration,
 }
 
-impl TokenSource for TokenEndpoint {
-    fn fetch<'a>(&'a self, transport: &'a SharedTransport, clock: &'a SharedClock) -> TokenFuture<'a> {
+impl OAuthTokenSource for OAuthTokenEndpoint {
+    fn fetch<'a>(&'a self, transport: &'a SharedTransport, clock: &'a SharedClock) -> OAuthTokenFuture<'a> {
         Box::pin(async move {
             let encode = |text: &str| if self.encodes { form_encoded(text) } else { text.to_owned() };
             let client = format!("{}:{}", encode(&self.client.0), encode(self.client.1.reveal()));
@@ -151,7 +151,7 @@ impl TokenSource for TokenEndpoint {
             let scope = self.scope.as_deref().map(|scope| format!("&scope={}", form_encoded(scope)));
             let form = format!("grant_type=client_credentials{}", scope.unwrap_or_default());
             let temporary =
-                |sentence| TokenError { sentence: format!("the token endpoint at {sentence}"), retriable: true };
+                |sentence| OAuthTokenError { sentence: format!("the token endpoint at {sentence}"), retriable: true };
             let response = tokio::select! {
                 response = http::send(transport, self.tls.as_ref(), &self.url, &headers, Some(&form)) => {
                     response.map_err(temporary)?
@@ -166,18 +166,23 @@ impl TokenSource for TokenEndpoint {
 }
 
 /// Reads the answer of a token endpoint.
-pub fn token_of(host: &str, response: &http::Response, now: Timestamp) -> Result<Token, TokenError> {
+pub fn token_of(
+    host: &str,
+    response: &http::HttpClientResponse,
+    now: Timestamp,
+) -> Result<OAuthToken, OAuthTokenError> {
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     if !matches!(response.status, 200 | 201) {
         let word = |name: &str| body.get(name).and_then(Value::as_str).map(|text| format!(": {text}"));
         let reason = word("error").unwrap_or_default() + &word("error_description").unwrap_or_default();
         let sentence = format!("the token endpoint at {host} returned {}{reason}", response.status);
-        return Err(TokenError { sentence, retriable: is_temporary(response.status) });
+        return Err(OAuthTokenError { sentence, retriable: is_temporary(response.status) });
     }
     let token = body.get("access_token").and_then(Value::as_str).filter(|token| !token.is_empty());
-    let token = token.ok_or_else(|| TokenError::lasting(format!("the response from {host} has no access_token")))?;
+    let token =
+        token.ok_or_else(|| OAuthTokenError::lasting(format!("the response from {host} has no access_token")))?;
     let lifetime = body.get("expires_in").and_then(Value::as_f64);
-    Ok(Token::new(token, lifetime.map(|seconds| now + (seconds * 1000.0) as Timestamp)))
+    Ok(OAuthToken::new(token, lifetime.map(|seconds| now + (seconds * 1000.0) as Timestamp)))
 }
 
 /// Returns whether a server with this status may answer the next request otherwise: it is busy or out of order, but can
@@ -199,13 +204,13 @@ pub struct UnsignedTokenSource {
     pub subject: String,
 }
 
-impl TokenSource for UnsignedTokenSource {
-    fn fetch<'a>(&'a self, _: &'a SharedTransport, clock: &'a SharedClock) -> TokenFuture<'a> {
+impl OAuthTokenSource for UnsignedTokenSource {
+    fn fetch<'a>(&'a self, _: &'a SharedTransport, clock: &'a SharedClock) -> OAuthTokenFuture<'a> {
         let now = clock.now() / 1000;
         let claims = serde_json::json!({"sub": self.subject, "iat": now, "exp": now + 3600});
         let part = |json: &Value| URL_SAFE_NO_PAD.encode(json.to_string());
         let token = format!("{}.{}.", part(&serde_json::json!({"alg": "none"})), part(&claims));
-        Box::pin(std::future::ready(Ok(Token::new(token, None))))
+        Box::pin(std::future::ready(Ok(OAuthToken::new(token, None))))
     }
 }
 
@@ -214,7 +219,7 @@ mod tests {
     use std::sync::atomic::{AtomicI64, Ordering};
 
     use strandline_common::clock::ManualClock;
-    use strandline_common::transport::Tcp;
+    use strandline_common::transport::TcpTransport;
 
     use super::*;
 
@@ -222,11 +227,11 @@ mod tests {
     #[derive(Debug, Default)]
     struct Counting(AtomicI64);
 
-    impl TokenSource for Counting {
-        fn fetch<'a>(&'a self, _: &'a SharedTransport, clock: &'a SharedClock) -> TokenFuture<'a> {
+    impl OAuthTokenSource for Counting {
+        fn fetch<'a>(&'a self, _: &'a SharedTransport, clock: &'a SharedClock) -> OAuthTokenFuture<'a> {
             let number = self.0.fetch_add(1, Ordering::SeqCst) + 1;
-            let token = Token::new(number.to_string(), Some(clock.now() + 100_000));
-            let result = if number < 3 { Ok(token) } else { Err(TokenError::lasting("no more")) };
+            let token = OAuthToken::new(number.to_string(), Some(clock.now() + 100_000));
+            let result = if number < 3 { Ok(token) } else { Err(OAuthTokenError::lasting("no more")) };
             Box::pin(std::future::ready(result))
         }
     }
@@ -234,8 +239,8 @@ mod tests {
     #[tokio::test]
     async fn a_token_is_replaced_before_it_expires_and_used_until_then() {
         let manual = ManualClock::new(1_000_000);
-        let (transport, clock): (SharedTransport, SharedClock) = (Tcp::shared(), manual.clone());
-        let tokens = TokenCache::new(Arc::new(Counting::default()));
+        let (transport, clock): (SharedTransport, SharedClock) = (TcpTransport::shared(), manual.clone());
+        let tokens = OAuthTokenCache::new(Arc::new(Counting::default()));
         let mut seen = Vec::new();
         for _ in 0..5 {
             seen.push(tokens.current(&transport, &clock).await.map(|token| token.value.reveal().to_owned()).ok());
@@ -251,14 +256,15 @@ mod tests {
     fn an_absurd_expiry_does_not_overflow() {
         let expires = |exp: &str| {
             let claims = URL_SAFE_NO_PAD.encode(format!(r#"{{"exp":{exp}}}"#));
-            Token::new(format!("e30.{claims}."), None).expires
+            OAuthToken::new(format!("e30.{claims}."), None).expires
         };
         assert_eq!([expires("1e30"), expires("-1e30")], [Some(LAST_SECOND * 1000), Some(0)]);
     }
 
     #[test]
     fn an_endpoint_answers_with_a_token_or_a_reason() {
-        let answer = |status, body: &str| token_of("idp", &http::Response { status, body: body.into() }, 1000);
+        let answer =
+            |status, body: &str| token_of("idp", &http::HttpClientResponse { status, body: body.into() }, 1000);
         let token = answer(200, r#"{"access_token": "t", "expires_in": 60}"#).unwrap();
         assert_eq!((token.value.reveal(), token.expires), ("t", Some(61_000)));
         let refused = answer(401, r#"{"error": "invalid_client", "error_description": "who"}"#).unwrap_err();
@@ -270,7 +276,7 @@ mod tests {
     #[test]
     fn a_busy_endpoint_gets_the_request_again() {
         let is_retriable = |status: &u16| {
-            let refused = http::Response { status: *status, body: Vec::new() };
+            let refused = http::HttpClientResponse { status: *status, body: Vec::new() };
             token_of("idp", &refused, 1000).unwrap_err().retriable
         };
         assert!([408, 429, 500, 502, 503, 504].iter().all(is_retriable));
@@ -279,7 +285,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_unsigned_token_has_its_expiry_in_its_claims() {
-        let (transport, clock): (SharedTransport, SharedClock) = (Tcp::shared(), ManualClock::new(5_000));
+        let (transport, clock): (SharedTransport, SharedClock) = (TcpTransport::shared(), ManualClock::new(5_000));
         let token = UnsignedTokenSource { subject: "app".to_owned() }.fetch(&transport, &clock).await.unwrap();
         assert_eq!(token.expires, Some(3_605_000));
         assert_eq!(claims(token.value.reveal()).unwrap()["sub"], "app");

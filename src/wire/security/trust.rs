@@ -21,10 +21,10 @@ use tokio_rustls::rustls::{
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
-use super::SetupError;
+use super::SecurityConfigError;
 use super::constraints::CertificateAuthorities;
 use super::identity::bits;
-use super::rewritten::{CertificateOwner, RewrittenCertificate, in_version_3};
+use super::rewritten::{CertificateOwner, NormalizedCertificate, in_version_3};
 use super::tls::roots;
 
 /// The algorithms of signatures that are not accepted, by their numbers.
@@ -40,7 +40,7 @@ pub(crate) struct WeakCertificate(String);
 
 /// Decides about the certificates of brokers.
 #[derive(Debug)]
-pub(crate) struct ServerTrust {
+pub(crate) struct ServerCertificateVerifier {
     provider: Arc<CryptoProvider>,
     /// `None`: any certificate is accepted.
     authorities: Option<(Arc<WebPkiServerVerifier>, Arc<RootCertStore>)>,
@@ -48,7 +48,7 @@ pub(crate) struct ServerTrust {
     checks_name: bool,
 }
 
-impl ServerTrust {
+impl ServerCertificateVerifier {
     /// Trusts these certificates, and those that they signed; `None`: all.
     ///
     /// # Errors
@@ -57,15 +57,15 @@ impl ServerTrust {
         provider: Arc<CryptoProvider>,
         trusted: Option<Vec<CertificateDer<'static>>>,
         checks_name: bool,
-    ) -> Result<ServerTrust, SetupError> {
-        let verifier = |trusted: &Vec<CertificateDer<'static>>| -> Result<_, SetupError> {
+    ) -> Result<ServerCertificateVerifier, SecurityConfigError> {
+        let verifier = |trusted: &Vec<CertificateDer<'static>>| -> Result<_, SecurityConfigError> {
             let roots = roots(trusted);
             let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
-            let refused = |cause| SetupError(format!("the certificates of ssl.truststore.location: {cause}"));
+            let refused = |cause| SecurityConfigError(format!("the certificates of ssl.truststore.location: {cause}"));
             Ok((verifier.map_err(refused)?, roots))
         };
         let authorities = trusted.as_ref().map(verifier).transpose()?;
-        Ok(ServerTrust { provider, authorities, trusted: trusted.unwrap_or_default(), checks_name })
+        Ok(ServerCertificateVerifier { provider, authorities, trusted: trusted.unwrap_or_default(), checks_name })
     }
 
     /// Returns whether a certificate without alternative names has this host as its common name, and the CAs above it may
@@ -94,7 +94,7 @@ impl ServerTrust {
     }
 }
 
-impl ServerCertVerifier for ServerTrust {
+impl ServerCertVerifier for ServerCertificateVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -108,7 +108,7 @@ impl ServerCertVerifier for ServerTrust {
         let verified = authorities.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         let verified = match verified {
             Err(Error::InvalidCertificate(CertificateError::Other(cause))) => {
-                match RewrittenCertificate::of(end_entity) {
+                match NormalizedCertificate::of(end_entity) {
                     Some(rewritten) => rewritten
                         .verify(
                             CertificateOwner::Server,
@@ -243,14 +243,14 @@ fn current<'a>(der: &'a CertificateDer<'_>, now: UnixTime) -> Result<X509Certifi
 
 /// Decides about the certificates of clients: as rustls does, except that a certificate may be trusted itself.
 #[derive(Debug)]
-pub(crate) struct ClientTrust {
+pub(crate) struct ClientCertificateVerifier {
     provider: Arc<CryptoProvider>,
     authorities: Arc<dyn ClientCertVerifier>,
     roots: Arc<RootCertStore>,
     trusted: Vec<CertificateDer<'static>>,
 }
 
-impl ClientTrust {
+impl ClientCertificateVerifier {
     /// Trusts these certificates, and those that they signed. `is_required` is false if clients may have none.
     ///
     /// # Errors
@@ -259,16 +259,17 @@ impl ClientTrust {
         provider: Arc<CryptoProvider>,
         trusted: Vec<CertificateDer<'static>>,
         is_required: bool,
-    ) -> Result<ClientTrust, SetupError> {
+    ) -> Result<ClientCertificateVerifier, SecurityConfigError> {
         let roots = roots(&trusted);
         let builder = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
         let builder = if is_required { builder } else { builder.allow_unauthenticated() };
-        let authorities = builder.build().map_err(|cause| SetupError(format!("ssl.truststore.location: {cause}")))?;
-        Ok(ClientTrust { provider, authorities, roots, trusted })
+        let authorities =
+            builder.build().map_err(|cause| SecurityConfigError(format!("ssl.truststore.location: {cause}")))?;
+        Ok(ClientCertificateVerifier { provider, authorities, roots, trusted })
     }
 }
 
-impl ClientCertVerifier for ClientTrust {
+impl ClientCertVerifier for ClientCertificateVerifier {
     fn client_auth_mandatory(&self) -> bool {
         self.authorities.client_auth_mandatory()
     }
@@ -287,7 +288,7 @@ impl ClientCertVerifier for ClientTrust {
         let verified = match self.authorities.verify_client_cert(end_entity, intermediates, now) {
             Err(Error::InvalidCertificate(CertificateError::Other(cause))) => {
                 let algorithms = &self.provider.signature_verification_algorithms;
-                match RewrittenCertificate::of(end_entity) {
+                match NormalizedCertificate::of(end_entity) {
                     Some(rewritten) => rewritten
                         .verify(CertificateOwner::Client, &self.roots, intermediates, now, algorithms)
                         .map(|()| ClientCertVerified::assertion()),
@@ -386,7 +387,7 @@ mod tests {
 
     fn verify(trusted: usize, index: usize, host: &str, now: u64) -> Result<(), String> {
         let all = certificates();
-        let trust = ServerTrust::new(provider(), Some(vec![all[trusted].clone()]), true).unwrap();
+        let trust = ServerCertificateVerifier::new(provider(), Some(vec![all[trusted].clone()]), true).unwrap();
         let (name, now) = (ServerName::try_from(host).unwrap(), UnixTime::since_unix_epoch(Duration::from_secs(now)));
         let verified = trust.verify_server_cert(&all[index], &all[1..2], &name, &[], now);
         verified.map(drop).map_err(|error| tls_errors::explain(&std::io::Error::other(error), host))
@@ -438,7 +439,7 @@ mod tests {
                     all[ca].name_constraints = Some(constraints.clone());
                     all[2].is_ca = rcgen::IsCa::NoCa;
                 });
-                let trust = ServerTrust::new(provider(), Some(vec![root]), true).unwrap();
+                let trust = ServerCertificateVerifier::new(provider(), Some(vec![root]), true).unwrap();
                 trust.verify_server_cert(&leaf, &[intermediate], &host.try_into().unwrap(), &[], now).is_ok()
             });
             assert_eq!(accepted, [true, true, true, false, false, false, false], "constraints in CA {ca}");
@@ -452,8 +453,11 @@ mod tests {
         for (restricted, usage) in (0..3).flat_map(|index| [(index, ClientAuth), (index, ServerAuth)]) {
             let [root, intermediate, leaf] =
                 chain("app", |all| all[restricted].extended_key_usages = vec![usage.clone()]);
-            let verified =
-                ClientTrust::new(provider(), vec![root], true).unwrap().verify_client_cert(&leaf, &[intermediate], now);
+            let verified = ClientCertificateVerifier::new(provider(), vec![root], true).unwrap().verify_client_cert(
+                &leaf,
+                &[intermediate],
+                now,
+            );
             assert_eq!(verified.is_ok(), usage == ClientAuth, "{usage:?} in certificate {restricted}");
         }
     }
@@ -470,7 +474,7 @@ mod tests {
         ];
         for (limit, ca) in limits.into_iter().flat_map(|limit| [(limit, 0), (limit, 1)]) {
             let (free, limited) = (chain("app.a.test", |_| ()), chain("app.a.test", |all| limit(&mut all[ca])));
-            let trust = ClientTrust::new(provider(), [&limited[..2], &free[..2]].concat(), true).unwrap();
+            let trust = ClientCertificateVerifier::new(provider(), [&limited[..2], &free[..2]].concat(), true).unwrap();
             let is_accepted = |leaf| trust.verify_client_cert(leaf, &free[..2], now).is_ok();
             assert_eq!((is_accepted(&free[2]), is_accepted(&limited[2])), (true, false), "limits in CA {ca}");
         }
@@ -494,7 +498,7 @@ mod tests {
                 (all[1].key_usages, all[2].key_usages) = (vec![usages[0]], vec![usages[1]]);
                 all[2].is_ca = rcgen::IsCa::ExplicitNoCa;
             });
-            let trust = ClientTrust::new(provider(), vec![root], true).unwrap();
+            let trust = ClientCertificateVerifier::new(provider(), vec![root], true).unwrap();
             assert_eq!(trust.verify_client_cert(&leaf, &[intermediate], now).is_ok(), is_accepted, "{name} {usages:?}");
         }
     }
@@ -516,7 +520,7 @@ mod tests {
                     all[2].distinguished_name.push(rcgen::DnType::CommonName, value.clone());
                     all[2].is_ca = rcgen::IsCa::ExplicitNoCa;
                 });
-                let trust = ClientTrust::new(provider(), vec![root], true).unwrap();
+                let trust = ClientCertificateVerifier::new(provider(), vec![root], true).unwrap();
                 assert_eq!(trust.verify_client_cert(&leaf, &[intermediate], now).is_ok(), is_accepted, "{value:?}");
             }
         }
@@ -533,7 +537,7 @@ mod tests {
     #[test]
     fn clients_may_have_unusual_certificates_too() {
         let all = certificates();
-        let trust = |index: usize| ClientTrust::new(provider(), vec![all[index].clone()], true).unwrap();
+        let trust = |index: usize| ClientCertificateVerifier::new(provider(), vec![all[index].clone()], true).unwrap();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
         for index in [1, 2] {
             assert!(trust(0).verify_client_cert(&all[index], &[], now).is_ok(), "{index}");

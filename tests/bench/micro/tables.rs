@@ -10,9 +10,9 @@ use strandline_iceberg::data::DataWriter;
 use strandline_iceberg::metadata::Partitioning;
 use strandline_iceberg::schema::{Field, Ids, Schema, Type};
 use strandline_record::{BatchBuilder, BatchOptions};
-use strandline_scan::plan::FieldSource;
+use strandline_scan::plan::KeyOrValueSource;
 use strandline_scan::source::LocalPartition;
-use strandline_scan::{Binary, LogSource, Scan, ScanOptions, ScanSchema, TableOptions, TablePlan};
+use strandline_scan::{Binary, LocalLogSource, Scan, ScanOptions, ScanSchema, TableSendOptions, TableSendPlan};
 use tempfile::TempDir;
 
 use crate::log::{NOW, open};
@@ -20,7 +20,7 @@ use crate::log::{NOW, open};
 const ROWS: usize = 100_000;
 
 /// Returns a log with a flight in each record, about 235 bytes of JSON.
-fn flights() -> (TempDir, Arc<LogSource>) {
+fn flights() -> (TempDir, Arc<LocalLogSource>) {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path());
     for first in (0..ROWS).step_by(500) {
@@ -37,7 +37,7 @@ fn flights() -> (TempDir, Arc<LogSource>) {
         log.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
     }
     let partition = LocalPartition { end: log.log_end_offset(), reader: log.reader() };
-    (dir, Arc::new(LogSource::new("flights", BTreeMap::from([(0, partition)]))))
+    (dir, Arc::new(LocalLogSource::new("flights", BTreeMap::from([(0, partition)]))))
 }
 
 fn read(scan: &Scan) -> usize {
@@ -57,7 +57,7 @@ fn scan_to_views(bencher: Bencher) {
 }
 
 /// Returns a scan with a column for each field of the values.
-fn scan_of_fields(source: Arc<LogSource>) -> Scan {
+fn scan_of_fields(source: Arc<LocalLogSource>) -> Scan {
     let scan = Scan::new(source, ScanOptions::default()).unwrap();
     let json = Some(Arc::new(scan.infer_json(1000).unwrap()));
     scan.with_shape(ScanSchema { json, binary: Binary::Small, ..ScanSchema::default() }.choose(None).unwrap()).unwrap()
@@ -105,8 +105,8 @@ fn table() -> RecordBatch {
 #[divan::bench(args = ["bytes", "json"])]
 fn rows_to_records(bencher: Bencher, kind: &str) {
     let batch = table();
-    let value = if kind == "json" { FieldSource::Rest } else { FieldSource::Column("carrier".to_owned()) };
-    let plan = TablePlan::new(&batch.schema(), &TableOptions { value, ..TableOptions::default() }).unwrap();
+    let value = if kind == "json" { KeyOrValueSource::Rest } else { KeyOrValueSource::Column("carrier".to_owned()) };
+    let plan = TableSendPlan::new(&batch.schema(), &TableSendOptions { value, ..TableSendOptions::default() }).unwrap();
     bencher.counter(ItemsCount::new(batch.num_rows())).bench_local(|| {
         let mut bytes = 0;
         let all =

@@ -11,7 +11,7 @@ use strandline_log::leader_epoch::LeaderEpochs;
 use strandline_log::meta_properties::MetaProperties;
 use strandline_log::{AppendOrigin, FileCache, Log, LogConfig, LogOptions};
 use strandline_log::{checkpoint, partition_metadata, producer_snapshot, transaction_index};
-use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression, EndTxnMarker, ProducerState};
+use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields, Codec, Compression, EndTxnMarker};
 
 const DIR: &str = "/t-0";
 const NOW: i64 = 1_700_000_000_000;
@@ -38,7 +38,7 @@ const NAMES: [&str; 16] = [
 
 pub(super) fn batch(
     compression: Compression,
-    producer: ProducerState,
+    producer: BatchProducerFields,
     transactional: bool,
     records: usize,
 ) -> bytes::Bytes {
@@ -67,7 +67,7 @@ fn written(compression: Compression) -> BTreeMap<String, Vec<u8>> {
     })
     .unwrap();
     log.set_topic_id(Uuid([7; 16])).unwrap();
-    let producer = |id, base_sequence| ProducerState { id, epoch: 0, base_sequence };
+    let producer = |id, base_sequence| BatchProducerFields { id, epoch: 0, base_sequence };
     let append = |log: &mut Log, bytes, epoch, origin| log.append(bytes, epoch, origin, NOW).unwrap().last_offset;
     append(&mut log, batch(compression, producer(1, 0), false, 3), 0, AppendOrigin::Client);
     append(&mut log, batch(compression, producer(2, 0), true, 1), 0, AppendOrigin::Client);
@@ -75,7 +75,7 @@ fn written(compression: Compression) -> BTreeMap<String, Vec<u8>> {
     assert_eq!(append(&mut log, marker, 0, AppendOrigin::Coordinator), 4);
     log.roll(NOW).unwrap();
     append(&mut log, batch(compression, producer(1, 3), false, 2), 1, AppendOrigin::Client);
-    append(&mut log, batch(compression, ProducerState::NONE, false, 2), 1, AppendOrigin::Client);
+    append(&mut log, batch(compression, BatchProducerFields::NONE, false, 2), 1, AppendOrigin::Client);
     log.roll(NOW).unwrap();
     append(&mut log, batch(compression, producer(1, 5), false, 2), 2, AppendOrigin::Client);
     log.close(NOW).unwrap();

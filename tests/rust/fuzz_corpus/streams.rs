@@ -98,8 +98,8 @@ fn remove() -> Vec<u8> {
 /// The seeds. `samples` are requests of each API in its newest version, as the target `request` has them.
 pub(super) fn streams(samples: &BTreeMap<String, Vec<u8>>) -> BTreeMap<String, Vec<u8>> {
     let hello = || frame(&ApiVersionsRequest::default(), 3);
-    let plain = || produce(batch(Compression::NONE, strandline_record::ProducerState::NONE, false, 3));
-    let producer = strandline_record::ProducerState { id: 0, epoch: 0, base_sequence: 0 };
+    let plain = || produce(batch(Compression::NONE, strandline_record::BatchProducerFields::NONE, false, 3));
+    let producer = strandline_record::BatchProducerFields { id: 0, epoch: 0, base_sequence: 0 };
     let packed = || produce(batch(Compression::new(Codec::Lz4), producer, false, 2));
     let mut all = BTreeMap::from([
         ("produce-fetch".to_owned(), [hello(), create(), plain(), packed(), packed(), fetch(0, 12)].concat()),

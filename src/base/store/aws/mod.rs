@@ -14,27 +14,28 @@ use object_store::ClientConfigKey;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential};
 use strandline_common::clock::SystemClock;
 
-use crate::http::Connector;
-use crate::settings::{S3, Settings};
-use crate::{Options, StoreError};
-use profile::SharedFiles;
-pub(crate) use refresh::RefreshingProvider;
-use refresh::{LoadedCredentials, ReloadPolicy};
+use crate::http::StoreHttpConnector;
+use crate::settings::{CloudClientSettings, S3};
+use crate::{ObjectStoreOptions, OpenStoreError};
+use profile::AwsConfigPaths;
+pub(crate) use refresh::RefreshingCredentials;
+use refresh::{CredentialReloadPolicy, LoadedCredentials};
 use source::CredentialSource;
 
 /// An S3 client, with the settings that it was built from.
 pub(crate) struct S3Client {
     pub(crate) objects: Arc<AmazonS3>,
-    settings: Settings<Key>,
+    settings: CloudClientSettings<Key>,
     source: CredentialSource,
 }
 
 impl S3Client {
     /// Creates a client. Sends no request, and starts no process.
-    pub(crate) fn new(url: &str, options: &Options) -> Result<S3Client, StoreError> {
-        let no_keys = |advice| StoreError::NoKeys { url: url.to_owned(), advice };
+    pub(crate) fn new(url: &str, options: &ObjectStoreOptions) -> Result<S3Client, OpenStoreError> {
+        let no_keys = |advice| OpenStoreError::NoKeys { url: url.to_owned(), advice };
         let mut settings = S3.settings(url, options)?;
-        let files = if options.uses_environment() { SharedFiles::from_environment() } else { SharedFiles::default() };
+        let files =
+            if options.uses_environment() { AwsConfigPaths::from_environment() } else { AwsConfigPaths::default() };
         let requested = options.profile().or_else(|| options.variable("AWS_PROFILE"));
         let requested = requested.or_else(|| options.variable("AWS_DEFAULT_PROFILE"));
         let name = requested.as_deref().unwrap_or("default");
@@ -57,16 +58,16 @@ impl S3Client {
         let provider = match source.clone() {
             CredentialSource::AccessKey => Some(access_key_provider(url, options).map_err(no_keys)?),
             CredentialSource::Profile => Some(profile_provider(files, name.to_owned())),
-            CredentialSource::Process(command) => {
-                Some(RefreshingProvider::new(ReloadPolicy::WhenRejected, SystemClock::shared(), move || {
-                    process::run(&command)
-                }))
-            }
+            CredentialSource::Process(command) => Some(RefreshingCredentials::new(
+                CredentialReloadPolicy::WhenRejected,
+                SystemClock::shared(),
+                move || process::run(&command),
+            )),
             CredentialSource::ContainerEndpoint(uri) => {
                 let uri = container::parse_uri(&uri).map_err(no_keys)?;
                 let token = options.variable("AWS_CONTAINER_AUTHORIZATION_TOKEN");
                 let load = move || container::load(&uri, token.as_deref());
-                Some(RefreshingProvider::new(ReloadPolicy::WhenRejected, SystemClock::shared(), load))
+                Some(RefreshingCredentials::new(CredentialReloadPolicy::WhenRejected, SystemClock::shared(), load))
             }
             // `object_store` implements these.
             CredentialSource::Anonymous
@@ -88,14 +89,14 @@ impl S3Client {
             .with_url(url)
             .with_retry(options.retries())
             .with_client_options(options.client_options())
-            .with_http_connector(Connector::new(options, provider.clone()));
+            .with_http_connector(StoreHttpConnector::new(options, provider.clone()));
         for (key, value) in settings.iter() {
             builder = builder.with_config(key, value);
         }
         if let Some(provider) = provider {
             builder = builder.with_credentials(Arc::new(provider));
         }
-        let objects = builder.build().map_err(|source| StoreError::Refused { url: url.to_owned(), source })?;
+        let objects = builder.build().map_err(|source| OpenStoreError::Refused { url: url.to_owned(), source })?;
         Ok(S3Client { objects: Arc::new(objects), settings, source })
     }
 
@@ -127,7 +128,7 @@ impl fmt::Debug for S3Client {
 }
 
 /// Sets the default endpoints of China's regions, whose domain `object_store` does not know.
-fn set_china_endpoints(settings: &mut Settings<Key>, url: &str) {
+fn set_china_endpoints(settings: &mut CloudClientSettings<Key>, url: &str) {
     let Some(region) = settings.get(Key::Region).filter(|region| region.starts_with("cn-")) else { return };
     let domain = format!("{region}.amazonaws.com.cn");
     let mut host = format!("s3.{domain}");
@@ -141,7 +142,7 @@ fn set_china_endpoints(settings: &mut Settings<Key>, url: &str) {
 
 /// Returns a provider for the access key in the options or the environment. The environment is only read again after a
 /// rejection, because a program may change it to open another store.
-fn access_key_provider(url: &str, options: &Options) -> Result<RefreshingProvider, String> {
+fn access_key_provider(url: &str, options: &ObjectStoreOptions) -> Result<RefreshingCredentials, String> {
     let (url, options) = (url.to_owned(), options.clone());
     let load = move || {
         let settings = S3.settings(&url, &options).map_err(|error| error.to_string())?;
@@ -153,18 +154,18 @@ fn access_key_provider(url: &str, options: &Options) -> Result<RefreshingProvide
         };
         Ok(LoadedCredentials { credential, expires_at: None })
     };
-    let provider = RefreshingProvider::new(ReloadPolicy::WhenRejected, SystemClock::shared(), load);
+    let provider = RefreshingCredentials::new(CredentialReloadPolicy::WhenRejected, SystemClock::shared(), load);
     provider.refresh()?;
     Ok(provider)
 }
 
 /// Returns a provider for the access key in a profile. The files do not say when a key expires, so each request reads
 /// them again.
-fn profile_provider(files: SharedFiles, name: String) -> RefreshingProvider {
+fn profile_provider(files: AwsConfigPaths, name: String) -> RefreshingCredentials {
     let load = move || {
         let credential = files.read(&name)?.and_then(|profile| profile.access_key());
         let credential = credential.ok_or_else(|| format!("AWS profile {name:?} has no access key"))?;
         Ok(LoadedCredentials { credential, expires_at: None })
     };
-    RefreshingProvider::new(ReloadPolicy::ForEachRequest, SystemClock::shared(), load)
+    RefreshingCredentials::new(CredentialReloadPolicy::ForEachRequest, SystemClock::shared(), load)
 }

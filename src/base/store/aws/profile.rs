@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 use object_store::aws::AwsCredential;
 
 /// The settings in one section of a file. A nested setting is named `parent.child`.
-type Section = BTreeMap<String, String>;
+type AwsProfileSection = BTreeMap<String, String>;
 
 /// The locations of the shared files.
 #[derive(Debug, Clone, Default)]
-pub(super) struct SharedFiles {
+pub(super) struct AwsConfigPaths {
     pub(super) credentials: Option<PathBuf>,
     pub(super) config: Option<PathBuf>,
 }
 
-impl SharedFiles {
+impl AwsConfigPaths {
     /// Locates the files the way the AWS CLI does.
-    pub(super) fn from_environment() -> SharedFiles {
+    pub(super) fn from_environment() -> AwsConfigPaths {
         let locate = |variable: &str, default: &str| {
             let configured = std::env::var_os(variable).filter(|path| !path.is_empty());
             let path = configured.map_or_else(|| PathBuf::from(default), PathBuf::from);
@@ -27,17 +27,17 @@ impl SharedFiles {
                 Err(_) => Some(path),
             }
         };
-        SharedFiles {
+        AwsConfigPaths {
             credentials: locate("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials"),
             config: locate("AWS_CONFIG_FILE", "~/.aws/config"),
         }
     }
 
     /// Reads a profile. Returns `None` if neither file defines it.
-    pub(super) fn read(&self, name: &str) -> Result<Option<Profile>, String> {
+    pub(super) fn read(&self, name: &str) -> Result<Option<AwsProfile>, String> {
         let credentials = read_optional(self.credentials.as_deref())?;
         let config = read_optional(self.config.as_deref())?;
-        Ok(Profile::parse(name, &credentials, &config))
+        Ok(AwsProfile::parse(name, &credentials, &config))
     }
 }
 
@@ -51,16 +51,16 @@ fn read_optional(path: Option<&Path>) -> Result<String, String> {
 }
 
 /// One profile. It has no `Debug`, because it contains secrets.
-pub(super) struct Profile {
-    credentials: Section,
-    config: Section,
+pub(super) struct AwsProfile {
+    credentials: AwsProfileSection,
+    config: AwsProfileSection,
     /// The `[services NAME]` section that the profile refers to.
-    services: Section,
+    services: AwsProfileSection,
 }
 
-impl Profile {
+impl AwsProfile {
     /// Extracts a profile from the contents of both files.
-    pub(super) fn parse(name: &str, credentials_file: &str, config_file: &str) -> Option<Profile> {
+    pub(super) fn parse(name: &str, credentials_file: &str, config_file: &str) -> Option<AwsProfile> {
         let credentials = sections(credentials_file).remove(name);
         let mut config_sections = sections(config_file);
         let mut config = config_sections.remove(&format!("profile {name}"));
@@ -72,7 +72,11 @@ impl Profile {
         }
         let config = config.unwrap_or_default();
         let services = config.get("services").and_then(|name| config_sections.remove(&format!("services {name}")));
-        Some(Profile { credentials: credentials.unwrap_or_default(), config, services: services.unwrap_or_default() })
+        Some(AwsProfile {
+            credentials: credentials.unwrap_or_default(),
+            config,
+            services: services.unwrap_or_default(),
+        })
     }
 
     /// Returns a setting. The credentials file overrides the config file.
@@ -96,7 +100,7 @@ impl Profile {
     }
 }
 
-fn access_key(section: &Section) -> Option<AwsCredential> {
+fn access_key(section: &AwsProfileSection) -> Option<AwsCredential> {
     Some(AwsCredential {
         key_id: section.get("aws_access_key_id")?.clone(),
         secret_key: section.get("aws_secret_access_key")?.clone(),
@@ -105,8 +109,8 @@ fn access_key(section: &Section) -> Option<AwsCredential> {
 }
 
 /// Parses AWS's INI dialect, in which a setting without a value is followed by indented nested settings.
-fn sections(text: &str) -> BTreeMap<String, Section> {
-    let mut sections: BTreeMap<String, Section> = BTreeMap::new();
+fn sections(text: &str) -> BTreeMap<String, AwsProfileSection> {
+    let mut sections: BTreeMap<String, AwsProfileSection> = BTreeMap::new();
     let mut title = String::new();
     let mut parent: Option<(String, usize)> = None;
     for line in text.trim_start_matches('\u{feff}').lines() {
@@ -145,7 +149,7 @@ mod tests {
         let credentials = "\u{feff}[my work]\r\nAWS_ACCESS_KEY_ID=id\r\naws_secret_access_key = a=b\r\n";
         let config = "[profile \"my work\"] # comment\nregion = outer\n; region = no\ns3 =\n  region = inner\n\
                       aws_session_token = other\nservices = local\n[services local]\ns3 =\n  endpoint_url = url\n";
-        let profile = Profile::parse("my work", credentials, config).unwrap();
+        let profile = AwsProfile::parse("my work", credentials, config).unwrap();
         let expected = AwsCredential { key_id: "id".to_owned(), secret_key: "a=b".to_owned(), token: None };
         assert_eq!(profile.access_key(), Some(expected));
         assert_eq!(profile.get("region"), Some("outer"));
@@ -154,7 +158,7 @@ mod tests {
 
     #[test]
     fn only_the_default_profile_may_omit_the_prefix_in_the_config_file() {
-        assert!(Profile::parse("default", "", "[default]").is_some());
-        assert!(Profile::parse("work", "", "[work]").is_none());
+        assert!(AwsProfile::parse("default", "", "[default]").is_some());
+        assert!(AwsProfile::parse("work", "", "[work]").is_none());
     }
 }

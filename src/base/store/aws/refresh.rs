@@ -40,18 +40,18 @@ impl LoadedCredentials {
 
 /// When credentials without an expiry time are reloaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ReloadPolicy {
+pub(super) enum CredentialReloadPolicy {
     ForEachRequest,
     WhenRejected,
 }
 
 /// A credential provider for `object_store`. Clones share the cache.
 #[derive(Clone)]
-pub(crate) struct RefreshingProvider {
+pub(crate) struct RefreshingCredentials {
     /// Locked during a load, which may block.
     load: Arc<Mutex<dyn FnMut() -> Result<LoadedCredentials, String> + Send>>,
     cache: Arc<Mutex<CredentialCache>>,
-    reload: ReloadPolicy,
+    reload: CredentialReloadPolicy,
     clock: SharedClock,
 }
 
@@ -75,13 +75,15 @@ impl CredentialCache {
         }
     }
 
-    fn update(&mut self, loaded: Result<LoadedCredentials, String>, reload: ReloadPolicy, now: Timestamp) {
+    fn update(&mut self, loaded: Result<LoadedCredentials, String>, reload: CredentialReloadPolicy, now: Timestamp) {
         self.loaded_at = now;
         self.reload_at = match &loaded {
             Ok(LoadedCredentials { expires_at: Some(expiry), .. }) if *expiry > now => {
                 expiry - MARGIN_MS.min((expiry - now) / 2)
             }
-            Ok(LoadedCredentials { expires_at: None, .. }) if reload == ReloadPolicy::ForEachRequest => Timestamp::MIN,
+            Ok(LoadedCredentials { expires_at: None, .. }) if reload == CredentialReloadPolicy::ForEachRequest => {
+                Timestamp::MIN
+            }
             Ok(LoadedCredentials { expires_at: None, .. }) => Timestamp::MAX,
             _ => now + BACKOFF_MS,
         };
@@ -96,13 +98,13 @@ impl CredentialCache {
     }
 }
 
-impl RefreshingProvider {
+impl RefreshingCredentials {
     pub(super) fn new(
-        reload: ReloadPolicy,
+        reload: CredentialReloadPolicy,
         clock: SharedClock,
         load: impl FnMut() -> Result<LoadedCredentials, String> + Send + 'static,
-    ) -> RefreshingProvider {
-        RefreshingProvider { load: Arc::new(Mutex::new(load)), cache: Arc::default(), reload, clock }
+    ) -> RefreshingCredentials {
+        RefreshingCredentials { load: Arc::new(Mutex::new(load)), cache: Arc::default(), reload, clock }
     }
 
     /// Records that the store has rejected a request, possibly because of its credentials.
@@ -137,13 +139,13 @@ impl RefreshingProvider {
     }
 }
 
-impl fmt::Debug for RefreshingProvider {
+impl fmt::Debug for RefreshingCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Refreshing").finish_non_exhaustive()
+        f.debug_struct("RefreshingCredentials").finish_non_exhaustive()
     }
 }
 
-impl CredentialProvider for RefreshingProvider {
+impl CredentialProvider for RefreshingCredentials {
     type Credential = AwsCredential;
 
     fn get_credential<'a, 'b>(&'a self) -> BoxFuture<'b, object_store::Result<Arc<AwsCredential>>>
@@ -176,7 +178,7 @@ mod tests {
     const HOUR_MS: i64 = 3_600_000;
 
     /// Returns a provider whose loads return the keys "0", "1", ... with these expiry times, and then fail.
-    fn provider(expiries: Vec<Option<Timestamp>>) -> (RefreshingProvider, Arc<ManualClock>) {
+    fn provider(expiries: Vec<Option<Timestamp>>) -> (RefreshingCredentials, Arc<ManualClock>) {
         let clock = ManualClock::new(0);
         let mut loads = expiries.into_iter().enumerate();
         let load = move || {
@@ -184,7 +186,7 @@ mod tests {
             let credential = AwsCredential { key_id: number.to_string(), secret_key: String::new(), token: None };
             Ok(LoadedCredentials { credential, expires_at })
         };
-        (RefreshingProvider::new(ReloadPolicy::WhenRejected, clock.clone(), load), clock)
+        (RefreshingCredentials::new(CredentialReloadPolicy::WhenRejected, clock.clone(), load), clock)
     }
 
     #[test]

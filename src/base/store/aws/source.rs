@@ -5,8 +5,8 @@
 
 use object_store::aws::AmazonS3ConfigKey as Key;
 
-use super::profile::Profile;
-use crate::settings::Settings;
+use super::profile::AwsProfile;
+use crate::settings::CloudClientSettings;
 
 /// Where credentials come from, in order of precedence.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub(super) enum CredentialSource {
 }
 
 /// Returns the source that the options and the environment select; `None` if it is up to the profile.
-pub(super) fn from_settings(settings: &Settings<Key>, machine_identity: bool) -> Option<CredentialSource> {
+pub(super) fn from_settings(settings: &CloudClientSettings<Key>, machine_identity: bool) -> Option<CredentialSource> {
     let has_pod_identity = settings.has_all(&[Key::ContainerCredentialsFullUri, Key::ContainerAuthorizationTokenFile]);
     if settings.is_true(Key::SkipSignature) {
         Some(CredentialSource::Anonymous)
@@ -47,9 +47,9 @@ pub(super) fn from_settings(settings: &Settings<Key>, machine_identity: bool) ->
 /// # Errors
 /// Why there are no credentials, and how to provide them.
 pub(super) fn from_profile(
-    settings: &mut Settings<Key>,
+    settings: &mut CloudClientSettings<Key>,
     name: Option<&str>,
-    profile: Option<&Profile>,
+    profile: Option<&AwsProfile>,
 ) -> Result<CredentialSource, String> {
     let Some(profile) = profile else {
         return match name {
@@ -99,12 +99,12 @@ pub(super) fn from_profile(
 }
 
 /// Returns the source that applies if no profile has credentials.
-fn without_profile(settings: &Settings<Key>) -> Result<CredentialSource, String> {
+fn without_profile(settings: &CloudClientSettings<Key>) -> Result<CredentialSource, String> {
     let uri = settings.get(Key::ContainerCredentialsFullUri).ok_or_else(|| missing(settings))?;
     Ok(CredentialSource::ContainerEndpoint(uri.to_owned()))
 }
 
-fn missing(settings: &Settings<Key>) -> String {
+fn missing(settings: &CloudClientSettings<Key>) -> String {
     let incomplete = if settings.has(Key::WebIdentityTokenFile) {
         "AWS_WEB_IDENTITY_TOKEN_FILE also requires AWS_ROLE_ARN. Alternatively, "
     } else {
@@ -132,7 +132,7 @@ mod tests {
             ("container_credentials_relative_uri=u", CredentialSource::Container),
             ("container_credentials_full_uri=u,container_authorization_token_file=f", CredentialSource::Container),
         ] {
-            assert_eq!(from_settings(&Settings::parse(options), true), Some(expected), "{options}");
+            assert_eq!(from_settings(&CloudClientSettings::parse(options), true), Some(expected), "{options}");
         }
     }
 
@@ -144,7 +144,7 @@ mod tests {
             ("access_key_id=,secret_access_key=", "machine_identity=true"),
             ("web_identity_token_file=f", "requires AWS_ROLE_ARN"),
         ] {
-            let mut settings = Settings::parse(options);
+            let mut settings = CloudClientSettings::parse(options);
             assert_eq!(from_settings(&settings, false), None, "{options}");
             assert_eq!(from_settings(&settings, true), Some(CredentialSource::InstanceMetadata), "{options}");
             assert!(from_profile(&mut settings, None, None).unwrap_err().contains(advice), "{options}");
@@ -152,8 +152,9 @@ mod tests {
     }
 
     fn choose(credentials: &str, config: &str) -> Result<CredentialSource, String> {
-        let profile = Profile::parse("work", &format!("[work]\n{credentials}"), &format!("[profile work]\n{config}"));
-        from_profile(&mut Settings::parse(""), Some("work"), profile.as_ref())
+        let profile =
+            AwsProfile::parse("work", &format!("[work]\n{credentials}"), &format!("[profile work]\n{config}"));
+        from_profile(&mut CloudClientSettings::parse(""), Some("work"), profile.as_ref())
     }
 
     #[test]
@@ -176,8 +177,8 @@ mod tests {
 
     #[test]
     fn a_profile_supplies_only_the_settings_that_are_missing() {
-        let profile = Profile::parse("default", "", &format!("[default]\n{KEY}region=far\nendpoint_url=url"));
-        let mut settings = Settings::parse("region=near");
+        let profile = AwsProfile::parse("default", "", &format!("[default]\n{KEY}region=far\nendpoint_url=url"));
+        let mut settings = CloudClientSettings::parse("region=near");
         from_profile(&mut settings, None, profile.as_ref()).unwrap();
         assert_eq!(settings.get(Key::Region), Some("near"));
         assert_eq!(settings.get(Key::Endpoint), Some("url"));

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use pyo3::prelude::*;
 use strandline_client::ClientError;
-use strandline_client::producer::Record;
+use strandline_client::producer::ProducerRecord;
 use strandline_client::producer::record_queue::Payload;
 use strandline_python_runtime::convert::untracked;
 use strandline_python_runtime::{errors, foreign};
@@ -90,7 +90,7 @@ impl Shared {
         &self,
         py: Python<'_>,
         event_loop: Py<PyAny>,
-        record: &Record<'_>,
+        record: &ProducerRecord<'_>,
         key: RecordPart<'_>,
         value: RecordPart<'_>,
     ) -> PyResult<Py<AsyncDelivery>> {

@@ -15,7 +15,9 @@ use pyo3::exceptions::{PyStopAsyncIteration, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use strandline_client as client;
-use strandline_client::queue::{self, JobId, JobOutcome, Queue, QueueConfig, ReceiveResult};
+use strandline_client::queue::{
+    self, QueueJobId, QueueJobOutcome, QueueReceiveResult, ShareConsumer, ShareConsumerConfig,
+};
 use strandline_config::ConfigScope;
 use strandline_python_names as names;
 use tokio::sync::watch;
@@ -68,9 +70,9 @@ pub fn make<'py>(
         }
     };
     let values = source.values(py, ConfigScope::Client, wanted.config, wanted.keywords, &[])?;
-    let mut config = QueueConfig::new(wanted.group_id, wanted.topics);
+    let mut config = ShareConsumerConfig::new(wanted.group_id, wanted.topics);
     config.start = wanted.start;
-    let queue = Queue::new(source.connector()?, &values, config).map_err(errors::client)?;
+    let queue = ShareConsumer::new(source.connector()?, &values, config).map_err(errors::client)?;
     let opened = Arc::new(Opened { queue, is_running: watch::Sender::new(false), unfinished: Mutex::default() });
     source.register(&opened)?;
     let idle = convert::timeout(wanted.idle_timeout)?;
@@ -91,23 +93,23 @@ pub(crate) fn letter_configs(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
 }
 
 struct Opened {
-    queue: Queue,
+    queue: ShareConsumer,
     /// Whether `run` may have jobs in work.
     is_running: watch::Sender<bool>,
     /// The last jobs of loops that have ended without a decision. If Ctrl-C was the reason, `close` hands them back.
-    unfinished: Mutex<Vec<JobId>>,
+    unfinished: Mutex<Vec<QueueJobId>>,
 }
 
 impl Opened {
     /// Releases the undecided last jobs of loops: the program goes on, so no interrupt has ended these loops.
     fn release_unfinished(&self) {
         for id in std::mem::take(&mut *self.unfinished.lock()) {
-            self.queue.decide(id, JobOutcome::Release);
+            self.queue.decide(id, QueueJobOutcome::Release);
         }
     }
 
     /// Removes a job from the unfinished ones. Returns `false` if it was released already.
-    fn reclaim(&self, id: JobId) -> bool {
+    fn reclaim(&self, id: QueueJobId) -> bool {
         let mut unfinished = self.unfinished.lock();
         unfinished.iter().position(|known| *known == id).map(|at| unfinished.remove(at)).is_some()
     }
@@ -158,7 +160,7 @@ struct Run {
 }
 
 impl NativeQueue {
-    fn queue(&self) -> PyResult<&Queue> {
+    fn queue(&self) -> PyResult<&ShareConsumer> {
         Ok(&self.opened.get()?.queue)
     }
 
@@ -175,7 +177,7 @@ impl NativeQueue {
                 return Ok(Some(job));
             }
             let arrival = arrival(slf.get().queue()?.clone(), slf.get().idle, deadline);
-            if runtime::wait(slf.py(), arrival)?.map_err(errors::client)? != ReceiveResult::Job {
+            if runtime::wait(slf.py(), arrival)?.map_err(errors::client)? != QueueReceiveResult::Job {
                 return Ok(None);
             }
         }
@@ -190,11 +192,11 @@ impl NativeQueue {
     ) -> PyResult<Coroutine> {
         let (queue, idle) = (slf.get().queue()?.clone(), slf.get().idle);
         let native = slf.clone().unbind();
-        let mut running: Option<Running<client::Result<ReceiveResult>>> = None;
+        let mut running: Option<Running<client::Result<QueueReceiveResult>>> = None;
         let mut deadline = None;
         Ok(Coroutine::of(name, slf, move |py| {
             if let Some(waited) = running.take() {
-                if waited.output()?.map_err(errors::client)? != ReceiveResult::Job {
+                if waited.output()?.map_err(errors::client)? != QueueReceiveResult::Job {
                     return match current {
                         Some(_) => Err(PyStopAsyncIteration::new_err(())),
                         None => Ok(Step::Done(py.None())),
@@ -216,12 +218,16 @@ impl NativeQueue {
 }
 
 /// Waits until a job has arrived, none has for the time `idle`, or the deadline is over.
-async fn arrival(queue: Queue, idle: Option<Duration>, deadline: Option<Instant>) -> client::Result<ReceiveResult> {
+async fn arrival(
+    queue: ShareConsumer,
+    idle: Option<Duration>,
+    deadline: Option<Instant>,
+) -> client::Result<QueueReceiveResult> {
     match deadline {
         None => queue.wait(idle).await,
         Some(deadline) => {
             let waited = tokio::time::timeout_at(deadline.into(), queue.wait(idle)).await;
-            waited.unwrap_or(Ok(ReceiveResult::Nothing))
+            waited.unwrap_or(Ok(QueueReceiveResult::Nothing))
         }
     }
 }

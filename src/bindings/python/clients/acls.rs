@@ -2,7 +2,7 @@
 
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
-use strandline_protocol::acl::{Acl, AclFilter, NameFilter};
+use strandline_protocol::acl::{Acl, AclFilter, AclPatternFilter};
 use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces, nothing};
 
@@ -190,9 +190,9 @@ pub(crate) fn filter(texts: [Option<String>; 7]) -> PyResult<AclFilter> {
         kind: kind.as_deref().map(parse).transpose()?,
         name,
         pattern: match pattern.as_deref() {
-            None => NameFilter::Any,
-            Some(text) if text.eq_ignore_ascii_case("match") => NameFilter::Match,
-            Some(text) => NameFilter::Only(parse(text)?),
+            None => AclPatternFilter::Any,
+            Some(text) if text.eq_ignore_ascii_case("match") => AclPatternFilter::Match,
+            Some(text) => AclPatternFilter::Only(parse(text)?),
         },
         principal,
         host,

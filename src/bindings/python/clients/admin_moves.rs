@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use strandline_admin::balance::{BalanceReport, BrokerLoad, MoveOptions, MoveProgress};
+use strandline_admin::balance::{BalanceReport, BrokerLoad, ReassignmentOptions, ReassignmentProgress};
 use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
@@ -19,7 +19,7 @@ use crate::clients::described::{done, list};
 
 /// The arguments that all calls with moves have.
 pub(crate) struct Moving {
-    options: MoveOptions,
+    options: ReassignmentOptions,
     within: Option<Duration>,
     callback: Option<Arc<Py<PyAny>>>,
 }
@@ -42,13 +42,17 @@ impl Moving {
                 return Err(kinds::refused("progress", progress, "True, or a function that takes a MoveProgress"));
             }
         };
-        let options = MoveOptions { dry_run, throttle: throttle.map(i64::unsigned_abs), ..MoveOptions::default() };
+        let options = ReassignmentOptions {
+            dry_run,
+            throttle: throttle.map(i64::unsigned_abs),
+            ..ReassignmentOptions::default()
+        };
         let callback = callback.map(|callback| Arc::new(callback.unbind()));
         Ok(Moving { options, within: convert::timeout(timeout)?, callback })
     }
 
     /// Returns the call that runs the moves with these options.
-    pub(crate) fn call<F>(self, moves: impl FnOnce(MoveOptions) -> F) -> Call
+    pub(crate) fn call<F>(self, moves: impl FnOnce(ReassignmentOptions) -> F) -> Call
     where
         F: Future<Output = PyResult<BalanceReport>> + Send + 'static,
     {
@@ -82,11 +86,11 @@ impl Moving {
     }
 
     /// Calls the user's function, which may take long and may itself wait for the cluster.
-    async fn report(&self, progress: MoveProgress) -> PyResult<()> {
+    async fn report(&self, progress: ReassignmentProgress) -> PyResult<()> {
         let Some(callback) = self.callback.clone() else { return Ok(()) };
         let calling = tokio::task::spawn_blocking(move || {
             Python::try_attach(move |py| {
-                let MoveProgress { partitions_done, partitions, bytes_done, bytes, waiting_for } = progress;
+                let ReassignmentProgress { partitions_done, partitions, bytes_done, bytes, waiting_for } = progress;
                 let fields = (partitions_done, partitions, bytes_done, bytes, waiting_for);
                 callback.call1(py, (names::types::MoveProgress.call(py, fields)?,)).map(drop)
             })

@@ -6,7 +6,7 @@ use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use serde_json::json;
-use strandline_admin::jobs::{DeleteError, RunReport, StatusUpdate};
+use strandline_admin::jobs::{DeleteJobError, JobRunReport, JobStatusUpdate};
 use strandline_python_names as names;
 use strandline_python_runtime::call::Call;
 use strandline_python_runtime::errors;
@@ -42,7 +42,7 @@ impl Admin {
     /// Return the lag for a report's positions, or `None` if it cannot be measured.
     fn _job_lag(&self, py: Python<'_>, report: &str, timeout: f64) -> PyResult<Py<PyAny>> {
         let admin = self.0.source()?.asker()?;
-        let report: RunReport = serde_json::from_str(report).map_err(invalid)?;
+        let report: JobRunReport = serde_json::from_str(report).map_err(invalid)?;
         let within = Duration::try_from_secs_f64(timeout).map_err(invalid)?;
         Call::raw(async move { admin.job_lag(report, within).await }, |py, lag| lag.into_py_any(py)).wait(py)
     }
@@ -50,7 +50,7 @@ impl Admin {
     /// Publish a run's status, and return the outcome.
     fn _publish_job(&self, py: Python<'_>, name: String, update: &str, timeout: f64) -> PyResult<Py<PyAny>> {
         let admin = self.0.source()?.asker()?;
-        let update: StatusUpdate = serde_json::from_str(update).map_err(invalid)?;
+        let update: JobStatusUpdate = serde_json::from_str(update).map_err(invalid)?;
         let within = Duration::try_from_secs_f64(timeout).map_err(invalid)?.min(admin.timeout());
         let publishing = async move { admin.publish_job_status(&name, &update, within).await };
         Call::new(publishing, |py, published| json!(published).to_string().into_py_any(py)).wait(py)
@@ -72,12 +72,12 @@ impl Admin {
             if !check_only && let Some(deletion) = deletion {
                 admin.delete_job(deletion).await?;
             }
-            Ok::<_, DeleteError>(job)
+            Ok::<_, DeleteJobError>(job)
         };
         let call = Call::raw(deleting, |py, result| match result {
             Ok(job) => job.into_py_any(py),
-            Err(DeleteError::Client(error)) => Err(errors::client(error)),
-            Err(DeleteError::Rejected(message)) => {
+            Err(DeleteJobError::Client(error)) => Err(errors::client(error)),
+            Err(DeleteJobError::Rejected(message)) => {
                 Err(PyErr::from_value(names::errors::JobError.call(py, (message,))?))
             }
         });

@@ -11,7 +11,7 @@ use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::kinds::Config;
 use strandline_python_runtime::{arg, either, errors, kinds};
 use strandline_security::Secret;
-use strandline_security::sasl::Mechanism;
+use strandline_security::sasl::SaslMechanism;
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 use crate::clients::described::{all, done, list};
@@ -93,7 +93,7 @@ faces! {
             let password = Secret::new(password);
             let named = |name: &String| {
                 let unknown = || errors::invalid(format!("mechanisms has {name:?}: it must be SCRAM-SHA-256 or SCRAM-SHA-512"));
-                Mechanism::named(name).ok_or_else(unknown)
+                SaslMechanism::named(name).ok_or_else(unknown)
             };
             let mechanisms = mechanisms.iter().flatten().map(named).collect::<PyResult<Vec<_>>>()?;
             let admin = self.source()?.asker()?;

@@ -6,7 +6,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use strandline_cluster::LocalError;
 use strandline_common::ids::NodeId;
-use strandline_log::fs::faulty::{DiskFault, FaultKind};
+use strandline_log::fs::faulty::{DiskFault, DiskFaultKind};
 use strandline_python_runtime::call::Call;
 use strandline_python_runtime::{Home, errors};
 use strandline_python_source::brokers::Brokers;
@@ -64,7 +64,13 @@ impl Disk {
         acting.whole().wait(py).map(drop)
     }
 
-    fn breaks(&self, py: Python<'_>, breakage: FaultKind, files: Option<String>, times: Option<u64>) -> PyResult<()> {
+    fn breaks(
+        &self,
+        py: Python<'_>,
+        breakage: DiskFaultKind,
+        files: Option<String>,
+        times: Option<u64>,
+    ) -> PyResult<()> {
         if times == Some(0) {
             return Err(PyValueError::new_err("times is 0: it must be at least 1, or None for no limit"));
         }
@@ -102,9 +108,9 @@ impl Disk {
         writes: bool,
     ) -> PyResult<()> {
         let breakage = match (reads, writes) {
-            (false, true) => FaultKind::Writes,
-            (true, false) => FaultKind::Reads,
-            (true, true) => FaultKind::All,
+            (false, true) => DiskFaultKind::Writes,
+            (true, false) => DiskFaultKind::Reads,
+            (true, true) => DiskFaultKind::All,
             (false, false) => {
                 return Err(PyValueError::new_err("reads and writes are both False: set at least one to True"));
             }
@@ -131,7 +137,7 @@ impl Disk {
     ///     If `times` is given and the broker is not running.
     #[pyo3(signature = (files=None, times=None))]
     fn fill(&self, py: Python<'_>, files: Option<String>, times: Option<u64>) -> PyResult<()> {
-        let breakage = if files.is_none() && times.is_none() { FaultKind::Filled } else { FaultKind::Full };
+        let breakage = if files.is_none() && times.is_none() { DiskFaultKind::Filled } else { DiskFaultKind::Full };
         self.breaks(py, breakage, files, times)
     }
 

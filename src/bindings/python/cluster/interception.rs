@@ -6,7 +6,7 @@ use std::time::Duration;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyList;
-use strandline_broker::{KafkaRelease, LoggedRequest, RequestPart, RequestSelector, TransportFault};
+use strandline_broker::{KafkaRelease, LoggedRequest, LoggedTopicPartition, RequestFaultFilter, TransportFault};
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
@@ -20,7 +20,7 @@ const LONGEST_DELAY: Duration = Duration::from_secs(86_400);
 
 /// Returns the rows of `strandline.requests.Requests`, each as two tuples: a row for each part of a request.
 fn rows<'py>(py: Python<'py>, requests: &[LoggedRequest]) -> PyResult<Bound<'py, PyList>> {
-    let (rows, whole) = (PyList::empty(py), [RequestPart::default()]);
+    let (rows, whole) = (PyList::empty(py), [LoggedTopicPartition::default()]);
     for request in requests {
         let api = ApiKey::from_i16(request.api).map(ApiKey::name);
         let (group_id, transactional_id) = (request.group_id.as_deref(), request.transactional_id.as_deref());
@@ -90,7 +90,7 @@ impl Broker {
         min_offset: Option<i64>,
         skip: u64,
     ) -> PyResult<RequestFault> {
-        let selection = RequestSelector { partition, min_offset, skip };
+        let selection = RequestFaultFilter { partition, min_offset, skip };
         RequestFault::interrupting(
             py,
             self.open()?,
@@ -144,7 +144,7 @@ impl Broker {
         let delay = Duration::try_from_secs_f64(seconds).ok().filter(|delay| *delay <= LONGEST_DELAY);
         let delay =
             delay.ok_or_else(|| PyValueError::new_err(format!("seconds is {seconds}: it must be from 0 to 86400")))?;
-        let selection = RequestSelector { partition, min_offset, skip };
+        let selection = RequestFaultFilter { partition, min_offset, skip };
         RequestFault::interrupting(
             py,
             self.open()?,
@@ -190,7 +190,7 @@ impl Broker {
         min_offset: Option<i64>,
         skip: u64,
     ) -> PyResult<RequestFault> {
-        let selection = RequestSelector { partition, min_offset, skip };
+        let selection = RequestFaultFilter { partition, min_offset, skip };
         RequestFault::interrupting(
             py,
             self.open()?,
@@ -239,7 +239,7 @@ impl Broker {
         min_offset: Option<i64>,
         skip: u64,
     ) -> PyResult<RequestFault> {
-        let selection = RequestSelector { partition, min_offset, skip };
+        let selection = RequestFaultFilter { partition, min_offset, skip };
         RequestFault::interrupting(
             py,
             self.open()?,

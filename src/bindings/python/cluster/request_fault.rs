@@ -6,7 +6,7 @@ use std::time::Duration;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
-use strandline_broker::{RequestSelector, TransportFault};
+use strandline_broker::{RequestFaultFilter, TransportFault};
 use strandline_cluster::{InterruptedRequests, RefusedRequests};
 use strandline_common::ids::NodeId;
 use strandline_protocol::{ApiKey, ErrorCode};
@@ -99,7 +99,7 @@ impl RequestFault {
         (brokers, id): (&Arc<Brokers>, NodeId),
         (name, interruption): (&str, TransportFault),
         (times, topic, client_id): (Option<u64>, Option<String>, Option<String>),
-        selection: RequestSelector,
+        selection: RequestFaultFilter,
     ) -> PyResult<RequestFault> {
         let api = api(name)?;
         check_times(times)?;

@@ -17,29 +17,29 @@ use strandline_protocol::acl::{Operation, ResourceKind};
 
 /// A resource with its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Resource<'a> {
+pub(crate) struct AuthorizerResource<'a> {
     pub(crate) kind: ResourceKind,
     pub(crate) name: &'a str,
 }
 
-impl<'a> Resource<'a> {
+impl<'a> AuthorizerResource<'a> {
     /// The cluster.
-    pub(crate) const CLUSTER: Resource<'static> =
-        Resource { kind: ResourceKind::Cluster, name: ResourceKind::CLUSTER_NAME };
+    pub(crate) const CLUSTER: AuthorizerResource<'static> =
+        AuthorizerResource { kind: ResourceKind::Cluster, name: ResourceKind::CLUSTER_NAME };
 
     /// Returns a topic.
-    pub(crate) fn topic(name: &'a str) -> Resource<'a> {
-        Resource { kind: ResourceKind::Topic, name }
+    pub(crate) fn topic(name: &'a str) -> AuthorizerResource<'a> {
+        AuthorizerResource { kind: ResourceKind::Topic, name }
     }
 
     /// Returns a group.
-    pub(crate) fn group(name: &'a str) -> Resource<'a> {
-        Resource { kind: ResourceKind::Group, name }
+    pub(crate) fn group(name: &'a str) -> AuthorizerResource<'a> {
+        AuthorizerResource { kind: ResourceKind::Group, name }
     }
 
     /// Returns a transactional id.
-    pub(crate) fn transactional_id(name: &'a str) -> Resource<'a> {
-        Resource { kind: ResourceKind::TransactionalId, name }
+    pub(crate) fn transactional_id(name: &'a str) -> AuthorizerResource<'a> {
+        AuthorizerResource { kind: ResourceKind::TransactionalId, name }
     }
 }
 
@@ -78,7 +78,12 @@ impl Authorizer {
     }
 
     /// Returns whether a client may carry out an operation on a resource.
-    pub(crate) fn allows(&self, client: (&Principal, IpAddr), operation: Operation, resource: Resource<'_>) -> bool {
+    pub(crate) fn allows(
+        &self,
+        client: (&Principal, IpAddr),
+        operation: Operation,
+        resource: AuthorizerResource<'_>,
+    ) -> bool {
         self.controller.read(|image| self.allows_in(image, client, operation, resource))
     }
 
@@ -88,7 +93,7 @@ impl Authorizer {
         image: &MetadataImage,
         client: (&Principal, IpAddr),
         operation: Operation,
-        resource: Resource<'_>,
+        resource: AuthorizerResource<'_>,
     ) -> bool {
         let decide = || image.acls().decide(client, operation, (resource.kind, resource.name));
         self.super_users.contains(client.0) || self.is_allowed(decide())

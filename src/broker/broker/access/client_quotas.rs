@@ -2,7 +2,7 @@
 //!
 //! A request is served even if it exceeds a quota. The response then says for how long the client must pause
 //! (`throttle_time_ms`), and the connection is not read until then. There are two exceptions: a fetch gets its records
-//! only when the quota allows them, and requests that create or delete partitions may be refused ([`MutationQuota`]).
+//! only when the quota allows them, and requests that create or delete partitions may be refused ([`ControllerMutationQuota`]).
 //! Clients that share an entity share its limit. While there are no quotas, nothing is counted.
 
 use std::sync::Arc;
@@ -25,17 +25,17 @@ type QuotaBucketKey = (&'static str, Option<String>, Option<String>);
 /// How many seconds' worth of its limit a client may use at once after a quiet time: as long as Apache Kafka measures
 /// a rate.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct BurstWindows {
+pub(crate) struct QuotaBurstWindows {
     /// For bytes, connections and thread time (`quota.window.*`).
     pub(crate) traffic: f64,
     /// For partitions that are created or deleted (`controller.quota.window.*`).
     mutations: f64,
 }
 
-impl BurstWindows {
-    pub(crate) fn of(values: &ConfigValues) -> BurstWindows {
+impl QuotaBurstWindows {
+    pub(crate) fn of(values: &ConfigValues) -> QuotaBurstWindows {
         let seconds = |number: i32, size: i32| f64::from(number.max(1)) * f64::from(size);
-        BurstWindows {
+        QuotaBurstWindows {
             // Kafka's window that is being filled does not count here.
             traffic: seconds(values.get(key::QUOTA_WINDOW_NUM) - 1, values.get(key::QUOTA_WINDOW_SIZE_SECONDS)),
             mutations: seconds(
@@ -51,14 +51,14 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The limit of a client, in bytes, partitions or percent of a thread per second.
 #[derive(Debug, Clone)]
-pub(crate) struct ClientLimit {
+pub(crate) struct ClientQuotaLimit {
     sharers: QuotaBucketKey,
     rate: f64,
     /// How many seconds' worth may be used at once.
     burst: f64,
 }
 
-impl ClientLimit {
+impl ClientQuotaLimit {
     /// Returns how many bytes may be sent at once after a quiet time.
     pub(crate) fn burst(&self) -> usize {
         // Larger numbers become the largest one.
@@ -74,8 +74,8 @@ pub(crate) struct ClientQuotas {
 
 impl ClientQuotas {
     /// Gives `code` the bucket of a limit.
-    fn with<T>(&self, limit: &ClientLimit, now: Duration, code: impl FnOnce(&mut TokenBucket) -> T) -> T {
-        let ClientLimit { sharers, rate, burst } = limit;
+    fn with<T>(&self, limit: &ClientQuotaLimit, now: Duration, code: impl FnOnce(&mut TokenBucket) -> T) -> T {
+        let ClientQuotaLimit { sharers, rate, burst } = limit;
         let mut buckets = self.buckets.lock();
         let bucket = buckets.bucket(sharers.clone(), *rate, *burst, now);
         code(bucket)
@@ -84,8 +84,8 @@ impl ClientQuotas {
 
 /// The quota for the partitions that one request creates or deletes (KIP-599). The default has no limit.
 #[derive(Debug, Default)]
-pub(crate) struct MutationQuota {
-    limit: Option<MutationLimit>,
+pub(crate) struct ControllerMutationQuota {
+    limit: Option<ControllerMutationLimit>,
     /// Whether topics are refused while the client is over its quota. Otherwise it only has to pause.
     is_strict: bool,
     /// For how long the client must pause.
@@ -93,20 +93,20 @@ pub(crate) struct MutationQuota {
 }
 
 #[derive(Debug)]
-struct MutationLimit {
+struct ControllerMutationLimit {
     quotas: Arc<ClientQuotas>,
-    client: ClientLimit,
+    client: ClientQuotaLimit,
     /// When the request began.
     now: Duration,
 }
 
-impl MutationQuota {
+impl ControllerMutationQuota {
     /// Counts partitions that are about to be created or deleted. One topic may exceed the quota by any number.
     ///
     /// # Errors
     /// THROTTLING_QUOTA_EXCEEDED if the quota is strict and was exceeded before.
     pub(crate) fn take(&self, partitions: usize) -> Result<(), ApiError> {
-        let Some(MutationLimit { quotas, client, now }) = &self.limit else { return Ok(()) };
+        let Some(ControllerMutationLimit { quotas, client, now }) = &self.limit else { return Ok(()) };
         let counted = quotas.with(client, *now, |bucket| {
             let wait = bucket.wait(*now);
             if self.is_strict && !wait.is_zero() {
@@ -143,7 +143,7 @@ impl AccessControl {
         key: &'static str,
         connection: &Connection,
         client_id: &str,
-    ) -> Option<ClientLimit> {
+    ) -> Option<ClientQuotaLimit> {
         if !self.has_quotas() {
             return None;
         }
@@ -153,7 +153,7 @@ impl AccessControl {
             let (entity, rate) = image.quotas().find(key, &principal.name, client_id)?;
             let user = entity.contains_key(USER).then(|| principal.name.clone());
             let sharers = (key, user, entity.contains_key(CLIENT_ID).then(|| client_id.to_owned()));
-            Some(ClientLimit { sharers, rate, burst })
+            Some(ClientQuotaLimit { sharers, rate, burst })
         })
     }
 
@@ -177,13 +177,13 @@ impl AccessControl {
     ///
     /// # Errors
     /// For how long the client must pause before it may have them.
-    pub(crate) fn allow_bytes(&self, limit: &ClientLimit, bytes: usize) -> Result<(), Duration> {
+    pub(crate) fn allow_bytes(&self, limit: &ClientQuotaLimit, bytes: usize) -> Result<(), Duration> {
         let now = self.node.socket_clock.monotonic();
         self.client_quotas.with(limit, now, |bucket| bucket.try_spend(bytes as f64, now))
     }
 
     /// Counts the time for which a request kept a thread busy. Returns for how long its client must pause.
-    pub(crate) fn count_time(&self, limit: &ClientLimit, time: Duration) -> Duration {
+    pub(crate) fn count_time(&self, limit: &ClientQuotaLimit, time: Duration) -> Duration {
         let now = self.node.socket_clock.monotonic();
         let percent = time.as_secs_f64() * 100.0;
         self.client_quotas.with(limit, now, |bucket| bucket.spend_and_forget(percent, now)).min(LONGEST_PAUSE)
@@ -195,17 +195,17 @@ impl AccessControl {
         connection: &Connection,
         client_id: &str,
         is_strict: bool,
-    ) -> Arc<MutationQuota> {
+    ) -> Arc<ControllerMutationQuota> {
         let limit = match connection.listener {
             Listener::Controller => None,
             Listener::Client => self.client_limit(CONTROLLER_MUTATION_RATE, connection, client_id),
         };
-        let limit = limit.map(|client| MutationLimit {
+        let limit = limit.map(|client| ControllerMutationLimit {
             quotas: self.client_quotas.clone(),
             client,
             now: self.node.socket_clock.monotonic(),
         });
-        Arc::new(MutationQuota { limit, is_strict, pause: Mutex::default() })
+        Arc::new(ControllerMutationQuota { limit, is_strict, pause: Mutex::default() })
     }
 }
 
@@ -217,7 +217,7 @@ mod tests {
     fn bursts_are_as_long_as_kafkas_windows() {
         let bursts = |pairs: &[(&str, &str)]| {
             let (values, _) = ConfigValues::broker(pairs.iter().copied()).unwrap();
-            let BurstWindows { traffic, mutations } = BurstWindows::of(&values);
+            let QuotaBurstWindows { traffic, mutations } = QuotaBurstWindows::of(&values);
             (traffic, mutations)
         };
         assert_eq!(bursts(&[]), (10.0, 11.0));
@@ -225,11 +225,11 @@ mod tests {
     }
 
     /// Returns the quota of a request that begins so many milliseconds after the first one.
-    fn quota(quotas: &Arc<ClientQuotas>, is_strict: bool, millis: u64) -> MutationQuota {
+    fn quota(quotas: &Arc<ClientQuotas>, is_strict: bool, millis: u64) -> ControllerMutationQuota {
         let now = Duration::from_secs(500) + Duration::from_millis(millis);
-        let client = ClientLimit { sharers: (CONTROLLER_MUTATION_RATE, None, None), rate: 2.0, burst: 11.0 };
-        let limit = Some(MutationLimit { quotas: quotas.clone(), client, now });
-        MutationQuota { limit, is_strict, pause: Mutex::default() }
+        let client = ClientQuotaLimit { sharers: (CONTROLLER_MUTATION_RATE, None, None), rate: 2.0, burst: 11.0 };
+        let limit = Some(ControllerMutationLimit { quotas: quotas.clone(), client, now });
+        ControllerMutationQuota { limit, is_strict, pause: Mutex::default() }
     }
 
     #[test]
@@ -257,6 +257,6 @@ mod tests {
         request.take(1).unwrap();
         request.take(3).unwrap();
         assert_eq!(request.pause(), Duration::from_secs(2));
-        MutationQuota::default().take(usize::MAX).unwrap();
+        ControllerMutationQuota::default().take(usize::MAX).unwrap();
     }
 }

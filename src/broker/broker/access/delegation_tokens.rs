@@ -11,27 +11,29 @@ use strandline_common::ids::Timestamp;
 use strandline_common::principal::Principal;
 use strandline_config::security as key;
 use strandline_metadata::delegation_tokens::DelegationToken;
-use strandline_metadata::plan::{self, NewToken, TokenRules};
+use strandline_metadata::plan::{self, DelegationTokenConfig, NewDelegationToken};
 use strandline_metadata::{ApiError, MetadataImage};
 use strandline_protocol::ErrorCode;
 use strandline_security::Secret;
-use strandline_security::delegation::{TokenCredential, TokenKey};
-use strandline_security::sasl::scram::Hash;
+use strandline_security::delegation::{DelegationTokenCredential, DelegationTokenSecretKey};
+use strandline_security::sasl::scram::ScramHashAlgorithm;
 
-use crate::metadata::{ClusterMetadata, ForClient};
+use crate::metadata::{ClusterMetadata, MetadataChangeResult};
 
 impl ClusterMetadata {
     /// Returns the configuration of delegation tokens.
     ///
     /// # Errors
     /// DELEGATION_TOKEN_AUTH_DISABLED without `delegation.token.secret.key`.
-    pub(crate) fn token_rules(&self) -> Result<TokenRules, ApiError> {
+    pub(crate) fn token_rules(&self) -> Result<DelegationTokenConfig, ApiError> {
         let values = self.node.values();
-        let key = values.get(key::DELEGATION_TOKEN_SECRET_KEY).and_then(|secret| TokenKey::new(&Secret::new(secret)));
+        let key = values
+            .get(key::DELEGATION_TOKEN_SECRET_KEY)
+            .and_then(|secret| DelegationTokenSecretKey::new(&Secret::new(secret)));
         let key = key.ok_or_else(|| {
             ApiError::new(ErrorCode::DELEGATION_TOKEN_AUTH_DISABLED, "delegation.token.secret.key is not set")
         })?;
-        Ok(TokenRules {
+        Ok(DelegationTokenConfig {
             key,
             max_lifetime: values.get(key::DELEGATION_TOKEN_MAX_LIFETIME_MS),
             period: values.get(key::DELEGATION_TOKEN_EXPIRY_TIME_MS),
@@ -39,16 +41,24 @@ impl ClusterMetadata {
     }
 
     /// Returns a token for a login; `None` if there is no such token, or it has expired.
-    pub(crate) fn token_for_login(&self, hash: Hash, id: &str, now: Timestamp) -> Option<TokenCredential> {
+    pub(crate) fn token_for_login(
+        &self,
+        hash: ScramHashAlgorithm,
+        id: &str,
+        now: Timestamp,
+    ) -> Option<DelegationTokenCredential> {
         let rules = self.token_rules().ok()?;
         let token = self.read(|image| image.delegation_tokens().get(id).cloned());
         let token = token.filter(|token| !token.is_expired(now))?;
         let credential = rules.key.credential(hash, id)?;
-        Some(TokenCredential { owner: token.owner.name, credential, expires: token.expires })
+        Some(DelegationTokenCredential { owner: token.owner.name, credential, expires: token.expires })
     }
 
     /// Creates a token, and returns it with its HMAC.
-    pub(crate) async fn create_token(&self, new_token: NewToken) -> ForClient<(DelegationToken, Vec<u8>)> {
+    pub(crate) async fn create_token(
+        &self,
+        new_token: NewDelegationToken,
+    ) -> MetadataChangeResult<(DelegationToken, Vec<u8>)> {
         let rules = match plan::check_renewers(&new_token.renewers).and_then(|()| self.token_rules()) {
             Ok(rules) => rules,
             Err(refusal) => return Ok(Err(refusal)),
@@ -60,14 +70,24 @@ impl ClusterMetadata {
     }
 
     /// Renews a token, and returns when it expires.
-    pub(crate) async fn renew_token(&self, hmac: Bytes, client: Arc<Principal>, period: i64) -> ForClient<Timestamp> {
+    pub(crate) async fn renew_token(
+        &self,
+        hmac: Bytes,
+        client: Arc<Principal>,
+        period: i64,
+    ) -> MetadataChangeResult<Timestamp> {
         let (rules, now) = (self.token_rules(), self.node.clock.now());
         let decide = move |image: &MetadataImage| plan::renew_token(image, &rules?, &hmac, &client, period, now);
         self.change_for_client(decide, false).await
     }
 
     /// Lets a token expire, or deletes it, and returns when it expires.
-    pub(crate) async fn expire_token(&self, hmac: Bytes, client: Arc<Principal>, period: i64) -> ForClient<Timestamp> {
+    pub(crate) async fn expire_token(
+        &self,
+        hmac: Bytes,
+        client: Arc<Principal>,
+        period: i64,
+    ) -> MetadataChangeResult<Timestamp> {
         let (rules, now) = (self.token_rules(), self.node.clock.now());
         let decide = move |image: &MetadataImage| plan::expire_token(image, &rules?, &hmac, &client, period, now);
         self.change_for_client(decide, false).await

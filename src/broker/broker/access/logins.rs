@@ -9,16 +9,16 @@ use bytes::Bytes;
 use strandline_common::ids::Timestamp;
 use strandline_common::principal::Principal;
 use strandline_metadata::MetadataImage;
-use strandline_metadata::plan::{self, ScramChange, ScramResults};
+use strandline_metadata::plan::{self, AlterScramResults, ScramCredentialChange};
 use strandline_protocol::{ApiKey, Frame};
 use strandline_security::authorization;
-use strandline_security::delegation::TokenCredential;
+use strandline_security::delegation::DelegationTokenCredential;
 use strandline_security::listener::SaslSettings;
-use strandline_security::sasl::scram::{Credential, Hash};
-use strandline_security::session::{self, Credentials, LoginProgress, SaslSession};
+use strandline_security::sasl::scram::{ScramHashAlgorithm, StoredScramCredential};
+use strandline_security::session::{self, ClusterCredentials, SaslLoginProgress, SaslSession};
 
 use crate::access::AccessControl;
-use crate::metadata::{ClusterMetadata, ForClient};
+use crate::metadata::{ClusterMetadata, MetadataChangeResult};
 use crate::{Connection, Reply, ReplyFuture};
 
 /// Returns whether an API may be used before a login.
@@ -26,19 +26,27 @@ fn is_of_login(key: i16) -> bool {
     matches!(ApiKey::from_i16(key), Some(ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate))
 }
 
-impl Credentials for AccessControl {
-    fn credential(&self, hash: Hash, user: &str) -> Option<Credential> {
+impl ClusterCredentials for AccessControl {
+    fn credential(&self, hash: ScramHashAlgorithm, user: &str) -> Option<StoredScramCredential> {
         self.metadata.read(|image| image.scram(hash, user).cloned())
     }
 
-    fn delegation_token(&self, hash: Hash, id: &str, now: Timestamp) -> Option<TokenCredential> {
+    fn delegation_token(
+        &self,
+        hash: ScramHashAlgorithm,
+        id: &str,
+        now: Timestamp,
+    ) -> Option<DelegationTokenCredential> {
         self.metadata.token_for_login(hash, id, now)
     }
 }
 
 impl ClusterMetadata {
     /// Changes the credentials of users for SCRAM, and returns the result for each user.
-    pub(crate) async fn alter_scram(&self, changes: Vec<ScramChange>) -> ForClient<ScramResults> {
+    pub(crate) async fn alter_scram(
+        &self,
+        changes: Vec<ScramCredentialChange>,
+    ) -> MetadataChangeResult<AlterScramResults> {
         self.change_for_client(move |image: &MetadataImage| Ok(plan::alter_scram(image, changes)), false).await
     }
 }
@@ -52,22 +60,26 @@ impl AccessControl {
         frame: &Bytes,
     ) -> Option<ReplyFuture> {
         match login.judge(frame, is_of_login, self.node.socket_clock.monotonic()) {
-            session::FrameKind::Request => None,
-            session::FrameKind::Forbidden(reason) => Some(Box::pin(std::future::ready(Reply::Close(reason)))),
-            session::FrameKind::Message => {
+            session::SaslFrameKind::Request => None,
+            session::SaslFrameKind::Forbidden(reason) => Some(Box::pin(std::future::ready(Reply::Close(reason)))),
+            session::SaslFrameKind::Message => {
                 let (access, connection, message) = (self.clone(), connection.clone(), frame.clone());
                 Some(Box::pin(async move {
                     let progress = match &connection.login {
                         Some(login) => access.log_in(login, &connection, &message).await,
-                        None => LoginProgress::NoHandshake,
+                        None => SaslLoginProgress::NoHandshake,
                     };
                     // This old form of the login has no message for an error: the connection ends without one.
                     match progress {
-                        LoginProgress::Continue(message) | LoginProgress::LoggedIn { message, .. } => {
+                        SaslLoginProgress::Continue(message) | SaslLoginProgress::LoggedIn { message, .. } => {
                             Reply::Send(Frame::sized(message.into()))
                         }
-                        LoginProgress::Refused { cause, .. } => Reply::Close(format!("authentication failed: {cause}")),
-                        LoginProgress::NoHandshake => Reply::Close("a login began without a SaslHandshake".to_owned()),
+                        SaslLoginProgress::Refused { cause, .. } => {
+                            Reply::Close(format!("authentication failed: {cause}"))
+                        }
+                        SaslLoginProgress::NoHandshake => {
+                            Reply::Close("a login began without a SaslHandshake".to_owned())
+                        }
                     }
                 }))
             }
@@ -88,15 +100,20 @@ impl AccessControl {
     }
 
     /// Handles a message of a login. Returns a refusal only after the delay that slows down guessing.
-    pub(crate) async fn log_in(&self, login: &SaslSession, connection: &Connection, message: &[u8]) -> LoginProgress {
+    pub(crate) async fn log_in(
+        &self,
+        login: &SaslSession,
+        connection: &Connection,
+        message: &[u8],
+    ) -> SaslLoginProgress {
         let progress = login.respond(message, self, self.node.socket_clock.monotonic(), self.node.clock.now());
         match &progress {
-            LoginProgress::LoggedIn { user, is_delegated, .. } => {
+            SaslLoginProgress::LoggedIn { user, is_delegated, .. } => {
                 connection.set_delegated(*is_delegated);
                 connection.authenticate(Principal::user(user.as_str()));
             }
-            LoginProgress::Refused { .. } => self.node.socket_clock.sleep(login.logins().delay).await,
-            LoginProgress::Continue(_) | LoginProgress::NoHandshake => {}
+            SaslLoginProgress::Refused { .. } => self.node.socket_clock.sleep(login.logins().delay).await,
+            SaslLoginProgress::Continue(_) | SaslLoginProgress::NoHandshake => {}
         }
         progress
     }

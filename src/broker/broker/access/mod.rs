@@ -12,7 +12,7 @@ use std::sync::Arc;
 use crate::metadata::ClusterMetadata;
 use crate::node::Node;
 use authorizer::Authorizer;
-use client_quotas::{BurstWindows, ClientQuotas};
+use client_quotas::{ClientQuotas, QuotaBurstWindows};
 use connection_quotas::ConnectionQuotas;
 
 /// The rules for clients. `authorizer` decides about operations, `logins` checks who a client is, `client_quotas`
@@ -24,7 +24,7 @@ pub struct AccessControl {
     /// `None` allows everything.
     pub(super) authorizer: Option<Arc<Authorizer>>,
     pub(super) client_quotas: Arc<ClientQuotas>,
-    pub(super) bursts: BurstWindows,
+    pub(super) bursts: QuotaBurstWindows,
     pub(super) connection_quotas: ConnectionQuotas,
 }
 
@@ -32,7 +32,7 @@ impl AccessControl {
     pub(super) fn new(metadata: Arc<ClusterMetadata>, authorizer: Option<Arc<Authorizer>>) -> AccessControl {
         AccessControl {
             node: metadata.node.clone(),
-            bursts: BurstWindows::of(&metadata.node.values()),
+            bursts: QuotaBurstWindows::of(&metadata.node.values()),
             metadata,
             authorizer,
             client_quotas: Arc::default(),

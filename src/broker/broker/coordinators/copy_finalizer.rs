@@ -19,25 +19,25 @@ use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
 use strandline_config::ConfigValues;
 use strandline_coordinator::records::GroupRecord;
-use strandline_coordinator::transactions::{ClusterCall, ClusterCallResult, TxnMarker};
+use strandline_coordinator::transactions::{TxnCoordinatorRpc, TxnCoordinatorRpcResult, TxnMarker};
 use strandline_coordinator::{
-    Coordinator, GroupShard, ProducerIdAndEpoch, TransactionEnd, TransactionShard, TransactionalWrite,
+    Coordinator, GroupCoordinatorShard, ProducerIdAndEpoch, TransactionEnd, TransactionalWrite, TxnCoordinatorShard,
 };
 use strandline_log::checkpoint::CheckpointOffsets;
 use strandline_log::fs::SharedFs;
 use strandline_log::{
     AppendError, AppendOptions, AppendOrigin, FileCache, Log, LogConfig, LogOptions, LogReader, StorageError,
-    VerificationGuard,
+    TxnVerificationGuard,
 };
 use strandline_metadata::MetadataImage;
 use strandline_record::{Batch, BatchError, batches};
 use strandline_replica::FetchError;
 
-use super::loading::{LOAD, LoadError, MAX_BATCH, replay_log};
-use super::shard::{self, BuildError, batch};
+use super::loading::{CoordinatorLoadError, LOAD, MAX_BATCH, replay_log};
+use super::shard::{self, CoordinatorBatchError, batch};
 use super::topics::{InternalTopic, OFFSETS, SHARE_STATE, TRANSACTIONS};
 
-pub use positions::{GroupPositions, expiring_groups, write_positions};
+pub use positions::{ClusterGroupOffsets, expiring_groups, write_positions};
 
 /// How many files stay open.
 const MAX_OPEN_FILES: usize = 64;
@@ -46,7 +46,7 @@ const MAX_ROUNDS: usize = 1_000;
 
 /// Why a copy cannot be settled.
 #[derive(Debug, thiserror::Error)]
-pub enum FinalizeCopyError {
+pub enum SnapshotRecoveryError {
     /// A log cannot be opened or closed.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -70,7 +70,7 @@ pub enum FinalizeCopyError {
 
 /// The files of a copy, which no broker has opened.
 #[derive(Debug)]
-struct ClusterCopyFinalizer<'a> {
+struct ClusterSnapshotRecovery<'a> {
     handles: FileCache,
     root: PathBuf,
     image: &'a MetadataImage,
@@ -84,7 +84,7 @@ struct ClusterCopyFinalizer<'a> {
 
 /// What is known of a copy whose logs were cut at a moment.
 #[derive(Debug, Default)]
-pub struct PointInTime {
+pub struct PointInTimeRestore {
     /// The first offset that was written at the moment or later, of each log that has one.
     pub cuts: CheckpointOffsets,
     /// The moment.
@@ -104,7 +104,7 @@ pub struct PointInTime {
     pub highest: BTreeMap<(String, TopicPartition), Offset>,
 }
 
-impl PointInTime {
+impl PointInTimeRestore {
     /// Returns whether the log of a topic is truncated. That of share groups gets new records instead, because it may lack
     /// their earlier states.
     pub fn is_truncated(topic: &str) -> bool {
@@ -120,15 +120,15 @@ impl PointInTime {
         partition: &TopicPartition,
         reader: &LogReader,
         cut: Offset,
-    ) -> Result<(), FinalizeCopyError> {
+    ) -> Result<(), SnapshotRecoveryError> {
         if partition.topic != OFFSETS.name {
             return Ok(());
         }
         self.read_offsets(reader, cut)
-            .map_err(|error| FinalizeCopyError::Load { partition: partition.clone(), problem: error.to_string() })
+            .map_err(|error| SnapshotRecoveryError::Load { partition: partition.clone(), problem: error.to_string() })
     }
 
-    fn read_offsets(&mut self, reader: &LogReader, cut: Offset) -> Result<(), LoadError> {
+    fn read_offsets(&mut self, reader: &LogReader, cut: Offset) -> Result<(), CoordinatorLoadError> {
         let mut offset = reader.log_start_offset();
         while offset < reader.log_end_offset() {
             let records = reader.read(offset, LOAD, Offset::MAX, true).map_err(FetchError::from)?.records;
@@ -162,7 +162,7 @@ impl PointInTime {
 
 /// A copy whose logs were closed cleanly.
 #[derive(Debug, Clone, Copy)]
-pub struct UnfinalizedCopy<'a> {
+pub struct UnrecoveredSnapshot<'a> {
     /// Its log dir.
     pub root: &'a Path,
     /// Its metadata.
@@ -172,12 +172,12 @@ pub struct UnfinalizedCopy<'a> {
     /// The partitions that may have an open transaction, or producer ids and leader epochs that the metadata lacks.
     pub unchecked: &'a [TopicPartition],
     /// Set if its logs were cut at a moment.
-    pub as_of: Option<&'a PointInTime>,
+    pub as_of: Option<&'a PointInTimeRestore>,
 }
 
 /// What has changed in a settled copy.
 #[derive(Debug, Default)]
-pub struct FinalizationReport {
+pub struct SnapshotRecoveryReport {
     /// The new ends of the logs that were opened.
     pub ends: CheckpointOffsets,
     /// Their latest leader epochs.
@@ -196,32 +196,32 @@ pub struct FinalizationReport {
 /// The copy is then incomplete.
 pub fn settle(
     fs: SharedFs,
-    copy: &UnfinalizedCopy<'_>,
+    copy: &UnrecoveredSnapshot<'_>,
     values: &ConfigValues,
     now: Timestamp,
-) -> Result<FinalizationReport, FinalizeCopyError> {
-    let mut settling = ClusterCopyFinalizer::new(fs, copy.root, copy.image, now);
+) -> Result<SnapshotRecoveryReport, SnapshotRecoveryError> {
+    let mut settling = ClusterSnapshotRecovery::new(fs, copy.root, copy.image, now);
     // A transaction may have committed offsets, so the groups come later.
-    settling.settle_all::<TransactionShard>(&TRANSACTIONS, values, |copy, call| Ok(Some(copy.answer(call)?)))?;
+    settling.settle_all::<TxnCoordinatorShard>(&TRANSACTIONS, values, |copy, call| Ok(Some(copy.answer(call)?)))?;
     for partition in copy.unchecked {
         settling.end_unknown(partition, copy.as_of)?;
     }
     settling.limit_offsets(copy, values)?;
     settling.limit_share_states(copy, values)?;
     // The coordinator of a share group repeats its calls when a broker loads it.
-    settling.settle_all::<GroupShard>(&OFFSETS, values, |_, _| Ok(None))?;
+    settling.settle_all::<GroupCoordinatorShard>(&OFFSETS, values, |_, _| Ok(None))?;
     settling.close()
 }
 
 /// Answers a call of a coordinator, or leaves it unanswered.
-type CallResponder<C> = fn(
-    &mut ClusterCopyFinalizer<'_>,
+type CoordinatorCallHandler<C> = fn(
+    &mut ClusterSnapshotRecovery<'_>,
     <C as Coordinator>::Call,
-) -> Result<Option<<C as Coordinator>::Answer>, FinalizeCopyError>;
+) -> Result<Option<<C as Coordinator>::Answer>, SnapshotRecoveryError>;
 
-impl<'a> ClusterCopyFinalizer<'a> {
-    fn new(fs: SharedFs, root: &Path, image: &'a MetadataImage, now: Timestamp) -> ClusterCopyFinalizer<'a> {
-        ClusterCopyFinalizer {
+impl<'a> ClusterSnapshotRecovery<'a> {
+    fn new(fs: SharedFs, root: &Path, image: &'a MetadataImage, now: Timestamp) -> ClusterSnapshotRecovery<'a> {
+        ClusterSnapshotRecovery {
             handles: FileCache::new(fs, MAX_OPEN_FILES),
             root: root.to_owned(),
             image,
@@ -234,12 +234,12 @@ impl<'a> ClusterCopyFinalizer<'a> {
     }
 
     /// Closes all logs.
-    fn close(self) -> Result<FinalizationReport, FinalizeCopyError> {
-        let mut settled = FinalizationReport {
+    fn close(self) -> Result<SnapshotRecoveryReport, SnapshotRecoveryError> {
+        let mut settled = SnapshotRecoveryReport {
             next_producer_id: self.next_producer_id,
             aborted: self.aborted,
             notes: self.notes,
-            ..FinalizationReport::default()
+            ..SnapshotRecoveryReport::default()
         };
         for (partition, mut log) in self.logs {
             log.close_unsynced(self.now)?;
@@ -293,8 +293,8 @@ impl<'a> ClusterCopyFinalizer<'a> {
         &mut self,
         topic: &InternalTopic,
         values: &ConfigValues,
-        answer: CallResponder<C>,
-    ) -> Result<(), FinalizeCopyError> {
+        answer: CoordinatorCallHandler<C>,
+    ) -> Result<(), SnapshotRecoveryError> {
         let epochs: Vec<LeaderEpoch> = self
             .image
             .topic(topic.name)
@@ -306,9 +306,8 @@ impl<'a> ClusterCopyFinalizer<'a> {
             };
             let (reader, end) = (log.reader(), log.log_end_offset());
             let mut machine = C::configured(values);
-            replay_log(&partition, &reader, end, &mut machine).map_err(|error: LoadError| FinalizeCopyError::Load {
-                partition: partition.clone(),
-                problem: error.to_string(),
+            replay_log(&partition, &reader, end, &mut machine).map_err(|error: CoordinatorLoadError| {
+                SnapshotRecoveryError::Load { partition: partition.clone(), problem: error.to_string() }
             })?;
             self.run(&partition, epoch, machine, answer)?;
         }
@@ -320,8 +319,8 @@ impl<'a> ClusterCopyFinalizer<'a> {
         partition: &TopicPartition,
         epoch: LeaderEpoch,
         mut machine: C,
-        answer: CallResponder<C>,
-    ) -> Result<(), FinalizeCopyError> {
+        answer: CoordinatorCallHandler<C>,
+    ) -> Result<(), SnapshotRecoveryError> {
         let now = self.now;
         let mut steps = vec![machine.on_metadata(self.image, &[], now), machine.on_loaded(epoch, now)];
         for _ in 0..MAX_ROUNDS {
@@ -344,7 +343,7 @@ impl<'a> ClusterCopyFinalizer<'a> {
             steps.push(machine.on_time(now));
         }
         let problem = "its clients cannot be removed".to_owned();
-        Err(FinalizeCopyError::Load { partition: partition.clone(), problem })
+        Err(SnapshotRecoveryError::Load { partition: partition.clone(), problem })
     }
 
     fn append<C: Coordinator>(
@@ -352,28 +351,28 @@ impl<'a> ClusterCopyFinalizer<'a> {
         partition: &TopicPartition,
         records: &[C::Record],
         transactional: Option<TransactionalWrite>,
-    ) -> Result<(), FinalizeCopyError> {
+    ) -> Result<(), SnapshotRecoveryError> {
         // Only clients write records of transactions, and markers go through `mark`.
         debug_assert!(transactional.is_none(), "a copy has no clients");
-        let fail = |problem: String| FinalizeCopyError::Append { partition: partition.clone(), problem };
-        let batch = batch::<C>(records, self.now).map_err(|error: BuildError| fail(error.to_string()))?;
+        let fail = |problem: String| SnapshotRecoveryError::Append { partition: partition.clone(), problem };
+        let batch = batch::<C>(records, self.now).map_err(|error: CoordinatorBatchError| fail(error.to_string()))?;
         let (now, epoch) = (self.now, self.epoch(partition));
         let Some(log) = self.log(partition)? else { return Ok(()) };
         log.append(batch, epoch, AppendOrigin::Coordinator, now).map(drop).map_err(|error| fail(error.to_string()))
     }
 
     /// Answers a call of the coordinator of transactions.
-    fn answer(&mut self, call: ClusterCall) -> Result<ClusterCallResult, FinalizeCopyError> {
+    fn answer(&mut self, call: TxnCoordinatorRpc) -> Result<TxnCoordinatorRpcResult, SnapshotRecoveryError> {
         Ok(match call {
-            ClusterCall::AllocateProducerId => {
+            TxnCoordinatorRpc::AllocateProducerId => {
                 self.next_producer_id += 1;
-                ClusterCallResult::ProducerId(Ok(self.next_producer_id - 1))
+                TxnCoordinatorRpcResult::ProducerId(Ok(self.next_producer_id - 1))
             }
-            ClusterCall::Rest(id) => ClusterCallResult::Rested(id),
-            ClusterCall::WriteMarker(marker) => {
+            TxnCoordinatorRpc::Rest(id) => TxnCoordinatorRpcResult::Rested(id),
+            TxnCoordinatorRpc::WriteMarker(marker) => {
                 let TxnMarker { partition, producer, committed, coordinator_epoch, version, .. } = marker.clone();
                 self.mark(&partition, TransactionEnd { producer, committed, coordinator_epoch, version })?;
-                ClusterCallResult::Marked(marker)
+                TxnCoordinatorRpcResult::Marked(marker)
             }
         })
     }
@@ -383,8 +382,8 @@ impl<'a> ClusterCopyFinalizer<'a> {
     fn end_unknown(
         &mut self,
         partition: &TopicPartition,
-        as_of: Option<&PointInTime>,
-    ) -> Result<(), FinalizeCopyError> {
+        as_of: Option<&PointInTimeRestore>,
+    ) -> Result<(), SnapshotRecoveryError> {
         let Some(log) = self.log(partition)? else { return Ok(()) };
         let mut ends = Vec::new();
         for (id, entry) in log.producers().describe() {
@@ -413,8 +412,8 @@ impl<'a> ClusterCopyFinalizer<'a> {
     }
 
     /// Writes the marker of a transaction to a partition, unless it has it.
-    fn mark(&mut self, partition: &TopicPartition, end: TransactionEnd) -> Result<(), FinalizeCopyError> {
-        let fail = |problem: String| FinalizeCopyError::Append { partition: partition.clone(), problem };
+    fn mark(&mut self, partition: &TopicPartition, end: TransactionEnd) -> Result<(), SnapshotRecoveryError> {
+        let fail = |problem: String| SnapshotRecoveryError::Append { partition: partition.clone(), problem };
         self.log(partition)?;
         let (now, epoch) = (self.now, self.epoch(partition));
         let Some(log) = self.log(partition)? else { return Ok(()) };
@@ -426,7 +425,7 @@ impl<'a> ClusterCopyFinalizer<'a> {
         let batch = shard::marker(&end, now).map_err(|error: BatchError| fail(error.to_string()))?;
         let admission = AppendOptions {
             origin: AppendOrigin::Coordinator,
-            guard: VerificationGuard::Open,
+            guard: TxnVerificationGuard::Open,
             transaction_version: end.version,
         };
         log.append(batch, epoch, admission, now).map_err(|error: AppendError| fail(error.to_string()))?;

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use strandline_common::ids::Timestamp;
-use strandline_coordinator::groups::admin::{GroupProgress, ListedGroup};
-use strandline_coordinator::{GroupResult, GroupShard, Reply, TypedReplyToken, partition_for};
+use strandline_coordinator::groups::admin::{GroupMetricsSnapshot, ListedGroup};
+use strandline_coordinator::{GroupCoordinatorResult, GroupCoordinatorShard, Reply, TypedReplyToken, partition_for};
 use strandline_protocol::ErrorCode;
 
 use super::initial_rebalance::CoordinatorLookups;
 use super::runtime::CoordinatorRuntime;
-use super::share::ShareStates;
-use super::share_groups::ShareGroupCalls;
+use super::share::ShareStatePersister;
+use super::share_groups::ShareGroupRpcDispatcher;
 use super::streams_topics::StreamsTopicCreator;
 use super::topics::OFFSETS;
 use crate::metadata::ClusterMetadata;
@@ -23,9 +23,9 @@ use crate::peers::controller_channel::ControllerChannel;
 pub(crate) struct GroupCoordinator {
     pub(crate) metadata: Arc<ClusterMetadata>,
     to_controller: Arc<ControllerChannel>,
-    pub(super) runtime: Arc<CoordinatorRuntime<GroupShard>>,
+    pub(super) runtime: Arc<CoordinatorRuntime<GroupCoordinatorShard>>,
     /// Finds offsets and the states of share groups.
-    pub(crate) share_calls: Arc<ShareGroupCalls>,
+    pub(crate) share_calls: Arc<ShareGroupRpcDispatcher>,
     pub(super) lookups: CoordinatorLookups,
     /// Creates the internal topics of streams applications.
     pub(crate) program_topics: Arc<StreamsTopicCreator>,
@@ -36,9 +36,9 @@ impl GroupCoordinator {
         partitions: &Arc<LocalPartitions>,
         to_controller: &Arc<ControllerChannel>,
         others: &Arc<InterBrokerChannel>,
-        states: &Arc<ShareStates>,
+        states: &Arc<ShareStatePersister>,
     ) -> GroupCoordinator {
-        let calls = Arc::new(ShareGroupCalls {
+        let calls = Arc::new(ShareGroupRpcDispatcher {
             states: states.clone(),
             partitions: partitions.clone(),
             others: others.clone(),
@@ -60,7 +60,7 @@ impl GroupCoordinator {
     pub(crate) async fn ask<T: TryFrom<Reply>>(
         &self,
         group_id: &str,
-        ask: impl FnOnce(&mut GroupShard, TypedReplyToken<T>, Timestamp) -> GroupResult,
+        ask: impl FnOnce(&mut GroupCoordinatorShard, TypedReplyToken<T>, Timestamp) -> GroupCoordinatorResult,
     ) -> Result<T, ErrorCode> {
         let partition = self.partition_of(group_id).await?;
         self.runtime.ask(partition, ask).await
@@ -70,7 +70,11 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// The coordinator is not here or cannot be loaded.
-    pub(crate) async fn look<R>(&self, group_id: &str, look: impl FnOnce(&GroupShard) -> R) -> Result<R, ErrorCode> {
+    pub(crate) async fn look<R>(
+        &self,
+        group_id: &str,
+        look: impl FnOnce(&GroupCoordinatorShard) -> R,
+    ) -> Result<R, ErrorCode> {
         let partition = self.partition_of(group_id).await?;
         self.runtime.shard(partition).await?.look(look)
     }
@@ -89,11 +93,11 @@ impl GroupCoordinator {
     }
 
     /// Returns the groups of the coordinators that are loaded now, ordered by their ids.
-    pub(crate) fn progress(&self) -> Vec<GroupProgress> {
+    pub(crate) fn progress(&self) -> Vec<GroupMetricsSnapshot> {
         let shards = self.runtime.loaded();
         // A coordinator that has just ended is reported by the next leader.
-        let groups = shards.iter().flat_map(|shard| shard.look(GroupShard::progress).unwrap_or_default());
-        let mut groups: Vec<GroupProgress> = groups.collect();
+        let groups = shards.iter().flat_map(|shard| shard.look(GroupCoordinatorShard::progress).unwrap_or_default());
+        let mut groups: Vec<GroupMetricsSnapshot> = groups.collect();
         groups.sort_unstable_by(|a, b| a.group_id.cmp(&b.group_id));
         groups
     }

@@ -21,7 +21,7 @@ pub(super) const MAX_BATCH: usize = 64 << 20;
 
 /// The reason why a shard cannot be loaded.
 #[derive(Debug, thiserror::Error)]
-pub enum LoadError {
+pub enum CoordinatorLoadError {
     /// Another broker leads the partition, or this one leads it in another epoch.
     #[error("this broker does not lead the partition in epoch {0}")]
     NotLed(LeaderEpoch),
@@ -37,15 +37,19 @@ pub enum LoadError {
 }
 
 /// Replays all records of a partition that this broker leads in `epoch`.
-pub fn load<C: Coordinator>(partition: &Partition, epoch: LeaderEpoch, machine: &mut C) -> Result<(), LoadError> {
+pub fn load<C: Coordinator>(
+    partition: &Partition,
+    epoch: LeaderEpoch,
+    machine: &mut C,
+) -> Result<(), CoordinatorLoadError> {
     if !partition.is_leader() || partition.leader_epoch() != epoch {
-        return Err(LoadError::NotLed(epoch));
+        return Err(CoordinatorLoadError::NotLed(epoch));
     }
     replay(partition, partition.log_end_offset(), machine)
 }
 
 /// Replays the records before `end`.
-pub fn replay<C: Coordinator>(partition: &Partition, end: Offset, machine: &mut C) -> Result<(), LoadError> {
+pub fn replay<C: Coordinator>(partition: &Partition, end: Offset, machine: &mut C) -> Result<(), CoordinatorLoadError> {
     replay_log(partition.id(), &partition.log_reader(), end, machine)
 }
 
@@ -55,7 +59,7 @@ pub(super) fn replay_log<C: Coordinator>(
     reader: &LogReader,
     end: Offset,
     machine: &mut C,
-) -> Result<(), LoadError> {
+) -> Result<(), CoordinatorLoadError> {
     let mut offset = reader.local_log_start_offset();
     while offset < end {
         let records = reader.read(offset, LOAD, end, true).map_err(FetchError::from)?.records;

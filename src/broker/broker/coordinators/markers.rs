@@ -17,8 +17,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_coordinator::transactions::TxnMarker;
-use strandline_coordinator::{TransactionEnd, TransactionEnded};
-use strandline_log::{AppendOptions, AppendOrigin, VerificationGuard};
+use strandline_coordinator::{TransactionEnd, TxnMarkerWriteResult};
+use strandline_log::{AppendOptions, AppendOrigin, TxnVerificationGuard};
 use strandline_protocol::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
@@ -43,11 +43,11 @@ pub(crate) struct TxnMarkerWriter {
     groups: Arc<GroupCoordinator>,
     others: Arc<InterBrokerChannel>,
     /// The markers that are due for other brokers.
-    by_leader: Mutex<HashMap<NodeId, Vec<PendingMarker>>>,
+    by_leader: Mutex<HashMap<NodeId, Vec<PendingTxnMarker>>>,
 }
 
 #[derive(Debug)]
-struct PendingMarker {
+struct PendingTxnMarker {
     end: TransactionEnd,
     partition: TopicPartition,
     written: oneshot::Sender<ErrorCode>,
@@ -100,8 +100,8 @@ impl TxnMarkerWriter {
 
     async fn end_offsets(&self, partition: i32, end: TransactionEnd) -> Result<(), ErrorCode> {
         match self.groups.runtime.ask(partition, |groups, token, _| groups.end_transaction(token, end)).await {
-            Ok(TransactionEnded(ErrorCode::NONE)) => Ok(()),
-            Ok(TransactionEnded(code)) => Err(code),
+            Ok(TxnMarkerWriteResult(ErrorCode::NONE)) => Ok(()),
+            Ok(TxnMarkerWriteResult(code)) => Err(code),
             // The coordinator of transactions knows only the errors of partitions.
             Err(_) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
         }
@@ -113,7 +113,7 @@ impl TxnMarkerWriter {
         let batch = marker_batch(&end, now).map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?;
         let admission = AppendOptions {
             origin: AppendOrigin::Coordinator,
-            guard: VerificationGuard::Open,
+            guard: TxnVerificationGuard::Open,
             transaction_version: end.version,
         };
         let appended = found.append_as_leader(batch, admission, now, true);
@@ -133,7 +133,7 @@ impl TxnMarkerWriter {
         let is_first = {
             let mut by_leader = self.by_leader.lock();
             let due = by_leader.entry(leader).or_default();
-            due.push(PendingMarker { end, partition, written });
+            due.push(PendingTxnMarker { end, partition, written });
             due.len() == 1
         };
         if is_first {
@@ -152,12 +152,12 @@ impl TxnMarkerWriter {
         receiver.await.unwrap_or(ErrorCode::NETWORK_EXCEPTION)
     }
 
-    async fn send_all(&self, leader: NodeId, due: Vec<PendingMarker>) {
+    async fn send_all(&self, leader: NodeId, due: Vec<PendingTxnMarker>) {
         let request = WriteTxnMarkersRequest { markers: due.iter().map(writable).collect() };
         match self.others.ask(leader, &request).await {
             Ok(response) => {
                 let mut codes = codes(response);
-                for PendingMarker { end, partition, written } in due {
+                for PendingTxnMarker { end, partition, written } in due {
                     let code = codes.remove(&(end.producer.id, partition)).unwrap_or(ErrorCode::NETWORK_EXCEPTION);
                     // The receiver is dropped if the coordinator has ended.
                     let _ = written.send(code);
@@ -168,8 +168,8 @@ impl TxnMarkerWriter {
     }
 }
 
-fn writable(due: &PendingMarker) -> WritableTxnMarker {
-    let PendingMarker { end, partition, .. } = due;
+fn writable(due: &PendingTxnMarker) -> WritableTxnMarker {
+    let PendingTxnMarker { end, partition, .. } = due;
     WritableTxnMarker {
         producer_id: end.producer.id,
         producer_epoch: end.producer.epoch,

@@ -15,7 +15,7 @@
 //! | [`initial_rebalance`] | waits for members that are about to join a new group |
 //! | [`streams_topics`] | creates the internal topics of streams applications |
 //!
-//! To add a coordinator, implement [`Coordinator`] and [`CallDispatcher`], add its topic to the table, and a type with its
+//! To add a coordinator, implement [`Coordinator`] and [`CoordinatorRpcDispatcher`], add its topic to the table, and a type with its
 //! [`CoordinatorRuntime`](runtime::CoordinatorRuntime) to [`Coordinators`]. The coordinator contains the rules. Only the handlers know the
 //! request formats.
 
@@ -47,11 +47,11 @@ use super::peers::broker_channel::InterBrokerChannel;
 use super::peers::controller_channel::ControllerChannel;
 
 pub(super) use self::groups::GroupCoordinator;
-pub(super) use self::share::{LoadedState, ShareStates};
+pub(super) use self::share::{LoadedShareState, ShareStatePersister};
 pub(super) use self::transactions::TransactionCoordinator;
 
 /// Sends the calls of a coordinator to the rest of the cluster.
-pub trait CallDispatcher: Coordinator {
+pub trait CoordinatorRpcDispatcher: Coordinator {
     /// The parts of the broker that the calls need.
     type Caller: Debug + Send + Sync + 'static;
 
@@ -63,7 +63,7 @@ pub trait CallDispatcher: Coordinator {
 #[derive(Debug, Clone)]
 pub(super) struct Coordinators {
     pub(super) groups: Arc<GroupCoordinator>,
-    pub(super) share: Arc<ShareStates>,
+    pub(super) share: Arc<ShareStatePersister>,
     pub(super) transactions: Arc<TransactionCoordinator>,
 }
 
@@ -73,7 +73,7 @@ impl Coordinators {
         to_controller: &Arc<ControllerChannel>,
         others: &Arc<InterBrokerChannel>,
     ) -> Coordinators {
-        let share = Arc::new(ShareStates::new(partitions, to_controller, others));
+        let share = Arc::new(ShareStatePersister::new(partitions, to_controller, others));
         let groups = Arc::new(GroupCoordinator::new(partitions, to_controller, others, &share));
         let transactions = Arc::new(TransactionCoordinator::new(partitions, to_controller, others, &groups));
         Coordinators { groups, share, transactions }

@@ -12,16 +12,16 @@ use crate::peers::controller_channel::ControllerChannel;
 
 /// The producer ids that the controller allocated to this broker.
 #[derive(Debug)]
-pub(crate) struct ProducerIds {
+pub(crate) struct ProducerIdManager {
     node: Arc<Node>,
     to_controller: Arc<ControllerChannel>,
     /// The next id, and the end of the block (exclusive).
     block: Mutex<(ProducerId, ProducerId)>,
 }
 
-impl ProducerIds {
-    pub(crate) fn new(node: Arc<Node>, to_controller: Arc<ControllerChannel>) -> ProducerIds {
-        ProducerIds { node, to_controller, block: Mutex::default() }
+impl ProducerIdManager {
+    pub(crate) fn new(node: Arc<Node>, to_controller: Arc<ControllerChannel>) -> ProducerIdManager {
+        ProducerIdManager { node, to_controller, block: Mutex::default() }
     }
 
     /// Returns a producer id that was never used.

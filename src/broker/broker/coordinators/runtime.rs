@@ -21,20 +21,20 @@ use strandline_protocol::ErrorCode;
 use strandline_replica::Partition;
 use tokio::sync::OnceCell;
 
-use super::CallDispatcher;
-use super::loading::{LoadError, load};
+use super::CoordinatorRpcDispatcher;
+use super::loading::{CoordinatorLoadError, load};
 use super::shard::CoordinatorShard;
 use super::topics::InternalTopic;
 use crate::partitions::LocalPartitions;
 
 /// The coordinators over one internal topic.
 #[derive(Debug)]
-pub(super) struct CoordinatorRuntime<C: CallDispatcher> {
+pub(super) struct CoordinatorRuntime<C: CoordinatorRpcDispatcher> {
     /// The topic that stores the records.
     topic: &'static InternalTopic,
     partitions: Arc<LocalPartitions>,
     caller: Arc<C::Caller>,
-    slots: Mutex<HashMap<i32, Arc<ShardEntry<C>>>>,
+    slots: Mutex<HashMap<i32, Arc<CoordinatorShardEntry<C>>>>,
     tokens: AtomicU64,
 }
 
@@ -47,7 +47,7 @@ struct LeaderElection {
 
 /// A partition that this broker leads.
 #[derive(Debug)]
-struct ShardEntry<C: Coordinator> {
+struct CoordinatorShardEntry<C: Coordinator> {
     election: LeaderElection,
     /// Set once requests may reach the coordinator.
     loaded: OnceCell<()>,
@@ -55,7 +55,7 @@ struct ShardEntry<C: Coordinator> {
     shard: OnceLock<Arc<CoordinatorShard<C>>>,
 }
 
-impl<C: CallDispatcher> CoordinatorRuntime<C> {
+impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     /// Returns a runtime without any loaded coordinators.
     pub(super) fn over(
         topic: &'static InternalTopic,
@@ -99,7 +99,8 @@ impl<C: CallDispatcher> CoordinatorRuntime<C> {
             match slots.get(&index) {
                 Some(slot) if slot.election == election => slot.clone(),
                 _ => {
-                    let slot = Arc::new(ShardEntry { election, loaded: OnceCell::new(), shard: OnceLock::new() });
+                    let slot =
+                        Arc::new(CoordinatorShardEntry { election, loaded: OnceCell::new(), shard: OnceLock::new() });
                     if let Some(replaced) = slots.insert(index, slot.clone()) {
                         replaced.end();
                     }
@@ -218,7 +219,7 @@ impl<C: CallDispatcher> CoordinatorRuntime<C> {
         })
     }
 
-    async fn load(&self, index: i32, slot: &ShardEntry<C>) -> Result<(), ErrorCode> {
+    async fn load(&self, index: i32, slot: &CoordinatorShardEntry<C>) -> Result<(), ErrorCode> {
         let now = self.partitions.node.clock.now();
         let partition = self.open(index, slot.election).await?;
         let values = self.partitions.node.values();
@@ -230,9 +231,9 @@ impl<C: CallDispatcher> CoordinatorRuntime<C> {
                 Ok(machine)
             })
         };
-        let machine = loading.await.unwrap_or(Err(LoadError::Ended)).map_err(|error| match error {
-            LoadError::NotLed(_) => ErrorCode::NOT_COORDINATOR,
-            LoadError::Read(_) | LoadError::Batch(_) | LoadError::Ended => {
+        let machine = loading.await.unwrap_or(Err(CoordinatorLoadError::Ended)).map_err(|error| match error {
+            CoordinatorLoadError::NotLed(_) => ErrorCode::NOT_COORDINATOR,
+            CoordinatorLoadError::Read(_) | CoordinatorLoadError::Batch(_) | CoordinatorLoadError::Ended => {
                 tracing::error!(%error, partition = %partition.id(), "could not load a coordinator");
                 ErrorCode::COORDINATOR_NOT_AVAILABLE
             }
@@ -268,7 +269,7 @@ impl<C: CallDispatcher> CoordinatorRuntime<C> {
     }
 }
 
-impl<C: Coordinator> ShardEntry<C> {
+impl<C: Coordinator> CoordinatorShardEntry<C> {
     /// Ends the coordinator if it is loaded. Otherwise the task that loads it does so.
     fn end(&self) {
         if let Some(shard) = self.shard.get() {

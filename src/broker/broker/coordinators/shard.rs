@@ -21,30 +21,31 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use strandline_common::clock::{SharedClock, WorkGuard};
+use strandline_common::clock::{ClockWorkGuard, SharedClock};
 use strandline_common::ids::Timestamp;
 use strandline_common::shutdown::Shutdown;
-use strandline_coordinator::machine::RecordWrite;
+use strandline_coordinator::machine::CoordinatorWrite;
 use strandline_coordinator::{
-    Coordinator, CoordinatorResultOf, ProducerIdAndEpoch, ReplyToken, TransactionEnd, TransactionalWrite, WriteId,
+    Coordinator, CoordinatorResultOf, CoordinatorWriteId, ProducerIdAndEpoch, ReplyToken, TransactionEnd,
+    TransactionalWrite,
 };
-use strandline_log::{AppendOptions, AppendOrigin, VerificationGuard};
+use strandline_log::{AppendOptions, AppendOrigin, TxnVerificationGuard};
 use strandline_protocol::{EncodeError, ErrorCode};
-use strandline_record::{BatchBuilder, BatchError, BatchOptions, EndTxnMarker, ProducerState};
-use strandline_replica::{Partition, PendingAck};
+use strandline_record::{BatchBuilder, BatchError, BatchOptions, BatchProducerFields, EndTxnMarker};
+use strandline_replica::{Partition, PendingProduceAck};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::CallDispatcher;
+use super::CoordinatorRpcDispatcher;
 use crate::node::Node;
 
 /// A partition and its coordinator.
 pub struct CoordinatorShard<C: Coordinator> {
-    state: Mutex<ShardState<C>>,
+    state: Mutex<CoordinatorShardState<C>>,
     partition: Arc<Partition>,
     /// Begins when the coordinator ends. Its tasks then end, and it writes nothing more.
     ended: Shutdown,
     /// Writes that wait for replicas, in order.
-    written: mpsc::UnboundedSender<(WriteId, Option<PendingAck>)>,
+    written: mpsc::UnboundedSender<(CoordinatorWriteId, Option<PendingProduceAck>)>,
     /// Requests to other brokers.
     calls: mpsc::UnboundedSender<C::Call>,
     clock: SharedClock,
@@ -54,23 +55,23 @@ pub struct CoordinatorShard<C: Coordinator> {
     is_failing: AtomicBool,
 }
 
-struct ShardState<C: Coordinator> {
+struct CoordinatorShardState<C: Coordinator> {
     machine: C,
     waiting: HashMap<ReplyToken, oneshot::Sender<C::Reply>>,
     /// How many writes wait for replicas.
     unreplicated: usize,
     /// Held from a new first deadline until the timer task waits for it.
-    turn: Option<WorkGuard>,
+    turn: Option<ClockWorkGuard>,
 }
 
 /// What the tasks of a shard receive.
-pub struct ShardReceivers<C: Coordinator> {
+pub struct CoordinatorShardChannels<C: Coordinator> {
     /// Writes that wait for replicas.
-    pub(super) writes: mpsc::UnboundedReceiver<(WriteId, Option<PendingAck>)>,
+    pub(super) writes: mpsc::UnboundedReceiver<(CoordinatorWriteId, Option<PendingProduceAck>)>,
     pub calls: mpsc::UnboundedReceiver<C::Call>,
 }
 
-impl<C: CallDispatcher> CoordinatorShard<C> {
+impl<C: CoordinatorRpcDispatcher> CoordinatorShard<C> {
     /// Starts the tasks of a loaded coordinator. The request of a write fails if the write is not replicated within
     /// `timeout`.
     pub(super) fn start(
@@ -80,7 +81,8 @@ impl<C: CallDispatcher> CoordinatorShard<C> {
         partition: Arc<Partition>,
         timeout: Duration,
     ) -> Arc<CoordinatorShard<C>> {
-        let (shard, ShardReceivers { writes, calls }) = CoordinatorShard::new(machine, partition, node.clock.clone());
+        let (shard, CoordinatorShardChannels { writes, calls }) =
+            CoordinatorShard::new(machine, partition, node.clock.clone());
         let (calling, shutdown) = (caller.clone(), &node.shutdown);
         shutdown.spawn(shard.clone().keep_time(shutdown.clone()));
         shutdown.spawn(shard.clone().report_writes(writes, timeout, node.socket_clock.clone(), shutdown.clone()));
@@ -95,10 +97,10 @@ impl<C: Coordinator> CoordinatorShard<C> {
         machine: C,
         partition: Arc<Partition>,
         clock: SharedClock,
-    ) -> (Arc<CoordinatorShard<C>>, ShardReceivers<C>) {
+    ) -> (Arc<CoordinatorShard<C>>, CoordinatorShardChannels<C>) {
         let (written, writes) = mpsc::unbounded_channel();
         let (calls, called) = mpsc::unbounded_channel();
-        let state = Mutex::new(ShardState { machine, waiting: HashMap::new(), unreplicated: 0, turn: None });
+        let state = Mutex::new(CoordinatorShardState { machine, waiting: HashMap::new(), unreplicated: 0, turn: None });
         let (ended, deadline) = (Shutdown::new(), Notify::new());
         let shard = CoordinatorShard {
             state,
@@ -110,7 +112,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
             deadline,
             is_failing: AtomicBool::new(false),
         };
-        (Arc::new(shard), ShardReceivers { writes, calls: called })
+        (Arc::new(shard), CoordinatorShardChannels { writes, calls: called })
     }
 
     /// Sends a request to the coordinator. The receiver fails if the coordinator ends first.
@@ -160,7 +162,11 @@ impl<C: Coordinator> CoordinatorShard<C> {
         state.waiting.clear();
     }
 
-    fn run(&self, now: Timestamp, work: impl FnOnce(&mut ShardState<C>, Timestamp) -> CoordinatorResultOf<C>) {
+    fn run(
+        &self,
+        now: Timestamp,
+        work: impl FnOnce(&mut CoordinatorShardState<C>, Timestamp) -> CoordinatorResultOf<C>,
+    ) {
         // This must happen before a reply is sent, because the receiver of a reply may advance the clock.
         let turn = self.clock.busy();
         let mut state = self.state.lock();
@@ -199,24 +205,24 @@ impl<C: Coordinator> CoordinatorShard<C> {
     fn append(
         &self,
         machine: &C,
-        write: RecordWrite<C::Record>,
+        write: CoordinatorWrite<C::Record>,
         now: Timestamp,
-    ) -> Result<Option<PendingAck>, ErrorCode> {
+    ) -> Result<Option<PendingProduceAck>, ErrorCode> {
         if self.ended.has_begun() {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         if write.is_empty() {
             return Ok(None);
         }
-        let RecordWrite { records, transactional, .. } = write;
+        let CoordinatorWrite { records, transactional, .. } = write;
         let (guard, transaction_version) = match transactional {
             Some(TransactionalWrite::Records { guard, .. }) => (guard, 0),
-            Some(TransactionalWrite::End(end)) => (VerificationGuard::Open, end.version),
-            None => (VerificationGuard::Open, 0),
+            Some(TransactionalWrite::End(end)) => (TxnVerificationGuard::Open, end.version),
+            None => (TxnVerificationGuard::Open, 0),
         };
         let encode = |record| machine.encode_for_cluster(record);
         let batch = match transactional {
-            Some(TransactionalWrite::End(end)) => marker(&end, now).map_err(BuildError::from),
+            Some(TransactionalWrite::End(end)) => marker(&end, now).map_err(CoordinatorBatchError::from),
             Some(TransactionalWrite::Records { producer, .. }) => {
                 batch_of(records.iter().map(encode), Some(producer), now)
             }
@@ -242,7 +248,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
     /// Reports the writes that wait for replicas until the coordinator ends.
     pub(super) async fn report_writes(
         self: Arc<Self>,
-        writes: mpsc::UnboundedReceiver<(WriteId, Option<PendingAck>)>,
+        writes: mpsc::UnboundedReceiver<(CoordinatorWriteId, Option<PendingProduceAck>)>,
         timeout: Duration,
         clock: SharedClock,
         shutdown: Shutdown,
@@ -257,7 +263,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
     /// Reports the result of each write, in their order, and each write that takes longer than `timeout`.
     async fn report_each(
         &self,
-        mut writes: mpsc::UnboundedReceiver<(WriteId, Option<PendingAck>)>,
+        mut writes: mpsc::UnboundedReceiver<(CoordinatorWriteId, Option<PendingProduceAck>)>,
         timeout: Duration,
         clock: &SharedClock,
     ) {
@@ -312,7 +318,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
         }
     }
 
-    fn report_late(&self, id: WriteId, error: ErrorCode) {
+    fn report_late(&self, id: CoordinatorWriteId, error: ErrorCode) {
         self.step(self.clock.now(), |machine, now| machine.on_late(id, error, now));
     }
 
@@ -371,11 +377,11 @@ impl<C: Coordinator> CoordinatorShard<C> {
 
 impl<C: Coordinator> fmt::Debug for CoordinatorShard<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shard").field("partition", self.partition.id()).finish_non_exhaustive()
+        f.debug_struct("CoordinatorShard").field("partition", self.partition.id()).finish_non_exhaustive()
     }
 }
 
-fn answer<C: Coordinator>(state: &mut ShardState<C>, token: ReplyToken, reply: C::Reply) {
+fn answer<C: Coordinator>(state: &mut CoordinatorShardState<C>, token: ReplyToken, reply: C::Reply) {
     if let Some(sender) = state.waiting.remove(&token) {
         // The request may have been dropped.
         let _ = sender.send(reply);
@@ -383,7 +389,7 @@ fn answer<C: Coordinator>(state: &mut ShardState<C>, token: ReplyToken, reply: C
 }
 
 /// Returns records encoded as one batch.
-pub fn batch<C: Coordinator>(records: &[C::Record], now: Timestamp) -> Result<Bytes, BuildError> {
+pub fn batch<C: Coordinator>(records: &[C::Record], now: Timestamp) -> Result<Bytes, CoordinatorBatchError> {
     batch_of(records.iter().map(C::encode), None, now)
 }
 
@@ -392,16 +398,15 @@ fn batch_of(
     records: impl Iterator<Item = Result<(Bytes, Option<Bytes>), EncodeError>>,
     producer: Option<ProducerIdAndEpoch>,
     now: Timestamp,
-) -> Result<Bytes, BuildError> {
-    let mut builder = BatchBuilder::new(BatchOptions {
-        transactional: producer.is_some(),
-        producer: producer.map_or(ProducerState::NONE, |ProducerIdAndEpoch { id, epoch }| ProducerState {
-            id,
-            epoch,
-            base_sequence: -1,
-        }),
-        ..BatchOptions::default()
-    });
+) -> Result<Bytes, CoordinatorBatchError> {
+    let mut builder =
+        BatchBuilder::new(BatchOptions {
+            transactional: producer.is_some(),
+            producer: producer.map_or(BatchProducerFields::NONE, |ProducerIdAndEpoch { id, epoch }| {
+                BatchProducerFields { id, epoch, base_sequence: -1 }
+            }),
+            ..BatchOptions::default()
+        });
     for record in records {
         let (key, value) = record?;
         builder.append(now, Some(&key), value.as_deref(), std::iter::empty());
@@ -417,7 +422,7 @@ pub fn marker(end: &TransactionEnd, now: Timestamp) -> Result<Bytes, BatchError>
 
 /// The reason why records cannot be written.
 #[derive(Debug, thiserror::Error)]
-pub enum BuildError {
+pub enum CoordinatorBatchError {
     #[error(transparent)]
     Encode(#[from] EncodeError),
     #[error(transparent)]

@@ -1,7 +1,7 @@
 //! Requests to the share coordinator: the broker that leads a share partition's part of `__share_group_state`.
 //!
 //! Each of them goes to the coordinator here, or to another broker. If the coordinator moves or is not loaded yet, the caller
-//! tries again ([`ShareStates::until_done`]).
+//! tries again ([`ShareStatePersister::until_done`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,9 +11,11 @@ use strandline_common::ids::{LeaderEpoch, NodeId, Offset};
 use strandline_common::runs::OffsetRun;
 use strandline_coordinator::partition_for;
 use strandline_coordinator::share::records::ShareUpdate;
-use strandline_coordinator::share::shard::{ChangeResult, LogCall, LogCallResult, ReadState};
-use strandline_coordinator::share::states::{DeliveryState, RecordState, StateBatch};
-use strandline_coordinator::share::{ShareKey, ShareShard};
+use strandline_coordinator::share::shard::{
+    ShareStateChangeResult, ShareStateLogRequest, ShareStateLogResponse, ShareStateReadResult,
+};
+use strandline_coordinator::share::states::{DeliveryState, ShareRecordState, ShareStateBatch};
+use strandline_coordinator::share::{ShareCoordinatorShard, ShareKey};
 use strandline_protocol::messages::delete_share_group_state as delete;
 use strandline_protocol::messages::initialize_share_group_state as initialize;
 use strandline_protocol::messages::read_share_group_state as read;
@@ -21,7 +23,7 @@ use strandline_protocol::messages::read_share_group_state_summary as summary;
 use strandline_protocol::messages::write_share_group_state as write;
 use strandline_protocol::{ErrorCode, Request, Str};
 
-use super::CallDispatcher;
+use super::CoordinatorRpcDispatcher;
 use super::runtime::CoordinatorRuntime;
 use super::topics::SHARE_STATE;
 use crate::metadata::ClusterMetadata;
@@ -34,16 +36,16 @@ const REST: (Duration, Duration) = (Duration::from_millis(10), Duration::from_se
 
 /// The state of a share partition for its leader.
 #[derive(Debug, Clone)]
-pub(crate) struct LoadedState {
+pub(crate) struct LoadedShareState {
     pub(crate) state_epoch: i32,
     /// -1 if the leader decides about it.
     pub(crate) start: Offset,
-    pub(crate) batches: Vec<StateBatch>,
+    pub(crate) batches: Vec<ShareStateBatch>,
 }
 
 /// How far a share partition was read.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct StateSummary {
+pub(crate) struct ShareStateSummary {
     pub(crate) state_epoch: i32,
     pub(crate) leader_epoch: LeaderEpoch,
     /// -1 if there is no state, or if its start is not decided.
@@ -53,53 +55,53 @@ pub(crate) struct StateSummary {
 }
 
 /// The parts of the broker that carry out the calls of the share coordinator.
-impl CallDispatcher for ShareShard {
+impl CoordinatorRpcDispatcher for ShareCoordinatorShard {
     type Caller = LocalPartitions;
 
-    async fn call(partitions: Arc<LocalPartitions>, call: LogCall) -> LogCallResult {
+    async fn call(partitions: Arc<LocalPartitions>, call: ShareStateLogRequest) -> ShareStateLogResponse {
         let (key, cut) = match &call {
-            LogCall::End(key) => (key, None),
-            LogCall::Cut(key, offset) => (key, Some(*offset)),
+            ShareStateLogRequest::End(key) => (key, None),
+            ShareStateLogRequest::Cut(key, offset) => (key, Some(*offset)),
         };
-        let Ok(index) = index_of(&partitions.metadata, key) else { return LogCallResult::End(None) };
+        let Ok(index) = index_of(&partitions.metadata, key) else { return ShareStateLogResponse::End(None) };
         let found = partitions.find(SHARE_STATE.name, index).await;
         match (found, cut) {
-            (Ok(partition), None) => LogCallResult::End(Some(partition.log_end_offset())),
+            (Ok(partition), None) => ShareStateLogResponse::End(Some(partition.log_end_offset())),
             (Ok(partition), Some(offset)) => {
                 if let Err(code) = partition.delete_records(offset) {
                     tracing::warn!(%code, partition = index, "could not shorten {}", SHARE_STATE.name);
                 }
-                LogCallResult::Cut
+                ShareStateLogResponse::Cut
             }
-            (Err(_), _) => LogCallResult::End(None),
+            (Err(_), _) => ShareStateLogResponse::End(None),
         }
     }
 }
 
 /// Where the coordinator of a share partition is.
-enum CoordinatorLocation {
+enum ShareCoordinatorLocation {
     Here,
     There(NodeId),
 }
 
 /// The stored states of share partitions.
 #[derive(Debug)]
-pub(crate) struct ShareStates {
+pub(crate) struct ShareStatePersister {
     pub(crate) metadata: Arc<ClusterMetadata>,
     to_controller: Arc<ControllerChannel>,
     others: Arc<InterBrokerChannel>,
-    pub(super) runtime: Arc<CoordinatorRuntime<ShareShard>>,
+    pub(super) runtime: Arc<CoordinatorRuntime<ShareCoordinatorShard>>,
     /// Increases when configs of groups change.
     configs: AtomicU64,
 }
 
-impl ShareStates {
+impl ShareStatePersister {
     pub(super) fn new(
         partitions: &Arc<LocalPartitions>,
         to_controller: &Arc<ControllerChannel>,
         others: &Arc<InterBrokerChannel>,
-    ) -> ShareStates {
-        ShareStates {
+    ) -> ShareStatePersister {
+        ShareStatePersister {
             metadata: partitions.metadata.clone(),
             to_controller: to_controller.clone(),
             others: others.clone(),
@@ -120,8 +122,8 @@ impl ShareStates {
     /// Creates a state that begins at `start`; -1 if the leader of the partition decides.
     pub(crate) async fn initialize(&self, key: &ShareKey, state_epoch: i32, start: Offset) -> Result<(), ErrorCode> {
         match self.place(key).await? {
-            CoordinatorLocation::Here => self.initialize_here(key.clone(), state_epoch, start).await,
-            CoordinatorLocation::There(node) => {
+            ShareCoordinatorLocation::Here => self.initialize_here(key.clone(), state_epoch, start).await,
+            ShareCoordinatorLocation::There(node) => {
                 let partition =
                     initialize::PartitionData { partition: key.partition, state_epoch, start_offset: start };
                 let topic = initialize::InitializeStateData { topic_id: key.topic_id, partitions: vec![partition] };
@@ -141,15 +143,16 @@ impl ShareStates {
         start: Offset,
     ) -> Result<(), ErrorCode> {
         let index = index_of(&self.metadata, &key)?;
-        let ask = |shard: &mut ShareShard, token, now| shard.initialize(token, key, (state_epoch, start), now);
-        self.runtime.ask(index, ask).await.and_then(|ChangeResult(result)| result)
+        let ask =
+            |shard: &mut ShareCoordinatorShard, token, now| shard.initialize(token, key, (state_epoch, start), now);
+        self.runtime.ask(index, ask).await.and_then(|ShareStateChangeResult(result)| result)
     }
 
     /// Returns a state to the leader of the partition. Leaders of earlier epochs can no longer change it.
-    pub(crate) async fn read(&self, key: &ShareKey, leader_epoch: LeaderEpoch) -> Result<LoadedState, ErrorCode> {
+    pub(crate) async fn read(&self, key: &ShareKey, leader_epoch: LeaderEpoch) -> Result<LoadedShareState, ErrorCode> {
         match self.place(key).await? {
-            CoordinatorLocation::Here => self.read_here(key.clone(), leader_epoch).await,
-            CoordinatorLocation::There(node) => {
+            ShareCoordinatorLocation::Here => self.read_here(key.clone(), leader_epoch).await,
+            ShareCoordinatorLocation::There(node) => {
                 let partition = read::PartitionData { partition: key.partition, leader_epoch };
                 let topic = read::ReadStateData { topic_id: key.topic_id, partitions: vec![partition] };
                 let group_id = Str::from(key.group_id.as_str());
@@ -159,29 +162,34 @@ impl ShareStates {
                 let result = result.ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
                 done(Some(result.error_code))?;
                 let batches = result.state_batches.iter().filter_map(|batch| {
-                    let state = RecordState::from_code(batch.delivery_state)?;
+                    let state = ShareRecordState::from_code(batch.delivery_state)?;
                     let value = DeliveryState { count: batch.delivery_count, state };
                     Some(OffsetRun { first: batch.first_offset, last: batch.last_offset, value })
                 });
                 let batches = batches.collect();
-                Ok(LoadedState { state_epoch: result.state_epoch, start: result.start_offset, batches })
+                Ok(LoadedShareState { state_epoch: result.state_epoch, start: result.start_offset, batches })
             }
         }
     }
 
-    pub(crate) async fn read_here(&self, key: ShareKey, leader_epoch: LeaderEpoch) -> Result<LoadedState, ErrorCode> {
+    pub(crate) async fn read_here(
+        &self,
+        key: ShareKey,
+        leader_epoch: LeaderEpoch,
+    ) -> Result<LoadedShareState, ErrorCode> {
         let index = index_of(&self.metadata, &key)?;
-        let ReadState(state) = self.runtime.ask(index, |shard, token, _| shard.read(token, key, leader_epoch)).await?;
+        let ShareStateReadResult(state) =
+            self.runtime.ask(index, |shard, token, _| shard.read(token, key, leader_epoch)).await?;
         let state = state?;
-        Ok(LoadedState { state_epoch: state.state_epoch, start: state.start, batches: state.states.batches() })
+        Ok(LoadedShareState { state_epoch: state.state_epoch, start: state.start, batches: state.states.batches() })
     }
 
     /// Adds changes to a state.
     pub(crate) async fn write(&self, key: &ShareKey, state_epoch: i32, update: &ShareUpdate) -> Result<(), ErrorCode> {
         match self.place(key).await? {
-            CoordinatorLocation::Here => self.write_here(key.clone(), state_epoch, update.clone()).await,
-            CoordinatorLocation::There(node) => {
-                let batch = |batch: &StateBatch| write::StateBatch {
+            ShareCoordinatorLocation::Here => self.write_here(key.clone(), state_epoch, update.clone()).await,
+            ShareCoordinatorLocation::There(node) => {
+                let batch = |batch: &ShareStateBatch| write::StateBatch {
                     first_offset: batch.first,
                     last_offset: batch.last,
                     delivery_state: batch.value.state.code(),
@@ -212,15 +220,15 @@ impl ShareStates {
         update: ShareUpdate,
     ) -> Result<(), ErrorCode> {
         let index = index_of(&self.metadata, &key)?;
-        let ask = |shard: &mut ShareShard, token, now| shard.change(token, key, state_epoch, update, now);
-        self.runtime.ask(index, ask).await.and_then(|ChangeResult(result)| result)
+        let ask = |shard: &mut ShareCoordinatorShard, token, now| shard.change(token, key, state_epoch, update, now);
+        self.runtime.ask(index, ask).await.and_then(|ShareStateChangeResult(result)| result)
     }
 
     /// Deletes a state.
     pub(crate) async fn delete(&self, key: &ShareKey) -> Result<(), ErrorCode> {
         match self.place(key).await? {
-            CoordinatorLocation::Here => self.delete_here(key.clone()).await,
-            CoordinatorLocation::There(node) => {
+            ShareCoordinatorLocation::Here => self.delete_here(key.clone()).await,
+            ShareCoordinatorLocation::There(node) => {
                 let partitions = vec![delete::PartitionData { partition: key.partition }];
                 let topics = vec![delete::DeleteStateData { topic_id: key.topic_id, partitions }];
                 let group_id = Str::from(key.group_id.as_str());
@@ -233,15 +241,16 @@ impl ShareStates {
 
     pub(crate) async fn delete_here(&self, key: ShareKey) -> Result<(), ErrorCode> {
         let index = index_of(&self.metadata, &key)?;
-        let ChangeResult(result) = self.runtime.ask(index, |shard, token, _| shard.delete(token, key)).await?;
+        let ShareStateChangeResult(result) =
+            self.runtime.ask(index, |shard, token, _| shard.delete(token, key)).await?;
         result
     }
 
     /// Returns how far a share partition was read.
-    pub(crate) async fn summary(&self, key: &ShareKey) -> Result<StateSummary, ErrorCode> {
+    pub(crate) async fn summary(&self, key: &ShareKey) -> Result<ShareStateSummary, ErrorCode> {
         match self.place(key).await? {
-            CoordinatorLocation::Here => self.summary_here(key).await,
-            CoordinatorLocation::There(node) => {
+            ShareCoordinatorLocation::Here => self.summary_here(key).await,
+            ShareCoordinatorLocation::There(node) => {
                 let partitions = vec![summary::PartitionData { partition: key.partition, leader_epoch: -1 }];
                 let topics = vec![summary::ReadStateSummaryData { topic_id: key.topic_id, partitions }];
                 let group_id = Str::from(key.group_id.as_str());
@@ -249,7 +258,7 @@ impl ShareStates {
                 let result = response.results.into_iter().flat_map(|topic| topic.partitions).next();
                 let result = result.ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
                 done(Some(result.error_code))?;
-                Ok(StateSummary {
+                Ok(ShareStateSummary {
                     state_epoch: result.state_epoch,
                     leader_epoch: result.leader_epoch,
                     start: result.start_offset,
@@ -259,11 +268,11 @@ impl ShareStates {
         }
     }
 
-    pub(crate) async fn summary_here(&self, key: &ShareKey) -> Result<StateSummary, ErrorCode> {
+    pub(crate) async fn summary_here(&self, key: &ShareKey) -> Result<ShareStateSummary, ErrorCode> {
         let index = index_of(&self.metadata, key)?;
-        let none = StateSummary { state_epoch: 0, leader_epoch: 0, start: -1, done: -1 };
+        let none = ShareStateSummary { state_epoch: 0, leader_epoch: 0, start: -1, done: -1 };
         self.runtime.shard(index).await?.look(|shard| {
-            shard.state(key).map_or(none, |state| StateSummary {
+            shard.state(key).map_or(none, |state| ShareStateSummary {
                 state_epoch: state.state_epoch,
                 leader_epoch: state.leader_epoch,
                 start: state.start,
@@ -298,13 +307,13 @@ impl ShareStates {
     }
 
     /// Finds the coordinator of a share partition. The first call creates the topic.
-    async fn place(&self, key: &ShareKey) -> Result<CoordinatorLocation, ErrorCode> {
+    async fn place(&self, key: &ShareKey) -> Result<ShareCoordinatorLocation, ErrorCode> {
         self.to_controller.ensure_internal_topic(&SHARE_STATE).await?;
         let index = index_of(&self.metadata, key)?;
         let leader = self.metadata.read(|image| image.partition(SHARE_STATE.name, index).map(|found| found.leader));
         match leader {
-            Some(leader) if leader == self.metadata.node.id => Ok(CoordinatorLocation::Here),
-            Some(leader) if leader >= 0 => Ok(CoordinatorLocation::There(leader)),
+            Some(leader) if leader == self.metadata.node.id => Ok(ShareCoordinatorLocation::Here),
+            Some(leader) if leader >= 0 => Ok(ShareCoordinatorLocation::There(leader)),
             _ => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         }
     }

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use strandline_common::ids::{Offset, Timestamp, Uuid};
 use strandline_config::share;
-use strandline_coordinator::GroupShard;
-use strandline_coordinator::groups::share::states::StartPosition;
-use strandline_coordinator::groups::share::{ShareCall, ShareCallResult};
+use strandline_coordinator::GroupCoordinatorShard;
+use strandline_coordinator::groups::share::states::ShareStartPosition;
+use strandline_coordinator::groups::share::{ShareCoordinatorRpc, ShareCoordinatorRpcResult};
 use strandline_coordinator::share::ShareKey;
 use strandline_metadata::plan;
 use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::CallDispatcher;
-use super::share::ShareStates;
+use super::CoordinatorRpcDispatcher;
+use super::share::ShareStatePersister;
 use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
 
@@ -29,18 +29,18 @@ const ATTEMPTS: usize = 10;
 
 /// The parts of the broker that carry out the calls of the coordinator.
 #[derive(Debug)]
-pub struct ShareGroupCalls {
-    pub(super) states: Arc<ShareStates>,
+pub struct ShareGroupRpcDispatcher {
+    pub(super) states: Arc<ShareStatePersister>,
     pub(super) partitions: Arc<LocalPartitions>,
     pub(super) others: Arc<InterBrokerChannel>,
 }
 
-impl CallDispatcher for GroupShard {
-    type Caller = ShareGroupCalls;
+impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
+    type Caller = ShareGroupRpcDispatcher;
 
-    async fn call(caller: Arc<ShareGroupCalls>, call: ShareCall) -> ShareCallResult {
+    async fn call(caller: Arc<ShareGroupRpcDispatcher>, call: ShareCoordinatorRpc) -> ShareCoordinatorRpcResult {
         match call {
-            ShareCall::Create { group_id, epoch, partitions } => {
+            ShareCoordinatorRpc::Create { group_id, epoch, partitions } => {
                 let created = partitions.into_iter().map(|((topic_id, partition), beginning)| {
                     let key = ShareKey { group_id: group_id.clone(), topic_id, partition };
                     let caller = &caller;
@@ -61,9 +61,9 @@ impl CallDispatcher for GroupShard {
                     caller.partitions.node.socket_clock.sleep(REST).await;
                 }
                 let partitions = created.into_iter().flatten().collect();
-                ShareCallResult::Created { group_id, partitions }
+                ShareCoordinatorRpcResult::Created { group_id, partitions }
             }
-            ShareCall::Delete { group_id, partitions } => {
+            ShareCoordinatorRpc::Delete { group_id, partitions } => {
                 let topics = partitions.iter().map(|(topic, _)| *topic).collect();
                 for (topic_id, partition) in partitions {
                     let key = ShareKey { group_id: group_id.clone(), topic_id, partition };
@@ -72,21 +72,21 @@ impl CallDispatcher for GroupShard {
                         tracing::warn!(%code, group = group_id, partition, "could not delete the state of a share group");
                     }
                 }
-                ShareCallResult::Deleted { group_id, topics }
+                ShareCoordinatorRpcResult::Deleted { group_id, topics }
             }
         }
     }
 }
 
-impl ShareGroupCalls {
+impl ShareGroupRpcDispatcher {
     /// Creates the state of a share partition. The offset is decided here, so that the group gets every later record, even
     /// if it reads the partition only after a while.
-    async fn create(&self, key: &ShareKey, epoch: i32, beginning: StartPosition) -> Result<(), ErrorCode> {
+    async fn create(&self, key: &ShareKey, epoch: i32, beginning: ShareStartPosition) -> Result<(), ErrorCode> {
         let start = match beginning {
-            StartPosition::Moved(offset) => return self.states.initialize(key, epoch, offset).await,
+            ShareStartPosition::Moved(offset) => return self.states.initialize(key, epoch, offset).await,
             _ if self.states.summary(key).await?.start >= 0 => return Ok(()),
-            StartPosition::Offset(offset) => offset,
-            StartPosition::Reset => self.first_offset(key).await?,
+            ShareStartPosition::Offset(offset) => offset,
+            ShareStartPosition::Reset => self.first_offset(key).await?,
         };
         self.states.initialize(key, epoch, start).await
     }

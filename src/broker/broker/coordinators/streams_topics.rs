@@ -17,11 +17,11 @@ use crate::peers::controller_channel::ControllerChannel;
 #[derive(Debug)]
 pub(crate) struct StreamsTopicCreator {
     to_controller: Arc<ControllerChannel>,
-    attempts: Mutex<BTreeMap<String, CreationAttempt>>,
+    attempts: Mutex<BTreeMap<String, TopicCreationAttempt>>,
 }
 
 #[derive(Debug)]
-enum CreationAttempt {
+enum TopicCreationAttempt {
     Running,
     Failed { until: Duration, reason: String },
 }
@@ -37,13 +37,14 @@ impl StreamsTopicCreator {
         let (mut failures, mut wanted) = (Vec::new(), Vec::new());
         {
             let mut attempts = self.attempts.lock();
-            attempts.retain(|_, attempt| !matches!(attempt, CreationAttempt::Failed { until, .. } if *until <= now));
+            attempts
+                .retain(|_, attempt| !matches!(attempt, TopicCreationAttempt::Failed { until, .. } if *until <= now));
             for topic in topics {
                 match attempts.get(&topic.name) {
-                    Some(CreationAttempt::Running) => {}
-                    Some(CreationAttempt::Failed { reason, .. }) => failures.push((topic.name, reason.clone())),
+                    Some(TopicCreationAttempt::Running) => {}
+                    Some(TopicCreationAttempt::Failed { reason, .. }) => failures.push((topic.name, reason.clone())),
                     None => {
-                        attempts.insert(topic.name.clone(), CreationAttempt::Running);
+                        attempts.insert(topic.name.clone(), TopicCreationAttempt::Running);
                         wanted.push(topic);
                     }
                 }
@@ -74,7 +75,7 @@ impl StreamsTopicCreator {
             Some(reason) => {
                 tracing::warn!(topic = name, reason, "could not create an internal topic of a streams application");
                 let until = self.to_controller.node.socket_clock.monotonic() + rest;
-                attempts.insert(name, CreationAttempt::Failed { until, reason });
+                attempts.insert(name, TopicCreationAttempt::Failed { until, reason });
             }
         }
     }

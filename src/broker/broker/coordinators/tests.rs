@@ -9,21 +9,24 @@ use strandline_common::clock::ManualClock;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_config::ConfigValues;
-use strandline_coordinator::groups::classic::join::JoinRequest;
-use strandline_coordinator::groups::classic::member::Protocol;
-use strandline_coordinator::groups::offsets::{CommitPartition, CommitRequest, CommitTopic, FetchTopics};
-use strandline_coordinator::records::RecordError;
+use strandline_coordinator::groups::classic::join::ClassicJoinRequest;
+use strandline_coordinator::groups::classic::member::ClassicMemberProtocol;
+use strandline_coordinator::groups::offsets::{
+    CommitOffsetsRequest, OffsetFetchSelection, PartitionOffsetCommit, TopicOffsetCommit,
+};
+use strandline_coordinator::records::CoordinatorRecordError;
 use strandline_coordinator::{
-    CoordinatorResultOf, GroupConfig, GroupShard, ProducerIdAndEpoch, Reply, ReplyToken, TypedReplyToken, WriteId,
+    CoordinatorResultOf, CoordinatorWriteId, GroupCoordinatorConfig, GroupCoordinatorShard, ProducerIdAndEpoch, Reply,
+    ReplyToken, TypedReplyToken,
 };
 use strandline_log::fs::memory::MemoryFs;
 use strandline_log::{FileCache, LogConfig, LogDir};
 use strandline_metadata::MetadataImage;
 use strandline_protocol::{EncodeError, ErrorCode};
-use strandline_replica::{Partition, PartitionSpec, ReplicaManager, ThrottledRoles};
+use strandline_replica::{Partition, PartitionSpec, ReplicaManager, ThrottledReplicaRoles};
 use tokio::sync::Notify;
 
-use super::loading::{LoadError, load};
+use super::loading::{CoordinatorLoadError, load};
 use super::shard::CoordinatorShard;
 use super::topics::OFFSETS;
 use super::*;
@@ -43,7 +46,7 @@ fn spec(leader: i32, epoch: LeaderEpoch) -> PartitionSpec {
         isr: vec![1, 2],
         config: LogConfig::default(),
         min_in_sync_replicas: 1,
-        throttled: ThrottledRoles::default(),
+        throttled: ThrottledReplicaRoles::default(),
     }
 }
 
@@ -53,26 +56,26 @@ fn partition() -> Arc<Partition> {
     manager.open_blocking(spec(1, 0)).unwrap()
 }
 
-fn groups() -> GroupShard {
+fn groups() -> GroupCoordinatorShard {
     let none: [(&str, &str); 0] = [];
-    GroupShard::new(GroupConfig::new(&strandline_config::ConfigValues::broker(none).unwrap().0))
+    GroupCoordinatorShard::new(GroupCoordinatorConfig::new(&strandline_config::ConfigValues::broker(none).unwrap().0))
 }
 
-fn commit(offset: Offset) -> CommitRequest {
-    let partition = CommitPartition { partition: 0, offset, leader_epoch: -1, metadata: None };
-    CommitRequest {
+fn commit(offset: Offset) -> CommitOffsetsRequest {
+    let partition = PartitionOffsetCommit { partition: 0, offset, leader_epoch: -1, metadata: None };
+    CommitOffsetsRequest {
         group_id: "pilots".into(),
         generation_id: -1,
         member_id: String::new(),
         group_instance_id: None,
         knows_member_epochs: true,
         retention_time_ms: -1,
-        topics: vec![CommitTopic { name: "flights".into(), topic_id: Uuid::ZERO, partitions: vec![partition] }],
+        topics: vec![TopicOffsetCommit { name: "flights".into(), topic_id: Uuid::ZERO, partitions: vec![partition] }],
     }
 }
 
-fn join() -> JoinRequest {
-    JoinRequest {
+fn join() -> ClassicJoinRequest {
+    ClassicJoinRequest {
         group_id: "pilots".into(),
         member_id: String::new(),
         group_instance_id: None,
@@ -81,7 +84,7 @@ fn join() -> JoinRequest {
         session_timeout_ms: 10_000,
         rebalance_timeout_ms: 10_000,
         protocol_type: "consumer".into(),
-        protocols: vec![Protocol { name: "range".into(), metadata: Bytes::new() }],
+        protocols: vec![ClassicMemberProtocol { name: "range".into(), metadata: Bytes::new() }],
         reason: None,
         fresh_id: Uuid([1; 16]),
         requires_known_member_id: true,
@@ -90,12 +93,12 @@ fn join() -> JoinRequest {
 }
 
 /// Returns the offset that the group has committed.
-fn committed(groups: &GroupShard) -> Option<Offset> {
-    let fetched = groups.fetch_offsets("pilots", &FetchTopics::All);
+fn committed(groups: &GroupCoordinatorShard) -> Option<Offset> {
+    let fetched = groups.fetch_offsets("pilots", &OffsetFetchSelection::All);
     fetched.first().and_then(|(_, partitions)| partitions[0].1.as_ref()).map(|committed| committed.offset)
 }
 
-fn shard(partition: &Arc<Partition>) -> Arc<CoordinatorShard<GroupShard>> {
+fn shard(partition: &Arc<Partition>) -> Arc<CoordinatorShard<GroupCoordinatorShard>> {
     CoordinatorShard::new(groups(), partition.clone(), ManualClock::new(NOW)).0
 }
 
@@ -113,11 +116,11 @@ fn what_was_committed_last_is_loaded_though_the_high_watermark_is_not_known_yet(
 fn nothing_is_loaded_of_a_partition_that_is_not_led_in_that_epoch_yet() {
     let partition = partition();
     let load = |epoch| load(&partition, epoch, &mut groups());
-    assert!(matches!(load(1), Err(LoadError::NotLed(1))));
+    assert!(matches!(load(1), Err(CoordinatorLoadError::NotLed(1))));
     partition.apply(&spec(2, 1), Duration::ZERO);
-    assert!(matches!(load(1), Err(LoadError::NotLed(1))));
+    assert!(matches!(load(1), Err(CoordinatorLoadError::NotLed(1))));
     partition.apply(&spec(1, 2), Duration::ZERO);
-    assert!(matches!(load(1), Err(LoadError::NotLed(1))));
+    assert!(matches!(load(1), Err(CoordinatorLoadError::NotLed(1))));
     load(2).unwrap();
 }
 
@@ -199,7 +202,12 @@ impl Coordinator for Asking {
         match *record {}
     }
 
-    fn replay(&mut self, _: Bytes, _: Option<Bytes>, _: Option<ProducerIdAndEpoch>) -> Result<(), RecordError> {
+    fn replay(
+        &mut self,
+        _: Bytes,
+        _: Option<Bytes>,
+        _: Option<ProducerIdAndEpoch>,
+    ) -> Result<(), CoordinatorRecordError> {
         Ok(())
     }
 
@@ -213,11 +221,16 @@ impl Coordinator for Asking {
         CoordinatorResultOf::<Asking>::default()
     }
 
-    fn on_late(&mut self, _: WriteId, _: ErrorCode, _: Timestamp) -> CoordinatorResultOf<Asking> {
+    fn on_late(&mut self, _: CoordinatorWriteId, _: ErrorCode, _: Timestamp) -> CoordinatorResultOf<Asking> {
         CoordinatorResultOf::<Asking>::default()
     }
 
-    fn on_written(&mut self, _: WriteId, _: Result<(), ErrorCode>, _: Timestamp) -> CoordinatorResultOf<Asking> {
+    fn on_written(
+        &mut self,
+        _: CoordinatorWriteId,
+        _: Result<(), ErrorCode>,
+        _: Timestamp,
+    ) -> CoordinatorResultOf<Asking> {
         CoordinatorResultOf::<Asking>::default()
     }
 

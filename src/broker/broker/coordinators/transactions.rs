@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use strandline_common::ids::{Timestamp, TopicPartition};
 use strandline_coordinator::transactions::admin::{ListedTransaction, TransactionFilter};
-use strandline_coordinator::transactions::partitions::{AddPartitionsReply, AddPartitionsRequest};
+use strandline_coordinator::transactions::partitions::{AddTxnPartitionsReply, AddTxnPartitionsRequest};
 use strandline_coordinator::transactions::{
-    ClusterCall, ClusterCallResult, Reply, TransactionResult, TransactionSettled,
+    Reply, TxnCompletedReply, TxnCoordinatorResult, TxnCoordinatorRpc, TxnCoordinatorRpcResult,
 };
-use strandline_coordinator::{TransactionShard, TypedReplyToken, partition_for};
+use strandline_coordinator::{TxnCoordinatorShard, TypedReplyToken, partition_for};
 use strandline_protocol::ErrorCode;
 
 use super::markers::TxnMarkerWriter;
 use super::runtime::CoordinatorRuntime;
 use super::topics::TRANSACTIONS;
-use super::{CallDispatcher, GroupCoordinator};
-use crate::coordinators::producer_ids::ProducerIds;
+use super::{CoordinatorRpcDispatcher, GroupCoordinator};
+use crate::coordinators::producer_ids::ProducerIdManager;
 use crate::metadata::ClusterMetadata;
 use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
@@ -31,24 +31,26 @@ const LONGEST_WAIT_FOR_MARKERS: Duration = Duration::from_millis(500);
 
 /// The parts of the broker that carry out the calls of the coordinator.
 #[derive(Debug)]
-pub struct TransactionCalls {
+pub struct TxnRpcDispatcher {
     markers: Arc<TxnMarkerWriter>,
-    producer_ids: Arc<ProducerIds>,
+    producer_ids: Arc<ProducerIdManager>,
 }
 
-impl CallDispatcher for TransactionShard {
-    type Caller = TransactionCalls;
+impl CoordinatorRpcDispatcher for TxnCoordinatorShard {
+    type Caller = TxnRpcDispatcher;
 
-    async fn call(caller: Arc<TransactionCalls>, call: ClusterCall) -> ClusterCallResult {
+    async fn call(caller: Arc<TxnRpcDispatcher>, call: TxnCoordinatorRpc) -> TxnCoordinatorRpcResult {
         match call {
-            ClusterCall::AllocateProducerId => ClusterCallResult::ProducerId(caller.producer_ids.next().await),
-            ClusterCall::WriteMarker(marker) => {
-                caller.markers.deliver(&marker).await;
-                ClusterCallResult::Marked(marker)
+            TxnCoordinatorRpc::AllocateProducerId => {
+                TxnCoordinatorRpcResult::ProducerId(caller.producer_ids.next().await)
             }
-            ClusterCall::Rest(id) => {
+            TxnCoordinatorRpc::WriteMarker(marker) => {
+                caller.markers.deliver(&marker).await;
+                TxnCoordinatorRpcResult::Marked(marker)
+            }
+            TxnCoordinatorRpc::Rest(id) => {
                 caller.markers.node.socket_clock.sleep(REST).await;
-                ClusterCallResult::Rested(id)
+                TxnCoordinatorRpcResult::Rested(id)
             }
         }
     }
@@ -58,9 +60,9 @@ impl CallDispatcher for TransactionShard {
 #[derive(Debug)]
 pub(crate) struct TransactionCoordinator {
     pub(crate) metadata: Arc<ClusterMetadata>,
-    pub(super) runtime: Arc<CoordinatorRuntime<TransactionShard>>,
+    pub(super) runtime: Arc<CoordinatorRuntime<TxnCoordinatorShard>>,
     pub(crate) markers: Arc<TxnMarkerWriter>,
-    pub(crate) producer_ids: Arc<ProducerIds>,
+    pub(crate) producer_ids: Arc<ProducerIdManager>,
     pub(crate) others: Arc<InterBrokerChannel>,
 }
 
@@ -72,8 +74,8 @@ impl TransactionCoordinator {
         groups: &Arc<GroupCoordinator>,
     ) -> TransactionCoordinator {
         let markers = Arc::new(TxnMarkerWriter::new(partitions.clone(), groups.clone(), others.clone()));
-        let producer_ids = Arc::new(ProducerIds::new(partitions.node.clone(), to_controller.clone()));
-        let calls = TransactionCalls { markers: markers.clone(), producer_ids: producer_ids.clone() };
+        let producer_ids = Arc::new(ProducerIdManager::new(partitions.node.clone(), to_controller.clone()));
+        let calls = TxnRpcDispatcher { markers: markers.clone(), producer_ids: producer_ids.clone() };
         TransactionCoordinator {
             metadata: partitions.metadata.clone(),
             runtime: CoordinatorRuntime::over(&TRANSACTIONS, partitions.clone(), Arc::new(calls)),
@@ -90,7 +92,7 @@ impl TransactionCoordinator {
     pub(crate) async fn ask<T: TryFrom<Reply>>(
         &self,
         transactional_id: &str,
-        ask: impl FnOnce(&mut TransactionShard, TypedReplyToken<T>, Timestamp) -> TransactionResult,
+        ask: impl FnOnce(&mut TxnCoordinatorShard, TypedReplyToken<T>, Timestamp) -> TxnCoordinatorResult,
     ) -> Result<T, ErrorCode> {
         let partition = self.partition_of(transactional_id)?;
         self.runtime.ask(partition, ask).await
@@ -103,7 +105,7 @@ impl TransactionCoordinator {
     /// Such a broker has stopped before it had stored the markers.
     pub(crate) async fn wait_for_markers(&self, transactional_id: &str) -> Result<(), ErrorCode> {
         let settled =
-            self.ask::<TransactionSettled>(transactional_id, |shard, token, _| shard.settle(token, transactional_id));
+            self.ask::<TxnCompletedReply>(transactional_id, |shard, token, _| shard.settle(token, transactional_id));
         if self.markers.node.bucket.is_some() {
             return settled.await.map(drop);
         }
@@ -122,7 +124,7 @@ impl TransactionCoordinator {
     pub(crate) async fn look<R>(
         &self,
         transactional_id: &str,
-        look: impl FnOnce(&TransactionShard) -> R,
+        look: impl FnOnce(&TxnCoordinatorShard) -> R,
     ) -> Result<R, ErrorCode> {
         let partition = self.partition_of(transactional_id)?;
         self.runtime.shard(partition).await?.look(look)
@@ -145,7 +147,7 @@ impl TransactionCoordinator {
     /// each partition. If one of them is unknown, none is added.
     pub(crate) async fn join(
         &self,
-        request: AddPartitionsRequest,
+        request: AddTxnPartitionsRequest,
         verify_only: bool,
     ) -> Vec<(TopicPartition, ErrorCode)> {
         let partitions = request.partitions.clone();
@@ -164,7 +166,7 @@ impl TransactionCoordinator {
             return verified.and_then(|verified| verified).unwrap_or_else(all);
         }
         let joined = self.ask(&id, |shard, token, now| shard.join(token, &request, now)).await;
-        all(joined.map_or_else(|code| code, |AddPartitionsReply(code)| code))
+        all(joined.map_or_else(|code| code, |AddTxnPartitionsReply(code)| code))
     }
 
     /// Returns the partition of `__transaction_state` for a transactional id.

@@ -16,8 +16,8 @@ use std::time::Duration;
 use strandline_common::ids::TopicPartition;
 use strandline_config::broker as key;
 use strandline_coordinator::ProducerIdAndEpoch;
-use strandline_coordinator::transactions::partitions::AddPartitionsRequest;
-use strandline_log::{FirstTxnBatch, VerificationGuard};
+use strandline_coordinator::transactions::partitions::AddTxnPartitionsRequest;
+use strandline_log::{FirstTxnBatch, TxnVerificationGuard};
 use strandline_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
 };
@@ -72,7 +72,7 @@ impl TxnVerificationMode {
 }
 
 /// The guard for appending, or the error.
-pub(crate) type VerificationResult = Result<VerificationGuard, ErrorCode>;
+pub(crate) type TxnVerificationResult = Result<TxnVerificationGuard, ErrorCode>;
 
 impl TransactionCoordinator {
     /// Verifies or adds the partitions of a produce request. While markers of the last transaction are under way, it waits
@@ -82,7 +82,7 @@ impl TransactionCoordinator {
         transactional_id: &str,
         joining: TxnVerificationMode,
         batches: Vec<(Arc<Partition>, FirstTxnBatch)>,
-    ) -> HashMap<TopicPartition, VerificationResult> {
+    ) -> HashMap<TopicPartition, TxnVerificationResult> {
         let begun = self.metadata.node.socket_clock.monotonic();
         let mut rest = RESTS.0;
         loop {
@@ -109,11 +109,11 @@ impl TransactionCoordinator {
         joining: TxnVerificationMode,
         partition: Arc<Partition>,
         producer: ProducerIdAndEpoch,
-    ) -> VerificationResult {
+    ) -> TxnVerificationResult {
         let raises_epoch = joining == TxnVerificationMode::Added;
         let batch = FirstTxnBatch { producer_id: producer.id, epoch: producer.epoch, sequence: -1, raises_epoch };
         let guards = self.guard_once(transactional_id, joining, &[(partition, batch)]).await;
-        guards.into_values().next().unwrap_or(Ok(VerificationGuard::Open)).map_err(|code| match code {
+        guards.into_values().next().unwrap_or(Ok(TxnVerificationGuard::Open)).map_err(|code| match code {
             ErrorCode::NETWORK_EXCEPTION => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
             code => code,
         })
@@ -124,12 +124,12 @@ impl TransactionCoordinator {
         transactional_id: &str,
         joining: TxnVerificationMode,
         batches: &[(Arc<Partition>, FirstTxnBatch)],
-    ) -> HashMap<TopicPartition, VerificationResult> {
+    ) -> HashMap<TopicPartition, TxnVerificationResult> {
         let is_checked = self.metadata.node.values().get(key::TRANSACTION_PARTITION_VERIFICATION_ENABLE);
         if joining != TxnVerificationMode::Added && !is_checked {
             return batches
                 .iter()
-                .map(|(partition, _)| (partition.id().clone(), Ok(VerificationGuard::Unchecked)))
+                .map(|(partition, _)| (partition.id().clone(), Ok(TxnVerificationGuard::Unchecked)))
                 .collect();
         }
         let now = self.metadata.node.clock.now();
@@ -137,12 +137,13 @@ impl TransactionCoordinator {
             let guard = partition.begin_verification(*batch, now).map_err(|error| error.code());
             (partition.id().clone(), guard)
         };
-        let mut guards: HashMap<TopicPartition, VerificationResult> = batches.iter().map(begin).collect();
-        let is_new =
-            |(_, guard): &(&TopicPartition, &VerificationResult)| matches!(guard, Ok(VerificationGuard::Noted(_)));
+        let mut guards: HashMap<TopicPartition, TxnVerificationResult> = batches.iter().map(begin).collect();
+        let is_new = |(_, guard): &(&TopicPartition, &TxnVerificationResult)| {
+            matches!(guard, Ok(TxnVerificationGuard::Noted(_)))
+        };
         let partitions: BTreeSet<TopicPartition> = guards.iter().filter(is_new).map(|(id, _)| id.clone()).collect();
         let Some((_, batch)) = batches.first().filter(|_| !partitions.is_empty()) else { return guards };
-        let request = AddPartitionsRequest {
+        let request = AddTxnPartitionsRequest {
             transactional_id: transactional_id.to_owned(),
             producer: ProducerIdAndEpoch { id: batch.producer_id, epoch: batch.epoch },
             partitions,
@@ -159,7 +160,7 @@ impl TransactionCoordinator {
     /// Asks the coordinator of a transaction, which is this broker or another one.
     async fn ask_coordinator(
         &self,
-        request: AddPartitionsRequest,
+        request: AddTxnPartitionsRequest,
         verify_only: bool,
     ) -> Vec<(TopicPartition, ErrorCode)> {
         let partitions = request.partitions.clone();

@@ -30,7 +30,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
 use strandline_protocol::{ErrorCode, Str};
-use strandline_replica::Waiter;
+use strandline_replica::PartitionWaiter;
 
 /// A session that was idle this long may be evicted (as in Apache Kafka).
 const EVICTABLE_AFTER: Duration = Duration::from_secs(120);
@@ -40,27 +40,27 @@ const MAX_PARTITIONS: usize = 1_000_000;
 
 /// A topic as a fetch request identifies it: by id from version 13 on, by name before.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum TopicKey {
+pub(crate) enum FetchTopicKey {
     /// By its id.
     Id(Uuid),
     /// By its name.
     Name(Str),
 }
 
-impl TopicKey {
+impl FetchTopicKey {
     /// Returns a copy that does not keep the frame alive whose slice its name is.
-    fn owned(&self) -> TopicKey {
+    fn owned(&self) -> FetchTopicKey {
         match self {
-            TopicKey::Id(id) => TopicKey::Id(*id),
-            TopicKey::Name(name) => TopicKey::Name(Str::from(name.as_str())),
+            FetchTopicKey::Id(id) => FetchTopicKey::Id(*id),
+            FetchTopicKey::Name(name) => FetchTopicKey::Name(Str::from(name.as_str())),
         }
     }
 }
 
 /// A partition of a fetch request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct FetchTarget {
-    pub(crate) topic: TopicKey,
+pub(crate) struct PartitionFetchTarget {
+    pub(crate) topic: FetchTopicKey,
     pub(crate) partition: i32,
     pub(crate) current_leader_epoch: LeaderEpoch,
     pub(crate) fetch_offset: Offset,
@@ -71,13 +71,14 @@ pub(crate) struct FetchTarget {
     /// The high watermark that a follower knows; the largest number if it does not send one.
     pub(crate) high_watermark: Offset,
     /// The offsets in the session's last response for this partition.
-    pub(crate) sent: Option<SentOffsets>,
+    pub(crate) sent: Option<LastFetchResponseOffsets>,
 }
 
-impl FetchTarget {
+impl PartitionFetchTarget {
     /// Returns whether a follower's high watermark or log start offset is last `now`, the leader's.
-    pub(crate) fn is_behind(&self, now: SentOffsets) -> bool {
-        let own = SentOffsets { high_watermark: self.high_watermark, log_start_offset: self.log_start_offset };
+    pub(crate) fn is_behind(&self, now: LastFetchResponseOffsets) -> bool {
+        let own =
+            LastFetchResponseOffsets { high_watermark: self.high_watermark, log_start_offset: self.log_start_offset };
         let known = self.sent.unwrap_or(own);
         known.high_watermark < now.high_watermark || known.log_start_offset < now.log_start_offset
     }
@@ -85,31 +86,31 @@ impl FetchTarget {
 
 /// The offsets that the last response contained for a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct SentOffsets {
+pub(crate) struct LastFetchResponseOffsets {
     pub(crate) high_watermark: Offset,
     pub(crate) log_start_offset: Offset,
 }
 
 #[derive(Debug)]
-struct CachedPartition {
-    target: FetchTarget,
-    sent: Option<SentOffsets>,
+struct FetchSessionPartition {
+    target: PartitionFetchTarget,
+    sent: Option<LastFetchResponseOffsets>,
 }
 
-impl CachedPartition {
-    fn new(target: FetchTarget) -> CachedPartition {
-        CachedPartition { target: FetchTarget { topic: target.topic.owned(), ..target }, sent: None }
+impl FetchSessionPartition {
+    fn new(target: PartitionFetchTarget) -> FetchSessionPartition {
+        FetchSessionPartition { target: PartitionFetchTarget { topic: target.topic.owned(), ..target }, sent: None }
     }
 
     /// Returns the partition with what is to be read from it.
-    fn wanted(&self) -> FetchTarget {
-        FetchTarget { sent: self.sent, ..self.target.clone() }
+    fn wanted(&self) -> PartitionFetchTarget {
+        PartitionFetchTarget { sent: self.sent, ..self.target.clone() }
     }
 
     /// Replaces the fetch position and limits of the same partition.
-    fn update(&mut self, target: FetchTarget) {
-        let topic = std::mem::replace(&mut self.target.topic, TopicKey::Id(Uuid::ZERO));
-        self.target = FetchTarget { topic, ..target };
+    fn update(&mut self, target: PartitionFetchTarget) {
+        let topic = std::mem::replace(&mut self.target.topic, FetchTopicKey::Id(Uuid::ZERO));
+        self.target = PartitionFetchTarget { topic, ..target };
     }
 }
 
@@ -117,11 +118,11 @@ impl CachedPartition {
 struct FetchSession {
     epoch: i32,
     /// The partitions in the order in which they are read.
-    order: Vec<CachedPartition>,
+    order: Vec<FetchSessionPartition>,
     last_used: Duration,
     /// The waiter of the last request, if it still waits.
-    waiter: Weak<Waiter>,
-    /// [`SessionCache::partition_count`], which includes this session's partitions until it is dropped.
+    waiter: Weak<PartitionWaiter>,
+    /// [`FetchSessionCache::partition_count`], which includes this session's partitions until it is dropped.
     partition_count: Arc<AtomicUsize>,
 }
 
@@ -133,42 +134,43 @@ impl Drop for FetchSession {
 
 impl FetchSession {
     /// Applies the changes of a request.
-    fn update(&mut self, targets: Vec<FetchTarget>, forgotten: &[(TopicKey, i32)]) {
+    fn update(&mut self, targets: Vec<PartitionFetchTarget>, forgotten: &[(FetchTopicKey, i32)]) {
         self.partition_count.fetch_sub(self.order.len(), Ordering::Relaxed);
         self.put_all(targets);
         if !forgotten.is_empty() {
-            let forgotten: HashSet<(&TopicKey, i32)> =
+            let forgotten: HashSet<(&FetchTopicKey, i32)> =
                 forgotten.iter().map(|(topic, partition)| (topic, *partition)).collect();
-            self.order.retain(|CachedPartition { target, .. }| !forgotten.contains(&(&target.topic, target.partition)));
+            self.order
+                .retain(|FetchSessionPartition { target, .. }| !forgotten.contains(&(&target.topic, target.partition)));
         }
         self.partition_count.fetch_add(self.order.len(), Ordering::Relaxed);
     }
 
-    fn put(&mut self, target: FetchTarget) {
-        let same = |entry: &&mut CachedPartition| {
+    fn put(&mut self, target: PartitionFetchTarget) {
+        let same = |entry: &&mut FetchSessionPartition| {
             entry.target.topic == target.topic && entry.target.partition == target.partition
         };
         match self.order.iter_mut().find(same) {
             Some(entry) => entry.update(target),
-            None => self.order.push(CachedPartition::new(target)),
+            None => self.order.push(FetchSessionPartition::new(target)),
         }
     }
 
     /// Does the same as [`FetchSession::put`] for many partitions: for a large session it builds a map instead of searching
     /// the list for each.
-    fn put_all(&mut self, targets: Vec<FetchTarget>) {
+    fn put_all(&mut self, targets: Vec<PartitionFetchTarget>) {
         if targets.len() < 8 || self.order.is_empty() {
             let fresh = self.order.is_empty();
             for target in targets {
                 if fresh {
-                    self.order.push(CachedPartition::new(target));
+                    self.order.push(FetchSessionPartition::new(target));
                 } else {
                     self.put(target);
                 }
             }
             return;
         }
-        let mut places: HashMap<(TopicKey, i32), usize> = HashMap::with_capacity(self.order.len());
+        let mut places: HashMap<(FetchTopicKey, i32), usize> = HashMap::with_capacity(self.order.len());
         for (place, entry) in self.order.iter().enumerate() {
             places.insert((entry.target.topic.clone(), entry.target.partition), place);
         }
@@ -177,7 +179,7 @@ impl FetchSession {
                 Some(place) => self.order[*place].update(target),
                 None => {
                     places.insert((target.topic.clone(), target.partition), self.order.len());
-                    self.order.push(CachedPartition::new(target));
+                    self.order.push(FetchSessionPartition::new(target));
                 }
             }
         }
@@ -194,18 +196,18 @@ pub(crate) struct FetchContext {
     /// Whether the response contains only changed partitions.
     pub(crate) incremental: bool,
     /// The partitions to read, in this order.
-    pub(crate) targets: Vec<FetchTarget>,
+    pub(crate) targets: Vec<PartitionFetchTarget>,
 }
 
 #[derive(Debug, Default)]
-struct SessionCache {
+struct FetchSessionCache {
     sessions: HashMap<i32, Arc<Mutex<FetchSession>>>,
     partition_count: Arc<AtomicUsize>,
     /// No session can be evicted before this time, so a full cache need not lock them all for each request.
     next_eviction: Duration,
 }
 
-impl SessionCache {
+impl FetchSessionCache {
     /// Returns how many partitions all sessions hold.
     fn partitions(&self) -> usize {
         self.partition_count.load(Ordering::Relaxed)
@@ -228,7 +230,7 @@ impl SessionCache {
 pub(crate) struct FetchSessions {
     slots: usize,
     most_partitions: usize,
-    cache: Mutex<SessionCache>,
+    cache: Mutex<FetchSessionCache>,
 }
 
 impl FetchSessions {
@@ -243,8 +245,8 @@ impl FetchSessions {
     pub(crate) fn step(
         &self,
         (session_id, epoch): (i32, i32),
-        targets: Vec<FetchTarget>,
-        forgotten: &[(TopicKey, i32)],
+        targets: Vec<PartitionFetchTarget>,
+        forgotten: &[(FetchTopicKey, i32)],
         now: Duration,
     ) -> Result<FetchContext, ErrorCode> {
         if epoch <= 0 {
@@ -273,13 +275,13 @@ impl FetchSessions {
             waiter.wake();
         }
         session.update(targets, forgotten);
-        let targets = session.order.iter().map(CachedPartition::wanted).collect();
+        let targets = session.order.iter().map(FetchSessionPartition::wanted).collect();
         Ok(FetchContext { session_id, next_epoch: session.epoch, incremental: true, targets })
     }
 
     /// Returns whether the client has already sent its next request, and so no longer waits for the response to this
     /// one. Otherwise `waiter` is woken when the client sends it.
-    pub(crate) fn is_overtaken(&self, step: &FetchContext, waiter: &Arc<Waiter>) -> bool {
+    pub(crate) fn is_overtaken(&self, step: &FetchContext, waiter: &Arc<PartitionWaiter>) -> bool {
         if step.session_id == 0 {
             return false;
         }
@@ -292,7 +294,7 @@ impl FetchSessions {
 
     /// Records the offsets of a response. Returns for each partition, in the order of [`FetchContext::targets`], whether the
     /// response includes it. `sent` is `None` for an error; `data` is whether there are records.
-    pub(crate) fn reply(&self, step: &FetchContext, replies: &[(Option<SentOffsets>, bool)]) -> Vec<bool> {
+    pub(crate) fn reply(&self, step: &FetchContext, replies: &[(Option<LastFetchResponseOffsets>, bool)]) -> Vec<bool> {
         let session = self.cache.lock().sessions.get(&step.session_id).cloned();
         let Some(session) = session else { return vec![true; replies.len()] };
         let mut session = session.lock();
@@ -308,7 +310,7 @@ impl FetchSessions {
         }
         // A stable partition of the order: entries with records move after those without.
         let mut with_data = replies.iter().map(|(_, data)| *data);
-        let (last, mut order): (Vec<CachedPartition>, Vec<CachedPartition>) =
+        let (last, mut order): (Vec<FetchSessionPartition>, Vec<FetchSessionPartition>) =
             std::mem::take(&mut session.order).into_iter().partition(|_| with_data.next().unwrap_or(false));
         order.extend(last);
         session.order = order;
@@ -326,9 +328,9 @@ impl FetchSessions {
         0
     }
 
-    fn open(&self, targets: &[FetchTarget], now: Duration) -> i32 {
+    fn open(&self, targets: &[PartitionFetchTarget], now: Duration) -> i32 {
         let mut cache = self.cache.lock();
-        let is_full = |cache: &SessionCache| {
+        let is_full = |cache: &FetchSessionCache| {
             cache.sessions.len() >= self.slots || cache.partitions() + targets.len() > self.most_partitions
         };
         if is_full(&cache) {
@@ -363,9 +365,9 @@ mod tests {
 
     use super::*;
 
-    fn target(partition: i32, fetch_offset: Offset) -> FetchTarget {
-        FetchTarget {
-            topic: TopicKey::Name(Str::from("t")),
+    fn target(partition: i32, fetch_offset: Offset) -> PartitionFetchTarget {
+        PartitionFetchTarget {
+            topic: FetchTopicKey::Name(Str::from("t")),
             partition,
             current_leader_epoch: -1,
             fetch_offset,
@@ -377,8 +379,8 @@ mod tests {
         }
     }
 
-    fn sent(high_watermark: Offset) -> Option<SentOffsets> {
-        Some(SentOffsets { high_watermark, log_start_offset: 0 })
+    fn sent(high_watermark: Offset) -> Option<LastFetchResponseOffsets> {
+        Some(LastFetchResponseOffsets { high_watermark, log_start_offset: 0 })
     }
 
     const NOW: Duration = Duration::ZERO;
@@ -392,7 +394,10 @@ mod tests {
 
         // Partition 0 had records, so it is last now.
         let next = sessions.step((full.session_id, 1), vec![target(0, 5)], &[], NOW).unwrap();
-        let knowing = |target: FetchTarget, high_watermark| FetchTarget { sent: sent(high_watermark), ..target };
+        let knowing = |target: PartitionFetchTarget, high_watermark| PartitionFetchTarget {
+            sent: sent(high_watermark),
+            ..target
+        };
         assert_eq!(next.targets, [knowing(target(1, 0), 0), knowing(target(0, 5), 5)]);
         assert!(next.targets[1].is_behind(sent(6).unwrap()) && !next.targets[1].is_behind(sent(5).unwrap()));
         assert_eq!(sessions.reply(&next, &[(sent(0), false), (sent(5), false)]), [false, false]);
@@ -405,7 +410,7 @@ mod tests {
     fn a_forgotten_partition_is_not_read() {
         let sessions = FetchSessions::new(10);
         let full = sessions.step((0, 0), vec![target(0, 0), target(1, 0)], &[], NOW).unwrap();
-        let forgotten = [(TopicKey::Name(Str::from("t")), 0)];
+        let forgotten = [(FetchTopicKey::Name(Str::from("t")), 0)];
         let next = sessions.step((full.session_id, 1), vec![], &forgotten, NOW).unwrap();
         assert_eq!(next.targets.iter().map(|target| target.partition).collect::<Vec<_>>(), [1]);
     }
@@ -434,7 +439,7 @@ mod tests {
     fn a_waiting_fetch_is_woken_by_the_next_one_of_its_session() {
         let sessions = FetchSessions::new(10);
         let full = sessions.step((0, 0), vec![target(0, 0)], &[], NOW).unwrap();
-        let waiter = Waiter::new();
+        let waiter = PartitionWaiter::new();
         assert!(!sessions.is_overtaken(&full, &waiter));
         let next = sessions.step((full.session_id, 1), vec![target(1, 0)], &[], NOW).unwrap();
         assert!(waiter.woken().now_or_never().is_some() && sessions.is_overtaken(&full, &waiter));
@@ -448,10 +453,10 @@ mod tests {
     fn a_session_does_not_keep_a_request_frame_in_memory() {
         let sessions = FetchSessions::new(10);
         let frame = bytes::Bytes::from(b"tide and a long frame after it".to_vec());
-        let topic = TopicKey::Name(Str::from_utf8_lossy(frame.slice(..4)));
-        let named = FetchTarget { topic, ..target(0, 0) };
+        let topic = FetchTopicKey::Name(Str::from_utf8_lossy(frame.slice(..4)));
+        let named = PartitionFetchTarget { topic, ..target(0, 0) };
         let id = sessions.step((0, 0), vec![named.clone()], &[], NOW).unwrap().session_id;
-        drop(sessions.step((id, 1), vec![FetchTarget { fetch_offset: 9, ..named }], &[], NOW).unwrap());
+        drop(sessions.step((id, 1), vec![PartitionFetchTarget { fetch_offset: 9, ..named }], &[], NOW).unwrap());
         assert!(frame.is_unique());
         assert_eq!(sessions.step((id, 2), vec![], &[], NOW).unwrap().targets[0].fetch_offset, 9);
     }

@@ -3,7 +3,7 @@
 //! A session works as a consumer's does (see [`fetch_session`](crate::fetching::fetch_session)), but it keeps its partitions open
 //! and watches them. The cost of a request therefore depends on what is new and not on the number of partitions. A
 //! request examines only the *due* partitions: those that it lists, those that have changed since they were last
-//! examined ([`ChangedPartitions`]), those whose records were in the last response, and those whose follower is not in sync. The
+//! examined ([`ChangedSessionPartitions`]), those whose records were in the last response, and those whose follower is not in sync. The
 //! position of the latter is recorded with each request until the follower is in sync.
 //!
 //! Sessions identify topics by id. A follower that does not send ids, or finds no space here, is served as a consumer
@@ -18,9 +18,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_common::ids::Uuid;
 use strandline_protocol::ErrorCode;
-use strandline_replica::{ChangedPartitions, Partition, PartitionWatch};
+use strandline_replica::{ChangedSessionPartitions, Partition, PartitionWatch};
 
-use crate::fetching::fetch_session::{FetchTarget, SentOffsets};
+use crate::fetching::fetch_session::{LastFetchResponseOffsets, PartitionFetchTarget};
 
 /// A session that was idle this long may be evicted.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(120);
@@ -32,9 +32,9 @@ pub(crate) type PartitionKey = (Uuid, i32);
 
 /// One partition of a session.
 #[derive(Debug)]
-pub(crate) struct SessionPartition {
+pub(crate) struct FollowerSessionPartition {
     pub(crate) key: PartitionKey,
-    pub(crate) target: FetchTarget,
+    pub(crate) target: PartitionFetchTarget,
     /// The open partition, or the error that explains why it is not available.
     pub(crate) found: Result<Arc<Partition>, ErrorCode>,
     watch: Arc<PartitionWatch>,
@@ -42,7 +42,7 @@ pub(crate) struct SessionPartition {
     is_due: bool,
 }
 
-impl SessionPartition {
+impl FollowerSessionPartition {
     /// Starts to watch for changes from now on.
     pub(crate) fn begin(&self) {
         self.watch.begin();
@@ -51,15 +51,15 @@ impl SessionPartition {
 
 /// The partitions that one follower, or one of its fetchers, fetches from this broker.
 #[derive(Debug)]
-pub(crate) struct FollowerSession {
+pub(crate) struct FollowerFetchSession {
     /// The epoch of the next request.
     epoch: i32,
-    entries: Vec<Option<SessionPartition>>,
+    entries: Vec<Option<FollowerSessionPartition>>,
     free: Vec<usize>,
     places: HashMap<PartitionKey, usize>,
     /// The entries to examine, in this order.
     due: Vec<usize>,
-    marks: Arc<ChangedPartitions>,
+    marks: Arc<ChangedSessionPartitions>,
     last_used: Duration,
 }
 
@@ -67,18 +67,18 @@ pub(crate) struct FollowerSession {
 #[derive(Debug, Clone)]
 pub(crate) struct FollowerFetchContext {
     pub(crate) session_id: i32,
-    session: Arc<Mutex<FollowerSession>>,
+    session: Arc<Mutex<FollowerFetchSession>>,
     /// Wakes the request when a partition changes.
-    pub(crate) marks: Arc<ChangedPartitions>,
+    pub(crate) marks: Arc<ChangedSessionPartitions>,
     next_epoch: i32,
 }
 
 /// The partitions that a request lists because they are new or changed, each with the result of finding it.
-pub(crate) type RequestedPartitions = Vec<(PartitionKey, FetchTarget, Result<Arc<Partition>, ErrorCode>)>;
+pub(crate) type FollowerFetchPartitions = Vec<(PartitionKey, PartitionFetchTarget, Result<Arc<Partition>, ErrorCode>)>;
 
 /// When an entry is examined next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NextCheck {
+pub(crate) enum NextPartitionCheck {
     /// When the partition changes.
     Idle,
     /// With the next request.
@@ -88,20 +88,20 @@ pub(crate) enum NextCheck {
     DueLast,
 }
 
-impl FollowerSession {
-    fn new(now: Duration) -> FollowerSession {
-        FollowerSession {
+impl FollowerFetchSession {
+    fn new(now: Duration) -> FollowerFetchSession {
+        FollowerFetchSession {
             epoch: 1,
             entries: Vec::new(),
             free: Vec::new(),
             places: HashMap::new(),
             due: Vec::new(),
-            marks: ChangedPartitions::new(),
+            marks: ChangedSessionPartitions::new(),
             last_used: now,
         }
     }
 
-    fn take(&mut self, named: RequestedPartitions, forgotten: &[PartitionKey]) {
+    fn take(&mut self, named: FollowerFetchPartitions, forgotten: &[PartitionKey]) {
         for key in forgotten {
             if let Some(place) = self.places.remove(key) {
                 self.entries[place] = None;
@@ -114,7 +114,7 @@ impl FollowerSession {
                 Some(place) => {
                     if let Some(entry) = self.entries[place].as_mut() {
                         let sent = entry.target.sent;
-                        entry.target = FetchTarget { sent, ..target };
+                        entry.target = PartitionFetchTarget { sent, ..target };
                         if !same(&entry.found, &found) {
                             // The topic was deleted and created again, or the partition could not be opened before.
                             (entry.found, entry.target.sent) = (found, None);
@@ -129,7 +129,7 @@ impl FollowerSession {
                         self.entries.push(None);
                     }
                     let watch = watched(&self.marks, place, &found);
-                    self.entries[place] = Some(SessionPartition { key, target, found, watch, is_due: false });
+                    self.entries[place] = Some(FollowerSessionPartition { key, target, found, watch, is_due: false });
                     self.places.insert(key, place);
                     self.put(place);
                 }
@@ -154,7 +154,7 @@ impl FollowerSession {
 }
 
 fn watched(
-    marks: &Arc<ChangedPartitions>,
+    marks: &Arc<ChangedSessionPartitions>,
     place: usize,
     found: &Result<Arc<Partition>, ErrorCode>,
 ) -> Arc<PartitionWatch> {
@@ -176,7 +176,7 @@ impl FollowerFetchContext {
     }
 
     /// Calls `look` for each due entry. Does nothing if the follower has already sent its next request.
-    pub(crate) fn look(&self, mut look: impl FnMut(&SessionPartition)) {
+    pub(crate) fn look(&self, mut look: impl FnMut(&FollowerSessionPartition)) {
         let mut session = self.session.lock();
         if session.epoch != self.next_epoch {
             return;
@@ -191,7 +191,10 @@ impl FollowerFetchContext {
 
     /// Records the content of the response, and which partitions are due with the next request. For each examined
     /// partition, `replies` contains the offsets that were sent (`None` for an error) and when it is due next.
-    pub(crate) fn replied(&self, replies: &HashMap<PartitionKey, (Option<SentOffsets>, NextCheck)>) {
+    pub(crate) fn replied(
+        &self,
+        replies: &HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, NextPartitionCheck)>,
+    ) {
         let mut session = self.session.lock();
         if session.epoch != self.next_epoch {
             // The next request examines all of them again.
@@ -206,13 +209,13 @@ impl FollowerFetchContext {
                     entry.target.sent = sent.or(entry.target.sent);
                     *next
                 }
-                None => NextCheck::Due,
+                None => NextPartitionCheck::Due,
             };
-            entry.is_due = next != NextCheck::Idle;
+            entry.is_due = next != NextPartitionCheck::Idle;
             match next {
-                NextCheck::Idle => {}
-                NextCheck::Due => session.due.push(place),
-                NextCheck::DueLast => last.push(place),
+                NextPartitionCheck::Idle => {}
+                NextPartitionCheck::Due => session.due.push(place),
+                NextPartitionCheck::DueLast => last.push(place),
             }
         }
         session.due.append(&mut last);
@@ -221,21 +224,21 @@ impl FollowerFetchContext {
 
 /// The fetch sessions of all followers.
 #[derive(Debug)]
-pub(crate) struct FollowerSessions {
+pub(crate) struct FollowerFetchSessions {
     slots: usize,
-    sessions: Mutex<HashMap<i32, Arc<Mutex<FollowerSession>>>>,
+    sessions: Mutex<HashMap<i32, Arc<Mutex<FollowerFetchSession>>>>,
 }
 
-impl FollowerSessions {
+impl FollowerFetchSessions {
     /// Creates a cache of `slots` sessions.
-    pub(crate) fn new(slots: usize) -> FollowerSessions {
-        FollowerSessions { slots, sessions: Mutex::default() }
+    pub(crate) fn new(slots: usize) -> FollowerFetchSessions {
+        FollowerFetchSessions { slots, sessions: Mutex::default() }
     }
 
     /// Opens a session; `None` if there is no space.
-    pub(crate) fn open(&self, named: RequestedPartitions, now: Duration) -> Option<FollowerFetchContext> {
+    pub(crate) fn open(&self, named: FollowerFetchPartitions, now: Duration) -> Option<FollowerFetchContext> {
         let mut sessions = self.sessions.lock();
-        let is_full = |sessions: &HashMap<i32, Arc<Mutex<FollowerSession>>>| {
+        let is_full = |sessions: &HashMap<i32, Arc<Mutex<FollowerFetchSession>>>| {
             let held: usize = sessions.values().map(|session| session.lock().places.len()).sum();
             sessions.len() >= self.slots || held + named.len() > MAX_PARTITIONS
         };
@@ -252,7 +255,7 @@ impl FollowerSessions {
                 break id;
             }
         };
-        let mut session = FollowerSession::new(now);
+        let mut session = FollowerFetchSession::new(now);
         session.take(named, &[]);
         let marks = session.marks.clone();
         let session = Arc::new(Mutex::new(session));
@@ -276,7 +279,7 @@ impl FollowerSessions {
     pub(crate) fn step(
         &self,
         (session_id, epoch): (i32, i32),
-        named: RequestedPartitions,
+        named: FollowerFetchPartitions,
         forgotten: &[PartitionKey],
         now: Duration,
     ) -> Result<FollowerFetchContext, ErrorCode> {
@@ -306,10 +309,10 @@ mod tests {
     use strandline_log::fs::memory::MemoryFs;
     use strandline_log::{FileCache, LogConfig, LogDir};
     use strandline_record::{BatchBuilder, BatchOptions};
-    use strandline_replica::{PartitionSpec, ReplicaManager, ThrottledRoles};
+    use strandline_replica::{PartitionSpec, ReplicaManager, ThrottledReplicaRoles};
 
     use super::*;
-    use crate::fetching::fetch_session::TopicKey;
+    use crate::fetching::fetch_session::FetchTopicKey;
 
     const TOPIC: Uuid = Uuid([5; 16]);
     const NOW: Duration = Duration::ZERO;
@@ -330,17 +333,17 @@ mod tests {
                 isr: vec![1, 2],
                 config: LogConfig::default(),
                 min_in_sync_replicas: 1,
-                throttled: ThrottledRoles::default(),
+                throttled: ThrottledReplicaRoles::default(),
             };
             manager.open_blocking(spec).unwrap()
         };
         (0..2).map(open).collect()
     }
 
-    fn named(partitions: &[Arc<Partition>], offset: Offset) -> RequestedPartitions {
+    fn named(partitions: &[Arc<Partition>], offset: Offset) -> FollowerFetchPartitions {
         let name = |partition: &Arc<Partition>| {
-            let target = FetchTarget {
-                topic: TopicKey::Id(TOPIC),
+            let target = PartitionFetchTarget {
+                topic: FetchTopicKey::Id(TOPIC),
                 partition: partition.id().partition,
                 current_leader_epoch: 0,
                 fetch_offset: offset,
@@ -363,12 +366,13 @@ mod tests {
 
     /// Examines the due partitions, records the same response for all of them, and returns their indexes and fetch
     /// offsets.
-    fn look(step: &FollowerFetchContext, next: NextCheck) -> Vec<(i32, Offset)> {
+    fn look(step: &FollowerFetchContext, next: NextPartitionCheck) -> Vec<(i32, Offset)> {
         let (mut looked, mut replies) = (Vec::new(), HashMap::new());
         step.look(|entry| {
             entry.begin();
             looked.push((entry.key.1, entry.target.fetch_offset));
-            replies.insert(entry.key, (Some(SentOffsets { high_watermark: 0, log_start_offset: 0 }), next));
+            replies
+                .insert(entry.key, (Some(LastFetchResponseOffsets { high_watermark: 0, log_start_offset: 0 }), next));
         });
         step.replied(&replies);
         looked
@@ -376,69 +380,69 @@ mod tests {
 
     #[test]
     fn a_step_returns_listed_partitions_and_later_only_changed_ones() {
-        let (sessions, partitions) = (FollowerSessions::new(10), partitions());
+        let (sessions, partitions) = (FollowerFetchSessions::new(10), partitions());
         let first = sessions.open(named(&partitions, 0), NOW).unwrap();
-        assert_eq!(look(&first, NextCheck::Idle), [(0, 0), (1, 0)]);
+        assert_eq!(look(&first, NextPartitionCheck::Idle), [(0, 0), (1, 0)]);
 
         let second = sessions.step((first.session_id, 1), Vec::new(), &[], NOW).unwrap();
-        assert_eq!(look(&second, NextCheck::Idle), []);
+        assert_eq!(look(&second, NextPartitionCheck::Idle), []);
         assert!(second.marks.woken().now_or_never().is_some(), "the step before was woken");
         assert!(second.marks.woken().now_or_never().is_none());
         grow(&partitions[1]);
         assert!(second.marks.woken().now_or_never().is_some());
-        assert_eq!(look(&second, NextCheck::Due), [(1, 0)]);
+        assert_eq!(look(&second, NextPartitionCheck::Due), [(1, 0)]);
 
         // A due partition is examined again, at the follower's new offset.
         let third = sessions.step((first.session_id, 2), named(&partitions[1..], 1), &[], NOW).unwrap();
-        assert_eq!(look(&third, NextCheck::Due), [(1, 1)]);
+        assert_eq!(look(&third, NextPartitionCheck::Due), [(1, 1)]);
         let fourth = sessions.step((first.session_id, 3), Vec::new(), &[(TOPIC, 1)], NOW).unwrap();
-        assert_eq!(look(&fourth, NextCheck::Idle), []);
+        assert_eq!(look(&fourth, NextPartitionCheck::Idle), []);
         grow(&partitions[1]);
-        assert_eq!(look(&fourth, NextCheck::Idle), [], "it is forgotten");
+        assert_eq!(look(&fourth, NextPartitionCheck::Idle), [], "it is forgotten");
     }
 
     #[test]
     fn partitions_that_returned_records_come_last() {
-        let (sessions, partitions) = (FollowerSessions::new(10), partitions());
+        let (sessions, partitions) = (FollowerFetchSessions::new(10), partitions());
         let first = sessions.open(named(&partitions, 0), NOW).unwrap();
         let mut replies = HashMap::new();
         first.look(|entry| {
             // There was space for one partition.
-            let next = if entry.key.1 == 0 { NextCheck::DueLast } else { NextCheck::Due };
+            let next = if entry.key.1 == 0 { NextPartitionCheck::DueLast } else { NextPartitionCheck::Due };
             replies.insert(entry.key, (None, next));
         });
         first.replied(&replies);
         let second = sessions.step((first.session_id, 1), named(&partitions[..1], 5), &[], NOW).unwrap();
-        assert_eq!(look(&second, NextCheck::Idle), [(1, 0), (0, 5)]);
+        assert_eq!(look(&second, NextPartitionCheck::Idle), [(1, 0), (0, 5)]);
     }
 
     #[test]
     fn an_overtaken_step_leaves_its_partitions_to_the_next() {
-        let (sessions, partitions) = (FollowerSessions::new(10), partitions());
+        let (sessions, partitions) = (FollowerFetchSessions::new(10), partitions());
         let first = sessions.open(named(&partitions[..1], 0), NOW).unwrap();
         let second = sessions.step((first.session_id, 1), named(&partitions[1..], 0), &[], NOW).unwrap();
         assert!(first.is_overtaken() && !second.is_overtaken());
-        assert_eq!(look(&first, NextCheck::Idle), []);
-        assert_eq!(look(&second, NextCheck::Idle), [(0, 0), (1, 0)]);
+        assert_eq!(look(&first, NextPartitionCheck::Idle), []);
+        assert_eq!(look(&second, NextPartitionCheck::Idle), [(0, 0), (1, 0)]);
     }
 
     #[test]
     fn a_recreated_partition_is_watched_again() {
-        let sessions = FollowerSessions::new(10);
+        let sessions = FollowerFetchSessions::new(10);
         let (old, new) = (partitions(), partitions());
         let first = sessions.open(named(&old[..1], 7), NOW).unwrap();
-        look(&first, NextCheck::Idle);
+        look(&first, NextPartitionCheck::Idle);
         let second = sessions.step((first.session_id, 1), named(&new[..1], 0), &[], NOW).unwrap();
-        assert_eq!(look(&second, NextCheck::Idle), [(0, 0)]);
+        assert_eq!(look(&second, NextPartitionCheck::Idle), [(0, 0)]);
         grow(&new[0]);
-        assert_eq!(look(&second, NextCheck::Idle), [(0, 0)]);
+        assert_eq!(look(&second, NextPartitionCheck::Idle), [(0, 0)]);
         grow(&old[0]);
-        assert_eq!(look(&second, NextCheck::Idle), []);
+        assert_eq!(look(&second, NextPartitionCheck::Idle), []);
     }
 
     #[test]
     fn a_wrong_epoch_or_id_is_refused_and_only_idle_sessions_are_evicted() {
-        let sessions = FollowerSessions::new(1);
+        let sessions = FollowerFetchSessions::new(1);
         let id = sessions.open(Vec::new(), NOW).unwrap().session_id;
         let step = |id, epoch| sessions.step((id, epoch), Vec::new(), &[], NOW).map(|_| ());
         assert_eq!(step(id, 2), Err(ErrorCode::INVALID_FETCH_SESSION_EPOCH));
@@ -453,8 +457,8 @@ mod tests {
         let (_, target, _) = named(&partitions(), 0).remove(0);
         let entry = |index: usize| ((TOPIC, index as i32), target.clone(), Err(ErrorCode::UNKNOWN_TOPIC_ID));
         for (slots, partition_count) in [(2, 1), (10, MAX_PARTITIONS / 2)] {
-            let requested: &RequestedPartitions = &(0..partition_count).map(entry).collect();
-            let sessions = &FollowerSessions::new(slots);
+            let requested: &FollowerFetchPartitions = &(0..partition_count).map(entry).collect();
+            let sessions = &FollowerFetchSessions::new(slots);
             for now in [NOW, NOW + 2 * EVICTABLE_AFTER] {
                 std::thread::scope(|scope| {
                     for _ in 0..4 {

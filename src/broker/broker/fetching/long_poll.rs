@@ -12,7 +12,7 @@ use crate::partitions::LocalPartitions;
 const NEWS_WAIT: Duration = Duration::from_millis(5);
 
 /// What the last pass over the partitions of a fetch found.
-pub(crate) trait FetchProgress {
+pub(crate) trait DelayedFetchProgress {
     /// Returns the number of bytes of records.
     fn bytes(&self) -> usize;
     /// Returns whether the response must be sent now, however few records there are.
@@ -24,9 +24,9 @@ pub(crate) trait FetchProgress {
 }
 
 /// A fetch that can wait.
-pub(crate) trait LongPoll {
+pub(crate) trait DelayedFetch {
     /// The result of a pass over the partitions.
-    type Found: FetchProgress;
+    type Found: DelayedFetchProgress;
 
     /// Returns what the last pass found.
     fn found(&self) -> &Self::Found;
@@ -41,10 +41,10 @@ pub(crate) trait LongPoll {
 }
 
 /// Waits until `poll` has found `min_bytes`, for `max_wait` at most.
-pub(crate) async fn wait(partitions: &LocalPartitions, poll: &mut impl LongPoll, min_bytes: i32, max_wait: i32) {
+pub(crate) async fn wait(partitions: &LocalPartitions, poll: &mut impl DelayedFetch, min_bytes: i32, max_wait: i32) {
     let min_bytes = usize::try_from(min_bytes).unwrap_or(0);
     let max_wait = Duration::from_millis(u64::try_from(max_wait).unwrap_or(0));
-    let is_enough = |found: &dyn FetchProgress| found.is_due() || found.bytes() >= min_bytes;
+    let is_enough = |found: &dyn DelayedFetchProgress| found.is_due() || found.bytes() >= min_bytes;
     if is_enough(poll.found()) || max_wait.is_zero() {
         return;
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use strandline_common::ids::TopicPartition;
 use strandline_coordinator::ProducerIdAndEpoch;
-use strandline_coordinator::transactions::partitions::AddPartitionsRequest;
+use strandline_coordinator::transactions::partitions::AddTxnPartitionsRequest;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 
@@ -26,7 +26,7 @@ pub(super) async fn handle(
     let code = match context.part::<GroupCoordinator>().partition_of(&request.group_id).await {
         Err(code) => code,
         Ok(partition) => {
-            let join = AddPartitionsRequest {
+            let join = AddTxnPartitionsRequest {
                 transactional_id: request.transactional_id.to_string(),
                 producer: ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch },
                 partitions: BTreeSet::from([TopicPartition::new(OFFSETS.name, partition)]),

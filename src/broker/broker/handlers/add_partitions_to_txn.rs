@@ -10,7 +10,7 @@
 
 use strandline_common::ids::TopicPartition;
 use strandline_coordinator::ProducerIdAndEpoch;
-use strandline_coordinator::transactions::partitions::AddPartitionsRequest;
+use strandline_coordinator::transactions::partitions::AddTxnPartitionsRequest;
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult,
@@ -19,7 +19,7 @@ use strandline_protocol::messages::add_partitions_to_txn::{
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{HandlerOutcome, RequestContext};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::TransactionCoordinator;
 
 pub(super) async fn handle(
@@ -44,7 +44,7 @@ pub(super) async fn handle(
             ..Default::default()
         });
     }
-    if !context.authorize(Operation::ClusterAction, Resource::CLUSTER) {
+    if !context.authorize(Operation::ClusterAction, AuthorizerResource::CLUSTER) {
         let error_code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
         return HandlerOutcome::Reply(AddPartitionsToTxnResponse { error_code, ..Default::default() });
     }
@@ -62,11 +62,13 @@ fn refused(
     context: &RequestContext,
     transaction: &AddPartitionsToTxnTransaction,
 ) -> Option<Vec<AddPartitionsToTxnTopicResult>> {
-    let id = Resource::transactional_id(&transaction.transactional_id);
+    let id = AuthorizerResource::transactional_id(&transaction.transactional_id);
     let may_use_id = context.authorize(Operation::Write, id);
     let code = |topic: &Str| match () {
         () if !may_use_id => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-        () if !context.authorize(Operation::Write, Resource::topic(topic)) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+        () if !context.authorize(Operation::Write, AuthorizerResource::topic(topic)) => {
+            ErrorCode::TOPIC_AUTHORIZATION_FAILED
+        }
         () => ErrorCode::OPERATION_NOT_ATTEMPTED,
     };
     let codes: Vec<ErrorCode> = transaction.topics.iter().map(|topic| code(&topic.name)).collect();
@@ -96,7 +98,7 @@ async fn join(
     let partitions = topics.flat_map(|topic| {
         topic.partitions.iter().map(|partition| TopicPartition::new(topic.name.as_str(), *partition))
     });
-    let join = AddPartitionsRequest {
+    let join = AddTxnPartitionsRequest {
         transactional_id: transaction.transactional_id.to_string(),
         producer: ProducerIdAndEpoch { id: transaction.producer_id, epoch: transaction.producer_epoch },
         partitions: partitions.collect(),

@@ -13,14 +13,14 @@ use strandline_protocol::messages::alter_client_quotas::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, EntryData, EntryResult,
 };
 
-use super::{HandlerOutcome, OnController, RequestContext};
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     _context: &RequestContext,
     request: AlterClientQuotasRequest,
-) -> OnController<AlterClientQuotasResponse> {
+) -> ControllerHandlerResult<AlterClientQuotasResponse> {
     let planned: Vec<Result<Vec<MetadataRecord>, ApiError>> =
         request.entries.iter().map(|entry| alter_quotas(&change(entry))).collect();
     let records: Vec<MetadataRecord> = planned.iter().flatten().flatten().cloned().collect();

@@ -4,20 +4,20 @@
 //! Versions 0-2 are served; 2 is flexible. Deprecated: IncrementalAlterConfigs (key 44) changes single keys instead.
 
 use strandline_metadata::ApiError;
-use strandline_metadata::image::Configs;
+use strandline_metadata::image::ResourceConfigMap;
 use strandline_protocol::messages::alter_configs::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, OnController, RequestContext};
-use crate::metadata::{ClusterMetadata, ForClient};
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use crate::metadata::{ClusterMetadata, MetadataChangeResult};
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     _context: &RequestContext,
     request: AlterConfigsRequest,
-) -> OnController<AlterConfigsResponse> {
+) -> ControllerHandlerResult<AlterConfigsResponse> {
     let mut responses = Vec::with_capacity(request.resources.len());
     for resource in request.resources {
         let (code, message) = match replace(metadata, &resource, request.validate_only).await? {
@@ -34,7 +34,11 @@ pub(super) async fn handle(
     Ok(HandlerOutcome::Reply(AlterConfigsResponse { responses, ..Default::default() }))
 }
 
-async fn replace(metadata: &ClusterMetadata, resource: &AlterConfigsResource, validate_only: bool) -> ForClient<()> {
+async fn replace(
+    metadata: &ClusterMetadata,
+    resource: &AlterConfigsResource,
+    validate_only: bool,
+) -> MetadataChangeResult<()> {
     match wanted(resource) {
         Ok(wanted) => {
             metadata.replace_configs((resource.resource_type, &resource.resource_name), wanted, validate_only).await
@@ -43,8 +47,8 @@ async fn replace(metadata: &ClusterMetadata, resource: &AlterConfigsResource, va
     }
 }
 
-fn wanted(resource: &AlterConfigsResource) -> Result<Configs, ApiError> {
-    let mut wanted = Configs::new();
+fn wanted(resource: &AlterConfigsResource) -> Result<ResourceConfigMap, ApiError> {
+    let mut wanted = ResourceConfigMap::new();
     for config in &resource.configs {
         let Some(value) = &config.value else {
             let sentence = format!("{} of '{}' has no value", config.name, resource.resource_name);

@@ -19,14 +19,14 @@ use strandline_protocol::messages::alter_partition_reassignments::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, OnController, RequestContext};
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
 use crate::metadata::{ClusterMetadata, for_client};
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     _context: &RequestContext,
     request: AlterPartitionReassignmentsRequest,
-) -> OnController<AlterPartitionReassignmentsResponse> {
+) -> ControllerHandlerResult<AlterPartitionReassignmentsResponse> {
     let may_change_factor = request.allow_replication_factor_change;
     let requested = request.topics;
     let decide = move |image: &MetadataImage| {

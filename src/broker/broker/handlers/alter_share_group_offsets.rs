@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use strandline_common::ids::Uuid;
-use strandline_coordinator::ShareOffsetsChanged;
+use strandline_coordinator::ShareOffsetsChangeResult;
 use strandline_protocol::messages::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, AlterShareGroupOffsetsResponsePartition,
     AlterShareGroupOffsetsResponseTopic,
@@ -45,7 +45,7 @@ pub(super) async fn handle(
     }
     if !moved.is_empty() {
         let ask = groups.ask(&group_id, |shard, token, now| shard.move_share_group(token, &group_id, moved, now));
-        if let Err(error_code) = ask.await.and_then(|ShareOffsetsChanged(result)| result) {
+        if let Err(error_code) = ask.await.and_then(|ShareOffsetsChangeResult(result)| result) {
             let error_message = Some(Str::from(error_code.message()));
             return HandlerOutcome::Reply(AlterShareGroupOffsetsResponse {
                 error_code,

@@ -4,35 +4,35 @@
 //!
 //! The rules are in `metadata/plan/scram.rs`. Connections that are logged in stay open.
 
-use strandline_metadata::plan::{NewScram, ScramChange};
+use strandline_metadata::plan::{NewScramCredential, ScramCredentialChange};
 use strandline_protocol::messages::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, AlterUserScramCredentialsResult,
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, OnController, RequestContext};
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     _context: &RequestContext,
     request: AlterUserScramCredentialsRequest,
-) -> OnController<AlterUserScramCredentialsResponse> {
-    let deletions = request.deletions.into_iter().map(|deletion| ScramChange {
+) -> ControllerHandlerResult<AlterUserScramCredentialsResponse> {
+    let deletions = request.deletions.into_iter().map(|deletion| ScramCredentialChange {
         user: deletion.user.to_string(),
         mechanism: deletion.mechanism,
         new: None,
     });
-    let upsertions = request.upsertions.into_iter().map(|upsertion| ScramChange {
+    let upsertions = request.upsertions.into_iter().map(|upsertion| ScramCredentialChange {
         user: upsertion.user.to_string(),
         mechanism: upsertion.mechanism,
-        new: Some(NewScram {
+        new: Some(NewScramCredential {
             salt: upsertion.salt.to_vec(),
             salted: upsertion.salted_password.to_vec(),
             iterations: upsertion.iterations,
         }),
     });
-    let changes: Vec<ScramChange> = deletions.chain(upsertions).collect();
+    let changes: Vec<ScramCredentialChange> = deletions.chain(upsertions).collect();
     let users: Vec<String> = changes.iter().map(|change| change.user.clone()).collect();
     let results = match metadata.alter_scram(changes).await? {
         Ok(results) => results,

@@ -11,7 +11,7 @@
 
 use strandline_common::ids::Timestamp;
 use strandline_metadata::MetadataImage;
-use strandline_metadata::plan::{self, Heartbeat, LogEnd};
+use strandline_metadata::plan::{self, BrokerHeartbeatState, ReportedReplicaLogEnd};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, ReplicaLogEnd};
 
@@ -30,7 +30,7 @@ pub(super) async fn handle(
     let id = request.broker_id;
     let node = &active_controller.node;
     let arrived_at = node.socket_clock.monotonic();
-    let beat = Heartbeat {
+    let beat = BrokerHeartbeatState {
         id,
         epoch: request.broker_epoch,
         is_caught_up: !request.want_fence,
@@ -73,8 +73,8 @@ pub(super) async fn handle(
     }
 }
 
-fn log_end(end: &ReplicaLogEnd) -> LogEnd {
-    LogEnd {
+fn log_end(end: &ReplicaLogEnd) -> ReportedReplicaLogEnd {
+    ReportedReplicaLogEnd {
         topic_id: end.topic_id,
         partition: end.partition_index,
         leader_epoch: end.current_leader_epoch,

@@ -12,7 +12,7 @@
 
 use strandline_config::bucket;
 use strandline_metadata::MetadataImage;
-use strandline_metadata::plan::{self, Registration};
+use strandline_metadata::plan::{self, NewBrokerRegistration};
 use strandline_metadata::records::{BrokerEndpoint, BrokerFeature};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::broker_registration::{BrokerRegistrationRequest, BrokerRegistrationResponse};
@@ -42,7 +42,7 @@ pub(super) async fn handle(
         tracing::warn!(broker = id, "rejected a broker: {}", bucket::only_one_broker(&url));
         return refuse(ErrorCode::INVALID_REGISTRATION);
     }
-    let registration = Registration {
+    let registration = NewBrokerRegistration {
         id,
         incarnation_id: request.incarnation_id,
         endpoints: request

@@ -13,7 +13,7 @@ use strandline_metadata::quotas::REQUEST_PERCENTAGE;
 use strandline_protocol::ApiKey;
 
 use crate::access::AccessControl;
-use crate::access::client_quotas::ClientLimit;
+use crate::access::client_quotas::ClientQuotaLimit;
 use crate::{Connection, Listener, ReplyFuture};
 
 /// Requests of brokers to each other, and those whose responses cannot make a client pause.
@@ -21,38 +21,38 @@ const EXEMPT: [ApiKey; 3] = [ApiKey::WriteTxnMarkers, ApiKey::SaslHandshake, Api
 
 /// Measures one request.
 #[derive(Debug)]
-pub(super) struct BusyTime {
+pub(super) struct RequestBusyTimer {
     clock: SharedClock,
     /// `None` if the request turns out to be exempt.
-    limit: Mutex<Option<ClientLimit>>,
-    times: Mutex<BusyTimeState>,
+    limit: Mutex<Option<ClientQuotaLimit>>,
+    times: Mutex<RequestBusyTimerState>,
 }
 
 #[derive(Debug, Default)]
-struct BusyTimeState {
+struct RequestBusyTimerState {
     /// The length of all earlier polls.
     before: Duration,
     /// When the current poll began.
     resumed: Duration,
 }
 
-impl BusyTime {
+impl RequestBusyTimer {
     /// Returns the measurement of a request that begins now; `None` if its client has no such quota.
     pub(super) fn new(
         access: &AccessControl,
         connection: &Connection,
         api: ApiKey,
         client_id: Option<&str>,
-    ) -> Option<Arc<BusyTime>> {
+    ) -> Option<Arc<RequestBusyTimer>> {
         if connection.listener == Listener::Controller || EXEMPT.contains(&api) {
             return None;
         }
         let limit = access.client_limit(REQUEST_PERCENTAGE, connection, client_id.unwrap_or_default())?;
-        Some(Arc::new(BusyTime::of(access.node.socket_clock.clone(), Some(limit))))
+        Some(Arc::new(RequestBusyTimer::of(access.node.socket_clock.clone(), Some(limit))))
     }
 
-    fn of(clock: SharedClock, limit: Option<ClientLimit>) -> BusyTime {
-        BusyTime { clock, limit: Mutex::new(limit), times: Mutex::default() }
+    fn of(clock: SharedClock, limit: Option<ClientQuotaLimit>) -> RequestBusyTimer {
+        RequestBusyTimer { clock, limit: Mutex::new(limit), times: Mutex::default() }
     }
 
     /// Excludes the request, because a follower sent it.
@@ -61,7 +61,7 @@ impl BusyTime {
     }
 
     /// Measures the polls of `reply`.
-    pub(super) fn measure(self: Arc<BusyTime>, mut reply: ReplyFuture) -> ReplyFuture {
+    pub(super) fn measure(self: Arc<RequestBusyTimer>, mut reply: ReplyFuture) -> ReplyFuture {
         Box::pin(poll_fn(move |context| {
             self.times.lock().resumed = self.clock.monotonic();
             let polled = reply.as_mut().poll(context);
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn only_polls_count() {
         let clock = ManualClock::new(0);
-        let busy = Arc::new(BusyTime::of(clock.clone(), None));
+        let busy = Arc::new(RequestBusyTimer::of(clock.clone(), None));
         let (own, working) = (busy.clone(), clock.clone());
         let mut is_first = true;
         let reply: ReplyFuture = Box::pin(poll_fn(move |_| {

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use strandline_common::ids::Uuid;
 use strandline_config::broker as key;
-use strandline_coordinator::GroupShard;
-use strandline_coordinator::groups::consumer::assignor::Assignor;
+use strandline_coordinator::GroupCoordinatorShard;
+use strandline_coordinator::groups::consumer::assignor::ServerSideAssignor;
 use strandline_coordinator::groups::consumer::{ConsumerGroup, PartitionsByTopic, target};
 use strandline_metadata::MetadataImage;
 use strandline_protocol::Str;
@@ -23,7 +23,7 @@ use strandline_protocol::messages::consumer_group_describe::{
 };
 
 use super::{HandlerOutcome, RequestContext, found_groups};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
 /// The number for members that use the classic protocol.
@@ -37,9 +37,9 @@ pub(super) async fn handle(
     request: ConsumerGroupDescribeRequest,
 ) -> HandlerOutcome<ConsumerGroupDescribeResponse> {
     let values = groups.metadata.node.values();
-    let assignors: Vec<Assignor> =
-        values.get(key::GROUP_CONSUMER_ASSIGNORS).iter().filter_map(|name| Assignor::named(name)).collect();
-    let look = |shard: &GroupShard, group_id: &str| shard.consumer_group(group_id).cloned();
+    let assignors: Vec<ServerSideAssignor> =
+        values.get(key::GROUP_CONSUMER_ASSIGNORS).iter().filter_map(|name| ServerSideAssignor::named(name)).collect();
+    let look = |shard: &GroupCoordinatorShard, group_id: &str| shard.consumer_group(group_id).cloned();
     let may_describe_topics = |group: &_| may_describe_topics(context, group);
     let found = found_groups::find(groups, request.group_ids, "consumer", look, may_describe_topics).await;
     let described = found.into_iter().map(|(group_id, group)| match group {
@@ -48,7 +48,7 @@ pub(super) async fn handle(
         }
         Ok(group) => DescribedGroup {
             authorized_operations: context
-                .operations(Resource::group(&group_id), request.include_authorized_operations),
+                .operations(AuthorizerResource::group(&group_id), request.include_authorized_operations),
             ..groups.metadata.read(|image| describe(&group, image, &assignors))
         },
     });
@@ -56,31 +56,32 @@ pub(super) async fn handle(
 }
 
 fn may_describe_topics(context: &RequestContext, group: &ConsumerGroup) -> bool {
-    group.all_subscribed().into_iter().all(|name| context.may(Operation::Describe, Resource::topic(name)))
+    group.all_subscribed().into_iter().all(|name| context.may(Operation::Describe, AuthorizerResource::topic(name)))
 }
 
-fn describe(group: &ConsumerGroup, image: &MetadataImage, assignors: &[Assignor]) -> DescribedGroup {
-    let member = |(id, member): (&String, &Arc<strandline_coordinator::groups::consumer::group::Member>)| {
-        let (subscription, current) = (&member.subscription, &member.current);
-        let mut held = PartitionsByTopic::new();
-        for (topic, partition) in current.assigned.keys().chain(current.revoked.keys()) {
-            held.entry(*topic).or_default().insert(*partition);
-        }
-        let text = |text: &Option<String>| text.as_deref().map(Str::from);
-        Member {
-            member_id: Str::from(id.as_str()),
-            instance_id: text(&subscription.instance_id),
-            rack_id: text(&subscription.rack_id),
-            member_epoch: current.epoch,
-            client_id: Str::from(subscription.client_id.as_str()),
-            client_host: Str::from(subscription.client_host.as_str()),
-            subscribed_topic_names: subscription.topics.iter().map(|name| Str::from(name.as_str())).collect(),
-            subscribed_topic_regex: text(&subscription.expression).or(Some(Str::EMPTY)),
-            assignment: assignment(&held, image),
-            target_assignment: group.target.get(id).map(|target| assignment(target, image)).unwrap_or_default(),
-            member_type: if member.subscription.classic.is_some() { CLASSIC } else { CONSUMER },
-        }
-    };
+fn describe(group: &ConsumerGroup, image: &MetadataImage, assignors: &[ServerSideAssignor]) -> DescribedGroup {
+    let member =
+        |(id, member): (&String, &Arc<strandline_coordinator::groups::consumer::group::ConsumerGroupMember>)| {
+            let (subscription, current) = (&member.subscription, &member.current);
+            let mut held = PartitionsByTopic::new();
+            for (topic, partition) in current.assigned.keys().chain(current.revoked.keys()) {
+                held.entry(*topic).or_default().insert(*partition);
+            }
+            let text = |text: &Option<String>| text.as_deref().map(Str::from);
+            Member {
+                member_id: Str::from(id.as_str()),
+                instance_id: text(&subscription.instance_id),
+                rack_id: text(&subscription.rack_id),
+                member_epoch: current.epoch,
+                client_id: Str::from(subscription.client_id.as_str()),
+                client_host: Str::from(subscription.client_host.as_str()),
+                subscribed_topic_names: subscription.topics.iter().map(|name| Str::from(name.as_str())).collect(),
+                subscribed_topic_regex: text(&subscription.expression).or(Some(Str::EMPTY)),
+                assignment: assignment(&held, image),
+                target_assignment: group.target.get(id).map(|target| assignment(target, image)).unwrap_or_default(),
+                member_type: if member.subscription.classic.is_some() { CLASSIC } else { CONSUMER },
+            }
+        };
     DescribedGroup {
         group_id: Str::from(group.group_id.as_str()),
         group_state: Str::from(group.state_name()),

@@ -12,7 +12,7 @@
 use strandline_common::ids::Uuid;
 use strandline_config::broker as key;
 use strandline_coordinator::groups::consumer::heartbeat::{
-    ConsumerHeartbeat, HeartbeatError, HeartbeatResult, TopicResolver, not_written,
+    ConsumerHeartbeat, ConsumerHeartbeatResult, HeartbeatError, TopicResolver, not_written,
 };
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::consumer_group_heartbeat::{
@@ -21,7 +21,7 @@ use strandline_protocol::messages::consumer_group_heartbeat::{
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{HandlerOutcome, RequestContext};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
@@ -41,7 +41,7 @@ pub(super) async fn handle(
         return HandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::UNSUPPORTED_VERSION, reason)));
     }
     let names = request.subscribed_topic_names.iter().flatten();
-    if !names.map(|name| Resource::topic(name)).all(|topic| context.authorize(Operation::Describe, topic)) {
+    if !names.map(|name| AuthorizerResource::topic(name)).all(|topic| context.authorize(Operation::Describe, topic)) {
         let reason = "The client is not authorized to describe all topics that it subscribes to.";
         return HandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)));
     }
@@ -50,7 +50,7 @@ pub(super) async fn handle(
     let (group_id, member_id) = (heartbeat.group_id.clone(), Str::from(heartbeat.member_id.as_str()));
     let ask = groups.ask(&group_id, |shard, token, now| {
         groups.metadata.read(|image| {
-            let may_describe = |name: &str| context.may_in(image, Operation::Describe, Resource::topic(name));
+            let may_describe = |name: &str| context.may_in(image, Operation::Describe, AuthorizerResource::topic(name));
             shard.consumer_heartbeat(token, &heartbeat, TopicResolver { image, may_describe: &may_describe }, now)
         })
     });
@@ -88,7 +88,7 @@ pub fn to_coordinator(
 }
 
 /// Returns the response for the client.
-pub fn to_client(result: HeartbeatResult, member_id: Str) -> ConsumerGroupHeartbeatResponse {
+pub fn to_client(result: ConsumerHeartbeatResult, member_id: Str) -> ConsumerGroupHeartbeatResponse {
     let reply = match result {
         Ok(reply) => reply,
         Err(reason) => return refused(reason),

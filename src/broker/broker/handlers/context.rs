@@ -9,22 +9,22 @@ use strandline_metadata::{ApiError, MetadataImage, plan};
 use strandline_protocol::acl::{Operation, ResourceKind};
 use strandline_protocol::{ErrorCode, RequestHeader, Str};
 
-use super::busy_time::BusyTime;
-use super::{ErasedOutcome, HandlerOutcome};
+use super::busy_time::RequestBusyTimer;
+use super::{ErasedHandlerOutcome, HandlerOutcome};
 use crate::access::AccessControl;
-use crate::access::authorizer::{Authorizer, Resource};
-use crate::access::client_quotas::{ClientLimit, MutationQuota};
+use crate::access::authorizer::{Authorizer, AuthorizerResource};
+use crate::access::client_quotas::{ClientQuotaLimit, ControllerMutationQuota};
 use crate::active_controller::ActiveController;
-use crate::coordinators::{GroupCoordinator, ShareStates, TransactionCoordinator};
+use crate::coordinators::{GroupCoordinator, ShareStatePersister, TransactionCoordinator};
 use crate::fetching::fetch_session::FetchSessions;
-use crate::fetching::follower_sessions::FollowerSessions;
+use crate::fetching::follower_sessions::FollowerFetchSessions;
 use crate::metadata::ClusterMetadata;
 use crate::metrics::RequestMeter;
 use crate::partitions::LocalPartitions;
 use crate::peers::controller_channel::ControllerChannel;
 use crate::schemas::SchemaRegistry;
-use crate::shares::SharePartitions;
-use crate::telemetry::Telemetry;
+use crate::shares::SharePartitionManager;
+use crate::telemetry::ClientMetricsManager;
 use crate::{Broker, Connection, Node};
 
 /// A part of the broker. A handler gets the part that its signature names.
@@ -50,13 +50,13 @@ parts! { broker:
     SchemaRegistry => &broker.schemas,
     Controller => &broker.metadata.controller,
     FetchSessions => &broker.fetch_sessions,
-    FollowerSessions => &broker.follower_sessions,
+    FollowerFetchSessions => &broker.follower_sessions,
     GroupCoordinator => &broker.coordinators.groups,
     Node => &broker.node,
     LocalPartitions => &broker.partitions,
-    Telemetry => &broker.telemetry,
-    Arc<SharePartitions> => &broker.shares,
-    ShareStates => &broker.coordinators.share,
+    ClientMetricsManager => &broker.telemetry,
+    Arc<SharePartitionManager> => &broker.shares,
+    ShareStatePersister => &broker.coordinators.share,
     ControllerChannel => &broker.to_controller,
     TransactionCoordinator => &broker.coordinators.transactions,
 }
@@ -76,7 +76,7 @@ pub(super) struct RequestContext {
     /// Measures the request, if the broker has metrics.
     pub(super) meter: Option<Arc<RequestMeter>>,
     /// Measures how long it keeps threads busy, if the client has a quota for that.
-    busy: Option<Arc<BusyTime>>,
+    busy: Option<Arc<RequestBusyTimer>>,
 }
 
 impl RequestContext {
@@ -85,7 +85,7 @@ impl RequestContext {
         connection: &Arc<Connection>,
         header: &RequestHeader,
         meter: Option<Arc<RequestMeter>>,
-        busy: Option<Arc<BusyTime>>,
+        busy: Option<Arc<RequestBusyTimer>>,
     ) -> RequestContext {
         RequestContext {
             broker: broker.clone(),
@@ -121,7 +121,7 @@ impl RequestContext {
     }
 
     /// Returns the limit that the quota `key` sets for the client, if any.
-    pub(super) fn limit(&self, key: &'static str) -> Option<ClientLimit> {
+    pub(super) fn limit(&self, key: &'static str) -> Option<ClientQuotaLimit> {
         self.broker.access.client_limit(key, &self.connection, self.client_id.as_deref().unwrap_or_default())
     }
 
@@ -129,13 +129,13 @@ impl RequestContext {
     ///
     /// # Errors
     /// For how long the client must pause before it may have them.
-    pub(super) fn allow_bytes(&self, limit: &ClientLimit, bytes: usize) -> Result<(), Duration> {
+    pub(super) fn allow_bytes(&self, limit: &ClientQuotaLimit, bytes: usize) -> Result<(), Duration> {
         self.broker.access.allow_bytes(limit, bytes)
     }
 
     /// Returns the quota for the partitions that this request creates or deletes. From version `strict` on, topics are
     /// refused while the client is over it. Call [`RequestContext::mute`] with its pause at the end.
-    pub(super) fn mutation_quota(&self, strict: i16) -> Arc<MutationQuota> {
+    pub(super) fn mutation_quota(&self, strict: i16) -> Arc<ControllerMutationQuota> {
         let client_id = self.client_id.as_deref().unwrap_or_default();
         self.broker.access.mutation_quota(&self.connection, client_id, self.version >= strict)
     }
@@ -152,7 +152,7 @@ impl RequestContext {
 
     /// Counts the errors of the response, and the time for which the request kept a thread busy. Call it in the
     /// request's own future.
-    pub(super) fn count(&self, outcome: &mut ErasedOutcome) {
+    pub(super) fn count(&self, outcome: &mut ErasedHandlerOutcome) {
         if let (Some(meter), Some(response)) = (&self.meter, outcome.response()) {
             meter.count_errors(response);
         }
@@ -176,11 +176,11 @@ impl RequestContext {
     }
 
     /// Returns whether the client may carry out an operation on a resource, and logs the decision.
-    pub(super) fn authorize(&self, operation: Operation, resource: Resource<'_>) -> bool {
+    pub(super) fn authorize(&self, operation: Operation, resource: AuthorizerResource<'_>) -> bool {
         let is_allowed = self.may(operation, resource);
         if !self.allows_all() {
             let (principal, host) = (self.connection.principal(), self.connection.peer.ip());
-            let Resource { kind, name } = resource;
+            let AuthorizerResource { kind, name } = resource;
             match is_allowed {
                 true => tracing::debug!(%principal, %host, %operation, %kind, name, "operation allowed"),
                 false => tracing::info!(%principal, %host, %operation, %kind, name, "operation denied"),
@@ -191,7 +191,7 @@ impl RequestContext {
 
     /// Does the same without a log message, for results that are left out of a response, and if another permission may
     /// be enough.
-    pub(super) fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
+    pub(super) fn may(&self, operation: Operation, resource: AuthorizerResource<'_>) -> bool {
         self.authorizer().is_none_or(|authorizer| {
             let principal = self.connection.principal();
             authorizer.allows((&principal, self.connection.peer.ip().to_canonical()), operation, resource)
@@ -199,7 +199,7 @@ impl RequestContext {
     }
 
     /// Does the same for a caller that reads the metadata already.
-    pub(super) fn may_in(&self, image: &MetadataImage, operation: Operation, resource: Resource<'_>) -> bool {
+    pub(super) fn may_in(&self, image: &MetadataImage, operation: Operation, resource: AuthorizerResource<'_>) -> bool {
         self.authorizer().is_none_or(|authorizer| {
             let principal = self.connection.principal();
             authorizer.allows_in(image, (&principal, self.connection.peer.ip().to_canonical()), operation, resource)
@@ -229,7 +229,7 @@ impl RequestContext {
 
     /// Returns the operations that the client may carry out on a resource, one bit for each. If the request does not ask
     /// for them, this is `i32::MIN`.
-    pub(super) fn operations(&self, resource: Resource<'_>, is_requested: bool) -> i32 {
+    pub(super) fn operations(&self, resource: AuthorizerResource<'_>, is_requested: bool) -> i32 {
         if !is_requested {
             return i32::MIN;
         }

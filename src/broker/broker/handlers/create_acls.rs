@@ -17,14 +17,14 @@ use strandline_protocol::messages::create_acls::{
 use strandline_protocol::{ErrorCode, Str};
 
 use super::describe_acls::check_enabled;
-use super::{HandlerOutcome, OnController, RequestContext};
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
 use crate::access::AccessControl;
 
 pub(super) async fn handle(
     access: &AccessControl,
     _context: &RequestContext,
     request: CreateAclsRequest,
-) -> OnController<CreateAclsResponse> {
+) -> ControllerHandlerResult<CreateAclsResponse> {
     let read = |creation: &AclCreation| {
         let acl = check_enabled(access).and_then(|()| read(creation))?;
         plan::check_acl(&acl).map(|()| acl)

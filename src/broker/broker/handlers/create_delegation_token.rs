@@ -10,22 +10,22 @@
 
 use strandline_common::principal::Principal;
 use strandline_metadata::ApiError;
-use strandline_metadata::plan::NewToken;
+use strandline_metadata::plan::NewDelegationToken;
 use strandline_protocol::acl::{Operation, ResourceKind};
 use strandline_protocol::messages::create_delegation_token::{
     CreatableRenewers, CreateDelegationTokenRequest, CreateDelegationTokenResponse,
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, OnController, RequestContext};
-use crate::access::authorizer::Resource;
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use crate::access::authorizer::AuthorizerResource;
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     context: &RequestContext,
     request: CreateDelegationTokenRequest,
-) -> OnController<CreateDelegationTokenResponse> {
+) -> ControllerHandlerResult<CreateDelegationTokenResponse> {
     let requester = Principal::clone(&context.connection.principal());
     let owner = match request.owner_principal_name.filter(|name| !name.is_empty()) {
         Some(name) => {
@@ -36,7 +36,7 @@ pub(super) async fn handle(
     };
     let renewer =
         |one: CreatableRenewers| Principal { kind: one.principal_type.into(), name: one.principal_name.into() };
-    let new_token = NewToken {
+    let new_token = NewDelegationToken {
         owner,
         requester,
         renewers: request.renewers.into_iter().map(renewer).collect(),
@@ -72,9 +72,9 @@ pub(super) async fn handle(
 }
 
 /// Checks whether the client may create a token for this owner.
-fn may_own(context: &RequestContext, new_token: &NewToken) -> Result<(), ApiError> {
+fn may_own(context: &RequestContext, new_token: &NewDelegationToken) -> Result<(), ApiError> {
     let owner = new_token.owner.to_string();
-    let user = Resource { kind: ResourceKind::User, name: &owner };
+    let user = AuthorizerResource { kind: ResourceKind::User, name: &owner };
     if new_token.owner == new_token.requester || context.authorize(Operation::CreateTokens, user) {
         return Ok(());
     }

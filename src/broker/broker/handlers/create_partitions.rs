@@ -15,14 +15,14 @@ use strandline_protocol::messages::create_partitions::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, OnController, RequestContext};
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     context: &RequestContext,
     request: CreatePartitionsRequest,
-) -> OnController<CreatePartitionsResponse> {
+) -> ControllerHandlerResult<CreatePartitionsResponse> {
     let quota = context.mutation_quota(3);
     let mut results = Vec::with_capacity(request.topics.len());
     let mut times: HashMap<&str, usize> = HashMap::with_capacity(request.topics.len());

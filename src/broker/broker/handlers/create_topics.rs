@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use strandline_config::{ConfigOwner, ConfigValues};
 use strandline_metadata::ApiError;
-use strandline_metadata::image::Configs;
+use strandline_metadata::image::ResourceConfigMap;
 use strandline_metadata::plan::CreateTopic;
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::create_topics::{
@@ -22,15 +22,15 @@ use strandline_protocol::messages::create_topics::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, OnController, RequestContext, describe_configs};
-use crate::access::authorizer::Resource;
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext, describe_configs};
+use crate::access::authorizer::AuthorizerResource;
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     context: &RequestContext,
     request: CreateTopicsRequest,
-) -> OnController<CreateTopicsResponse> {
+) -> ControllerHandlerResult<CreateTopicsResponse> {
     let mut counts: BTreeMap<Str, usize> = BTreeMap::new();
     for topic in &request.topics {
         *counts.entry(topic.name.clone()).or_default() += 1;
@@ -65,7 +65,8 @@ pub(super) async fn handle(
         results.push(match made {
             Err(refusal) => refuse(name, refusal),
             Ok(made)
-                if context.version >= 5 && !context.authorize(Operation::DescribeConfigs, Resource::topic(&name)) =>
+                if context.version >= 5
+                    && !context.authorize(Operation::DescribeConfigs, AuthorizerResource::topic(&name)) =>
             {
                 CreatableTopicResult {
                     name,
@@ -113,7 +114,11 @@ fn new_topic(topic: &CreatableTopic) -> Result<CreateTopic, ApiError> {
 }
 
 /// Returns the configs of a new topic.
-fn response_configs(metadata: &ClusterMetadata, topic: &str, explicit: &Configs) -> Vec<CreatableTopicConfigs> {
+fn response_configs(
+    metadata: &ClusterMetadata,
+    topic: &str,
+    explicit: &ResourceConfigMap,
+) -> Vec<CreatableTopicConfigs> {
     let (values, _) = ConfigValues::stored(ConfigOwner::topic(topic), metadata.node.values(), explicit);
     let described = describe_configs::of_topic(&values).into_iter().map(|config| CreatableTopicConfigs {
         name: config.name,

@@ -15,14 +15,14 @@ use strandline_protocol::messages::delete_acls::{
 };
 
 use super::describe_acls::{check_enabled, filter};
-use super::{HandlerOutcome, OnController, RequestContext};
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
 use crate::access::AccessControl;
 
 pub(super) async fn handle(
     access: &AccessControl,
     _context: &RequestContext,
     request: DeleteAclsRequest,
-) -> OnController<DeleteAclsResponse> {
+) -> ControllerHandlerResult<DeleteAclsResponse> {
     let read = |given: DeleteAclsFilter| {
         let codes = (given.resource_type_filter, given.pattern_type_filter, given.operation, given.permission_type);
         let texts = [given.resource_name_filter, given.principal_filter, given.host_filter];

@@ -20,13 +20,13 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::delete_records::{
     DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopicResult,
 };
-use strandline_replica::{Partition, Waiter};
+use strandline_replica::{Partition, PartitionWaiter};
 
 use super::{HandlerOutcome, RequestContext};
 use crate::partitions::LocalPartitions;
 
 /// The result for a partition, or what it waits for.
-enum DeletionOutcome {
+enum DeleteRecordsOutcome {
     Known(Result<Offset, ErrorCode>),
     Waits(Arc<Partition>, Offset),
 }
@@ -42,10 +42,10 @@ pub(super) async fn handle(
         let mut results = Vec::with_capacity(topic.partitions.len());
         for requested in topic.partitions {
             let done = match partitions.find(&topic.name, requested.partition_index).await {
-                Err(code) => DeletionOutcome::Known(Err(code)),
+                Err(code) => DeleteRecordsOutcome::Known(Err(code)),
                 Ok(found) => match found.delete_records(requested.offset) {
-                    Err(code) => DeletionOutcome::Known(Err(code)),
-                    Ok(start) => DeletionOutcome::Waits(found, start),
+                    Err(code) => DeleteRecordsOutcome::Known(Err(code)),
+                    Ok(start) => DeleteRecordsOutcome::Waits(found, start),
                 },
             };
             results.push((requested.partition_index, done));
@@ -65,10 +65,10 @@ pub(super) async fn handle(
         let mut results = Vec::with_capacity(begun.len());
         for (partition_index, done) in begun {
             let done = match done {
-                DeletionOutcome::Known(done) => done,
-                DeletionOutcome::Waits(_, start) if stored.is_err() => stored.map(|()| start),
-                DeletionOutcome::Waits(partition, start) => loop {
-                    let waiter = Waiter::new();
+                DeleteRecordsOutcome::Known(done) => done,
+                DeleteRecordsOutcome::Waits(_, start) if stored.is_err() => stored.map(|()| start),
+                DeleteRecordsOutcome::Waits(partition, start) => loop {
+                    let waiter = PartitionWaiter::new();
                     partition.wait_for_low_watermark(&waiter);
                     match partition.low_watermark() {
                         Ok(low) if low < start && is_late => break Err(ErrorCode::REQUEST_TIMED_OUT),

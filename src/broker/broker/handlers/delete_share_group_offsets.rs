@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use strandline_coordinator::ShareOffsetsChanged;
+use strandline_coordinator::ShareOffsetsChangeResult;
 use strandline_protocol::messages::delete_share_group_offsets::{
     DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse, DeleteShareGroupOffsetsResponseTopic,
 };
@@ -27,7 +27,7 @@ pub(super) async fn handle(
     let topics: Vec<_> = request.topics.into_iter().map(|topic| (id_of(&topic.topic_name), topic.topic_name)).collect();
     let known: BTreeSet<_> = topics.iter().filter_map(|(id, _)| *id).collect();
     let ask = groups.ask(&group_id, |shard, token, now| shard.forget_share_topics(token, &group_id, known, now));
-    if let Err(error_code) = ask.await.and_then(|ShareOffsetsChanged(result)| result) {
+    if let Err(error_code) = ask.await.and_then(|ShareOffsetsChangeResult(result)| result) {
         let error_message = Some(Str::from(error_code.message()));
         return HandlerOutcome::Reply(DeleteShareGroupOffsetsResponse {
             error_code,

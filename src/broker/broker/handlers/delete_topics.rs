@@ -16,14 +16,14 @@ use strandline_protocol::messages::delete_topics::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, OnController, RequestContext};
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     context: &RequestContext,
     request: DeleteTopicsRequest,
-) -> OnController<DeleteTopicsResponse> {
+) -> ControllerHandlerResult<DeleteTopicsResponse> {
     let by_name = |name: Str| DeleteTopicState { name: Some(name), ..Default::default() };
     let requested: Vec<DeleteTopicState> =
         if context.version >= 6 { request.topics } else { request.topic_names.into_iter().map(by_name).collect() };

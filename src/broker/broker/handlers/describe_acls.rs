@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use strandline_metadata::ApiError;
-use strandline_protocol::acl::{ANY, Acl, AclFilter, NameFilter, Operation, Permission, ResourceKind};
+use strandline_protocol::acl::{ANY, Acl, AclFilter, AclPatternFilter, Operation, Permission, ResourceKind};
 use strandline_protocol::messages::describe_acls::{
     AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
 };
@@ -88,7 +88,7 @@ pub(super) fn filter(
     Ok(AclFilter {
         kind: code(kind, ResourceKind::from_code(kind), "the resource type")?,
         name: name.map(String::from),
-        pattern: code(pattern, NameFilter::from_code(pattern), "the pattern type")?.unwrap_or_default(),
+        pattern: code(pattern, AclPatternFilter::from_code(pattern), "the pattern type")?.unwrap_or_default(),
         principal: principal.map(String::from),
         host: host.map(String::from),
         operation: code(operation, Operation::from_code(operation), "the operation")?,

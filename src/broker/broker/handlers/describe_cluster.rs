@@ -20,7 +20,7 @@ use strandline_protocol::messages::describe_cluster::{
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{HandlerOutcome, RequestContext};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::partitions::LocalPartitions;
 use crate::{Broker, Listener};
 
@@ -50,7 +50,7 @@ pub(super) async fn handle(
             ..Default::default()
         });
     }
-    if served == CONTROLLERS && !context.authorize(Operation::Alter, Resource::CLUSTER) {
+    if served == CONTROLLERS && !context.authorize(Operation::Alter, AuthorizerResource::CLUSTER) {
         let error_code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
         return HandlerOutcome::Reply(DescribeClusterResponse { error_code, ..Default::default() });
     }
@@ -72,14 +72,14 @@ pub(super) async fn handle(
         });
         (brokers.collect(), partitions.controller_for_clients(image))
     });
-    let has_health = request.include_health && context.may(Operation::Describe, Resource::CLUSTER);
+    let has_health = request.include_health && context.may(Operation::Describe, AuthorizerResource::CLUSTER);
     HandlerOutcome::Reply(DescribeClusterResponse {
         health: has_health.then(|| context.part::<Arc<Broker>>().health()).into_iter().collect(),
         cluster_id: node.cluster_id.clone(),
         controller_id,
         brokers,
         cluster_authorized_operations: context
-            .operations(Resource::CLUSTER, request.include_cluster_authorized_operations),
+            .operations(AuthorizerResource::CLUSTER, request.include_cluster_authorized_operations),
         ..Default::default()
     })
 }

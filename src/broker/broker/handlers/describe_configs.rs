@@ -16,7 +16,7 @@
 
 use std::collections::HashSet;
 
-use strandline_common::log_levels::{self, Level};
+use strandline_common::log_levels::{self, LoggerLevel};
 use strandline_config::{ConfigSource, ConfigValues, DescribedConfig};
 use strandline_metadata::{ApiError, ResourceType};
 use strandline_protocol::messages::describe_configs::{
@@ -103,7 +103,7 @@ fn loggers(resource: &DescribeConfigsResource) -> Vec<DescribeConfigsResourceRes
         return Vec::new();
     }
     let loggers = log_levels::all().into_iter().filter(|(name, _)| is_requested(resource, name));
-    let result = |(name, level): (String, Level)| DescribeConfigsResourceResult {
+    let result = |(name, level): (String, LoggerLevel)| DescribeConfigsResourceResult {
         name: Str::from(name),
         value: Some(Str::from(level.name())),
         config_source: LOGGER_SOURCE,

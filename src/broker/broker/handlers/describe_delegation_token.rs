@@ -19,10 +19,10 @@ use strandline_protocol::messages::describe_delegation_token::{
     DescribedDelegationTokenRenewer,
 };
 use strandline_protocol::{ErrorCode, Str};
-use strandline_security::delegation::TokenKey;
+use strandline_security::delegation::DelegationTokenSecretKey;
 
 use super::{HandlerOutcome, RequestContext};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
@@ -55,11 +55,19 @@ pub(super) async fn handle(
 fn may_describe(context: &RequestContext, image: &MetadataImage, token: &DelegationToken) -> bool {
     let owner = token.owner.to_string();
     token.is_of(&context.connection.principal())
-        || context.may_in(image, Operation::Describe, Resource { kind: ResourceKind::DelegationToken, name: &token.id })
-        || context.may_in(image, Operation::DescribeTokens, Resource { kind: ResourceKind::User, name: &owner })
+        || context.may_in(
+            image,
+            Operation::Describe,
+            AuthorizerResource { kind: ResourceKind::DelegationToken, name: &token.id },
+        )
+        || context.may_in(
+            image,
+            Operation::DescribeTokens,
+            AuthorizerResource { kind: ResourceKind::User, name: &owner },
+        )
 }
 
-fn describe(token: &DelegationToken, key: &TokenKey) -> DescribedDelegationToken {
+fn describe(token: &DelegationToken, key: &DelegationTokenSecretKey) -> DescribedDelegationToken {
     let text = |text: &str| Str::from(text);
     let renewer = |one: &Principal| DescribedDelegationTokenRenewer {
         principal_type: text(&one.kind),

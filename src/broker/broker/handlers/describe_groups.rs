@@ -16,7 +16,7 @@ use strandline_protocol::messages::describe_groups::{
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{HandlerOutcome, RequestContext};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
@@ -35,7 +35,7 @@ pub(super) async fn handle(
             Err(error_code) => DescribedGroup { error_code, group_id, ..Default::default() },
             Ok(group) => DescribedGroup {
                 authorized_operations: context
-                    .operations(Resource::group(&group_id), request.include_authorized_operations),
+                    .operations(AuthorizerResource::group(&group_id), request.include_authorized_operations),
                 ..describe(group, context.version)
             },
         });

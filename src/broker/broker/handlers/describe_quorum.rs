@@ -10,7 +10,7 @@
 //!   only the leader knows the offsets of the others: other nodes answer NOT_LEADER_OR_FOLLOWER
 
 use strandline_controller::Controller;
-use strandline_controller::{QuorumView, ReplicaView};
+use strandline_controller::{QuorumReplicaView, QuorumView};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 use strandline_protocol::messages::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node, PartitionQuorum, ReplicaState, TopicQuorum,
@@ -54,7 +54,7 @@ pub(super) async fn handle(
 }
 
 fn describe(view: &QuorumView) -> PartitionQuorum {
-    let replica = |replica: &ReplicaView| ReplicaState {
+    let replica = |replica: &QuorumReplicaView| ReplicaState {
         replica_id: replica.voter.id,
         replica_directory_id: replica.voter.directory_id,
         log_end_offset: replica.log_end_offset,

@@ -26,9 +26,9 @@ use strandline_protocol::messages::describe_share_group_offsets::{
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{HandlerOutcome, RequestContext};
-use crate::access::authorizer::Resource;
-use crate::coordinators::{GroupCoordinator, ShareStates};
-use crate::shares::SharePartitions;
+use crate::access::authorizer::AuthorizerResource;
+use crate::coordinators::{GroupCoordinator, ShareStatePersister};
+use crate::shares::SharePartitionManager;
 
 /// The timestamp for the end of a log.
 const LATEST: i64 = -1;
@@ -75,14 +75,14 @@ async fn describe(
         None => states
             .initialized
             .iter()
-            .filter(|(_, (name, _))| context.may(Operation::Describe, Resource::topic(name)))
+            .filter(|(_, (name, _))| context.may(Operation::Describe, AuthorizerResource::topic(name)))
             .map(|(id, (name, partitions))| (Str::from(name.as_str()), (Some(*id), partitions.clone())))
             .collect(),
     };
     let topics = named.into_iter().map(|(topic_name, (id, partitions))| {
         let (group_id, states) = (&group_id, &states);
         async move {
-            let is_allowed = context.may(Operation::Describe, Resource::topic(&topic_name));
+            let is_allowed = context.may(Operation::Describe, AuthorizerResource::topic(&topic_name));
             let topic_id = id.filter(|_| is_allowed).unwrap_or_default();
             let partitions = partitions.into_iter().map(|partition| async move {
                 let none = DescribeShareGroupOffsetsResponsePartition {
@@ -122,13 +122,13 @@ async fn describe(
 
 /// Returns the numbers that only the leader of a partition has.
 fn count(
-    shares: &Arc<SharePartitions>,
+    shares: &Arc<SharePartitionManager>,
     context: &RequestContext,
     group: DescribeShareGroupOffsetsRequestGroup,
 ) -> DescribeShareGroupOffsetsResponseGroup {
     let (group_id, metadata) = (group.group_id, &shares.partitions.metadata);
     let named = group.topics.into_iter().flatten();
-    let allowed = named.filter(|topic| context.may(Operation::Describe, Resource::topic(&topic.topic_name)));
+    let allowed = named.filter(|topic| context.may(Operation::Describe, AuthorizerResource::topic(&topic.topic_name)));
     let topics = allowed.filter_map(|topic| {
         let topic_id = metadata.read(|image| Some(image.topic(&topic.topic_name)?.id))?;
         let leader = |index: i32| metadata.read(|image| Some(image.partition(&topic.topic_name, index)?.leader));
@@ -153,7 +153,7 @@ fn count(
 /// Returns the start offset of a share partition, the epoch of its leader, and its lag.
 async fn progress(
     groups: &GroupCoordinator,
-    states: &ShareStates,
+    states: &ShareStatePersister,
     key: &ShareKey,
 ) -> Result<(i64, i32, i64), ErrorCode> {
     let summary = states.until_done(5, || states.summary(key)).await?;

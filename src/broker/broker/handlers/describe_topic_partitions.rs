@@ -21,7 +21,7 @@ use strandline_protocol::messages::describe_topic_partitions::{
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{HandlerOutcome, RequestContext};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
@@ -35,7 +35,7 @@ pub(super) async fn handle(
         false => request.topics.into_iter().map(|topic| topic.name).collect(),
     };
     if is_for_all {
-        names.retain(|name| context.may(Operation::Describe, Resource::topic(name)));
+        names.retain(|name| context.may(Operation::Describe, AuthorizerResource::topic(name)));
     }
     names.sort_unstable();
     names.dedup();
@@ -54,7 +54,7 @@ pub(super) async fn handle(
             next_cursor = Some(Cursor { topic_name: name, partition_index: from });
             break;
         }
-        if !is_for_all && !context.authorize(Operation::Describe, Resource::topic(&name)) {
+        if !is_for_all && !context.authorize(Operation::Describe, AuthorizerResource::topic(&name)) {
             topics.push(DescribeTopicPartitionsResponseTopic {
                 error_code: ErrorCode::TOPIC_AUTHORIZATION_FAILED,
                 is_internal: topic_name::is_internal(&name),
@@ -74,7 +74,7 @@ pub(super) async fn handle(
             continue;
         };
         let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-        topic.topic_authorized_operations = context.operations(Resource::topic(&name), true);
+        topic.topic_authorized_operations = context.operations(AuthorizerResource::topic(&name), true);
         topics.push(topic);
         if more {
             next_cursor = Some(Cursor { topic_name: name, partition_index: from + count });

@@ -15,7 +15,7 @@ use strandline_protocol::messages::describe_transactions::{
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{HandlerOutcome, RequestContext};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::TransactionCoordinator;
 
 pub(super) async fn handle(
@@ -27,28 +27,27 @@ pub(super) async fn handle(
     for transactional_id in request.transactional_ids {
         let described = match () {
             () if transactional_id.is_empty() => Err(ErrorCode::INVALID_REQUEST),
-            () if !context.authorize(Operation::Describe, Resource::transactional_id(&transactional_id)) => {
+            () if !context.authorize(Operation::Describe, AuthorizerResource::transactional_id(&transactional_id)) => {
                 Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
             }
             () => transactions.look(&transactional_id, |shard| shard.describe(&transactional_id)).await,
         };
         states.push(match described.and_then(|found| found.ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)) {
             Err(error_code) => TransactionState { error_code, transactional_id, ..Default::default() },
-            Ok(found) => TransactionState {
-                error_code: ErrorCode::NONE,
-                transactional_id,
-                transaction_state: Str::from_static(found.state.name()),
-                transaction_timeout_ms: found.timeout_ms,
-                transaction_start_time_ms: found.started,
-                producer_id: found.producer.id,
-                producer_epoch: found.producer.epoch,
-                topics: topics(
-                    found
-                        .partitions
-                        .into_iter()
-                        .filter(|partition| context.may(Operation::Describe, Resource::topic(&partition.topic))),
-                ),
-            },
+            Ok(found) => {
+                TransactionState {
+                    error_code: ErrorCode::NONE,
+                    transactional_id,
+                    transaction_state: Str::from_static(found.state.name()),
+                    transaction_timeout_ms: found.timeout_ms,
+                    transaction_start_time_ms: found.started,
+                    producer_id: found.producer.id,
+                    producer_epoch: found.producer.epoch,
+                    topics: topics(found.partitions.into_iter().filter(|partition| {
+                        context.may(Operation::Describe, AuthorizerResource::topic(&partition.topic))
+                    })),
+                }
+            }
         });
     }
     HandlerOutcome::Reply(DescribeTransactionsResponse { transaction_states: states, ..Default::default() })

@@ -15,7 +15,7 @@ use strandline_protocol::messages::elect_leaders::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, OnController, RequestContext};
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
 use crate::active_controller::ActiveController;
 use crate::metadata::for_client;
 
@@ -23,7 +23,7 @@ pub(super) async fn handle(
     active_controller: &ActiveController,
     _context: &RequestContext,
     request: ElectLeadersRequest,
-) -> OnController<ElectLeadersResponse> {
+) -> ControllerHandlerResult<ElectLeadersResponse> {
     let how = match request.election_type {
         0 => ElectionType::Preferred,
         1 => ElectionType::Unclean,

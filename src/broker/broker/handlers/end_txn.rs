@@ -7,7 +7,7 @@
 //! The rules are in the coordinator: `coordinator/transactions/end.rs`.
 
 use strandline_coordinator::ProducerIdAndEpoch;
-use strandline_coordinator::transactions::end::EndRequest;
+use strandline_coordinator::transactions::end::EndTransactionRequest;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 
@@ -19,7 +19,7 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: EndTxnRequest,
 ) -> HandlerOutcome<EndTxnResponse> {
-    let end = EndRequest {
+    let end = EndTransactionRequest {
         transactional_id: request.transactional_id.to_string(),
         producer: ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch },
         committed: request.committed,

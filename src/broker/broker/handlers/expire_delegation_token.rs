@@ -12,14 +12,14 @@ use strandline_protocol::messages::expire_delegation_token::{
     ExpireDelegationTokenRequest, ExpireDelegationTokenResponse,
 };
 
-use super::{HandlerOutcome, OnController, RequestContext};
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     context: &RequestContext,
     request: ExpireDelegationTokenRequest,
-) -> OnController<ExpireDelegationTokenResponse> {
+) -> ControllerHandlerResult<ExpireDelegationTokenResponse> {
     let client = context.connection.principal();
     let changed = match context.may_use_tokens() {
         Ok(()) => metadata.expire_token(request.hmac, client, request.expiry_time_period_ms).await?,

@@ -5,7 +5,7 @@
 use strandline_metadata::plan::{self, GROUP_FEATURE, SHARE_FEATURE, STREAMS_FEATURE};
 use strandline_protocol::{AnyMessage, ApiKey, ErrorCode};
 
-use super::{ErasedOutcome, RequestContext, permissions};
+use super::{ErasedHandlerOutcome, RequestContext, permissions};
 use crate::metadata::ClusterMetadata;
 
 /// Returns the feature that must be enabled for an API.
@@ -28,7 +28,11 @@ fn feature_of(api: ApiKey) -> Option<&'static str> {
 ///
 /// # Errors
 /// The whole response, if it does not.
-pub(super) fn check(context: &RequestContext, api: ApiKey, request: &mut dyn AnyMessage) -> Result<(), ErasedOutcome> {
+pub(super) fn check(
+    context: &RequestContext,
+    api: ApiKey,
+    request: &mut dyn AnyMessage,
+) -> Result<(), ErasedHandlerOutcome> {
     let is_disabled = |name| context.part::<ClusterMetadata>().read(|image| plan::served_level(image, name)) == 0;
     match feature_of(api).is_some_and(is_disabled) {
         true => Err(permissions::refuse(context, api, request, ErrorCode::UNSUPPORTED_VERSION)),

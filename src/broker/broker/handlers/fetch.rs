@@ -42,20 +42,24 @@ use futures_util::future::{maybe_done, poll_immediate};
 use strandline_common::ids::{NodeId, Offset};
 use strandline_log::AbortedTxn;
 use strandline_metadata::quotas::CONSUMER_BYTE_RATE;
-use strandline_metrics::traffic::TrafficKind;
+use strandline_metrics::traffic::TopicCounterKind;
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::fetch::{
     AbortedTransaction, EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,
     NodeEndpoint, PartitionData,
 };
 use strandline_protocol::{ErrorCode, Records};
-use strandline_replica::{FetchError, FetchFrom, FetchResult, LeaderHint, Partition, ReplicaFetch, Waiter};
+use strandline_replica::{
+    FetchError, FetchResult, FetchingFollower, LeaderHint, Partition, PartitionReadParams, PartitionWaiter,
+};
 
 use super::{HandlerOutcome, RequestContext, fetch_replica, stale_leader};
-use crate::access::authorizer::Resource;
-use crate::access::client_quotas::ClientLimit;
-use crate::fetching::fetch_session::{FetchContext, FetchSessions, FetchTarget, SentOffsets, TopicKey};
-use crate::fetching::long_poll::{self, FetchProgress, LongPoll};
+use crate::access::authorizer::AuthorizerResource;
+use crate::access::client_quotas::ClientQuotaLimit;
+use crate::fetching::fetch_session::{
+    FetchContext, FetchSessions, FetchTopicKey, LastFetchResponseOffsets, PartitionFetchTarget,
+};
+use crate::fetching::long_poll::{self, DelayedFetch, DelayedFetchProgress};
 use crate::fetching::throttling::FetchThrottle;
 use crate::metadata::{ClusterMetadata, TopicRef};
 use crate::partitions::LocalPartitions;
@@ -63,7 +67,7 @@ use crate::tiered::RemoteFetch;
 
 /// The sender of the fetch.
 #[derive(Clone, Copy)]
-enum FetchClient {
+enum FetchRequester {
     /// A consumer, and whether it may read from a follower.
     Consumer { nearby: bool },
     /// A follower with its broker epoch, and whether its position has been recorded for this request.
@@ -88,7 +92,7 @@ pub(super) async fn handle(
     if node >= 0 {
         context.is_of_follower();
     }
-    let is_denied = node >= 0 && !context.authorize(Operation::ClusterAction, Resource::CLUSTER);
+    let is_denied = node >= 0 && !context.authorize(Operation::ClusterAction, AuthorizerResource::CLUSTER);
     if node >= 0 && !is_denied && metadata.read(|image| image.broker(node).is_some()) {
         stale_leader::note_follower(&partitions.node, node, request.max_wait_ms);
     }
@@ -100,9 +104,11 @@ pub(super) async fn handle(
     {
         return outcome;
     }
-    let key = |name: &strandline_protocol::Str, id| if by_id { TopicKey::Id(id) } else { TopicKey::Name(name.clone()) };
+    let key = |name: &strandline_protocol::Str, id| {
+        if by_id { FetchTopicKey::Id(id) } else { FetchTopicKey::Name(name.clone()) }
+    };
     let targets = request.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(|partition| FetchTarget {
+        topic.partitions.iter().map(|partition| PartitionFetchTarget {
             topic: key(&topic.topic, topic.topic_id),
             partition: partition.partition,
             current_leader_epoch: partition.current_leader_epoch,
@@ -114,8 +120,8 @@ pub(super) async fn handle(
             sent: None,
         })
     });
-    let targets: Vec<FetchTarget> = targets.collect();
-    let forgotten: Vec<(TopicKey, i32)> = request
+    let targets: Vec<PartitionFetchTarget> = targets.collect();
+    let forgotten: Vec<(FetchTopicKey, i32)> = request
         .forgotten_topics_data
         .iter()
         .flat_map(|topic| topic.partitions.iter().map(|partition| (key(&topic.topic, topic.topic_id), *partition)))
@@ -129,8 +135,8 @@ pub(super) async fn handle(
     let mut found = Vec::with_capacity(step.targets.len());
     for target in &step.targets {
         found.push(match &target.topic {
-            TopicKey::Id(id) => partitions.find_by_id(*id, target.partition).await,
-            TopicKey::Name(name) => partitions.find(name, target.partition).await,
+            FetchTopicKey::Id(id) => partitions.find_by_id(*id, target.partition).await,
+            FetchTopicKey::Name(name) => partitions.find(name, target.partition).await,
         });
     }
     if !context.allows_all() {
@@ -152,23 +158,23 @@ pub(super) async fn handle(
     turn.as_mut().await;
     let quota = if node < 0 { context.limit(CONSUMER_BYTE_RATE) } else { None };
     let reader = match node {
-        0.. => FetchClient::Replica { node, broker_epoch, noted: false },
-        _ => FetchClient::Consumer { nearby: context.version >= 11 },
+        0.. => FetchRequester::Replica { node, broker_epoch, noted: false },
+        _ => FetchRequester::Consumer { nearby: context.version >= 11 },
     };
-    let pass = ReadParams {
+    let pass = FetchReadParams {
         partitions,
         sessions,
         reader,
         // One response has at most as many bytes as the quota allows at once.
         limit: (request.max_bytes.clamp(0, partitions.fetch_max_bytes()) as usize)
-            .min(quota.as_ref().map_or(usize::MAX, ClientLimit::burst)),
+            .min(quota.as_ref().map_or(usize::MAX, ClientQuotaLimit::burst)),
         read_committed: request.isolation_level == 1,
         near: (!request.rack_id.is_empty()).then_some(&*request.rack_id),
         now: clock.monotonic(),
         skips_remote: false,
     };
     let read = pass.read_all(&step.targets, &found);
-    let mut fetch = ConsumerFetch { pass, step: &step, found, waiter: Waiter::new(), read };
+    let mut fetch = ConsumerFetch { pass, step: &step, found, waiter: PartitionWaiter::new(), read };
     if !step.targets.is_empty() {
         long_poll::wait(partitions, &mut fetch, request.min_bytes, request.max_wait_ms).await;
     }
@@ -198,40 +204,40 @@ fn count(fetch: &ConsumerFetch<'_>) {
     for (found, data) in fetch.found.iter().zip(&fetch.read.partitions) {
         let Some(traffic) = found.as_ref().ok().and_then(|partition| partition.traffic()) else { continue };
         let bytes = data.records.as_ref().map_or(0, |records| records.len()) as u64;
-        if let FetchClient::Replica { .. } = fetch.pass.reader {
-            traffic.add(TrafficKind::ReplicationOut, bytes);
+        if let FetchRequester::Replica { .. } = fetch.pass.reader {
+            traffic.add(TopicCounterKind::ReplicationOut, bytes);
             continue;
         }
-        traffic.add(TrafficKind::Fetches, 1);
-        traffic.add(TrafficKind::BytesOut, bytes);
+        traffic.add(TopicCounterKind::Fetches, 1);
+        traffic.add(TopicCounterKind::BytesOut, bytes);
         if !data.error_code.is_none() && !MOVES.contains(&data.error_code) {
-            traffic.add(TrafficKind::FailedFetches, 1);
+            traffic.add(TopicCounterKind::FailedFetches, 1);
         }
     }
 }
 
 /// Returns whether a consumer may read a topic. If its id is unknown, the response says so.
-fn may_read(metadata: &ClusterMetadata, context: &RequestContext, topic: &TopicKey) -> bool {
+fn may_read(metadata: &ClusterMetadata, context: &RequestContext, topic: &FetchTopicKey) -> bool {
     let name = match topic {
-        TopicKey::Name(name) => Some(name.to_string()),
-        TopicKey::Id(id) => metadata.read(|image| image.topic_by_id(*id).map(|topic| topic.name.clone())),
+        FetchTopicKey::Name(name) => Some(name.to_string()),
+        FetchTopicKey::Id(id) => metadata.read(|image| image.topic_by_id(*id).map(|topic| topic.name.clone())),
     };
-    name.is_none_or(|name| context.authorize(Operation::Read, Resource::topic(&name)))
+    name.is_none_or(|name| context.authorize(Operation::Read, AuthorizerResource::topic(&name)))
 }
 
 /// A fetch of all partitions of its session.
 struct ConsumerFetch<'a> {
-    pass: ReadParams<'a>,
+    pass: FetchReadParams<'a>,
     step: &'a FetchContext,
     found: Vec<Result<Arc<Partition>, ErrorCode>>,
-    waiter: Arc<Waiter>,
-    read: ReadResults,
+    waiter: Arc<PartitionWaiter>,
+    read: FetchReadResults,
 }
 
-impl LongPoll for ConsumerFetch<'_> {
-    type Found = ReadResults;
+impl DelayedFetch for ConsumerFetch<'_> {
+    type Found = FetchReadResults;
 
-    fn found(&self) -> &ReadResults {
+    fn found(&self) -> &FetchReadResults {
         &self.read
     }
 
@@ -243,8 +249,8 @@ impl LongPoll for ConsumerFetch<'_> {
     fn look_again(&mut self) {
         for partition in self.found.iter().flatten() {
             match self.pass.reader {
-                FetchClient::Consumer { .. } => partition.wait_with(&self.waiter),
-                FetchClient::Replica { .. } => partition.wait_as_replica(&self.waiter),
+                FetchRequester::Consumer { .. } => partition.wait_with(&self.waiter),
+                FetchRequester::Replica { .. } => partition.wait_as_replica(&self.waiter),
             }
         }
         // Read after the waiter was registered, so that no record is missed.
@@ -261,10 +267,10 @@ impl LongPoll for ConsumerFetch<'_> {
 }
 
 /// The parameters for reading all partitions.
-struct ReadParams<'a> {
+struct FetchReadParams<'a> {
     partitions: &'a LocalPartitions,
     sessions: &'a FetchSessions,
-    reader: FetchClient,
+    reader: FetchRequester,
     /// The consumer's rack, if it may be directed to a replica there.
     near: Option<&'a str>,
     limit: usize,
@@ -275,7 +281,7 @@ struct ReadParams<'a> {
 }
 
 /// The result of one pass over all partitions.
-struct ReadResults {
+struct FetchReadResults {
     partitions: Vec<PartitionData>,
     bytes: usize,
     /// Whether the response must be sent now, however few records there are.
@@ -287,7 +293,7 @@ struct ReadResults {
     remote: Vec<(usize, RemoteFetch)>,
 }
 
-impl FetchProgress for ReadResults {
+impl DelayedFetchProgress for FetchReadResults {
     fn bytes(&self) -> usize {
         self.bytes
     }
@@ -305,17 +311,21 @@ impl FetchProgress for ReadResults {
     }
 }
 
-impl ReadParams<'_> {
+impl FetchReadParams<'_> {
     /// Marks the follower's position as recorded. This happens once per request, as of the arrival of the request.
     fn has_noted(&mut self) {
-        if let FetchClient::Replica { noted, .. } = &mut self.reader {
+        if let FetchRequester::Replica { noted, .. } = &mut self.reader {
             *noted = true;
         }
     }
 
-    fn read_all(&self, targets: &[FetchTarget], found: &[Result<Arc<Partition>, ErrorCode>]) -> ReadResults {
+    fn read_all(
+        &self,
+        targets: &[PartitionFetchTarget],
+        found: &[Result<Arc<Partition>, ErrorCode>],
+    ) -> FetchReadResults {
         let partitions = Vec::with_capacity(targets.len());
-        let mut read = ReadResults {
+        let mut read = FetchReadResults {
             partitions,
             bytes: 0,
             due: false,
@@ -337,8 +347,13 @@ impl ReadParams<'_> {
         read
     }
 
-    fn read_one(&self, target: &FetchTarget, partition: &Partition, read: &mut ReadResults) -> PartitionData {
-        let from = FetchFrom {
+    fn read_one(
+        &self,
+        target: &PartitionFetchTarget,
+        partition: &Partition,
+        read: &mut FetchReadResults,
+    ) -> PartitionData {
+        let from = PartitionReadParams {
             offset: target.fetch_offset,
             current_leader_epoch: target.current_leader_epoch,
             last_fetched_epoch: target.last_fetched_epoch,
@@ -347,19 +362,20 @@ impl ReadParams<'_> {
             read_committed: self.read_committed,
         };
         let elsewhere = match (self.reader, self.near) {
-            (FetchClient::Consumer { nearby: true }, Some(rack)) => {
+            (FetchRequester::Consumer { nearby: true }, Some(rack)) => {
                 self.partitions.nearest_replica(partition, rack, target.fetch_offset)
             }
             _ => None,
         };
         // A consumer that is directed to another replica gets no records.
-        let from = if elsewhere.is_some() { FetchFrom { max_bytes: 0, min_one: false, ..from } } else { from };
+        let from =
+            if elsewhere.is_some() { PartitionReadParams { max_bytes: 0, min_one: false, ..from } } else { from };
         let fetched = match self.reader {
-            FetchClient::Consumer { nearby: false } => partition.fetch(from),
-            FetchClient::Consumer { nearby: true } => partition.fetch_nearby(from),
-            FetchClient::Replica { node, noted: true, .. } => partition.fetch_again_as_replica(node, from),
-            FetchClient::Replica { node, broker_epoch, .. } => {
-                let replica = ReplicaFetch { node, broker_epoch, log_start_offset: target.log_start_offset };
+            FetchRequester::Consumer { nearby: false } => partition.fetch(from),
+            FetchRequester::Consumer { nearby: true } => partition.fetch_nearby(from),
+            FetchRequester::Replica { node, noted: true, .. } => partition.fetch_again_as_replica(node, from),
+            FetchRequester::Replica { node, broker_epoch, .. } => {
+                let replica = FetchingFollower { node, broker_epoch, log_start_offset: target.log_start_offset };
                 partition.fetch_as_replica(replica, from, self.now)
             }
         };
@@ -378,15 +394,15 @@ impl ReadParams<'_> {
         let mut data = partition_data(target, fetched);
         data.aborted_transactions = aborted;
         let withheld = match self.reader {
-            FetchClient::Replica { node, .. } => {
+            FetchRequester::Replica { node, .. } => {
                 read.throttling.withhold(partition, node, &mut data, self.partitions.node.clock.monotonic())
             }
-            FetchClient::Consumer { .. } => false,
+            FetchRequester::Consumer { .. } => false,
         };
         read.bytes += data.records.as_ref().map_or(0, |records| records.len());
         read.due |= has_more && !withheld;
         if data.error_code == ErrorCode::NONE {
-            if matches!(self.reader, FetchClient::Replica { .. }) && !withheld {
+            if matches!(self.reader, FetchRequester::Replica { .. }) && !withheld {
                 read.news |= target.is_behind(sent(data.high_watermark, data.log_start_offset));
             }
             data.preferred_read_replica = elsewhere.unwrap_or(-1);
@@ -401,7 +417,7 @@ fn aborted(transactions: &[AbortedTxn]) -> Vec<AbortedTransaction> {
 }
 
 /// Returns the response data for a partition that was read.
-pub(super) fn partition_data(target: &FetchTarget, fetched: Result<FetchResult, FetchError>) -> PartitionData {
+pub(super) fn partition_data(target: &PartitionFetchTarget, fetched: Result<FetchResult, FetchError>) -> PartitionData {
     let fetched = match fetched {
         Ok(fetched) => fetched,
         Err(error) => {
@@ -426,11 +442,11 @@ pub(super) fn partition_data(target: &FetchTarget, fetched: Result<FetchResult, 
     data
 }
 
-pub(super) fn sent(high_watermark: Offset, log_start_offset: Offset) -> SentOffsets {
-    SentOffsets { high_watermark, log_start_offset }
+pub(super) fn sent(high_watermark: Offset, log_start_offset: Offset) -> LastFetchResponseOffsets {
+    LastFetchResponseOffsets { high_watermark, log_start_offset }
 }
 
-pub(super) fn refuse(target: &FetchTarget, code: ErrorCode) -> PartitionData {
+pub(super) fn refuse(target: &PartitionFetchTarget, code: ErrorCode) -> PartitionData {
     PartitionData {
         partition_index: target.partition,
         error_code: code,
@@ -442,7 +458,12 @@ pub(super) fn refuse(target: &FetchTarget, code: ErrorCode) -> PartitionData {
     }
 }
 
-fn respond(pass: &ReadParams<'_>, context: &RequestContext, step: &FetchContext, read: ReadResults) -> FetchResponse {
+fn respond(
+    pass: &FetchReadParams<'_>,
+    context: &RequestContext,
+    step: &FetchContext,
+    read: FetchReadResults,
+) -> FetchResponse {
     let result = |data: &PartitionData| {
         let offsets = data.error_code == ErrorCode::NONE && data.diverging_epoch.end_offset < 0;
         let offsets = offsets.then(|| sent(data.high_watermark, data.log_start_offset));
@@ -469,8 +490,8 @@ fn respond(pass: &ReadParams<'_>, context: &RequestContext, step: &FetchContext,
             data.diverging_epoch = EpochEndOffset::default();
         }
         let (name, id) = match &target.topic {
-            TopicKey::Name(name) => (name.clone(), strandline_common::ids::Uuid::ZERO),
-            TopicKey::Id(id) => (Default::default(), *id),
+            FetchTopicKey::Name(name) => (name.clone(), strandline_common::ids::Uuid::ZERO),
+            FetchTopicKey::Id(id) => (Default::default(), *id),
         };
         match responses.last_mut() {
             Some(topic) if topic.topic == name && topic.topic_id == id => topic.partitions.push(data),
@@ -485,7 +506,7 @@ fn respond(pass: &ReadParams<'_>, context: &RequestContext, step: &FetchContext,
 pub(super) fn name_leader(
     metadata: &ClusterMetadata,
     context: &RequestContext,
-    target: &FetchTarget,
+    target: &PartitionFetchTarget,
     data: &mut PartitionData,
     endpoints: &mut Vec<NodeEndpoint>,
 ) {
@@ -493,8 +514,8 @@ pub(super) fn name_leader(
         return;
     }
     let topic = match &target.topic {
-        TopicKey::Id(id) => TopicRef::Id(*id),
-        TopicKey::Name(name) => TopicRef::Name(name),
+        FetchTopicKey::Id(id) => TopicRef::Id(*id),
+        FetchTopicKey::Name(name) => TopicRef::Name(name),
     };
     let LeaderHint { leader_id, leader_epoch } = metadata.leader_of(topic, target.partition);
     data.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };

@@ -11,18 +11,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
-use strandline_metrics::traffic::{TopicTraffic, TrafficKind};
+use strandline_metrics::traffic::{TopicCounterKind, TopicTrafficCounters};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
-use strandline_replica::{FetchFrom, ReplicaFetch};
+use strandline_replica::{FetchingFollower, PartitionReadParams};
 
 use super::fetch::{name_leader, partition_data, refuse, sent};
 use super::{HandlerOutcome, RequestContext};
-use crate::fetching::fetch_session::{FetchTarget, SentOffsets, TopicKey};
+use crate::fetching::fetch_session::{FetchTopicKey, LastFetchResponseOffsets, PartitionFetchTarget};
 use crate::fetching::follower_sessions::{
-    FollowerFetchContext, FollowerSessions, NextCheck, PartitionKey, RequestedPartitions, SessionPartition,
+    FollowerFetchContext, FollowerFetchPartitions, FollowerFetchSessions, FollowerSessionPartition, NextPartitionCheck,
+    PartitionKey,
 };
-use crate::fetching::long_poll::{self, LongPoll};
+use crate::fetching::long_poll::{self, DelayedFetch};
 use crate::fetching::throttling::FetchThrottle;
 use crate::partitions::LocalPartitions;
 
@@ -35,7 +36,7 @@ pub(super) async fn handle(
     (node, broker_epoch): (NodeId, i64),
     turn: impl Future<Output = ()>,
 ) -> Option<HandlerOutcome<FetchResponse>> {
-    let sessions: &FollowerSessions = context.part();
+    let sessions: &FollowerFetchSessions = context.part();
     let (session_id, epoch) = (request.session_id, request.session_epoch);
     let known = session_id != 0 && sessions.has(session_id);
     if epoch < 0 || (epoch > 0 && !known) {
@@ -59,7 +60,7 @@ pub(super) async fn handle(
         }
     };
     turn.await;
-    let mut pass = ReadParams {
+    let mut pass = FollowerReadParams {
         partitions,
         step: &step,
         node,
@@ -67,7 +68,7 @@ pub(super) async fn handle(
         now,
         limit: request.max_bytes.clamp(0, partitions.fetch_max_bytes()) as usize,
         noted: HashSet::new(),
-        found: ReadResults::default(),
+        found: FollowerReadResults::default(),
     };
     pass.look();
     long_poll::wait(partitions, &mut pass, request.min_bytes, request.max_wait_ms).await;
@@ -76,12 +77,12 @@ pub(super) async fn handle(
 }
 
 /// Returns the partitions that a request lists, each with the result of finding it.
-async fn name(partitions: &LocalPartitions, request: &FetchRequest) -> RequestedPartitions {
+async fn name(partitions: &LocalPartitions, request: &FetchRequest) -> FollowerFetchPartitions {
     let mut named = Vec::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
-            let target = FetchTarget {
-                topic: TopicKey::Id(topic.topic_id),
+            let target = PartitionFetchTarget {
+                topic: FetchTopicKey::Id(topic.topic_id),
                 partition: partition.partition,
                 current_leader_epoch: partition.current_leader_epoch,
                 fetch_offset: partition.fetch_offset,
@@ -100,10 +101,10 @@ async fn name(partitions: &LocalPartitions, request: &FetchRequest) -> Requested
 
 /// The result of examining the due partitions.
 #[derive(Default)]
-struct ReadResults {
+struct FollowerReadResults {
     /// The partitions of the response.
-    replies: Vec<(FetchTarget, PartitionData)>,
-    examined: HashMap<PartitionKey, (Option<SentOffsets>, NextCheck)>,
+    replies: Vec<(PartitionFetchTarget, PartitionData)>,
+    examined: HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, NextPartitionCheck)>,
     bytes: usize,
     /// Whether the response must be sent now, however few records there are.
     is_due: bool,
@@ -111,10 +112,10 @@ struct ReadResults {
     news: bool,
     throttling: FetchThrottle,
     /// The bytes of each partition, if the broker has metrics.
-    traffic: Vec<(Arc<TopicTraffic>, usize)>,
+    traffic: Vec<(Arc<TopicTrafficCounters>, usize)>,
 }
 
-impl long_poll::FetchProgress for ReadResults {
+impl long_poll::DelayedFetchProgress for FollowerReadResults {
     fn bytes(&self) -> usize {
         self.bytes
     }
@@ -133,7 +134,7 @@ impl long_poll::FetchProgress for ReadResults {
 }
 
 /// The parameters for examining the due partitions.
-struct ReadParams<'a> {
+struct FollowerReadParams<'a> {
     partitions: &'a LocalPartitions,
     step: &'a FollowerFetchContext,
     node: NodeId,
@@ -142,24 +143,24 @@ struct ReadParams<'a> {
     limit: usize,
     /// The partitions for which the position was recorded.
     noted: HashSet<PartitionKey>,
-    found: ReadResults,
+    found: FollowerReadResults,
 }
 
-impl ReadParams<'_> {
+impl FollowerReadParams<'_> {
     fn look(&mut self) {
-        let mut found = ReadResults::default();
+        let mut found = FollowerReadResults::default();
         let noted = &mut self.noted;
-        let fetch = ReplicaFetch { node: self.node, broker_epoch: self.broker_epoch, log_start_offset: -1 };
+        let fetch = FetchingFollower { node: self.node, broker_epoch: self.broker_epoch, log_start_offset: -1 };
         let times = (self.now, self.partitions.node.clock.monotonic());
         self.step.look(|entry| look_at(entry, fetch, times, self.limit, noted, &mut found));
         self.found = found;
     }
 }
 
-impl LongPoll for ReadParams<'_> {
-    type Found = ReadResults;
+impl DelayedFetch for FollowerReadParams<'_> {
+    type Found = FollowerReadResults;
 
-    fn found(&self) -> &ReadResults {
+    fn found(&self) -> &FollowerReadResults {
         &self.found
     }
 
@@ -186,12 +187,12 @@ impl LongPoll for ReadParams<'_> {
 }
 
 fn look_at(
-    entry: &SessionPartition,
-    replica: ReplicaFetch,
+    entry: &FollowerSessionPartition,
+    replica: FetchingFollower,
     (requested_at, now): (Duration, Duration),
     limit: usize,
     noted: &mut HashSet<PartitionKey>,
-    found: &mut ReadResults,
+    found: &mut FollowerReadResults,
 ) {
     entry.begin();
     let target = &entry.target;
@@ -199,13 +200,13 @@ fn look_at(
         Ok(partition) => partition,
         Err(code) => {
             found.is_due = true;
-            found.examined.insert(entry.key, (None, NextCheck::Due));
+            found.examined.insert(entry.key, (None, NextPartitionCheck::Due));
             let data = PartitionData { aborted_transactions: Some(Vec::new()), ..refuse(target, *code) };
             return found.replies.push((target.clone(), data));
         }
     };
     let left = limit.saturating_sub(found.bytes);
-    let from = FetchFrom {
+    let from = PartitionReadParams {
         offset: target.fetch_offset,
         current_leader_epoch: target.current_leader_epoch,
         last_fetched_epoch: target.last_fetched_epoch,
@@ -216,7 +217,7 @@ fn look_at(
     let fetched = match noted.insert(entry.key) {
         false => partition.fetch_again_as_replica(replica.node, from),
         true => {
-            let replica = ReplicaFetch { log_start_offset: target.log_start_offset, ..replica };
+            let replica = FetchingFollower { log_start_offset: target.log_start_offset, ..replica };
             partition.fetch_as_replica(replica, from, requested_at)
         }
     };
@@ -235,9 +236,9 @@ fn look_at(
     // A partition whose records were sent is examined again, in case the response gets lost. So is one that did not
     // fit.
     let next = match bytes {
-        0 if failed || has_more || left == 0 || !is_in_sync || withheld => NextCheck::Due,
-        0 => NextCheck::Idle,
-        _ => NextCheck::DueLast,
+        0 if failed || has_more || left == 0 || !is_in_sync || withheld => NextPartitionCheck::Due,
+        0 => NextPartitionCheck::Idle,
+        _ => NextPartitionCheck::DueLast,
     };
     found.examined.insert(entry.key, ((!failed).then_some(sent_now), next));
     if failed || bytes > 0 || target.sent != Some(sent_now) {
@@ -249,17 +250,17 @@ fn respond(
     partitions: &LocalPartitions,
     context: &RequestContext,
     step: &FollowerFetchContext,
-    found: ReadResults,
+    found: FollowerReadResults,
 ) -> FetchResponse {
     step.replied(&found.examined);
     found.throttling.sent(partitions);
     for (traffic, bytes) in &found.traffic {
-        traffic.add(TrafficKind::ReplicationOut, *bytes as u64);
+        traffic.add(TopicCounterKind::ReplicationOut, *bytes as u64);
     }
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
     let mut node_endpoints = Vec::new();
     for (target, mut data) in found.replies {
-        let TopicKey::Id(topic_id) = target.topic else { continue };
+        let FetchTopicKey::Id(topic_id) = target.topic else { continue };
         if context.version >= 16 {
             name_leader(&partitions.metadata, context, &target, &mut data, &mut node_endpoints);
         }

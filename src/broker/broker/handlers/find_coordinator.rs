@@ -17,7 +17,7 @@ use strandline_protocol::messages::find_coordinator::{Coordinator, FindCoordinat
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{HandlerOutcome, RequestContext, stale_leader};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 use crate::coordinators::topics::{InternalTopic, OFFSETS, SHARE_STATE};
 use crate::peers::controller_channel::ControllerChannel;
@@ -83,12 +83,12 @@ pub(super) async fn handle(
 /// Checks that the client may ask for the coordinator of `key`.
 fn authorize(context: &RequestContext, key_type: i8, key: &str) -> Result<(), (ErrorCode, Str)> {
     let (operation, resource, code) = match key_type {
-        0 => (Operation::Describe, Resource::group(key), ErrorCode::GROUP_AUTHORIZATION_FAILED),
+        0 => (Operation::Describe, AuthorizerResource::group(key), ErrorCode::GROUP_AUTHORIZATION_FAILED),
         1 => {
             let code = ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
-            (Operation::Describe, Resource::transactional_id(key), code)
+            (Operation::Describe, AuthorizerResource::transactional_id(key), code)
         }
-        _ => (Operation::ClusterAction, Resource::CLUSTER, ErrorCode::CLUSTER_AUTHORIZATION_FAILED),
+        _ => (Operation::ClusterAction, AuthorizerResource::CLUSTER, ErrorCode::CLUSTER_AUTHORIZATION_FAILED),
     };
     match context.authorize(operation, resource) {
         true => Ok(()),

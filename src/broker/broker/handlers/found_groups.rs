@@ -2,22 +2,22 @@
 
 use std::collections::HashSet;
 
-use strandline_coordinator::GroupShard;
+use strandline_coordinator::GroupCoordinatorShard;
 use strandline_protocol::{ErrorCode, Str};
 
 use crate::coordinators::GroupCoordinator;
 
 /// An error, with a sentence for the user.
-pub(super) type GroupError = (ErrorCode, Option<Str>);
+pub(super) type DescribeGroupError = (ErrorCode, Option<Str>);
 
 /// Returns each requested group once, as for DescribeGroups. `kind` is for the message if a group is of another kind.
 pub(super) async fn find<G>(
     groups: &GroupCoordinator,
     group_ids: Vec<Str>,
     kind: &str,
-    look: impl Fn(&GroupShard, &str) -> Option<G>,
+    look: impl Fn(&GroupCoordinatorShard, &str) -> Option<G>,
     may_describe_topics: impl Fn(&G) -> bool,
-) -> Vec<(Str, Result<G, GroupError>)> {
+) -> Vec<(Str, Result<G, DescribeGroupError>)> {
     let mut found = Vec::with_capacity(group_ids.len());
     let mut seen = HashSet::with_capacity(group_ids.len());
     for group_id in group_ids {

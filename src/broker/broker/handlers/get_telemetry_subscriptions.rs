@@ -16,17 +16,17 @@ use strandline_protocol::messages::get_telemetry_subscriptions::{
 use strandline_record::Codec;
 
 use super::{HandlerOutcome, RequestContext};
-use crate::telemetry::{ClientAttributes, Telemetry};
+use crate::telemetry::{ClientMetricsManager, TelemetryClientAttributes};
 
 /// The codecs in the order of preference.
 const CODECS: [Codec; 4] = [Codec::Zstd, Codec::Lz4, Codec::Gzip, Codec::Snappy];
 
 pub(super) async fn handle(
-    telemetry: &Telemetry,
+    telemetry: &ClientMetricsManager,
     context: &RequestContext,
     request: GetTelemetrySubscriptionsRequest,
 ) -> HandlerOutcome<GetTelemetrySubscriptionsResponse> {
-    let sender = ClientAttributes::of(&context.connection, context.client_id());
+    let sender = TelemetryClientAttributes::of(&context.connection, context.client_id());
     let client_instance_id = match request.client_instance_id {
         Uuid::ZERO => Uuid::random(),
         known => known,

@@ -10,7 +10,7 @@
 
 use std::collections::HashMap;
 
-use strandline_common::log_levels::{self, Level};
+use strandline_common::log_levels::{self, LoggerLevel};
 use strandline_config::alter::AlterConfigOp;
 use strandline_metadata::ApiError;
 use strandline_protocol::messages::incremental_alter_configs::{
@@ -18,8 +18,8 @@ use strandline_protocol::messages::incremental_alter_configs::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, OnController, RequestContext};
-use crate::metadata::{ClusterMetadata, ForClient};
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use crate::metadata::{ClusterMetadata, MetadataChangeResult};
 
 /// The type of a node's loggers.
 const LOGGERS: i8 = 8;
@@ -28,7 +28,7 @@ pub(super) async fn handle(
     metadata: &ClusterMetadata,
     _context: &RequestContext,
     request: IncrementalAlterConfigsRequest,
-) -> OnController<IncrementalAlterConfigsResponse> {
+) -> ControllerHandlerResult<IncrementalAlterConfigsResponse> {
     let mut responses = Vec::with_capacity(request.resources.len());
     let mut named: HashMap<(i8, &str), usize> = HashMap::with_capacity(request.resources.len());
     for resource in &request.resources {
@@ -56,7 +56,11 @@ pub(super) async fn handle(
     Ok(HandlerOutcome::Reply(IncrementalAlterConfigsResponse { responses, ..Default::default() }))
 }
 
-async fn alter(metadata: &ClusterMetadata, resource: &AlterConfigsResource, validate_only: bool) -> ForClient<()> {
+async fn alter(
+    metadata: &ClusterMetadata,
+    resource: &AlterConfigsResource,
+    validate_only: bool,
+) -> MetadataChangeResult<()> {
     match changes(resource) {
         Ok(changes) if resource.resource_type == LOGGERS => {
             let checked = metadata.check_node_id(&resource.resource_name).and_then(|()| levels(changes));
@@ -74,9 +78,9 @@ async fn alter(metadata: &ClusterMetadata, resource: &AlterConfigsResource, vali
 }
 
 /// Returns the levels that a request sets, or deletes.
-fn levels(changes: Vec<(String, AlterConfigOp)>) -> Result<Vec<(String, Option<Level>)>, ApiError> {
+fn levels(changes: Vec<(String, AlterConfigOp)>) -> Result<Vec<(String, Option<LoggerLevel>)>, ApiError> {
     let known = log_levels::all();
-    let mut levels: Vec<(String, Option<Level>)> = Vec::with_capacity(changes.len());
+    let mut levels: Vec<(String, Option<LoggerLevel>)> = Vec::with_capacity(changes.len());
     for (logger, change) in changes {
         let refuse = |code, sentence: String| Err(ApiError::new(code, sentence));
         if levels.iter().any(|(other, _)| *other == logger) {
@@ -96,7 +100,7 @@ fn levels(changes: Vec<(String, AlterConfigOp)>) -> Result<Vec<(String, Option<L
             return refuse(ErrorCode::INVALID_CONFIG, sentence);
         }
         let level = match change {
-            AlterConfigOp::Set(level) => match Level::named(&level) {
+            AlterConfigOp::Set(level) => match LoggerLevel::named(&level) {
                 Ok(level) => Some(level),
                 Err(names) => {
                     let sentence = format!("the level of logger {logger} is {level}: it must be one of {names}");

@@ -12,13 +12,13 @@
 //!                         topic
 
 use strandline_coordinator::ProducerIdAndEpoch;
-use strandline_coordinator::transactions::init::InitRequest;
+use strandline_coordinator::transactions::init::InitTxnProducerRequest;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::acl::{Operation, ResourceKind};
 use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 
 use super::{HandlerOutcome, RequestContext};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::TransactionCoordinator;
 
 pub(super) async fn handle(
@@ -30,12 +30,12 @@ pub(super) async fn handle(
         HandlerOutcome::Reply(InitProducerIdResponse { error_code: code, producer_epoch: -1, ..Default::default() })
     };
     match &request.transactional_id {
-        Some(id) if !context.authorize(Operation::Write, Resource::transactional_id(id)) => {
+        Some(id) if !context.authorize(Operation::Write, AuthorizerResource::transactional_id(id)) => {
             return refuse(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
         }
         // A producer that may write to any topic may be idempotent.
         None if !context.may_on_any(Operation::Write, ResourceKind::Topic)
-            && !context.authorize(Operation::IdempotentWrite, Resource::CLUSTER) =>
+            && !context.authorize(Operation::IdempotentWrite, AuthorizerResource::CLUSTER) =>
         {
             return refuse(ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
         }
@@ -46,7 +46,7 @@ pub(super) async fn handle(
         (_, id, -1) if id != -1 => Err(ErrorCode::INVALID_REQUEST),
         (None, ..) => transactions.producer_ids.next().await.map(|id| ProducerIdAndEpoch { id, epoch: 0 }),
         (Some(transactional_id), id, epoch) => {
-            let init = InitRequest {
+            let init = InitTxnProducerRequest {
                 transactional_id: transactional_id.to_string(),
                 timeout_ms: request.transaction_timeout_ms,
                 current: (id != -1).then_some(ProducerIdAndEpoch { id, epoch }),

@@ -11,10 +11,10 @@ use strandline_protocol::messages::initialize_share_group_state::{
 
 use super::share_states::each_partition;
 use super::{HandlerOutcome, RequestContext};
-use crate::coordinators::ShareStates;
+use crate::coordinators::ShareStatePersister;
 
 pub(super) async fn handle(
-    states: &ShareStates,
+    states: &ShareStatePersister,
     _context: &RequestContext,
     request: InitializeShareGroupStateRequest,
 ) -> HandlerOutcome<InitializeShareGroupStateResponse> {

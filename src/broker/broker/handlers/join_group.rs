@@ -8,8 +8,8 @@
 
 use bytes::Bytes;
 use strandline_common::ids::Uuid;
-use strandline_coordinator::groups::classic::join::{JoinReply, JoinRequest};
-use strandline_coordinator::groups::classic::member::Protocol;
+use strandline_coordinator::groups::classic::join::{ClassicJoinRequest, JoinGroupReply};
+use strandline_coordinator::groups::classic::member::ClassicMemberProtocol;
 use strandline_protocol::Str;
 use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
 
@@ -26,7 +26,10 @@ pub(super) async fn handle(
     let ask =
         groups.ask(&group_id, |shard, token, now| groups.metadata.read(|image| shard.join(token, join, image, now)));
     let reply = ask.await;
-    HandlerOutcome::Reply(to_client(reply.unwrap_or_else(|code| JoinReply::error(&member_id, code)), context.version))
+    HandlerOutcome::Reply(to_client(
+        reply.unwrap_or_else(|code| JoinGroupReply::error(&member_id, code)),
+        context.version,
+    ))
 }
 
 /// Returns the request for the coordinator. `client` is the client's id and address, `fresh_id` a random id.
@@ -35,13 +38,14 @@ pub fn to_coordinator(
     version: i16,
     (client_id, client_host): (String, String),
     fresh_id: Uuid,
-) -> JoinRequest {
-    let protocol = |protocol: strandline_protocol::messages::join_group::JoinGroupRequestProtocol| Protocol {
-        name: protocol.name.to_string(),
-        // This is stored as long as the member, and a slice would keep the whole frame alive.
-        metadata: Bytes::copy_from_slice(&protocol.metadata),
-    };
-    JoinRequest {
+) -> ClassicJoinRequest {
+    let protocol =
+        |protocol: strandline_protocol::messages::join_group::JoinGroupRequestProtocol| ClassicMemberProtocol {
+            name: protocol.name.to_string(),
+            // This is stored as long as the member, and a slice would keep the whole frame alive.
+            metadata: Bytes::copy_from_slice(&protocol.metadata),
+        };
+    ClassicJoinRequest {
         group_id: request.group_id.to_string(),
         member_id: request.member_id.to_string(),
         group_instance_id: request.group_instance_id.map(String::from),
@@ -59,7 +63,7 @@ pub fn to_coordinator(
 }
 
 /// Returns the response for the client.
-pub fn to_client(reply: JoinReply, version: i16) -> JoinGroupResponse {
+pub fn to_client(reply: JoinGroupReply, version: i16) -> JoinGroupResponse {
     // Before version 7 the name cannot be null.
     let protocol_name = match (reply.protocol_name, version) {
         (None, ..7) => Some(Str::default()),

@@ -5,7 +5,7 @@
 //!
 //! The coordinator has the rules: `coordinator/groups/classic/leave.rs`.
 
-use strandline_coordinator::groups::classic::leave::{LeaveReply, LeaveRequest, LeavingMember};
+use strandline_coordinator::groups::classic::leave::{ClassicLeaveRequest, LeaveGroupReply, LeavingMember};
 use strandline_protocol::Str;
 use strandline_protocol::messages::leave_group::{
     LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse,
@@ -22,12 +22,12 @@ pub(super) async fn handle(
     let leave = to_coordinator(request, context.version);
     let group_id = leave.group_id.clone();
     let reply = groups.ask(&group_id, |shard, token, now| shard.leave(token, leave, now)).await;
-    let reply = reply.unwrap_or_else(|error| LeaveReply { error, members: Vec::new() });
+    let reply = reply.unwrap_or_else(|error| LeaveGroupReply { error, members: Vec::new() });
     HandlerOutcome::Reply(to_client(reply, context.version))
 }
 
 /// Returns the request for the coordinator.
-pub fn to_coordinator(request: LeaveGroupRequest, version: i16) -> LeaveRequest {
+pub fn to_coordinator(request: LeaveGroupRequest, version: i16) -> ClassicLeaveRequest {
     let leaving = |member: MemberIdentity| LeavingMember {
         member_id: member.member_id.to_string(),
         group_instance_id: member.group_instance_id.map(String::from),
@@ -35,11 +35,11 @@ pub fn to_coordinator(request: LeaveGroupRequest, version: i16) -> LeaveRequest 
     };
     let one = || MemberIdentity { member_id: request.member_id.clone(), ..Default::default() };
     let members = if version >= 3 { request.members } else { vec![one()] };
-    LeaveRequest { group_id: request.group_id.to_string(), members: members.into_iter().map(leaving).collect() }
+    ClassicLeaveRequest { group_id: request.group_id.to_string(), members: members.into_iter().map(leaving).collect() }
 }
 
 /// Returns the response for the client.
-pub fn to_client(reply: LeaveReply, version: i16) -> LeaveGroupResponse {
+pub fn to_client(reply: LeaveGroupReply, version: i16) -> LeaveGroupResponse {
     if version < 3 {
         // With a single member, its error is the error of the whole response.
         let error_code = reply.members.first().map_or(reply.error, |member| member.error);

@@ -12,7 +12,7 @@ use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
 
 use super::{HandlerOutcome, RequestContext};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
@@ -26,10 +26,10 @@ pub(super) async fn handle(
         Ok(listed) => listed,
         Err(error_code) => return HandlerOutcome::Reply(ListGroupsResponse { error_code, ..Default::default() }),
     };
-    let sees_all = context.may(Operation::Describe, Resource::CLUSTER);
+    let sees_all = context.may(Operation::Describe, AuthorizerResource::CLUSTER);
     let listed = listed
         .into_iter()
-        .filter(|group| sees_all || context.may(Operation::Describe, Resource::group(&group.group_id)));
+        .filter(|group| sees_all || context.may(Operation::Describe, AuthorizerResource::group(&group.group_id)));
     let group = |group: Listed| ListedGroup {
         group_id: Str::from(group.group_id),
         protocol_type: Str::from(group.protocol_type),

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use strandline_config::broker as key;
-use strandline_log::TimestampOffset;
+use strandline_log::TimestampAndOffset;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
@@ -55,10 +55,10 @@ pub(super) async fn handle(
     request: ListOffsetsRequest,
 ) -> HandlerOutcome<ListOffsetsResponse> {
     let reader = match request.replica_id {
-        0.. => OffsetVisibility::Replica,
-        DEBUGGING => OffsetVisibility::Anyone,
-        _ if request.isolation_level == 1 => OffsetVisibility::Committed,
-        _ => OffsetVisibility::Uncommitted,
+        0.. => ListOffsetsIsolation::Replica,
+        DEBUGGING => ListOffsetsIsolation::Anyone,
+        _ if request.isolation_level == 1 => ListOffsetsIsolation::Committed,
+        _ => ListOffsetsIsolation::Uncommitted,
     };
     let timeout = match request.timeout_ms {
         1.. => request.timeout_ms.into(),
@@ -96,7 +96,7 @@ pub(super) async fn handle(
 
 /// The limit up to which a client sees offsets.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum OffsetVisibility {
+enum ListOffsetsIsolation {
     /// The log end offset, on any replica.
     Anyone,
     /// The log end offset.
@@ -112,10 +112,10 @@ async fn look_up(
     context: &RequestContext,
     topic: &str,
     requested: &ListOffsetsPartition,
-    reader: OffsetVisibility,
+    reader: ListOffsetsIsolation,
     deadline: Duration,
-) -> Result<TimestampOffset, ErrorCode> {
-    let none = TimestampOffset { timestamp: -1, offset: -1, leader_epoch: -1 };
+) -> Result<TimestampAndOffset, ErrorCode> {
+    let none = TimestampAndOffset { timestamp: -1, offset: -1, leader_epoch: -1 };
     // A special timestamp of a later version is invalid in an earlier one.
     let since = match requested.timestamp {
         MAX_TIMESTAMP => 7,
@@ -130,30 +130,30 @@ async fn look_up(
     }
     let partition = stale_leader::find_unless_fenced(partitions, topic, requested.partition_index).await?;
     partition.check_leader_epoch(requested.current_leader_epoch).map_err(|error| error.code())?;
-    if reader != OffsetVisibility::Anyone {
+    if reader != ListOffsetsIsolation::Anyone {
         partition.check_leader().map_err(|error| error.code())?;
     }
     let last = match reader {
-        OffsetVisibility::Anyone | OffsetVisibility::Replica => partition.log_end_offset(),
-        OffsetVisibility::Uncommitted => partition.high_watermark(),
-        OffsetVisibility::Committed => partition.last_stable_offset(),
+        ListOffsetsIsolation::Anyone | ListOffsetsIsolation::Replica => partition.log_end_offset(),
+        ListOffsetsIsolation::Uncommitted => partition.high_watermark(),
+        ListOffsetsIsolation::Committed => partition.last_stable_offset(),
     };
     let unknown = match context.version {
         5.. => ErrorCode::OFFSET_NOT_AVAILABLE,
         _ => ErrorCode::LEADER_NOT_AVAILABLE,
     };
-    let catches_up =
-        matches!(reader, OffsetVisibility::Uncommitted | OffsetVisibility::Committed) && partition.is_catching_up();
-    let at = |offset| TimestampOffset { timestamp: -1, offset, leader_epoch: partition.epoch_of(offset) };
+    let catches_up = matches!(reader, ListOffsetsIsolation::Uncommitted | ListOffsetsIsolation::Committed)
+        && partition.is_catching_up();
+    let at = |offset| TimestampAndOffset { timestamp: -1, offset, leader_epoch: partition.epoch_of(offset) };
     // Records that are not committed yet are treated as missing.
-    let safe = |found: Option<TimestampOffset>| match found {
+    let safe = |found: Option<TimestampAndOffset>| match found {
         Some(found) if found.offset < last => Ok(found),
         _ if catches_up => Err(unknown),
         _ => Ok(none),
     };
     match requested.timestamp {
         LATEST if catches_up => Err(unknown),
-        LATEST => Ok(TimestampOffset { timestamp: -1, offset: last, leader_epoch: partition.leader_epoch() }),
+        LATEST => Ok(TimestampAndOffset { timestamp: -1, offset: last, leader_epoch: partition.leader_epoch() }),
         EARLIEST => Ok(at(partition.log_start_offset())),
         EARLIEST_LOCAL => Ok(at(partition.local_log_start_offset())),
         LATEST_TIERED | EARLIEST_PENDING_UPLOAD => {
@@ -164,7 +164,7 @@ async fn look_up(
             let copied = remote_segments.copied_to(&partition, deadline).await?;
             Ok(match (requested.timestamp, copied) {
                 (LATEST_TIERED, Some((end, leader_epoch))) => {
-                    TimestampOffset { timestamp: -1, offset: end - 1, leader_epoch }
+                    TimestampAndOffset { timestamp: -1, offset: end - 1, leader_epoch }
                 }
                 (LATEST_TIERED, None) => none,
                 (_, copied) => at(copied.map_or(0, |(end, _)| end).max(partition.log_start_offset())),

@@ -17,7 +17,7 @@ use strandline_protocol::messages::list_transactions::{
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{HandlerOutcome, RequestContext};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::TransactionCoordinator;
 
 pub(super) async fn handle(
@@ -41,7 +41,7 @@ pub(super) async fn handle(
         Ok(listed) => listed,
         Err(code) => return refuse(code),
     };
-    let may_describe = |id: &str| context.may(Operation::Describe, Resource::transactional_id(id));
+    let may_describe = |id: &str| context.may(Operation::Describe, AuthorizerResource::transactional_id(id));
     let listed = listed.into_iter().filter(|listed| may_describe(&listed.transactional_id));
     let states = listed.map(|listed| TransactionState {
         transactional_id: Str::from(listed.transactional_id),

@@ -52,7 +52,7 @@ use strandline_protocol::{ErrorCode, Str};
 
 use super::{HandlerOutcome, RequestContext, stale_leader};
 use crate::Node;
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::topics::InternalTopic;
 use crate::metadata::ClusterMetadata;
 use crate::partitions::LocalPartitions;
@@ -111,12 +111,12 @@ pub(super) async fn handle(
         ));
     }
     for topic in topics.iter_mut().filter(|topic| topic.error_code != ErrorCode::UNKNOWN_TOPIC_ID) {
-        let resource = Resource::topic(topic.name.as_deref().unwrap_or_default());
+        let resource = AuthorizerResource::topic(topic.name.as_deref().unwrap_or_default());
         topic.topic_authorized_operations = context.operations(resource, request.include_topic_authorized_operations);
     }
     HandlerOutcome::Reply(MetadataResponse {
         cluster_authorized_operations: context
-            .operations(Resource::CLUSTER, request.include_cluster_authorized_operations),
+            .operations(AuthorizerResource::CLUSTER, request.include_cluster_authorized_operations),
         brokers,
         cluster_id: Some(partitions.node.cluster_id.clone()),
         controller_id,
@@ -164,7 +164,9 @@ fn address_of(broker: &BrokerImage, listener: &str) -> Option<MetadataResponseBr
 fn all(metadata: &ClusterMetadata, context: &RequestContext) -> Vec<MetadataResponseTopic> {
     let mut topics: Vec<MetadataResponseTopic> =
         metadata.read(|image| image.topics().map(|topic| describe(image, topic, context)).collect());
-    topics.retain(|topic| context.may(Operation::Describe, Resource::topic(topic.name.as_deref().unwrap_or_default())));
+    topics.retain(|topic| {
+        context.may(Operation::Describe, AuthorizerResource::topic(topic.name.as_deref().unwrap_or_default()))
+    });
     topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     topics
 }
@@ -190,7 +192,8 @@ async fn one(
             metadata.read(|image| image.topic_by_id(requested.topic_id).map(|topic| describe(image, topic, context)));
         let found = found.unwrap_or_else(|| refuse(requested, ErrorCode::UNKNOWN_TOPIC_ID));
         let is_denied = found.error_code != ErrorCode::UNKNOWN_TOPIC_ID
-            && !context.authorize(Operation::Describe, Resource::topic(found.name.as_deref().unwrap_or_default()));
+            && !context
+                .authorize(Operation::Describe, AuthorizerResource::topic(found.name.as_deref().unwrap_or_default()));
         if is_denied {
             let error_code = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
             // Before version 12 the name may not be null.
@@ -200,7 +203,7 @@ async fn one(
         return found;
     };
     // The response does not reveal whether the topic exists.
-    if !context.authorize(Operation::Describe, Resource::topic(&name)) {
+    if !context.authorize(Operation::Describe, AuthorizerResource::topic(&name)) {
         return refuse(requested, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
     }
     let now = || to_controller.node.socket_clock.monotonic();
@@ -216,8 +219,8 @@ async fn one(
     if !may_create || !metadata.auto_creates_topics() {
         return refuse(requested, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     }
-    if !context.may(Operation::Create, Resource::CLUSTER)
-        && !context.authorize(Operation::Create, Resource::topic(&name))
+    if !context.may(Operation::Create, AuthorizerResource::CLUSTER)
+        && !context.authorize(Operation::Create, AuthorizerResource::topic(&name))
     {
         return refuse(requested, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
     }

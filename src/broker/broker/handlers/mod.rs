@@ -38,7 +38,7 @@ use super::metadata::NotController;
 use super::metrics::RequestMeter;
 use super::node::Node;
 use super::{Broker, Connection, Listener, Reply, ReplyFuture};
-use busy_time::BusyTime;
+use busy_time::RequestBusyTimer;
 use context::RequestContext;
 
 pub use refusals::{can_be_refused, can_be_refused_for_a_topic};
@@ -72,7 +72,7 @@ fn admit(
     context: &RequestContext,
     api: ApiKey,
     request: &mut dyn AnyMessage,
-) -> Result<Option<Box<dyn AnyMessage>>, ErasedOutcome> {
+) -> Result<Option<Box<dyn AnyMessage>>, ErasedHandlerOutcome> {
     features::check(context, api, request)?;
     stale_leader::check_coordinator(context, api, request)?;
     permissions::check(context, api, request)
@@ -94,18 +94,18 @@ enum HandlerOutcome<R> {
 }
 
 /// An outcome for code that treats all APIs alike.
-type ErasedOutcome = HandlerOutcome<Box<dyn AnyMessage>>;
+type ErasedHandlerOutcome = HandlerOutcome<Box<dyn AnyMessage>>;
 
 /// What a handler returns that changes the metadata for a client.
-type OnController<R> = Result<HandlerOutcome<R>, NotController>;
+type ControllerHandlerResult<R> = Result<HandlerOutcome<R>, NotController>;
 
-impl<R> From<OnController<R>> for HandlerOutcome<R> {
-    fn from(led: OnController<R>) -> HandlerOutcome<R> {
+impl<R> From<ControllerHandlerResult<R>> for HandlerOutcome<R> {
+    fn from(led: ControllerHandlerResult<R>) -> HandlerOutcome<R> {
         led.unwrap_or(HandlerOutcome::NotController)
     }
 }
 
-impl ErasedOutcome {
+impl ErasedHandlerOutcome {
     /// Returns the response, if there is one.
     fn response(&mut self) -> Option<&mut dyn Fields> {
         match self {
@@ -116,7 +116,7 @@ impl ErasedOutcome {
 }
 
 /// Returns the outcome of a handler for code that treats all APIs alike.
-fn any_outcome<M: Message>(outcome: impl Into<HandlerOutcome<M>>) -> ErasedOutcome {
+fn any_outcome<M: Message>(outcome: impl Into<HandlerOutcome<M>>) -> ErasedHandlerOutcome {
     match outcome.into() {
         HandlerOutcome::Reply(response) => HandlerOutcome::Reply(Box::new(response)),
         HandlerOutcome::Last(response, reason) => HandlerOutcome::Last(Box::new(response), reason),
@@ -190,7 +190,7 @@ pub(super) fn answer_here(broker: &Arc<Broker>, connection: &Arc<Connection>, fr
         return close(format!("{key} must be sent to a broker: this is a controller's listener"));
     }
     let meter = RequestMeter::new(&broker.node, connection, key, version);
-    let busy = BusyTime::new(&broker.access, connection, key, header.client_id.as_deref());
+    let busy = RequestBusyTimer::new(&broker.access, connection, key, header.client_id.as_deref());
     let context = RequestContext::new(broker, connection, &header, meter.clone(), busy.clone());
     let answer = dispatch(context, header, body);
     let answer = match busy {
@@ -238,7 +238,7 @@ fn decode_any(header: &RequestHeader, mut body: Decoder) -> Result<Box<dyn AnyMe
 fn reply(
     context: &RequestContext,
     header: &RequestHeader,
-    mut outcome: ErasedOutcome,
+    mut outcome: ErasedHandlerOutcome,
     denied: Option<Box<dyn AnyMessage>>,
 ) -> Reply {
     if let Some(denied) = denied {
@@ -251,7 +251,7 @@ fn reply(
     }
 }
 
-fn encode(header: &RequestHeader, outcome: ErasedOutcome) -> Reply {
+fn encode(header: &RequestHeader, outcome: ErasedHandlerOutcome) -> Reply {
     match outcome {
         HandlerOutcome::Reply(response) => encode_reply(header, &*response),
         HandlerOutcome::Nothing => Reply::Nothing,
@@ -265,7 +265,7 @@ fn encode(header: &RequestHeader, outcome: ErasedOutcome) -> Reply {
 }
 
 /// Does the same for a client over its quota: the response says for how long the connection is muted.
-fn encode_muted(header: &RequestHeader, mut outcome: ErasedOutcome, mute_ms: u32) -> Reply {
+fn encode_muted(header: &RequestHeader, mut outcome: ErasedHandlerOutcome, mute_ms: u32) -> Reply {
     if let HandlerOutcome::Reply(response) = &mut outcome {
         throttled::set(&mut **response, header.api_version, mute_ms);
     }

@@ -11,7 +11,7 @@
 use std::collections::HashMap;
 
 use strandline_common::ids::Uuid;
-use strandline_coordinator::groups::offsets::{CommitPartition, CommitRequest, CommitTopic};
+use strandline_coordinator::groups::offsets::{CommitOffsetsRequest, PartitionOffsetCommit, TopicOffsetCommit};
 use strandline_protocol::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestTopic, OffsetCommitResponse, OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
@@ -34,7 +34,7 @@ pub(super) async fn handle(
     let mut places: HashMap<(String, i32), (usize, usize)> = HashMap::new();
     for topic in &request.topics {
         let (name, id, missing) = resolve(groups, topic, by_id);
-        let mut committed = CommitTopic { name: name.clone(), topic_id: id, partitions: Vec::new() };
+        let mut committed = TopicOffsetCommit { name: name.clone(), topic_id: id, partitions: Vec::new() };
         let mut answer = OffsetCommitResponseTopic {
             name: topic.name.clone(),
             topic_id: topic.topic_id,
@@ -50,7 +50,7 @@ pub(super) async fn handle(
             };
             if known {
                 places.insert((name.clone(), index), (answers.len(), answer.partitions.len()));
-                committed.partitions.push(CommitPartition {
+                committed.partitions.push(PartitionOffsetCommit {
                     partition: index,
                     offset: partition.committed_offset,
                     leader_epoch: partition.committed_leader_epoch,
@@ -63,7 +63,7 @@ pub(super) async fn handle(
         topics.push(committed);
     }
     let group_id = request.group_id.to_string();
-    let commit = CommitRequest {
+    let commit = CommitOffsetsRequest {
         group_id: group_id.clone(),
         generation_id: request.generation_id_or_member_epoch,
         member_id: request.member_id.to_string(),

@@ -13,8 +13,8 @@
 //!                       is for all topics
 
 use strandline_common::ids::Uuid;
-use strandline_coordinator::GroupShard;
-use strandline_coordinator::groups::offsets::{CommittedOffset, FetchTopics, FetchedTopic};
+use strandline_coordinator::GroupCoordinatorShard;
+use strandline_coordinator::groups::offsets::{CommittedOffset, FetchedTopicOffsets, OffsetFetchSelection};
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchResponse,
@@ -24,7 +24,7 @@ use strandline_protocol::messages::offset_fetch::{
 use strandline_protocol::{ErrorCode, Str, error_response};
 
 use super::{HandlerOutcome, RequestContext};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
@@ -48,11 +48,11 @@ async fn one_group(
     context: &RequestContext,
     mut request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
-    if !context.authorize(Operation::Describe, Resource::group(&request.group_id)) {
+    if !context.authorize(Operation::Describe, AuthorizerResource::group(&request.group_id)) {
         let code = ErrorCode::GROUP_AUTHORIZATION_FAILED;
         return error_response::refuse(&mut request, context.version, code).unwrap_or_default();
     }
-    let may_describe = |name: &str| context.may(Operation::Describe, Resource::topic(name));
+    let may_describe = |name: &str| context.may(Operation::Describe, AuthorizerResource::topic(name));
     let is_for_all = request.topics.is_none();
     let (named, denied) =
         request.topics.take().unwrap_or_default().into_iter().partition(|topic| may_describe(&topic.name));
@@ -73,9 +73,9 @@ async fn one_group(
     });
     let named = |topics: Vec<OffsetFetchRequestTopic>| {
         let topics = topics.into_iter().map(|topic| (topic.name.to_string(), Uuid::ZERO, topic.partition_indexes));
-        FetchTopics::Named(topics.collect())
+        OffsetFetchSelection::Named(topics.collect())
     };
-    let topics = request.topics.map_or(FetchTopics::All, named);
+    let topics = request.topics.map_or(OffsetFetchSelection::All, named);
     let (group_id, require_stable) = (&request.group_id, request.require_stable);
     match groups.look(group_id, |shard| fetch(shard, group_id, &topics, require_stable)).await {
         Err(error_code) => OffsetFetchResponse { error_code, ..Default::default() },
@@ -108,16 +108,16 @@ async fn fetch_group(
     group: OffsetFetchRequestGroup,
     require_stable: bool,
 ) -> OffsetFetchResponseGroup {
-    if !context.authorize(Operation::Describe, Resource::group(&group.group_id)) {
+    if !context.authorize(Operation::Describe, AuthorizerResource::group(&group.group_id)) {
         let error_code = ErrorCode::GROUP_AUTHORIZATION_FAILED;
         return OffsetFetchResponseGroup { group_id: group.group_id, error_code, ..Default::default() };
     }
     let by_id = context.version >= 10;
-    let may_describe = |name: &str| context.may(Operation::Describe, Resource::topic(name));
+    let may_describe = |name: &str| context.may(Operation::Describe, AuthorizerResource::topic(name));
     // The topics that are not looked up, with the reason.
     let mut refused = Vec::new();
     let topics = match group.topics {
-        None => FetchTopics::All,
+        None => OffsetFetchSelection::All,
         Some(topics) => {
             let mut named = Vec::with_capacity(topics.len());
             for topic in topics {
@@ -135,11 +135,11 @@ async fn fetch_group(
                     Some((name, id)) => named.push((name, id, topic.partition_indexes)),
                 }
             }
-            FetchTopics::Named(named)
+            OffsetFetchSelection::Named(named)
         }
     };
     let member = group.member_id.as_deref().map(|id| (id, group.member_epoch));
-    let fetch = |shard: &GroupShard| {
+    let fetch = |shard: &GroupCoordinatorShard| {
         shard.check_fetch(&group.group_id, member)?;
         Ok(fetch(shard, &group.group_id, &topics, require_stable))
     };
@@ -175,7 +175,7 @@ async fn fetch_group(
 /// Returns a topic for the response; `None` if it must have an id but the topic was deleted.
 fn response_topic(
     groups: &GroupCoordinator,
-    (name, partitions): StableTopic,
+    (name, partitions): StableTopicOffsets,
     by_id: bool,
 ) -> Option<OffsetFetchResponseTopics> {
     let id = groups.metadata.read(|image| image.topic(&name).map(|topic| topic.id));
@@ -183,7 +183,7 @@ fn response_topic(
         (true, None) => return None,
         (_, id) => id.unwrap_or(Uuid::ZERO),
     };
-    let partition = |(index, offset): (i32, StableOffset)| {
+    let partition = |(index, offset): (i32, StableCommittedOffset)| {
         let (committed_offset, committed_leader_epoch, metadata, error_code) = response_fields(offset);
         OffsetFetchResponsePartitions {
             partition_index: index,
@@ -198,13 +198,18 @@ fn response_topic(
 }
 
 /// A committed offset, or the error if it is part of an open transaction.
-type StableOffset = Result<Option<CommittedOffset>, ErrorCode>;
+type StableCommittedOffset = Result<Option<CommittedOffset>, ErrorCode>;
 
 /// The offsets of a topic by partition.
-type StableTopic = (String, Vec<(i32, StableOffset)>);
+type StableTopicOffsets = (String, Vec<(i32, StableCommittedOffset)>);
 
-fn fetch(shard: &GroupShard, group_id: &str, topics: &FetchTopics, require_stable: bool) -> Vec<StableTopic> {
-    let stable = |(name, partitions): FetchedTopic| {
+fn fetch(
+    shard: &GroupCoordinatorShard,
+    group_id: &str,
+    topics: &OffsetFetchSelection,
+    require_stable: bool,
+) -> Vec<StableTopicOffsets> {
+    let stable = |(name, partitions): FetchedTopicOffsets| {
         let partitions = partitions.into_iter().map(|(index, offset)| {
             let is_unstable = require_stable && shard.is_unstable(group_id, &name, index);
             (index, if is_unstable { Err(ErrorCode::UNSTABLE_OFFSET_COMMIT) } else { Ok(offset) })
@@ -216,7 +221,7 @@ fn fetch(shard: &GroupShard, group_id: &str, topics: &FetchTopics, require_stabl
 }
 
 /// Returns the offset, leader epoch, metadata and error code for the response.
-fn response_fields(offset: StableOffset) -> (i64, i32, Option<Str>, ErrorCode) {
+fn response_fields(offset: StableCommittedOffset) -> (i64, i32, Option<Str>, ErrorCode) {
     match offset {
         Ok(Some(offset)) => (offset.offset, offset.leader_epoch, Some(Str::from(offset.metadata)), ErrorCode::NONE),
         Ok(None) => (-1, -1, Some(Str::default()), ErrorCode::NONE),

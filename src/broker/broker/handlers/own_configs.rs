@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use strandline_common::ids::NodeId;
-use strandline_protocol::error_response::{self, RequestItem};
+use strandline_protocol::error_response::{self, RequestListItem};
 use strandline_protocol::{ApiKey, RequestHeader, decode_request_header};
 
 use super::parts::{frame_of, merged};
@@ -22,7 +22,7 @@ const BROKER: i64 = 4;
 const LOGGERS: i64 = 8;
 
 /// A request by its parts.
-struct SplitRequest {
+struct SplitAlterConfigsRequest {
     header: RequestHeader,
     /// What this node looks at first.
     own: Vec<Bytes>,
@@ -31,7 +31,7 @@ struct SplitRequest {
 
 /// Answers a request for the active controller, after this node has looked at what is its own.
 pub(super) async fn answer_own_first(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> Reply {
-    let Some(SplitRequest { header, own, rest }) = split(broker.node.id, &frame) else {
+    let Some(SplitAlterConfigsRequest { header, own, rest }) = split(broker.node.id, &frame) else {
         return answer_on_controller(broker, connection, frame).await;
     };
     let mut replies = Vec::with_capacity(own.len() + 1);
@@ -49,7 +49,7 @@ pub(super) async fn answer_own_first(broker: &Arc<Broker>, connection: &Arc<Conn
 }
 
 /// Returns the parts of a request; `None` if nothing in it is this node's own.
-fn split(node: NodeId, frame: &Bytes) -> Option<SplitRequest> {
+fn split(node: NodeId, frame: &Bytes) -> Option<SplitAlterConfigsRequest> {
     let key = frame.first_chunk().map(|key| i16::from_be_bytes(*key)).and_then(ApiKey::from_i16);
     if !matches!(key, Some(ApiKey::AlterConfigs | ApiKey::IncrementalAlterConfigs)) {
         return None;
@@ -60,22 +60,22 @@ fn split(node: NodeId, frame: &Bytes) -> Option<SplitRequest> {
     }
     let mut request = decode_any(&header, body).ok()?;
     let node = node.to_string();
-    let is_logger = |item: &RequestItem| item.kind == Some(LOGGERS);
-    let is_this = |item: &RequestItem| item.kind == Some(BROKER) && item.name.as_deref() == Some(node.as_str());
+    let is_logger = |item: &RequestListItem| item.kind == Some(LOGGERS);
+    let is_this = |item: &RequestListItem| item.kind == Some(BROKER) && item.name.as_deref() == Some(node.as_str());
     let mut own = Vec::new();
-    for is_own in [&is_logger as &dyn Fn(&RequestItem) -> bool, &is_this] {
+    for is_own in [&is_logger as &dyn Fn(&RequestListItem) -> bool, &is_this] {
         let part = error_response::remove(&mut *request, header.api_version, "resources", &mut |item| !is_own(item));
         let Some((part, is_all)) = part else { continue };
         own.push(frame_of(&*part, &header)?);
         if is_all {
-            return Some(SplitRequest { header, own, rest: None });
+            return Some(SplitAlterConfigsRequest { header, own, rest: None });
         }
     }
     if own.is_empty() {
         return None;
     }
     let rest = frame_of(&*request, &header)?;
-    Some(SplitRequest { header, own, rest: Some(rest) })
+    Some(SplitAlterConfigsRequest { header, own, rest: Some(rest) })
 }
 
 #[cfg(test)]
@@ -99,7 +99,7 @@ mod tests {
             let resources = resources.iter().map(resource).collect();
             let request = IncrementalAlterConfigsRequest { resources, validate_only: true };
             let frame = encode_request(&request, 1, 7, None).unwrap().into_bytes().slice(4..);
-            let SplitRequest { own, rest, .. } = split(1, &frame)?;
+            let SplitAlterConfigsRequest { own, rest, .. } = split(1, &frame)?;
             let named = |frame: Bytes| {
                 let (header, body) = decode_request_header(frame).unwrap();
                 let request = decode::<IncrementalAlterConfigsRequest>(&header, body).unwrap();

@@ -13,12 +13,12 @@
 
 use strandline_protocol::acl::ResourceKind;
 use strandline_protocol::api::{PermissionTarget, RequiredPermission};
-use strandline_protocol::error_response::{self, RequestItem};
+use strandline_protocol::error_response::{self, RequestListItem};
 use strandline_protocol::messages::new_response;
 use strandline_protocol::{AnyMessage, ApiKey, ErrorCode};
 
-use super::{ErasedOutcome, HandlerOutcome, RequestContext};
-use crate::access::authorizer::Resource;
+use super::{ErasedHandlerOutcome, HandlerOutcome, RequestContext};
+use crate::access::authorizer::AuthorizerResource;
 use crate::metadata::ClusterMetadata;
 
 /// Why the connection of a producer ends that gets no responses.
@@ -32,17 +32,17 @@ pub(super) fn check(
     context: &RequestContext,
     api: ApiKey,
     request: &mut dyn AnyMessage,
-) -> Result<Option<Box<dyn AnyMessage>>, ErasedOutcome> {
+) -> Result<Option<Box<dyn AnyMessage>>, ErasedHandlerOutcome> {
     let mut denied: Option<Box<dyn AnyMessage>> = None;
     if context.allows_all() {
         return Ok(None);
     }
     for need in api.spec().needs {
-        if need.or.is_some_and(|operation| context.may(operation, Resource::CLUSTER)) {
+        if need.or.is_some_and(|operation| context.may(operation, AuthorizerResource::CLUSTER)) {
             continue;
         }
         let part = match need.on {
-            PermissionTarget::Cluster if context.authorize(need.operation, Resource::CLUSTER) => continue,
+            PermissionTarget::Cluster if context.authorize(need.operation, AuthorizerResource::CLUSTER) => continue,
             PermissionTarget::Cluster => {
                 return Err(refuse(context, api, request, ErrorCode::CLUSTER_AUTHORIZATION_FAILED));
             }
@@ -53,12 +53,14 @@ pub(super) fn check(
                 };
                 let code = refusal_code(kind);
                 if let Some(name) = error_response::text(request, context.version, field)
-                    && !context.authorize(need.operation, Resource { kind, name: &name })
+                    && !context.authorize(need.operation, AuthorizerResource { kind, name: &name })
                 {
                     return Err(refuse(context, api, request, code));
                 }
                 deny(context, api, request, list, code, &mut |item| {
-                    item.name.as_ref().is_none_or(|name| context.authorize(need.operation, Resource { kind, name }))
+                    item.name
+                        .as_ref()
+                        .is_none_or(|name| context.authorize(need.operation, AuthorizerResource { kind, name }))
                 })
             }
             PermissionTarget::Topic => {
@@ -70,12 +72,12 @@ pub(super) fn check(
                     };
                     // The handler reports an unknown id.
                     let name = item.name.as_ref().map(ToString::to_string).or_else(by_id);
-                    name.is_none_or(|name| context.authorize(need.operation, Resource::topic(&name)))
+                    name.is_none_or(|name| context.authorize(need.operation, AuthorizerResource::topic(&name)))
                 })
             }
             PermissionTarget::Config => deny_configs(context, api, request, *need),
         };
-        let Some(DeniedResponse { mut response, is_all }) = part else { continue };
+        let Some(AccessDeniedResponse { mut response, is_all }) = part else { continue };
         match &mut denied {
             Some(denied) => error_response::merge(&mut **denied, context.version, &mut *response),
             None => denied = Some(response),
@@ -91,7 +93,11 @@ pub(super) fn check(
 }
 
 /// Adds the response to the removed part to that of the rest.
-pub(super) fn add(outcome: ErasedOutcome, version: i16, mut denied: Box<dyn AnyMessage>) -> ErasedOutcome {
+pub(super) fn add(
+    outcome: ErasedHandlerOutcome,
+    version: i16,
+    mut denied: Box<dyn AnyMessage>,
+) -> ErasedHandlerOutcome {
     match outcome {
         HandlerOutcome::Reply(mut response) => {
             error_response::merge(&mut *response, version, &mut *denied);
@@ -104,7 +110,7 @@ pub(super) fn add(outcome: ErasedOutcome, version: i16, mut denied: Box<dyn AnyM
 }
 
 /// The response to the part of a request that was removed.
-struct DeniedResponse {
+struct AccessDeniedResponse {
     response: Box<dyn AnyMessage>,
     /// Whether nothing is left of the request.
     is_all: bool,
@@ -117,12 +123,12 @@ fn deny(
     request: &mut dyn AnyMessage,
     list: &str,
     code: ErrorCode,
-    allows: &mut dyn FnMut(&RequestItem) -> bool,
-) -> Option<DeniedResponse> {
+    allows: &mut dyn FnMut(&RequestListItem) -> bool,
+) -> Option<AccessDeniedResponse> {
     let (mut removed, is_all) = error_response::remove(request, context.version, list, allows)?;
     let response = error_response::refuse_items(api, &mut *removed, context.version, code);
     let response = response.unwrap_or_else(|| new_response(api));
-    Some(DeniedResponse { response, is_all })
+    Some(AccessDeniedResponse { response, is_all })
 }
 
 /// Does the same for the resources of a request about configs, whose type decides about the permission.
@@ -131,17 +137,17 @@ fn deny_configs(
     api: ApiKey,
     request: &mut dyn AnyMessage,
     need: RequiredPermission,
-) -> Option<DeniedResponse> {
+) -> Option<AccessDeniedResponse> {
     const TOPIC: i64 = 2;
     const GROUP: i64 = 32;
-    let mut denied: Option<DeniedResponse> = None;
+    let mut denied: Option<AccessDeniedResponse> = None;
     for kind in [ResourceKind::Topic, ResourceKind::Group, ResourceKind::Cluster] {
         let part = deny(context, api, request, "resources", refusal_code(kind), &mut |item| {
             let name = item.name.as_deref().unwrap_or_default();
             let resource = match item.kind {
-                Some(TOPIC) => Resource::topic(name),
-                Some(GROUP) => Resource::group(name),
-                _ => Resource::CLUSTER,
+                Some(TOPIC) => AuthorizerResource::topic(name),
+                Some(GROUP) => AuthorizerResource::group(name),
+                _ => AuthorizerResource::CLUSTER,
             };
             resource.kind != kind || context.authorize(need.operation, resource)
         });
@@ -163,7 +169,7 @@ pub(super) fn refuse(
     api: ApiKey,
     request: &mut dyn AnyMessage,
     code: ErrorCode,
-) -> ErasedOutcome {
+) -> ErasedHandlerOutcome {
     if has_no_response(api, request, context.version) {
         return HandlerOutcome::Close(format!("a Produce request with acks=0 was rejected: {code}"));
     }

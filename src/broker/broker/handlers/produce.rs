@@ -30,25 +30,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use strandline_common::ids::{Timestamp, TopicPartition, Uuid};
-use strandline_log::{AppendError, AppendInfo, AppendOptions, AppendOrigin, FirstTxnBatch, VerificationGuard};
+use strandline_log::{AppendError, AppendInfo, AppendOptions, AppendOrigin, FirstTxnBatch, TxnVerificationGuard};
 use strandline_metadata::quotas::PRODUCER_BYTE_RATE;
 use strandline_metadata::topic_name;
-use strandline_metrics::traffic::TrafficKind;
+use strandline_metrics::traffic::TopicCounterKind;
 use strandline_protocol::messages::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData, PartitionProduceResponse,
     ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse,
 };
 use strandline_protocol::{ErrorCode, Records, Str};
 use strandline_record::{BatchError, batches};
-use strandline_replica::{LeaderHint, Partition, PendingAck, Waiter, WriteError};
+use strandline_replica::{LeaderHint, Partition, PartitionAppendError, PartitionWaiter, PendingProduceAck};
 
 use super::{HandlerOutcome, RequestContext, stale_leader};
-use crate::coalescing::{AppendAction, AppendOutcome, CoalescibleBatches, ProduceCoalescer};
+use crate::coalescing::{AppendOutcome, CoalescedAppendAction, CoalescibleBatches, ProduceCoalescer};
 use crate::coordinators::TransactionCoordinator;
-use crate::coordinators::txn_verification::{TxnVerificationMode, VerificationResult};
+use crate::coordinators::txn_verification::{TxnVerificationMode, TxnVerificationResult};
 use crate::metadata::{ClusterMetadata, TopicRef};
 use crate::partitions::LocalPartitions;
-use crate::rejected_batches::{BatchSequence, RejectedBatches, RequestedPartition};
+use crate::rejected_batches::{ProducePartitionKey, ProducerSequenceRange, RejectedProduceBatches};
 
 /// The client id with which Kafka's own tools may write to internal topics.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
@@ -65,17 +65,17 @@ const ERRORS_WITHOUT_LOG_START: [ErrorCode; 6] = [
 ];
 
 /// The verification result for each partition of a transactional request.
-type TransactionGuards = HashMap<TopicPartition, VerificationResult>;
+type PartitionTxnVerifications = HashMap<TopicPartition, TxnVerificationResult>;
 
 /// An appended batch that awaits replication, and the position of its result in the response.
-struct PendingResponse {
+struct PendingProduceResponse {
     topic_position: usize,
     partition_position: usize,
     partition: Arc<Partition>,
-    replication: PendingAck,
+    replication: PendingProduceAck,
 }
 
-impl PendingResponse {
+impl PendingProduceResponse {
     /// Replaces the batch's successful response with an error.
     fn fail(&self, code: ErrorCode, responses: &mut [TopicProduceResponse]) {
         let response = &mut responses[self.topic_position].partition_responses[self.partition_position];
@@ -131,7 +131,7 @@ async fn append_request(
     partitions: &LocalPartitions,
     context: &RequestContext,
     request: ProduceRequest,
-) -> (Vec<TopicProduceResponse>, Vec<PendingResponse>) {
+) -> (Vec<TopicProduceResponse>, Vec<PendingProduceResponse>) {
     let burst = context.connection.join_burst(|| coalescible_batches(context, &request)).await;
     let mut refused_batches = context.connection.append_lock.lock().await;
 
@@ -144,7 +144,7 @@ async fn append_request(
         -1..=1 => verification.as_ref().and_then(|result| result.as_ref().err().copied()),
         _ => Some(ErrorCode::INVALID_REQUIRED_ACKS),
     };
-    let mut appender = RequestAppender {
+    let mut appender = ProduceRequestAppender {
         partitions,
         context,
         acks: request.acks,
@@ -162,7 +162,7 @@ async fn append_request(
             let (response, awaited) = appender.append(&topic.name, topic.topic_id, data).await;
             partition_responses.push(response);
             if let Some((partition, replication)) = awaited {
-                pending.push(PendingResponse { topic_position, partition_position, partition, replication });
+                pending.push(PendingProduceResponse { topic_position, partition_position, partition, replication });
             }
         }
         responses.push(TopicProduceResponse { name: topic.name, topic_id: topic.topic_id, partition_responses });
@@ -172,24 +172,24 @@ async fn append_request(
 }
 
 /// The state shared by the appends of one request.
-struct RequestAppender<'a> {
+struct ProduceRequestAppender<'a> {
     partitions: &'a LocalPartitions,
     context: &'a RequestContext,
     acks: i16,
     /// An error that rejects every batch in the request.
     request_error: Option<ErrorCode>,
-    guards: Option<&'a TransactionGuards>,
+    guards: Option<&'a PartitionTxnVerifications>,
     burst: Option<&'a Mutex<ProduceCoalescer>>,
-    refused_batches: &'a mut RejectedBatches,
+    refused_batches: &'a mut RejectedProduceBatches,
 }
 
-impl RequestAppender<'_> {
+impl ProduceRequestAppender<'_> {
     /// Appends or rejects one partition's batch, and records the result for the batch's successors.
     async fn append(&mut self, topic_name: &Str, topic_id: Uuid, data: PartitionProduceData) -> AppendOutcome {
         let topic = resolve_topic(self.context, topic_name, topic_id);
         let requested = (topic_name.clone(), topic_id, data.index);
         let first_batch = data.records.as_ref().and_then(|records| batches(records).next()?.ok());
-        let sequence = first_batch.and_then(|batch| BatchSequence::from_batch(&batch));
+        let sequence = first_batch.and_then(|batch| ProducerSequenceRange::from_batch(&batch));
 
         let (response, awaited) = if let Some(appended) = self.append_in_burst(topic, &requested).await {
             appended
@@ -206,25 +206,29 @@ impl RequestAppender<'_> {
     }
 
     /// Returns the batch's result from a coalesced write, or `None` if the batch must be handled separately.
-    async fn append_in_burst(&self, topic: TopicRef<'_>, requested: &RequestedPartition) -> Option<AppendOutcome> {
+    async fn append_in_burst(&self, topic: TopicRef<'_>, requested: &ProducePartitionKey) -> Option<AppendOutcome> {
         let burst = self.burst?;
         debug_assert!(self.request_error.is_none(), "transactional requests and invalid acks never join a burst");
 
         let step = burst.lock().next_step(requested);
         match step {
-            AppendAction::AlreadyAppended(appended) => Some(appended),
+            CoalescedAppendAction::AlreadyAppended(appended) => Some(appended),
             // After a rejection, each batch must be checked for an inherited error.
-            AppendAction::AppendCoalesced(batches) if !self.refused_batches.contains(requested) => {
+            CoalescedAppendAction::AppendCoalesced(batches) if !self.refused_batches.contains(requested) => {
                 let (_, _, index) = requested;
                 let results = append_coalesced(self.partitions, topic, *index, self.acks, &batches).await;
                 burst.lock().store_results(requested, results)
             }
-            AppendAction::AppendCoalesced(_) | AppendAction::AppendAlone => None,
+            CoalescedAppendAction::AppendCoalesced(_) | CoalescedAppendAction::AppendAlone => None,
         }
     }
 
     /// Returns the error that a batch inherits from its request or from a rejected predecessor.
-    fn take_error(&mut self, requested: &RequestedPartition, sequence: Option<BatchSequence>) -> Option<ErrorCode> {
+    fn take_error(
+        &mut self,
+        requested: &ProducePartitionKey,
+        sequence: Option<ProducerSequenceRange>,
+    ) -> Option<ErrorCode> {
         self.request_error.or_else(|| self.refused_batches.take_inherited_error(requested, sequence?))
     }
 }
@@ -276,7 +280,7 @@ async fn verify_transaction(
     context: &RequestContext,
     transactional_id: &str,
     topics: &[TopicProduceData],
-) -> Result<TransactionGuards, ErrorCode> {
+) -> Result<PartitionTxnVerifications, ErrorCode> {
     let mode = match context.version {
         12.. => TxnVerificationMode::Added,
         11 => TxnVerificationMode::Verified,
@@ -333,13 +337,13 @@ fn resolve_topic<'a>(context: &RequestContext, name: &'a Str, id: Uuid) -> Topic
 /// Waits until all in-sync replicas have the appended batches. Failures are written into the responses.
 async fn wait_for_replicas(
     metadata: &ClusterMetadata,
-    pending: Vec<PendingResponse>,
+    pending: Vec<PendingProduceResponse>,
     timeout: Duration,
     responses: &mut [TopicProduceResponse],
 ) {
     let mut remaining = pending.into_iter();
     let mut interruption = ErrorCode::NONE;
-    let waiter = Waiter::new();
+    let waiter = PartitionWaiter::new();
     let node = &metadata.node;
     let deadline = node.socket_clock.monotonic() + timeout;
     let mut next_check = node.socket_clock.sleep(timeout.min(LEASE_CHECK_INTERVAL));
@@ -421,7 +425,7 @@ async fn append_single(
     partitions: &LocalPartitions,
     context: &RequestContext,
     topic: TopicRef<'_>,
-    guards: Option<&TransactionGuards>,
+    guards: Option<&PartitionTxnVerifications>,
     acks: i16,
     data: PartitionProduceData,
 ) -> AppendOutcome {
@@ -430,7 +434,7 @@ async fn append_single(
         Err(code) => return (error_response(data.index, code, None), None),
     };
     if let Some(traffic) = partition.traffic() {
-        traffic.add(TrafficKind::Produces, 1);
+        traffic.add(TopicCounterKind::Produces, 1);
     }
 
     if topic_name::is_internal(&partition.id().topic) && context.client_id.as_deref() != Some(ADMIN_CLIENT_ID) {
@@ -443,7 +447,7 @@ async fn append_single(
     let guard = match guards.and_then(|guards| guards.get(partition.id())) {
         Some(Ok(guard)) => *guard,
         Some(Err(code)) => return (error_response(data.index, *code, Some(code.message().to_owned())), None),
-        None => VerificationGuard::Open,
+        None => TxnVerificationGuard::Open,
     };
     let batch = match single_batch(data.records.unwrap_or_default(), guards.is_some()) {
         Ok(batch) => batch,
@@ -479,7 +483,7 @@ async fn append_coalesced(
             Err(error) => batches.iter().map(|_| (append_error_response(&partition, &error), None)).collect(),
         };
     if let Some(traffic) = partition.traffic() {
-        traffic.add(TrafficKind::Produces, appended.len() as u64);
+        traffic.add(TopicCounterKind::Produces, appended.len() as u64);
     }
     appended
 }
@@ -487,7 +491,7 @@ async fn append_coalesced(
 fn success_response(
     partition: Arc<Partition>,
     acks: i16,
-    (appended, replication): (AppendInfo, Option<PendingAck>),
+    (appended, replication): (AppendInfo, Option<PendingProduceAck>),
 ) -> AppendOutcome {
     let response = PartitionProduceResponse {
         index: partition.id().partition,
@@ -497,14 +501,14 @@ fn success_response(
         ..Default::default()
     };
 
-    let must_wait = |_: &PendingAck| acks == -1 || acks == 1 && partition.is_in_bucket();
+    let must_wait = |_: &PendingProduceAck| acks == -1 || acks == 1 && partition.is_in_bucket();
     (response, replication.filter(must_wait).map(|replication| (partition, replication)))
 }
 
-fn append_error_response(partition: &Partition, error: &WriteError) -> PartitionProduceResponse {
+fn append_error_response(partition: &Partition, error: &PartitionAppendError) -> PartitionProduceResponse {
     let code = error.code();
     if let Some(traffic) = partition.traffic().filter(|_| code != ErrorCode::NOT_LEADER_OR_FOLLOWER) {
-        traffic.add(TrafficKind::FailedProduces, 1);
+        traffic.add(TopicCounterKind::FailedProduces, 1);
     }
 
     let mut response = error_response(partition.id().partition, code, Some(error.to_string()));
@@ -513,7 +517,7 @@ fn append_error_response(partition: &Partition, error: &WriteError) -> Partition
         response.log_start_offset = partition.log_start_offset();
     }
 
-    if let WriteError::Log(
+    if let PartitionAppendError::Log(
         AppendError::InvalidRecord { record_errors, .. } | AppendError::InvalidTimestamp { record_errors, .. },
     ) = error
     {
@@ -537,11 +541,11 @@ fn append_mirrored(partition: Arc<Partition>, data: PartitionProduceData, now: T
         Ok((mirror_end, replication)) => {
             (PartitionProduceResponse { mirror_end, log_start_offset, ..response }, Some((partition, replication)))
         }
-        Err(ref error @ WriteError::OtherEnd { end: mirror_end, source_epoch: mirror_epoch }) => {
+        Err(ref error @ PartitionAppendError::OtherEnd { end: mirror_end, source_epoch: mirror_epoch }) => {
             let error_code = error.code();
             (PartitionProduceResponse { error_code, mirror_end, mirror_epoch, log_start_offset, ..response }, None)
         }
-        Err(ref error @ WriteError::Stopping { end: mirror_end }) => {
+        Err(ref error @ PartitionAppendError::Stopping { end: mirror_end }) => {
             (PartitionProduceResponse { error_code: error.code(), mirror_end, ..response }, None)
         }
         Err(error) => (error_response(data.index, error.code(), Some(error.to_string())), None),

@@ -6,14 +6,14 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::push_telemetry::{PushTelemetryRequest, PushTelemetryResponse};
 
 use super::{HandlerOutcome, RequestContext};
-use crate::telemetry::{ClientAttributes, Telemetry};
+use crate::telemetry::{ClientMetricsManager, TelemetryClientAttributes};
 
 pub(super) async fn handle(
-    telemetry: &Telemetry,
+    telemetry: &ClientMetricsManager,
     context: &RequestContext,
     request: PushTelemetryRequest,
 ) -> HandlerOutcome<PushTelemetryResponse> {
-    let sender = ClientAttributes::of(&context.connection, context.client_id());
+    let sender = TelemetryClientAttributes::of(&context.connection, context.client_id());
     let error_code = telemetry.take(&sender, &request).err().unwrap_or(ErrorCode::NONE);
     HandlerOutcome::Reply(PushTelemetryResponse { error_code, ..Default::default() })
 }

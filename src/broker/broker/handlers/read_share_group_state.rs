@@ -11,16 +11,16 @@ use strandline_protocol::messages::read_share_group_state::{
 
 use super::share_states::each_partition;
 use super::{HandlerOutcome, RequestContext};
-use crate::coordinators::ShareStates;
+use crate::coordinators::ShareStatePersister;
 
 pub(super) async fn handle(
-    states: &ShareStates,
+    states: &ShareStatePersister,
     _context: &RequestContext,
     request: ReadShareGroupStateRequest,
 ) -> HandlerOutcome<ReadShareGroupStateResponse> {
     let results = each_partition!(request, ReadStateResult, |key, data| {
         let state = states.read_here(key, data.leader_epoch).await?;
-        let batch = |batch: &strandline_coordinator::share::states::StateBatch| StateBatch {
+        let batch = |batch: &strandline_coordinator::share::states::ShareStateBatch| StateBatch {
             first_offset: batch.first,
             last_offset: batch.last,
             delivery_state: batch.value.state.code(),

@@ -11,10 +11,10 @@ use strandline_protocol::messages::read_share_group_state_summary::{
 
 use super::share_states::each_partition;
 use super::{HandlerOutcome, RequestContext};
-use crate::coordinators::ShareStates;
+use crate::coordinators::ShareStatePersister;
 
 pub(super) async fn handle(
-    states: &ShareStates,
+    states: &ShareStatePersister,
     _context: &RequestContext,
     request: ReadShareGroupStateSummaryRequest,
 ) -> HandlerOutcome<ReadShareGroupStateSummaryResponse> {

@@ -101,7 +101,7 @@ async fn metadata(
 #[cfg(test)]
 mod tests {
     use strandline_protocol::messages::{ForRequest, for_api};
-    use strandline_protocol::primitives::Seed;
+    use strandline_protocol::primitives::SeededRng;
     use strandline_protocol::{Request, encode_request};
 
     use super::*;
@@ -115,7 +115,7 @@ mod tests {
         fn run<R: Request>(self) -> bool {
             let mut is_refused = false;
             for seed in 0..20 {
-                let request = R::sample(&mut Seed(seed), R::version(self.0));
+                let request = R::sample(&mut SeededRng(seed), R::version(self.0));
                 let frame = without_size(encode_request(&request, self.0, 7, None).unwrap());
                 let (header, body) = decode_request_header(frame).unwrap();
                 let reply = refuse(&header, body, ErrorCode::REQUEST_TIMED_OUT);

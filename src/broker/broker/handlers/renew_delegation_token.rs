@@ -12,14 +12,14 @@ use strandline_protocol::messages::renew_delegation_token::{
     RenewDelegationTokenRequest, RenewDelegationTokenResponse,
 };
 
-use super::{HandlerOutcome, OnController, RequestContext};
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     context: &RequestContext,
     request: RenewDelegationTokenRequest,
-) -> OnController<RenewDelegationTokenResponse> {
+) -> ControllerHandlerResult<RenewDelegationTokenResponse> {
     let client = context.connection.principal();
     let changed = match context.may_use_tokens() {
         Ok(()) => metadata.renew_token(request.hmac, client, request.renew_period_ms).await?,

@@ -10,7 +10,7 @@
 
 use strandline_protocol::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use strandline_protocol::{ErrorCode, Str};
-use strandline_security::session::LoginProgress;
+use strandline_security::session::SaslLoginProgress;
 
 use super::{HandlerOutcome, RequestContext};
 use crate::access::AccessControl;
@@ -22,25 +22,25 @@ pub(super) async fn handle(
 ) -> HandlerOutcome<SaslAuthenticateResponse> {
     let progress = match &context.connection.login {
         Some(login) => access.log_in(login, &context.connection, &request.auth_bytes).await,
-        None => LoginProgress::NoHandshake,
+        None => SaslLoginProgress::NoHandshake,
     };
     let refused = |error_code, sentence: String, reason: String| {
         let error_message = Some(Str::from(sentence));
         HandlerOutcome::Last(SaslAuthenticateResponse { error_code, error_message, ..Default::default() }, reason)
     };
     match progress {
-        LoginProgress::Continue(message) => {
+        SaslLoginProgress::Continue(message) => {
             HandlerOutcome::Reply(SaslAuthenticateResponse { auth_bytes: message.into(), ..Default::default() })
         }
-        LoginProgress::LoggedIn { message, lifetime, .. } => HandlerOutcome::Reply(SaslAuthenticateResponse {
+        SaslLoginProgress::LoggedIn { message, lifetime, .. } => HandlerOutcome::Reply(SaslAuthenticateResponse {
             auth_bytes: message.into(),
             session_lifetime_ms: i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX),
             ..Default::default()
         }),
-        LoginProgress::Refused { sentence, cause } => {
+        SaslLoginProgress::Refused { sentence, cause } => {
             refused(ErrorCode::SASL_AUTHENTICATION_FAILED, sentence, format!("authentication failed: {cause}"))
         }
-        LoginProgress::NoHandshake => {
+        SaslLoginProgress::NoHandshake => {
             let sentence = "SaslAuthenticate request received without a SaslHandshake before it".to_owned();
             refused(ErrorCode::ILLEGAL_SASL_STATE, sentence.clone(), sentence)
         }

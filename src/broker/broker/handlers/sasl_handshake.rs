@@ -10,7 +10,7 @@
 
 use strandline_protocol::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use strandline_protocol::{ErrorCode, Str};
-use strandline_security::session::HandshakeError;
+use strandline_security::session::SaslHandshakeError;
 
 use super::{HandlerOutcome, RequestContext};
 use crate::Node;
@@ -31,9 +31,9 @@ pub(super) async fn handle(
     let chosen = login.handshake(&request.mechanism, context.version, node.socket_clock.monotonic());
     let error_code = match chosen {
         Ok(()) => return HandlerOutcome::Reply(SaslHandshakeResponse { error_code: ErrorCode::NONE, mechanisms }),
-        Err(HandshakeError::Unsupported) => ErrorCode::UNSUPPORTED_SASL_MECHANISM,
-        Err(HandshakeError::AlreadyLoggedIn) => ErrorCode::ILLEGAL_SASL_STATE,
-        Err(HandshakeError::Changed) => ErrorCode::SASL_AUTHENTICATION_FAILED,
+        Err(SaslHandshakeError::Unsupported) => ErrorCode::UNSUPPORTED_SASL_MECHANISM,
+        Err(SaslHandshakeError::AlreadyLoggedIn) => ErrorCode::ILLEGAL_SASL_STATE,
+        Err(SaslHandshakeError::Changed) => ErrorCode::SASL_AUTHENTICATION_FAILED,
     };
     node.socket_clock.sleep(login.logins().delay).await;
     let reason = format!("authentication with {} was rejected: {error_code}", request.mechanism);

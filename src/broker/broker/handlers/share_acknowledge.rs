@@ -23,12 +23,12 @@ use strandline_protocol::messages::share_acknowledge::{
 use strandline_protocol::{ErrorCode, Str};
 use strandline_replica::LeaderHint;
 
-use super::share_requests::{AcknowledgeResult, acknowledge, check, leader};
+use super::share_requests::{ShareAcknowledgeResult, acknowledge, check, leader};
 use super::{HandlerOutcome, RequestContext};
-use crate::shares::SharePartitions;
+use crate::shares::SharePartitionManager;
 
 pub(super) async fn handle(
-    shares: &Arc<SharePartitions>,
+    shares: &Arc<SharePartitionManager>,
     context: &RequestContext,
     request: ShareAcknowledgeRequest,
 ) -> HandlerOutcome<ShareAcknowledgeResponse> {
@@ -52,7 +52,7 @@ pub(super) async fn handle(
     shares.close(&group_id, &member_id, epoch);
 
     let (mut topics, mut endpoints): (BTreeMap<Uuid, Vec<PartitionData>>, Vec<NodeEndpoint>) = Default::default();
-    for AcknowledgeResult { partition, result } in results {
+    for ShareAcknowledgeResult { partition, result } in results {
         let mut data = PartitionData { partition_index: partition.1, ..Default::default() };
         if let Err(code) = result {
             data.error_code = code;

@@ -20,26 +20,26 @@ use std::time::Duration;
 use strandline_common::ids::Uuid;
 use strandline_coordinator::share::ShareKey;
 use strandline_coordinator::share::partition::acknowledge::AcknowledgeType;
-use strandline_coordinator::share::partition::acquire::{AcquireLimit, AcquiredRange};
+use strandline_coordinator::share::partition::acquire::{AcquiredOffsetRange, ShareAcquireLimit};
 use strandline_metadata::quotas::CONSUMER_BYTE_RATE;
-use strandline_metrics::traffic::TrafficKind;
+use strandline_metrics::traffic::TopicCounterKind;
 use strandline_protocol::messages::share_fetch::{
     AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchRequest, ShareFetchResponse,
     ShareFetchableTopicResponse,
 };
 use strandline_protocol::{ErrorCode, Records, Str};
 
-use super::share_requests::{self as shared, AcknowledgeResult};
+use super::share_requests::{self as shared, ShareAcknowledgeResult};
 use super::{HandlerOutcome, RequestContext, stale_leader};
 use crate::metadata::TopicRef;
-use crate::shares::sessions::SessionChanges;
-use crate::shares::{PartitionDelivery, ShareFetch, SharePartitions};
+use crate::shares::sessions::ShareSessionChanges;
+use crate::shares::{ShareFetch, ShareFetchPartitionResult, SharePartitionManager};
 
 /// How long a broker that may have been replaced delays its rejection.
 const REJECTION_DELAY: Duration = Duration::from_millis(200);
 
 pub(super) async fn handle(
-    shares: &Arc<SharePartitions>,
+    shares: &Arc<SharePartitionManager>,
     context: &RequestContext,
     request: ShareFetchRequest,
 ) -> HandlerOutcome<ShareFetchResponse> {
@@ -55,7 +55,7 @@ pub(super) async fn handle(
     let epoch = request.share_session_epoch;
     let partitions =
         || request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|partition| (topic.topic_id, partition)));
-    let changes = SessionChanges {
+    let changes = ShareSessionChanges {
         added: partitions().map(|(topic, partition)| (topic, partition.partition_index)).collect(),
         forgotten: request
             .forgotten_topics_data
@@ -94,7 +94,7 @@ pub(super) async fn handle(
         member: accepted.member.clone(),
         epoch,
         partitions: if request.is_renew_ack || pause.is_some() { &[] } else { &accepted.partitions },
-        wanted: AcquireLimit {
+        wanted: ShareAcquireLimit {
             records: request.max_records.into(),
             is_strict: request.share_acquire_mode == 1,
             range: i64::from(request.batch_size).max(1),
@@ -118,12 +118,13 @@ pub(super) async fn handle(
     let acknowledged = acknowledge.await;
     let mut deliveries = shares.fetch(&fetch).await;
     deliveries.extend(
-        denied
-            .into_iter()
-            .map(|partition| PartitionDelivery { partition, found: Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED) }),
+        denied.into_iter().map(|partition| ShareFetchPartitionResult {
+            partition,
+            found: Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
+        }),
     );
     for partition in stale {
-        deliveries.push(PartitionDelivery { partition, found: Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) });
+        deliveries.push(ShareFetchPartitionResult { partition, found: Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) });
     }
     shares.close(&group_id, &member_id, epoch);
     if let Some(pause) = pause {
@@ -147,11 +148,11 @@ fn refuse(error_code: ErrorCode, reason: impl Into<String>) -> HandlerOutcome<Sh
 
 /// Returns the response: a partition is in it if it has records, an error or acknowledgements, or was just `opened`.
 fn respond(
-    shares: &SharePartitions,
+    shares: &SharePartitionManager,
     context: &RequestContext,
     (group_id, opened): (&str, &[(Uuid, i32)]),
-    deliveries: Vec<PartitionDelivery>,
-    acknowledged: Vec<AcknowledgeResult>,
+    deliveries: Vec<ShareFetchPartitionResult>,
+    acknowledged: Vec<ShareAcknowledgeResult>,
 ) -> ShareFetchResponse {
     let mut topics: BTreeMap<Uuid, BTreeMap<i32, PartitionData>> = BTreeMap::new();
     let mut endpoints: Vec<NodeEndpoint> = Vec::new();
@@ -168,7 +169,7 @@ fn respond(
         topics.entry(*topic).or_default().entry(*index).or_default().partition_index = *index;
     }
     let mut lock_ms = None;
-    for PartitionDelivery { partition, found } in deliveries {
+    for ShareFetchPartitionResult { partition, found } in deliveries {
         let data = topics.entry(partition.0).or_default().entry(partition.1).or_default();
         data.partition_index = partition.1;
         match found {
@@ -177,11 +178,11 @@ fn respond(
                 if let Some(led) = shares.loaded(&key) {
                     lock_ms = Some(led.lock_ms());
                     if let Some(traffic) = led.partition.traffic().filter(|_| context.meter.is_some()) {
-                        traffic.add(TrafficKind::Fetches, 1);
-                        traffic.add(TrafficKind::BytesOut, haul.records.len() as u64);
+                        traffic.add(TopicCounterKind::Fetches, 1);
+                        traffic.add(TopicCounterKind::BytesOut, haul.records.len() as u64);
                     }
                 }
-                let range = |range: &AcquiredRange| AcquiredRecords {
+                let range = |range: &AcquiredOffsetRange| AcquiredRecords {
                     first_offset: range.first,
                     last_offset: range.last,
                     delivery_count: range.count,
@@ -196,7 +197,7 @@ fn respond(
             }
         }
     }
-    for AcknowledgeResult { partition, result } in acknowledged {
+    for ShareAcknowledgeResult { partition, result } in acknowledged {
         let data = topics.entry(partition.0).or_default().entry(partition.1).or_default();
         data.partition_index = partition.1;
         if let Err(code) = result {

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use strandline_coordinator::GroupShard;
+use strandline_coordinator::GroupCoordinatorShard;
 use strandline_coordinator::groups::share::group::ShareMember;
 use strandline_coordinator::groups::share::{ShareGroup, assignor};
 use strandline_metadata::MetadataImage;
@@ -19,7 +19,7 @@ use strandline_protocol::messages::share_group_describe::{
 };
 
 use super::{HandlerOutcome, RequestContext, found_groups};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
@@ -27,7 +27,7 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: ShareGroupDescribeRequest,
 ) -> HandlerOutcome<ShareGroupDescribeResponse> {
-    let look = |shard: &GroupShard, group_id: &str| shard.share_group(group_id).cloned();
+    let look = |shard: &GroupCoordinatorShard, group_id: &str| shard.share_group(group_id).cloned();
     let may_describe_topics = |group: &_| may_describe_topics(context, group);
     let found = found_groups::find(groups, request.group_ids, "share", look, may_describe_topics).await;
     let described = found.into_iter().map(|(group_id, group)| match group {
@@ -36,7 +36,7 @@ pub(super) async fn handle(
         }
         Ok(group) => DescribedGroup {
             authorized_operations: context
-                .operations(Resource::group(&group_id), request.include_authorized_operations),
+                .operations(AuthorizerResource::group(&group_id), request.include_authorized_operations),
             ..groups.metadata.read(|image| describe(&group, image))
         },
     });
@@ -46,8 +46,8 @@ pub(super) async fn handle(
 fn may_describe_topics(context: &RequestContext, group: &ShareGroup) -> bool {
     let may = |operation, resource| context.may(operation, resource);
     // The leaders of partitions ask who is in the group.
-    may(Operation::ClusterAction, Resource::CLUSTER)
-        || group.subscribed().into_iter().all(|name| may(Operation::Describe, Resource::topic(name)))
+    may(Operation::ClusterAction, AuthorizerResource::CLUSTER)
+        || group.subscribed().into_iter().all(|name| may(Operation::Describe, AuthorizerResource::topic(name)))
 }
 
 fn describe(group: &ShareGroup, image: &MetadataImage) -> DescribedGroup {

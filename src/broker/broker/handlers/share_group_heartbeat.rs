@@ -18,7 +18,7 @@ use strandline_protocol::messages::share_group_heartbeat::{
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{HandlerOutcome, RequestContext};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
@@ -27,7 +27,7 @@ pub(super) async fn handle(
     request: ShareGroupHeartbeatRequest,
 ) -> HandlerOutcome<ShareGroupHeartbeatResponse> {
     let names = request.subscribed_topic_names.iter().flatten();
-    if !names.map(|name| Resource::topic(name)).all(|topic| context.authorize(Operation::Describe, topic)) {
+    if !names.map(|name| AuthorizerResource::topic(name)).all(|topic| context.authorize(Operation::Describe, topic)) {
         let reason = "The client is not authorized to describe all topics that it subscribes to.";
         return HandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)));
     }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use strandline_common::ids::{Offset, Uuid};
 use strandline_coordinator::share::ShareKey;
-use strandline_coordinator::share::partition::acknowledge::{AcknowledgeType, Acknowledgement, is_well_formed};
+use strandline_coordinator::share::partition::acknowledge::{AcknowledgeType, ShareAcknowledgement, is_well_formed};
 use strandline_protocol::acl::Operation;
 use strandline_protocol::{ErrorCode, Str};
 use strandline_replica::LeaderHint;
 
 use super::RequestContext;
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::metadata::TopicRef;
-use crate::shares::SharePartitions;
+use crate::shares::SharePartitionManager;
 
 /// The longest id of a member.
 const LONGEST_ID: usize = 36;
@@ -23,7 +23,7 @@ type AcknowledgedRanges = Vec<(Offset, Offset, Vec<Option<AcknowledgeType>>)>;
 
 /// The result of the acknowledgements for one partition.
 #[derive(Debug)]
-pub(super) struct AcknowledgeResult {
+pub(super) struct ShareAcknowledgeResult {
     pub(super) partition: (Uuid, i32),
     pub(super) result: Result<(), ErrorCode>,
 }
@@ -39,7 +39,7 @@ pub(super) fn check(
 ) -> Result<(String, String), (ErrorCode, &'static str)> {
     let group_id =
         group_id.filter(|id| !id.is_empty()).ok_or((ErrorCode::INVALID_REQUEST, "Invalid group id in the request."))?;
-    if !context.authorize(Operation::Read, Resource::group(group_id)) {
+    if !context.authorize(Operation::Read, AuthorizerResource::group(group_id)) {
         return Err((ErrorCode::GROUP_AUTHORIZATION_FAILED, ErrorCode::GROUP_AUTHORIZATION_FAILED.message()));
     }
     let member_id = member_id.filter(|id| (1..=LONGEST_ID).contains(&id.len()));
@@ -48,22 +48,22 @@ pub(super) fn check(
 }
 
 /// Returns whether the client may read a topic. If its id is unknown, the response says so.
-pub(super) fn may_read(shares: &SharePartitions, context: &RequestContext, topic_id: Uuid) -> bool {
+pub(super) fn may_read(shares: &SharePartitionManager, context: &RequestContext, topic_id: Uuid) -> bool {
     if context.allows_all() {
         return true;
     }
     let name = shares.partitions.metadata.read(|image| image.topic_by_id(topic_id).map(|topic| topic.name.clone()));
-    name.is_none_or(|name| context.authorize(Operation::Read, Resource::topic(&name)))
+    name.is_none_or(|name| context.authorize(Operation::Read, AuthorizerResource::topic(&name)))
 }
 
 /// Handles the acknowledgements of a request, all partitions at once.
 pub(super) async fn acknowledge(
-    shares: &Arc<SharePartitions>,
+    shares: &Arc<SharePartitionManager>,
     context: &RequestContext,
     (group_id, member_id): (&str, &str),
     may_renew: bool,
     partitions: Vec<((Uuid, i32), AcknowledgedRanges)>,
-) -> Vec<AcknowledgeResult> {
+) -> Vec<ShareAcknowledgeResult> {
     let results = partitions.into_iter().map(|(partition, batches)| async move {
         let result = async {
             let key = ShareKey { group_id: group_id.to_owned(), topic_id: partition.0, partition: partition.1 };
@@ -79,34 +79,34 @@ pub(super) async fn acknowledge(
                 Some(led) => led.acknowledge(member_id, &batches).await,
             }
         };
-        AcknowledgeResult { partition, result: result.await }
+        ShareAcknowledgeResult { partition, result: result.await }
     });
     join_all(results).await
 }
 
 /// Returns the acknowledgements of a partition; `None` if they are malformed.
-fn decisions(batches: AcknowledgedRanges, may_renew: bool) -> Option<Vec<Acknowledgement>> {
+fn decisions(batches: AcknowledgedRanges, may_renew: bool) -> Option<Vec<ShareAcknowledgement>> {
     let allowed = |decision: Option<AcknowledgeType>| {
         decision.filter(|decision| may_renew || *decision != AcknowledgeType::Renew)
     };
     let batch = |(first, last, decisions): (Offset, Offset, Vec<Option<AcknowledgeType>>)| {
         let decisions = decisions.into_iter().map(allowed).collect::<Option<Vec<AcknowledgeType>>>()?;
-        Some(Acknowledgement { first, last, decisions })
+        Some(ShareAcknowledgement { first, last, decisions })
     };
-    let batches: Vec<Acknowledgement> = batches.into_iter().map(batch).collect::<Option<_>>()?;
+    let batches: Vec<ShareAcknowledgement> = batches.into_iter().map(batch).collect::<Option<_>>()?;
     is_well_formed(&batches).then_some(batches)
 }
 
 /// The address of a broker: host, port and rack.
-type Endpoint = (Str, i32, Option<Str>);
+type ShareLeaderEndpoint = (Str, i32, Option<Str>);
 
 /// Returns the leader of a partition that another broker leads, with its address.
 pub(super) fn leader(
-    shares: &SharePartitions,
+    shares: &SharePartitionManager,
     context: &RequestContext,
     (topic, index): (Uuid, i32),
     code: ErrorCode,
-) -> Option<(LeaderHint, Option<Endpoint>)> {
+) -> Option<(LeaderHint, Option<ShareLeaderEndpoint>)> {
     if ![ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::FENCED_LEADER_EPOCH].contains(&code) {
         return None;
     }

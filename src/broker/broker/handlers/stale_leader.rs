@@ -18,7 +18,7 @@ use strandline_protocol::fields::{Fields, Value};
 use strandline_protocol::{AnyMessage, ApiKey, ErrorCode, Str};
 use strandline_replica::Partition;
 
-use super::{ErasedOutcome, RequestContext, permissions};
+use super::{ErasedHandlerOutcome, RequestContext, permissions};
 use crate::Node;
 use crate::coordinators::topics::{InternalTopic, OFFSETS, TRANSACTIONS};
 use crate::health;
@@ -102,7 +102,7 @@ pub(super) fn check_coordinator(
     context: &RequestContext,
     api: ApiKey,
     request: &mut dyn AnyMessage,
-) -> Result<(), ErasedOutcome> {
+) -> Result<(), ErasedHandlerOutcome> {
     let (topic, field) = match api {
         ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit => {
             (&OFFSETS, "group_id")

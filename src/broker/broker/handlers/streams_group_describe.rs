@@ -10,9 +10,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use strandline_coordinator::GroupShard;
-use strandline_coordinator::groups::streams::group::{RestoreProgress, StreamsMember};
-use strandline_coordinator::groups::streams::tasks::{TaskId, TaskSets, ids};
+use strandline_coordinator::GroupCoordinatorShard;
+use strandline_coordinator::groups::streams::group::{StreamsMember, TaskRestoreProgress};
+use strandline_coordinator::groups::streams::tasks::{StreamsTaskAssignment, StreamsTaskId, ids};
 use strandline_coordinator::groups::streams::{StreamsGroup, records, topology};
 use strandline_protocol::Str;
 use strandline_protocol::acl::Operation;
@@ -23,7 +23,7 @@ use strandline_protocol::messages::streams_group_describe::{
 use strandline_protocol::messages::streams_group_heartbeat::{Subtopology, TaskOffset, TopicInfo};
 
 use super::{HandlerOutcome, RequestContext, found_groups};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
 /// The name of the assignor.
@@ -36,7 +36,7 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: StreamsGroupDescribeRequest,
 ) -> HandlerOutcome<StreamsGroupDescribeResponse> {
-    let look = |shard: &GroupShard, group_id: &str| shard.streams_group(group_id).cloned();
+    let look = |shard: &GroupCoordinatorShard, group_id: &str| shard.streams_group(group_id).cloned();
     let may_describe_topics = |group: &_| may_describe_topics(context, group);
     let found = found_groups::find(groups, request.group_ids, "streams", look, may_describe_topics).await;
     let described = found.into_iter().map(|(group_id, group)| match group {
@@ -45,7 +45,7 @@ pub(super) async fn handle(
         }
         Ok(group) => DescribedGroup {
             authorized_operations: context
-                .operations(Resource::group(&group_id), request.include_authorized_operations),
+                .operations(AuthorizerResource::group(&group_id), request.include_authorized_operations),
             topology_description_status: if request.include_topology_description { NOT_STORED } else { 0 },
             ..describe(&group)
         },
@@ -55,7 +55,7 @@ pub(super) async fn handle(
 
 fn may_describe_topics(context: &RequestContext, group: &StreamsGroup) -> bool {
     let topics = group.topology.as_deref().map(topology::topics).into_iter().flatten();
-    topics.into_iter().all(|name| context.may(Operation::Describe, Resource::topic(name)))
+    topics.into_iter().all(|name| context.may(Operation::Describe, AuthorizerResource::topic(name)))
 }
 
 fn describe(group: &StreamsGroup) -> DescribedGroup {
@@ -63,13 +63,14 @@ fn describe(group: &StreamsGroup) -> DescribedGroup {
         let (thread, current) = (&member.thread, &member.current);
         let text = |text: &Option<String>| text.as_deref().map(Str::from);
         let held = [&current.assigned, &current.revoked];
-        let all = |tasks: Vec<&TaskId>| {
+        let all = |tasks: Vec<&StreamsTaskId>| {
             let mut tasks = tasks;
             tasks.sort();
             tasks.dedup();
             ids(tasks.into_iter())
         };
-        let restored = group.soft.restored.get(id).map(|restored| RestoreProgress::clone(restored)).unwrap_or_default();
+        let restored =
+            group.soft.restored.get(id).map(|restored| TaskRestoreProgress::clone(restored)).unwrap_or_default();
         Member {
             member_id: Str::from(id.as_str()),
             member_epoch: current.epoch,
@@ -130,7 +131,7 @@ fn subtopology(part: &Subtopology) -> DescribedSubtopology {
     }
 }
 
-fn assignment(tasks: &TaskSets) -> Assignment {
+fn assignment(tasks: &StreamsTaskAssignment) -> Assignment {
     Assignment {
         active_tasks: tasks.active.ids(),
         standby_tasks: tasks.standby.ids(),
@@ -138,8 +139,8 @@ fn assignment(tasks: &TaskSets) -> Assignment {
     }
 }
 
-fn offsets(offsets: &BTreeMap<TaskId, i64>) -> Vec<TaskOffset> {
-    let offset = |(task, offset): (&TaskId, &i64)| TaskOffset {
+fn offsets(offsets: &BTreeMap<StreamsTaskId, i64>) -> Vec<TaskOffset> {
+    let offset = |(task, offset): (&StreamsTaskId, &i64)| TaskOffset {
         subtopology_id: (&*task.subtopology).into(),
         partition: task.partition,
         offset: *offset,

@@ -16,8 +16,10 @@ use std::time::Duration;
 
 use strandline_config::broker as key;
 use strandline_coordinator::groups::consumer::heartbeat::{HeartbeatError, not_written};
-use strandline_coordinator::groups::streams::heartbeat::{StreamsHeartbeat, StreamsHeartbeatResult, StreamsReply};
-use strandline_coordinator::groups::streams::tasks::{TaskId, TaskSets, Tasks};
+use strandline_coordinator::groups::streams::heartbeat::{
+    StreamsHeartbeat, StreamsHeartbeatReply, StreamsHeartbeatResult,
+};
+use strandline_coordinator::groups::streams::tasks::{StreamsTaskAssignment, StreamsTaskId, StreamsTaskSet};
 use strandline_coordinator::groups::streams::{records, topology};
 use strandline_metadata::plan::CreateTopic;
 use strandline_metadata::topic_name;
@@ -28,7 +30,7 @@ use strandline_protocol::messages::streams_group_heartbeat::{
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{HandlerOutcome, RequestContext};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
@@ -109,7 +111,7 @@ fn check_names(program: &Topology, context: &RequestContext) -> Option<Heartbeat
     if !wrong.is_empty() {
         return invalid(format!("Topic names {} are not valid topic names.", wrong.join(",")));
     }
-    let may_describe = |name: &&str| context.authorize(Operation::Describe, Resource::topic(name));
+    let may_describe = |name: &&str| context.authorize(Operation::Describe, AuthorizerResource::topic(name));
     (!names.iter().all(may_describe)).then(|| {
         let reason = "The client is not authorized to describe all topics of its topology.";
         HeartbeatError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)
@@ -119,18 +121,20 @@ fn check_names(program: &Topology, context: &RequestContext) -> Option<Heartbeat
 fn read(request: StreamsGroupHeartbeatRequest, context: &RequestContext) -> Result<StreamsHeartbeat, HeartbeatError> {
     let owned = match (&request.active_tasks, &request.standby_tasks, &request.warmup_tasks) {
         (None, None, None) => None,
-        (Some(active), Some(standby), Some(warmup)) => {
-            Some(TaskSets { active: Tasks::of(active), standby: Tasks::of(standby), warmup: Tasks::of(warmup) })
-        }
+        (Some(active), Some(standby), Some(warmup)) => Some(StreamsTaskAssignment {
+            active: StreamsTaskSet::of(active),
+            standby: StreamsTaskSet::of(standby),
+            warmup: StreamsTaskSet::of(warmup),
+        }),
         _ => {
             let reason = "If one task-type is non-null, all must be non-null.";
             return Err(HeartbeatError::new(ErrorCode::INVALID_REQUEST, reason));
         }
     };
-    let offsets = |offsets: Vec<TaskOffset>| -> BTreeMap<TaskId, i64> {
+    let offsets = |offsets: Vec<TaskOffset>| -> BTreeMap<StreamsTaskId, i64> {
         let task = |offset: TaskOffset| {
             let subtopology: Arc<str> = (*offset.subtopology_id).into();
-            (TaskId { subtopology, partition: offset.partition }, offset.offset)
+            (StreamsTaskId { subtopology, partition: offset.partition }, offset.offset)
         };
         offsets.into_iter().map(task).collect()
     };
@@ -157,14 +161,15 @@ fn read(request: StreamsGroupHeartbeatRequest, context: &RequestContext) -> Resu
 }
 
 /// Creates the topics that a program lacks, or adds to the response why they are not created.
-fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &mut StreamsReply) {
+fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &mut StreamsHeartbeatReply) {
     if reply.missing.is_empty() {
         return;
     }
-    let may_all = context.may(Operation::Create, Resource::CLUSTER);
+    let may_all = context.may(Operation::Create, AuthorizerResource::CLUSTER);
     let names = reply.missing.iter().map(|topic| &*topic.name);
-    let denied: BTreeSet<&str> =
-        names.filter(|name| !may_all && !context.authorize(Operation::Create, Resource::topic(name))).collect();
+    let denied: BTreeSet<&str> = names
+        .filter(|name| !may_all && !context.authorize(Operation::Create, AuthorizerResource::topic(name)))
+        .collect();
     let more = if denied.is_empty() {
         let topics = std::mem::take(&mut reply.missing).into_iter().map(|topic| CreateTopic {
             name: topic.name.into(),

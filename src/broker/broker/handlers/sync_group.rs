@@ -7,7 +7,7 @@
 //! a moment: `broker/coordinators/initial_rebalance.rs`.
 
 use bytes::Bytes;
-use strandline_coordinator::groups::classic::sync::{SyncReply, SyncRequest};
+use strandline_coordinator::groups::classic::sync::{ClassicSyncRequest, SyncGroupReply};
 use strandline_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use strandline_protocol::{ErrorCode, Str};
 
@@ -22,26 +22,26 @@ pub(super) async fn handle(
     let group_id = request.group_id.to_string();
     let sync = match to_coordinator(request, context.version) {
         Ok(sync) => sync,
-        Err(code) => return HandlerOutcome::Reply(to_client(SyncReply::error(code))),
+        Err(code) => return HandlerOutcome::Reply(to_client(SyncGroupReply::error(code))),
     };
     if !sync.assignments.is_empty() {
         groups.gather_members(&group_id).await;
     }
     let ask =
         groups.ask(&group_id, |shard, token, now| groups.metadata.read(|image| shard.sync(token, sync, image, now)));
-    HandlerOutcome::Reply(to_client(ask.await.unwrap_or_else(SyncReply::error)))
+    HandlerOutcome::Reply(to_client(ask.await.unwrap_or_else(SyncGroupReply::error)))
 }
 
 /// Returns the request for the coordinator.
 ///
 /// # Errors
 /// INCONSISTENT_GROUP_PROTOCOL if the protocol is missing.
-pub fn to_coordinator(request: SyncGroupRequest, version: i16) -> Result<SyncRequest, ErrorCode> {
+pub fn to_coordinator(request: SyncGroupRequest, version: i16) -> Result<ClassicSyncRequest, ErrorCode> {
     // From version 5 on the request must contain the protocol.
     if version >= 5 && (request.protocol_type.is_none() || request.protocol_name.is_none()) {
         return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     }
-    Ok(SyncRequest {
+    Ok(ClassicSyncRequest {
         group_id: request.group_id.to_string(),
         generation_id: request.generation_id,
         member_id: request.member_id.to_string(),
@@ -58,7 +58,7 @@ pub fn to_coordinator(request: SyncGroupRequest, version: i16) -> Result<SyncReq
 }
 
 /// Returns the response for the client.
-pub fn to_client(reply: SyncReply) -> SyncGroupResponse {
+pub fn to_client(reply: SyncGroupReply) -> SyncGroupResponse {
     SyncGroupResponse {
         error_code: reply.error,
         protocol_type: reply.protocol_type.map(Str::from),

@@ -15,7 +15,9 @@ use std::collections::HashMap;
 
 use strandline_common::ids::Uuid;
 use strandline_coordinator::ProducerIdAndEpoch;
-use strandline_coordinator::groups::offsets::{CommitPartition, CommitReply, CommitRequest, CommitTopic};
+use strandline_coordinator::groups::offsets::{
+    CommitOffsetsReply, CommitOffsetsRequest, PartitionOffsetCommit, TopicOffsetCommit,
+};
 use strandline_protocol::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
@@ -70,8 +72,8 @@ async fn commit(
     groups: &GroupCoordinator,
     context: &RequestContext,
     request: TxnOffsetCommitRequest,
-    topics: Vec<CommitTopic>,
-) -> Result<CommitReply, ErrorCode> {
+    topics: Vec<TopicOffsetCommit>,
+) -> Result<CommitOffsetsReply, ErrorCode> {
     let producer = ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch };
     let joining = match context.version {
         5.. => TxnVerificationMode::Added,
@@ -89,7 +91,7 @@ async fn commit(
         .guard_offsets(&request.transactional_id, joining, partition, producer)
         .await?;
     let group_id = request.group_id.to_string();
-    let commit = CommitRequest {
+    let commit = CommitOffsetsRequest {
         group_id: group_id.clone(),
         generation_id: request.generation_id_or_member_epoch,
         member_id: request.member_id.to_string(),
@@ -98,7 +100,7 @@ async fn commit(
         retention_time_ms: -1,
         topics,
     };
-    let commit = |shard: &mut strandline_coordinator::GroupShard, token, now| {
+    let commit = |shard: &mut strandline_coordinator::GroupCoordinatorShard, token, now| {
         shard.commit_in_transaction(token, commit, (producer, guard), now)
     };
     groups.ask(&group_id, commit).await
@@ -109,7 +111,7 @@ fn known_partitions(
     metadata: &ClusterMetadata,
     topic: TxnOffsetCommitRequestTopic,
     by_id: bool,
-) -> (CommitTopic, TxnOffsetCommitResponseTopic) {
+) -> (TopicOffsetCommit, TxnOffsetCommitResponseTopic) {
     let found = metadata.read(|image| {
         let found = if by_id { image.topic_by_id(topic.topic_id) } else { image.topic(&topic.name) };
         found.map(|found| (found.name.clone(), found.id))
@@ -117,7 +119,7 @@ fn known_partitions(
     let missing = if by_id { ErrorCode::UNKNOWN_TOPIC_ID } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION };
     let is_missing = found.is_none();
     let (name, topic_id) = found.unwrap_or_else(|| (topic.name.to_string(), Uuid::ZERO));
-    let mut committed = CommitTopic { name, topic_id, partitions: Vec::new() };
+    let mut committed = TopicOffsetCommit { name, topic_id, partitions: Vec::new() };
     let mut partitions = Vec::with_capacity(topic.partitions.len());
     for partition in topic.partitions {
         let index = partition.partition_index;
@@ -128,7 +130,7 @@ fn known_partitions(
         };
         partitions.push(TxnOffsetCommitResponsePartition { partition_index: index, error_code });
         if error_code.is_none() {
-            committed.partitions.push(CommitPartition {
+            committed.partitions.push(PartitionOffsetCommit {
                 partition: index,
                 offset: partition.committed_offset,
                 leader_epoch: partition.committed_leader_epoch,

@@ -10,7 +10,7 @@ use strandline_metadata::{MetadataImage, plan};
 use strandline_protocol::Str;
 use strandline_protocol::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
-use super::{HandlerOutcome, OnController, RequestContext};
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
 use crate::active_controller::ActiveController;
 use crate::metadata::for_client;
 
@@ -18,7 +18,7 @@ pub(super) async fn handle(
     active_controller: &ActiveController,
     _context: &RequestContext,
     request: UnregisterBrokerRequest,
-) -> OnController<UnregisterBrokerResponse> {
+) -> ControllerHandlerResult<UnregisterBrokerResponse> {
     let id = request.broker_id;
     let decide = move |image: &MetadataImage| plan::unregister_broker(image, id).map(|records| ((), records));
     Ok(HandlerOutcome::Reply(match for_client(active_controller.metadata.change(decide, false).await)? {

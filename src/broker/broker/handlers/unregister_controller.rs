@@ -11,14 +11,14 @@
 use strandline_protocol::Str;
 use strandline_protocol::messages::unregister_controller::{UnregisterControllerRequest, UnregisterControllerResponse};
 
-use super::{HandlerOutcome, OnController, RequestContext};
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
 use crate::metadata::{ClusterMetadata, for_client};
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     _context: &RequestContext,
     request: UnregisterControllerRequest,
-) -> OnController<UnregisterControllerResponse> {
+) -> ControllerHandlerResult<UnregisterControllerResponse> {
     Ok(HandlerOutcome::Reply(match for_client(metadata.controller.remove_observer(request.controller_id).await)? {
         Ok(()) => UnregisterControllerResponse::default(),
         Err(refusal) => UnregisterControllerResponse {

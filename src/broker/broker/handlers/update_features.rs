@@ -15,14 +15,14 @@ use strandline_protocol::messages::update_features::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, OnController, RequestContext};
+use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     context: &RequestContext,
     request: UpdateFeaturesRequest,
-) -> OnController<UpdateFeaturesResponse> {
+) -> ControllerHandlerResult<UpdateFeaturesResponse> {
     let update = |update: &FeatureUpdateKey| FeatureUpdate {
         name: update.feature.to_string(),
         level: update.max_version_level,

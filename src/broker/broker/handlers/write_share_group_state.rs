@@ -8,7 +8,7 @@
 
 use strandline_common::runs::OffsetRun;
 use strandline_coordinator::share::records::ShareUpdate;
-use strandline_coordinator::share::states::{DeliveryState, RecordState};
+use strandline_coordinator::share::states::{DeliveryState, ShareRecordState};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::write_share_group_state::{
     PartitionResult, StateBatch, WriteShareGroupStateRequest, WriteShareGroupStateResponse, WriteStateResult,
@@ -16,16 +16,16 @@ use strandline_protocol::messages::write_share_group_state::{
 
 use super::share_states::each_partition;
 use super::{HandlerOutcome, RequestContext};
-use crate::coordinators::ShareStates;
+use crate::coordinators::ShareStatePersister;
 
 pub(super) async fn handle(
-    states: &ShareStates,
+    states: &ShareStatePersister,
     _context: &RequestContext,
     request: WriteShareGroupStateRequest,
 ) -> HandlerOutcome<WriteShareGroupStateResponse> {
     let results = each_partition!(request, WriteStateResult, |key, data| {
         let batch = |batch: &StateBatch| {
-            let state = RecordState::from_code(batch.delivery_state)?;
+            let state = ShareRecordState::from_code(batch.delivery_state)?;
             let value = DeliveryState { count: batch.delivery_count, state };
             let is_range = 0 <= batch.first_offset && batch.first_offset <= batch.last_offset;
             is_range.then_some(OffsetRun { first: batch.first_offset, last: batch.last_offset, value })

@@ -18,16 +18,16 @@ use strandline_common::ids::NodeId;
 use strandline_config::listener::{self, ListenerRole};
 use strandline_config::{ConfigValues, broker as key};
 use strandline_metadata::image::BrokerImage;
-use strandline_metrics::samples::Samples;
+use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 use strandline_protocol::Str;
 use strandline_protocol::messages::describe_cluster::{CertificateHealth, NodeHealth, VoterHealth};
 use strandline_security::listener::{ListenerSecurity, ServerCertificates};
-use strandline_security::nodes::{self, NamedHosts};
+use strandline_security::nodes::{self, CertificateHostMonitor};
 
 use crate::partitions::LocalPartitions;
 use crate::{Broker, disk};
-use problems::{HealthContext, MembershipStatus, ProblemCause};
+use problems::{ClusterMembershipStatus, HealthCheckContext, HealthProblemCause};
 
 /// The pause between two looks at the files.
 const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
@@ -49,17 +49,17 @@ pub(crate) struct HealthMonitor {
     partitions: Arc<LocalPartitions>,
     /// The listeners with TLS, by name.
     listeners: Mutex<Vec<(Str, Arc<ListenerSecurity>)>>,
-    certificates: Mutex<Certificates>,
+    certificates: Mutex<CertificateHealthState>,
     strays: AtomicUsize,
 }
 
 /// The certificates at the last look.
 #[derive(Debug, Clone, Default)]
-struct Certificates {
+struct CertificateHealthState {
     presented: Vec<(Str, ServerCertificates)>,
     /// Why clients or other nodes may refuse them.
     refusals: Vec<String>,
-    hosts: NamedHosts,
+    hosts: CertificateHostMonitor,
 }
 
 impl Broker {
@@ -91,7 +91,7 @@ impl HealthMonitor {
         let controller = if leadership.is_us { Some(node.id) } else { leadership.leader.map(|leader| leader.id) };
         let disk_hangs = node.disk_hangs.load(Ordering::Relaxed) || disk::has_hung_write(node, replicas);
         let space = room.last_measured().filter(|_| !disk_hangs);
-        let Certificates { presented, refusals, .. } = self.certificates.lock().clone();
+        let CertificateHealthState { presented, refusals, .. } = self.certificates.lock().clone();
         let expiries = presented.iter().filter_map(|(listener, presented)| {
             let first = presented.first_to_expire.as_ref()?;
             let (subject, left_ms) = (Str::from(&first.subject), first.until.saturating_sub(node.socket_clock.now()));
@@ -115,7 +115,7 @@ impl HealthMonitor {
             problems: Vec::new(),
         };
         let unreadable = presented.iter().filter_map(|(_, presented)| presented.unreadable.as_ref());
-        let circumstances = HealthContext {
+        let circumstances = HealthCheckContext {
             standing: self.standing(controller.is_some()),
             max_age_ms: millis(max_age),
             is_full: room.was_full(),
@@ -146,18 +146,18 @@ impl HealthMonitor {
         silent
     }
 
-    fn standing(&self, knows_leader: bool) -> MembershipStatus {
+    fn standing(&self, knows_leader: bool) -> ClusterMembershipStatus {
         let LocalPartitions { node, metadata, .. } = &*self.partitions;
         if node.shutdown.has_begun() {
-            MembershipStatus::Stopping
+            ClusterMembershipStatus::Stopping
         } else if listener::bound(&node.properties, ListenerRole::Client).is_ok_and(|listeners| listeners.is_empty()) {
-            if knows_leader { MembershipStatus::Active } else { MembershipStatus::WithoutLeader }
+            if knows_leader { ClusterMembershipStatus::Active } else { ClusterMembershipStatus::WithoutLeader }
         } else if !metadata.has_joined() {
-            MembershipStatus::Joining
+            ClusterMembershipStatus::Joining
         } else if metadata.read(|image| image.broker(node.id).is_some_and(BrokerImage::is_active)) {
-            MembershipStatus::Active
+            ClusterMembershipStatus::Active
         } else {
-            MembershipStatus::Fenced
+            ClusterMembershipStatus::Fenced
         }
     }
 
@@ -177,7 +177,7 @@ impl HealthMonitor {
             }
             let mut problems = self.current().problems;
             // The broker's joining, fencing and stopping have lines of their own.
-            problems.retain(|problem| *problem.cause != *ProblemCause::NotServing.name());
+            problems.retain(|problem| *problem.cause != *HealthProblemCause::NotServing.name());
             for problem in problems.iter().filter(|problem| !logged.contains(&problem.cause)) {
                 tracing::warn!(cause = &*problem.cause, "{}", problem.text);
             }
@@ -210,16 +210,16 @@ impl HealthMonitor {
             for (name, certificates) in &presented {
                 refusals.extend(hosts.review(&node.values(), name, certificates));
             }
-            *self.certificates.lock() = Certificates { presented, refusals, hosts };
+            *self.certificates.lock() = CertificateHealthState { presented, refusals, hosts };
         }
     }
 }
 
 /// Adds the facts and the problems of a node to its metrics.
-pub(crate) fn add_metrics(health: &NodeHealth, samples: &mut Samples) {
+pub(crate) fn add_metrics(health: &NodeHealth, samples: &mut MetricSamples) {
     let seconds = |millis: i64| millis as f64 / 1e3;
     samples.add(Metric::Ready, &[], !health.problems.iter().any(|problem| problem.is_severe));
-    for cause in ProblemCause::ALL.map(ProblemCause::name) {
+    for cause in HealthProblemCause::ALL.map(HealthProblemCause::name) {
         samples.add(Metric::Problem, &[cause], health.problems.iter().any(|problem| *problem.cause == *cause));
     }
     samples.add(Metric::QuorumContactAge, &[], seconds(health.contact_age_ms));

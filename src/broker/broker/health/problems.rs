@@ -15,7 +15,7 @@ const SOON: i64 = 30 * DAY;
 
 /// The cause of a problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ProblemCause {
+pub(super) enum HealthProblemCause {
     StoreUnreachable,
     NoQuorum,
     MetadataBehind,
@@ -33,48 +33,48 @@ pub(super) enum ProblemCause {
     CertificateUnusable,
 }
 
-impl ProblemCause {
-    pub(super) const ALL: [ProblemCause; 15] = [
-        ProblemCause::StoreUnreachable,
-        ProblemCause::NoQuorum,
-        ProblemCause::MetadataBehind,
-        ProblemCause::DiskFull,
-        ProblemCause::DiskHangs,
-        ProblemCause::CertificateExpired,
-        ProblemCause::NotServing,
-        ProblemCause::DiskSlow,
-        ProblemCause::ClockSkew,
-        ProblemCause::VoterSilent,
-        ProblemCause::LinkCut,
-        ProblemCause::TwoVoters,
-        ProblemCause::StrayFolders,
-        ProblemCause::CertificateExpires,
-        ProblemCause::CertificateUnusable,
+impl HealthProblemCause {
+    pub(super) const ALL: [HealthProblemCause; 15] = [
+        HealthProblemCause::StoreUnreachable,
+        HealthProblemCause::NoQuorum,
+        HealthProblemCause::MetadataBehind,
+        HealthProblemCause::DiskFull,
+        HealthProblemCause::DiskHangs,
+        HealthProblemCause::CertificateExpired,
+        HealthProblemCause::NotServing,
+        HealthProblemCause::DiskSlow,
+        HealthProblemCause::ClockSkew,
+        HealthProblemCause::VoterSilent,
+        HealthProblemCause::LinkCut,
+        HealthProblemCause::TwoVoters,
+        HealthProblemCause::StrayFolders,
+        HealthProblemCause::CertificateExpires,
+        HealthProblemCause::CertificateUnusable,
     ];
 
     /// Returns its name, which does not change between releases.
     pub(super) fn name(self) -> &'static str {
         match self {
-            ProblemCause::StoreUnreachable => "store-unreachable",
-            ProblemCause::NoQuorum => "no-quorum",
-            ProblemCause::MetadataBehind => "metadata-behind",
-            ProblemCause::DiskFull => "disk-full",
-            ProblemCause::DiskHangs => "disk-hangs",
-            ProblemCause::CertificateExpired => "certificate-expired",
-            ProblemCause::NotServing => "not-serving",
-            ProblemCause::DiskSlow => "disk-slow",
-            ProblemCause::ClockSkew => "clock-skew",
-            ProblemCause::VoterSilent => "voter-silent",
-            ProblemCause::LinkCut => "link-cut",
-            ProblemCause::TwoVoters => "two-voters",
-            ProblemCause::StrayFolders => "stray-folders",
-            ProblemCause::CertificateExpires => "certificate-expires",
-            ProblemCause::CertificateUnusable => "certificate-unusable",
+            HealthProblemCause::StoreUnreachable => "store-unreachable",
+            HealthProblemCause::NoQuorum => "no-quorum",
+            HealthProblemCause::MetadataBehind => "metadata-behind",
+            HealthProblemCause::DiskFull => "disk-full",
+            HealthProblemCause::DiskHangs => "disk-hangs",
+            HealthProblemCause::CertificateExpired => "certificate-expired",
+            HealthProblemCause::NotServing => "not-serving",
+            HealthProblemCause::DiskSlow => "disk-slow",
+            HealthProblemCause::ClockSkew => "clock-skew",
+            HealthProblemCause::VoterSilent => "voter-silent",
+            HealthProblemCause::LinkCut => "link-cut",
+            HealthProblemCause::TwoVoters => "two-voters",
+            HealthProblemCause::StrayFolders => "stray-folders",
+            HealthProblemCause::CertificateExpires => "certificate-expires",
+            HealthProblemCause::CertificateUnusable => "certificate-unusable",
         }
     }
 
     fn is_severe(self) -> bool {
-        use ProblemCause::{
+        use HealthProblemCause::{
             CertificateExpired, DiskFull, DiskHangs, MetadataBehind, NoQuorum, NotServing, StoreUnreachable,
         };
         matches!(
@@ -86,7 +86,7 @@ impl ProblemCause {
 
 /// The part that a node has in its cluster, according to its own metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum MembershipStatus {
+pub(super) enum ClusterMembershipStatus {
     Joining,
     Active,
     Fenced,
@@ -97,8 +97,8 @@ pub(super) enum MembershipStatus {
 
 /// What the judgement needs besides the facts that clients get.
 #[derive(Debug)]
-pub(super) struct HealthContext {
-    pub(super) standing: MembershipStatus,
+pub(super) struct HealthCheckContext {
+    pub(super) standing: ClusterMembershipStatus,
     /// The age at which facts are outdated.
     pub(super) max_age_ms: i64,
     pub(super) is_full: bool,
@@ -118,62 +118,62 @@ pub(super) struct HealthContext {
 }
 
 /// Returns the problems of a node. Causes come before their effects, and severe problems before warnings.
-pub(super) fn of(facts: &NodeHealth, circumstances: &HealthContext) -> Vec<HealthProblem> {
-    let problem = |cause: ProblemCause| {
+pub(super) fn of(facts: &NodeHealth, circumstances: &HealthCheckContext) -> Vec<HealthProblem> {
+    let problem = |cause: HealthProblemCause| {
         let text = Str::from(describe(cause, facts, circumstances)?);
         Some(HealthProblem { cause: Str::from_static(cause.name()), is_severe: cause.is_severe(), text })
     };
-    ProblemCause::ALL.into_iter().filter_map(problem).collect()
+    HealthProblemCause::ALL.into_iter().filter_map(problem).collect()
 }
 
 /// Returns what is wrong and what to do, if the node has a problem with this cause.
-fn describe(cause: ProblemCause, facts: &NodeHealth, circumstances: &HealthContext) -> Option<String> {
+fn describe(cause: HealthProblemCause, facts: &NodeHealth, circumstances: &HealthCheckContext) -> Option<String> {
     let (id, dir, max_age) = (facts.node_id, &facts.log_dir, circumstances.max_age_ms);
     let (has_contact, is_controller) = (facts.contact_age_ms <= max_age, facts.controller_id == id);
     let certificate = facts.certificates.iter().min_by_key(|certificate| certificate.left_ms);
     match cause {
-        ProblemCause::StoreUnreachable => circumstances.store_error.as_ref().map(|error| {
+        HealthProblemCause::StoreUnreachable => circumstances.store_error.as_ref().map(|error| {
             format!("node {id} cannot write to {dir}, so it acknowledges nothing: check the network and credentials. \
                      {error}")
         }),
-        ProblemCause::NoQuorum => (!has_contact).then(|| no_quorum(facts, max_age)),
-        ProblemCause::MetadataBehind => (has_contact && !facts.is_current).then(|| {
+        HealthProblemCause::NoQuorum => (!has_contact).then(|| no_quorum(facts, max_age)),
+        HealthProblemCause::MetadataBehind => (has_contact && !facts.is_current).then(|| {
             let (age, lag) = (facts.metadata_age_ms / 1000, facts.metadata_lag);
             format!("the metadata of node {id} is {age} s old, and {lag} committed entries behind: check its disk and \
                      its log")
         }),
-        ProblemCause::DiskFull if strandline_config::bucket::is_url(dir) => circumstances.is_full.then(|| {
+        HealthProblemCause::DiskFull if strandline_config::bucket::is_url(dir) => circumstances.is_full.then(|| {
             format!("the cache disk of node {id} is full, so it rejects records: free up space, or change bucket.cache.dir")
         }),
-        ProblemCause::DiskFull => circumstances.is_full.then(|| {
+        HealthProblemCause::DiskFull => circumstances.is_full.then(|| {
             let (free, reserve) = (facts.usable_bytes.max(0), facts.reserve_bytes);
             format!(
                 "the disk of node {id} is full, so it rejects writes ({dir} has {free} bytes free, with a reserve of \
                  {reserve}): delete topics, shorten their retention.ms, or enlarge the disk"
             )
         }),
-        ProblemCause::DiskHangs => circumstances.disk_hangs.then(|| format!("a write to {dir} on node {id} has stalled: check the disk")),
-        ProblemCause::CertificateExpired => certificate.filter(|it| it.left_ms <= 0).map(|it| {
+        HealthProblemCause::DiskHangs => circumstances.disk_hangs.then(|| format!("a write to {dir} on node {id} has stalled: check the disk")),
+        HealthProblemCause::CertificateExpired => certificate.filter(|it| it.left_ms <= 0).map(|it| {
             format!(
                 "the certificate {} of node {id} has expired, so clients reject listener {}: renew it",
                 it.subject, it.listener
             )
         }),
-        ProblemCause::NotServing => match circumstances.standing {
-            MembershipStatus::Active => None,
-            MembershipStatus::Joining => Some(format!("broker {id} has not joined its cluster yet")),
-            MembershipStatus::Fenced => Some(format!("broker {id} cannot lead partitions, because it is fenced or stopping")),
-            MembershipStatus::WithoutLeader => Some(format!("controller {id} does not know the quorum's leader")),
-            MembershipStatus::Stopping => Some(format!("node {id} is stopping")),
+        HealthProblemCause::NotServing => match circumstances.standing {
+            ClusterMembershipStatus::Active => None,
+            ClusterMembershipStatus::Joining => Some(format!("broker {id} has not joined its cluster yet")),
+            ClusterMembershipStatus::Fenced => Some(format!("broker {id} cannot lead partitions, because it is fenced or stopping")),
+            ClusterMembershipStatus::WithoutLeader => Some(format!("controller {id} does not know the quorum's leader")),
+            ClusterMembershipStatus::Stopping => Some(format!("node {id} is stopping")),
         },
-        ProblemCause::DiskSlow => circumstances.slow_write_ms.map(|millis| {
+        HealthProblemCause::DiskSlow => circumstances.slow_write_ms.map(|millis| {
             format!(
                 "the disk of node {id} is slow: writes to {dir} repeatedly take about {millis} ms, which delays every \
                  partition with a replica there. Check the disk and its load"
             )
         }),
-        ProblemCause::ClockSkew => clock_skew(id, circumstances.clock_skew_ms),
-        ProblemCause::VoterSilent => {
+        HealthProblemCause::ClockSkew => clock_skew(id, circumstances.clock_skew_ms),
+        HealthProblemCause::VoterSilent => {
             let silent: Vec<_> = facts.voters.iter().filter(|voter| voter.silence_ms > max_age).collect();
             let least = silent.iter().map(|voter| voter.silence_ms / 1000).min().filter(|_| is_controller)?;
             let (all, names) = (facts.voters.len(), voters(silent.iter().map(|voter| voter.id)));
@@ -184,24 +184,24 @@ fn describe(cause: ProblemCause, facts: &NodeHealth, circumstances: &HealthConte
             ))
         }
         // With old metadata, a node cannot know whether the leaders are still active.
-        ProblemCause::LinkCut => (facts.is_current && !circumstances.silent_leaders.is_empty()).then(|| {
+        HealthProblemCause::LinkCut => (facts.is_current && !circumstances.silent_leaders.is_empty()).then(|| {
             let link = |(leader, silence_ms): &(NodeId, i64)| {
                 format!("broker {id} has had no response from broker {leader} for {} s", silence_ms / 1000)
             };
             let links: Vec<String> = circumstances.silent_leaders.iter().map(link).collect();
             format!("{}, although both are active: check the network between them", links.join(", and "))
         }),
-        ProblemCause::TwoVoters => (is_controller && facts.voters.len() == 2).then(|| {
+        HealthProblemCause::TwoVoters => (is_controller && facts.voters.len() == 2).then(|| {
             "the metadata quorum has 2 voters, and stops if either fails: add a third (`strandline cluster add-voter`)".to_owned()
         }),
-        ProblemCause::StrayFolders => (facts.stray_folders > 0).then(|| {
+        HealthProblemCause::StrayFolders => (facts.stray_folders > 0).then(|| {
             format!(
                 "node {id} keeps records that belong to no partition in {dir}/*-stray ({} in all): remove these \
                  directories if they are not needed",
                 facts.stray_folders
             )
         }),
-        ProblemCause::CertificateExpires => certificate.filter(|it| (1..SOON).contains(&it.left_ms)).map(|it| {
+        HealthProblemCause::CertificateExpires => certificate.filter(|it| (1..SOON).contains(&it.left_ms)).map(|it| {
             let left = match it.left_ms / DAY {
                 0 => "less than a day".to_owned(),
                 1 => "1 day".to_owned(),
@@ -209,7 +209,7 @@ fn describe(cause: ProblemCause, facts: &NodeHealth, circumstances: &HealthConte
             };
             format!("the certificate {} of node {id} expires in {left}: renew it", it.subject)
         }),
-        ProblemCause::CertificateUnusable => match (&circumstances.unreadable_certificate, &circumstances.refused_certificate) {
+        HealthProblemCause::CertificateUnusable => match (&circumstances.unreadable_certificate, &circumstances.refused_certificate) {
             (Some(reason), _) => Some(format!("node {id} is still using its old certificates and would fail to restart: {reason}")),
             (None, Some(reason)) => Some(format!("node {id}: {reason}")),
             (None, None) => None,

@@ -19,20 +19,20 @@ const PATIENCE: Duration = Duration::from_millis(500);
 
 /// For each broker, the offset up to which it has applied the metadata log.
 #[derive(Debug, Default)]
-pub(crate) struct AppliedOffsets {
-    known: Mutex<BrokerOffsets>,
+pub(crate) struct AppliedMetadataOffsets {
+    known: Mutex<BrokerMetadataOffsets>,
     /// Notified when an offset has changed.
     moved: Notify,
 }
 
 #[derive(Debug, Default)]
-struct BrokerOffsets {
+struct BrokerMetadataOffsets {
     offsets: BTreeMap<NodeId, Offset>,
     /// Brokers that did not apply a change in time, with the offset that they must reach.
     late: BTreeMap<NodeId, Offset>,
 }
 
-impl BrokerOffsets {
+impl BrokerMetadataOffsets {
     fn note(&mut self, id: NodeId, offset: Offset) {
         self.offsets.insert(id, offset);
         if self.late.get(&id).is_some_and(|due| offset >= *due) {
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn a_late_broker_is_waited_for_again_after_it_has_caught_up() {
         let live = BTreeSet::from([1, 2]);
-        let mut known = BrokerOffsets::default();
+        let mut known = BrokerMetadataOffsets::default();
         known.note(1, 7);
         assert_eq!(known.behind(&live, 7), [2]);
         known.late.insert(2, 7);

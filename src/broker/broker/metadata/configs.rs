@@ -9,14 +9,14 @@ use strandline_config::is_of_listener;
 use strandline_config::listener::{self, ListenerRole};
 use strandline_config::{ConfigError, ConfigScope, ConfigSource, ConfigValues, broker, rules, topic};
 use strandline_log::{LogConfig, TieringConfig};
-use strandline_metadata::image::Configs;
+use strandline_metadata::image::ResourceConfigMap;
 use strandline_metadata::{ApiError, MetadataImage, ResourceType, plan, topic_name};
 use strandline_protocol::ErrorCode;
 use strandline_record::{Codec, Compression, TimestampType};
-use strandline_replica::{ThrottleRates, ThrottledRoles};
+use strandline_replica::{ReplicationThrottleRates, ThrottledReplicaRoles};
 use strandline_security::listener::ListenerSecurity;
 
-use crate::metadata::{ClusterMetadata, ForClient, for_client};
+use crate::metadata::{ClusterMetadata, MetadataChangeResult, for_client};
 use crate::remote_store;
 
 impl ClusterMetadata {
@@ -61,7 +61,7 @@ impl ClusterMetadata {
         resource: (i8, &str),
         changes: Vec<(String, AlterConfigOp)>,
         validate_only: bool,
-    ) -> ForClient<()> {
+    ) -> MetadataChangeResult<()> {
         let (kind, name) = match self.resource(resource) {
             Ok(found) => found,
             Err(refusal) => return Ok(Err(refusal)),
@@ -84,9 +84,9 @@ impl ClusterMetadata {
     pub(crate) async fn replace_configs(
         &self,
         resource: (i8, &str),
-        wanted: Configs,
+        wanted: ResourceConfigMap,
         validate_only: bool,
-    ) -> ForClient<()> {
+    ) -> MetadataChangeResult<()> {
         let (kind, name) = match self.resource(resource) {
             Ok(found) => found,
             Err(refusal) => return Ok(Err(refusal)),
@@ -109,7 +109,7 @@ impl ClusterMetadata {
     }
 
     /// Checks new configs against the files and the environment of this machine.
-    fn check_here(&self, name: &str, wanted: &Configs) -> Result<(), ApiError> {
+    fn check_here(&self, name: &str, wanted: &ResourceConfigMap) -> Result<(), ApiError> {
         if !name.is_empty() {
             self.check_certificates(name, wanted)?;
             self.check_cordoned(name, wanted)?;
@@ -118,7 +118,7 @@ impl ClusterMetadata {
     }
 
     /// Checks that a changed `cordoned.log.dirs` names this broker's data dir.
-    fn check_cordoned(&self, name: &str, wanted: &Configs) -> Result<(), ApiError> {
+    fn check_cordoned(&self, name: &str, wanted: &ResourceConfigMap) -> Result<(), ApiError> {
         let key = broker::CORDONED_LOG_DIRS.name();
         let current = self.read(|image| image.configs(ResourceType::Broker, name)?.get(key).cloned());
         let Some(changed) = wanted.get(key).filter(|value| current.as_ref() != Some(value)) else { return Ok(()) };
@@ -127,7 +127,7 @@ impl ClusterMetadata {
     }
 
     /// Checks the changed options of the object store and of catalogs. Wrong ones would replace keys that work.
-    fn check_store_options(&self, name: &str, wanted: &Configs) -> Result<(), ApiError> {
+    fn check_store_options(&self, name: &str, wanted: &ResourceConfigMap) -> Result<(), ApiError> {
         let current = self.read(|image| image.configs(ResourceType::Broker, name).cloned().unwrap_or_default());
         let keys = [
             broker::OBJECT_STORE_OPTIONS,
@@ -153,8 +153,8 @@ impl ClusterMetadata {
 
     /// Checks the certificates and keys that new configs of this broker name for its listeners. They are files on this
     /// machine.
-    fn check_certificates(&self, name: &str, wanted: &Configs) -> Result<(), ApiError> {
-        let of_listeners = |configs: &Configs| {
+    fn check_certificates(&self, name: &str, wanted: &ResourceConfigMap) -> Result<(), ApiError> {
+        let of_listeners = |configs: &ResourceConfigMap| {
             let pairs = configs.iter().filter(|(key, _)| is_of_listener(ConfigScope::Broker, key));
             pairs.map(|(key, value)| (key.clone(), value.clone())).collect::<Vec<_>>()
         };
@@ -180,7 +180,7 @@ impl ClusterMetadata {
         &self,
         updates: Vec<plan::FeatureUpdate>,
         validate_only: bool,
-    ) -> ForClient<()> {
+    ) -> MetadataChangeResult<()> {
         let (node, min_isr) = (self.node.id, self.node.properties.get(broker::MIN_INSYNC_REPLICAS));
         let decide = move |image: &MetadataImage| {
             plan::update_features(image, node, &updates, min_isr).map(|records| ((), records))
@@ -256,23 +256,23 @@ pub(crate) fn warn_of_refused(refused: &[ConfigError]) {
 }
 
 /// The replicas of a topic that are throttled (`leader.replication.throttled.replicas`, `follower...`).
-pub(crate) struct ThrottledLists {
+pub(crate) struct ThrottledReplicaLists {
     leader: ThrottledReplicas,
     follower: ThrottledReplicas,
 }
 
-impl ThrottledLists {
+impl ThrottledReplicaLists {
     /// Reads the lists from the topic's configs.
-    pub(crate) fn of(values: &ConfigValues) -> ThrottledLists {
-        ThrottledLists {
+    pub(crate) fn of(values: &ConfigValues) -> ThrottledReplicaLists {
+        ThrottledReplicaLists {
             leader: ThrottledReplicas::of(&values.get(topic::LEADER_REPLICATION_THROTTLED_REPLICAS)),
             follower: ThrottledReplicas::of(&values.get(topic::FOLLOWER_REPLICATION_THROTTLED_REPLICAS)),
         }
     }
 
     /// Returns whether the replica of `partition` on `node` is throttled as a leader and as a follower.
-    pub(crate) fn at(&self, node: NodeId, partition: i32) -> ThrottledRoles {
-        ThrottledRoles {
+    pub(crate) fn at(&self, node: NodeId, partition: i32) -> ThrottledReplicaRoles {
+        ThrottledReplicaRoles {
             as_leader: self.leader.holds(partition, node),
             as_follower: self.follower.holds(partition, node),
         }
@@ -280,10 +280,10 @@ impl ThrottledLists {
 }
 
 /// Returns the limits for throttled replication.
-pub(crate) fn throttle_rates(values: &ConfigValues) -> ThrottleRates {
+pub(crate) fn throttle_rates(values: &ConfigValues) -> ReplicationThrottleRates {
     // The table of keys allows no values below 0.
     let rate = |rate: i64| u64::try_from(rate).unwrap_or(0);
-    ThrottleRates {
+    ReplicationThrottleRates {
         leader: rate(values.get(broker::LEADER_REPLICATION_THROTTLED_RATE)),
         follower: rate(values.get(broker::FOLLOWER_REPLICATION_THROTTLED_RATE)),
     }

@@ -20,7 +20,7 @@ use strandline_replica::LeaderHint;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::node::Node;
-use applied::AppliedOffsets;
+use applied::AppliedMetadataOffsets;
 
 /// How long a stopping broker waits until the controllers have committed a change.
 const LAST_CHANGES: Duration = Duration::from_millis(500);
@@ -36,7 +36,7 @@ pub(super) enum TopicRef<'a> {
 
 /// The result of a change for a client: the refusals that the client gets, or the reason why another node must make the
 /// change.
-pub(super) type ForClient<T> = Result<Result<T, ApiError>, NotController>;
+pub(super) type MetadataChangeResult<T> = Result<Result<T, ApiError>, NotController>;
 
 /// A change was refused because this node is not the active controller. The client must not notice, because librdkafka
 /// would give up: its request goes to the active controller.
@@ -47,7 +47,7 @@ pub(super) struct NotController(pub(super) ApiError);
 ///
 /// # Errors
 /// This node is not the active controller.
-pub(super) fn for_client<T>(changed: Result<T, ApiError>) -> ForClient<T> {
+pub(super) fn for_client<T>(changed: Result<T, ApiError>) -> MetadataChangeResult<T> {
     match changed {
         Err(refusal) if refusal.code == ErrorCode::NOT_CONTROLLER => Err(NotController(refusal)),
         changed => Ok(changed),
@@ -59,13 +59,13 @@ pub(super) fn for_client<T>(changed: Result<T, ApiError>) -> ForClient<T> {
 pub(super) struct ClusterMetadata {
     pub(super) node: Arc<Node>,
     pub(super) controller: Arc<Controller>,
-    pub(super) published: PublishProgress,
-    pub(super) applied: AppliedOffsets,
+    pub(super) published: MetadataPublishProgress,
+    pub(super) applied: AppliedMetadataOffsets,
 }
 
 /// How far this broker has carried out the metadata changes.
 #[derive(Debug, Default)]
-pub(super) struct PublishProgress {
+pub(super) struct MetadataPublishProgress {
     pub(super) offset: AtomicI64,
     /// Whether the image is as new as this start of the broker. An older image may lack replicas that this broker has
     /// received since, so it must not remove partitions.
@@ -78,7 +78,12 @@ pub(super) struct PublishProgress {
 
 impl ClusterMetadata {
     pub(super) fn new(node: Arc<Node>, controller: Arc<Controller>) -> ClusterMetadata {
-        ClusterMetadata { node, controller, published: PublishProgress::default(), applied: AppliedOffsets::default() }
+        ClusterMetadata {
+            node,
+            controller,
+            published: MetadataPublishProgress::default(),
+            applied: AppliedMetadataOffsets::default(),
+        }
     }
 
     /// Returns what `look` reads from the current image.
@@ -124,7 +129,7 @@ impl ClusterMetadata {
         &self,
         decide: impl FnOnce(&MetadataImage) -> Result<(T, Vec<MetadataRecord>), ApiError> + Send + 'static,
         validate_only: bool,
-    ) -> ForClient<T> {
+    ) -> MetadataChangeResult<T> {
         let changed = for_client(self.change(decide, validate_only).await)?;
         if changed.is_ok() && !validate_only {
             self.applied_by_all().await;

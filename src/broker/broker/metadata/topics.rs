@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_config::broker as key;
-use strandline_metadata::image::Configs;
+use strandline_metadata::image::ResourceConfigMap;
 use strandline_metadata::plan::{self, CreateTopic};
 use strandline_metadata::topic_name::{INTERNAL_TOPICS, METADATA_TOPIC};
 use strandline_metadata::{ApiError, MetadataImage, MetadataRecord};
@@ -20,9 +20,9 @@ use strandline_protocol::messages::create_topics::{
 use strandline_protocol::{ErrorCode, Str};
 
 use crate::Broker;
-use crate::access::client_quotas::MutationQuota;
+use crate::access::client_quotas::ControllerMutationQuota;
 use crate::coordinators::topics::{InternalTopic, registered_brokers};
-use crate::metadata::{ClusterMetadata, ForClient, NotController};
+use crate::metadata::{ClusterMetadata, MetadataChangeResult, NotController};
 use crate::peers::controller_channel::ControllerChannel;
 
 /// How long to wait for a new topic to reach this broker's metadata before the client is asked to retry.
@@ -34,7 +34,7 @@ pub(crate) struct CreatedTopic {
     pub(crate) id: Uuid,
     pub(crate) partitions: i32,
     pub(crate) replication_factor: i16,
-    pub(crate) configs: Configs,
+    pub(crate) configs: ResourceConfigMap,
 }
 
 impl ClusterMetadata {
@@ -42,9 +42,9 @@ impl ClusterMetadata {
     pub(crate) async fn create_topics(
         &self,
         new_topics: Vec<CreateTopic>,
-        quota: Arc<MutationQuota>,
+        quota: Arc<ControllerMutationQuota>,
         validate_only: bool,
-    ) -> ForClient<Vec<Result<CreatedTopic, ApiError>>> {
+    ) -> MetadataChangeResult<Vec<Result<CreatedTopic, ApiError>>> {
         let (values, name_rules) = (self.node.values(), self.node.name_rules);
         let decide = move |image: &MetadataImage| {
             let mut all = Vec::new();
@@ -79,7 +79,11 @@ impl ClusterMetadata {
 
     /// Deletes topics in a single metadata write, and returns an error code for each, in order. Every broker removes its
     /// partitions and files when it applies the change.
-    pub(crate) async fn delete_topics(&self, ids: Vec<Uuid>, quota: Arc<MutationQuota>) -> ForClient<Vec<ErrorCode>> {
+    pub(crate) async fn delete_topics(
+        &self,
+        ids: Vec<Uuid>,
+        quota: Arc<ControllerMutationQuota>,
+    ) -> MetadataChangeResult<Vec<ErrorCode>> {
         if ids.is_empty() {
             return Ok(Ok(Vec::new()));
         }
@@ -108,9 +112,9 @@ impl ClusterMetadata {
         name: &str,
         count: i32,
         assignments: Option<Vec<Vec<NodeId>>>,
-        quota: Arc<MutationQuota>,
+        quota: Arc<ControllerMutationQuota>,
         validate_only: bool,
-    ) -> ForClient<()> {
+    ) -> MetadataChangeResult<()> {
         let name = name.to_owned();
         let decide = move |image: &MetadataImage| {
             let records = plan::create_partitions(image, &name, count, assignments.as_deref())?;
@@ -233,7 +237,7 @@ impl ControllerChannel {
 
 impl CreatedTopic {
     /// Reads a new topic from its records. With `validate_only` it has no id.
-    fn of(records: &[MetadataRecord], configs: Configs, validate_only: bool) -> CreatedTopic {
+    fn of(records: &[MetadataRecord], configs: ResourceConfigMap, validate_only: bool) -> CreatedTopic {
         let mut made = CreatedTopic { id: Uuid::ZERO, partitions: 0, replication_factor: 0, configs };
         for record in records {
             match record {

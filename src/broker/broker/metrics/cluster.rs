@@ -2,13 +2,13 @@
 
 use strandline_metadata::MetadataRecord;
 use strandline_metadata::image::BrokerImage;
-use strandline_metrics::samples::Samples;
+use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 
 use crate::metadata::ClusterMetadata;
 
 impl ClusterMetadata {
-    pub(super) fn add_metrics(&self, samples: &mut Samples) {
+    pub(super) fn add_metrics(&self, samples: &mut MetricSamples) {
         let is_controller = self.is_active_controller();
         samples.add(Metric::ActiveController, &[], is_controller);
         if !is_controller {

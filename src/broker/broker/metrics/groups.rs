@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use strandline_common::ids::TopicPartition;
-use strandline_coordinator::groups::admin::GroupProgress;
+use strandline_coordinator::groups::admin::GroupMetricsSnapshot;
 use strandline_coordinator::share::ShareKey;
 use strandline_metrics::groups::add_progress;
-use strandline_metrics::samples::Samples;
+use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 
 use super::GroupLags;
@@ -20,11 +20,11 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const AT_ONCE: usize = 16;
 
 /// The number of records after the start offset that are done, by share group and partition.
-pub(super) type CompletedRecordCounts = HashMap<String, HashMap<TopicPartition, i64>>;
+pub(super) type DeliveryCompleteCounts = HashMap<String, HashMap<TopicPartition, i64>>;
 
 impl Broker {
     /// Adds the start offsets of share groups to `groups`, as far as their share coordinators answer in time.
-    pub(super) async fn add_share_offsets(&self, groups: &mut [GroupProgress]) -> CompletedRecordCounts {
+    pub(super) async fn add_share_offsets(&self, groups: &mut [GroupMetricsSnapshot]) -> DeliveryCompleteCounts {
         let mut wanted = Vec::new();
         // A share group commits no offsets.
         for (index, group) in groups.iter().enumerate().filter(|(_, group)| group.offsets.is_empty()) {
@@ -43,7 +43,7 @@ impl Broker {
         }
         let late = self.node.socket_clock.sleep(PATIENCE);
         let summaries: Vec<_> = stream::iter(requests).buffered(AT_ONCE).take_until(late).collect().await;
-        let mut done = CompletedRecordCounts::new();
+        let mut done = DeliveryCompleteCounts::new();
         for (index, name, summary) in summaries {
             if let Some(summary) = summary.ok().filter(|summary| summary.start >= 0) {
                 let group = &mut groups[index];
@@ -56,16 +56,16 @@ impl Broker {
 }
 
 pub(super) fn add(
-    groups: &[GroupProgress],
+    groups: &[GroupMetricsSnapshot],
     lags: &GroupLags,
-    done: &CompletedRecordCounts,
+    done: &DeliveryCompleteCounts,
     per_partition: bool,
-    samples: &mut Samples,
+    samples: &mut MetricSamples,
 ) {
     samples.add(Metric::Groups, &[], groups.len());
     let committing = groups.iter().filter(|group| !done.contains_key(&group.group_id));
     samples.add(Metric::GroupOffsets, &[], committing.map(|group| group.offsets.len()).sum::<usize>());
-    for GroupProgress { group_id, state, members, offsets } in groups {
+    for GroupMetricsSnapshot { group_id, state, members, offsets } in groups {
         samples.add(Metric::Members, &[group_id], *members);
         samples.add(Metric::GroupState, &[group_id, state], 1);
         let progress = offsets.iter().map(|(name, offset)| {

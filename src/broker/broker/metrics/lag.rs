@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use strandline_coordinator::groups::admin::GroupProgress;
+use strandline_coordinator::groups::admin::GroupMetricsSnapshot;
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use strandline_protocol::{Request, Str};
@@ -38,13 +38,13 @@ const LATEST: i64 = -1;
 /// How far groups are behind.
 #[derive(Debug, Default)]
 pub(crate) struct GroupLags {
-    partitions: HashMap<TopicPartition, PartitionCommits>,
+    partitions: HashMap<TopicPartition, PartitionCommittedOffsets>,
     now: Timestamp,
 }
 
 /// A partition with committed offsets.
 #[derive(Debug)]
-struct PartitionCommits {
+struct PartitionCommittedOffsets {
     topic_id: Uuid,
     leader: NodeId,
     /// Whether this broker has a replica.
@@ -84,7 +84,7 @@ impl GroupLags {
     }
 }
 
-impl PartitionCommits {
+impl PartitionCommittedOffsets {
     /// Returns each committed offset whose search is incomplete, with the offset at which the search resumes.
     fn missing(&self) -> Vec<(Offset, Offset)> {
         let end = self.end.unwrap_or(0);
@@ -97,14 +97,14 @@ impl PartitionCommits {
 }
 
 /// Finds out how far groups are behind.
-pub(super) struct LagFinder<'a> {
+pub(super) struct GroupLagCalculator<'a> {
     pub(super) partitions: &'a LocalPartitions,
     pub(super) others: &'a InterBrokerChannel,
 }
 
-impl LagFinder<'_> {
+impl GroupLagCalculator<'_> {
     /// Returns how far `groups` are behind. `before` is the result of the previous call.
-    pub(super) async fn find(&self, groups: &[GroupProgress], before: &GroupLags) -> GroupLags {
+    pub(super) async fn find(&self, groups: &[GroupMetricsSnapshot], before: &GroupLags) -> GroupLags {
         let mut lags = GroupLags { partitions: self.progress(groups, before), now: self.partitions.node.clock.now() };
         self.find_ends(&mut lags.partitions).await;
         self.read_times(&mut lags.partitions).await;
@@ -113,7 +113,11 @@ impl LagFinder<'_> {
     }
 
     /// Returns the partitions with committed offsets, with the times that are known already.
-    fn progress(&self, groups: &[GroupProgress], before: &GroupLags) -> HashMap<TopicPartition, PartitionCommits> {
+    fn progress(
+        &self,
+        groups: &[GroupMetricsSnapshot],
+        before: &GroupLags,
+    ) -> HashMap<TopicPartition, PartitionCommittedOffsets> {
         let mut partitions = HashMap::new();
         self.partitions.metadata.read(|image| {
             for (id, committed) in groups.iter().flat_map(|group| &group.offsets) {
@@ -122,7 +126,8 @@ impl LagFinder<'_> {
                     let Some(partition) = image.partition(&id.topic, id.partition) else { continue };
                     let is_here = partition.replicas.contains(&self.partitions.node.id);
                     let (topic_id, leader) = (topic.id, partition.leader);
-                    let progress = PartitionCommits { topic_id, leader, is_here, end: None, unread: BTreeMap::new() };
+                    let progress =
+                        PartitionCommittedOffsets { topic_id, leader, is_here, end: None, unread: BTreeMap::new() };
                     partitions.insert(id.clone(), progress);
                 }
                 if let Some(progress) = partitions.get_mut(id) {
@@ -133,7 +138,7 @@ impl LagFinder<'_> {
         partitions
     }
 
-    async fn find_ends(&self, partitions: &mut HashMap<TopicPartition, PartitionCommits>) {
+    async fn find_ends(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
         let mut elsewhere: BTreeMap<NodeId, BTreeMap<&str, Vec<ListOffsetsPartition>>> = BTreeMap::new();
         let mut ends = Vec::new();
         for (id, progress) in &*partitions {
@@ -163,7 +168,7 @@ impl LagFinder<'_> {
     }
 
     /// Reads missing times from the replicas on this broker.
-    async fn read_times(&self, partitions: &mut HashMap<TopicPartition, PartitionCommits>) {
+    async fn read_times(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
         let begun = self.partitions.node.socket_clock.monotonic();
         for (id, progress) in partitions.iter_mut().filter(|(_, progress)| progress.is_here) {
             // Retention may have removed a record whose time is known.
@@ -204,7 +209,7 @@ impl LagFinder<'_> {
     }
 
     /// Fetches missing times from the leaders of partitions that have no replica on this broker.
-    async fn fetch_times(&self, partitions: &mut HashMap<TopicPartition, PartitionCommits>) {
+    async fn fetch_times(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
         let mut wanted: BTreeMap<NodeId, Vec<(&TopicPartition, Uuid, Offset)>> = BTreeMap::new();
         for (id, progress) in partitions.iter().filter(|(_, progress)| !progress.is_here) {
             let of_leader = wanted.entry(progress.leader).or_default();

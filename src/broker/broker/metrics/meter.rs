@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use strandline_common::clock::SharedClock;
 use strandline_metrics::requests::{RequestDurations, RequestMetrics};
-use strandline_metrics::{Counters, Metrics, STALL};
+use strandline_metrics::{BrokerCounters, Metrics, STALL};
 use strandline_protocol::ApiKey;
 use strandline_protocol::fields::{Fields, Value};
 
@@ -51,7 +51,7 @@ impl RequestMeter {
 
     /// Counts the errors in the response.
     pub(crate) fn count_errors(&self, response: &mut dyn Fields) {
-        if let Some(Counters { requests, .. }) = self.metrics.counters() {
+        if let Some(BrokerCounters { requests, .. }) = self.metrics.counters() {
             response.each_field(self.version, &mut |field| self.look_at(field.value, requests));
         }
     }
@@ -90,7 +90,7 @@ impl RequestMeter {
             }
             let throttled = if let Reply::Mute(_, time) = &reply { *time } else { Duration::ZERO };
             let remote = ended.saturating_sub(begun.unwrap_or(ended) + local);
-            if let Some(Counters { requests, .. }) = self.metrics.counters() {
+            if let Some(BrokerCounters { requests, .. }) = self.metrics.counters() {
                 let durations = RequestDurations { queued: self.queued, local, remote, throttled };
                 requests.record(self.kind(), self.version, durations);
             }

@@ -28,53 +28,53 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use strandline_config::broker as key;
-use strandline_metrics::Counters;
+use strandline_metrics::BrokerCounters;
 use strandline_metrics::requests::RequestCounts;
-use strandline_metrics::samples::{Samples, Value};
+use strandline_metrics::samples::{MetricSamples, Value};
 use strandline_metrics::table::Metric;
-use strandline_metrics::traffic::{TopicTraffic, TrafficKind};
+use strandline_metrics::traffic::{TopicCounterKind, TopicTrafficCounters};
 use strandline_protocol::messages::describe_cluster::NodeHealth;
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::{Broker, Node, disk};
+use lag::GroupLagCalculator;
 pub(crate) use lag::GroupLags;
-use lag::LagFinder;
 pub(crate) use meter::RequestMeter;
 
 /// How long a scrape waits for a disk write.
 const DISK_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The metric of each count of a topic.
-const FLOWS: [(TrafficKind, Metric); TrafficKind::ALL.len()] = [
-    (TrafficKind::RecordsIn, Metric::MessagesIn),
-    (TrafficKind::BytesIn, Metric::BytesIn),
-    (TrafficKind::BytesOut, Metric::BytesOut),
-    (TrafficKind::ReplicationIn, Metric::ReplicationBytesIn),
-    (TrafficKind::ReplicationOut, Metric::ReplicationBytesOut),
-    (TrafficKind::Produces, Metric::ProduceRequests),
-    (TrafficKind::FailedProduces, Metric::FailedProduceRequests),
-    (TrafficKind::Fetches, Metric::FetchRequests),
-    (TrafficKind::FailedFetches, Metric::FailedFetchRequests),
+const FLOWS: [(TopicCounterKind, Metric); TopicCounterKind::ALL.len()] = [
+    (TopicCounterKind::RecordsIn, Metric::MessagesIn),
+    (TopicCounterKind::BytesIn, Metric::BytesIn),
+    (TopicCounterKind::BytesOut, Metric::BytesOut),
+    (TopicCounterKind::ReplicationIn, Metric::ReplicationBytesIn),
+    (TopicCounterKind::ReplicationOut, Metric::ReplicationBytesOut),
+    (TopicCounterKind::Produces, Metric::ProduceRequests),
+    (TopicCounterKind::FailedProduces, Metric::FailedProduceRequests),
+    (TopicCounterKind::Fetches, Metric::FetchRequests),
+    (TopicCounterKind::FailedFetches, Metric::FailedFetchRequests),
 ];
 
 impl Broker {
     /// Returns the values of all metrics. Those that are counted are missing if the broker was started without
     /// [`BrokerOptions::metrics`](super::BrokerOptions::metrics).
-    pub fn metrics(&self) -> BoxFuture<'_, Samples> {
+    pub fn metrics(&self) -> BoxFuture<'_, MetricSamples> {
         Box::pin(async move {
             // Only one caller at a time, because the values of a large cluster need much memory.
             let mut known = self.lags.lock().await;
             let coordinated = self.coordinators.groups.clone();
             let mut groups = self.node.shutdown.blocking(move || coordinated.progress()).await.unwrap_or_default();
             let done = self.add_share_offsets(&mut groups).await;
-            let finder = LagFinder { partitions: &self.partitions, others: &self.other_brokers };
+            let finder = GroupLagCalculator { partitions: &self.partitions, others: &self.other_brokers };
             let lags = Arc::new(finder.find(&groups, &known).await);
             *known = lags.clone();
             let (partitions, telemetry, tables) =
                 (self.partitions.clone(), self.telemetry.clone(), self.tables.clone());
             let (shares, health) = (self.shares.clone(), self.health());
             let reading = self.node.shutdown.blocking(move || {
-                let mut samples = Samples::default();
+                let mut samples = MetricSamples::default();
                 add_node(&partitions.node, &health, &mut samples);
                 partitions.add_metrics(health.is_current, &mut samples);
                 partitions.add_log_dir(&mut samples);
@@ -96,7 +96,7 @@ impl Broker {
 
     /// Waits until the disk stalls, and returns the metrics that do not depend on it. A scrape races this against
     /// [`Broker::metrics`], which reads logs and takes locks that are held during writes.
-    pub async fn metrics_once_disk_stalls(&self) -> Samples {
+    pub async fn metrics_once_disk_stalls(&self) -> MetricSamples {
         let replicas = &self.partitions.replicas;
         let clock = &self.node.socket_clock;
         let stalled = async {
@@ -122,22 +122,22 @@ impl Broker {
         }
 
         tracing::warn!("the disk has stalled, so this scrape omits the metrics of partitions and groups");
-        let mut samples = Samples::default();
+        let mut samples = MetricSamples::default();
         add_node(&self.node, &self.health(), &mut samples);
         self.metadata.add_metrics(&mut samples);
         samples
     }
 
     /// Returns the metrics that clients push to this broker.
-    pub fn client_metrics(&self) -> Samples {
-        let mut samples = Samples::default();
+    pub fn client_metrics(&self) -> MetricSamples {
+        let mut samples = MetricSamples::default();
         self.telemetry.add_metrics(&mut samples);
         samples
     }
 }
 
 /// Adds the node's counters and health, without waiting for the disk.
-fn add_node(node: &Node, health: &NodeHealth, samples: &mut Samples) {
+fn add_node(node: &Node, health: &NodeHealth, samples: &mut MetricSamples) {
     if let Some(counters) = node.metrics.counters() {
         add_requests(counters, node.socket_clock.monotonic(), samples);
         add_counters(counters, samples);
@@ -148,7 +148,7 @@ fn add_node(node: &Node, health: &NodeHealth, samples: &mut Samples) {
     process::add(samples);
 }
 
-fn add_requests(counters: &Counters, now: Duration, samples: &mut Samples) {
+fn add_requests(counters: &BrokerCounters, now: Duration, samples: &mut MetricSamples) {
     let read = |kind| counters.requests.read(kind, now);
     for (kind, api) in ApiKey::ALL.iter().enumerate() {
         let Some(mut counts) = read(kind) else { continue };
@@ -163,7 +163,7 @@ fn add_requests(counters: &Counters, now: Duration, samples: &mut Samples) {
     }
 }
 
-fn add_requests_of(name: &str, counts: &RequestCounts, samples: &mut Samples) {
+fn add_requests_of(name: &str, counts: &RequestCounts, samples: &mut MetricSamples) {
     for (version, count) in &counts.versions {
         samples.add(Metric::Requests, &[name, &version.to_string()], *count);
     }
@@ -179,9 +179,9 @@ fn add_requests_of(name: &str, counts: &RequestCounts, samples: &mut Samples) {
     samples.add(Metric::RequestDuration, &[name], Value::histogram(&counts.total));
 }
 
-fn add_counters(counters: &Counters, samples: &mut Samples) {
+fn add_counters(counters: &BrokerCounters, samples: &mut MetricSamples) {
     let (topics, sum) = counters.topics.all();
-    let topics: BTreeMap<&str, &TopicTraffic> =
+    let topics: BTreeMap<&str, &TopicTrafficCounters> =
         topics.iter().map(|(topic, traffic)| (topic.as_str(), &**traffic)).collect();
     for (flow, metric) in FLOWS {
         // The sum has no topic.

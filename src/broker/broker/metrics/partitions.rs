@@ -6,23 +6,23 @@ use strandline_config::topic::{MIRROR_SOURCE, MIRROR_STATE};
 use strandline_config::{broker as key, topic as topic_key};
 use strandline_metadata::image::{PartitionImage, TopicImage};
 use strandline_metadata::{MetadataImage, ResourceType};
-use strandline_metrics::samples::Samples;
+use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 
 use crate::partitions::LocalPartitions;
 
 /// A topic in the metadata.
-struct Topic {
+struct TopicMetricsInput {
     name: String,
     /// `min.insync.replicas`
     min_isr: usize,
-    partitions: Vec<PartitionState>,
+    partitions: Vec<PartitionMetricsInput>,
     /// Of a mirror topic, the cluster id of its source and its state.
     mirror: Option<(String, String)>,
 }
 
 /// A partition in the metadata.
-struct PartitionState {
+struct PartitionMetricsInput {
     leader: NodeId,
     preferred_leader: NodeId,
     replicas: usize,
@@ -32,11 +32,11 @@ struct PartitionState {
     is_here: bool,
 }
 
-impl Topic {
-    fn of(image: &MetadataImage, topic: &TopicImage, default_min_isr: i32, node: NodeId) -> Topic {
+impl TopicMetricsInput {
+    fn of(image: &MetadataImage, topic: &TopicImage, default_min_isr: i32, node: NodeId) -> TopicMetricsInput {
         let configs = image.configs(ResourceType::Topic, &topic.name);
         let min_isr = configs.and_then(|configs| configs.get(topic_key::MIN_INSYNC_REPLICAS.name())?.parse().ok());
-        let state = |partition: &PartitionImage| PartitionState {
+        let state = |partition: &PartitionImage| PartitionMetricsInput {
             leader: partition.leader,
             preferred_leader: partition.replicas.first().copied().unwrap_or(-1),
             replicas: partition.replicas.len(),
@@ -46,7 +46,7 @@ impl Topic {
         };
         let config = |name| image.topic_config(&topic.name, name);
         let mirror = config(MIRROR_SOURCE.name()).zip(config(MIRROR_STATE.name()));
-        Topic {
+        TopicMetricsInput {
             mirror: mirror.map(|(source, state)| (mirror::cluster_of(source).to_owned(), state.to_owned())),
             name: topic.name.clone(),
             min_isr: usize::try_from(min_isr.unwrap_or(default_min_isr)).unwrap_or(0),
@@ -69,12 +69,12 @@ struct PartitionCounts {
 }
 
 impl LocalPartitions {
-    pub(super) fn add_metrics(&self, is_current: bool, samples: &mut Samples) {
+    pub(super) fn add_metrics(&self, is_current: bool, samples: &mut MetricSamples) {
         let (node, default_min_isr) = (self.node.id, self.node.values().get(key::MIN_INSYNC_REPLICAS));
         let is_controller = self.metadata.is_active_controller();
-        let mut topics: Vec<Topic> = self
-            .metadata
-            .read(|image| image.topics().map(|topic| Topic::of(image, topic, default_min_isr, node)).collect());
+        let mut topics: Vec<TopicMetricsInput> = self.metadata.read(|image| {
+            image.topics().map(|topic| TopicMetricsInput::of(image, topic, default_min_isr, node)).collect()
+        });
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         let mut counts = PartitionCounts::default();
         for topic in &topics {
@@ -135,7 +135,7 @@ impl LocalPartitions {
     }
 
     /// Adds the log of a partition, if it is open.
-    fn add_log(&self, id: &TopicPartition, samples: &mut Samples) {
+    fn add_log(&self, id: &TopicPartition, samples: &mut MetricSamples) {
         let Some(partition) = self.replicas.get(&id.topic, id.partition) else { return };
         let labels: [&str; 2] = [&id.topic, &id.partition.to_string()];
         samples.add(Metric::LogSize, &labels, partition.size());
@@ -144,7 +144,7 @@ impl LocalPartitions {
         samples.add(Metric::LogEnd, &labels, partition.log_end_offset());
     }
 
-    pub(super) fn add_log_dir(&self, samples: &mut Samples) {
+    pub(super) fn add_log_dir(&self, samples: &mut MetricSamples) {
         let dir = self.absolute_log_dir().display().to_string();
         samples.add(Metric::Uncleanable, &[&dir], self.replicas.uncleanable());
         samples.add(Metric::HeldBytes, &[], self.held_bytes());
@@ -155,7 +155,7 @@ impl LocalPartitions {
     }
 }
 
-fn add_state(id: &TopicPartition, state: &PartitionState, samples: &mut Samples) {
+fn add_state(id: &TopicPartition, state: &PartitionMetricsInput, samples: &mut MetricSamples) {
     let labels: [&str; 2] = [&id.topic, &id.partition.to_string()];
     samples.add(Metric::Leader, &labels, state.leader);
     samples.add(Metric::IsPreferred, &labels, state.leader == state.preferred_leader);

@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use strandline_log::fs::{OpenMode, RealFs};
-use strandline_metrics::samples::Samples;
+use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 
 /// The unit of CPU time in `/proc`: a hundredth of a second on every architecture in use.
 const TICKS: f64 = 100.0;
 
-pub(super) fn add(samples: &mut Samples) {
+pub(super) fn add(samples: &mut MetricSamples) {
     samples.add(Metric::Build, &[env!("CARGO_PKG_VERSION")], 1);
     if !cfg!(target_os = "linux") {
         return;

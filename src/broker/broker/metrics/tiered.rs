@@ -1,24 +1,24 @@
 //! The metrics of remote segments in the object store.
 
-use strandline_metrics::samples::Samples;
+use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 
 use crate::partitions::LocalPartitions;
-use crate::tiered::{TransferCounts, TransferDirection};
+use crate::tiered::{RemoteTransferCounts, RemoteTransferDirection};
 
 /// The metrics of what is transferred: requests, errors and bytes.
-const TRANSFERS: [(TransferDirection, Metric, Metric, Option<Metric>); 3] = [
-    (TransferDirection::Copy, Metric::RemoteCopies, Metric::RemoteCopyErrors, Some(Metric::RemoteCopyBytes)),
-    (TransferDirection::Read, Metric::RemoteFetches, Metric::RemoteFetchErrors, Some(Metric::RemoteFetchBytes)),
-    (TransferDirection::Delete, Metric::RemoteDeletes, Metric::RemoteDeleteErrors, None),
+const TRANSFERS: [(RemoteTransferDirection, Metric, Metric, Option<Metric>); 3] = [
+    (RemoteTransferDirection::Copy, Metric::RemoteCopies, Metric::RemoteCopyErrors, Some(Metric::RemoteCopyBytes)),
+    (RemoteTransferDirection::Read, Metric::RemoteFetches, Metric::RemoteFetchErrors, Some(Metric::RemoteFetchBytes)),
+    (RemoteTransferDirection::Delete, Metric::RemoteDeletes, Metric::RemoteDeleteErrors, None),
 ];
 
 /// Adds the metrics, if there is an object store.
-pub(super) fn add(partitions: &LocalPartitions, samples: &mut Samples) {
+pub(super) fn add(partitions: &LocalPartitions, samples: &mut MetricSamples) {
     let Some(remote_segments) = &partitions.remote_segments else { return };
     let mut counts = remote_segments.traffic().counts();
     // The sum has no topic.
-    let mut sum = [TransferCounts::default(); TRANSFERS.len()];
+    let mut sum = [RemoteTransferCounts::default(); TRANSFERS.len()];
     for counts in counts.values() {
         sum.iter_mut().zip(counts).for_each(|(sum, counts)| sum.add(counts));
     }

@@ -12,14 +12,14 @@ use std::sync::Arc;
 use strandline_common::ids::{NodeId, Offset, TopicPartition, Uuid};
 use strandline_config::{broker as broker_key, topic as topic_key};
 use strandline_log::disk_space::DiskSpace;
-use strandline_log::{LogConfig, LogStart};
+use strandline_log::{LogConfig, TieredLogStart};
 use strandline_metadata::image::BrokerImage;
 use strandline_metadata::{MetadataImage, plan};
 use strandline_protocol::ErrorCode;
-use strandline_replica::{Partition, PartitionSpec, ReplicaManager, ThrottledRoles};
+use strandline_replica::{Partition, PartitionSpec, ReplicaManager, ThrottledReplicaRoles};
 
 use crate::metadata::ClusterMetadata;
-use crate::metadata::configs::{ThrottledLists, log_config};
+use crate::metadata::configs::{ThrottledReplicaLists, log_config};
 use crate::node::Node;
 use crate::tiered::RemoteSegments;
 
@@ -34,7 +34,7 @@ pub struct LocalPartitions {
     /// The remote segments in the object store, if there is one (`remote.log.storage.system.enable`).
     pub(super) remote_segments: Option<Arc<RemoteSegments>>,
     /// What this broker has seen in the object store, if there is one (`object.store.url`).
-    pub(super) store_checkpoint: Option<Arc<crate::StoreCheckpoint>>,
+    pub(super) store_checkpoint: Option<Arc<crate::ObjectStoreCheckpoint>>,
 }
 
 impl LocalPartitions {
@@ -103,7 +103,7 @@ impl LocalPartitions {
     }
 
     /// Returns how the log of a tiered partition begins if this broker leads it and lacks its folder.
-    async fn start_of(&self, spec: &PartitionSpec) -> Result<Option<LogStart>, ErrorCode> {
+    async fn start_of(&self, spec: &PartitionSpec) -> Result<Option<TieredLogStart>, ErrorCode> {
         let is_tiered = spec.config.tiered.is_some() && spec.leader == self.node.id;
         let Some(remote_segments) = self.remote_segments.as_ref().filter(|_| is_tiered && !self.replicas.has(&spec.id))
         else {
@@ -162,7 +162,7 @@ impl LocalPartitions {
             replicas: partition.replicas.clone(),
             isr: partition.isr.clone(),
             min_in_sync_replicas: values.get(topic_key::MIN_INSYNC_REPLICAS),
-            throttled: ThrottledLists::of(&values).at(self.node.id, index),
+            throttled: ThrottledReplicaLists::of(&values).at(self.node.id, index),
             config: log_config(&values, &self.node.values()),
         })
     }
@@ -179,7 +179,7 @@ impl LocalPartitions {
             replicas: Vec::new(),
             isr: Vec::new(),
             min_in_sync_replicas: 1,
-            throttled: ThrottledRoles::default(),
+            throttled: ThrottledReplicaRoles::default(),
             config: LogConfig::default(),
         }
     }

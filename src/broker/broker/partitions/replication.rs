@@ -17,7 +17,7 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::alter_partition::{
     AlterPartitionRequest, AlterPartitionResponse, BrokerState, PartitionData, TopicData,
 };
-use strandline_replica::{FetchLimits, FetcherOptions, IsrRequest, IsrState, RemoteLogSource, ReplicaManager};
+use strandline_replica::{FetchLimits, FetcherOptions, IsrChangeRequest, IsrState, RemoteLogSource, ReplicaManager};
 use tokio::sync::mpsc;
 
 use crate::metadata::ClusterMetadata;
@@ -68,7 +68,7 @@ pub(crate) fn start(
     replicas.heed_disks(partitions.room.clone(), Box::new(shortage));
     replicas.set_eligibility(Arc::new(move |id, epoch| is_active(&metadata, id, epoch)));
     if let Some(requests) = replicas.isr_requests() {
-        let changes = IsrChanges { replicas: replicas.clone(), to_controller: to_controller.clone() };
+        let changes = AlterPartitionManager { replicas: replicas.clone(), to_controller: to_controller.clone() };
         node.shutdown.spawn(changes.send_all(requests));
     }
 }
@@ -113,13 +113,13 @@ impl LocalPartitions {
 }
 
 /// Sends the ISR changes that leaders on this broker request to the active controller.
-struct IsrChanges {
+struct AlterPartitionManager {
     replicas: Arc<ReplicaManager>,
     to_controller: Arc<ControllerChannel>,
 }
 
-impl IsrChanges {
-    async fn send_all(self, mut requests: mpsc::UnboundedReceiver<IsrRequest>) {
+impl AlterPartitionManager {
+    async fn send_all(self, mut requests: mpsc::UnboundedReceiver<IsrChangeRequest>) {
         let mut together = Vec::new();
         loop {
             let count = tokio::select! {
@@ -133,7 +133,7 @@ impl IsrChanges {
         }
     }
 
-    async fn send(&self, requests: Vec<IsrRequest>) {
+    async fn send(&self, requests: Vec<IsrChangeRequest>) {
         let node = &self.to_controller.node;
         let mut topics: BTreeMap<Uuid, Vec<PartitionData>> = BTreeMap::new();
         let mut waiting: BTreeMap<(Uuid, i32), TopicPartition> = BTreeMap::new();

@@ -23,7 +23,7 @@ use crate::node::Node;
 const CONNECT: Duration = Duration::from_secs(2);
 
 /// A connection that is locked while it is opened, so that requests share it.
-type ConnectionSlot = Arc<tokio::sync::Mutex<Option<Arc<Connection>>>>;
+type InterBrokerConnectionSlot = Arc<tokio::sync::Mutex<Option<Arc<Connection>>>>;
 
 /// The connections to other brokers.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(crate) struct InterBrokerChannel {
     node: Arc<Node>,
     metadata: Arc<ClusterMetadata>,
     connector: Connector,
-    connections: Mutex<HashMap<(NodeId, ApiKey), ConnectionSlot>>,
+    connections: Mutex<HashMap<(NodeId, ApiKey), InterBrokerConnectionSlot>>,
 }
 
 /// The reason why another broker did not answer.

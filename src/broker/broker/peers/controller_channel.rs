@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 use strandline_connection::{ClientError, Connector};
 use strandline_connection::{Connection, ConnectionOptions};
-use strandline_controller::{Leadership, QuorumNode};
+use strandline_controller::{QuorumLeadership, QuorumNode};
 use strandline_protocol::{ErrorCode, Request, Str, decode_response, encode_request};
 
 use crate::metadata::ClusterMetadata;
@@ -156,7 +156,8 @@ impl ControllerChannel {
     /// Waits until another node than `id` is known to be the leader.
     async fn until_led_by_another(&self, id: NodeId) {
         let mut leader = self.metadata.controller.leader();
-        let other = |known: &Leadership| known.is_us || known.leader.as_ref().is_some_and(|leader| leader.id != id);
+        let other =
+            |known: &QuorumLeadership| known.is_us || known.leader.as_ref().is_some_and(|leader| leader.id != id);
         if leader.wait_for(other).await.is_err() {
             // The controller is closed. The caller ends for its own reasons.
             std::future::pending::<()>().await;

@@ -55,7 +55,7 @@ mod tests {
 
     use parking_lot::Mutex;
     use strandline_common::clock::ManualClock;
-    use strandline_common::transport::{BoxStream, IoFuture, Listener, Transport};
+    use strandline_common::transport::{BoxStream, IoFuture, Transport, TransportListener};
     use strandline_security::ClientSecurity;
 
     use super::*;
@@ -78,7 +78,7 @@ mod tests {
     }
 
     impl Transport for Machine {
-        fn bind<'a>(&'a self, _: &'a str, _: u16) -> IoFuture<'a, Box<dyn Listener>> {
+        fn bind<'a>(&'a self, _: &'a str, _: u16) -> IoFuture<'a, Box<dyn TransportListener>> {
             Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
         }
 

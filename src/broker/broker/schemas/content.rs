@@ -18,10 +18,10 @@ const MAX_BATCH: usize = 64 << 20;
 
 /// The content, and the records that it results from.
 #[derive(Debug, Default)]
-pub(super) struct RegistryState(RwLock<AppliedSchemas>);
+pub(super) struct SchemaRegistryState(RwLock<AppliedSchemaImage>);
 
 #[derive(Debug, Default)]
-struct AppliedSchemas {
+struct AppliedSchemaImage {
     topic_id: Uuid,
     /// The offset of the next record.
     next: Offset,
@@ -30,14 +30,14 @@ struct AppliedSchemas {
 
 /// Why the topic cannot be read.
 #[derive(Debug, thiserror::Error)]
-enum ReplayError {
+enum SchemaTopicReplayError {
     #[error(transparent)]
     Read(#[from] FetchError),
     #[error(transparent)]
     Batch(#[from] BatchError),
 }
 
-impl RegistryState {
+impl SchemaRegistryState {
     /// Reads from the content.
     pub(super) fn read<T>(&self, read: impl FnOnce(&Image) -> T) -> T {
         read(&self.0.read().image)
@@ -46,7 +46,7 @@ impl RegistryState {
     /// Forgets everything, because there is no topic.
     pub(super) fn clear(&self) {
         if !self.0.read().topic_id.is_zero() {
-            *self.0.write() = AppliedSchemas::default();
+            *self.0.write() = AppliedSchemaImage::default();
         }
     }
 
@@ -57,13 +57,13 @@ impl RegistryState {
     }
 
     /// Applies the committed records that are new.
-    fn replay(&self, partition: &Partition) -> Result<(), ReplayError> {
+    fn replay(&self, partition: &Partition) -> Result<(), SchemaTopicReplayError> {
         let state = &mut *self.0.write();
         let (start, end) = (partition.local_log_start_offset(), partition.high_watermark());
         // The topic was created again, or an unclean election has taken records away.
         let is_other = state.topic_id != partition.topic_id() || state.next > partition.log_end_offset();
         if is_other || state.next < start {
-            *state = AppliedSchemas { topic_id: partition.topic_id(), next: start, image: Image::default() };
+            *state = AppliedSchemaImage { topic_id: partition.topic_id(), next: start, image: Image::default() };
         }
         let reader = partition.log_reader();
         while state.next < end {

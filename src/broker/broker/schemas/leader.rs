@@ -38,7 +38,7 @@ fn has_registry(values: &ConfigValues) -> bool {
 /// A mark that a new leader writes, as Confluent's registry does: once it is committed, so is everything before it.
 const MARK: &[u8] = br#"{"keytype":"NOOP","magic":0}"#;
 
-type KeyValuePairs = Vec<(Vec<u8>, Option<Vec<u8>>)>;
+type SchemaTopicRecords = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
 impl SchemaRegistry {
     /// Decides about an operation and stores its records.
@@ -88,7 +88,7 @@ impl SchemaRegistry {
     }
 
     /// Appends records as one batch, and waits until all in-sync replicas have it.
-    async fn append(&self, partition: &Partition, pairs: KeyValuePairs) -> Result<(), ErrorCode> {
+    async fn append(&self, partition: &Partition, pairs: SchemaTopicRecords) -> Result<(), ErrorCode> {
         let now = self.node.clock.now();
         let batch = batch(&pairs, now)?;
         let appended = partition.append_acks_all(batch, now).map_err(|error| error.code())?;
@@ -101,7 +101,7 @@ impl SchemaRegistry {
     }
 }
 
-fn batch(pairs: &KeyValuePairs, now: i64) -> Result<Bytes, ErrorCode> {
+fn batch(pairs: &SchemaTopicRecords, now: i64) -> Result<Bytes, ErrorCode> {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     for (key, value) in pairs {
         builder.append(now, Some(key), value.as_deref(), std::iter::empty());

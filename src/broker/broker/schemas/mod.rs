@@ -30,7 +30,7 @@ use super::node::Node;
 use super::partitions::LocalPartitions;
 use super::peers::broker_channel::InterBrokerChannel;
 use super::peers::controller_channel::ControllerChannel;
-use content::RegistryState;
+use content::SchemaRegistryState;
 
 pub(super) use leader::SCHEMAS;
 
@@ -76,7 +76,7 @@ pub struct SchemaRegistry {
     to_controller: Arc<ControllerChannel>,
     others: Arc<InterBrokerChannel>,
     access: Arc<AccessControl>,
-    content: Arc<RegistryState>,
+    content: Arc<SchemaRegistryState>,
     /// Held by the request that may write now.
     turn: tokio::sync::Mutex<()>,
 }

@@ -21,10 +21,10 @@ use strandline_protocol::acl::Operation as Permission;
 use strandline_registry::{Operation, Problem, Subject, definition, percent, routes};
 
 use super::{RegistryRequest, RegistryResponse, SchemaRegistry};
-use crate::access::authorizer::Resource;
+use crate::access::authorizer::AuthorizerResource;
 
 /// The permission that an operation needs.
-enum RequiredPermission<'a> {
+enum SchemaRegistryPermission<'a> {
     Nothing,
     /// On the topic of a subject, or on the cluster for a whole context.
     On(Permission, &'a Subject),
@@ -34,7 +34,7 @@ enum RequiredPermission<'a> {
     OfGuid(String),
 }
 
-fn needed(operation: &Operation) -> RequiredPermission<'_> {
+fn needed(operation: &Operation) -> SchemaRegistryPermission<'_> {
     match operation {
         Operation::Lookup(subject, _)
         | Operation::Check(subject, ..)
@@ -42,23 +42,25 @@ fn needed(operation: &Operation) -> RequiredPermission<'_> {
         | Operation::Versions(subject, ..)
         | Operation::Version(subject, ..)
         | Operation::VersionText(subject, ..)
-        | Operation::ReferencedBy(subject, ..) => RequiredPermission::On(Permission::Describe, subject),
+        | Operation::ReferencedBy(subject, ..) => SchemaRegistryPermission::On(Permission::Describe, subject),
         Operation::Config(scope, _) | Operation::Mode(scope, _) if !scope.is_context() => {
-            RequiredPermission::On(Permission::Describe, scope)
+            SchemaRegistryPermission::On(Permission::Describe, scope)
         }
         Operation::Register(subject, _)
         | Operation::DeleteSubject(subject, _)
-        | Operation::DeleteVersion(subject, ..) => RequiredPermission::On(Permission::Write, subject),
+        | Operation::DeleteVersion(subject, ..) => SchemaRegistryPermission::On(Permission::Write, subject),
         Operation::PutConfig(scope, _)
         | Operation::DeleteConfig(scope)
         | Operation::PutMode(scope, ..)
-        | Operation::DeleteMode(scope) => RequiredPermission::On(Permission::AlterConfigs, scope),
+        | Operation::DeleteMode(scope) => SchemaRegistryPermission::On(Permission::AlterConfigs, scope),
         Operation::ById(id, hint)
         | Operation::TextById(id, hint)
         | Operation::SubjectsById(id, hint)
-        | Operation::VersionsById(id, hint) => RequiredPermission::OfSchema(&hint.subject, *id),
-        Operation::ByGuid(hash, _) | Operation::IdsByGuid(hash) => RequiredPermission::OfGuid(definition::guid(hash)),
-        _ => RequiredPermission::Nothing,
+        | Operation::VersionsById(id, hint) => SchemaRegistryPermission::OfSchema(&hint.subject, *id),
+        Operation::ByGuid(hash, _) | Operation::IdsByGuid(hash) => {
+            SchemaRegistryPermission::OfGuid(definition::guid(hash))
+        }
+        _ => SchemaRegistryPermission::Nothing,
     }
 }
 
@@ -75,10 +77,10 @@ impl SchemaRegistry {
             return Ok(());
         }
         let (permission, name) = match needed(operation) {
-            RequiredPermission::Nothing => return Ok(()),
-            RequiredPermission::On(permission, subject) if self.may(client, permission, subject) => return Ok(()),
-            RequiredPermission::On(permission, subject) => (permission, subject.to_string()),
-            RequiredPermission::OfSchema(hint, id) => {
+            SchemaRegistryPermission::Nothing => return Ok(()),
+            SchemaRegistryPermission::On(permission, subject) if self.may(client, permission, subject) => return Ok(()),
+            SchemaRegistryPermission::On(permission, subject) => (permission, subject.to_string()),
+            SchemaRegistryPermission::OfSchema(hint, id) => {
                 let query = format!("deleted=true&subject={}", percent::encode(&hint.to_string()));
                 let named = self.ask_with(format!("/schemas/ids/{id}/subjects"), query).await?;
                 let named = named.first().and_then(Value::as_str).map(|name| Subject::parse(name, "."));
@@ -87,7 +89,7 @@ impl SchemaRegistry {
                 }
                 (Permission::Describe, format!("the subjects of schema {id}"))
             }
-            RequiredPermission::OfGuid(guid) => {
+            SchemaRegistryPermission::OfGuid(guid) => {
                 let ids = self.ask(format!("/schemas/guids/{guid}/ids")).await?;
                 for one in &ids {
                     let context = one.get("context").and_then(Value::as_str).unwrap_or_default();
@@ -128,7 +130,8 @@ impl SchemaRegistry {
     }
 
     fn may(&self, client: (&Principal, IpAddr), permission: Permission, subject: &Subject) -> bool {
-        let resource = if subject.is_context() { Resource::CLUSTER } else { Resource::topic(topic(subject)) };
+        let resource =
+            if subject.is_context() { AuthorizerResource::CLUSTER } else { AuthorizerResource::topic(topic(subject)) };
         self.access.authorizer.as_ref().is_none_or(|authorizer| authorizer.allows(client, permission, resource))
     }
 

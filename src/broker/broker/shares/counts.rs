@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 use strandline_coordinator::share::ShareKey;
-use strandline_metrics::samples::Samples;
+use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 
-use super::SharePartitions;
+use super::SharePartitionManager;
 
 /// The records that groups have given up on this broker. The counts remain while no member reads.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ impl ArchivedRecordCounts {
     }
 }
 
-impl SharePartitions {
+impl SharePartitionManager {
     /// Returns how many records of a share partition are locked, and how many were given up.
     pub(crate) fn counts(&self, key: &ShareKey) -> (i64, i64) {
         let locked = self.loaded(key).map_or(0, |led| led.locked());
@@ -31,7 +31,7 @@ impl SharePartitions {
     }
 
     /// Adds the counts of all share partitions, and forgets those of deleted topics.
-    pub(crate) fn add_metrics(&self, samples: &mut Samples) {
+    pub(crate) fn add_metrics(&self, samples: &mut MetricSamples) {
         let mut keys: BTreeSet<ShareKey> = self.led.lock().keys().cloned().collect();
         keys.extend(self.given_up.0.lock().keys().cloned());
         for key in keys {

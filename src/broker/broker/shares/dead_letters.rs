@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use strandline_common::ids::{NodeId, Offset};
 use strandline_config::{ConfigValues, share, topic as topic_key};
-use strandline_coordinator::share::partition::DeadLetters;
+use strandline_coordinator::share::partition::DeadLetterRange;
 use strandline_log::DECOMPRESSED_LIMIT;
 use strandline_log::ReadError;
 use strandline_metadata::plan::{self, CreateTopic};
@@ -22,7 +22,7 @@ use strandline_protocol::messages::produce::{PartitionProduceData, ProduceReques
 use strandline_protocol::{ErrorCode, Records, Str};
 use strandline_record::{BatchBuilder, BatchOptions, Header, batches};
 
-use super::SharePartitions;
+use super::SharePartitionManager;
 use super::leader::SharePartitionLeader;
 use crate::tiered::RemoteFetch;
 
@@ -53,9 +53,9 @@ struct DeadLetterPartition {
     leader: NodeId,
 }
 
-impl SharePartitions {
+impl SharePartitionManager {
     /// Writes the dead letters of records, and repeats this until they are replicated or no longer wanted.
-    pub(super) async fn bury(&self, led: &SharePartitionLeader, letters: DeadLetters) {
+    pub(super) async fn bury(&self, led: &SharePartitionLeader, letters: DeadLetterRange) {
         let (mut rest, most) = REST;
         let (mut next, mut reported) = (letters.first, None);
         // How many dead letters a batch has at most, and whether the next one is too large with its copy.
@@ -67,7 +67,7 @@ impl SharePartitions {
             let mut after = next + 1;
             let buried = async {
                 let grave = self.grave(&name, led.key.partition).await?;
-                let letters = DeadLetters { first: next, last: letters.last.min(next + count - 1), ..letters };
+                let letters = DeadLetterRange { first: next, last: letters.last.min(next + count - 1), ..letters };
                 let originals = if copies { Some(self.originals(led, next).await?) } else { None };
                 let batch;
                 (batch, after) = self.letters(led, letters, originals)?;
@@ -165,10 +165,10 @@ impl SharePartitions {
     fn letters(
         &self,
         led: &SharePartitionLeader,
-        letters: DeadLetters,
+        letters: DeadLetterRange,
         originals: Option<Bytes>,
     ) -> Result<(Bytes, Offset), DeadLetterError> {
-        let DeadLetters { first, last, count, is_rejected } = letters;
+        let DeadLetterRange { first, last, count, is_rejected } = letters;
         let message = match is_rejected {
             true => "Offset rejected by client.",
             false => "Offset delivery count exceeded the threshold.",

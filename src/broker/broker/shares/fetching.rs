@@ -6,12 +6,12 @@ use std::time::Duration;
 use strandline_common::ids::Uuid;
 use strandline_coordinator::share::ShareKey;
 use strandline_coordinator::share::partition::MemberId;
-use strandline_coordinator::share::partition::acquire::AcquireLimit;
+use strandline_coordinator::share::partition::acquire::ShareAcquireLimit;
 use strandline_protocol::ErrorCode;
-use strandline_replica::Waiter;
+use strandline_replica::PartitionWaiter;
 
 use super::leader::{AcquiredBatches, SharePartitionLeader};
-use super::{SharePartitions, sessions};
+use super::{SharePartitionManager, sessions};
 use crate::tiered::WAIT_WITH_OTHERS;
 
 /// The parameters of a ShareFetch.
@@ -23,7 +23,7 @@ pub(crate) struct ShareFetch<'a> {
     pub(crate) epoch: i32,
     /// The partitions to read, in this order.
     pub(crate) partitions: &'a [(Uuid, i32)],
-    pub(crate) wanted: AcquireLimit,
+    pub(crate) wanted: ShareAcquireLimit,
     pub(crate) min_bytes: usize,
     pub(crate) max_bytes: usize,
     pub(crate) max_wait: Duration,
@@ -31,26 +31,26 @@ pub(crate) struct ShareFetch<'a> {
 
 /// What a partition has for the member.
 #[derive(Debug)]
-pub(crate) struct PartitionDelivery {
+pub(crate) struct ShareFetchPartitionResult {
     pub(crate) partition: (Uuid, i32),
     pub(crate) found: Result<AcquiredBatches, ErrorCode>,
 }
 
 /// A place in the queues of several partitions. It is given up when this value is dropped.
-struct QueuedFetch {
-    waiter: Arc<Waiter>,
+struct QueuedShareFetch {
+    waiter: Arc<PartitionWaiter>,
     queues: Vec<Arc<SharePartitionLeader>>,
 }
 
-impl Drop for QueuedFetch {
+impl Drop for QueuedShareFetch {
     fn drop(&mut self) {
         self.queues.iter().for_each(|led| led.leave(&self.waiter));
     }
 }
 
-impl SharePartitions {
+impl SharePartitionManager {
     /// Locks records for a member. If there are none, it waits. The result has the partitions with records or an error.
-    pub(crate) async fn fetch(self: &Arc<Self>, fetch: &ShareFetch<'_>) -> Vec<PartitionDelivery> {
+    pub(crate) async fn fetch(self: &Arc<Self>, fetch: &ShareFetch<'_>) -> Vec<ShareFetchPartitionResult> {
         let mut timeout = self.node.socket_clock.sleep(fetch.max_wait);
         if fetch.partitions.is_empty() || fetch.wanted.records <= 0 || fetch.max_bytes == 0 {
             return Vec::new();
@@ -67,7 +67,7 @@ impl SharePartitions {
         if fetch.epoch == 0 {
             self.begin(fetch.group_id, &fetch.member).await;
         }
-        let mut place = QueuedFetch { waiter: Waiter::new(), queues: Vec::new() };
+        let mut place = QueuedShareFetch { waiter: PartitionWaiter::new(), queues: Vec::new() };
         let mut is_late = fetch.max_wait.is_zero() || fetch.min_bytes == 0;
         loop {
             let (deliveries, led) = self.look(fetch, if is_late { 0 } else { fetch.min_bytes }).await;
@@ -102,7 +102,7 @@ impl SharePartitions {
         self: &Arc<Self>,
         fetch: &ShareFetch<'_>,
         min_bytes: usize,
-    ) -> (Vec<PartitionDelivery>, Vec<Arc<SharePartitionLeader>>) {
+    ) -> (Vec<ShareFetchPartitionResult>, Vec<Arc<SharePartitionLeader>>) {
         let (mut deliveries, mut led) = (Vec::new(), Vec::with_capacity(fetch.partitions.len()));
         let (mut records, mut bytes) = (fetch.wanted.records, fetch.max_bytes);
         let clock = &self.node.socket_clock;
@@ -117,7 +117,7 @@ impl SharePartitions {
                 }
             };
             if records > 0 && bytes > 0 {
-                let wanted = AcquireLimit { records, ..fetch.wanted };
+                let wanted = ShareAcquireLimit { records, ..fetch.wanted };
                 let old = match &self.partitions.remote_segments {
                     Some(remote_segments) => tokio::select! {
                         biased;
@@ -132,7 +132,7 @@ impl SharePartitions {
                     Ok(Some(haul)) => {
                         records -= haul.ranges.iter().map(|range| range.last - range.first + 1).sum::<i64>();
                         bytes = bytes.saturating_sub(haul.records.len());
-                        deliveries.push(PartitionDelivery { partition: *partition, found: Ok(haul) });
+                        deliveries.push(ShareFetchPartitionResult { partition: *partition, found: Ok(haul) });
                     }
                     Err(code) => deliveries.extend(failed(*partition, code)),
                 }
@@ -153,7 +153,7 @@ impl SharePartitions {
 
 /// Returns the delivery for a partition with an error; `None` if the client need not know, because the next attempt may
 /// succeed. Java's client ends with an exception if it gets an error that it does not expect.
-fn failed(partition: (Uuid, i32), code: ErrorCode) -> Option<PartitionDelivery> {
+fn failed(partition: (Uuid, i32), code: ErrorCode) -> Option<ShareFetchPartitionResult> {
     let is_known = matches!(
         code,
         ErrorCode::NOT_LEADER_OR_FOLLOWER
@@ -163,5 +163,5 @@ fn failed(partition: (Uuid, i32), code: ErrorCode) -> Option<PartitionDelivery> 
             | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
             | ErrorCode::TOPIC_AUTHORIZATION_FAILED
     );
-    is_known.then_some(PartitionDelivery { partition, found: Err(code) })
+    is_known.then_some(ShareFetchPartitionResult { partition, found: Err(code) })
 }

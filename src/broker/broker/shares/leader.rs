@@ -19,21 +19,21 @@ use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_config::{ConfigValues, share};
 use strandline_coordinator::ReplyToken;
 use strandline_coordinator::share::ShareKey;
-use strandline_coordinator::share::partition::acknowledge::Acknowledgement;
-use strandline_coordinator::share::partition::acquire::{AcquireLimit, AcquiredRange, LogBatch};
+use strandline_coordinator::share::partition::acknowledge::ShareAcknowledgement;
+use strandline_coordinator::share::partition::acquire::{AcquiredOffsetRange, LogBatch, ShareAcquireLimit};
 use strandline_coordinator::share::partition::{
-    DeadLetters, MemberId, SharePartition, SharePartitionConfig, SharePartitionEffects, StateChange,
+    DeadLetterRange, MemberId, SharePartition, SharePartitionConfig, SharePartitionEffects, ShareStateChange,
 };
 use strandline_coordinator::share::records::ShareUpdate;
 use strandline_log::AbortedTxn;
 use strandline_metadata::plan;
 use strandline_protocol::ErrorCode;
-use strandline_record::{Batches, batches};
-use strandline_replica::{FetchFrom, Partition, Waiter};
+use strandline_record::{RecordBatchIter, batches};
+use strandline_replica::{Partition, PartitionReadParams, PartitionWaiter};
 use tokio::sync::{Notify, oneshot};
 
-use super::SharePartitions;
-use crate::coordinators::LoadedState;
+use super::SharePartitionManager;
+use crate::coordinators::LoadedShareState;
 use crate::tiered::{RemoteFetch, RemoteRecords, RemoteSegments};
 
 /// How often a change is sent to the share coordinator before its members get an error.
@@ -50,10 +50,10 @@ pub(crate) struct SharePartitionLeader {
     pub(crate) partition: Arc<Partition>,
     leader_epoch: LeaderEpoch,
     state_epoch: i32,
-    shares: Weak<SharePartitions>,
+    shares: Weak<SharePartitionManager>,
     state: Mutex<ShareLeaderState>,
     /// The fetches that wait for records, in their order.
-    queue: Mutex<VecDeque<Weak<Waiter>>>,
+    queue: Mutex<VecDeque<Weak<PartitionWaiter>>>,
     tokens: AtomicU64,
     deadline: Notify,
     /// Set if no member reads it any more. It ends when its state is stored.
@@ -85,19 +85,19 @@ pub(crate) struct RemoteRecordReader {
 pub(crate) struct AcquiredBatches {
     /// Whole batches of the log. They may have records for others.
     pub(crate) records: Bytes,
-    pub(crate) ranges: Vec<AcquiredRange>,
+    pub(crate) ranges: Vec<AcquiredOffsetRange>,
 }
 
 impl SharePartitionLeader {
     /// Loads the state of a share partition.
     pub(super) async fn load(
-        shares: &Arc<SharePartitions>,
+        shares: &Arc<SharePartitionManager>,
         key: &ShareKey,
         partition: Arc<Partition>,
         leader_epoch: LeaderEpoch,
     ) -> Result<Arc<SharePartitionLeader>, ErrorCode> {
         let states = &shares.states;
-        let LoadedState { state_epoch, start, batches } =
+        let LoadedShareState { state_epoch, start, batches } =
             states.until_done(ATTEMPTS, || states.read(key, leader_epoch)).await?;
         let is_decided = start >= 0;
         let start = match is_decided {
@@ -176,7 +176,7 @@ impl SharePartitionLeader {
     pub(crate) async fn acknowledge(
         self: &Arc<Self>,
         member_id: &str,
-        acknowledgements: &[Acknowledgement],
+        acknowledgements: &[ShareAcknowledgement],
     ) -> Result<(), ErrorCode> {
         let token = ReplyToken(self.tokens.fetch_add(1, Ordering::Relaxed));
         let (sender, receiver) = oneshot::channel();
@@ -210,7 +210,7 @@ impl SharePartitionLeader {
     pub(crate) fn acquire(
         self: &Arc<Self>,
         member: &MemberId,
-        wanted: AcquireLimit,
+        wanted: ShareAcquireLimit,
         (min_bytes, max_bytes): (usize, usize),
         old: Option<RemoteRecordReader>,
     ) -> Result<Option<AcquiredBatches>, ErrorCode> {
@@ -230,7 +230,7 @@ impl SharePartitionLeader {
         let mut haul = None;
         for _ in 0..READS {
             let Some(offset) = state.machine.next_offset() else { break };
-            let from = FetchFrom {
+            let from = PartitionReadParams {
                 offset,
                 current_leader_epoch: -1,
                 last_fetched_epoch: -1,
@@ -248,7 +248,7 @@ impl SharePartitionLeader {
             if records.is_empty() || (records.len() < min_bytes && !has_more) {
                 break;
             }
-            let mut reading = IndexedBatches::new(&records, aborted);
+            let mut reading = BatchesWithPositions::new(&records, aborted);
             let ranges = state.machine.acquire(member, wanted, offset, &mut reading, now);
             if let (Some(first), Some(last)) = (ranges.first(), ranges.last()) {
                 haul = Some(AcquiredBatches { records: reading.slice(first.first, last.last), ranges });
@@ -275,9 +275,9 @@ impl SharePartitionLeader {
     }
 
     /// Adds a fetch to the queue, if it is not there yet. The first one in it watches the log.
-    pub(super) fn wait(&self, waiter: &Arc<Waiter>) {
+    pub(super) fn wait(&self, waiter: &Arc<PartitionWaiter>) {
         let mut queue = self.queue.lock();
-        let is_it = |known: &Weak<Waiter>| known.as_ptr() == Arc::as_ptr(waiter);
+        let is_it = |known: &Weak<PartitionWaiter>| known.as_ptr() == Arc::as_ptr(waiter);
         while queue.front().is_some_and(|first| !is_it(first) && first.strong_count() == 0) {
             queue.pop_front();
         }
@@ -290,7 +290,7 @@ impl SharePartitionLeader {
     }
 
     /// Removes a fetch from the queue, and wakes the next one.
-    pub(super) fn leave(&self, waiter: &Arc<Waiter>) {
+    pub(super) fn leave(&self, waiter: &Arc<PartitionWaiter>) {
         let next = {
             let mut queue = self.queue.lock();
             let was_first = queue.front().is_some_and(|first| first.as_ptr() == Arc::as_ptr(waiter));
@@ -372,9 +372,9 @@ impl SharePartitionLeader {
         self.state.lock().machine.on_written(result, now)
     }
 
-    async fn store(self: Arc<Self>, change: StateChange) -> Result<(), ErrorCode> {
+    async fn store(self: Arc<Self>, change: ShareStateChange) -> Result<(), ErrorCode> {
         let Some(shares) = self.shares.upgrade() else { return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
-        let StateChange { start, done, batches } = change;
+        let ShareStateChange { start, done, batches } = change;
         let update = ShareUpdate { leader_epoch: self.leader_epoch, start, done, batches };
         let states = &shares.states;
         let written = states.until_done(ATTEMPTS, || states.write(&self.key, self.state_epoch, &update)).await;
@@ -403,7 +403,7 @@ impl SharePartitionLeader {
         }
     }
 
-    fn bury(self: &Arc<Self>, letters: Vec<DeadLetters>) {
+    fn bury(self: &Arc<Self>, letters: Vec<DeadLetterRange>) {
         let Some(shares) = self.shares.upgrade() else { return };
         let led = self.clone();
         shares.node.shutdown.clone().spawn(async move {
@@ -418,7 +418,7 @@ impl SharePartitionLeader {
     }
 
     /// Ends locks whose time is up.
-    async fn keep_time(self: Arc<Self>, shares: Arc<SharePartitions>) {
+    async fn keep_time(self: Arc<Self>, shares: Arc<SharePartitionManager>) {
         let (clock, shutdown) = (shares.node.clock.clone(), shares.node.shutdown.clone());
         drop(shares);
         let mut turn = None;
@@ -447,7 +447,7 @@ impl SharePartitionLeader {
     }
 }
 
-impl SharePartitions {
+impl SharePartitionManager {
     /// Returns how long the records of a group are locked, in milliseconds.
     pub(crate) fn lock_ms(&self, group_id: &str) -> i64 {
         share::time(&self.group_values(group_id), share::GROUP_RECORD_LOCK_DURATION_MS)
@@ -479,17 +479,17 @@ fn reads_committed(values: &ConfigValues) -> bool {
 }
 
 /// The batches of a read, with their places in it.
-struct IndexedBatches<'a> {
+struct BatchesWithPositions<'a> {
     records: &'a Bytes,
-    batches: Batches<'a>,
+    batches: RecordBatchIter<'a>,
     aborted: Vec<AbortedTxn>,
     /// First offset, last offset and end of each batch that was looked at.
     seen: Vec<(Offset, Offset, usize)>,
 }
 
-impl<'a> IndexedBatches<'a> {
-    fn new(records: &'a Bytes, aborted: Vec<AbortedTxn>) -> IndexedBatches<'a> {
-        IndexedBatches { records, batches: batches(records), aborted, seen: Vec::new() }
+impl<'a> BatchesWithPositions<'a> {
+    fn new(records: &'a Bytes, aborted: Vec<AbortedTxn>) -> BatchesWithPositions<'a> {
+        BatchesWithPositions { records, batches: batches(records), aborted, seen: Vec::new() }
     }
 
     /// Returns the batches with these records.
@@ -501,7 +501,7 @@ impl<'a> IndexedBatches<'a> {
     }
 }
 
-impl Iterator for &mut IndexedBatches<'_> {
+impl Iterator for &mut BatchesWithPositions<'_> {
     type Item = LogBatch;
 
     fn next(&mut self) -> Option<LogBatch> {

@@ -12,7 +12,7 @@ use strandline_coordinator::partition_for;
 use strandline_protocol::Str;
 use strandline_protocol::messages::share_group_describe::ShareGroupDescribeRequest;
 
-use super::SharePartitions;
+use super::SharePartitionManager;
 use crate::coordinators::topics::OFFSETS;
 
 /// How long an answer of another broker is used.
@@ -22,11 +22,11 @@ const BRIEF: Duration = Duration::from_millis(100);
 
 /// The members of groups that other brokers coordinate, with the time of the answer.
 #[derive(Debug, Default)]
-pub(super) struct MembershipCache {
+pub(super) struct ShareGroupMemberCache {
     known: Mutex<HashMap<String, (Duration, HashSet<String>)>>,
 }
 
-impl SharePartitions {
+impl SharePartitionManager {
     /// Returns whether a share group has this member.
     pub(crate) async fn is_member(&self, group_id: &str, member_id: &str) -> bool {
         let coordinator = self.groups.metadata.read(|image| {

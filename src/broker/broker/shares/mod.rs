@@ -31,28 +31,28 @@ use strandline_replica::Partition;
 use tokio::sync::OnceCell;
 
 use self::counts::ArchivedRecordCounts;
-use self::members::MembershipCache;
+use self::members::ShareGroupMemberCache;
 use self::sessions::ShareSessions;
 use super::Node;
-use super::coordinators::{Coordinators, GroupCoordinator, ShareStates};
+use super::coordinators::{Coordinators, GroupCoordinator, ShareStatePersister};
 use super::partitions::LocalPartitions;
 use super::peers::broker_channel::InterBrokerChannel;
 use super::peers::controller_channel::ControllerChannel;
 
-pub(super) use self::fetching::{PartitionDelivery, ShareFetch};
+pub(super) use self::fetching::{ShareFetch, ShareFetchPartitionResult};
 pub(super) use self::leader::SharePartitionLeader;
 
 /// The share partitions of this broker, and the members that read them.
 #[derive(Debug)]
-pub(super) struct SharePartitions {
+pub(super) struct SharePartitionManager {
     pub(super) node: Arc<Node>,
     pub(super) partitions: Arc<LocalPartitions>,
-    states: Arc<ShareStates>,
+    states: Arc<ShareStatePersister>,
     groups: Arc<GroupCoordinator>,
     to_controller: Arc<ControllerChannel>,
     others: Arc<InterBrokerChannel>,
     pub(super) sessions: ShareSessions,
-    members: MembershipCache,
+    members: ShareGroupMemberCache,
     given_up: ArchivedRecordCounts,
     led: Mutex<BTreeMap<ShareKey, Arc<SharePartitionSlot>>>,
 }
@@ -64,14 +64,14 @@ struct SharePartitionSlot {
     led: OnceCell<Arc<SharePartitionLeader>>,
 }
 
-impl SharePartitions {
+impl SharePartitionManager {
     pub(super) fn new(
         partitions: &Arc<LocalPartitions>,
         coordinators: &Coordinators,
         to_controller: &Arc<ControllerChannel>,
         others: &Arc<InterBrokerChannel>,
-    ) -> Arc<SharePartitions> {
-        Arc::new(SharePartitions {
+    ) -> Arc<SharePartitionManager> {
+        Arc::new(SharePartitionManager {
             node: partitions.node.clone(),
             partitions: partitions.clone(),
             states: coordinators.share.clone(),
@@ -79,7 +79,7 @@ impl SharePartitions {
             to_controller: to_controller.clone(),
             others: others.clone(),
             sessions: ShareSessions::default(),
-            members: MembershipCache::default(),
+            members: ShareGroupMemberCache::default(),
             given_up: ArchivedRecordCounts::default(),
             led: Mutex::default(),
         })

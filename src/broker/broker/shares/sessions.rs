@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use strandline_common::ids::Uuid;
 use strandline_coordinator::share::partition::MemberId;
 use strandline_protocol::ErrorCode;
-use strandline_replica::Waiter;
+use strandline_replica::PartitionWaiter;
 
 /// The epoch of a member's last request.
 pub(crate) const LAST: i32 = -1;
@@ -34,7 +34,7 @@ struct ShareSession {
     /// The partitions in the order in which they are read.
     partitions: Vec<(Uuid, i32)>,
     /// The waiter of the last fetch, if it still waits.
-    waiter: Weak<Waiter>,
+    waiter: Weak<PartitionWaiter>,
 }
 
 /// A request that was accepted.
@@ -47,7 +47,7 @@ pub(crate) struct ShareFetchContext {
 
 /// The changes in a ShareFetch request.
 #[derive(Debug, Default)]
-pub(crate) struct SessionChanges {
+pub(crate) struct ShareSessionChanges {
     pub(crate) added: Vec<(Uuid, i32)>,
     pub(crate) forgotten: Vec<(Uuid, i32)>,
     pub(crate) has_acknowledgements: bool,
@@ -62,7 +62,7 @@ impl ShareSessions {
         &self,
         (group_id, member_id): (&str, &str),
         epoch: i32,
-        changes: SessionChanges,
+        changes: ShareSessionChanges,
         (connection, most): (u64, usize),
     ) -> Result<ShareFetchContext, ErrorCode> {
         let mut sessions = self.sessions.lock();
@@ -118,7 +118,13 @@ impl ShareSessions {
 
     /// Returns whether a later request of the member has arrived, or its session has ended. Otherwise `waiter` is woken when
     /// that happens.
-    pub(super) fn is_overtaken(&self, group_id: &str, member_id: &str, epoch: i32, waiter: &Arc<Waiter>) -> bool {
+    pub(super) fn is_overtaken(
+        &self,
+        group_id: &str,
+        member_id: &str,
+        epoch: i32,
+        waiter: &Arc<PartitionWaiter>,
+    ) -> bool {
         let mut sessions = self.sessions.lock();
         let session = sessions.get_mut(group_id).and_then(|members| members.get_mut(member_id));
         let Some(session) = session else { return true };
@@ -196,8 +202,11 @@ mod tests {
 
     const TOPIC: Uuid = Uuid([1; 16]);
 
-    fn added(partitions: &[i32]) -> SessionChanges {
-        SessionChanges { added: partitions.iter().map(|index| (TOPIC, *index)).collect(), ..SessionChanges::default() }
+    fn added(partitions: &[i32]) -> ShareSessionChanges {
+        ShareSessionChanges {
+            added: partitions.iter().map(|index| (TOPIC, *index)).collect(),
+            ..ShareSessionChanges::default()
+        }
     }
 
     #[test]
@@ -205,18 +214,18 @@ mod tests {
         let sessions = ShareSessions::default();
         let fetch =
             |epoch, changes| sessions.fetch(("g", "a"), epoch, changes, (7, 2)).map(|accepted| accepted.partitions);
-        assert_eq!(fetch(1, SessionChanges::default()), Err(ErrorCode::SHARE_SESSION_NOT_FOUND));
+        assert_eq!(fetch(1, ShareSessionChanges::default()), Err(ErrorCode::SHARE_SESSION_NOT_FOUND));
         assert_eq!(fetch(0, added(&[0, 1])), Ok(vec![(TOPIC, 0), (TOPIC, 1)]));
         assert_eq!(sessions.acknowledge("g", "a", 1), Ok(()));
-        assert_eq!(fetch(1, SessionChanges::default()), Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH));
-        let forgotten = SessionChanges { forgotten: vec![(TOPIC, 0)], ..added(&[0, 2, 3]) };
+        assert_eq!(fetch(1, ShareSessionChanges::default()), Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH));
+        let forgotten = ShareSessionChanges { forgotten: vec![(TOPIC, 0)], ..added(&[0, 2, 3]) };
         assert_eq!(fetch(2, forgotten), Ok(vec![(TOPIC, 2), (TOPIC, 3), (TOPIC, 1)]));
-        let waiter = Waiter::new();
+        let waiter = PartitionWaiter::new();
         assert!(!sessions.is_overtaken("g", "a", 2, &waiter) && waiter.woken().now_or_never().is_none());
-        assert_eq!(fetch(3, SessionChanges::default()), Ok(vec![(TOPIC, 3), (TOPIC, 1), (TOPIC, 2)]));
+        assert_eq!(fetch(3, ShareSessionChanges::default()), Ok(vec![(TOPIC, 3), (TOPIC, 1), (TOPIC, 2)]));
         assert!(waiter.woken().now_or_never().is_some() && sessions.is_overtaken("g", "a", 2, &waiter));
         assert_eq!(sessions.acknowledge("g", "a", 0), Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH));
-        assert_eq!(fetch(LAST, SessionChanges::default()), Ok(Vec::new()));
+        assert_eq!(fetch(LAST, ShareSessionChanges::default()), Ok(Vec::new()));
     }
 
     #[test]

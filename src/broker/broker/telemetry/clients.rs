@@ -16,8 +16,8 @@ use std::time::Duration;
 use strandline_common::ids::Uuid;
 use strandline_protocol::ErrorCode;
 
-use super::otlp::DataPoint;
-use super::subscriptions::{ClientAttributes, RequestedMetrics, Subscriptions};
+use super::otlp::OtlpDataPoint;
+use super::subscriptions::{ClientMetricsSubscriptions, RequestedClientMetrics, TelemetryClientAttributes};
 
 /// The shortest time after which a client is forgotten.
 const LEAST_AGE: Duration = Duration::from_secs(60);
@@ -32,7 +32,7 @@ const LONGEST_NAME: usize = 500;
 
 /// A push without its metrics.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct PushHeader {
+pub(super) struct PushTelemetryHeader {
     pub(super) instance: Uuid,
     pub(super) subscription_id: i32,
     /// Whether it is the last one of the client.
@@ -45,23 +45,23 @@ pub(super) struct PushHeader {
 
 /// A value that a client has pushed.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct MetricValue {
+pub(super) struct ClientMetricValue {
     pub(super) number: f64,
     pub(super) is_counter: bool,
 }
 
 /// The values of a client, by the name of the metric and its attributes.
-pub(super) type MetricValues = BTreeMap<(Box<str>, Box<str>), MetricValue>;
+pub(super) type ClientMetricValues = BTreeMap<(Box<str>, Box<str>), ClientMetricValue>;
 
 /// A client.
 #[derive(Debug)]
 pub(super) struct TelemetryClient {
-    pub(super) sender: ClientAttributes,
+    pub(super) sender: TelemetryClientAttributes,
     /// The attributes that it has pushed, such as its group.
     pub(super) attributes: String,
-    pub(super) values: MetricValues,
+    pub(super) values: ClientMetricValues,
     /// What it must push, and the subscriptions from which this follows.
-    requested: RequestedMetrics,
+    requested: RequestedClientMetrics,
     version: u64,
     last_get: Option<Duration>,
     last_push: Option<Duration>,
@@ -89,10 +89,10 @@ impl TelemetryClients {
     pub(super) fn get(
         &mut self,
         instance: Uuid,
-        sender: &ClientAttributes,
-        subscriptions: &Subscriptions,
+        sender: &TelemetryClientAttributes,
+        subscriptions: &ClientMetricsSubscriptions,
         now: Duration,
-    ) -> Result<RequestedMetrics, ErrorCode> {
+    ) -> Result<RequestedClientMetrics, ErrorCode> {
         let client = self.client(instance, sender, subscriptions, now);
         let last = client.last_get.max(client.last_push);
         let is_early = last.is_some_and(|last| now.saturating_sub(last) < client.requested.interval());
@@ -114,9 +114,9 @@ impl TelemetryClients {
     /// TELEMETRY_TOO_LARGE.
     pub(super) fn push(
         &mut self,
-        push: PushHeader,
-        sender: &ClientAttributes,
-        subscriptions: &Subscriptions,
+        push: PushTelemetryHeader,
+        sender: &TelemetryClientAttributes,
+        subscriptions: &ClientMetricsSubscriptions,
         now: Duration,
     ) -> Result<(), ErrorCode> {
         let client = self.client(push.instance, sender, subscriptions, now);
@@ -134,12 +134,12 @@ impl TelemetryClients {
     }
 
     /// Stores the values of a push. Returns how many there was no room for.
-    pub(super) fn store(&mut self, instance: Uuid, attributes: String, points: Vec<DataPoint<'_>>) -> usize {
+    pub(super) fn store(&mut self, instance: Uuid, attributes: String, points: Vec<OtlpDataPoint<'_>>) -> usize {
         let Some(client) = self.clients.get_mut(&instance) else { return 0 };
         client.attributes = attributes;
         let mut left_out = 0;
         for point in points {
-            let DataPoint { metric, attributes, value, is_delta, is_counter } = point;
+            let OtlpDataPoint { metric, attributes, value, is_delta, is_counter } = point;
             let attributes = joined(attributes);
             // Java's clients push averages over no values.
             if !value.is_finite() {
@@ -150,10 +150,10 @@ impl TelemetryClients {
             match client.values.get_mut(&key) {
                 Some(known) => {
                     let number = if is_delta { known.number + value } else { value };
-                    *known = MetricValue { number, is_counter };
+                    *known = ClientMetricValue { number, is_counter };
                 }
                 None if has_room && key.0.len() + key.1.len() <= LONGEST_NAME => {
-                    client.values.insert(key, MetricValue { number: value, is_counter });
+                    client.values.insert(key, ClientMetricValue { number: value, is_counter });
                     self.values += 1;
                 }
                 None => left_out += 1,
@@ -180,8 +180,8 @@ impl TelemetryClients {
     fn client(
         &mut self,
         instance: Uuid,
-        sender: &ClientAttributes,
-        subscriptions: &Subscriptions,
+        sender: &TelemetryClientAttributes,
+        subscriptions: &ClientMetricsSubscriptions,
         now: Duration,
     ) -> &mut TelemetryClient {
         self.forget_old(now);
@@ -192,8 +192,8 @@ impl TelemetryClients {
         let client = self.clients.entry(instance).or_insert_with(|| TelemetryClient {
             sender: sender.clone(),
             attributes: String::new(),
-            values: MetricValues::new(),
-            requested: RequestedMetrics::default(),
+            values: ClientMetricValues::new(),
+            requested: RequestedClientMetrics::default(),
             version: 0,
             last_get: None,
             last_push: None,
@@ -237,7 +237,7 @@ impl TelemetryClients {
 }
 
 impl TelemetryClient {
-    fn judge(&mut self, push: PushHeader, now: Duration) -> Result<(), ErrorCode> {
+    fn judge(&mut self, push: PushTelemetryHeader, now: Duration) -> Result<(), ErrorCode> {
         if self.has_ended {
             return Err(ErrorCode::INVALID_REQUEST);
         }
@@ -250,18 +250,18 @@ impl TelemetryClient {
             return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         }
         match push {
-            PushHeader { subscription_id, .. } if subscription_id != self.requested.subscription_id => {
+            PushTelemetryHeader { subscription_id, .. } if subscription_id != self.requested.subscription_id => {
                 Err(ErrorCode::UNKNOWN_SUBSCRIPTION_ID)
             }
-            PushHeader { is_readable: false, .. } => Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE),
-            PushHeader { is_small: false, .. } => Err(ErrorCode::TELEMETRY_TOO_LARGE),
+            PushTelemetryHeader { is_readable: false, .. } => Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE),
+            PushTelemetryHeader { is_small: false, .. } => Err(ErrorCode::TELEMETRY_TOO_LARGE),
             _ => Ok(()),
         }
     }
 }
 
 /// Returns attributes as `key=value,key=value`, in the order of the keys.
-pub(super) fn joined(mut attributes: super::otlp::Attributes<'_>) -> String {
+pub(super) fn joined(mut attributes: super::otlp::OtlpAttributes<'_>) -> String {
     attributes.sort_unstable();
     let pairs: Vec<String> = attributes.iter().map(|(key, value)| format!("{key}={value}")).collect();
     pairs.join(",")
@@ -273,9 +273,9 @@ mod tests {
 
     #[test]
     fn clients_beyond_the_limit_evict_the_oldest_and_free_its_values() {
-        let subscriptions = Subscriptions::default();
+        let subscriptions = ClientMetricsSubscriptions::default();
         let mut clients = TelemetryClients::default();
-        let point = |metric: &'static str| DataPoint {
+        let point = |metric: &'static str| OtlpDataPoint {
             metric,
             attributes: Vec::new(),
             value: 1.0,
@@ -284,7 +284,7 @@ mod tests {
         };
         for number in 0..MOST + 10 {
             let instance = Uuid((number as u128).to_be_bytes());
-            let sender = ClientAttributes {
+            let sender = TelemetryClientAttributes {
                 client_id: String::new(),
                 software: Default::default(),
                 address: ([127, 0, 0, 1], 4_000).into(),

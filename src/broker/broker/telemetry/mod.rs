@@ -17,8 +17,8 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use strandline_common::ids::Uuid;
 use strandline_config::broker as key;
-use strandline_metrics::Count;
-use strandline_metrics::samples::Samples;
+use strandline_metrics::MonotonicCounter;
+use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::push_telemetry::PushTelemetryRequest;
@@ -26,30 +26,30 @@ use strandline_record::Codec;
 use strandline_record::compression::decompress;
 
 use super::metadata::ClusterMetadata;
-use clients::{PushHeader, TelemetryClients, joined};
-use subscriptions::Subscriptions;
-pub(super) use subscriptions::{ClientAttributes, RequestedMetrics};
+use clients::{PushTelemetryHeader, TelemetryClients, joined};
+use subscriptions::ClientMetricsSubscriptions;
+pub(super) use subscriptions::{RequestedClientMetrics, TelemetryClientAttributes};
 
 /// How many times larger than `telemetry.max.bytes` the metrics may be when they are decompressed.
 const EXPANSION: usize = 10;
 
 /// The clients of this broker that push metrics.
 #[derive(Debug)]
-pub(crate) struct Telemetry {
+pub(crate) struct ClientMetricsManager {
     metadata: Arc<ClusterMetadata>,
-    subscriptions: RwLock<Arc<Subscriptions>>,
+    subscriptions: RwLock<Arc<ClientMetricsSubscriptions>>,
     clients: Mutex<TelemetryClients>,
     /// The values for which there was no room.
-    left_out: Count,
+    left_out: MonotonicCounter,
 }
 
-impl Telemetry {
-    pub(super) fn new(metadata: Arc<ClusterMetadata>) -> Telemetry {
-        let telemetry = Telemetry {
+impl ClientMetricsManager {
+    pub(super) fn new(metadata: Arc<ClusterMetadata>) -> ClientMetricsManager {
+        let telemetry = ClientMetricsManager {
             metadata,
             subscriptions: RwLock::default(),
             clients: Mutex::default(),
-            left_out: Count::default(),
+            left_out: MonotonicCounter::default(),
         };
         telemetry.subscriptions_changed();
         telemetry
@@ -59,7 +59,8 @@ impl Telemetry {
     pub(super) fn subscriptions_changed(&self) {
         let mut subscriptions = self.subscriptions.write();
         let (broker, version) = (self.metadata.node.values(), subscriptions.version() + 1);
-        *subscriptions = Arc::new(self.metadata.read(|image| Subscriptions::read(image, &broker, version)));
+        *subscriptions =
+            Arc::new(self.metadata.read(|image| ClientMetricsSubscriptions::read(image, &broker, version)));
     }
 
     /// Returns the largest push, in bytes.
@@ -71,7 +72,11 @@ impl Telemetry {
     ///
     /// # Errors
     /// THROTTLING_QUOTA_EXCEEDED if it has asked too early.
-    pub(super) fn requested(&self, instance: Uuid, sender: &ClientAttributes) -> Result<RequestedMetrics, ErrorCode> {
+    pub(super) fn requested(
+        &self,
+        instance: Uuid,
+        sender: &TelemetryClientAttributes,
+    ) -> Result<RequestedClientMetrics, ErrorCode> {
         let subscriptions = self.subscriptions.read().clone();
         self.clients.lock().get(instance, sender, &subscriptions, self.metadata.node.socket_clock.monotonic())
     }
@@ -80,14 +85,18 @@ impl Telemetry {
     ///
     /// # Errors
     /// As `clients::Clients::push`; INVALID_RECORD if they cannot be read.
-    pub(super) fn take(&self, sender: &ClientAttributes, request: &PushTelemetryRequest) -> Result<(), ErrorCode> {
+    pub(super) fn take(
+        &self,
+        sender: &TelemetryClientAttributes,
+        request: &PushTelemetryRequest,
+    ) -> Result<(), ErrorCode> {
         let (instance, metrics) = (request.client_instance_id, &request.metrics);
         if instance.is_zero() || instance == Uuid::METADATA_TOPIC {
             return Err(ErrorCode::INVALID_REQUEST);
         }
         let limit = usize::try_from(self.max_bytes()).unwrap_or(0);
         let codec = u8::try_from(request.compression_type).ok().and_then(Codec::from_id);
-        let push = PushHeader {
+        let push = PushTelemetryHeader {
             instance,
             subscription_id: request.subscription_id,
             is_last: request.terminating,
@@ -128,7 +137,7 @@ impl Telemetry {
     }
 
     /// Adds the values of all clients.
-    pub(super) fn add_metrics(&self, samples: &mut Samples) {
+    pub(super) fn add_metrics(&self, samples: &mut MetricSamples) {
         let mut clients = self.clients.lock();
         let mut count = 0;
         for (instance, client) in clients.all(self.metadata.node.socket_clock.monotonic()) {

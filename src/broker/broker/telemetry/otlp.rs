@@ -22,15 +22,15 @@ const DELTA: u64 = 1;
 pub(super) struct OtlpDecodeError(&'static str);
 
 /// Attributes, in the order of the message.
-pub(super) type Attributes<'a> = Vec<(&'a str, Cow<'a, str>)>;
+pub(super) type OtlpAttributes<'a> = Vec<(&'a str, Cow<'a, str>)>;
 
 /// One value of a metric.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct DataPoint<'a> {
+pub(super) struct OtlpDataPoint<'a> {
     /// The metric, such as `org.apache.kafka.producer.record.send.total`.
     pub(super) metric: &'a str,
     /// What distinguishes it from other values of the metric, such as a node.
-    pub(super) attributes: Attributes<'a>,
+    pub(super) attributes: OtlpAttributes<'a>,
     /// The value.
     pub(super) value: f64,
     /// Whether the value is the change since the last push.
@@ -45,8 +45,8 @@ pub(super) struct DataPoint<'a> {
 /// The bytes are not such a message. Some values may have been passed already.
 pub(super) fn read<'a>(
     bytes: &'a [u8],
-    each: &mut dyn FnMut(DataPoint<'a>),
-) -> Result<Attributes<'a>, OtlpDecodeError> {
+    each: &mut dyn FnMut(OtlpDataPoint<'a>),
+) -> Result<OtlpAttributes<'a>, OtlpDecodeError> {
     let mut client = Vec::new();
     for resource_metrics in submessages(bytes, 1) {
         for field in fields(resource_metrics?) {
@@ -64,7 +64,7 @@ pub(super) fn read<'a>(
     Ok(client)
 }
 
-fn read_metric<'a>(metric: &'a [u8], each: &mut dyn FnMut(DataPoint<'a>)) -> Result<(), OtlpDecodeError> {
+fn read_metric<'a>(metric: &'a [u8], each: &mut dyn FnMut(OtlpDataPoint<'a>)) -> Result<(), OtlpDecodeError> {
     let (mut name, mut data) = ("", None);
     for field in fields(metric) {
         match field? {
@@ -93,13 +93,13 @@ fn read_metric<'a>(metric: &'a [u8], each: &mut dyn FnMut(DataPoint<'a>)) -> Res
         }
         if let Some(value) = value {
             let attributes = attributes(point, 7)?;
-            each(DataPoint { metric: name, attributes, value, is_delta, is_counter: is_monotonic });
+            each(OtlpDataPoint { metric: name, attributes, value, is_delta, is_counter: is_monotonic });
         }
     }
     Ok(())
 }
 
-fn attributes<'a>(message: &'a [u8], number: u32) -> Result<Attributes<'a>, OtlpDecodeError> {
+fn attributes<'a>(message: &'a [u8], number: u32) -> Result<OtlpAttributes<'a>, OtlpDecodeError> {
     let mut attributes = Vec::new();
     for pair in submessages(message, number) {
         let (mut key, mut value) = ("", Cow::Borrowed(""));
@@ -183,7 +183,7 @@ pub(super) mod tests {
         let mut points = Vec::new();
         let client = read(&bytes, &mut |point| points.push(point)).unwrap();
         assert_eq!(client, [("group_id", "billing".into())]);
-        let point = |metric, node: &'static str, value, is_counter| DataPoint {
+        let point = |metric, node: &'static str, value, is_counter| OtlpDataPoint {
             metric,
             attributes: vec![("node_id", node.into())],
             value,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use regex::Regex;
 use strandline_common::ids::Uuid;
 use strandline_config::ConfigValues;
-use strandline_config::client_metrics::{self as key, MatchAttribute};
+use strandline_config::client_metrics::{self as key, ClientMatchAttribute};
 use strandline_metadata::{MetadataImage, ResourceType, plan};
 
 use crate::Connection;
@@ -17,7 +17,7 @@ const ALL: &str = "*";
 
 /// What is known of a client from its connection.
 #[derive(Debug, Clone)]
-pub(crate) struct ClientAttributes {
+pub(crate) struct TelemetryClientAttributes {
     pub(super) client_id: String,
     /// The name and the version of its library; empty if unknown.
     pub(super) software: (String, String),
@@ -25,29 +25,29 @@ pub(crate) struct ClientAttributes {
     pub(super) connection: u64,
 }
 
-impl ClientAttributes {
+impl TelemetryClientAttributes {
     /// Returns the client of a connection.
-    pub(crate) fn of(connection: &Connection, client_id: String) -> ClientAttributes {
+    pub(crate) fn of(connection: &Connection, client_id: String) -> TelemetryClientAttributes {
         let software = connection.software.get().cloned().unwrap_or_default();
         let software = (software.0.to_string(), software.1.to_string());
-        ClientAttributes { client_id, software, address: connection.peer, connection: connection.id }
+        TelemetryClientAttributes { client_id, software, address: connection.peer, connection: connection.id }
     }
 
-    fn value(&self, of: MatchAttribute, instance: Uuid) -> String {
+    fn value(&self, of: ClientMatchAttribute, instance: Uuid) -> String {
         match of {
-            MatchAttribute::InstanceId => instance.to_string(),
-            MatchAttribute::ClientId => self.client_id.clone(),
-            MatchAttribute::SoftwareName => self.software.0.clone(),
-            MatchAttribute::SoftwareVersion => self.software.1.clone(),
-            MatchAttribute::Address => self.address.ip().to_canonical().to_string(),
-            MatchAttribute::Port => self.address.port().to_string(),
+            ClientMatchAttribute::InstanceId => instance.to_string(),
+            ClientMatchAttribute::ClientId => self.client_id.clone(),
+            ClientMatchAttribute::SoftwareName => self.software.0.clone(),
+            ClientMatchAttribute::SoftwareVersion => self.software.1.clone(),
+            ClientMatchAttribute::Address => self.address.ip().to_canonical().to_string(),
+            ClientMatchAttribute::Port => self.address.port().to_string(),
         }
     }
 }
 
 /// What a client must push.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct RequestedMetrics {
+pub(crate) struct RequestedClientMetrics {
     /// Differs if anything else differs. The same on all brokers.
     pub(crate) subscription_id: i32,
     /// How often.
@@ -56,38 +56,38 @@ pub(crate) struct RequestedMetrics {
     pub(crate) metrics: Vec<String>,
 }
 
-impl RequestedMetrics {
+impl RequestedClientMetrics {
     pub(super) fn interval(&self) -> Duration {
         Duration::from_millis(u64::try_from(self.interval_ms).unwrap_or(0))
     }
 }
 
 #[derive(Debug)]
-struct Subscription {
+struct ClientMetricsSubscription {
     interval_ms: i32,
     metrics: Vec<String>,
-    patterns: Vec<(MatchAttribute, Regex)>,
+    patterns: Vec<(ClientMatchAttribute, Regex)>,
 }
 
 /// The subscriptions of the cluster.
 #[derive(Debug, Default)]
-pub(super) struct Subscriptions {
+pub(super) struct ClientMetricsSubscriptions {
     version: u64,
-    all: Vec<Subscription>,
+    all: Vec<ClientMetricsSubscription>,
     /// `interval.ms` of a client without a subscription.
     default_interval_ms: i32,
 }
 
-impl Subscriptions {
+impl ClientMetricsSubscriptions {
     /// Reads the subscriptions from the metadata. `version` differs from that of the ones before.
-    pub(super) fn read(image: &MetadataImage, broker: &Arc<ConfigValues>, version: u64) -> Subscriptions {
+    pub(super) fn read(image: &MetadataImage, broker: &Arc<ConfigValues>, version: u64) -> ClientMetricsSubscriptions {
         let subscription = |name: &str| {
             let values = plan::client_metrics_values(image, broker, name);
             let patterns = key::patterns(&values);
             // A pattern that cannot be read must not match every client.
             let patterns = patterns.inspect_err(|problem| tracing::warn!(name, problem, "ignored a subscription"));
             let metrics = values.get(key::METRICS);
-            Some(Subscription {
+            Some(ClientMetricsSubscription {
                 interval_ms: interval(values.get(key::INTERVAL_MS)),
                 metrics,
                 patterns: patterns.ok()?,
@@ -96,7 +96,7 @@ impl Subscriptions {
         let all = image.configured(ResourceType::ClientMetrics).filter_map(subscription).collect();
         let default = key::INTERVAL_MS.def().default_value();
         let default_interval_ms = interval(default.text().and_then(|text| text.parse().ok()).unwrap_or(i64::MAX));
-        Subscriptions { version, all, default_interval_ms }
+        ClientMetricsSubscriptions { version, all, default_interval_ms }
     }
 
     /// Returns a number that changes with the subscriptions.
@@ -105,8 +105,8 @@ impl Subscriptions {
     }
 
     /// Returns what a client must push.
-    pub(super) fn of(&self, instance: Uuid, sender: &ClientAttributes) -> RequestedMetrics {
-        let matches = |subscription: &&Subscription| {
+    pub(super) fn of(&self, instance: Uuid, sender: &TelemetryClientAttributes) -> RequestedClientMetrics {
+        let matches = |subscription: &&ClientMetricsSubscription| {
             subscription.patterns.iter().all(|(of, pattern)| pattern.is_match(&sender.value(*of, instance)))
         };
         let (mut metrics, mut interval_ms) = (Vec::new(), self.default_interval_ms);
@@ -122,7 +122,7 @@ impl Subscriptions {
         let crc = crc32c::crc32c(format!("{metrics:?}{interval_ms}").as_bytes());
         let id = u128::from_be_bytes(instance.0);
         let hash = (id ^ id >> 32 ^ id >> 64 ^ id >> 96) as u32;
-        RequestedMetrics { subscription_id: (crc ^ hash) as i32, interval_ms, metrics }
+        RequestedClientMetrics { subscription_id: (crc ^ hash) as i32, interval_ms, metrics }
     }
 }
 

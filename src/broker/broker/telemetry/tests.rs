@@ -6,13 +6,13 @@ use strandline_config::ConfigValues;
 use strandline_metadata::records::ConfigRecord;
 use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType};
 
-use super::clients::{MAX_VALUES_OF_ONE, MetricValue};
+use super::clients::{ClientMetricValue, MAX_VALUES_OF_ONE};
 use super::otlp::tests::message;
 use super::*;
 
 const ONE: Uuid = Uuid([1; 16]);
 
-fn subscriptions(version: u64, configs: &[(&str, &str, &str)]) -> Subscriptions {
+fn subscriptions(version: u64, configs: &[(&str, &str, &str)]) -> ClientMetricsSubscriptions {
     let mut image = MetadataImage::default();
     for (name, key, value) in configs {
         let record = ConfigRecord {
@@ -24,19 +24,24 @@ fn subscriptions(version: u64, configs: &[(&str, &str, &str)]) -> Subscriptions 
         image.apply(&MetadataRecord::Config(record)).unwrap();
     }
     let none: [(&str, &str); 0] = [];
-    Subscriptions::read(&image, &Arc::new(ConfigValues::broker(none).unwrap().0), version)
+    ClientMetricsSubscriptions::read(&image, &Arc::new(ConfigValues::broker(none).unwrap().0), version)
 }
 
-fn sender(client_id: &str, connection: u64) -> ClientAttributes {
+fn sender(client_id: &str, connection: u64) -> TelemetryClientAttributes {
     let software = ("librdkafka".to_owned(), "2.6.1".to_owned());
-    ClientAttributes { client_id: client_id.to_owned(), software, address: ([192, 0, 2, 7], 4_000).into(), connection }
+    TelemetryClientAttributes {
+        client_id: client_id.to_owned(),
+        software,
+        address: ([192, 0, 2, 7], 4_000).into(),
+        connection,
+    }
 }
 
-fn push(subscription_id: i32) -> PushHeader {
-    PushHeader { instance: ONE, subscription_id, is_last: false, is_readable: true, is_small: true }
+fn push(subscription_id: i32) -> PushTelemetryHeader {
+    PushTelemetryHeader { instance: ONE, subscription_id, is_last: false, is_readable: true, is_small: true }
 }
 
-fn points(bytes: &[u8]) -> Vec<otlp::DataPoint<'_>> {
+fn points(bytes: &[u8]) -> Vec<otlp::OtlpDataPoint<'_>> {
     let mut points = Vec::new();
     otlp::read(bytes, &mut |point| points.push(point)).unwrap();
     points
@@ -81,8 +86,8 @@ fn a_client_pushes_once_in_each_interval() {
     assert_eq!(clients.get(ONE, &sender, &subscriptions, seconds(22)), Ok(requested), "it asks again at once");
     assert_eq!(clients.get(ONE, &sender, &subscriptions, seconds(23)), Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED));
     let mut send = |push, at| clients.push(push, &sender, &subscriptions, seconds(at));
-    assert_eq!(send(PushHeader { is_small: false, ..push(id) }, 32), Err(ErrorCode::TELEMETRY_TOO_LARGE));
-    assert_eq!(send(PushHeader { is_last: true, ..push(id) }, 33), Ok(()), "the last one is never too early");
+    assert_eq!(send(PushTelemetryHeader { is_small: false, ..push(id) }, 32), Err(ErrorCode::TELEMETRY_TOO_LARGE));
+    assert_eq!(send(PushTelemetryHeader { is_last: true, ..push(id) }, 33), Ok(()), "the last one is never too early");
     assert_eq!(send(push(id), 60), Err(ErrorCode::INVALID_REQUEST));
 }
 
@@ -109,11 +114,11 @@ fn changes_of_counters_are_added_until_the_client_is_gone() {
     for _ in 0..2 {
         assert_eq!(clients.store(ONE, "group_id=billing".to_owned(), points(&bytes.concat())), 0);
     }
-    let values = |clients: &mut TelemetryClients, at| -> Vec<(String, MetricValue)> {
+    let values = |clients: &mut TelemetryClients, at| -> Vec<(String, ClientMetricValue)> {
         let all = clients.all(at).flat_map(|(_, client)| &client.values);
         all.map(|((metric, attributes), value)| (format!("{metric} {attributes}"), *value)).collect()
     };
-    let value = |number, is_counter| MetricValue { number, is_counter };
+    let value = |number, is_counter| ClientMetricValue { number, is_counter };
     let expected = [("sent node_id=1".to_owned(), value(6.0, true)), ("size node_id=1".to_owned(), value(3.0, false))];
     assert_eq!(values(&mut clients, now), expected);
     // It sends its next request on another connection, and the first one ends.

@@ -25,15 +25,15 @@ use strandline_common::ids::Offset;
 use strandline_common::shutdown::Shutdown;
 use strandline_log::fs::SharedFs;
 use strandline_tiered::object::SegmentFooter;
-use strandline_tiered::{RemoteFiles, RemoteSegment, SegmentReader, StoreError};
+use strandline_tiered::{RemoteSegment, RemoteSegmentStore, RemoteStorageError, SegmentReader};
 use tokio::sync::Semaphore;
 
-use super::loading::{self, SharedLoad};
-use super::traffic::{StoreTraffic, TransferDirection};
-use chunk_files::{ChunkFiles, StoredChunk};
-use directory::ReadMemoryBudget;
-use positions::ReadPositions;
-use read_ahead::Prefetcher;
+use super::loading::{self, SharedRemoteRead};
+use super::traffic::{RemoteStorageTraffic, RemoteTransferDirection};
+use chunk_files::{OnDiskSegmentChunk, SegmentChunkFiles};
+use directory::RemoteReadMemoryBudget;
+use positions::RemoteReadPositionCache;
+use read_ahead::RemoteSegmentPrefetcher;
 
 /// The size of a chunk.
 const CHUNK: u64 = 8 << 20;
@@ -44,38 +44,38 @@ const READS_BEFORE: Offset = 8;
 
 /// The cache.
 #[derive(Clone)]
-pub(super) struct SegmentCache {
-    shared: Arc<SegmentCacheInner>,
+pub(super) struct RemoteSegmentCache {
+    shared: Arc<RemoteSegmentCacheInner>,
 }
 
-struct SegmentCacheInner {
-    files: RemoteFiles,
-    on_disk: ChunkFiles,
+struct RemoteSegmentCacheInner {
+    files: RemoteSegmentStore,
+    on_disk: SegmentChunkFiles,
     limit: u64,
     permits: Semaphore,
     shutdown: Shutdown,
-    traffic: Arc<StoreTraffic>,
-    kept: Mutex<CachedChunks>,
-    positions: ReadPositions,
-    memory: ReadMemoryBudget,
-    ahead: Prefetcher,
+    traffic: Arc<RemoteStorageTraffic>,
+    kept: Mutex<CachedSegmentChunks>,
+    positions: RemoteReadPositionCache,
+    memory: RemoteReadMemoryBudget,
+    ahead: RemoteSegmentPrefetcher,
 }
 
 #[derive(Default)]
-struct CachedChunks {
+struct CachedSegmentChunks {
     /// By object and position.
-    chunks: HashMap<(String, u64), CachedChunk>,
+    chunks: HashMap<(String, u64), CachedSegmentChunk>,
     bytes: u64,
     tick: u64,
 }
 
-struct CachedChunk {
-    loading: SharedLoad<Arc<StoredChunk>>,
+struct CachedSegmentChunk {
+    loading: SharedRemoteRead<Arc<OnDiskSegmentChunk>>,
     bytes: u64,
     used: u64,
 }
 
-impl CachedChunks {
+impl CachedSegmentChunks {
     /// Drops the least recently used chunks until there is room. Readers can finish.
     fn make_room(&mut self, limit: u64) {
         while self.bytes > limit && self.chunks.len() > 1 {
@@ -86,33 +86,33 @@ impl CachedChunks {
     }
 }
 
-impl SegmentCache {
+impl RemoteSegmentCache {
     /// Creates an empty cache in a folder, and removes what a crash left.
     pub(super) fn new(
-        files: RemoteFiles,
+        files: RemoteSegmentStore,
         (fs, dir): (SharedFs, PathBuf),
         (limit, readers): (u64, usize),
         shutdown: Shutdown,
-        traffic: Arc<StoreTraffic>,
-    ) -> SegmentCache {
-        SegmentCache {
-            shared: Arc::new(SegmentCacheInner {
+        traffic: Arc<RemoteStorageTraffic>,
+    ) -> RemoteSegmentCache {
+        RemoteSegmentCache {
+            shared: Arc::new(RemoteSegmentCacheInner {
                 files,
-                on_disk: ChunkFiles::new(fs, dir),
+                on_disk: SegmentChunkFiles::new(fs, dir),
                 limit,
                 permits: Semaphore::new(readers),
                 shutdown,
                 traffic,
                 kept: Mutex::default(),
-                positions: ReadPositions::default(),
-                memory: ReadMemoryBudget::default(),
-                ahead: Prefetcher::default(),
+                positions: RemoteReadPositionCache::default(),
+                memory: RemoteReadMemoryBudget::default(),
+                ahead: RemoteSegmentPrefetcher::default(),
             }),
         }
     }
 
     /// Returns the bytes of an object, from the cache or from the store.
-    fn load(&self, object: &str, range: Range<u64>) -> SharedLoad<Arc<StoredChunk>> {
+    fn load(&self, object: &str, range: Range<u64>) -> SharedRemoteRead<Arc<OnDiskSegmentChunk>> {
         let key = (object.to_owned(), range.start);
         let mut kept = self.shared.kept.lock();
         kept.tick += 1;
@@ -132,7 +132,7 @@ impl SegmentCache {
             }
             loaded
         });
-        kept.chunks.insert(key, CachedChunk { loading: loading.clone(), bytes, used: now });
+        kept.chunks.insert(key, CachedSegmentChunk { loading: loading.clone(), bytes, used: now });
         kept.bytes += bytes;
         kept.make_room(self.shared.limit);
         loading
@@ -168,24 +168,32 @@ impl SegmentCache {
     }
 }
 
-impl SegmentCacheInner {
-    async fn request(&self, object: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
+impl RemoteSegmentCacheInner {
+    async fn request(&self, object: &str, range: Range<u64>) -> Result<Bytes, RemoteStorageError> {
         // The semaphore is never closed.
         let _permit = self.permits.acquire().await;
         let read = self.files.read(object, range).await;
-        self.traffic.count(object, TransferDirection::Read, read.as_ref().map(Bytes::len).map_err(drop));
+        self.traffic.count(object, RemoteTransferDirection::Read, read.as_ref().map(Bytes::len).map_err(drop));
         read
     }
 
-    async fn fetch(self: &Arc<Self>, object: &str, range: Range<u64>) -> Result<Arc<StoredChunk>, StoreError> {
+    async fn fetch(
+        self: &Arc<Self>,
+        object: &str,
+        range: Range<u64>,
+    ) -> Result<Arc<OnDiskSegmentChunk>, RemoteStorageError> {
         let (read, shared) = (self.request(object, range).await?, self.clone());
         let stored = self.shutdown.blocking(move || shared.on_disk.store(&read)).await;
         Ok(stored.unwrap_or_else(|| Err(loading::stopping()))?)
     }
 }
 
-impl SegmentReader for SegmentCache {
-    fn bytes<'a>(&'a self, segment: &'a RemoteSegment, range: Range<u64>) -> BoxFuture<'a, Result<Bytes, StoreError>> {
+impl SegmentReader for RemoteSegmentCache {
+    fn bytes<'a>(
+        &'a self,
+        segment: &'a RemoteSegment,
+        range: Range<u64>,
+    ) -> BoxFuture<'a, Result<Bytes, RemoteStorageError>> {
         Box::pin(async move {
             let (object, start) = (&segment.object, range.start - range.start % CHUNK);
             if self.shared.files.is_folder()
@@ -201,14 +209,15 @@ impl SegmentReader for SegmentCache {
                 let next = (1..=AHEAD).map(|index| start + index * CHUNK).take_while(|at| *at < segment.bytes);
                 next.for_each(|at| drop(self.load(object, chunk(at))));
             }
-            Ok(loading.await.map_err(StoreError::Shared)?.read(range.start - start..range.end - start)?)
+            Ok(loading.await.map_err(RemoteStorageError::Shared)?.read(range.start - start..range.end - start)?)
         })
     }
 
-    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<SegmentFooter>, StoreError>> {
+    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<SegmentFooter>, RemoteStorageError>> {
         Box::pin(async move {
             let range = segment.bytes..segment.bytes + segment.tail;
-            let bytes = self.load(&segment.object, range).await.map_err(StoreError::Shared)?.read(0..segment.tail)?;
+            let bytes =
+                self.load(&segment.object, range).await.map_err(RemoteStorageError::Shared)?.read(0..segment.tail)?;
             Ok(Arc::new(SegmentFooter::parse(segment, &bytes)?))
         })
     }
@@ -225,7 +234,7 @@ impl SegmentReader for SegmentCache {
 #[cfg(test)]
 mod tests {
     use strandline_log::fs::RealFs;
-    use strandline_store::{Options, Store};
+    use strandline_store::{ObjectStoreOptions, Store};
 
     use super::*;
 
@@ -235,10 +244,11 @@ mod tests {
         let local = tempfile::tempdir().unwrap();
         let content: Vec<u8> = (0..16).collect();
         std::fs::write(remote.path().join("segment"), content).unwrap();
-        let store = Store::open(remote.path().to_str().unwrap(), &Options::default()).unwrap();
+        let store = Store::open(remote.path().to_str().unwrap(), &ObjectStoreOptions::default()).unwrap();
         let disk: SharedFs = Arc::new(RealFs);
         let location = (disk, local.path().to_owned());
-        let cache = SegmentCache::new(RemoteFiles::new(store), location, (4, 2), Shutdown::new(), Arc::default());
+        let cache =
+            RemoteSegmentCache::new(RemoteSegmentStore::new(store), location, (4, 2), Shutdown::new(), Arc::default());
 
         let mut loads = Vec::new();
         for position in (0..16_u64).chain(0..16) {

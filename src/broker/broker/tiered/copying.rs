@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strandline_common::clock::WorkGuard;
+use strandline_common::clock::ClockWorkGuard;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_config::{broker as key, topic as topic_key};
 use strandline_log::{LogConfig, StorageError};
@@ -16,17 +16,18 @@ use strandline_metadata::image::TopicImage;
 use strandline_metadata::{ResourceType, plan};
 use strandline_replica::Partition;
 use strandline_tiered::object::SegmentObject;
-use strandline_tiered::state::TopicInfo;
+use strandline_tiered::state::RemoteTopicMetadata;
 use strandline_tiered::{
-    LocalLogState, PartitionName, RemoteLogManager, RemoteSegment, RemoteState, StoreError, TaskOutcome, TieringTask,
+    LocalLogState, RemoteLogManager, RemoteLogState, RemotePartitionDir, RemoteSegment, RemoteStorageError,
+    TieringTask, TieringTaskOutcome,
 };
 
-use super::{RemoteSegments, TransferDirection, is_tiered, key_of};
+use super::{RemoteSegments, RemoteTransferDirection, is_tiered, key_of};
 use crate::partitions::LocalPartitions;
 
 /// Why a partition is examined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum CheckReason {
+enum TieringTrigger {
     Periodic,
     /// The broker is shutting down. Retention does not apply, so that stopping a broker never deletes records.
     Final,
@@ -70,7 +71,7 @@ pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
 #[cfg_attr(not(feature = "test-util"), allow(unreachable_pub))]
 pub fn examined(
     partition: &Partition,
-    topic: TopicInfo,
+    topic: RemoteTopicMetadata,
     stored_end: Option<Offset>,
     now: Timestamp,
 ) -> Result<LocalLogState, StorageError> {
@@ -123,7 +124,7 @@ impl RemoteSegments {
         let turn = Mutex::new(None);
         let mut uploads = Vec::new();
         for partition in &led {
-            uploads.push(self.work_on(partitions, partition, &turn, CheckReason::Final));
+            uploads.push(self.work_on(partitions, partition, &turn, TieringTrigger::Final));
         }
         tokio::join!(futures_util::future::join_all(uploads), self.delete_topics());
     }
@@ -136,7 +137,7 @@ impl RemoteSegments {
                 let work = async {
                     // The reason of a failure is in the log, and the next round tries again.
                     if let Ok(partition) = partitions.find(&id.topic, id.partition).await {
-                        old.work_on(&partitions, &partition, &turn, CheckReason::Periodic).await;
+                        old.work_on(&partitions, &partition, &turn, TieringTrigger::Periodic).await;
                     }
                 };
                 old.node.shutdown.unless_begun(work).await;
@@ -151,7 +152,7 @@ impl RemoteSegments {
             let (old, partitions, turn) = (self.clone(), partitions.clone(), Mutex::new(Some(self.node.clock.busy())));
             self.node.shutdown.spawn(async move {
                 tokio::select! {
-                    () = old.work_on(&partitions, &partition, &turn, CheckReason::Periodic) => {}
+                    () = old.work_on(&partitions, &partition, &turn, TieringTrigger::Periodic) => {}
                     () = old.node.shutdown.begun() => {}
                 }
             });
@@ -187,8 +188,8 @@ impl RemoteSegments {
         &self,
         partitions: &LocalPartitions,
         partition: &Arc<Partition>,
-        turn: &Mutex<Option<WorkGuard>>,
-        pass: CheckReason,
+        turn: &Mutex<Option<ClockWorkGuard>>,
+        pass: TieringTrigger,
     ) {
         if !partition.is_leader() {
             return self.learn_copied(partition).await;
@@ -200,7 +201,7 @@ impl RemoteSegments {
         };
         let mut manager = match manager.try_lock() {
             Ok(manager) => manager,
-            Err(_) if pass == CheckReason::Final => manager.lock().await,
+            Err(_) if pass == TieringTrigger::Final => manager.lock().await,
             // The last round is not done yet.
             Err(_) => return,
         };
@@ -210,7 +211,7 @@ impl RemoteSegments {
         while partition.is_leader() && manager.epoch() == partition.leader_epoch() {
             let now = self.node.clock.now();
             let local = match self.local(partition, manager.stored_end(), now).await {
-                Some(Ok(local)) if pass == CheckReason::Final => {
+                Some(Ok(local)) if pass == TieringTrigger::Final => {
                     LocalLogState { retention_ms: None, retention_bytes: None, ..local }
                 }
                 Some(Ok(local)) => LocalLogState { expirable_to: partitions.replicas.removable(partition), ..local },
@@ -237,7 +238,7 @@ impl RemoteSegments {
             }
             let Some(task) = manager.next(&local, now) else { return };
             let outcome = self.carry_out(partition, &task, turn).await;
-            let has_failed = matches!(outcome, TaskOutcome::Failed(_) | TaskOutcome::Rejected);
+            let has_failed = matches!(outcome, TieringTaskOutcome::Failed(_) | TieringTaskOutcome::Rejected);
             manager.done(&task, outcome);
             if task == TieringTask::Load && !manager.check(&local) {
                 tracing::error!(
@@ -267,7 +268,7 @@ impl RemoteSegments {
     async fn learn_copied(&self, partition: &Arc<Partition>) {
         let now = self.node.clock.now();
         let Some(needed) = partition.with_log(|log| log.needs_copied_to(now)) else { return };
-        let enough = |state: &RemoteState| state.end().is_some_and(|end| end >= needed);
+        let enough = |state: &RemoteLogState| state.end().is_some_and(|end| end >= needed);
         match self.states.get(partition, enough).await {
             Ok(state) => partition.with_log(|log| log.set_copied_to(state.end().unwrap_or(0))),
             Err(error) => {
@@ -303,7 +304,7 @@ impl RemoteSegments {
             if image.origin_of(topic).is_some_and(|origin| origin.ends.is_some()) {
                 configs.remove(topic_key::REMOTE_LOG_RESTORE_FROM.name());
             }
-            TopicInfo {
+            RemoteTopicMetadata {
                 partitions: known.map_or(0, |known| i32::try_from(known.partitions.len()).unwrap_or(i32::MAX)),
                 replicas: known
                     .and_then(|known| known.partitions.first())
@@ -320,42 +321,42 @@ impl RemoteSegments {
         &self,
         partition: &Arc<Partition>,
         task: &TieringTask,
-        turn: &Mutex<Option<WorkGuard>>,
-    ) -> TaskOutcome {
+        turn: &Mutex<Option<ClockWorkGuard>>,
+    ) -> TieringTaskOutcome {
         let id = partition.id();
         let name = self.states.name(id, partition.topic_id());
         let failed = |what: &str, error: &dyn std::fmt::Display| {
             tracing::warn!(partition = %id, %error, "could not {what} in the object store yet");
-            TaskOutcome::Failed(None)
+            TieringTaskOutcome::Failed(None)
         };
         // The semaphore is never closed.
         let _permit = self.copies.acquire().await;
         match task {
             TieringTask::Load => match self.load(&name).await {
-                Ok(found) => TaskOutcome::Loaded(Some(found)),
+                Ok(found) => TieringTaskOutcome::Loaded(Some(found)),
                 Err(error) => failed("read the state of a partition", &error),
             },
             TieringTask::Write { number, state } => match self.write(&name, *number, state).await {
-                Ok(true) => TaskOutcome::Written,
+                Ok(true) => TieringTaskOutcome::Written,
                 Ok(false) => {
                     failed("write the state of a partition", &"its newest state there is not the known one");
-                    TaskOutcome::Rejected
+                    TieringTaskOutcome::Rejected
                 }
                 Err(error) => failed("write the state of a partition", &error),
             },
             TieringTask::Sweep => match self.files.list(&name.to_string()).await {
-                Ok(objects) => TaskOutcome::Swept(objects),
+                Ok(objects) => TieringTaskOutcome::Swept(objects),
                 Err(error) => failed("look for leftovers of a partition", &error),
             },
             TieringTask::Delete(objects) => {
                 let deleted = self.files.release(&name, objects).await;
                 self.traffic.count(
                     &name.to_string(),
-                    TransferDirection::Delete,
+                    RemoteTransferDirection::Delete,
                     deleted.as_ref().map(|_| 0).map_err(drop),
                 );
                 match deleted {
-                    Ok(_) => TaskOutcome::Deleted,
+                    Ok(_) => TieringTaskOutcome::Deleted,
                     Err(error) => failed("delete remote segments", &error),
                 }
             }
@@ -363,18 +364,23 @@ impl RemoteSegments {
                 Ok(segment) => {
                     let (start, end, bytes) = (segment.start, segment.end, segment.bytes);
                     tracing::debug!(partition = %id, start, end, bytes, "copied a segment to the object store");
-                    TaskOutcome::Copied(segment)
+                    TieringTaskOutcome::Copied(segment)
                 }
                 Err((object, error)) => {
                     tracing::warn!(partition = %id, from, %error, "could not copy a segment to the object store yet");
-                    TaskOutcome::Failed(object)
+                    TieringTaskOutcome::Failed(object)
                 }
             },
         }
     }
 
     /// Creates a state file. Returns whether it follows the newest one.
-    async fn write(&self, name: &PartitionName, number: u64, state: &RemoteState) -> Result<bool, StoreError> {
+    async fn write(
+        &self,
+        name: &RemotePartitionDir,
+        number: u64,
+        state: &RemoteLogState,
+    ) -> Result<bool, RemoteStorageError> {
         // The first file has no predecessor that shows the store to be the right one.
         if number <= 1 {
             self.checkpoint.confirm().await?;
@@ -387,10 +393,13 @@ impl RemoteSegments {
     }
 
     /// Returns the newest state of a partition, or the one from which its first state follows.
-    async fn load(&self, name: &PartitionName) -> Result<(u64, RemoteState), StoreError> {
+    async fn load(&self, name: &RemotePartitionDir) -> Result<(u64, RemoteLogState), RemoteStorageError> {
         match self.states.newest(name).await? {
             Some(found) => Ok(found),
-            None => Ok((0, RemoteState { generation: self.files.next_generation(name).await?, ..RemoteState::none() })),
+            None => Ok((
+                0,
+                RemoteLogState { generation: self.files.next_generation(name).await?, ..RemoteLogState::none() },
+            )),
         }
     }
 
@@ -400,7 +409,7 @@ impl RemoteSegments {
         &self,
         partition: &Arc<Partition>,
         from: Offset,
-        turn: &Mutex<Option<WorkGuard>>,
+        turn: &Mutex<Option<ClockWorkGuard>>,
     ) -> Result<RemoteSegment, (Option<String>, String)> {
         let Some(job) = partition.with_log(|log| log.copy_job(from)) else {
             return Err((None, "the segment is gone".to_owned()));
@@ -417,13 +426,13 @@ impl RemoteSegments {
         let object = reading.await.unwrap_or_else(stopping).map_err(|error| (None, error))?;
         let clock = &self.node.clock;
         let pace = |bytes: usize| async move {
-            while let Some(at) = self.traffic.free_at(TransferDirection::Copy, clock.monotonic()) {
+            while let Some(at) = self.traffic.free_at(RemoteTransferDirection::Copy, clock.monotonic()) {
                 let next = clock.turn(at.saturating_sub(clock.monotonic()));
                 drop(turn.lock().take());
                 let next = next.await;
                 *turn.lock() = Some(next);
             }
-            self.traffic.record(TransferDirection::Copy, bytes, clock.monotonic());
+            self.traffic.record(RemoteTransferDirection::Copy, bytes, clock.monotonic());
         };
         let copied = async {
             self.files.upload(&object, pace).await?;
@@ -432,7 +441,7 @@ impl RemoteSegments {
         let copied = copied.await;
         self.traffic.count(
             &object.segment.object,
-            TransferDirection::Copy,
+            RemoteTransferDirection::Copy,
             copied.as_ref().map(|()| object.batches.len()).map_err(drop),
         );
         copied.map_err(|error| (Some(object.segment.object.clone()), error.to_string()))?;

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use strandline_common::ids::Uuid;
-use strandline_log::fs::{Durability, SharedFs, read_file, replace_file};
-use strandline_tiered::{PartitionName, names};
+use strandline_log::fs::{FsyncMode, SharedFs, read_file, replace_file};
+use strandline_tiered::{RemotePartitionDir, names};
 
-use super::{RemoteSegments, TransferDirection};
+use super::{RemoteSegments, RemoteTransferDirection};
 
 /// The file with the folders of deleted topics, one a line.
 const FILE: &str = "deleted-tiered-topics";
@@ -21,28 +21,28 @@ const MAX_LEN: usize = 16 << 20;
 
 /// The topics whose objects may remain.
 #[derive(Debug)]
-pub(super) struct DeletedTopics {
+pub(super) struct RemoteTopicDeletions {
     fs: SharedFs,
     path: PathBuf,
     folders: Mutex<BTreeSet<String>>,
 }
 
-impl DeletedTopics {
+impl RemoteTopicDeletions {
     /// Reads the file in the log dir.
-    pub(super) fn read(fs: SharedFs, dir: &Path) -> DeletedTopics {
+    pub(super) fn read(fs: SharedFs, dir: &Path) -> RemoteTopicDeletions {
         let path = dir.join(FILE);
         let text = read_file(fs.as_ref(), &path, MAX_LEN).ok().flatten().unwrap_or_default();
         let lines = String::from_utf8_lossy(&text);
         let is_topic = |line: &&str| line.split_once('/').is_some_and(|(_, topic)| names::topic_of(topic).is_some());
         let folders = lines.lines().filter(is_topic).map(str::to_owned).collect();
-        DeletedTopics { fs, path, folders: Mutex::new(folders) }
+        RemoteTopicDeletions { fs, path, folders: Mutex::new(folders) }
     }
 
     fn change(&self, change: impl FnOnce(&mut BTreeSet<String>)) {
         let mut folders = self.folders.lock();
         change(&mut folders);
         let text: String = folders.iter().map(|folder| format!("{folder}\n")).collect();
-        if let Err(error) = replace_file(self.fs.as_ref(), &self.path, text.as_bytes(), Durability::Synced) {
+        if let Err(error) = replace_file(self.fs.as_ref(), &self.path, text.as_bytes(), FsyncMode::Synced) {
             tracing::warn!(path = %self.path.display(), %error, "could not save the names of deleted topics");
         }
     }
@@ -52,7 +52,8 @@ impl RemoteSegments {
     /// Notes that topics were deleted. Blocks on the disk.
     pub(crate) fn topics_deleted(&self, topics: Vec<(String, Uuid)>) {
         let folder = |(topic, topic_id): (String, Uuid)| {
-            PartitionName { cluster_id: self.node.cluster_id.to_string(), topic, topic_id, partition: 0 }.topic_folder()
+            RemotePartitionDir { cluster_id: self.node.cluster_id.to_string(), topic, topic_id, partition: 0 }
+                .topic_folder()
         };
         self.deleted.change(|folders| folders.extend(topics.iter().cloned().map(folder)));
         for (_, topic_id) in topics {
@@ -73,7 +74,7 @@ impl RemoteSegments {
                 Err(error) => Err(error),
             };
             if !matches!(deleted, Ok(0)) {
-                self.traffic.count(&folder, TransferDirection::Delete, deleted.as_ref().map(|_| 0).map_err(drop));
+                self.traffic.count(&folder, RemoteTransferDirection::Delete, deleted.as_ref().map(|_| 0).map_err(drop));
             }
             match deleted {
                 // An upload may have ended in between, so the folder is looked at once more.

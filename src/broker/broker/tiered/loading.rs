@@ -8,17 +8,17 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use strandline_common::shutdown::Shutdown;
-use strandline_tiered::StoreError;
+use strandline_tiered::RemoteStorageError;
 use tokio::sync::oneshot;
 
 /// The result of a read. Each clone gets it.
-pub(super) type SharedLoad<T> = Shared<BoxFuture<'static, Result<T, Arc<StoreError>>>>;
+pub(super) type SharedRemoteRead<T> = Shared<BoxFuture<'static, Result<T, Arc<RemoteStorageError>>>>;
 
 /// Runs a read in a task of its own, until the broker stops.
 pub(super) fn spawn<T: Clone + Send + 'static>(
     shutdown: &Shutdown,
-    read: impl Future<Output = Result<T, StoreError>> + Send + 'static,
-) -> SharedLoad<T> {
+    read: impl Future<Output = Result<T, RemoteStorageError>> + Send + 'static,
+) -> SharedRemoteRead<T> {
     let ((sender, receiver), stop) = (oneshot::channel(), shutdown.clone());
     shutdown.spawn(async move {
         if let Some(read) = stop.unless_begun(read).await {

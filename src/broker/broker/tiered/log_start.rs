@@ -9,26 +9,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::{LeaderEpoch, Offset, TopicPartition, Uuid};
-use strandline_log::LogStart;
+use strandline_log::TieredLogStart;
 use strandline_protocol::ErrorCode;
 use strandline_replica::{Partition, PartitionSpec};
-use strandline_tiered::{PartitionName, RemoteLog, RemoteState, StoreError};
+use strandline_tiered::{RemoteLog, RemoteLogState, RemotePartitionDir, RemoteStorageError};
 
-use super::loading::{self, SharedLoad};
+use super::loading::{self, SharedRemoteRead};
 use super::{PartitionKey, RemoteSegments};
 
 /// How the logs of leaders without records begin. A start is `None` if the store has no records either.
 #[derive(Default)]
-pub(super) struct LogStartResolver {
+pub(super) struct RemoteLogStartResolver {
     /// The starts that were read, each for one leader epoch.
-    found: HashMap<PartitionKey, (LeaderEpoch, Option<LogStart>)>,
-    pending: HashMap<(PartitionKey, LeaderEpoch), PendingStateRead>,
+    found: HashMap<PartitionKey, (LeaderEpoch, Option<TieredLogStart>)>,
+    pending: HashMap<(PartitionKey, LeaderEpoch), PendingRemoteStateRead>,
 }
 
 /// A read in progress, with the time until which requests wait for it.
-type PendingStateRead = (Duration, SharedLoad<Option<LogStart>>);
+type PendingRemoteStateRead = (Duration, SharedRemoteRead<Option<TieredLogStart>>);
 
-impl LogStartResolver {
+impl RemoteLogStartResolver {
     /// Forgets the partitions of a deleted topic.
     pub(super) fn remove(&mut self, topic_id: Uuid) {
         self.found.retain(|(id, _), _| *id != topic_id);
@@ -40,7 +40,7 @@ impl RemoteSegments {
     ///
     /// # Errors
     /// KAFKA_STORAGE_ERROR if the store is slow, or cannot be read.
-    pub(crate) async fn start_of(self: &Arc<Self>, spec: &PartitionSpec) -> Result<Option<LogStart>, ErrorCode> {
+    pub(crate) async fn start_of(self: &Arc<Self>, spec: &PartitionSpec) -> Result<Option<TieredLogStart>, ErrorCode> {
         if self.is_new(spec.topic_id, spec.leader_epoch) {
             return Ok(None);
         }
@@ -68,8 +68,8 @@ impl RemoteSegments {
     }
 
     /// Returns how the log of a follower without records begins, if the leader's first record on disk is `offset`.
-    pub(crate) async fn start_behind(&self, partition: &Partition, offset: Offset) -> Result<LogStart, String> {
-        let has = |state: &RemoteState| state.end().is_some_and(|end| end >= offset);
+    pub(crate) async fn start_behind(&self, partition: &Partition, offset: Offset) -> Result<TieredLogStart, String> {
+        let has = |state: &RemoteLogState| state.end().is_some_and(|end| end >= offset);
         let state = self.states.get(partition, has).await.map_err(|error| error.to_string())?;
         let name = self.states.name(partition.id(), partition.topic_id());
         let start = RemoteLog { state: &state, reader: &self.cache }.start_behind(&name, offset, None).await;
@@ -87,7 +87,7 @@ impl RemoteSegments {
         id: &TopicPartition,
         topic_id: Uuid,
         epoch: LeaderEpoch,
-    ) -> Result<Option<LogStart>, ErrorCode> {
+    ) -> Result<Option<TieredLogStart>, ErrorCode> {
         let (key, clock) = ((topic_id, id.partition), &self.node.socket_clock);
         let (deadline, start) = {
             let mut starts = self.starts.lock();
@@ -108,7 +108,11 @@ impl RemoteSegments {
     }
 
     /// Begins to read how a log continues after the store.
-    fn load_start(self: &Arc<Self>, name: PartitionName, epoch: LeaderEpoch) -> SharedLoad<Option<LogStart>> {
+    fn load_start(
+        self: &Arc<Self>,
+        name: RemotePartitionDir,
+        epoch: LeaderEpoch,
+    ) -> SharedRemoteRead<Option<TieredLogStart>> {
         let (this, key) = (self.clone(), (name.topic_id, name.partition));
         loading::spawn(&self.node.shutdown, async move {
             let start = this.read_start(&name, epoch).await;
@@ -126,10 +130,16 @@ impl RemoteSegments {
         })
     }
 
-    async fn read_start(&self, name: &PartitionName, epoch: LeaderEpoch) -> Result<Option<LogStart>, StoreError> {
+    async fn read_start(
+        &self,
+        name: &RemotePartitionDir,
+        epoch: LeaderEpoch,
+    ) -> Result<Option<TieredLogStart>, RemoteStorageError> {
         let Some((_, state)) = self.states.newest(name).await? else { return Ok(None) };
         // If retention has deleted all segments, their offsets must not be assigned again.
-        let Some(end) = state.end() else { return Ok((state.log_start > 0).then(|| LogStart::empty(state.log_start))) };
+        let Some(end) = state.end() else {
+            return Ok((state.log_start > 0).then(|| TieredLogStart::empty(state.log_start)));
+        };
         RemoteLog { state: &state, reader: &self.cache }.start_behind(name, end, Some(epoch)).await
     }
 }

@@ -32,21 +32,21 @@ use strandline_log::fs::{FileSystem, SharedFs};
 use strandline_metadata::MetadataImage;
 use strandline_replica::Partition;
 use strandline_store::Store;
-use strandline_tiered::{RemoteFiles, RemoteLogManager, RemoteState};
+use strandline_tiered::{RemoteLogManager, RemoteLogState, RemoteSegmentStore};
 
 use super::metadata::ClusterMetadata;
 use super::node::Node;
-use super::store_checkpoint::StoreCheckpoint;
+use super::store_checkpoint::ObjectStoreCheckpoint;
 
 pub(super) use copying::start;
 #[cfg(feature = "test-util")]
 pub use copying::{apply_to_log, examined};
 pub(super) use reading::{RemoteFetch, RemoteRecords, WAIT_WITH_OTHERS};
-pub(crate) use traffic::{StoreTraffic, TransferCounts, TransferDirection};
+pub(crate) use traffic::{RemoteStorageTraffic, RemoteTransferCounts, RemoteTransferDirection};
 
-use cache::SegmentCache;
-use log_start::LogStartResolver;
-use states::RemoteStateCache;
+use cache::RemoteSegmentCache;
+use log_start::RemoteLogStartResolver;
+use states::RemoteLogStateCache;
 
 /// A partition by topic id and index.
 type PartitionKey = (Uuid, i32);
@@ -59,21 +59,21 @@ fn key_of(partition: &Partition) -> PartitionKey {
 pub(super) struct RemoteSegments {
     node: Arc<Node>,
     metadata: Arc<ClusterMetadata>,
-    files: RemoteFiles,
-    checkpoint: Arc<StoreCheckpoint>,
-    cache: SegmentCache,
-    traffic: Arc<StoreTraffic>,
-    states: Arc<RemoteStateCache>,
+    files: RemoteSegmentStore,
+    checkpoint: Arc<ObjectStoreCheckpoint>,
+    cache: RemoteSegmentCache,
+    traffic: Arc<RemoteStorageTraffic>,
+    states: Arc<RemoteLogStateCache>,
     /// The partitions that this broker leads.
     managers: Mutex<HashMap<PartitionKey, Arc<tokio::sync::Mutex<RemoteLogManager>>>>,
     /// How the logs of leaders without records begin.
-    starts: Mutex<LogStartResolver>,
+    starts: Mutex<RemoteLogStartResolver>,
     /// The topics that existed when this broker started.
     topics_at_start: HashSet<Uuid>,
     /// Limits how many segments are copied at the same time, and other requests for them.
     copies: tokio::sync::Semaphore,
     /// The deleted topics whose objects may remain.
-    deleted: deleting::DeletedTopics,
+    deleted: deleting::RemoteTopicDeletions,
 }
 
 /// Returns whether a topic has `remote.storage.enable`.
@@ -125,13 +125,13 @@ impl RemoteSegments {
     pub(super) fn new(
         node: Arc<Node>,
         metadata: Arc<ClusterMetadata>,
-        (store, checkpoint): (Store, Arc<StoreCheckpoint>),
+        (store, checkpoint): (Store, Arc<ObjectStoreCheckpoint>),
         (fs, dir): (SharedFs, std::path::PathBuf),
     ) -> RemoteSegments {
-        let (files, values) = (RemoteFiles::new(store), node.values());
+        let (files, values) = (RemoteSegmentStore::new(store), node.values());
         let size = |value: i64| u64::try_from(value).unwrap_or(0);
         let count = |value: i32| usize::try_from(value).unwrap_or(1);
-        let traffic = Arc::new(StoreTraffic::default());
+        let traffic = Arc::new(RemoteStorageTraffic::default());
         traffic.configure(&values);
         // A data directory in an object store keeps this cache on its cache disk, and cannot evict it.
         let cache_disk = node.bucket.as_ref().and_then(|bucket| bucket.volume(&dir).ok());
@@ -141,17 +141,17 @@ impl RemoteSegments {
             count(values.get(key::REMOTE_LOG_READER_THREADS)),
         );
         let place = (fs.clone(), dir.clone());
-        let cache = SegmentCache::new(files.clone(), place, limits, node.shutdown.clone(), traffic.clone());
+        let cache = RemoteSegmentCache::new(files.clone(), place, limits, node.shutdown.clone(), traffic.clone());
         RemoteSegments {
             cache,
             traffic,
-            states: RemoteStateCache::new(node.clone(), metadata.clone(), files.clone(), checkpoint.clone()),
+            states: RemoteLogStateCache::new(node.clone(), metadata.clone(), files.clone(), checkpoint.clone()),
             checkpoint,
             managers: Mutex::default(),
             starts: Mutex::default(),
             topics_at_start: metadata.read(|image| image.topics().map(|topic| topic.id).collect()),
             copies: tokio::sync::Semaphore::new(count(values.get(key::REMOTE_LOG_MANAGER_COPIER_THREAD_POOL_SIZE))),
-            deleted: deleting::DeletedTopics::read(fs, &dir),
+            deleted: deleting::RemoteTopicDeletions::read(fs, &dir),
             node,
             metadata,
             files,
@@ -164,12 +164,12 @@ impl RemoteSegments {
     }
 
     /// Returns the counters of what was transferred.
-    pub(super) fn traffic(&self) -> &StoreTraffic {
+    pub(super) fn traffic(&self) -> &RemoteStorageTraffic {
         &self.traffic
     }
 
     /// Returns the newest known state of a partition.
-    pub(super) fn known_state(&self, partition: &Partition) -> Option<Arc<RemoteState>> {
+    pub(super) fn known_state(&self, partition: &Partition) -> Option<Arc<RemoteLogState>> {
         self.states.known(partition)
     }
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_config::broker as key;
-use strandline_log::{AbortedTxn, TimestampOffset};
+use strandline_log::{AbortedTxn, TimestampAndOffset};
 use strandline_protocol::ErrorCode;
 use strandline_record::batches;
 use strandline_replica::Partition;
-use strandline_tiered::{RemoteLog, RemoteSegment, RemoteState, StoreError};
+use strandline_tiered::{RemoteLog, RemoteLogState, RemoteSegment, RemoteStorageError};
 
-use super::{RemoteSegments, TransferDirection};
+use super::{RemoteSegments, RemoteTransferDirection};
 
 /// How long a response waits for the store if it has records of other partitions. This is enough for the cache and for a
 /// folder. A read that takes longer goes on, and the next request gets its result.
@@ -45,7 +45,7 @@ impl RemoteSegments {
     /// # Errors
     /// OFFSET_OUT_OF_RANGE if the store does not have the offset any more, KAFKA_STORAGE_ERROR if it cannot be read.
     pub(crate) async fn fetch(&self, partition: &Partition, wanted: RemoteFetch) -> Result<RemoteRecords, ErrorCode> {
-        if self.traffic.free_at(TransferDirection::Read, self.node.clock.monotonic()).is_some() {
+        if self.traffic.free_at(RemoteTransferDirection::Read, self.node.clock.monotonic()).is_some() {
             return Ok(RemoteRecords::default());
         }
         let read = tokio::select! {
@@ -55,7 +55,7 @@ impl RemoteSegments {
         };
         match read {
             Ok(Some(found)) => {
-                self.traffic.record(TransferDirection::Read, found.records.len(), self.node.clock.monotonic());
+                self.traffic.record(RemoteTransferDirection::Read, found.records.len(), self.node.clock.monotonic());
                 Ok(found)
             }
             Ok(None) => Err(ErrorCode::OFFSET_OUT_OF_RANGE),
@@ -75,17 +75,21 @@ impl RemoteSegments {
     /// Returns a state of a partition that has its records before `end`, as far as they were not deleted.
     ///
     /// # Errors
-    /// [`StoreError::Behind`] if the store lacks them. A client must not take that for a deletion, and skip them.
-    async fn state_up_to(&self, partition: &Partition, end: Offset) -> Result<Arc<RemoteState>, StoreError> {
-        let has = |state: &RemoteState| state.reach().max(partition.log_start_offset()) >= end;
+    /// [`RemoteStorageError::Behind`] if the store lacks them. A client must not take that for a deletion, and skip them.
+    async fn state_up_to(&self, partition: &Partition, end: Offset) -> Result<Arc<RemoteLogState>, RemoteStorageError> {
+        let has = |state: &RemoteLogState| state.reach().max(partition.log_start_offset()) >= end;
         let state = self.states.get(partition, has).await?;
         match has(&state) {
             true => Ok(state),
-            false => Err(StoreError::Behind(format!("{} ends at offset {}", self.files.url(), state.reach()))),
+            false => Err(RemoteStorageError::Behind(format!("{} ends at offset {}", self.files.url(), state.reach()))),
         }
     }
 
-    async fn read(&self, partition: &Partition, wanted: RemoteFetch) -> Result<Option<RemoteRecords>, StoreError> {
+    async fn read(
+        &self,
+        partition: &Partition,
+        wanted: RemoteFetch,
+    ) -> Result<Option<RemoteRecords>, RemoteStorageError> {
         let state = self.state_up_to(partition, wanted.offset.saturating_add(1)).await?;
         match self.read_in(&state, partition, wanted).await {
             // Retention may have deleted the segment since this replica read the state.
@@ -100,10 +104,10 @@ impl RemoteSegments {
 
     async fn read_in(
         &self,
-        state: &Arc<RemoteState>,
+        state: &Arc<RemoteLogState>,
         partition: &Partition,
         wanted: RemoteFetch,
-    ) -> Result<Option<RemoteRecords>, StoreError> {
+    ) -> Result<Option<RemoteRecords>, RemoteStorageError> {
         let RemoteFetch { offset, max_bytes, read_committed } = wanted;
         if offset < state.log_start {
             return Ok(None);
@@ -130,7 +134,7 @@ impl RemoteSegments {
         &self,
         partition: &Partition,
         deadline: Duration,
-        look: impl AsyncFnOnce(RemoteLog<'_>) -> Result<T, StoreError>,
+        look: impl AsyncFnOnce(RemoteLog<'_>) -> Result<T, RemoteStorageError>,
     ) -> Result<T, ErrorCode> {
         let found = async {
             let state = self.state_up_to(partition, partition.local_log_start_offset()).await?;
@@ -155,7 +159,7 @@ impl RemoteSegments {
         partition: &Partition,
         timestamp: Timestamp,
         deadline: Duration,
-    ) -> Result<Option<TimestampOffset>, ErrorCode> {
+    ) -> Result<Option<TimestampAndOffset>, ErrorCode> {
         self.for_list_offsets(partition, deadline, async |log| log.find_time(timestamp).await).await
     }
 
@@ -167,7 +171,7 @@ impl RemoteSegments {
         &self,
         partition: &Partition,
         deadline: Duration,
-    ) -> Result<Option<TimestampOffset>, ErrorCode> {
+    ) -> Result<Option<TimestampAndOffset>, ErrorCode> {
         self.for_list_offsets(partition, deadline, async |log| log.largest_timestamp().await).await
     }
 

@@ -10,54 +10,54 @@ use parking_lot::Mutex;
 use strandline_common::ids::{TopicPartition, Uuid};
 use strandline_metadata::MetadataImage;
 use strandline_replica::Partition;
-use strandline_tiered::{PartitionName, RemoteFiles, RemoteState, StoreError};
+use strandline_tiered::{RemoteLogState, RemotePartitionDir, RemoteSegmentStore, RemoteStorageError};
 
-use super::loading::{self, SharedLoad};
+use super::loading::{self, SharedRemoteRead};
 use super::{PartitionKey, key_of};
-use crate::StoreCheckpoint;
+use crate::ObjectStoreCheckpoint;
 use crate::metadata::ClusterMetadata;
 use crate::node::Node;
 
 /// The states of all partitions.
-pub(super) struct RemoteStateCache {
+pub(super) struct RemoteLogStateCache {
     node: Arc<Node>,
     metadata: Arc<ClusterMetadata>,
-    files: RemoteFiles,
-    checkpoint: Arc<StoreCheckpoint>,
-    entries: Mutex<HashMap<PartitionKey, CachedRemoteState>>,
+    files: RemoteSegmentStore,
+    checkpoint: Arc<ObjectStoreCheckpoint>,
+    entries: Mutex<HashMap<PartitionKey, CachedRemoteLogState>>,
 }
 
 #[derive(Default, Clone)]
-struct CachedRemoteState {
+struct CachedRemoteLogState {
     /// The newest known state.
-    known: Option<Arc<RemoteState>>,
+    known: Option<Arc<RemoteLogState>>,
     /// The read that is in progress.
-    loading: Option<SharedLoad<Arc<RemoteState>>>,
+    loading: Option<SharedRemoteRead<Arc<RemoteLogState>>>,
 }
 
-impl RemoteStateCache {
+impl RemoteLogStateCache {
     pub(super) fn new(
         node: Arc<Node>,
         metadata: Arc<ClusterMetadata>,
-        files: RemoteFiles,
-        checkpoint: Arc<StoreCheckpoint>,
-    ) -> Arc<RemoteStateCache> {
-        Arc::new(RemoteStateCache { node, metadata, files, checkpoint, entries: Mutex::default() })
+        files: RemoteSegmentStore,
+        checkpoint: Arc<ObjectStoreCheckpoint>,
+    ) -> Arc<RemoteLogStateCache> {
+        Arc::new(RemoteLogStateCache { node, metadata, files, checkpoint, entries: Mutex::default() })
     }
 
     /// Returns the folder of a partition in the store.
-    pub(super) fn name(&self, id: &TopicPartition, topic_id: Uuid) -> PartitionName {
+    pub(super) fn name(&self, id: &TopicPartition, topic_id: Uuid) -> RemotePartitionDir {
         let (cluster_id, topic) = (self.node.cluster_id.to_string(), id.topic.to_string());
-        PartitionName { cluster_id, topic, topic_id, partition: id.partition }
+        RemotePartitionDir { cluster_id, topic, topic_id, partition: id.partition }
     }
 
     /// Returns the newest known state of a partition.
-    pub(super) fn known(&self, partition: &Partition) -> Option<Arc<RemoteState>> {
+    pub(super) fn known(&self, partition: &Partition) -> Option<Arc<RemoteLogState>> {
         self.entries.lock().get(&key_of(partition))?.known.clone()
     }
 
     /// Records the state that this broker has as the leader.
-    pub(super) fn set(&self, partition: &Partition, state: RemoteState) {
+    pub(super) fn set(&self, partition: &Partition, state: RemoteLogState) {
         self.entries.lock().entry(key_of(partition)).or_default().known = Some(Arc::new(state));
     }
 
@@ -70,31 +70,31 @@ impl RemoteStateCache {
     pub(super) async fn get(
         self: &Arc<Self>,
         partition: &Partition,
-        is_enough: impl Fn(&RemoteState) -> bool,
-    ) -> Result<Arc<RemoteState>, StoreError> {
-        let CachedRemoteState { known, loading } =
+        is_enough: impl Fn(&RemoteLogState) -> bool,
+    ) -> Result<Arc<RemoteLogState>, RemoteStorageError> {
+        let CachedRemoteLogState { known, loading } =
             self.entries.lock().get(&key_of(partition)).cloned().unwrap_or_default();
         if let Some(known) = known.filter(|known| is_enough(known)) {
             return Ok(known);
         }
         if let Some(earlier) = loading {
             // This read began before the call, so it may have missed a newer state.
-            let state = earlier.await.map_err(StoreError::Shared)?;
+            let state = earlier.await.map_err(RemoteStorageError::Shared)?;
             if is_enough(&state) {
                 return Ok(state);
             }
         }
-        self.load(partition).await.map_err(StoreError::Shared)
+        self.load(partition).await.map_err(RemoteStorageError::Shared)
     }
 
     /// Begins to read the state of a partition, unless that is in progress.
-    fn load(self: &Arc<Self>, partition: &Partition) -> SharedLoad<Arc<RemoteState>> {
+    fn load(self: &Arc<Self>, partition: &Partition) -> SharedRemoteRead<Arc<RemoteLogState>> {
         let (key, mut entries) = (key_of(partition), self.entries.lock());
         let entry = entries.entry(key).or_default();
         let (this, name, before) = (self.clone(), self.name(partition.id(), partition.topic_id()), entry.known.clone());
         let read = async move {
             let found = this.newest(&name).await;
-            let state = found.map(|found| Arc::new(found.map_or_else(RemoteState::default, |(_, state)| state)));
+            let state = found.map(|found| Arc::new(found.map_or_else(RemoteLogState::default, |(_, state)| state)));
             if let Some(entry) = this.entries.lock().get_mut(&key) {
                 entry.loading = None;
                 // What this broker has written meanwhile is newer.
@@ -110,7 +110,10 @@ impl RemoteStateCache {
 
     /// Reads the newest state file of a partition, and returns it with its number. A forked or restored topic that has none
     /// gets its first one.
-    pub(super) async fn newest(&self, name: &PartitionName) -> Result<Option<(u64, RemoteState)>, StoreError> {
+    pub(super) async fn newest(
+        &self,
+        name: &RemotePartitionDir,
+    ) -> Result<Option<(u64, RemoteLogState)>, RemoteStorageError> {
         let folder = name.states();
         if let Some(found) = self.checkpoint.checked(name.topic_id, &folder, self.files.newest_state(name)).await? {
             return Ok(Some(found));
@@ -122,7 +125,7 @@ impl RemoteStateCache {
         if let Some(end) = needed
             && self.files.inherited(name, &origin, false).await?.reach() == 0
         {
-            return Err(StoreError::Behind(format!(
+            return Err(RemoteStorageError::Behind(format!(
                 "{} lacks the offsets before {end} in {}/{}, from which the topic was restored: mount the store's \
                  volume, or correct object.store.url. If they are permanently lost, delete the topic's config \
                  remote.log.restore.from",

@@ -13,11 +13,11 @@ use futures_util::TryStreamExt;
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
 use strandline_common::clock::{Clock, ManualClock, SystemClock};
-use strandline_common::transport::Tcp;
+use strandline_common::transport::TcpTransport;
 use strandline_config::ConfigValues;
 use strandline_log::fs::FileSystem;
 use strandline_log::fs::memory::MemoryFs;
-use strandline_log::fs::strict::StrictFs;
+use strandline_log::fs::strict::WindowsRulesFs;
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_metrics::Metrics;
 use strandline_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
@@ -27,9 +27,9 @@ use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffs
 use strandline_protocol::{ErrorCode, Request, Str, decode_response, encode_request};
 use strandline_record::{BatchBuilder, BatchOptions, batches};
 use strandline_store::Store;
-use strandline_store::faulty::{FaultyStore, InjectedFault};
+use strandline_store::faulty::{FaultyStore, InjectedStoreFault};
 
-use super::TransferDirection;
+use super::RemoteTransferDirection;
 use crate::{Broker, BrokerOptions, Listener, Reply};
 
 const NOW: i64 = 1_700_000_000_000;
@@ -201,9 +201,9 @@ async fn open(
         properties: Arc::new(ConfigValues::broker(given.iter().chain(properties).copied()).unwrap().0),
         clock: clock.clone(),
         socket_clock: SystemClock::shared(),
-        transport: Tcp::shared(),
+        transport: TcpTransport::shared(),
         metrics: Metrics::default(),
-        file_system: StrictFs::as_on_windows(Arc::new(fs.clone())),
+        file_system: WindowsRulesFs::as_on_windows(Arc::new(fs.clone())),
         durable: false,
         cluster_id: None,
         controller_listener: None,
@@ -219,7 +219,7 @@ async fn open(
 
 #[tokio::test]
 async fn a_broker_that_is_killed_at_any_request_to_the_store_loses_nothing() {
-    for lost in [InjectedFault::Refused, InjectedFault::AnswerLost] {
+    for lost in [InjectedStoreFault::Refused, InjectedStoreFault::AnswerLost] {
         for killed_at in 0.. {
             let mut world = World::new().await;
             world.produce(11).await;
@@ -227,13 +227,13 @@ async fn a_broker_that_is_killed_at_any_request_to_the_store_loses_nothing() {
             let requests = Arc::new(AtomicUsize::new(0));
             let counted = requests.clone();
             world.store.set(move |_, _| match counted.fetch_add(1, Ordering::Relaxed) {
-                now if now < killed_at => InjectedFault::Works,
+                now if now < killed_at => InjectedStoreFault::Works,
                 now if now == killed_at => lost,
-                _ => InjectedFault::Refused,
+                _ => InjectedStoreFault::Refused,
             });
             world.work().await;
             world.restart().await;
-            world.store.set(|_, _| InjectedFault::Works);
+            world.store.set(|_, _| InjectedStoreFault::Works);
             world.produce(4).await;
             for _ in 0..3 {
                 world.work().await;
@@ -258,18 +258,18 @@ async fn an_absent_store_costs_no_record_and_delays_only_old_ones() {
     world.produce(8).await;
     world.work().await;
     assert_eq!(world.local_start().await, 6);
-    world.store.set(|_, _| InjectedFault::Refused);
+    world.store.set(|_, _| InjectedStoreFault::Refused);
     world.produce(16).await;
     world.work().await;
     assert_eq!(world.local_start().await, 6, "what is not copied stays here");
     assert_eq!(world.read(6).await.len(), 18);
-    world.store.set(|_, _| InjectedFault::Hangs);
+    world.store.set(|_, _| InjectedStoreFault::Hangs);
     world.restart().await;
     // The consumer gets nothing, and asks again.
     let data = world.fetch(0).await;
     assert_eq!((data.error_code, data.records.unwrap().is_empty()), (ErrorCode::NONE, true));
     assert_eq!(world.read(6).await.len(), 18);
-    world.store.set(|_, _| InjectedFault::Works);
+    world.store.set(|_, _| InjectedStoreFault::Works);
     world.restart().await;
     world.work().await;
     world.work().await;
@@ -306,8 +306,8 @@ async fn a_folder_that_is_too_slow_for_a_consumer_is_read_through_the_cache() {
     world.work().await;
     assert_eq!(world.read(0).await, (0..20).collect::<Vec<_>>());
     // The second request is that of the cache. A third one would fail.
-    let mut fates = [InjectedFault::Hangs, InjectedFault::Works].into_iter();
-    world.store.set(move |_, _| fates.next().unwrap_or(InjectedFault::Refused));
+    let mut fates = [InjectedStoreFault::Hangs, InjectedStoreFault::Works].into_iter();
+    world.store.set(move |_, _| fates.next().unwrap_or(InjectedStoreFault::Refused));
     assert!(world.fetch(0).await.records.unwrap().is_empty());
     // The first segment has three records.
     world.next = 3;
@@ -332,7 +332,7 @@ async fn a_limit_below_a_batch_gets_single_batches_without_failed_reads() {
         }
         let old = world.broker().partitions.remote_segments.clone().unwrap();
         let counts = old.traffic().counts();
-        assert_eq!(counts["flights"][TransferDirection::Read as usize].errors, 0, "{properties:?}");
+        assert_eq!(counts["flights"][RemoteTransferDirection::Read as usize].errors, 0, "{properties:?}");
     }
 }
 
@@ -342,13 +342,13 @@ async fn a_deleted_topic_leaves_the_store_even_if_that_is_away_at_first() {
     world.produce(8).await;
     world.work().await;
     assert!(!world.segments().await.is_empty());
-    world.store.set(|_, _| InjectedFault::Refused);
+    world.store.set(|_, _| InjectedStoreFault::Refused);
     let request = DeleteTopicsRequest { topic_names: vec!["flights".into()], timeout_ms: 30_000, ..Default::default() };
     assert_eq!(world.call(&request, 5).await.responses[0].error_code, ErrorCode::NONE);
     world.work().await;
     world.restart().await;
     assert!(!world.names().await.is_empty());
-    world.store.set(|_, _| InjectedFault::Works);
+    world.store.set(|_, _| InjectedStoreFault::Works);
     world.work().await;
     assert_eq!(world.names().await, BTreeSet::new());
 }

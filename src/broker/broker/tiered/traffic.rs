@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strandline_common::quota::{Quota, QuotaWindows};
+use strandline_common::quota::{ByteRateQuota, QuotaWindows};
 use strandline_config::{ConfigValues, broker as key};
 use strandline_tiered::names;
 
 /// What is done with the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TransferDirection {
+pub(crate) enum RemoteTransferDirection {
     /// Segments are copied to it.
     Copy,
     /// Records are read from it.
@@ -21,14 +21,14 @@ pub(crate) enum TransferDirection {
 
 /// What was transferred for a topic in one direction.
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct TransferCounts {
+pub(crate) struct RemoteTransferCounts {
     pub(crate) bytes: u64,
     pub(crate) requests: u64,
     pub(crate) errors: u64,
 }
 
-impl TransferCounts {
-    pub(crate) fn add(&mut self, other: &TransferCounts) {
+impl RemoteTransferCounts {
+    pub(crate) fn add(&mut self, other: &RemoteTransferCounts) {
         self.bytes += other.bytes;
         self.requests += other.requests;
         self.errors += other.errors;
@@ -37,14 +37,14 @@ impl TransferCounts {
 
 /// The traffic between this broker and the store.
 #[derive(Debug, Default)]
-pub(crate) struct StoreTraffic {
-    quotas: [Mutex<Quota>; 3],
+pub(crate) struct RemoteStorageTraffic {
+    quotas: [Mutex<ByteRateQuota>; 3],
     /// By topic.
-    counts: Mutex<BTreeMap<String, [TransferCounts; 3]>>,
+    counts: Mutex<BTreeMap<String, [RemoteTransferCounts; 3]>>,
 }
 
-impl StoreTraffic {
-    fn quota(&self, direction: TransferDirection) -> &Mutex<Quota> {
+impl RemoteStorageTraffic {
+    fn quota(&self, direction: RemoteTransferDirection) -> &Mutex<ByteRateQuota> {
         &self.quotas[direction as usize]
     }
 
@@ -56,7 +56,7 @@ impl StoreTraffic {
         };
         let limits = [
             (
-                TransferDirection::Copy,
+                RemoteTransferDirection::Copy,
                 values.get(key::REMOTE_LOG_MANAGER_COPY_MAX_BYTES_PER_SECOND),
                 windows(
                     values.get(key::REMOTE_LOG_MANAGER_COPY_QUOTA_WINDOW_NUM),
@@ -64,7 +64,7 @@ impl StoreTraffic {
                 ),
             ),
             (
-                TransferDirection::Read,
+                RemoteTransferDirection::Read,
                 values.get(key::REMOTE_LOG_MANAGER_FETCH_MAX_BYTES_PER_SECOND),
                 windows(
                     values.get(key::REMOTE_LOG_MANAGER_FETCH_QUOTA_WINDOW_NUM),
@@ -80,7 +80,7 @@ impl StoreTraffic {
     }
 
     /// Counts a request with its bytes, or a failed one. The topic is that in the name of an object or a folder.
-    pub(super) fn count(&self, object: &str, direction: TransferDirection, result: Result<usize, ()>) {
+    pub(super) fn count(&self, object: &str, direction: RemoteTransferDirection, result: Result<usize, ()>) {
         let topic = object.split('/').nth(1).and_then(names::topic_of).map_or("", |(topic, _)| topic);
         let mut counts = self.counts.lock();
         let counts = &mut counts.entry(topic.to_owned()).or_default()[direction as usize];
@@ -92,17 +92,17 @@ impl StoreTraffic {
     }
 
     /// Adds bytes to the quota.
-    pub(super) fn record(&self, direction: TransferDirection, bytes: usize, now: Duration) {
+    pub(super) fn record(&self, direction: RemoteTransferDirection, bytes: usize, now: Duration) {
         self.quota(direction).lock().record(bytes as u64, now);
     }
 
     /// Returns when the quota allows more, or `None` if it does now.
-    pub(super) fn free_at(&self, direction: TransferDirection, now: Duration) -> Option<Duration> {
+    pub(super) fn free_at(&self, direction: RemoteTransferDirection, now: Duration) -> Option<Duration> {
         self.quota(direction).lock().free_at(now)
     }
 
     /// Returns what was transferred for each topic so far, by direction.
-    pub(crate) fn counts(&self) -> BTreeMap<String, [TransferCounts; 3]> {
+    pub(crate) fn counts(&self) -> BTreeMap<String, [RemoteTransferCounts; 3]> {
         self.counts.lock().clone()
     }
 }

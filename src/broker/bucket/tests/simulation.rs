@@ -21,13 +21,13 @@ use tokio::sync::mpsc;
 use super::slow_store::{Line, Request, SlowStore};
 use crate::error::BucketErrorKind;
 use crate::names::{CHUNKS, ObjectName};
-use crate::plan::{ChangeSet, ChangedFile, RoundLimits};
-use crate::protocol::{self, EpochClaim, ObjectOperations, ReadAttempt, StoreReply};
+use crate::plan::{ChangedFile, DataDirChangeSet, UploadRoundLimits};
+use crate::protocol::{self, JournalReadOutcome, ObjectStoreOperations, ObjectStoreReply, WriterEpochClaim};
 use crate::table::{FileId, FileTable, FileTableEntry};
 use crate::writer::JournalWriter;
 
-const LIMITS: RoundLimits =
-    RoundLimits { chunk: 16, growth: 12, tail: 10, resting_tail: 4, journal_objects: 3, journal_bytes: 40 };
+const LIMITS: UploadRoundLimits =
+    UploadRoundLimits { chunk: 16, growth: 12, tail: 10, resting_tail: 4, journal_objects: 3, journal_bytes: 40 };
 const STEPS: usize = 1500;
 const SEEDS: u64 = 100;
 
@@ -95,8 +95,8 @@ struct Actor {
     has_claim: bool,
 }
 
-impl ObjectOperations for Actor {
-    fn get(&self, object: ObjectName, len: u64) -> StoreReply<'_, Option<Bytes>> {
+impl ObjectStoreOperations for Actor {
+    fn get(&self, object: ObjectName, len: u64) -> ObjectStoreReply<'_, Option<Bytes>> {
         match (self.flaw, object) {
             (Some(Flaw::ConfirmsWithoutReadingTheNextClaim), ObjectName::Claim(_)) if self.has_claim => {
                 async { Ok(None) }.boxed()
@@ -108,7 +108,7 @@ impl ObjectOperations for Actor {
         }
     }
 
-    fn put(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, ()> {
+    fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, ()> {
         match (self.flaw, object) {
             (Some(Flaw::ReadsTheNextClaimBeforeTheJournalIsWritten), ObjectName::Journal(name)) => async move {
                 let next = self.line.get(ObjectName::Claim(name.epoch + 1), 0).await?;
@@ -124,19 +124,19 @@ impl ObjectOperations for Actor {
         }
     }
 
-    fn create(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, bool> {
+    fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, bool> {
         self.line.create(object, bytes)
     }
 
-    fn list(&self, folder: &'static str) -> StoreReply<'_, Vec<(ObjectName, u64)>> {
+    fn list(&self, folder: &'static str) -> ObjectStoreReply<'_, Vec<(ObjectName, u64)>> {
         self.line.list(folder)
     }
 
-    fn is_empty(&self) -> StoreReply<'_, bool> {
+    fn is_empty(&self) -> ObjectStoreReply<'_, bool> {
         self.line.is_empty()
     }
 
-    fn delete(&self, objects: Vec<ObjectName>) -> StoreReply<'_, ()> {
+    fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreReply<'_, ()> {
         self.line.delete(objects)
     }
 }
@@ -152,7 +152,7 @@ impl Actor {
 
     async fn read(self) {
         let before = self.history.lock().certain;
-        if let Ok(ReadAttempt::Certain(table)) = protocol::read(&self).await {
+        if let Ok(JournalReadOutcome::Certain(table)) = protocol::read(&self).await {
             let mut history = self.history.lock();
             let is_current = history.continues(round_of(&table), before);
             history.require(is_current, "a reader lacks a confirmed round");
@@ -169,10 +169,10 @@ impl Actor {
     /// Does what the start and the rounds of a data dir do.
     async fn start(&mut self) -> Result<(), BucketErrorKind> {
         let early = if self.has(Flaw::LoadsBeforeItClaims) { protocol::read(&self.line).await.ok() } else { None };
-        let claim = EpochClaim::take(self, format!("{:?}", self.line.actor).into()).await?;
+        let claim = WriterEpochClaim::take(self, format!("{:?}", self.line.actor).into()).await?;
         self.has_claim = true;
         let table = match early {
-            Some(ReadAttempt::Certain(table) | ReadAttempt::Uncertain(table, _)) => table,
+            Some(JournalReadOutcome::Certain(table) | JournalReadOutcome::Uncertain(table, _)) => table,
             _ => claim.load(&self.line).await?.unwrap_or_default().table,
         };
         let (mut round, chunks) = (round_of(&table), table.chunks());
@@ -182,10 +182,10 @@ impl Actor {
         // With this flaw, the only reading of the next claim is that before the write.
         let has_early_check = self.has(Flaw::ReadsTheNextClaimBeforeTheJournalIsWritten);
         let blind = Blind(self.clone());
-        let objects: &dyn ObjectOperations = if has_early_check { &blind } else { self };
+        let objects: &dyn ObjectStoreOperations = if has_early_check { &blind } else { self };
         let table = Arc::new(Mutex::new(table));
         let mut writer = JournalWriter::new(claim.clone(), table.clone(), LIMITS);
-        writer.round(objects, ChangeSet::default(), &|_, _| Ok(Bytes::new())).await?;
+        writer.round(objects, DataDirChangeSet::default(), &|_, _| Ok(Bytes::new())).await?;
         self.history.lock().confirm(round);
         let chunks = table.lock().chunks();
         let (garbage, deletions) = mpsc::unbounded_channel();
@@ -210,8 +210,8 @@ impl Actor {
 
     async fn collect(
         &self,
-        claim: &EpochClaim,
-        chunks: &BTreeSet<crate::names::ChunkName>,
+        claim: &WriterEpochClaim,
+        chunks: &BTreeSet<crate::names::ChunkObjectName>,
         mut rounds: mpsc::UnboundedReceiver<Vec<ObjectName>>,
     ) -> Result<(), BucketErrorKind> {
         let mut leftovers = claim.leftovers(self, chunks).await?;
@@ -235,11 +235,11 @@ impl Actor {
     }
 
     /// Makes the round after `parent`: a file grows or is created, and another may be removed.
-    fn change(&self, parent: usize) -> (usize, ChangeSet, Files) {
+    fn change(&self, parent: usize) -> (usize, DataDirChangeSet, Files) {
         let [grown, removed, len] = [self.below(3), self.below(9), 1 + self.below(14)];
         let mut history = self.history.lock();
         let (round, mut files) = (history.rounds.len(), history.rounds[parent].1.clone());
-        let mut noted = ChangeSet::default();
+        let mut noted = DataDirChangeSet::default();
         if removed != grown && files.remove(&removed.to_string()).is_some() {
             noted.names.push((removed.to_string(), None));
         }
@@ -258,7 +258,7 @@ impl Actor {
     /// Checks what a start would load at this moment.
     async fn inspect(&self) -> Result<(), String> {
         let table = match protocol::read(self).await {
-            Ok(ReadAttempt::Certain(table) | ReadAttempt::Uncertain(table, _)) => table,
+            Ok(JournalReadOutcome::Certain(table) | JournalReadOutcome::Uncertain(table, _)) => table,
             _ if self.history.lock().certain == 0 => return Ok(()),
             other => return Err(format!("a start would find {other:?}")),
         };
@@ -284,28 +284,28 @@ impl Actor {
 /// An actor that finds no claims.
 struct Blind(Actor);
 
-impl ObjectOperations for Blind {
-    fn get(&self, _: ObjectName, _: u64) -> StoreReply<'_, Option<Bytes>> {
+impl ObjectStoreOperations for Blind {
+    fn get(&self, _: ObjectName, _: u64) -> ObjectStoreReply<'_, Option<Bytes>> {
         async { Ok(None) }.boxed()
     }
 
-    fn put(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, ()> {
+    fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, ()> {
         self.0.put(object, bytes)
     }
 
-    fn create(&self, object: ObjectName, bytes: Bytes) -> StoreReply<'_, bool> {
+    fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, bool> {
         self.0.create(object, bytes)
     }
 
-    fn list(&self, folder: &'static str) -> StoreReply<'_, Vec<(ObjectName, u64)>> {
+    fn list(&self, folder: &'static str) -> ObjectStoreReply<'_, Vec<(ObjectName, u64)>> {
         self.0.list(folder)
     }
 
-    fn is_empty(&self) -> StoreReply<'_, bool> {
+    fn is_empty(&self) -> ObjectStoreReply<'_, bool> {
         self.0.is_empty()
     }
 
-    fn delete(&self, objects: Vec<ObjectName>) -> StoreReply<'_, ()> {
+    fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreReply<'_, ()> {
         self.0.delete(objects)
     }
 }

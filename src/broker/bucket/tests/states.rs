@@ -7,7 +7,7 @@ use std::path::Path;
 
 use proptest::prelude::*;
 use strandline_log::fs::memory::MemoryFs;
-use strandline_log::fs::{Durability, FileSystem, OpenMode, RemoteFs, read_file, replace_file};
+use strandline_log::fs::{FileSystem, FsyncMode, OpenMode, RemoteFs, read_file, replace_file};
 
 use super::{Site, URL, wait};
 
@@ -80,7 +80,7 @@ fn apply(fs: &dyn FileSystem, root: &Path, step: &Step, number: u8) -> io::Resul
             let file = fs.open(&file(index), OpenMode::Create)?;
             file.write_at(file.len()?, &mut [IoSlice::new(&vec![number; len])])
         }
-        Step::Replace(index, len) => replace_file(fs, &file(index), &vec![number; len], Durability::Lazy),
+        Step::Replace(index, len) => replace_file(fs, &file(index), &vec![number; len], FsyncMode::Lazy),
         Step::Cut(index) if exists(&file(index)) => {
             let file = fs.open(&file(index), OpenMode::Create)?;
             file.set_len(file.len()? / 2)

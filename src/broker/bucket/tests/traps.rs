@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use object_store::ObjectStore;
 use strandline_common::clock::{Clock, ManualClock};
-use strandline_log::fs::{Durability, FileSystem, OpenMode, RemoteFs, replace_file};
-use strandline_store::faulty::InjectedFault;
+use strandline_log::fs::{FileSystem, FsyncMode, OpenMode, RemoteFs, replace_file};
+use strandline_store::faulty::InjectedStoreFault;
 
 use super::{Site, append, content, path, store, wait};
 use crate::{Bucket, BucketErrorKind};
@@ -38,7 +38,7 @@ pub(super) fn count(site: &Site, name: &'static str) -> Arc<AtomicUsize> {
     let counted = count.clone();
     site.faulty.set(move |request, _| {
         counted.fetch_add((request == name).into(), Relaxed);
-        InjectedFault::Works
+        InjectedStoreFault::Works
     });
     count
 }
@@ -62,8 +62,8 @@ fn a_claim_whose_answer_is_lost_takes_one_epoch() {
     let site = Site::new();
     let mut is_first = true;
     site.faulty.set(move |request, _| match request == "put" && std::mem::take(&mut is_first) {
-        true => InjectedFault::AnswerLost,
-        false => InjectedFault::Works,
+        true => InjectedStoreFault::AnswerLost,
+        false => InjectedStoreFault::Works,
     });
     site.open();
     assert_eq!(site.names("writers"), ["writers/0000000001"]);
@@ -98,9 +98,9 @@ fn a_missing_chunk_or_a_failing_store_never_looks_like_a_missing_or_short_file()
     in_fast_time(&mut site, |site| {
         let bucket = site.reader();
         let failure = || content(bucket.as_ref(), "log").unwrap_err();
-        site.faulty.set(|_, _| InjectedFault::Refused);
+        site.faulty.set(|_, _| InjectedStoreFault::Refused);
         assert_eq!(failure().kind(), io::ErrorKind::Other);
-        site.faulty.set(|_, _| InjectedFault::Works);
+        site.faulty.set(|_, _| InjectedStoreFault::Works);
         let chunk = site.names("chunks").remove(0);
         site.put(&chunk, b"other bytes");
         assert!(failure().to_string().contains(&format!("{chunk} of log failed its CRC check")));
@@ -163,7 +163,7 @@ fn an_idle_broker_notices_its_successor_or_the_loss_of_its_claim() {
 
 #[test]
 fn without_the_store_a_start_fails_and_a_broker_ends_after_its_timeout() {
-    for fate in [InjectedFault::Refused, InjectedFault::Hangs] {
+    for fate in [InjectedStoreFault::Refused, InjectedStoreFault::Hangs] {
         let mut site = Site::new();
         let ((), passed) = in_fast_time(&mut site, |site| {
             let bucket = site.open();
@@ -175,7 +175,7 @@ fn without_the_store_a_start_fails_and_a_broker_ends_after_its_timeout() {
                 "{error}"
             );
             assert!(matches!(site.try_open().unwrap_err().cause, BucketErrorKind::Failed(_)));
-            site.faulty.set(|_, _| InjectedFault::Works);
+            site.faulty.set(|_, _| InjectedStoreFault::Works);
             assert_eq!(content(site.open().as_ref(), "log").unwrap().unwrap(), b"kept");
         });
         assert!(passed >= Duration::from_secs(100));
@@ -200,7 +200,7 @@ fn a_file_that_is_replaced_by_the_same_bytes_and_a_local_file_cause_no_write() {
     let site = Site::new();
     let bucket = site.open();
     let replace = |name| {
-        replace_file(bucket.as_ref(), &path(name), b"0\n", Durability::Synced).unwrap();
+        replace_file(bucket.as_ref(), &path(name), b"0\n", FsyncMode::Synced).unwrap();
         wait(bucket.stored()).unwrap();
     };
     let writes = count(&site, "put");
@@ -247,7 +247,7 @@ fn a_small_cache_holds_a_scan_of_more_and_each_chunk_is_loaded_once() {
 fn while_the_store_waits_a_copy_pauses_and_producers_are_refused_later() {
     let site = Site::new();
     let (bucket, is_released) = (site.open(), AtomicBool::new(false));
-    site.faulty.set(|request, _| if request == "put" { InjectedFault::Waits } else { InjectedFault::Works });
+    site.faulty.set(|request, _| if request == "put" { InjectedStoreFault::Waits } else { InjectedStoreFault::Works });
     append(bucket.as_ref(), "0.log", &vec![0; 33 * MIB]);
     std::thread::scope(|scope| {
         let copying = scope.spawn(|| {
@@ -286,7 +286,7 @@ fn a_cancelled_startup_claims_nothing() {
     let cancel = site.options.cancel.clone();
     site.faulty.set(move |_, _| {
         cancel.begin();
-        InjectedFault::Hangs
+        InjectedStoreFault::Hangs
     });
     assert_eq!(site.try_open().unwrap_err().cause, BucketErrorKind::Closed);
     assert!(site.names("writers").is_empty());

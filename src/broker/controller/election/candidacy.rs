@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use strandline_common::ids::NodeId;
 
 /// The term and the index of a log's last entry; `None` for an empty log. The greater one is the more complete log.
-pub(crate) type LastEntry = Option<(u64, u64)>;
+pub(crate) type LastLogTermAndIndex = Option<(u64, u64)>;
 
 /// A voter's vote and log, as persisted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -24,15 +24,15 @@ pub(crate) struct VoterState {
     pub(crate) voted_for: Option<NodeId>,
     /// Whether that node has won the election.
     pub(crate) has_leader: bool,
-    pub(crate) last: LastEntry,
+    pub(crate) last: LastLogTermAndIndex,
 }
 
 /// A request for a vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct VoteSolicitation {
+pub(crate) struct CandidateVoteRequest {
     pub(crate) term: u64,
     pub(crate) candidate: NodeId,
-    pub(crate) last: LastEntry,
+    pub(crate) last: LastLogTermAndIndex,
 }
 
 /// How an attempt ended.
@@ -51,14 +51,14 @@ pub(crate) enum CandidacyEffect {
     /// Asks a voter for its state.
     RequestPreVote(NodeId),
     /// Advances this node's term without a vote, because openraft's election is for the term after its own.
-    AdvanceTerm(u64, LastEntry),
-    RequestVote(NodeId, VoteSolicitation),
+    AdvanceTerm(u64, LastLogTermAndIndex),
+    RequestVote(NodeId, CandidateVoteRequest),
     /// Reads this node's state.
     ReadState,
     /// Starts openraft's election.
     Elect,
     /// Waits until openraft's election for this ballot is over.
-    AwaitResult(VoteSolicitation),
+    AwaitResult(CandidateVoteRequest),
     End(ElectionOutcome),
 }
 
@@ -94,7 +94,7 @@ pub(crate) struct Candidacy {
     /// This node's state that the ballot is based on.
     own_state: VoterState,
     /// Until the pre-votes are over, its term is one above the highest that is known so far.
-    ballot: VoteSolicitation,
+    ballot: CandidateVoteRequest,
     phase: CandidacyPhase,
     /// This node and the voters that have not rejected the pre-vote.
     potential_supporters: BTreeSet<NodeId>,
@@ -115,7 +115,7 @@ impl Candidacy {
             potential_supporters: voter_sets.iter().flatten().copied().chain([id]).collect(),
             voter_sets,
             own_state,
-            ballot: VoteSolicitation { term: own_state.term + 1, candidate: id, last: own_state.last },
+            ballot: CandidateVoteRequest { term: own_state.term + 1, candidate: id, last: own_state.last },
             phase: CandidacyPhase::CollectingPreVotes,
             pre_votes: BTreeSet::from([id]),
             votes: BTreeSet::from([id]),
@@ -130,7 +130,7 @@ impl Candidacy {
 
     /// Handles the answer to an effect. `has_contact` is whether a leader or a candidate has recently sent a request.
     pub(crate) fn handle(&mut self, event: CandidacyEvent, has_contact: bool) -> Vec<CandidacyEffect> {
-        let VoteSolicitation { term, candidate, last } = self.ballot;
+        let CandidateVoteRequest { term, candidate, last } = self.ballot;
         let term_and_vote = |state: &VoterState| (state.term, state.voted_for);
 
         match (self.phase, event) {
@@ -235,18 +235,18 @@ impl Candidacy {
     }
 
     /// Returns the requests to repeat like a heartbeat, so that the voters that have granted them start no election.
-    pub(crate) fn requests_to_repeat(&self) -> Vec<(NodeId, VoteSolicitation)> {
+    pub(crate) fn requests_to_repeat(&self) -> Vec<(NodeId, CandidateVoteRequest)> {
         self.peers_in(&self.votes).map(|voter| (voter, self.ballot)).collect()
     }
 
     /// Returns whether a voter has granted exactly this ballot.
-    pub(crate) fn has_granted(&self, voter: NodeId, ballot: VoteSolicitation) -> bool {
+    pub(crate) fn has_granted(&self, voter: NodeId, ballot: CandidateVoteRequest) -> bool {
         self.ballot == ballot && self.votes.contains(&voter)
     }
 
     /// Returns whether this candidate denies its vote to a rival for the same term. To avoid a split vote, the lower id
     /// yields, unless it already has a majority.
-    pub(crate) fn rejects_rival(&self, rival: VoteSolicitation) -> bool {
+    pub(crate) fn rejects_rival(&self, rival: CandidateVoteRequest) -> bool {
         let has_majority = self.phase > CandidacyPhase::CollectingVotes;
         self.is_campaigning()
             && self.ballot.term == rival.term

@@ -31,7 +31,9 @@ use rand::{RngExt, SeedableRng};
 use strandline_common::ids::NodeId;
 
 pub(super) use self::candidacy::Candidacy;
-use self::candidacy::{CandidacyEffect, CandidacyEvent, ElectionOutcome, LastEntry, VoteSolicitation, VoterState};
+use self::candidacy::{
+    CandidacyEffect, CandidacyEvent, CandidateVoteRequest, ElectionOutcome, LastLogTermAndIndex, VoterState,
+};
 use super::leadership::DISK_STALL_TIMEOUT;
 use super::types::{LogId, QuorumNode, Vote};
 use super::{ControllerCore, vote};
@@ -39,11 +41,11 @@ use super::{ControllerCore, vote};
 /// Caps the exponential backoff of the jitter and the pre-vote timeout.
 const MAX_BACKOFF_EXPONENT: u32 = 3;
 
-fn last_entry(last: Option<LogId>) -> LastEntry {
+fn last_entry(last: Option<LogId>) -> LastLogTermAndIndex {
     last.map(|last| (last.leader_id.term, last.index))
 }
 
-fn last_log_id(last: LastEntry) -> Option<LogId> {
+fn last_log_id(last: LastLogTermAndIndex) -> Option<LogId> {
     last.map(|(term, index)| LogId::new(CommittedLeaderId::new(term, 0), index))
 }
 
@@ -54,12 +56,16 @@ fn voter_state(VoteResponse { vote, last_log_id, .. }: VoteResponse<NodeId>) -> 
 }
 
 /// Returns the ballot of a request; `None` for a pre-vote.
-pub(super) fn ballot(request: &VoteRequest<NodeId>) -> Option<VoteSolicitation> {
+pub(super) fn ballot(request: &VoteRequest<NodeId>) -> Option<CandidateVoteRequest> {
     let leader = &request.vote.leader_id;
-    Some(VoteSolicitation { term: leader.term, candidate: leader.voted_for?, last: last_entry(request.last_log_id) })
+    Some(CandidateVoteRequest {
+        term: leader.term,
+        candidate: leader.voted_for?,
+        last: last_entry(request.last_log_id),
+    })
 }
 
-fn vote_request(ballot: VoteSolicitation) -> VoteRequest<NodeId> {
+fn vote_request(ballot: CandidateVoteRequest) -> VoteRequest<NodeId> {
     VoteRequest { vote: Vote::new(ballot.term, ballot.candidate), last_log_id: last_log_id(ballot.last) }
 }
 

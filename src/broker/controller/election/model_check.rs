@@ -11,39 +11,39 @@ use std::hash::{BuildHasher, RandomState};
 
 use strandline_common::ids::NodeId;
 
-use super::candidacy::{Candidacy, CandidacyEffect, CandidacyEvent, ElectionOutcome, VoteSolicitation, VoterState};
+use super::candidacy::{Candidacy, CandidacyEffect, CandidacyEvent, CandidateVoteRequest, ElectionOutcome, VoterState};
 
 const VOTERS: [NodeId; 3] = [0, 1, 2];
 
 /// The term of each entry, followed by zeros.
-type ModelLog = [u8; 6];
+type ElectionModelLog = [u8; 6];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum ModelMessage {
+enum ElectionModelMessage {
     /// What a candidate has to do.
     Effect(NodeId, CandidacyEffect),
     /// An answer on its way to a candidate.
     Event(NodeId, CandidacyEvent),
     /// A leader's whole log on its way to a follower.
-    Append { to: NodeId, leader: NodeId, term: u64, log: ModelLog },
+    Append { to: NodeId, leader: NodeId, term: u64, log: ElectionModelLog },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct ModelNode {
+struct ElectionModelNode {
     term: u64,
     voted_for: Option<NodeId>,
     has_leader: bool,
-    log: ModelLog,
+    log: ElectionModelLog,
     /// Whether it has yet to begin its attempt.
     may_begin: bool,
     candidacy: Option<Candidacy>,
 }
 
-fn length(log: &ModelLog) -> usize {
+fn length(log: &ElectionModelLog) -> usize {
     log.iter().take_while(|term| **term > 0).count()
 }
 
-impl ModelNode {
+impl ElectionModelNode {
     fn state(&self) -> VoterState {
         let index = length(&self.log) - 1;
         let last = Some((u64::from(self.log[index]), index as u64));
@@ -62,22 +62,22 @@ impl ModelNode {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct ModelState {
-    nodes: [ModelNode; 3],
+struct ElectionModelState {
+    nodes: [ElectionModelNode; 3],
     /// In their sorted order, so that equal worlds have equal lists.
-    messages: Vec<ModelMessage>,
+    messages: Vec<ElectionModelMessage>,
     /// The terms that have a leader, with its log.
-    elected: Vec<(u64, ModelLog)>,
+    elected: Vec<(u64, ElectionModelLog)>,
     /// The terms in which a follower has accepted its leader's log, which is committed then.
-    committed: Vec<(u64, ModelLog)>,
+    committed: Vec<(u64, ElectionModelLog)>,
     /// A rule that is broken on purpose: openraft gets the collected votes for any request.
     reuses_votes: bool,
 }
 
-impl ModelState {
-    fn new(candidates: &[NodeId], reuses_votes: bool) -> ModelState {
+impl ElectionModelState {
+    fn new(candidates: &[NodeId], reuses_votes: bool) -> ElectionModelState {
         let (short, log) = ([1, 0, 0, 0, 0, 0], [1, 1, 0, 0, 0, 0]);
-        let node = |id| ModelNode {
+        let node = |id| ElectionModelNode {
             term: 1,
             voted_for: Some(2),
             has_leader: true,
@@ -85,17 +85,23 @@ impl ModelState {
             may_begin: candidates.contains(&id),
             candidacy: None,
         };
-        let messages = [0, 1].map(|to| ModelMessage::Append { to, leader: 2, term: 1, log }).to_vec();
-        ModelState { nodes: VOTERS.map(node), messages, elected: vec![(1, log)], committed: Vec::new(), reuses_votes }
+        let messages = [0, 1].map(|to| ElectionModelMessage::Append { to, leader: 2, term: 1, log }).to_vec();
+        ElectionModelState {
+            nodes: VOTERS.map(node),
+            messages,
+            elected: vec![(1, log)],
+            committed: Vec::new(),
+            reuses_votes,
+        }
     }
 
-    fn node(&mut self, id: NodeId) -> &mut ModelNode {
+    fn node(&mut self, id: NodeId) -> &mut ElectionModelNode {
         &mut self.nodes[usize::try_from(id).unwrap()]
     }
 
     /// Returns the worlds after each step that is possible.
-    fn successors(&self) -> Vec<ModelState> {
-        let after = |step: &dyn Fn(&mut ModelState)| {
+    fn successors(&self) -> Vec<ElectionModelState> {
+        let after = |step: &dyn Fn(&mut ElectionModelState)| {
             let mut next = self.clone();
             step(&mut next);
             next.messages.sort_unstable();
@@ -107,7 +113,7 @@ impl ModelState {
                 world.deliver(message);
             })
         };
-        let mut successors: Vec<ModelState> = (0..self.messages.len()).map(deliver).collect();
+        let mut successors: Vec<ElectionModelState> = (0..self.messages.len()).map(deliver).collect();
         for (id, node) in VOTERS.into_iter().zip(&self.nodes) {
             successors.extend(node.may_begin.then(|| after(&|world| world.begin(id))));
             successors.extend(node.candidacy.is_some().then(|| after(&|world| world.end(id))));
@@ -118,34 +124,34 @@ impl ModelState {
     fn begin(&mut self, id: NodeId) {
         let (candidacy, effects) = Candidacy::begin(id, vec![BTreeSet::from(VOTERS)], self.node(id).state());
         (self.node(id).may_begin, self.node(id).candidacy) = (false, Some(candidacy));
-        self.messages.extend(effects.into_iter().map(|effect| ModelMessage::Effect(id, effect)));
+        self.messages.extend(effects.into_iter().map(|effect| ElectionModelMessage::Effect(id, effect)));
     }
 
     /// Ends an attempt. Only its requests that change a state may still arrive.
     fn end(&mut self, id: NodeId) {
         self.node(id).candidacy = None;
         self.messages.retain(|message| match message {
-            ModelMessage::Effect(
+            ElectionModelMessage::Effect(
                 _,
                 CandidacyEffect::RequestVote(..) | CandidacyEffect::AdvanceTerm(..) | CandidacyEffect::Elect,
             ) => true,
-            ModelMessage::Effect(of, _) | ModelMessage::Event(of, _) => *of != id,
-            ModelMessage::Append { .. } => true,
+            ElectionModelMessage::Effect(of, _) | ElectionModelMessage::Event(of, _) => *of != id,
+            ElectionModelMessage::Append { .. } => true,
         });
     }
 
-    fn deliver(&mut self, message: ModelMessage) {
+    fn deliver(&mut self, message: ElectionModelMessage) {
         match message {
-            ModelMessage::Effect(id, effect) => self.carry_out(id, effect),
-            ModelMessage::Event(id, event) => self.handle(id, event),
-            ModelMessage::Append { to, leader, term, log } if term >= self.node(to).term => {
+            ElectionModelMessage::Effect(id, effect) => self.carry_out(id, effect),
+            ElectionModelMessage::Event(id, event) => self.handle(id, event),
+            ElectionModelMessage::Append { to, leader, term, log } if term >= self.node(to).term => {
                 let node = self.node(to);
                 (node.term, node.voted_for, node.has_leader, node.log) = (term, Some(leader), true, log);
                 if let Err(at) = self.committed.binary_search(&(term, log)) {
                     self.committed.insert(at, (term, log));
                 }
             }
-            ModelMessage::Append { .. } => {}
+            ElectionModelMessage::Append { .. } => {}
         }
     }
 
@@ -154,8 +160,8 @@ impl ModelState {
         let (effects, is_campaigning) = (candidacy.handle(event, false), candidacy.is_campaigning());
         // A pre-vote changes no state, and its answer is ignored from here on.
         self.messages.retain(|message| match message {
-            ModelMessage::Effect(of, CandidacyEffect::RequestPreVote(_))
-            | ModelMessage::Event(of, CandidacyEvent::PreVote(..)) => *of != id || !is_campaigning,
+            ElectionModelMessage::Effect(of, CandidacyEffect::RequestPreVote(_))
+            | ElectionModelMessage::Event(of, CandidacyEvent::PreVote(..)) => *of != id || !is_campaigning,
             _ => true,
         });
         for effect in effects {
@@ -167,7 +173,7 @@ impl ModelState {
                     );
                     self.end(id);
                 }
-                effect => self.messages.push(ModelMessage::Effect(id, effect)),
+                effect => self.messages.push(ElectionModelMessage::Effect(id, effect)),
             }
         }
     }
@@ -196,7 +202,7 @@ impl ModelState {
             }
         };
         if self.node(id).candidacy.is_some() {
-            self.messages.push(ModelMessage::Event(id, answer));
+            self.messages.push(ElectionModelMessage::Event(id, answer));
         }
     }
 
@@ -205,7 +211,7 @@ impl ModelState {
         let reuses_votes = self.reuses_votes;
         let node = self.node(id);
         (node.term, node.voted_for, node.has_leader) = (node.term + 1, Some(id), false);
-        let ballot = VoteSolicitation { term: node.term, candidate: id, last: node.state().last };
+        let ballot = CandidateVoteRequest { term: node.term, candidate: id, last: node.state().last };
         let others = VOTERS.into_iter().filter(|voter| *voter != id);
         let has_majority = node
             .candidacy
@@ -215,7 +221,7 @@ impl ModelState {
             node.has_leader = true;
             node.log[length(&node.log)] = u8::try_from(node.term).unwrap();
             let (term, log) = (node.term, node.log);
-            self.messages.extend(others.map(|to| ModelMessage::Append { to, leader: id, term, log }));
+            self.messages.extend(others.map(|to| ElectionModelMessage::Append { to, leader: id, term, log }));
             self.elected.push((term, log));
             self.elected.sort_unstable();
         }
@@ -223,7 +229,7 @@ impl ModelState {
 
     /// Returns the rule that this world breaks.
     fn fault(&self) -> Option<&'static str> {
-        let lacks = |(term, log): &(u64, ModelLog)| {
+        let lacks = |(term, log): &(u64, ElectionModelLog)| {
             self.committed.iter().any(|(since, entries)| since < term && !log.starts_with(&entries[..length(entries)]))
         };
         let has_twins = self.elected.windows(2).any(|pair| pair[0].0 == pair[1].0);
@@ -233,7 +239,7 @@ impl ModelState {
 }
 
 /// Visits every world that follows from one. Returns the most leaders that any of them has had, or the first fault.
-fn explore(first: ModelState) -> Result<usize, String> {
+fn explore(first: ElectionModelState) -> Result<usize, String> {
     let (hasher, mut seen, mut leaders) = (RandomState::new(), HashSet::new(), 0);
     let mut open = vec![first];
     while let Some(world) = open.pop() {
@@ -252,11 +258,11 @@ fn no_order_of_messages_elects_two_leaders_or_loses_an_entry() {
     // Nodes 0 and 1 begin alike, so these are all pairs. With all three as candidates at once, the search
     // does not end within minutes.
     for candidates in [[0, 1], [1, 2]] {
-        assert_eq!(explore(ModelState::new(&candidates, false)), Ok(1 + candidates.len()), "{candidates:?}");
+        assert_eq!(explore(ElectionModelState::new(&candidates, false)), Ok(1 + candidates.len()), "{candidates:?}");
     }
 }
 
 #[test]
 fn votes_that_count_for_another_request_break_a_rule() {
-    assert!(explore(ModelState::new(&VOTERS, true)).is_err());
+    assert!(explore(ElectionModelState::new(&VOTERS, true)).is_err());
 }

@@ -1,15 +1,15 @@
 //! A quorum of one node: the metadata log and its snapshots preserve all changes, whenever power is lost.
 
 use strandline_common::ids::TopicPartition;
-use strandline_log::fs::memory::{Fault, choices};
+use strandline_log::fs::memory::{MemoryFsFault, choices};
 use strandline_log::fs::read_file;
 use strandline_log::{AppendOrigin, LogConfig};
 use strandline_metadata::records::RemoveTopicRecord;
-use strandline_record::{BatchBuilder, BatchOptions, ControlType, batches as batches_in};
+use strandline_record::{BatchBuilder, BatchOptions, ControlRecordType, batches as batches_in};
 
 use super::*;
 
-async fn open(fs: &MemoryFs, clock: &Arc<ManualClock>, limits: SnapshotLimits) -> Arc<Controller> {
+async fn open(fs: &MemoryFs, clock: &Arc<ManualClock>, limits: SnapshotThresholds) -> Arc<Controller> {
     start(fs, clock, limits, (&Arc::default(), 1, &[1])).await.unwrap()
 }
 
@@ -80,7 +80,7 @@ async fn a_pending_change_does_not_delay_the_shutdown() {
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_is_written_when_the_last_one_is_old() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
-    let limits = SnapshotLimits { bytes: u64::MAX, interval_ms: 1000 };
+    let limits = SnapshotThresholds { bytes: u64::MAX, interval_ms: 1000 };
     let controller = open(&fs, &clock, limits).await;
     make(&controller, "tide").await.unwrap();
     controller.snapshot_if_due();
@@ -119,11 +119,11 @@ async fn a_snapshot_has_kafkas_frame_and_the_voters() {
         assert_eq!((batch.base_offset(), batch.partition_leader_epoch()), (next, 1));
         next = batch.next_offset();
         for record in batch.body(1 << 20).unwrap().iter().filter(|_| batch.is_control()) {
-            kinds.push(ControlType::from_key(record.unwrap().key.unwrap()).unwrap());
+            kinds.push(ControlRecordType::from_key(record.unwrap().key.unwrap()).unwrap());
         }
     }
-    let (begin, end) = (ControlType::SnapshotHeader, ControlType::SnapshotFooter);
-    assert_eq!(kinds, [begin, ControlType::KRaftVersion, ControlType::KRaftVoters, end]);
+    let (begin, end) = (ControlRecordType::SnapshotHeader, ControlRecordType::SnapshotFooter);
+    assert_eq!(kinds, [begin, ControlRecordType::KRaftVersion, ControlRecordType::KRaftVoters, end]);
     let (_, members) = snapshot::decode(&bytes).unwrap().position.unwrap();
     assert_eq!(members.nodes().collect::<Vec<_>>(), [(&1, &voter(1))]);
 }
@@ -195,7 +195,7 @@ async fn a_metadata_log_without_quorum_entries_is_taken_over() {
         let id = TopicPartition::new("__cluster_metadata", 0);
         let mut log = dir.create_log(id, Uuid::METADATA_TOPIC, LogConfig::default(), NOW).unwrap();
         let mut leader = BatchBuilder::new(BatchOptions { control: true, ..BatchOptions::default() });
-        control::put(&mut leader, ControlType::LeaderChange, &[0; 9], NOW);
+        control::put(&mut leader, ControlRecordType::LeaderChange, &[0; 9], NOW);
         log.append(leader.build().unwrap(), 4, AppendOrigin::Coordinator, NOW).unwrap();
         for name in ["old", "older"] {
             let batch = batches::records_batch(&topic(name), NOW).unwrap();
@@ -225,9 +225,9 @@ async fn a_change_of_another_term_is_dropped() {
     let records = topic("late");
     let batch = batches::records_batch(&records, NOW).unwrap();
     let term = controller.core.active_term().unwrap();
-    let proposal = Proposal { term: term - 1, records: records.into(), batch };
+    let proposal = MetadataProposal { term: term - 1, records: records.into(), batch };
     let written = controller.core.raft().client_write(proposal).await.unwrap();
-    assert_eq!(written.data, ApplyOutcome::Nothing);
+    assert_eq!(written.data, RaftApplyOutcome::Nothing);
     assert_eq!(image(&controller), before);
     controller.kill().await;
     let found = open(&fs, &clock, NEVER).await;
@@ -253,7 +253,7 @@ async fn metadata_changes_fail_until_the_disk_is_writable_again() {
     let controller = open(&fs, &clock, NEVER).await;
     make(&controller, "before").await.unwrap();
     let kind = std::io::ErrorKind::StorageFull;
-    fs.fail_at(Some(Fault { at: fs.operations(), kind, stays: true, written: 20 }));
+    fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind, stays: true, written: 20 }));
     for _ in 0..3 {
         assert_eq!(make(&controller, "lost").await.unwrap_err().code, ErrorCode::KAFKA_STORAGE_ERROR);
     }

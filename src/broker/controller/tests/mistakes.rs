@@ -14,7 +14,7 @@
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
-use strandline_log::fs::Durability;
+use strandline_log::fs::FsyncMode;
 
 use super::joining::Coast;
 use super::*;
@@ -107,7 +107,7 @@ impl Operator {
         }
         let voters = IDS.map(|id| QuorumNode { host: String::new(), port: 0, ..self.coast.node(id) });
         for disk in self.coast.disks.values() {
-            write_metadata(disk, Path::new("/data"), &image, &voters, Durability::Synced, NOW).unwrap();
+            write_metadata(disk, Path::new("/data"), &image, &voters, FsyncMode::Synced, NOW).unwrap();
         }
         self.run_all_in_any_order().await;
     }

@@ -9,13 +9,13 @@ pub(super) struct Quorum {
     pub(super) ids: Vec<NodeId>,
     pub(super) disks: HashMap<NodeId, MemoryFs>,
     pub(super) nodes: HashMap<NodeId, Arc<Controller>>,
-    pub(super) limits: SnapshotLimits,
+    pub(super) limits: SnapshotThresholds,
     /// How long a sync of each disk takes.
     syncs: HashMap<NodeId, Duration>,
 }
 
 impl Quorum {
-    pub(super) async fn start(count: NodeId, limits: SnapshotLimits) -> Quorum {
+    pub(super) async fn start(count: NodeId, limits: SnapshotThresholds) -> Quorum {
         let ids: Vec<NodeId> = (1..=count).collect();
         let disks = ids.iter().map(|id| (*id, MemoryFs::new())).collect();
         let mut quorum = Quorum {

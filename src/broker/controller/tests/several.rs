@@ -1,6 +1,6 @@
 //! Quorums of three and five voters: elections, network partitions and restarts.
 
-use strandline_log::fs::memory::Fault;
+use strandline_log::fs::memory::MemoryFsFault;
 
 use super::quorum::Quorum;
 use super::*;
@@ -67,7 +67,7 @@ async fn three_voters_elect_one_leader_and_have_the_same_image() {
     let leader = quorum.leader(&[1, 2, 3]).await;
     let epoch = quorum.nodes[&leader].leader().borrow().epoch;
     for node in quorum.nodes.values() {
-        let seen = |known: &Leadership| known.leader.as_ref().is_some_and(|known| known.id == leader);
+        let seen = |known: &QuorumLeadership| known.leader.as_ref().is_some_and(|known| known.id == leader);
         let known = soon(async { node.leader().wait_for(seen).await.unwrap().clone() }).await;
         assert_eq!((known.epoch, known.is_us), (epoch, node.core.node.id == leader));
     }
@@ -111,7 +111,7 @@ async fn an_isolated_leader_is_replaced_and_its_pending_change_is_discarded() {
     let proposal = tokio::spawn(async move { node.propose(move |_| Ok(((), lonely))).await });
     let new = within(Duration::from_secs(1), quorum.leader(&others)).await;
     let (predecessor, silent) = quorum.nodes[&new].take_predecessor().unwrap();
-    let given_up = QuorumTiming::default().election.1;
+    let given_up = QuorumTimeouts::default().election.1;
     assert!(predecessor == old && silent >= given_up, "{predecessor} {silent:?}");
     assert_eq!(quorum.nodes[&new].take_predecessor(), None);
     let mut known = quorum.nodes[&old].leader();
@@ -234,7 +234,7 @@ async fn a_snapshot_that_could_not_be_written_is_sent_again() {
     }
     quorum.run(gone).await;
     let (disk, kind) = (quorum.disks[&gone].clone(), std::io::ErrorKind::StorageFull);
-    disk.fail_at(Some(Fault { at: disk.operations(), kind, stays: true, written: 0 }));
+    disk.fail_at(Some(MemoryFsFault { at: disk.operations(), kind, stays: true, written: 0 }));
     SystemClock::shared().sleep(Duration::from_millis(500)).await;
     assert!(quorum.nodes[&gone].core.store.failure.lock().is_some(), "the disk failed");
     disk.fail_at(None);
@@ -258,7 +258,7 @@ async fn a_follower_does_not_acknowledge_entries_that_it_could_not_sync() {
         let [follower, away] = others[..] else { panic!("{others:?}") };
         quorum.net.cut(away, &quorum.others(away));
         let (disk, kind) = (quorum.disks[&follower].clone(), std::io::ErrorKind::StorageFull);
-        disk.fail_at(Some(Fault { at: disk.operations() + operation, kind, stays: false, written: 0 }));
+        disk.fail_at(Some(MemoryFsFault { at: disk.operations() + operation, kind, stays: false, written: 0 }));
         let (node, records) = (quorum.nodes[&leader].clone(), topic("proposal"));
         let proposal = tokio::spawn(async move { node.propose(move |_| Ok(((), records))).await });
         SystemClock::shared().sleep(Duration::from_millis(100)).await;
@@ -331,7 +331,7 @@ async fn a_node_joins_as_an_observer_becomes_a_voter_and_leaves() {
     }
     soon(lead.add_observer(voter(2))).await.unwrap();
     soon(arrived(&quorum.nodes[&2], "before")).await;
-    let ids = |replicas: &[ReplicaView]| replicas.iter().map(|replica| replica.voter.id).collect::<Vec<_>>();
+    let ids = |replicas: &[QuorumReplicaView]| replicas.iter().map(|replica| replica.voter.id).collect::<Vec<_>>();
     let view = lead.quorum();
     assert_eq!(ids(&view.voters), [1]);
     assert!(ids(&view.observers).contains(&2));

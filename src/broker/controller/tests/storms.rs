@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use strandline_common::ids::LeaderEpoch;
-use strandline_log::fs::memory::{Fault, choices};
+use strandline_log::fs::memory::{MemoryFsFault, choices};
 use tokio::task::JoinHandle;
 
 use super::quorum::Quorum;
@@ -189,7 +189,7 @@ impl Storm {
     fn break_disk(&mut self) {
         let ids = self.quorum.ids.clone();
         let id = self.any(&ids);
-        let fault = Fault {
+        let fault = MemoryFsFault {
             at: self.quorum.disks[&id].operations() + self.random.random_range(0..6),
             kind: std::io::ErrorKind::StorageFull,
             stays: self.chance(0.5),

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_protocol::ErrorCode;
 
-use super::classic::group::{ClassicGroup, GroupState};
-use super::kind::GroupKind;
+use super::classic::group::{ClassicGroup, ClassicGroupState};
+use super::kind::GroupOperations;
 
 /// A group for the response of DescribeGroups.
 #[derive(Debug, Clone, PartialEq)]
@@ -15,7 +15,7 @@ pub struct DescribedGroup {
     /// Its id.
     pub group_id: String,
     /// Its state; Dead if there is no such group.
-    pub state: GroupState,
+    pub state: ClassicGroupState,
     /// Its protocol type; empty if it never had members.
     pub protocol_type: String,
     /// The protocol that was chosen; empty unless the group is stable.
@@ -56,7 +56,7 @@ pub struct ListedGroup {
 
 /// A group with what it has read, for metrics.
 #[derive(Debug, Clone, PartialEq)]
-pub struct GroupProgress {
+pub struct GroupMetricsSnapshot {
     /// Its id.
     pub group_id: String,
     /// Kafka's name for its state.
@@ -69,7 +69,7 @@ pub struct GroupProgress {
 
 /// The result of DeleteGroups for one group.
 #[derive(Debug, Clone, PartialEq)]
-pub struct DeletedGroup {
+pub struct DeleteGroupOutcome {
     /// Its id.
     pub group_id: String,
     /// The error, if any.
@@ -82,13 +82,13 @@ pub(crate) fn describe(group_id: &str, group: Option<&ClassicGroup>) -> Describe
         return DescribedGroup {
             error: ErrorCode::GROUP_ID_NOT_FOUND,
             group_id: group_id.to_owned(),
-            state: GroupState::Dead,
+            state: ClassicGroupState::Dead,
             protocol_type: String::new(),
             protocol_name: String::new(),
             members: Vec::new(),
         };
     };
-    let protocol = group.protocol_name().filter(|_| group.state() == GroupState::Stable);
+    let protocol = group.protocol_name().filter(|_| group.state() == ClassicGroupState::Stable);
     let members = group.members().values().map(|member| DescribedMember {
         member_id: member.member_id.clone(),
         group_instance_id: member.group_instance_id.clone(),
@@ -108,7 +108,7 @@ pub(crate) fn describe(group_id: &str, group: Option<&ClassicGroup>) -> Describe
 }
 
 /// Returns the group for a list if it passes the filters. Case does not matter, and an empty filter accepts all groups.
-pub(crate) fn list(group: &dyn GroupKind, states: &[String], types: &[String]) -> Option<ListedGroup> {
+pub(crate) fn list(group: &dyn GroupOperations, states: &[String], types: &[String]) -> Option<ListedGroup> {
     let passes =
         |filter: &[String], word: &str| filter.is_empty() || filter.iter().any(|w| w.trim().eq_ignore_ascii_case(word));
     (passes(states, group.state_name()) && passes(types, group.type_name())).then(|| ListedGroup {

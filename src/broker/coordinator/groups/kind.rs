@@ -1,13 +1,13 @@
 //! The common interface of all group types: they commit offsets, are listed, expire and are deleted.
 //!
-//! To add a type, implement [`GroupKind`] in a module beside `classic` and add a variant to [`Group`].
+//! To add a type, implement [`GroupOperations`] in a module beside `classic` and add a variant to [`Group`].
 
 use strandline_common::ids::Timestamp;
 use strandline_protocol::ErrorCode;
 
-use super::classic::group::{ClassicGroup, GroupState};
+use super::classic::group::{ClassicGroup, ClassicGroupState};
 use super::consumer::ConsumerGroup;
-use super::offsets::CommitRequest;
+use super::offsets::CommitOffsetsRequest;
 use super::share::ShareGroup;
 use super::streams::StreamsGroup;
 use crate::records::GroupRecord;
@@ -37,7 +37,7 @@ pub(crate) enum OffsetExpiry {
 }
 
 /// What the code for offsets, lists and clean-up needs from a group.
-pub(crate) trait GroupKind {
+pub(crate) trait GroupOperations {
     /// Returns its id.
     fn id(&self) -> &str;
 
@@ -54,7 +54,7 @@ pub(crate) trait GroupKind {
     ///
     /// # Errors
     /// The error that the client gets.
-    fn check_commit(&self, request: &CommitRequest, is_transactional: bool) -> Result<(), ErrorCode>;
+    fn check_commit(&self, request: &CommitOffsetsRequest, is_transactional: bool) -> Result<(), ErrorCode>;
 
     /// Checks whether a member with this epoch may read the group's offsets.
     ///
@@ -92,7 +92,7 @@ pub(crate) trait GroupKind {
 
 impl Group {
     /// Returns the common interface of the group.
-    pub(crate) fn kind(&self) -> &dyn GroupKind {
+    pub(crate) fn kind(&self) -> &dyn GroupOperations {
         match self {
             Group::Classic(group) => group,
             Group::Consumer(group) => group,
@@ -102,7 +102,7 @@ impl Group {
     }
 }
 
-impl GroupKind for ClassicGroup {
+impl GroupOperations for ClassicGroup {
     fn id(&self) -> &str {
         &self.group_id
     }
@@ -119,12 +119,12 @@ impl GroupKind for ClassicGroup {
         self.protocol_type().unwrap_or_default()
     }
 
-    fn check_commit(&self, request: &CommitRequest, is_transactional: bool) -> Result<(), ErrorCode> {
+    fn check_commit(&self, request: &CommitOffsetsRequest, is_transactional: bool) -> Result<(), ErrorCode> {
         let state = self.state();
-        if state == GroupState::Dead {
+        if state == ClassicGroupState::Dead {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
-        if request.generation_id < 0 && state == GroupState::Empty {
+        if request.generation_id < 0 && state == ClassicGroupState::Empty {
             return Ok(());
         }
         if request.generation_id >= 0 || !request.member_id.is_empty() || request.group_instance_id.is_some() {
@@ -132,10 +132,10 @@ impl GroupKind for ClassicGroup {
             if request.generation_id != self.generation_id() {
                 return Err(ErrorCode::ILLEGAL_GENERATION);
             }
-        } else if state != GroupState::Empty && !is_transactional {
+        } else if state != ClassicGroupState::Empty && !is_transactional {
             return Err(ErrorCode::UNKNOWN_MEMBER_ID);
         }
-        if state == GroupState::CompletingRebalance && !is_transactional {
+        if state == ClassicGroupState::CompletingRebalance && !is_transactional {
             Err(ErrorCode::REBALANCE_IN_PROGRESS)
         } else {
             Ok(())
@@ -149,9 +149,11 @@ impl GroupKind for ClassicGroup {
 
     fn check_delete_offsets(&self) -> Result<(), ErrorCode> {
         match self.state() {
-            GroupState::Dead => Err(ErrorCode::GROUP_ID_NOT_FOUND),
+            ClassicGroupState::Dead => Err(ErrorCode::GROUP_ID_NOT_FOUND),
             // Only the subscriptions of consumers can be read.
-            GroupState::Stable | GroupState::PreparingRebalance | GroupState::CompletingRebalance
+            ClassicGroupState::Stable
+            | ClassicGroupState::PreparingRebalance
+            | ClassicGroupState::CompletingRebalance
                 if !self.has_consumers() =>
             {
                 Err(ErrorCode::NON_EMPTY_GROUP)
@@ -162,8 +164,8 @@ impl GroupKind for ClassicGroup {
 
     fn check_delete(&self) -> Result<(), ErrorCode> {
         match self.state() {
-            GroupState::Dead => Err(ErrorCode::GROUP_ID_NOT_FOUND),
-            GroupState::Empty => Ok(()),
+            ClassicGroupState::Dead => Err(ErrorCode::GROUP_ID_NOT_FOUND),
+            ClassicGroupState::Empty => Ok(()),
             _ => Err(ErrorCode::NON_EMPTY_GROUP),
         }
     }
@@ -176,8 +178,10 @@ impl GroupKind for ClassicGroup {
         match (self.protocol_type(), self.state()) {
             // The group never had members.
             (None, _) => OffsetExpiry::SinceCommit,
-            (Some(_), GroupState::Empty) => self.state_since().map_or(OffsetExpiry::SinceCommit, OffsetExpiry::Since),
-            (Some(_), GroupState::Stable) if self.has_consumers() && self.subscribed_topics().is_some() => {
+            (Some(_), ClassicGroupState::Empty) => {
+                self.state_since().map_or(OffsetExpiry::SinceCommit, OffsetExpiry::Since)
+            }
+            (Some(_), ClassicGroupState::Stable) if self.has_consumers() && self.subscribed_topics().is_some() => {
                 OffsetExpiry::SinceCommit
             }
             _ => OffsetExpiry::Never,
@@ -189,7 +193,7 @@ impl GroupKind for ClassicGroup {
     }
 
     fn is_empty(&self) -> bool {
-        self.state() == GroupState::Empty
+        self.state() == ClassicGroupState::Empty
     }
 
     fn tombstones(&self) -> Vec<GroupRecord> {

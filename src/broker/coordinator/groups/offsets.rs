@@ -20,10 +20,10 @@ use std::collections::BTreeMap;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_protocol::ErrorCode;
 
-use super::kind::{GroupKind, OffsetExpiry};
-use super::pending::PendingOffsets;
-use super::replicated::ReplicatedOffsets;
-use crate::WriteId;
+use super::kind::{GroupOperations, OffsetExpiry};
+use super::pending::PendingTxnOffsets;
+use super::replicated::VisibleCommittedOffsets;
+use crate::CoordinatorWriteId;
 use crate::records::GroupRecord;
 
 /// A committed offset.
@@ -45,7 +45,7 @@ pub struct CommittedOffset {
 
 /// An OffsetCommit request.
 #[derive(Debug, Clone)]
-pub struct CommitRequest {
+pub struct CommitOffsetsRequest {
     /// The group.
     pub group_id: String,
     /// The member's generation; -1 for none.
@@ -59,23 +59,23 @@ pub struct CommitRequest {
     /// How long the offsets are kept, in milliseconds; -1 for the broker's config.
     pub retention_time_ms: i64,
     /// What to commit.
-    pub topics: Vec<CommitTopic>,
+    pub topics: Vec<TopicOffsetCommit>,
 }
 
 /// One topic of a commit.
 #[derive(Debug, Clone)]
-pub struct CommitTopic {
+pub struct TopicOffsetCommit {
     /// The topic.
     pub name: String,
     /// Its id; zero if unknown.
     pub topic_id: Uuid,
     /// Its partitions.
-    pub partitions: Vec<CommitPartition>,
+    pub partitions: Vec<PartitionOffsetCommit>,
 }
 
 /// One partition of a commit.
 #[derive(Debug, Clone)]
-pub struct CommitPartition {
+pub struct PartitionOffsetCommit {
     /// The partition.
     pub partition: i32,
     /// The next offset to read.
@@ -91,20 +91,20 @@ pub type PartitionErrors = Vec<(String, Vec<(i32, ErrorCode)>)>;
 
 /// The response to OffsetCommit: an error code for each partition.
 #[derive(Debug, Clone, PartialEq)]
-pub struct CommitReply {
+pub struct CommitOffsetsReply {
     /// The results by topic and partition, in the order of the request.
     pub topics: PartitionErrors,
 }
 
-impl CommitReply {
+impl CommitOffsetsReply {
     /// Creates a response with the same error for all partitions.
-    pub fn error(topics: &[CommitTopic], error: ErrorCode) -> CommitReply {
-        let partitions = |topic: &CommitTopic| topic.partitions.iter().map(|p| (p.partition, error)).collect();
-        CommitReply { topics: topics.iter().map(|topic| (topic.name.clone(), partitions(topic))).collect() }
+    pub fn error(topics: &[TopicOffsetCommit], error: ErrorCode) -> CommitOffsetsReply {
+        let partitions = |topic: &TopicOffsetCommit| topic.partitions.iter().map(|p| (p.partition, error)).collect();
+        CommitOffsetsReply { topics: topics.iter().map(|topic| (topic.name.clone(), partitions(topic))).collect() }
     }
 
     /// Replaces all successful results with an error.
-    pub(crate) fn failed(mut self, error: ErrorCode) -> CommitReply {
+    pub(crate) fn failed(mut self, error: ErrorCode) -> CommitOffsetsReply {
         for (_, partition) in self.topics.iter_mut().flat_map(|(_, partitions)| partitions).map(|p| ((), &mut p.1)) {
             if *partition == ErrorCode::NONE {
                 *partition = error;
@@ -125,7 +125,7 @@ pub struct DeleteOffsetsReply {
 
 /// The offsets to fetch.
 #[derive(Debug, Clone)]
-pub enum FetchTopics {
+pub enum OffsetFetchSelection {
     /// All committed offsets of the group.
     All,
     /// These topics: name, id (zero if unknown), partitions.
@@ -133,7 +133,7 @@ pub enum FetchTopics {
 }
 
 /// The offsets of a topic by partition; `None` if nothing was committed.
-pub type FetchedTopic = (String, Vec<(i32, Option<CommittedOffset>)>);
+pub type FetchedTopicOffsets = (String, Vec<(i32, Option<CommittedOffset>)>);
 
 /// All committed offsets, by group, topic and partition.
 #[derive(Debug, Default, Clone, PartialEq)]
@@ -141,7 +141,7 @@ pub(crate) struct OffsetStore {
     /// The offsets as they are in the log.
     groups: BTreeMap<String, BTreeMap<String, BTreeMap<i32, CommittedOffset>>>,
     /// What readers see instead while a change is not replicated.
-    replicated: ReplicatedOffsets,
+    replicated: VisibleCommittedOffsets,
 }
 
 impl OffsetStore {
@@ -165,13 +165,13 @@ impl OffsetStore {
     }
 
     /// Lets readers see the current value of an offset until the write that changes it is replicated.
-    pub(crate) fn keep(&mut self, group_id: &str, topic: &str, partition: i32, changed_by: WriteId) {
+    pub(crate) fn keep(&mut self, group_id: &str, topic: &str, partition: i32, changed_by: CoordinatorWriteId) {
         let current = self.groups.get(group_id).and_then(|topics| topics.get(topic)?.get(&partition));
         self.replicated.keep((group_id, topic, partition), current, changed_by);
     }
 
     /// Lets readers see the offsets of a write that is replicated.
-    pub(crate) fn advance(&mut self, records: &[GroupRecord], changed_by: WriteId) {
+    pub(crate) fn advance(&mut self, records: &[GroupRecord], changed_by: CoordinatorWriteId) {
         for record in records {
             if let GroupRecord::Offset { group_id, topic, partition, value } = record {
                 self.replicated.advance((group_id, topic, *partition), value.as_ref(), changed_by);
@@ -225,9 +225,9 @@ impl OffsetStore {
     }
 
     /// Returns the offsets for the response to OffsetFetch, for one group.
-    pub(crate) fn fetch(&self, group_id: &str, topics: &FetchTopics) -> Vec<FetchedTopic> {
+    pub(crate) fn fetch(&self, group_id: &str, topics: &OffsetFetchSelection) -> Vec<FetchedTopicOffsets> {
         match topics {
-            FetchTopics::Named(topics) => topics
+            OffsetFetchSelection::Named(topics) => topics
                 .iter()
                 .map(|(name, topic_id, partitions)| {
                     let of_this_topic = |offset: &&CommittedOffset| {
@@ -238,7 +238,7 @@ impl OffsetStore {
                     (name.clone(), partitions.iter().map(fetched).collect())
                 })
                 .collect(),
-            FetchTopics::All => {
+            OffsetFetchSelection::All => {
                 let all = self.read_all(group_id).into_iter();
                 all.map(|(name, partitions)| {
                     let partitions = partitions.into_iter().map(|(p, offset)| (p, Some(offset.clone())));
@@ -269,9 +269,9 @@ impl OffsetStore {
     /// Returns the response to OffsetDelete, and the records that delete the offsets.
     pub(crate) fn delete(
         &self,
-        group: &dyn GroupKind,
+        group: &dyn GroupOperations,
         topics: &[(String, Vec<i32>)],
-        pending: &PendingOffsets,
+        pending: &PendingTxnOffsets,
     ) -> (DeleteOffsetsReply, Vec<GroupRecord>) {
         if let Err(error) = group.check_delete_offsets() {
             return (DeleteOffsetsReply { error, topics: Vec::new() }, Vec::new());
@@ -296,10 +296,10 @@ impl OffsetStore {
     /// Returns the records that delete the expired offsets of a group, and whether no offsets are left.
     pub(crate) fn expire(
         &self,
-        group: &dyn GroupKind,
+        group: &dyn GroupOperations,
         now: Timestamp,
         retention_ms: i64,
-        pending: &PendingOffsets,
+        pending: &PendingTxnOffsets,
     ) -> (Vec<GroupRecord>, bool) {
         let has_pending = pending.of_group(group.id()).next().is_some();
         let Some(topics) = self.groups.get(group.id()) else { return (Vec::new(), !has_pending) };
@@ -328,7 +328,11 @@ impl OffsetStore {
 }
 
 /// Returns the response to an accepted commit, and its records.
-pub(crate) fn commit(request: CommitRequest, now: Timestamp, metadata_max: usize) -> (CommitReply, Vec<GroupRecord>) {
+pub(crate) fn commit(
+    request: CommitOffsetsRequest,
+    now: Timestamp,
+    metadata_max: usize,
+) -> (CommitOffsetsReply, Vec<GroupRecord>) {
     let expire_timestamp = (request.retention_time_ms != -1).then(|| now.saturating_add(request.retention_time_ms));
     let mut records = Vec::new();
     let mut topics = Vec::with_capacity(request.topics.len());
@@ -354,5 +358,5 @@ pub(crate) fn commit(request: CommitRequest, now: Timestamp, metadata_max: usize
         }
         topics.push((topic.name, errors));
     }
-    (CommitReply { topics }, records)
+    (CommitOffsetsReply { topics }, records)
 }

@@ -15,19 +15,19 @@ use super::offsets::CommittedOffset;
 use crate::records::GroupRecord;
 
 /// A group, a topic and a partition.
-pub(super) type GroupPartition = (String, String, i32);
+pub(super) type GroupTopicPartition = (String, String, i32);
 
 /// The pending offsets by producer. `None`: a later commit has replaced the offset.
 #[derive(Debug, Default, Clone, PartialEq)]
-pub(crate) struct PendingOffsets {
-    producers: BTreeMap<ProducerId, BTreeMap<GroupPartition, Option<CommittedOffset>>>,
+pub(crate) struct PendingTxnOffsets {
+    producers: BTreeMap<ProducerId, BTreeMap<GroupTopicPartition, Option<CommittedOffset>>>,
 }
 
-pub(super) fn place(group_id: &str, topic: &str, partition: i32) -> GroupPartition {
+pub(super) fn place(group_id: &str, topic: &str, partition: i32) -> GroupTopicPartition {
     (group_id.to_owned(), topic.to_owned(), partition)
 }
 
-impl PendingOffsets {
+impl PendingTxnOffsets {
     /// Adds an offset of a producer's transaction.
     pub(crate) fn add(
         &mut self,
@@ -58,7 +58,7 @@ impl PendingOffsets {
     /// Ends a producer's transaction. Returns the records that take effect.
     pub(crate) fn end(&mut self, producer_id: ProducerId, committed: bool) -> Vec<GroupRecord> {
         let places = self.producers.remove(&producer_id).unwrap_or_default();
-        let record = |((group_id, topic, partition), value): (GroupPartition, Option<CommittedOffset>)| {
+        let record = |((group_id, topic, partition), value): (GroupTopicPartition, Option<CommittedOffset>)| {
             value.map(|value| GroupRecord::Offset { group_id, topic, partition, value: Some(value) })
         };
         places.into_iter().filter(|_| committed).filter_map(record).collect()

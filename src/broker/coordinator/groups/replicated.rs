@@ -6,33 +6,33 @@
 use std::collections::BTreeMap;
 
 use super::offsets::CommittedOffset;
-use super::pending::{GroupPartition, place};
-use crate::WriteId;
+use super::pending::{GroupTopicPartition, place};
+use crate::CoordinatorWriteId;
 
 /// The offsets with a change that is not replicated yet.
 #[derive(Debug, Default, Clone, PartialEq)]
-pub(crate) struct ReplicatedOffsets {
-    offsets: BTreeMap<GroupPartition, VisibleOffset>,
+pub(crate) struct VisibleCommittedOffsets {
+    offsets: BTreeMap<GroupTopicPartition, VisibleCommittedOffset>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-struct VisibleOffset {
+struct VisibleCommittedOffset {
     /// The last replicated value; `None` if there is no offset.
     offset: Option<CommittedOffset>,
     /// The last change.
-    changed_by: WriteId,
+    changed_by: CoordinatorWriteId,
 }
 
-impl ReplicatedOffsets {
+impl VisibleCommittedOffsets {
     /// Keeps the value of an offset that a write changes.
     pub(crate) fn keep(
         &mut self,
         (group_id, topic, partition): (&str, &str, i32),
         offset: Option<&CommittedOffset>,
-        changed_by: WriteId,
+        changed_by: CoordinatorWriteId,
     ) {
         let value = self.offsets.entry(place(group_id, topic, partition));
-        value.or_insert_with(|| VisibleOffset { offset: offset.cloned(), changed_by }).changed_by = changed_by;
+        value.or_insert_with(|| VisibleCommittedOffset { offset: offset.cloned(), changed_by }).changed_by = changed_by;
     }
 
     /// Handles a change that all in-sync replicas have.
@@ -40,7 +40,7 @@ impl ReplicatedOffsets {
         &mut self,
         (group_id, topic, partition): (&str, &str, i32),
         offset: Option<&CommittedOffset>,
-        changed_by: WriteId,
+        changed_by: CoordinatorWriteId,
     ) {
         if self.offsets.is_empty() {
             return;

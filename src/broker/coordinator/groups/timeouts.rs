@@ -2,8 +2,8 @@
 //! of a group that changes send heartbeats.
 
 use strandline_config::ConfigValues;
-use strandline_config::group::TimeKeys;
-use strandline_metadata::image::Configs;
+use strandline_config::group::GroupTimeoutConfigKeys;
+use strandline_metadata::image::ResourceConfigMap;
 
 /// The heartbeat interval while partitions or tasks move.
 const SHORT_INTERVAL_MS: i64 = 100;
@@ -35,7 +35,7 @@ pub struct GroupTimeouts {
 
 impl GroupTimeouts {
     /// Reads the configuration of a broker. The keys are those of the session, the heartbeat and the assignment.
-    pub fn new(values: &ConfigValues, keys: [TimeKeys; 3]) -> GroupTimeouts {
+    pub fn new(values: &ConfigValues, keys: [GroupTimeoutConfigKeys; 3]) -> GroupTimeouts {
         let [session_ms, heartbeat_ms, assignment_ms] = keys.map(|(broker, ..)| values.get(broker));
         GroupTimeouts {
             session_ms,
@@ -48,7 +48,7 @@ impl GroupTimeouts {
 
     /// Returns the times of a group with these configs of its own. Values outside the broker's limits are moved to the
     /// limit.
-    pub fn with(&self, own: &Configs) -> GroupTimeouts {
+    pub fn with(&self, own: &ResourceConfigMap) -> GroupTimeouts {
         let value = |index: usize, of_broker: i64| {
             let (least, most) = self.limits[index];
             let own = own.get(self.keys[index]).and_then(|text| text.trim().parse::<i64>().ok());

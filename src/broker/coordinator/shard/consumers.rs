@@ -5,32 +5,32 @@ use strandline_common::ids::Timestamp;
 use strandline_metadata::MetadataImage;
 use strandline_protocol::ErrorCode;
 
-use super::GroupShard;
-use crate::WriteId;
+use super::GroupCoordinatorShard;
+use crate::CoordinatorWriteId;
 use crate::groups::classic::heartbeat::HeartbeatRequest;
-use crate::groups::classic::join::{JoinReply, JoinRequest};
-use crate::groups::classic::leave::{LeaveReply, LeaveRequest};
+use crate::groups::classic::join::{ClassicJoinRequest, JoinGroupReply};
+use crate::groups::classic::leave::{ClassicLeaveRequest, LeaveGroupReply};
 use crate::groups::classic::rebalance;
-use crate::groups::classic::sync::{SyncReply, SyncRequest};
-use crate::groups::consumer::group::{LEFT_FOR_A_WHILE, Member};
+use crate::groups::classic::sync::{ClassicSyncRequest, SyncGroupReply};
+use crate::groups::consumer::group::{ConsumerGroupMember, LEFT_FOR_A_WHILE};
 use crate::groups::consumer::heartbeat::{
-    self, ConsumerConfig, ConsumerHeartbeat, ConsumerHeartbeatReply, HeartbeatError, HeartbeatResult, TopicResolver,
-    TopicSnapshot,
+    self, ConsumerGroupConfig, ConsumerHeartbeat, ConsumerHeartbeatReply, ConsumerHeartbeatResult, HeartbeatError,
+    TopicMetadataSnapshot, TopicResolver,
 };
-use crate::groups::consumer::records::{ConsumerRecord, MemberState};
-use crate::groups::consumer::{ConsumerGroup, GroupChange, classic, migration, target};
-use crate::groups::kind::{Group, GroupKind};
+use crate::groups::consumer::records::{ConsumerGroupRecord, MemberReconciliationState};
+use crate::groups::consumer::{ConsumerGroup, ConsumerGroupChange, classic, migration, target};
+use crate::groups::kind::{Group, GroupOperations};
 use crate::machine::{ReplyToken, TypedReplyToken};
 use crate::records::GroupRecord;
-use crate::result::{DeferredActions, GroupResult, Reply};
-use crate::timers::TimerKey;
+use crate::result::{GroupCoordinatorResult, GroupPostWriteActions, Reply};
+use crate::timers::CoordinatorTimerKey;
 
 /// How long after a failed write the change that a timer caused is tried again.
 const RETRY_MS: i64 = 1_000;
 
 /// A consumer group with a change that is being written.
 #[derive(Debug)]
-pub(crate) struct ChangedGroup {
+pub(crate) struct PendingConsumerGroupChange {
     /// The changed group; a classic one if only classic members are left.
     group: Group,
     /// The member whose request caused the change.
@@ -39,16 +39,16 @@ pub(crate) struct ChangedGroup {
     rebalances: bool,
 }
 
-impl GroupShard {
+impl GroupCoordinatorShard {
     /// Handles ConsumerGroupHeartbeat. The reply may be in a later step.
     pub fn consumer_heartbeat(
         &mut self,
-        token: TypedReplyToken<HeartbeatResult>,
+        token: TypedReplyToken<ConsumerHeartbeatResult>,
         request: &ConsumerHeartbeat,
         topics: TopicResolver<'_>,
         now: Timestamp,
-    ) -> GroupResult {
-        let mut step = GroupResult::default();
+    ) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
         match self.beat(request, topics, now) {
             Ok((change, tombstones, reply)) => {
                 let reply = Some((token.id(), Ok(reply).into()));
@@ -65,10 +65,10 @@ impl GroupShard {
         request: &ConsumerHeartbeat,
         topics: TopicResolver<'_>,
         now: Timestamp,
-    ) -> Result<(GroupChange, Vec<GroupRecord>, ConsumerHeartbeatReply), HeartbeatError> {
+    ) -> Result<(ConsumerGroupChange, Vec<GroupRecord>, ConsumerHeartbeatReply), HeartbeatError> {
         heartbeat::check(request, &self.config.consumer)?;
         let (mut change, tombstones) = self.joined(request, topics.image, now)?;
-        let view = TopicSnapshot::of(topics, &change.group, request, now)?;
+        let view = TopicMetadataSnapshot::of(topics, &change.group, request, now)?;
         let reply = heartbeat::heartbeat(&mut change, request, &view, self.config_of(&request.group_id), now)?;
         Ok((change, tombstones, reply))
     }
@@ -80,12 +80,12 @@ impl GroupShard {
         request: &ConsumerHeartbeat,
         image: &MetadataImage,
         now: Timestamp,
-    ) -> Result<(GroupChange, Vec<GroupRecord>), HeartbeatError> {
+    ) -> Result<(ConsumerGroupChange, Vec<GroupRecord>), HeartbeatError> {
         let group_id = &request.group_id;
         let missing = |reason: String| HeartbeatError::new(ErrorCode::GROUP_ID_NOT_FOUND, reason);
         let joins = request.epoch == 0;
         match self.groups.get(group_id) {
-            Some(Group::Consumer(group)) => Ok((GroupChange::of(group), Vec::new())),
+            Some(Group::Consumer(group)) => Ok((ConsumerGroupChange::of(group), Vec::new())),
             Some(Group::Classic(group)) if !group.is_empty() && joins => {
                 let change = migration::upgrade(group, image, &self.config.consumer, now).map_err(missing)?;
                 Ok((change, group.tombstones()))
@@ -99,7 +99,7 @@ impl GroupShard {
             _ if !joins => Err(missing(format!("Group {group_id} not found."))),
             empty => {
                 let tombstones = empty.map(|group| group.kind().tombstones()).unwrap_or_default();
-                Ok((GroupChange::of(&ConsumerGroup::new(group_id)), tombstones))
+                Ok((ConsumerGroupChange::of(&ConsumerGroup::new(group_id)), tombstones))
             }
         }
     }
@@ -115,12 +115,12 @@ impl GroupShard {
     /// Handles JoinGroup for a consumer group with members. The reply may be in a later step.
     pub(super) fn join_consumers(
         &mut self,
-        token: TypedReplyToken<JoinReply>,
-        request: &JoinRequest,
+        token: TypedReplyToken<JoinGroupReply>,
+        request: &ClassicJoinRequest,
         image: &MetadataImage,
         now: Timestamp,
-    ) -> GroupResult {
-        let mut step = GroupResult::default();
+    ) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
         let refused = |error| (error, request.member_id.clone());
         let joined = self.consumer_group(&request.group_id).ok_or(refused(ErrorCode::UNKNOWN_MEMBER_ID));
         let joined = joined.and_then(|group| {
@@ -129,8 +129,8 @@ impl GroupShard {
             let heartbeat = classic::as_heartbeat(request, image).map_err(|_| inconsistent())?;
             // Topics that the client may not describe are not read because of a regular expression of another member.
             let topics = TopicResolver { image, may_describe: &|_| true };
-            let view = TopicSnapshot::of(topics, group, &heartbeat, now).map_err(|_| inconsistent())?;
-            let mut change = GroupChange::of(group);
+            let view = TopicMetadataSnapshot::of(topics, group, &heartbeat, now).map_err(|_| inconsistent())?;
+            let mut change = ConsumerGroupChange::of(group);
             let config = self.config_of(&request.group_id);
             let reply = classic::join(&mut change, request, &heartbeat, &view, config, now)?;
             Ok((change, reply, heartbeat.member_id))
@@ -140,7 +140,7 @@ impl GroupShard {
                 let reply = Some((token.id(), reply.into()));
                 self.write_change(change, Vec::new(), Some(&member_id), reply, &mut step, now);
             }
-            Err((error, member_id)) => step.reply(token, JoinReply::error(&member_id, error)),
+            Err((error, member_id)) => step.reply(token, JoinGroupReply::error(&member_id, error)),
         }
         step
     }
@@ -148,10 +148,10 @@ impl GroupShard {
     /// Handles SyncGroup of a classic member; `None` if the group is not a consumer group.
     pub(super) fn sync_consumer(
         &mut self,
-        request: &SyncRequest,
+        request: &ClassicSyncRequest,
         image: &MetadataImage,
         now: Timestamp,
-    ) -> Option<SyncReply> {
+    ) -> Option<SyncGroupReply> {
         let reply = classic::sync(self.consumer_group(&request.group_id)?, request, image);
         if reply.error == ErrorCode::NONE {
             self.expect_classic(&request.group_id, &request.member_id, now);
@@ -170,7 +170,7 @@ impl GroupShard {
         let timeout = member.map_or(0, |member| member.subscription.rebalance_timeout_ms);
         if error == ErrorCode::REBALANCE_IN_PROGRESS {
             let (group_id, member_id) = (request.group_id.clone(), request.member_id.clone());
-            let key = TimerKey::Revocation { group_id, member_id, epoch: request.generation_id };
+            let key = CoordinatorTimerKey::Revocation { group_id, member_id, epoch: request.generation_id };
             self.timers.set_once(key, now.saturating_add(i64::from(timeout.max(0))));
         }
         self.expect_classic(&request.group_id, &request.member_id, now);
@@ -183,17 +183,17 @@ impl GroupShard {
             .consumer_group(group_id)
             .and_then(|group| group.members.get(member_id))
             .map(|member| self.session_of(group_id, member));
-        let key = TimerKey::Session { group_id: group_id.to_owned(), member_id: member_id.to_owned() };
+        let key = CoordinatorTimerKey::Session { group_id: group_id.to_owned(), member_id: member_id.to_owned() };
         self.timers.set(key, now.saturating_add(session_ms.unwrap_or_default()));
     }
 
     /// Returns the configuration of a consumer group.
-    fn config_of(&self, group_id: &str) -> &ConsumerConfig {
+    fn config_of(&self, group_id: &str) -> &ConsumerGroupConfig {
         self.configured.get(group_id).unwrap_or(&self.config.consumer)
     }
 
     /// Returns the session timeout of a member.
-    fn session_of(&self, group_id: &str, member: &Member) -> i64 {
+    fn session_of(&self, group_id: &str, member: &ConsumerGroupMember) -> i64 {
         let classic = member.subscription.classic.as_ref();
         classic.map_or(self.config_of(group_id).session_timeout_ms, |classic| i64::from(classic.session_timeout_ms))
     }
@@ -201,35 +201,41 @@ impl GroupShard {
     /// Handles LeaveGroup for a consumer group. The reply may be in a later step.
     pub(super) fn leave_consumers(
         &mut self,
-        token: TypedReplyToken<LeaveReply>,
-        request: LeaveRequest,
+        token: TypedReplyToken<LeaveGroupReply>,
+        request: ClassicLeaveRequest,
         now: Timestamp,
-    ) -> GroupResult {
-        let mut step = GroupResult::default();
+    ) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
         let Some(group) = self.consumer_group(&request.group_id) else {
-            step.reply(token, LeaveReply::all(request.members, ErrorCode::UNKNOWN_MEMBER_ID));
+            step.reply(token, LeaveGroupReply::all(request.members, ErrorCode::UNKNOWN_MEMBER_ID));
             return step;
         };
-        let mut change = GroupChange::of(group);
+        let mut change = ConsumerGroupChange::of(group);
         let members = classic::leave(&mut change, request.members, now);
-        let reply = Some((token.id(), LeaveReply { error: ErrorCode::NONE, members }.into()));
+        let reply = Some((token.id(), LeaveGroupReply { error: ErrorCode::NONE, members }.into()));
         self.write_change(change, Vec::new(), None, reply, &mut step, now);
         step
     }
 
     /// Handles a deadline of a consumer group.
-    pub(super) fn consumer_time(&mut self, group_id: &str, key: &TimerKey, step: &mut GroupResult, now: Timestamp) {
+    pub(super) fn consumer_time(
+        &mut self,
+        group_id: &str,
+        key: &CoordinatorTimerKey,
+        step: &mut GroupCoordinatorResult,
+        now: Timestamp,
+    ) {
         let Some(group) = self.consumer_group(group_id) else { return };
-        let mut change = GroupChange::of(group);
+        let mut change = ConsumerGroupChange::of(group);
         match key {
-            TimerKey::Session { member_id, .. } if group.members.contains_key(member_id) => {
+            CoordinatorTimerKey::Session { member_id, .. } if group.members.contains_key(member_id) => {
                 tracing::info!(group = group_id, member = member_id, "removing a member whose session has expired");
                 change.remove(member_id, now);
             }
-            TimerKey::Revocation { member_id, epoch, .. } => {
-                let is_late = |member: &Member| match member.subscription.classic {
+            CoordinatorTimerKey::Revocation { member_id, epoch, .. } => {
+                let is_late = |member: &ConsumerGroupMember| match member.subscription.classic {
                     Some(_) => classic::must_rejoin(group, member_id, member),
-                    None => member.current.state == MemberState::Unrevoked,
+                    None => member.current.state == MemberReconciliationState::Unrevoked,
                 };
                 let member = group.members.get(member_id).filter(|member| member.current.epoch == *epoch);
                 if !member.is_some_and(|member| is_late(member)) {
@@ -239,7 +245,7 @@ impl GroupShard {
                 change.remove(member_id, now);
             }
             // After a restart the topics are unknown until the first heartbeat, which computes the assignment.
-            TimerKey::Assignment { .. } if target::knows_topics(group) => {
+            CoordinatorTimerKey::Assignment { .. } if target::knows_topics(group) => {
                 target::assign(&mut change, &self.config.consumer.assignors, now);
             }
             _ => return,
@@ -252,24 +258,26 @@ impl GroupShard {
     /// Writes a change. `member` has caused it by a request, which gets `reply` afterwards.
     fn write_change(
         &mut self,
-        change: GroupChange,
+        change: ConsumerGroupChange,
         tombstones: Vec<GroupRecord>,
         member: Option<&str>,
         reply: Option<(ReplyToken, Reply)>,
-        step: &mut GroupResult,
+        step: &mut GroupCoordinatorResult,
         now: Timestamp,
     ) {
-        let GroupChange { group, records } = change;
+        let ConsumerGroupChange { group, records } = change;
         let (group_id, member) = (group.group_id.clone(), member.map(str::to_owned));
         if records.is_empty() {
             let waits = group.changed_by.is_some_and(|change| self.writes.is_pending(change));
-            let changed = ChangedGroup { group: Group::Consumer(group), member, rebalances: false };
+            let changed = PendingConsumerGroupChange { group: Group::Consumer(group), member, rebalances: false };
             self.change_group(changed, None, step, now);
             return match reply {
                 // The reply depends on a change that may still be lost.
-                Some(_) if waits => {
-                    self.writes.begin(step, Vec::new(), DeferredActions::RecordsApplied { reply, records: Vec::new() })
-                }
+                Some(_) if waits => self.writes.begin(
+                    step,
+                    Vec::new(),
+                    GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() },
+                ),
                 reply => step.replies.extend(reply),
             };
         }
@@ -278,22 +286,26 @@ impl GroupShard {
         let changed = match migration::downgrade(&group, &self.config.consumer, self.config.max_size, now) {
             Some(classic) => {
                 tracing::info!(group = group_id, "a consumer group changes to the classic protocol");
-                records.extend(GroupKind::tombstones(&group));
+                records.extend(GroupOperations::tombstones(&group));
                 records.push(GroupRecord::group(&group_id, classic.snapshot(None)));
                 let rebalances = !migration::is_settled(&group, &classic);
-                ChangedGroup { group: Group::Classic(classic), member, rebalances }
+                PendingConsumerGroupChange { group: Group::Classic(classic), member, rebalances }
             }
-            None => ChangedGroup { group: Group::Consumer(group), member, rebalances: false },
+            None => PendingConsumerGroupChange { group: Group::Consumer(group), member, rebalances: false },
         };
-        self.writes.begin(step, records, DeferredActions::ConsumerGroupChanged { reply, changed: Box::new(changed) });
+        self.writes.begin(
+            step,
+            records,
+            GroupPostWriteActions::ConsumerGroupChanged { reply, changed: Box::new(changed) },
+        );
     }
 
     /// Replaces a group by its changed copy. `unreplicated` is the write with the change, if it waits for replicas.
     pub(super) fn change_group(
         &mut self,
-        ChangedGroup { group, member, rebalances }: ChangedGroup,
-        unreplicated: Option<WriteId>,
-        step: &mut GroupResult,
+        PendingConsumerGroupChange { group, member, rebalances }: PendingConsumerGroupChange,
+        unreplicated: Option<CoordinatorWriteId>,
+        step: &mut GroupCoordinatorResult,
         now: Timestamp,
     ) {
         let group_id = group.kind().id().to_owned();
@@ -338,9 +350,9 @@ impl GroupShard {
         if let Some(id) = member {
             let old = before.and_then(|group| group.members.get(id)).map(|member| &member.current);
             let new = group.members.get(id).map(|member| &member.current);
-            let session = TimerKey::Session { group_id: group_id.clone(), member_id: id.to_owned() };
+            let session = CoordinatorTimerKey::Session { group_id: group_id.clone(), member_id: id.to_owned() };
             // A member that revoked some partitions has the whole time for the next ones.
-            let revokes = new.filter(|new| new.state == MemberState::Unrevoked && old != Some(new));
+            let revokes = new.filter(|new| new.state == MemberReconciliationState::Unrevoked && old != Some(new));
             let revokes = revokes.map(|current| current.epoch);
             match new.map(|current| current.epoch) {
                 None => self.timers.cancel(&session),
@@ -353,12 +365,13 @@ impl GroupShard {
             }
             if let Some(epoch) = revokes {
                 let timeout = group.members.get(id).map_or(0, |member| member.subscription.rebalance_timeout_ms);
-                let key = TimerKey::Revocation { group_id: group_id.clone(), member_id: id.to_owned(), epoch };
+                let key =
+                    CoordinatorTimerKey::Revocation { group_id: group_id.clone(), member_id: id.to_owned(), epoch };
                 self.timers.set(key, now.saturating_add(i64::from(timeout.max(0))));
             }
         }
         let assignment_interval_ms = self.config_of(&group_id).assignment_interval_ms;
-        let key = TimerKey::Assignment { group_id };
+        let key = CoordinatorTimerKey::Assignment { group_id };
         match target::due_at(group, assignment_interval_ms) {
             Some(due) => self.timers.set(key, due.max(now)),
             None => self.timers.cancel(&key),
@@ -371,14 +384,14 @@ impl GroupShard {
         let sessions: Vec<(String, i64)> =
             group.members.iter().map(|(id, member)| (id.clone(), self.session_of(group_id, member))).collect();
         for (member_id, session_ms) in sessions {
-            let key = TimerKey::Session { group_id: group_id.to_owned(), member_id };
+            let key = CoordinatorTimerKey::Session { group_id: group_id.to_owned(), member_id };
             self.timers.set(key, now.saturating_add(session_ms));
         }
     }
 
     /// Applies a record of a consumer group.
-    pub(super) fn apply_consumer(&mut self, group_id: &str, record: &ConsumerRecord) {
-        if *record == ConsumerRecord::Group(None) {
+    pub(super) fn apply_consumer(&mut self, group_id: &str, record: &ConsumerGroupRecord) {
+        if *record == ConsumerGroupRecord::Group(None) {
             if self.consumer_group(group_id).is_some() {
                 self.groups.remove(group_id);
                 self.timers.cancel_group(group_id);

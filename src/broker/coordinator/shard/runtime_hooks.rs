@@ -6,25 +6,25 @@ use strandline_config::ConfigValues;
 use strandline_metadata::{MetadataImage, ResourceType, plan};
 use strandline_protocol::{EncodeError, ErrorCode};
 
-use super::shares::ShareEvent;
-use super::{GroupConfig, GroupShard};
-use crate::groups::classic::{TransitionContext, join, rebalance, sync};
-use crate::groups::consumer::records::StateCodes;
+use super::shares::ShareGroupEvent;
+use super::{GroupCoordinatorConfig, GroupCoordinatorShard};
+use crate::groups::classic::{GroupTransitionContext, join, rebalance, sync};
+use crate::groups::consumer::records::MemberStateCodes;
 use crate::groups::kind::Group;
-use crate::groups::share::{ShareCall, ShareCallResult};
-use crate::machine::{Coordinator, ProducerIdAndEpoch, WriteId};
-use crate::records::{GroupRecord, RecordError};
-use crate::result::{DeferredActions, GroupResult, Reply};
-use crate::timers::TimerKey;
+use crate::groups::share::{ShareCoordinatorRpc, ShareCoordinatorRpcResult};
+use crate::machine::{Coordinator, CoordinatorWriteId, ProducerIdAndEpoch};
+use crate::records::{CoordinatorRecordError, GroupRecord};
+use crate::result::{GroupCoordinatorResult, GroupPostWriteActions, Reply};
+use crate::timers::CoordinatorTimerKey;
 
-impl Coordinator for GroupShard {
+impl Coordinator for GroupCoordinatorShard {
     type Record = GroupRecord;
     type Reply = Reply;
-    type Call = ShareCall;
-    type Answer = ShareCallResult;
+    type Call = ShareCoordinatorRpc;
+    type Answer = ShareCoordinatorRpcResult;
 
-    fn configured(values: &ConfigValues) -> GroupShard {
-        GroupShard::new(GroupConfig::new(values))
+    fn configured(values: &ConfigValues) -> GroupCoordinatorShard {
+        GroupCoordinatorShard::new(GroupCoordinatorConfig::new(values))
     }
 
     fn encode(record: &GroupRecord) -> Result<(Bytes, Option<Bytes>), EncodeError> {
@@ -36,7 +36,7 @@ impl Coordinator for GroupShard {
     }
 
     fn on_configs(&mut self, values: &ConfigValues) {
-        self.config = GroupConfig::new(values);
+        self.config = GroupCoordinatorConfig::new(values);
     }
 
     fn replay(
@@ -44,7 +44,7 @@ impl Coordinator for GroupShard {
         key: Bytes,
         value: Option<Bytes>,
         producer: Option<ProducerIdAndEpoch>,
-    ) -> Result<(), RecordError> {
+    ) -> Result<(), CoordinatorRecordError> {
         match GroupRecord::decode(key, value) {
             Ok(Some(record)) => {
                 self.replayed.applied += 1;
@@ -70,10 +70,10 @@ impl Coordinator for GroupShard {
         self.end_pending(producer.id, committed, 0);
     }
 
-    fn on_loaded(&mut self, _: LeaderEpoch, now: Timestamp) -> GroupResult {
+    fn on_loaded(&mut self, _: LeaderEpoch, now: Timestamp) -> GroupCoordinatorResult {
         self.next_expiry = Some(now.saturating_add(self.config.offsets_retention_check_interval_ms));
         let ids: Vec<String> = self.groups.keys().cloned().collect();
-        let mut step = GroupResult::default();
+        let mut step = GroupCoordinatorResult::default();
         for group_id in ids {
             self.restart_sessions(&group_id, now);
             self.with_group(&group_id, now, &mut step, |group, cx| {
@@ -92,13 +92,13 @@ impl Coordinator for GroupShard {
         step
     }
 
-    fn on_metadata(&mut self, image: &MetadataImage, deleted: &[&str], now: Timestamp) -> GroupResult {
+    fn on_metadata(&mut self, image: &MetadataImage, deleted: &[&str], now: Timestamp) -> GroupCoordinatorResult {
         // Kafka's codes came with the release that added share groups.
         let is_upgraded = plan::supported_by_all(image, plan::SHARE_FEATURE, 1);
-        self.state_codes = if is_upgraded { StateCodes::Kafka } else { StateCodes::FromOne };
+        self.state_codes = if is_upgraded { MemberStateCodes::Kafka } else { MemberStateCodes::FromOne };
         let own = |id: &str| Some((id.to_owned(), self.config.consumer.with(image.configs(ResourceType::Group, id)?)));
         self.configured = image.configured(ResourceType::Group).filter_map(own).collect();
-        let mut step = GroupResult::default();
+        let mut step = GroupCoordinatorResult::default();
         let is_deleted = |name: &str, topic_id: Uuid| match topic_id.is_zero() {
             // An old record does not contain the id of its topic.
             true => deleted.contains(&name) || image.topic(name).is_none(),
@@ -115,8 +115,8 @@ impl Coordinator for GroupShard {
         step
     }
 
-    fn unload(&mut self, now: Timestamp) -> GroupResult {
-        let mut step = GroupResult::default();
+    fn unload(&mut self, now: Timestamp) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
         let ids: Vec<String> = self.groups.keys().cloned().collect();
         for group_id in ids {
             self.with_group(&group_id, now, &mut step, rebalance::unload);
@@ -127,26 +127,26 @@ impl Coordinator for GroupShard {
             }
         }
         self.refuse_share_waits(&mut step);
-        *self = GroupShard::new(self.config.clone());
+        *self = GroupCoordinatorShard::new(self.config.clone());
         step
     }
 
-    fn on_answer(&mut self, answer: ShareCallResult, now: Timestamp) -> GroupResult {
+    fn on_answer(&mut self, answer: ShareCoordinatorRpcResult, now: Timestamp) -> GroupCoordinatorResult {
         let group_id = answer.group_id().to_owned();
-        self.share_event(&group_id, ShareEvent::Answer(answer), now)
+        self.share_event(&group_id, ShareGroupEvent::Answer(answer), now)
     }
 
     fn next_deadline(&self) -> Option<Timestamp> {
         [self.timers.next(), self.next_expiry].into_iter().flatten().min()
     }
 
-    fn on_time(&mut self, now: Timestamp) -> GroupResult {
-        let mut step = GroupResult::default();
+    fn on_time(&mut self, now: Timestamp) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
         while let Some(key) = self.timers.take_due(now) {
             match key {
-                TimerKey::Session { ref group_id, .. }
-                | TimerKey::Revocation { ref group_id, .. }
-                | TimerKey::Assignment { ref group_id }
+                CoordinatorTimerKey::Session { ref group_id, .. }
+                | CoordinatorTimerKey::Revocation { ref group_id, .. }
+                | CoordinatorTimerKey::Assignment { ref group_id }
                     if self.consumer_group(group_id).is_some() =>
                 {
                     self.consumer_time(group_id, &key, &mut step, now);
@@ -155,9 +155,9 @@ impl Coordinator for GroupShard {
                         return step;
                     }
                 }
-                TimerKey::Session { ref group_id, .. }
-                | TimerKey::Revocation { ref group_id, .. }
-                | TimerKey::Assignment { ref group_id }
+                CoordinatorTimerKey::Session { ref group_id, .. }
+                | CoordinatorTimerKey::Revocation { ref group_id, .. }
+                | CoordinatorTimerKey::Assignment { ref group_id }
                     if self.streams_group(group_id).is_some() =>
                 {
                     self.streams_time(group_id, &key, &mut step, now);
@@ -165,23 +165,28 @@ impl Coordinator for GroupShard {
                         return step;
                     }
                 }
-                TimerKey::Session { ref group_id, .. } | TimerKey::Assignment { ref group_id }
+                CoordinatorTimerKey::Session { ref group_id, .. }
+                | CoordinatorTimerKey::Assignment { ref group_id }
                     if self.share_group(group_id).is_some() =>
                 {
                     let group_id = group_id.clone();
-                    step.extend(self.share_event(&group_id, ShareEvent::Time(key), now));
+                    step.extend(self.share_event(&group_id, ShareGroupEvent::Time(key), now));
                     if !step.writes.is_empty() {
                         return step;
                     }
                 }
-                TimerKey::Revocation { .. } | TimerKey::Assignment { .. } => {}
-                TimerKey::Session { group_id, member_id } => {
+                CoordinatorTimerKey::Revocation { .. } | CoordinatorTimerKey::Assignment { .. } => {}
+                CoordinatorTimerKey::Session { group_id, member_id } => {
                     self.with_group(&group_id, now, &mut step, |group, cx| {
                         rebalance::session_is_over(group, cx, &member_id);
                     });
                 }
-                TimerKey::Join { group_id } => self.with_group(&group_id, now, &mut step, rebalance::join_time_is_up),
-                TimerKey::Sync { group_id } => self.with_group(&group_id, now, &mut step, rebalance::sync_time_is_up),
+                CoordinatorTimerKey::Join { group_id } => {
+                    self.with_group(&group_id, now, &mut step, rebalance::join_time_is_up)
+                }
+                CoordinatorTimerKey::Sync { group_id } => {
+                    self.with_group(&group_id, now, &mut step, rebalance::sync_time_is_up)
+                }
             }
         }
         if self.next_expiry.is_some_and(|moment| moment <= now) {
@@ -195,8 +200,8 @@ impl Coordinator for GroupShard {
         self.timers.make_due(now)
     }
 
-    fn on_appended(&mut self, id: WriteId, now: Timestamp) -> GroupResult {
-        let mut step = GroupResult::default();
+    fn on_appended(&mut self, id: CoordinatorWriteId, now: Timestamp) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
         if let Some(after) = self.writes.remove(id) {
             let after = self.take_effect(after, Some(id), &mut step, now);
             self.writes.insert(id, after);
@@ -204,11 +209,13 @@ impl Coordinator for GroupShard {
         step
     }
 
-    fn on_late(&mut self, id: WriteId, error: ErrorCode, now: Timestamp) -> GroupResult {
-        let mut step = GroupResult::default();
+    fn on_late(&mut self, id: CoordinatorWriteId, error: ErrorCode, now: Timestamp) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
         match self.writes.get_mut(id) {
             // The group returns to its state before the write, and its members try again.
-            Some(DeferredActions::AssignmentReceived { .. } | DeferredActions::StaticMemberReplaced(..)) => {
+            Some(
+                GroupPostWriteActions::AssignmentReceived { .. } | GroupPostWriteActions::StaticMemberReplaced(..),
+            ) => {
                 return self.on_written(id, Err(error), now);
             }
             Some(after) => {
@@ -220,25 +227,30 @@ impl Coordinator for GroupShard {
         step
     }
 
-    fn on_written(&mut self, id: WriteId, result: Result<(), ErrorCode>, now: Timestamp) -> GroupResult {
-        let mut step = GroupResult::default();
+    fn on_written(
+        &mut self,
+        id: CoordinatorWriteId,
+        result: Result<(), ErrorCode>,
+        now: Timestamp,
+    ) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
         let Some(mut after) = self.writes.remove(id) else { return step };
         if result.is_ok() {
             after = self.take_effect(after, None, &mut step, now);
         }
         match after {
-            DeferredActions::AssignmentReceived { group_id, generation_id, assignments } => {
+            GroupPostWriteActions::AssignmentReceived { group_id, generation_id, assignments } => {
                 self.with_group(&group_id, now, &mut step, |group, cx| {
                     sync::written(group, cx, generation_id, &assignments, result);
                 });
                 return step;
             }
-            DeferredActions::StaticMemberReplaced(token, replaced) => {
+            GroupPostWriteActions::StaticMemberReplaced(token, replaced) => {
                 let group = match self.groups.get_mut(&replaced.group_id) {
                     Some(Group::Classic(group)) => Some(group),
                     _ => None,
                 };
-                let mut cx = TransitionContext {
+                let mut cx = GroupTransitionContext {
                     config: &self.config,
                     timers: &mut self.timers,
                     writes: &mut self.writes,
@@ -248,17 +260,17 @@ impl Coordinator for GroupShard {
                 join::replaced(group, &mut cx, token, *replaced, result);
                 return step;
             }
-            DeferredActions::ShareGroupChanged { then, .. } => {
+            GroupPostWriteActions::ShareGroupChanged { then, .. } => {
                 self.share_written(then, result, &mut step, now);
                 return step;
             }
-            DeferredActions::GroupCreated { ref group_id, .. } if result.is_err() => {
+            GroupPostWriteActions::GroupCreated { ref group_id, .. } if result.is_err() => {
                 self.with_group(group_id, now, &mut step, rebalance::unload);
                 self.groups.remove(group_id);
                 self.timers.cancel_group(group_id);
             }
-            DeferredActions::RecordsApplied { ref records, .. } => self.offsets.advance(records, id),
-            DeferredActions::TransactionMarker { end, .. } if result.is_ok() => {
+            GroupPostWriteActions::RecordsApplied { ref records, .. } => self.offsets.advance(records, id),
+            GroupPostWriteActions::TransactionMarker { end, .. } if result.is_ok() => {
                 self.end_pending(end.producer.id, end.committed, now)
             }
             _ => {}
@@ -272,40 +284,40 @@ impl Coordinator for GroupShard {
     }
 }
 
-impl GroupShard {
+impl GroupCoordinatorShard {
     /// Applies records that are in the log. `unreplicated` is their write, if it waits for replicas.
     fn take_effect(
         &mut self,
-        after: DeferredActions,
-        unreplicated: Option<WriteId>,
-        step: &mut GroupResult,
+        after: GroupPostWriteActions,
+        unreplicated: Option<CoordinatorWriteId>,
+        step: &mut GroupCoordinatorResult,
         now: Timestamp,
-    ) -> DeferredActions {
+    ) -> GroupPostWriteActions {
         match after {
-            DeferredActions::ApplyRecords { reply, records } => {
+            GroupPostWriteActions::ApplyRecords { reply, records } => {
                 for record in &records {
                     if let (Some(id), GroupRecord::Offset { group_id, topic, partition, .. }) = (unreplicated, record) {
                         self.offsets.keep(group_id, topic, *partition, id);
                     }
                     self.apply_at(record, now);
                 }
-                DeferredActions::RecordsApplied { reply, records }
+                GroupPostWriteActions::RecordsApplied { reply, records }
             }
-            DeferredActions::TransactionalOffsets { reply, producer, records } => {
+            GroupPostWriteActions::TransactionalOffsets { reply, producer, records } => {
                 records.iter().for_each(|record| self.apply_pending(producer, record, now));
-                DeferredActions::RecordsApplied { reply, records: Vec::new() }
+                GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() }
             }
-            DeferredActions::ConsumerGroupChanged { reply, changed } => {
+            GroupPostWriteActions::ConsumerGroupChanged { reply, changed } => {
                 self.change_group(*changed, unreplicated, step, now);
-                DeferredActions::RecordsApplied { reply, records: Vec::new() }
+                GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() }
             }
-            DeferredActions::StreamsGroupChanged { reply, changed } => {
+            GroupPostWriteActions::StreamsGroupChanged { reply, changed } => {
                 self.change_streams(*changed, unreplicated, now);
-                DeferredActions::RecordsApplied { reply, records: Vec::new() }
+                GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() }
             }
-            DeferredActions::ShareGroupChanged { changed: Some(changed), then } => {
+            GroupPostWriteActions::ShareGroupChanged { changed: Some(changed), then } => {
                 self.change_share(*changed, unreplicated, now);
-                DeferredActions::ShareGroupChanged { changed: None, then }
+                GroupPostWriteActions::ShareGroupChanged { changed: None, then }
             }
             after => after,
         }

@@ -15,21 +15,21 @@ use strandline_common::ids::{Offset, Timestamp, Uuid};
 use strandline_metadata::MetadataImage;
 use strandline_protocol::ErrorCode;
 
-use super::GroupShard;
-use crate::WriteId;
-use crate::groups::admin::DeletedGroup;
+use super::GroupCoordinatorShard;
+use crate::CoordinatorWriteId;
+use crate::groups::admin::DeleteGroupOutcome;
 use crate::groups::consumer::heartbeat::{HeartbeatError, not_written};
-use crate::groups::kind::{Group, GroupKind};
+use crate::groups::kind::{Group, GroupOperations};
 use crate::groups::share::heartbeat::{
-    self, PartitionCounts, ShareConfig, ShareHeartbeat, ShareHeartbeatResult, late_reply, sizes,
+    self, ShareGroupConfig, ShareHeartbeat, ShareHeartbeatResult, TopicPartitionCounts, late_reply, sizes,
 };
-use crate::groups::share::records::ShareRecord;
-use crate::groups::share::states::OffsetResets;
-use crate::groups::share::{ShareCallResult, ShareChange, ShareGroup};
+use crate::groups::share::records::ShareGroupRecord;
+use crate::groups::share::states::ShareOffsetResets;
+use crate::groups::share::{ShareCoordinatorRpcResult, ShareGroup, ShareGroupChange};
 use crate::machine::{ReplyToken, TypedReplyToken};
 use crate::records::GroupRecord;
-use crate::result::{DeferredActions, GroupResult, Reply, write_error};
-use crate::timers::TimerKey;
+use crate::result::{GroupCoordinatorResult, GroupPostWriteActions, Reply, write_error};
+use crate::timers::CoordinatorTimerKey;
 
 /// How long a heartbeat waits for the states of its partitions at most.
 const MAX_WAIT_MS: i64 = 2_000;
@@ -40,45 +40,45 @@ const RETRY_MS: i64 = 1_000;
 
 /// The result of AlterShareGroupOffsets and DeleteShareGroupOffsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ShareOffsetsChanged(pub Result<(), ErrorCode>);
+pub struct ShareOffsetsChangeResult(pub Result<(), ErrorCode>);
 
 /// A partition whose offset an admin client sets, with the name of its topic.
-pub type MovedPartition = ((Uuid, i32), String, Offset);
+pub type SharePartitionOffsetReset = ((Uuid, i32), String, Offset);
 
 /// A request, a deadline or an answer for a share group.
 #[derive(Debug)]
-pub(super) enum ShareEvent {
-    Heartbeat(TypedReplyToken<ShareHeartbeatResult>, ShareHeartbeat, PartitionCounts),
-    Time(TimerKey),
-    Answer(ShareCallResult),
-    Move(TypedReplyToken<ShareOffsetsChanged>, Vec<MovedPartition>),
-    Forget(TypedReplyToken<ShareOffsetsChanged>, BTreeSet<Uuid>),
-    Delete(TypedReplyToken<Vec<DeletedGroup>>),
+pub(super) enum ShareGroupEvent {
+    Heartbeat(TypedReplyToken<ShareHeartbeatResult>, ShareHeartbeat, TopicPartitionCounts),
+    Time(CoordinatorTimerKey),
+    Answer(ShareCoordinatorRpcResult),
+    Move(TypedReplyToken<ShareOffsetsChangeResult>, Vec<SharePartitionOffsetReset>),
+    Forget(TypedReplyToken<ShareOffsetsChangeResult>, BTreeSet<Uuid>),
+    Delete(TypedReplyToken<Vec<DeleteGroupOutcome>>),
     /// These topics were deleted.
     Gone(BTreeSet<Uuid>),
 }
 
 /// A reply that waits for the share coordinator.
 #[derive(Debug)]
-enum DeferredReply {
+enum DeferredShareGroupReply {
     Assignment(TypedReplyToken<ShareHeartbeatResult>, String),
-    Moved(TypedReplyToken<ShareOffsetsChanged>, Vec<(Uuid, i32)>),
-    Forgotten(TypedReplyToken<ShareOffsetsChanged>, BTreeSet<Uuid>),
-    Deleted(TypedReplyToken<Vec<DeletedGroup>>),
+    Moved(TypedReplyToken<ShareOffsetsChangeResult>, Vec<(Uuid, i32)>),
+    Forgotten(TypedReplyToken<ShareOffsetsChangeResult>, BTreeSet<Uuid>),
+    Deleted(TypedReplyToken<Vec<DeleteGroupOutcome>>),
 }
 
 /// What the coordinator keeps of share groups in memory.
 #[derive(Debug, Default)]
 pub(super) struct ShareGroupsState {
-    waits: BTreeMap<String, Vec<DeferredReply>>,
+    waits: BTreeMap<String, Vec<DeferredShareGroupReply>>,
     /// The groups with a call under way.
     calling: BTreeSet<String>,
-    moves: BTreeMap<String, OffsetResets>,
+    moves: BTreeMap<String, ShareOffsetResets>,
 }
 
 /// A share group with a change that is being written.
 #[derive(Debug)]
-pub(crate) struct ChangedShareGroup {
+pub(crate) struct PendingShareGroupChange {
     group: ShareGroup,
     /// The member that has sent a heartbeat.
     member: Option<String>,
@@ -86,13 +86,13 @@ pub(crate) struct ChangedShareGroup {
 
 /// What follows when all in-sync replicas have a change of a share group.
 #[derive(Debug)]
-pub(crate) struct ShareReplies {
+pub(crate) struct ShareGroupPostWriteActions {
     group_id: String,
     reply: Option<(ReplyToken, Reply)>,
-    wait: Option<DeferredReply>,
+    wait: Option<DeferredShareGroupReply>,
 }
 
-impl ShareReplies {
+impl ShareGroupPostWriteActions {
     /// Removes and returns the replies that wait for the write.
     pub(crate) fn take(&mut self) -> Vec<(ReplyToken, Reply)> {
         let wait = self.wait.take().map(|wait| wait.refused(&self.group_id, ErrorCode::COORDINATOR_NOT_AVAILABLE));
@@ -100,7 +100,7 @@ impl ShareReplies {
     }
 }
 
-impl GroupShard {
+impl GroupCoordinatorShard {
     /// Returns a share group.
     pub fn share_group(&self, group_id: &str) -> Option<&ShareGroup> {
         match self.groups.get(group_id)? {
@@ -116,69 +116,80 @@ impl GroupShard {
         request: ShareHeartbeat,
         image: &MetadataImage,
         now: Timestamp,
-    ) -> GroupResult {
+    ) -> GroupCoordinatorResult {
         let subscribed = self.share_group(&request.group_id).map(ShareGroup::subscribed).unwrap_or_default();
         let named = request.topics.iter().flatten().map(String::as_str);
         let sizes = sizes(image, subscribed.into_iter().chain(named));
         let group_id = request.group_id.clone();
-        self.share_event(&group_id, ShareEvent::Heartbeat(token, request, sizes), now)
+        self.share_event(&group_id, ShareGroupEvent::Heartbeat(token, request, sizes), now)
     }
 
     /// Handles AlterShareGroupOffsets for existing partitions. The reply is in a later step.
     pub fn move_share_group(
         &mut self,
-        token: TypedReplyToken<ShareOffsetsChanged>,
+        token: TypedReplyToken<ShareOffsetsChangeResult>,
         group_id: &str,
-        partitions: Vec<MovedPartition>,
+        partitions: Vec<SharePartitionOffsetReset>,
         now: Timestamp,
-    ) -> GroupResult {
-        self.share_event(group_id, ShareEvent::Move(token, partitions), now)
+    ) -> GroupCoordinatorResult {
+        self.share_event(group_id, ShareGroupEvent::Move(token, partitions), now)
     }
 
     /// Handles DeleteShareGroupOffsets for existing topics. The reply is in a later step.
     pub fn forget_share_topics(
         &mut self,
-        token: TypedReplyToken<ShareOffsetsChanged>,
+        token: TypedReplyToken<ShareOffsetsChangeResult>,
         group_id: &str,
         topics: BTreeSet<Uuid>,
         now: Timestamp,
-    ) -> GroupResult {
-        self.share_event(group_id, ShareEvent::Forget(token, topics), now)
+    ) -> GroupCoordinatorResult {
+        self.share_event(group_id, ShareGroupEvent::Forget(token, topics), now)
     }
 
     /// Handles DeleteGroups for one share group. The reply is in a later step.
     pub fn delete_share_group(
         &mut self,
-        token: TypedReplyToken<Vec<DeletedGroup>>,
+        token: TypedReplyToken<Vec<DeleteGroupOutcome>>,
         group_id: &str,
         now: Timestamp,
-    ) -> GroupResult {
-        self.share_event(group_id, ShareEvent::Delete(token), now)
+    ) -> GroupCoordinatorResult {
+        self.share_event(group_id, ShareGroupEvent::Delete(token), now)
     }
 
     /// Returns the config of a share group.
-    fn share_config(&self, group_id: &str) -> &ShareConfig {
+    fn share_config(&self, group_id: &str) -> &ShareGroupConfig {
         self.configured_shares.get(group_id).unwrap_or(&self.config.share)
     }
 
-    pub(super) fn share_event(&mut self, group_id: &str, event: ShareEvent, now: Timestamp) -> GroupResult {
-        let mut step = GroupResult::default();
+    pub(super) fn share_event(
+        &mut self,
+        group_id: &str,
+        event: ShareGroupEvent,
+        now: Timestamp,
+    ) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
         self.handle_share(group_id, event, &mut step, now);
         step
     }
 
-    fn handle_share(&mut self, group_id: &str, event: ShareEvent, step: &mut GroupResult, now: Timestamp) {
+    fn handle_share(
+        &mut self,
+        group_id: &str,
+        event: ShareGroupEvent,
+        step: &mut GroupCoordinatorResult,
+        now: Timestamp,
+    ) {
         let group = match (self.groups.get(group_id), &event) {
             (Some(Group::Share(group)), _) => group.clone(),
-            (None, ShareEvent::Heartbeat(_, request, _)) if request.epoch == 0 => ShareGroup::new(group_id),
-            (None, ShareEvent::Move(..)) if !group_id.is_empty() => ShareGroup::new(group_id),
+            (None, ShareGroupEvent::Heartbeat(_, request, _)) if request.epoch == 0 => ShareGroup::new(group_id),
+            (None, ShareGroupEvent::Move(..)) if !group_id.is_empty() => ShareGroup::new(group_id),
             // The group is of another type, or was deleted meanwhile.
             _ => return no_such_group(group_id, event, step),
         };
-        let mut change = ShareChange::of(&group);
+        let mut change = ShareGroupChange::of(&group);
         let is_empty = group.members.is_empty();
         match event {
-            ShareEvent::Heartbeat(token, request, sizes) => {
+            ShareGroupEvent::Heartbeat(token, request, sizes) => {
                 let result = heartbeat::heartbeat(&mut change, &request, &sizes, self.share_config(group_id), now);
                 if result.is_err() {
                     return step.reply(token, ShareHeartbeatResult(result));
@@ -186,14 +197,14 @@ impl GroupShard {
                 let member = request.member_id;
                 let waits = request.epoch == 0 && change.group.waits_for_states(&member);
                 let (reply, wait) = match waits {
-                    true => (None, Some(DeferredReply::Assignment(token, member.clone()))),
+                    true => (None, Some(DeferredShareGroupReply::Assignment(token, member.clone()))),
                     false => (Some((token.id(), ShareHeartbeatResult(result).into())), None),
                 };
                 self.write_share(change, Some(member), reply, wait, step, now);
             }
-            ShareEvent::Answer(answer) => {
+            ShareGroupEvent::Answer(answer) => {
                 self.shares.calling.remove(group_id);
-                if let ShareCallResult::Created { partitions, .. } = &answer
+                if let ShareCoordinatorRpcResult::Created { partitions, .. } = &answer
                     && let Some(moves) = self.shares.moves.get_mut(group_id)
                 {
                     moves.retain(|partition, _| !partitions.contains(partition));
@@ -201,43 +212,50 @@ impl GroupShard {
                 change.answered(&answer);
                 change.assign(self.share_config(group_id).times.assignment_ms, now);
                 for wait in self.shares.waits.get(group_id).into_iter().flatten() {
-                    if let DeferredReply::Assignment(_, member) = wait {
+                    if let DeferredShareGroupReply::Assignment(_, member) = wait {
                         change.advance(member);
                     }
                 }
                 self.write_share(change, None, None, None, step, now);
             }
-            ShareEvent::Move(token, _) | ShareEvent::Forget(token, _) if !is_empty => {
-                step.reply(token, ShareOffsetsChanged(Err(ErrorCode::NON_EMPTY_GROUP)));
+            ShareGroupEvent::Move(token, _) | ShareGroupEvent::Forget(token, _) if !is_empty => {
+                step.reply(token, ShareOffsetsChangeResult(Err(ErrorCode::NON_EMPTY_GROUP)));
             }
-            ShareEvent::Move(token, partitions) => {
+            ShareGroupEvent::Move(token, partitions) => {
                 let moves = self.shares.moves.entry(group_id.to_owned()).or_default();
                 moves.extend(partitions.iter().map(|(partition, _, offset)| (*partition, *offset)));
                 let moved = partitions.iter().map(|(partition, ..)| *partition).collect();
                 change.move_states(partitions.into_iter().map(|((topic, index), name, _)| (topic, name, index)));
-                self.write_share(change, None, None, Some(DeferredReply::Moved(token, moved)), step, now);
+                self.write_share(change, None, None, Some(DeferredShareGroupReply::Moved(token, moved)), step, now);
             }
-            ShareEvent::Forget(token, topics) => {
+            ShareGroupEvent::Forget(token, topics) => {
                 change.delete_states(topics.iter().copied());
-                self.write_share(change, None, None, Some(DeferredReply::Forgotten(token, topics)), step, now);
+                self.write_share(
+                    change,
+                    None,
+                    None,
+                    Some(DeferredShareGroupReply::Forgotten(token, topics)),
+                    step,
+                    now,
+                );
             }
-            ShareEvent::Delete(token) if !is_empty => {
+            ShareGroupEvent::Delete(token) if !is_empty => {
                 let error = ErrorCode::NON_EMPTY_GROUP;
-                step.reply(token, vec![DeletedGroup { group_id: group_id.to_owned(), error }]);
+                step.reply(token, vec![DeleteGroupOutcome { group_id: group_id.to_owned(), error }]);
             }
-            ShareEvent::Delete(token) => {
+            ShareGroupEvent::Delete(token) => {
                 let topics: Vec<Uuid> =
                     group.states.initialized.keys().chain(group.states.initializing.keys()).copied().collect();
                 change.delete_states(topics);
-                self.write_share(change, None, None, Some(DeferredReply::Deleted(token)), step, now);
+                self.write_share(change, None, None, Some(DeferredShareGroupReply::Deleted(token)), step, now);
             }
-            ShareEvent::Gone(topics) => {
+            ShareGroupEvent::Gone(topics) => {
                 change.forget_topics(|topic| topics.contains(topic));
                 self.write_share(change, None, None, None, step, now);
             }
-            ShareEvent::Time(key) => {
+            ShareGroupEvent::Time(key) => {
                 match &key {
-                    TimerKey::Session { member_id, .. } if group.members.contains_key(member_id) => {
+                    CoordinatorTimerKey::Session { member_id, .. } if group.members.contains_key(member_id) => {
                         tracing::info!(
                             group = group_id,
                             member = member_id,
@@ -245,7 +263,7 @@ impl GroupShard {
                         );
                         change.remove(member_id);
                     }
-                    TimerKey::Assignment { .. } => self.end_waits(&group, step),
+                    CoordinatorTimerKey::Assignment { .. } => self.end_waits(&group, step),
                     _ => return,
                 }
                 change.assign(self.share_config(group_id).times.assignment_ms, now);
@@ -261,38 +279,45 @@ impl GroupShard {
     /// Writes a change. `member` has caused it by a heartbeat.
     fn write_share(
         &mut self,
-        change: ShareChange,
+        change: ShareGroupChange,
         member: Option<String>,
         reply: Option<(ReplyToken, Reply)>,
-        wait: Option<DeferredReply>,
-        step: &mut GroupResult,
+        wait: Option<DeferredShareGroupReply>,
+        step: &mut GroupCoordinatorResult,
         now: Timestamp,
     ) {
-        let ShareChange { group, records } = change;
+        let ShareGroupChange { group, records } = change;
         let group_id = group.group_id.clone();
         let waits = group.changed_by.is_some_and(|change| self.writes.is_pending(change));
-        let changed = ChangedShareGroup { group, member };
-        let then = ShareReplies { group_id: group_id.clone(), reply, wait };
+        let changed = PendingShareGroupChange { group, member };
+        let then = ShareGroupPostWriteActions { group_id: group_id.clone(), reply, wait };
         if !records.is_empty() {
             let record = |record| GroupRecord::Share { group_id: group_id.clone(), record };
             let records: Vec<GroupRecord> = records.into_iter().map(record).collect();
             return self.writes.begin(
                 step,
                 records,
-                DeferredActions::ShareGroupChanged { changed: Some(Box::new(changed)), then },
+                GroupPostWriteActions::ShareGroupChanged { changed: Some(Box::new(changed)), then },
             );
         }
         self.change_share(changed, None, now);
         match waits {
             // The reply depends on a change that may still be lost.
-            true => self.writes.begin(step, Vec::new(), DeferredActions::ShareGroupChanged { changed: None, then }),
+            true => {
+                self.writes.begin(step, Vec::new(), GroupPostWriteActions::ShareGroupChanged { changed: None, then })
+            }
             false => self.share_written(then, Ok(()), step, now),
         }
     }
 
     /// Replaces a group by its changed copy. `unreplicated` is the write with the change, if it waits for replicas.
-    pub(super) fn change_share(&mut self, changed: ChangedShareGroup, unreplicated: Option<WriteId>, now: Timestamp) {
-        let ChangedShareGroup { mut group, member } = changed;
+    pub(super) fn change_share(
+        &mut self,
+        changed: PendingShareGroupChange,
+        unreplicated: Option<CoordinatorWriteId>,
+        now: Timestamp,
+    ) {
+        let PendingShareGroupChange { mut group, member } = changed;
         group.changed_by = unreplicated.or(group.changed_by);
         self.set_share_timers(&group, member.as_deref(), now);
         self.groups.insert(group.group_id.clone(), Group::Share(group));
@@ -301,12 +326,12 @@ impl GroupShard {
     /// Handles the result of a write.
     pub(super) fn share_written(
         &mut self,
-        then: ShareReplies,
+        then: ShareGroupPostWriteActions,
         result: Result<(), ErrorCode>,
-        step: &mut GroupResult,
+        step: &mut GroupCoordinatorResult,
         now: Timestamp,
     ) {
-        let ShareReplies { group_id, reply, wait } = then;
+        let ShareGroupPostWriteActions { group_id, reply, wait } = then;
         if let Err(error) = result {
             let wait = wait.map(|wait| wait.refused(&group_id, error));
             return step
@@ -314,8 +339,8 @@ impl GroupShard {
                 .extend(reply.map(|(token, reply)| (token, reply.failed(error))).into_iter().chain(wait));
         }
         step.replies.extend(reply);
-        if matches!(wait, Some(DeferredReply::Assignment(..))) {
-            let key = TimerKey::Assignment { group_id: group_id.clone() };
+        if matches!(wait, Some(DeferredShareGroupReply::Assignment(..))) {
+            let key = CoordinatorTimerKey::Assignment { group_id: group_id.clone() };
             self.timers.set_once(key, now.saturating_add(MAX_WAIT_MS));
         }
         self.shares.waits.entry(group_id.clone()).or_default().extend(wait);
@@ -328,24 +353,24 @@ impl GroupShard {
         let config = self.share_config(&group_id);
         let (session_ms, interval_ms) = (config.times.session_ms, config.times.assignment_ms);
         if let Some(id) = member {
-            let key = TimerKey::Session { group_id: group_id.clone(), member_id: id.to_owned() };
+            let key = CoordinatorTimerKey::Session { group_id: group_id.clone(), member_id: id.to_owned() };
             match group.members.contains_key(id) {
                 true => self.timers.set(key, now.saturating_add(session_ms)),
                 false => self.timers.cancel(&key),
             }
         }
-        let key = TimerKey::Assignment { group_id };
+        let key = CoordinatorTimerKey::Assignment { group_id };
         if let Some(due) = group.assignment_due_at(interval_ms) {
             self.timers.set(key, due.max(now));
         }
     }
 
     /// Asks the share coordinator for the next step towards the states of a group.
-    pub(super) fn call_for_states(&mut self, group_id: &str, step: &mut GroupResult) {
+    pub(super) fn call_for_states(&mut self, group_id: &str, step: &mut GroupCoordinatorResult) {
         let Some(group) = self.share_group(group_id).filter(|_| !self.shares.calling.contains(group_id)) else {
             return;
         };
-        let none = OffsetResets::new();
+        let none = ShareOffsetResets::new();
         let moves = self.shares.moves.get(group_id).unwrap_or(&none);
         if let Some(call) = group.states.next_call(group_id, group.epoch, moves) {
             step.calls.push(call);
@@ -354,14 +379,14 @@ impl GroupShard {
     }
 
     /// Answers the heartbeats that have waited too long. Their members ask again soon.
-    fn end_waits(&mut self, group: &ShareGroup, step: &mut GroupResult) {
+    fn end_waits(&mut self, group: &ShareGroup, step: &mut GroupCoordinatorResult) {
         let mut config = self.share_config(&group.group_id).clone();
         config.times.heartbeat_ms = config.times.heartbeat_ms.min(SHORT_INTERVAL_MS);
         let waits = self.shares.waits.remove(&group.group_id).unwrap_or_default();
-        let (heartbeats, others): (Vec<DeferredReply>, Vec<DeferredReply>) =
-            waits.into_iter().partition(|wait| matches!(wait, DeferredReply::Assignment(..)));
+        let (heartbeats, others): (Vec<DeferredShareGroupReply>, Vec<DeferredShareGroupReply>) =
+            waits.into_iter().partition(|wait| matches!(wait, DeferredShareGroupReply::Assignment(..)));
         for wait in heartbeats {
-            if let DeferredReply::Assignment(token, member) = wait {
+            if let DeferredShareGroupReply::Assignment(token, member) = wait {
                 step.reply(token, ShareHeartbeatResult(Ok(late_reply(group, &member, &config))));
             }
         }
@@ -371,7 +396,7 @@ impl GroupShard {
     }
 
     /// Sends the replies that waited for the present state of a group.
-    fn end_share_waits(&mut self, group_id: &str, step: &mut GroupResult) {
+    fn end_share_waits(&mut self, group_id: &str, step: &mut GroupCoordinatorResult) {
         let Some(waits) = self.shares.waits.remove(group_id) else { return };
         let Some(group) = self.share_group(group_id).cloned() else { return };
         let mut left = Vec::new();
@@ -380,7 +405,7 @@ impl GroupShard {
                 group.states.initializing.get(topic).is_some_and(|(_, partitions)| partitions.contains(index))
             };
             match wait {
-                DeferredReply::Assignment(token, member) if !group.waits_for_states(&member) => {
+                DeferredShareGroupReply::Assignment(token, member) if !group.waits_for_states(&member) => {
                     let reply = match group.members.contains_key(&member) {
                         true => Ok(late_reply(&group, &member, self.share_config(group_id))),
                         false => {
@@ -389,17 +414,17 @@ impl GroupShard {
                     };
                     step.reply(token, ShareHeartbeatResult(reply));
                 }
-                DeferredReply::Moved(token, partitions) if !partitions.iter().any(is_initializing) => {
-                    step.reply(token, ShareOffsetsChanged(Ok(())));
+                DeferredShareGroupReply::Moved(token, partitions) if !partitions.iter().any(is_initializing) => {
+                    step.reply(token, ShareOffsetsChangeResult(Ok(())));
                 }
-                DeferredReply::Forgotten(token, topics)
+                DeferredShareGroupReply::Forgotten(token, topics)
                     if !topics.iter().any(|topic| group.states.deleting.contains_key(topic)) =>
                 {
-                    step.reply(token, ShareOffsetsChanged(Ok(())));
+                    step.reply(token, ShareOffsetsChangeResult(Ok(())));
                 }
-                DeferredReply::Deleted(token) if group.states.deleting.is_empty() => {
+                DeferredShareGroupReply::Deleted(token) if group.states.deleting.is_empty() => {
                     let error = group.check_delete().err().unwrap_or(ErrorCode::NONE);
-                    let reply = vec![DeletedGroup { group_id: group_id.to_owned(), error }];
+                    let reply = vec![DeleteGroupOutcome { group_id: group_id.to_owned(), error }];
                     let records = if error.is_none() { group.tombstones() } else { Vec::new() };
                     self.apply_when_written(step, token, reply, records);
                 }
@@ -412,13 +437,13 @@ impl GroupShard {
     }
 
     /// Continues with the states of all share groups after the shard was loaded.
-    pub(super) fn on_shares_loaded(&mut self, step: &mut GroupResult, now: Timestamp) {
+    pub(super) fn on_shares_loaded(&mut self, step: &mut GroupCoordinatorResult, now: Timestamp) {
         let ids: Vec<String> = self.groups.keys().filter(|id| self.share_group(id).is_some()).cloned().collect();
         for group_id in ids {
             let session_ms = self.share_config(&group_id).times.session_ms;
             let members = self.share_group(&group_id).into_iter().flat_map(|group| group.members.keys().cloned());
             for member_id in members.collect::<Vec<_>>() {
-                let key = TimerKey::Session { group_id: group_id.clone(), member_id };
+                let key = CoordinatorTimerKey::Session { group_id: group_id.clone(), member_id };
                 self.timers.set(key, now.saturating_add(session_ms));
             }
             self.call_for_states(&group_id, step);
@@ -426,7 +451,12 @@ impl GroupShard {
     }
 
     /// Forgets the topics of share groups that were deleted.
-    pub(super) fn forget_deleted_topics(&mut self, image: &MetadataImage, step: &mut GroupResult, now: Timestamp) {
+    pub(super) fn forget_deleted_topics(
+        &mut self,
+        image: &MetadataImage,
+        step: &mut GroupCoordinatorResult,
+        now: Timestamp,
+    ) {
         let gone = |group: &ShareGroup| -> BTreeSet<Uuid> {
             let states = &group.states;
             let topics = states.initialized.keys().chain(states.initializing.keys()).chain(states.deleting.keys());
@@ -437,20 +467,20 @@ impl GroupShard {
             _ => None,
         });
         for (group_id, topics) in groups.filter(|(_, topics)| !topics.is_empty()).collect::<Vec<_>>() {
-            step.extend(self.share_event(&group_id, ShareEvent::Gone(topics), now));
+            step.extend(self.share_event(&group_id, ShareGroupEvent::Gone(topics), now));
         }
     }
 
     /// Answers all waiting requests because the coordinator moves.
-    pub(super) fn refuse_share_waits(&mut self, step: &mut GroupResult) {
+    pub(super) fn refuse_share_waits(&mut self, step: &mut GroupCoordinatorResult) {
         for (group_id, waits) in std::mem::take(&mut self.shares.waits) {
             step.replies.extend(waits.into_iter().map(|wait| wait.refused(&group_id, ErrorCode::NOT_COORDINATOR)));
         }
     }
 
     /// Applies a record of a share group.
-    pub(super) fn apply_share(&mut self, group_id: &str, record: &ShareRecord) {
-        if *record == ShareRecord::Group(None) {
+    pub(super) fn apply_share(&mut self, group_id: &str, record: &ShareGroupRecord) {
+        if *record == ShareGroupRecord::Group(None) {
             if self.share_group(group_id).is_some() {
                 self.groups.remove(group_id);
                 self.timers.cancel_group(group_id);
@@ -469,16 +499,18 @@ impl GroupShard {
     }
 }
 
-impl DeferredReply {
+impl DeferredShareGroupReply {
     /// Returns the reply for a change that could not be written.
     fn refused(self, group_id: &str, error: ErrorCode) -> (ReplyToken, Reply) {
         match self {
-            DeferredReply::Assignment(token, _) => (token.id(), ShareHeartbeatResult(Err(not_written(error))).into()),
-            DeferredReply::Moved(token, _) | DeferredReply::Forgotten(token, _) => {
-                (token.id(), ShareOffsetsChanged(Err(write_error(error))).into())
+            DeferredShareGroupReply::Assignment(token, _) => {
+                (token.id(), ShareHeartbeatResult(Err(not_written(error))).into())
             }
-            DeferredReply::Deleted(token) => {
-                let deleted = DeletedGroup { group_id: group_id.to_owned(), error: write_error(error) };
+            DeferredShareGroupReply::Moved(token, _) | DeferredShareGroupReply::Forgotten(token, _) => {
+                (token.id(), ShareOffsetsChangeResult(Err(write_error(error))).into())
+            }
+            DeferredShareGroupReply::Deleted(token) => {
+                let deleted = DeleteGroupOutcome { group_id: group_id.to_owned(), error: write_error(error) };
                 (token.id(), vec![deleted].into())
             }
         }
@@ -486,18 +518,22 @@ impl DeferredReply {
 }
 
 /// Answers a request for a share group that does not exist.
-fn no_such_group(group_id: &str, event: ShareEvent, step: &mut GroupResult) {
+fn no_such_group(group_id: &str, event: ShareGroupEvent, step: &mut GroupCoordinatorResult) {
     let error = ErrorCode::GROUP_ID_NOT_FOUND;
     match event {
-        ShareEvent::Heartbeat(token, request, _) => {
+        ShareGroupEvent::Heartbeat(token, request, _) => {
             let reason = match request.epoch {
                 0 => format!("Group {group_id} is not a share group."),
                 _ => format!("Share group {group_id} not found."),
             };
             step.reply(token, ShareHeartbeatResult(Err(HeartbeatError::new(error, reason))));
         }
-        ShareEvent::Move(token, _) | ShareEvent::Forget(token, _) => step.reply(token, ShareOffsetsChanged(Err(error))),
-        ShareEvent::Delete(token) => step.reply(token, vec![DeletedGroup { group_id: group_id.to_owned(), error }]),
-        ShareEvent::Time(_) | ShareEvent::Answer(_) | ShareEvent::Gone(_) => {}
+        ShareGroupEvent::Move(token, _) | ShareGroupEvent::Forget(token, _) => {
+            step.reply(token, ShareOffsetsChangeResult(Err(error)))
+        }
+        ShareGroupEvent::Delete(token) => {
+            step.reply(token, vec![DeleteGroupOutcome { group_id: group_id.to_owned(), error }])
+        }
+        ShareGroupEvent::Time(_) | ShareGroupEvent::Answer(_) | ShareGroupEvent::Gone(_) => {}
     }
 }

@@ -6,32 +6,32 @@ use strandline_common::ids::Timestamp;
 use strandline_metadata::MetadataImage;
 use strandline_protocol::ErrorCode;
 
-use super::GroupShard;
-use crate::WriteId;
+use super::GroupCoordinatorShard;
+use crate::CoordinatorWriteId;
 use crate::groups::consumer::group::LEFT_FOR_A_WHILE;
 use crate::groups::consumer::heartbeat::HeartbeatError;
 use crate::groups::kind::Group;
 use crate::groups::share::heartbeat::sizes;
-use crate::groups::streams::heartbeat::{self, StreamsConfig, StreamsHeartbeat, StreamsHeartbeatResult};
-use crate::groups::streams::records::{StreamsRecord, ThreadState};
-use crate::groups::streams::{StreamsChange, StreamsGroup, topology};
+use crate::groups::streams::heartbeat::{self, StreamsGroupConfig, StreamsHeartbeat, StreamsHeartbeatResult};
+use crate::groups::streams::records::{StreamsGroupRecord, StreamsMemberState};
+use crate::groups::streams::{StreamsGroup, StreamsGroupChange, topology};
 use crate::machine::{ReplyToken, TypedReplyToken};
 use crate::records::GroupRecord;
-use crate::result::{DeferredActions, GroupResult, Reply};
-use crate::timers::TimerKey;
+use crate::result::{GroupCoordinatorResult, GroupPostWriteActions, Reply};
+use crate::timers::CoordinatorTimerKey;
 
 /// How long after a failed write the change that a timer caused is tried again.
 const RETRY_MS: i64 = 1_000;
 
 /// A streams group with a change that is being written.
 #[derive(Debug)]
-pub(crate) struct ChangedStreamsGroup {
+pub(crate) struct PendingStreamsGroupChange {
     group: StreamsGroup,
     /// The member that has sent a heartbeat.
     member: Option<String>,
 }
 
-impl GroupShard {
+impl GroupCoordinatorShard {
     /// Returns a streams group.
     pub fn streams_group(&self, group_id: &str) -> Option<&StreamsGroup> {
         match self.groups.get(group_id)? {
@@ -47,8 +47,8 @@ impl GroupShard {
         request: &StreamsHeartbeat,
         image: &MetadataImage,
         now: Timestamp,
-    ) -> GroupResult {
-        let mut step = GroupResult::default();
+    ) -> GroupCoordinatorResult {
+        let mut step = GroupCoordinatorResult::default();
         let group_id = &request.group_id;
         let (group, tombstones) = match self.joined_streams(request) {
             Ok(joined) => joined,
@@ -59,7 +59,7 @@ impl GroupShard {
         };
         let programs = group.topology.as_deref().into_iter().chain(&request.topology);
         let sizes = sizes(image, programs.flat_map(topology::topics));
-        let mut change = StreamsChange::of(&group);
+        let mut change = StreamsGroupChange::of(&group);
         let result = heartbeat::heartbeat(&mut change, request, &sizes, self.streams_config(group_id), now);
         if result.is_err() {
             step.reply(token, StreamsHeartbeatResult(result));
@@ -71,7 +71,7 @@ impl GroupShard {
     }
 
     /// Returns the config of a streams group.
-    fn streams_config(&self, group_id: &str) -> &StreamsConfig {
+    fn streams_config(&self, group_id: &str) -> &StreamsGroupConfig {
         self.configured_streams.get(group_id).unwrap_or(&self.config.streams)
     }
 
@@ -92,24 +92,32 @@ impl GroupShard {
     }
 
     /// Handles a deadline of a streams group.
-    pub(super) fn streams_time(&mut self, group_id: &str, key: &TimerKey, step: &mut GroupResult, now: Timestamp) {
+    pub(super) fn streams_time(
+        &mut self,
+        group_id: &str,
+        key: &CoordinatorTimerKey,
+        step: &mut GroupCoordinatorResult,
+        now: Timestamp,
+    ) {
         let Some(group) = self.streams_group(group_id) else { return };
-        let mut change = StreamsChange::of(group);
+        let mut change = StreamsGroupChange::of(group);
         match key {
-            TimerKey::Session { member_id, .. } if group.members.contains_key(member_id) => {
+            CoordinatorTimerKey::Session { member_id, .. } if group.members.contains_key(member_id) => {
                 tracing::info!(group = group_id, member = member_id, "removing a member whose session has expired");
                 change.remove(member_id, now);
             }
-            TimerKey::Revocation { member_id, epoch, .. } => {
+            CoordinatorTimerKey::Revocation { member_id, epoch, .. } => {
                 let member = group.members.get(member_id).map(|member| &member.current);
-                if !member.is_some_and(|current| current.epoch == *epoch && current.state == ThreadState::Unrevoked) {
+                if !member
+                    .is_some_and(|current| current.epoch == *epoch && current.state == StreamsMemberState::Unrevoked)
+                {
                     return;
                 }
                 tracing::info!(group = group_id, member = member_id, "removing a member that kept revoked tasks");
                 change.remove(member_id, now);
             }
             // After a restart the topics are unknown until the first heartbeat, which computes the assignment.
-            TimerKey::Assignment { .. } if group.soft.layout.is_some() => {
+            CoordinatorTimerKey::Assignment { .. } if group.soft.layout.is_some() => {
                 change.assign(self.streams_config(group_id).standbys, now);
             }
             _ => return,
@@ -122,32 +130,34 @@ impl GroupShard {
     /// Writes a change. `member` has caused it by a heartbeat, which gets `reply` afterwards.
     fn write_streams(
         &mut self,
-        change: StreamsChange,
+        change: StreamsGroupChange,
         tombstones: Vec<GroupRecord>,
         member: Option<String>,
         reply: Option<(ReplyToken, Reply)>,
-        step: &mut GroupResult,
+        step: &mut GroupCoordinatorResult,
         now: Timestamp,
     ) {
-        let StreamsChange { group, records } = change;
+        let StreamsGroupChange { group, records } = change;
         let group_id = group.group_id.clone();
         let waits = group.soft.changed_by.is_some_and(|change| self.writes.is_pending(change));
-        let changed = ChangedStreamsGroup { group, member };
+        let changed = PendingStreamsGroupChange { group, member };
         if !records.is_empty() {
             let own = records.into_iter().map(|record| GroupRecord::Streams { group_id: group_id.clone(), record });
             let records: Vec<GroupRecord> = tombstones.into_iter().chain(own).collect();
             return self.writes.begin(
                 step,
                 records,
-                DeferredActions::StreamsGroupChanged { reply, changed: Box::new(changed) },
+                GroupPostWriteActions::StreamsGroupChanged { reply, changed: Box::new(changed) },
             );
         }
         self.change_streams(changed, None, now);
         match reply {
             // The reply depends on a change that may still be lost.
-            Some(_) if waits => {
-                self.writes.begin(step, Vec::new(), DeferredActions::RecordsApplied { reply, records: Vec::new() })
-            }
+            Some(_) if waits => self.writes.begin(
+                step,
+                Vec::new(),
+                GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() },
+            ),
             reply => step.replies.extend(reply),
         }
     }
@@ -155,11 +165,11 @@ impl GroupShard {
     /// Replaces a group by its changed copy. `unreplicated` is the write with the change, if it waits for replicas.
     pub(super) fn change_streams(
         &mut self,
-        changed: ChangedStreamsGroup,
-        unreplicated: Option<WriteId>,
+        changed: PendingStreamsGroupChange,
+        unreplicated: Option<CoordinatorWriteId>,
         now: Timestamp,
     ) {
-        let ChangedStreamsGroup { mut group, member } = changed;
+        let PendingStreamsGroupChange { mut group, member } = changed;
         let group_id = group.group_id.clone();
         group.soft.changed_by = unreplicated.or(group.soft.changed_by);
         if self.streams_group(&group_id).is_none() {
@@ -177,9 +187,10 @@ impl GroupShard {
             let before = self.streams_group(&group_id).and_then(|group| group.members.get(id)).map(|old| &old.current);
             let new = group.members.get(id);
             // A member that gave up some tasks has the whole time for the next ones.
-            let revokes = new.filter(|new| new.current.state == ThreadState::Unrevoked && before != Some(&new.current));
+            let revokes =
+                new.filter(|new| new.current.state == StreamsMemberState::Unrevoked && before != Some(&new.current));
             let revokes = revokes.map(|new| (new.current.epoch, new.thread.rebalance_timeout_ms));
-            let key = TimerKey::Session { group_id: group_id.clone(), member_id: id.to_owned() };
+            let key = CoordinatorTimerKey::Session { group_id: group_id.clone(), member_id: id.to_owned() };
             match new.map(|new| new.current.epoch) {
                 None => self.timers.cancel(&key),
                 // Its session goes on from the last heartbeat.
@@ -187,11 +198,12 @@ impl GroupShard {
                 Some(_) => self.timers.set(key, now.saturating_add(session_ms)),
             }
             if let Some((epoch, timeout)) = revokes {
-                let key = TimerKey::Revocation { group_id: group_id.clone(), member_id: id.to_owned(), epoch };
+                let key =
+                    CoordinatorTimerKey::Revocation { group_id: group_id.clone(), member_id: id.to_owned(), epoch };
                 self.timers.set(key, now.saturating_add(i64::from(timeout.max(0))));
             }
         }
-        let key = TimerKey::Assignment { group_id };
+        let key = CoordinatorTimerKey::Assignment { group_id };
         match group.assignment_due_at(interval_ms) {
             Some(due) => self.timers.set(key, due.max(now)),
             None => self.timers.cancel(&key),
@@ -204,12 +216,12 @@ impl GroupShard {
             Group::Streams(group) => Some(group),
             _ => None,
         });
-        let sessions: Vec<(TimerKey, i64)> = sessions
+        let sessions: Vec<(CoordinatorTimerKey, i64)> = sessions
             .flat_map(|group| {
                 let session_ms = self.streams_config(&group.group_id).times.session_ms;
                 group.members.keys().map(move |member_id| {
                     let (group_id, member_id) = (group.group_id.clone(), member_id.clone());
-                    (TimerKey::Session { group_id, member_id }, session_ms)
+                    (CoordinatorTimerKey::Session { group_id, member_id }, session_ms)
                 })
             })
             .collect();
@@ -219,10 +231,10 @@ impl GroupShard {
     }
 
     /// Applies a record of a streams group.
-    pub(super) fn apply_streams(&mut self, group_id: &str, record: &StreamsRecord) {
+    pub(super) fn apply_streams(&mut self, group_id: &str, record: &StreamsGroupRecord) {
         if let Some(Group::Streams(group)) = self.groups.get_mut(group_id) {
             // The program is deleted last.
-            if *record == StreamsRecord::Topology(None) {
+            if *record == StreamsGroupRecord::Topology(None) {
                 self.groups.remove(group_id);
                 self.timers.cancel_group(group_id);
                 return;

@@ -20,22 +20,22 @@ use strandline_metadata::MetadataImage;
 
 use super::*;
 use crate::groups::classic::leave::LeavingMember;
-use crate::groups::classic::member::Protocol;
-use crate::groups::offsets::{CommitPartition, CommitTopic, CommittedOffset};
-use crate::{Coordinator, ReplyToken, WriteId, groups};
+use crate::groups::classic::member::ClassicMemberProtocol;
+use crate::groups::offsets::{CommittedOffset, PartitionOffsetCommit, TopicOffsetCommit};
+use crate::{Coordinator, CoordinatorWriteId, ReplyToken, groups};
 
 const SESSION: i32 = 10_000;
 const REBALANCE: i32 = 60_000;
 const DELAY: i64 = 3_000;
 
-fn config() -> GroupConfig {
+fn config() -> GroupCoordinatorConfig {
     let (values, _) = ConfigValues::broker::<_, &str, &str>([]).unwrap();
-    GroupConfig::new(&values)
+    GroupCoordinatorConfig::new(&values)
 }
 
 /// A shard with its log and its clock. Writes succeed at once, unless a test makes them fail or wait for replicas.
 struct World {
-    shard: GroupShard,
+    shard: GroupCoordinatorShard,
     log: Vec<(Bytes, Option<Bytes>)>,
     now: Timestamp,
     next_token: u64,
@@ -43,9 +43,9 @@ struct World {
     replies: BTreeMap<ReplyToken, Reply>,
     write_error: Option<ErrorCode>,
     /// The calls to the share coordinator.
-    calls: Vec<groups::share::ShareCall>,
+    calls: Vec<groups::share::ShareCoordinatorRpc>,
     /// The writes that wait until [`World::replicate`]; `None` if all replicas are in sync.
-    unreplicated: Option<VecDeque<WriteId>>,
+    unreplicated: Option<VecDeque<CoordinatorWriteId>>,
     /// The length of the log when the replicas began to lag behind.
     replicated: usize,
     image: MetadataImage,
@@ -56,9 +56,9 @@ impl World {
         World::with(config())
     }
 
-    fn with(config: GroupConfig) -> World {
-        let mut shard = GroupShard::new(config);
-        assert_eq!(shard.on_loaded(0, 1_000), GroupResult::default());
+    fn with(config: GroupCoordinatorConfig) -> World {
+        let mut shard = GroupCoordinatorShard::new(config);
+        assert_eq!(shard.on_loaded(0, 1_000), GroupCoordinatorResult::default());
         World {
             shard,
             log: Vec::new(),
@@ -79,7 +79,7 @@ impl World {
         ReplyToken(self.next_token)
     }
 
-    fn take(&mut self, step: GroupResult) {
+    fn take(&mut self, step: GroupCoordinatorResult) {
         for (token, reply) in step.replies {
             assert!(self.replies.insert(token, reply).is_none(), "{token:?} is answered twice");
         }
@@ -136,16 +136,16 @@ impl World {
         self.now = end;
     }
 
-    fn send_join(&mut self, request: JoinRequest) -> ReplyToken {
+    fn send_join(&mut self, request: ClassicJoinRequest) -> ReplyToken {
         let token = self.token();
         let step = self.shard.join(token.into(), request, &self.image, self.now);
         self.take(step);
         token
     }
 
-    fn request(&mut self, group: &str, member_id: &str) -> JoinRequest {
+    fn request(&mut self, group: &str, member_id: &str) -> ClassicJoinRequest {
         self.next_id += 1;
-        JoinRequest {
+        ClassicJoinRequest {
             group_id: group.to_owned(),
             member_id: member_id.to_owned(),
             group_instance_id: None,
@@ -182,7 +182,7 @@ impl World {
     }
 
     #[track_caller]
-    fn joined(&self, token: ReplyToken) -> JoinReply {
+    fn joined(&self, token: ReplyToken) -> JoinGroupReply {
         match self.replies.get(&token) {
             Some(Reply::Join(reply)) => reply.clone(),
             other => panic!("{other:?} is no answer to JoinGroup"),
@@ -197,7 +197,7 @@ impl World {
         assignments: &[(&str, &str)],
     ) -> ReplyToken {
         let token = self.token();
-        let request = SyncRequest {
+        let request = ClassicSyncRequest {
             group_id: group.to_owned(),
             generation_id,
             member_id: member_id.to_owned(),
@@ -215,7 +215,7 @@ impl World {
     }
 
     #[track_caller]
-    fn synced(&self, token: ReplyToken) -> SyncReply {
+    fn synced(&self, token: ReplyToken) -> SyncGroupReply {
         match self.replies.get(&token) {
             Some(Reply::Sync(reply)) => reply.clone(),
             other => panic!("{other:?} is no answer to SyncGroup"),
@@ -245,7 +245,8 @@ impl World {
             group_instance_id: instance.map(str::to_owned),
             reason: None,
         };
-        let request = LeaveRequest { group_id: group.to_owned(), members: members.iter().map(leaving).collect() };
+        let request =
+            ClassicLeaveRequest { group_id: group.to_owned(), members: members.iter().map(leaving).collect() };
         let step = self.shard.leave(token.into(), request, self.now);
         self.take(step);
         match &self.replies[&token] {
@@ -267,32 +268,39 @@ impl World {
             let given = if *id == leader { &assignments[..] } else { &[] };
             self.send_sync(group, id, generation, given);
         }
-        assert_eq!(self.state(group), GroupState::Stable);
+        assert_eq!(self.state(group), ClassicGroupState::Stable);
         ids
     }
 
     #[track_caller]
-    fn state(&self, group: &str) -> GroupState {
+    fn state(&self, group: &str) -> ClassicGroupState {
         self.shard.group(group).unwrap().state()
     }
 
-    fn commit_of(&self, group: &str, member_id: &str, generation_id: i32, topic: &str, offset: i64) -> CommitRequest {
-        CommitRequest {
+    fn commit_of(
+        &self,
+        group: &str,
+        member_id: &str,
+        generation_id: i32,
+        topic: &str,
+        offset: i64,
+    ) -> CommitOffsetsRequest {
+        CommitOffsetsRequest {
             group_id: group.to_owned(),
             generation_id,
             member_id: member_id.to_owned(),
             group_instance_id: None,
             knows_member_epochs: true,
             retention_time_ms: -1,
-            topics: vec![CommitTopic {
+            topics: vec![TopicOffsetCommit {
                 name: topic.to_owned(),
                 topic_id: Uuid::ZERO,
-                partitions: vec![CommitPartition { partition: 0, offset, leader_epoch: -1, metadata: None }],
+                partitions: vec![PartitionOffsetCommit { partition: 0, offset, leader_epoch: -1, metadata: None }],
             }],
         }
     }
 
-    fn send_commit(&mut self, request: CommitRequest) -> ErrorCode {
+    fn send_commit(&mut self, request: CommitOffsetsRequest) -> ErrorCode {
         let token = self.token();
         let step = self.shard.commit(token.into(), request, self.now);
         self.take(step);
@@ -308,7 +316,7 @@ impl World {
     }
 
     fn committed(&self, group: &str, topic: &str) -> Option<CommittedOffset> {
-        let topics = FetchTopics::Named(vec![(topic.to_owned(), Uuid::ZERO, vec![0])]);
+        let topics = OffsetFetchSelection::Named(vec![(topic.to_owned(), Uuid::ZERO, vec![0])]);
         self.shard.fetch_offsets(group, &topics)[0].1[0].1.clone()
     }
 
@@ -317,8 +325,8 @@ impl World {
     }
 
     /// Returns the shard after a restart.
-    fn restarted(&self) -> GroupShard {
-        let mut shard = GroupShard::new(self.shard.config.clone());
+    fn restarted(&self) -> GroupCoordinatorShard {
+        let mut shard = GroupCoordinatorShard::new(self.shard.config.clone());
         for (key, value) in &self.log {
             shard.replay(key.clone(), value.clone(), None).unwrap();
         }
@@ -341,14 +349,14 @@ impl World {
 }
 
 /// Returns a consumer's subscription to one topic.
-fn protocol(name: &str, topic: &str) -> Protocol {
+fn protocol(name: &str, topic: &str) -> ClassicMemberProtocol {
     let mut metadata = vec![0, 0, 0, 0, 0, 1, 0, topic.len() as u8];
     metadata.extend_from_slice(topic.as_bytes());
     metadata.extend_from_slice(&[0xff; 4]);
-    Protocol { name: name.to_owned(), metadata: metadata.into() }
+    ClassicMemberProtocol { name: name.to_owned(), metadata: metadata.into() }
 }
 
 /// Returns the classic groups with their ids.
-fn classic_groups(shard: &GroupShard) -> impl Iterator<Item = (&String, &ClassicGroup)> {
+fn classic_groups(shard: &GroupCoordinatorShard) -> impl Iterator<Item = (&String, &ClassicGroup)> {
     shard.groups.keys().filter_map(|id| Some((id, shard.group(id)?)))
 }

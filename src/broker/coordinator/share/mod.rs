@@ -10,14 +10,14 @@
 //! | [`partition`] | [`partition::SharePartition`]: the records of one partition that are under way in one group |
 //! | [`states`] | the stored state of records, and how reports about them are merged |
 //! | [`records`] | the records of `__share_group_state`, in Kafka's format |
-//! | [`shard`] | [`ShareShard`]: the states in one partition of `__share_group_state` |
+//! | [`shard`] | [`ShareCoordinatorShard`]: the states in one partition of `__share_group_state` |
 
 pub mod partition;
 pub mod records;
 pub mod shard;
 pub mod states;
 
-pub use shard::ShareShard;
+pub use shard::ShareCoordinatorShard;
 
 use strandline_common::ids::Uuid;
 

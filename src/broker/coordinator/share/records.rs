@@ -14,8 +14,8 @@ use strandline_common::runs::OffsetRun;
 use strandline_protocol::{EncodeError, Message, Str, message};
 
 use super::ShareKey;
-use super::states::{DeliveryState, RecordState, StateBatch};
-use crate::records::RecordError;
+use super::states::{DeliveryState, ShareRecordState, ShareStateBatch};
+use crate::records::CoordinatorRecordError;
 
 message! {
     /// The key of a share partition's state.
@@ -64,12 +64,12 @@ pub struct ShareStateRecord {
     /// The share partition.
     pub key: ShareKey,
     /// What it says.
-    pub value: StateRecord,
+    pub value: ShareStateRecordValue,
 }
 
 /// What a record says about a share partition.
 #[derive(Debug, Clone, PartialEq)]
-pub enum StateRecord {
+pub enum ShareStateRecordValue {
     /// Its whole state.
     Snapshot(ShareSnapshot),
     /// Changes of its state, since the whole state with this epoch.
@@ -103,7 +103,7 @@ pub struct ShareUpdate {
     /// The number of records from the start offset on that are done; -1 if unknown.
     pub done: i32,
     /// The progress of records.
-    pub batches: Vec<StateBatch>,
+    pub batches: Vec<ShareStateBatch>,
 }
 
 impl ShareStateRecord {
@@ -112,7 +112,7 @@ impl ShareStateRecord {
         let ShareKey { group_id, topic_id, partition } = &self.key;
         let key = StateKey { group_id: group_id.as_str().into(), topic_id: *topic_id, partition: *partition };
         let (kind, value) = match &self.value {
-            StateRecord::Snapshot(snapshot) => {
+            ShareStateRecordValue::Snapshot(snapshot) => {
                 let value = SnapshotValue {
                     snapshot_epoch: snapshot.epoch,
                     state_epoch: snapshot.state_epoch,
@@ -125,7 +125,7 @@ impl ShareStateRecord {
                 };
                 (SNAPSHOT, Some(value.to_bytes_with_version(0)?))
             }
-            StateRecord::Update(snapshot_epoch, update) => {
+            ShareStateRecordValue::Update(snapshot_epoch, update) => {
                 let value = UpdateValue {
                     snapshot_epoch: *snapshot_epoch,
                     leader_epoch: update.leader_epoch,
@@ -135,7 +135,7 @@ impl ShareStateRecord {
                 };
                 (UPDATE, Some(value.to_bytes_with_version(0)?))
             }
-            StateRecord::Deleted => (SNAPSHOT, None),
+            ShareStateRecordValue::Deleted => (SNAPSHOT, None),
         };
         let key = key.to_bytes(0)?;
         let mut bytes = BytesMut::with_capacity(2 + key.len());
@@ -145,19 +145,19 @@ impl ShareStateRecord {
     }
 
     /// Decodes a record; `None` if its key type is unknown.
-    pub fn decode(mut key: Bytes, value: Option<Bytes>) -> Result<Option<ShareStateRecord>, RecordError> {
+    pub fn decode(mut key: Bytes, value: Option<Bytes>) -> Result<Option<ShareStateRecord>, CoordinatorRecordError> {
         let length = key.len();
-        let kind = key.try_get_i16().map_err(|_| RecordError::ShortKey(length))?;
+        let kind = key.try_get_i16().map_err(|_| CoordinatorRecordError::ShortKey(length))?;
         if !matches!(kind, SNAPSHOT | UPDATE) {
             return Ok(None);
         }
         let StateKey { group_id, topic_id, partition } = StateKey::from_bytes(key, 0)?;
         let key = ShareKey { group_id: group_id.into(), topic_id, partition };
         let value = match (kind, value) {
-            (_, None) => StateRecord::Deleted,
+            (_, None) => ShareStateRecordValue::Deleted,
             (SNAPSHOT, Some(value)) => {
                 let (_, value) = SnapshotValue::from_bytes_with_version(value)?;
-                StateRecord::Snapshot(ShareSnapshot {
+                ShareStateRecordValue::Snapshot(ShareSnapshot {
                     epoch: value.snapshot_epoch,
                     state_epoch: value.state_epoch,
                     created_at: value.create_timestamp,
@@ -178,14 +178,14 @@ impl ShareStateRecord {
                     done: value.delivery_complete_count,
                     batches: value.state_batches.iter().filter_map(state_batch).collect(),
                 };
-                StateRecord::Update(value.snapshot_epoch, update)
+                ShareStateRecordValue::Update(value.snapshot_epoch, update)
             }
         };
         Ok(Some(ShareStateRecord { key, value }))
     }
 }
 
-fn batch_value(batch: &StateBatch) -> StateBatchValue {
+fn batch_value(batch: &ShareStateBatch) -> StateBatchValue {
     StateBatchValue {
         first_offset: batch.first,
         last_offset: batch.last,
@@ -195,8 +195,8 @@ fn batch_value(batch: &StateBatch) -> StateBatchValue {
 }
 
 /// Returns a stored batch. A state of a later version of Kafka is left out, so its records are delivered again.
-fn state_batch(value: &StateBatchValue) -> Option<StateBatch> {
-    let state = RecordState::from_code(value.delivery_state)?;
+fn state_batch(value: &StateBatchValue) -> Option<ShareStateBatch> {
+    let state = ShareRecordState::from_code(value.delivery_state)?;
     let value_of = DeliveryState { count: value.delivery_count, state };
     (0 <= value.first_offset && value.first_offset <= value.last_offset && value.last_offset < Offset::MAX)
         .then_some(OffsetRun { first: value.first_offset, last: value.last_offset, value: value_of })

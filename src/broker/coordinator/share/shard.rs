@@ -19,32 +19,32 @@ use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_protocol::ErrorCode;
 
 use super::ShareKey;
-use super::records::{ShareSnapshot, ShareStateRecord, ShareUpdate, StateRecord};
-use crate::machine::{self, RecordWrite, ReplyToken, TypedReplyToken, WriteId, replies};
+use super::records::{ShareSnapshot, ShareStateRecord, ShareStateRecordValue, ShareUpdate};
+use crate::machine::{self, CoordinatorWrite, CoordinatorWriteId, ReplyToken, TypedReplyToken, replies};
 
-pub use stored::StoredState;
+pub use stored::StoredShareState;
 
 /// The result of a request to the share coordinator.
-pub type ShareResult = machine::CoordinatorResult<ShareStateRecord, Reply, LogCall>;
+pub type ShareCoordinatorResult = machine::CoordinatorResult<ShareStateRecord, Reply, ShareStateLogRequest>;
 
 replies! {
     /// To InitializeShareGroupState, WriteShareGroupState and DeleteShareGroupState.
-    Change(ChangeResult),
+    Change(ShareStateChangeResult),
     /// To ReadShareGroupState.
-    Read(ReadState),
+    Read(ShareStateReadResult),
 }
 
 /// The result of a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ChangeResult(pub Result<(), ErrorCode>);
+pub struct ShareStateChangeResult(pub Result<(), ErrorCode>);
 
 /// A state, or the reason why the leader does not get it.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ReadState(pub Result<StoredState, ErrorCode>);
+pub struct ShareStateReadResult(pub Result<StoredShareState, ErrorCode>);
 
 /// What the coordinator asks of its log. Both name one of its share partitions, which determines the log.
 #[derive(Debug, Clone, PartialEq)]
-pub enum LogCall {
+pub enum ShareStateLogRequest {
     /// Where does the log end?
     End(ShareKey),
     /// Delete the log before this offset.
@@ -53,7 +53,7 @@ pub enum LogCall {
 
 /// The answer to a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LogCallResult {
+pub enum ShareStateLogResponse {
     /// The end of the log; `None` if it cannot be read now.
     End(Option<Offset>),
     /// The log was cut, or cannot be cut now.
@@ -62,15 +62,15 @@ pub enum LogCallResult {
 
 /// The request that a write belongs to.
 #[derive(Debug)]
-enum DeferredActions {
+enum ShareStatePostWriteActions {
     Change(Option<ReplyToken>, Vec<ShareStateRecord>),
     /// The reader gets the state as of this write.
-    Read(TypedReplyToken<ReadState>, ShareStateRecord),
+    Read(TypedReplyToken<ShareStateReadResult>, ShareStateRecord),
 }
 
 /// The work of shortening the log.
 #[derive(Debug, Default)]
-enum LogPruning {
+enum ShareStateLogPruning {
     #[default]
     Idle,
     /// Waits for the end of the log.
@@ -83,25 +83,25 @@ enum LogPruning {
 
 /// The states of one partition of `__share_group_state`.
 #[derive(Debug)]
-pub struct ShareShard {
+pub struct ShareCoordinatorShard {
     /// `share.coordinator.snapshot.update.records.per.snapshot`
     updates_per_snapshot: i32,
-    states: BTreeMap<ShareKey, StoredState>,
+    states: BTreeMap<ShareKey, StoredShareState>,
     /// The highest leader epoch and state epoch of each share partition, also from records that are being written.
     fences: BTreeMap<ShareKey, (LeaderEpoch, i32)>,
-    writes: BTreeMap<WriteId, DeferredActions>,
+    writes: BTreeMap<CoordinatorWriteId, ShareStatePostWriteActions>,
     next_write: u64,
     /// How many records each share partition has that are being written.
     pending: BTreeMap<ShareKey, usize>,
     /// The records of the log since it was last cut.
     records: usize,
-    cleaning: LogPruning,
+    cleaning: ShareStateLogPruning,
 }
 
-impl ShareShard {
+impl ShareCoordinatorShard {
     /// Creates a shard without states.
-    pub fn new(updates_per_snapshot: i32) -> ShareShard {
-        ShareShard {
+    pub fn new(updates_per_snapshot: i32) -> ShareCoordinatorShard {
+        ShareCoordinatorShard {
             updates_per_snapshot,
             states: BTreeMap::new(),
             fences: BTreeMap::new(),
@@ -109,75 +109,80 @@ impl ShareShard {
             next_write: 0,
             pending: BTreeMap::new(),
             records: 0,
-            cleaning: LogPruning::Idle,
+            cleaning: ShareStateLogPruning::Idle,
         }
     }
 
     /// Handles InitializeShareGroupState for one share partition. `start` is -1 if the leader decides about it.
     pub fn initialize(
         &mut self,
-        token: TypedReplyToken<ChangeResult>,
+        token: TypedReplyToken<ShareStateChangeResult>,
         key: ShareKey,
         (state_epoch, start): (i32, Offset),
         now: Timestamp,
-    ) -> ShareResult {
-        let mut step = ShareResult::default();
+    ) -> ShareCoordinatorResult {
+        let mut step = ShareCoordinatorResult::default();
         let known = self.states.get(&key);
         let (leader_epoch, newest) = self.fences.get(&key).copied().unwrap_or((-1, -1));
         if state_epoch < newest {
-            step.reply(token, ChangeResult(Err(ErrorCode::FENCED_STATE_EPOCH)));
+            step.reply(token, ShareStateChangeResult(Err(ErrorCode::FENCED_STATE_EPOCH)));
             return step;
         }
         if known.is_some_and(|known| known.state_epoch == state_epoch && known.created_start == start) {
             // The response to the first request was lost.
-            step.reply(token, ChangeResult(Ok(())));
+            step.reply(token, ShareStateChangeResult(Ok(())));
             return step;
         }
         let update = ShareUpdate { leader_epoch, start, done: if start < 0 { -1 } else { 0 }, batches: Vec::new() };
         let epoch = known.map_or(0, |known| known.snapshot_epoch + 1);
         let snapshot = ShareSnapshot { epoch, state_epoch, created_at: now, written_at: now, update };
         self.fences.insert(key.clone(), (leader_epoch, state_epoch));
-        let record = ShareStateRecord { key, value: StateRecord::Snapshot(snapshot) };
-        self.write(&mut step, vec![record.clone()], DeferredActions::Change(Some(token.id()), vec![record]));
+        let record = ShareStateRecord { key, value: ShareStateRecordValue::Snapshot(snapshot) };
+        self.write(&mut step, vec![record.clone()], ShareStatePostWriteActions::Change(Some(token.id()), vec![record]));
         step
     }
 
     /// Handles ReadShareGroupState for one share partition.
-    pub fn read(&mut self, token: TypedReplyToken<ReadState>, key: ShareKey, leader_epoch: LeaderEpoch) -> ShareResult {
-        let mut step = ShareResult::default();
+    pub fn read(
+        &mut self,
+        token: TypedReplyToken<ShareStateReadResult>,
+        key: ShareKey,
+        leader_epoch: LeaderEpoch,
+    ) -> ShareCoordinatorResult {
+        let mut step = ShareCoordinatorResult::default();
         let Some(state) = self.states.get(&key) else {
-            step.reply(token, ReadState(Err(ErrorCode::INVALID_REQUEST)));
+            step.reply(token, ShareStateReadResult(Err(ErrorCode::INVALID_REQUEST)));
             return step;
         };
         let fence = self.fences.entry(key.clone()).or_insert((-1, state.state_epoch));
         if leader_epoch < fence.0 {
-            step.reply(token, ReadState(Err(ErrorCode::FENCED_LEADER_EPOCH)));
+            step.reply(token, ShareStateReadResult(Err(ErrorCode::FENCED_LEADER_EPOCH)));
             return step;
         }
         if leader_epoch == state.leader_epoch && !self.pending.contains_key(&key) {
-            step.reply(token, ReadState(Ok(state.clone())));
+            step.reply(token, ShareStateReadResult(Ok(state.clone())));
             return step;
         }
         // Earlier leaders are locked out from here on. Their last writes come before this record, and so are in the reply.
         fence.0 = leader_epoch;
         let update = ShareUpdate { leader_epoch, start: state.start, done: state.done, batches: Vec::new() };
-        let record = ShareStateRecord { key, value: StateRecord::Update(state.snapshot_epoch, update) };
-        self.write(&mut step, vec![record.clone()], DeferredActions::Read(token, record));
+        let record = ShareStateRecord { key, value: ShareStateRecordValue::Update(state.snapshot_epoch, update) };
+        self.write(&mut step, vec![record.clone()], ShareStatePostWriteActions::Read(token, record));
         step
     }
 
     /// Handles WriteShareGroupState for one share partition.
     pub fn change(
         &mut self,
-        token: TypedReplyToken<ChangeResult>,
+        token: TypedReplyToken<ShareStateChangeResult>,
         key: ShareKey,
         state_epoch: i32,
         update: ShareUpdate,
         now: Timestamp,
-    ) -> ShareResult {
-        let mut step = ShareResult::default();
+    ) -> ShareCoordinatorResult {
+        let mut step = ShareCoordinatorResult::default();
         let Some(state) = self.states.get(&key) else {
-            step.reply(token, ChangeResult(Err(ErrorCode::INVALID_REQUEST)));
+            step.reply(token, ShareStateChangeResult(Err(ErrorCode::INVALID_REQUEST)));
             return step;
         };
         let fence = self.fences.entry(key.clone()).or_insert((state.leader_epoch, state.state_epoch));
@@ -187,7 +192,7 @@ impl ShareShard {
             _ => None,
         };
         if let Some(code) = refused {
-            step.reply(token, ChangeResult(Err(code)));
+            step.reply(token, ShareStateChangeResult(Err(code)));
             return step;
         }
         fence.0 = update.leader_epoch;
@@ -196,62 +201,69 @@ impl ShareShard {
             true => {
                 let mut next = state.clone();
                 next.apply(&update);
-                StateRecord::Snapshot(next.snapshot(now))
+                ShareStateRecordValue::Snapshot(next.snapshot(now))
             }
-            false => StateRecord::Update(state.snapshot_epoch, update),
+            false => ShareStateRecordValue::Update(state.snapshot_epoch, update),
         };
         let record = ShareStateRecord { key, value };
-        self.write(&mut step, vec![record.clone()], DeferredActions::Change(Some(token.id()), vec![record]));
+        self.write(&mut step, vec![record.clone()], ShareStatePostWriteActions::Change(Some(token.id()), vec![record]));
         step
     }
 
     /// Handles DeleteShareGroupState for one share partition.
-    pub fn delete(&mut self, token: TypedReplyToken<ChangeResult>, key: ShareKey) -> ShareResult {
-        let mut step = ShareResult::default();
+    pub fn delete(&mut self, token: TypedReplyToken<ShareStateChangeResult>, key: ShareKey) -> ShareCoordinatorResult {
+        let mut step = ShareCoordinatorResult::default();
         if !self.states.contains_key(&key) && !self.pending.contains_key(&key) {
-            step.reply(token, ChangeResult(Ok(())));
+            step.reply(token, ShareStateChangeResult(Ok(())));
             return step;
         }
-        let record = ShareStateRecord { key, value: StateRecord::Deleted };
-        self.write(&mut step, vec![record.clone()], DeferredActions::Change(Some(token.id()), vec![record]));
+        let record = ShareStateRecord { key, value: ShareStateRecordValue::Deleted };
+        self.write(&mut step, vec![record.clone()], ShareStatePostWriteActions::Change(Some(token.id()), vec![record]));
         step
     }
 
     /// Returns the state of a share partition.
-    pub fn state(&self, key: &ShareKey) -> Option<&StoredState> {
+    pub fn state(&self, key: &ShareKey) -> Option<&StoredShareState> {
         self.states.get(key)
     }
 
     /// Returns the states of all share partitions.
-    pub fn states(&self) -> impl Iterator<Item = (&ShareKey, &StoredState)> {
+    pub fn states(&self) -> impl Iterator<Item = (&ShareKey, &StoredShareState)> {
         self.states.iter()
     }
 
-    fn write(&mut self, step: &mut ShareResult, records: Vec<ShareStateRecord>, after: DeferredActions) {
-        let id = WriteId(self.next_write);
+    fn write(
+        &mut self,
+        step: &mut ShareCoordinatorResult,
+        records: Vec<ShareStateRecord>,
+        after: ShareStatePostWriteActions,
+    ) {
+        let id = CoordinatorWriteId(self.next_write);
         self.next_write += 1;
         for record in &records {
             *self.pending.entry(record.key.clone()).or_default() += 1;
         }
         self.records += records.len();
         self.writes.insert(id, after);
-        step.writes.push(RecordWrite::of(id, records));
+        step.writes.push(CoordinatorWrite::of(id, records));
     }
 
     fn apply(&mut self, record: &ShareStateRecord) {
         let ShareStateRecord { key, value } = record;
         match value {
-            StateRecord::Deleted => {
+            ShareStateRecordValue::Deleted => {
                 self.states.remove(key);
                 self.fences.remove(key);
             }
-            StateRecord::Snapshot(snapshot) => {
-                self.states.insert(key.clone(), StoredState::of(snapshot));
+            ShareStateRecordValue::Snapshot(snapshot) => {
+                self.states.insert(key.clone(), StoredShareState::of(snapshot));
             }
-            StateRecord::Update(_, update) => self.states.entry(key.clone()).or_default().apply(update),
+            ShareStateRecordValue::Update(_, update) => self.states.entry(key.clone()).or_default().apply(update),
         }
-        if let (LogPruning::Writing { missing, .. }, StateRecord::Snapshot(_) | StateRecord::Deleted) =
-            (&mut self.cleaning, value)
+        if let (
+            ShareStateLogPruning::Writing { missing, .. },
+            ShareStateRecordValue::Snapshot(_) | ShareStateRecordValue::Deleted,
+        ) = (&mut self.cleaning, value)
         {
             missing.remove(key);
         }

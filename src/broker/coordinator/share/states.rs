@@ -5,7 +5,7 @@ use strandline_common::runs::{OffsetRangeMap, OffsetRun};
 
 /// The stored state of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum RecordState {
+pub enum ShareRecordState {
     /// It may be delivered.
     Available,
     /// A member has accepted it.
@@ -16,31 +16,31 @@ pub enum RecordState {
     Archived,
 }
 
-impl RecordState {
+impl ShareRecordState {
     /// Returns Kafka's number for it.
     pub fn code(self) -> i8 {
         match self {
-            RecordState::Available => 0,
-            RecordState::Acknowledged => 2,
-            RecordState::Archiving => 3,
-            RecordState::Archived => 4,
+            ShareRecordState::Available => 0,
+            ShareRecordState::Acknowledged => 2,
+            ShareRecordState::Archiving => 3,
+            ShareRecordState::Archived => 4,
         }
     }
 
     /// Returns the state with Kafka's number `code`. Locked records are never stored.
-    pub fn from_code(code: i8) -> Option<RecordState> {
+    pub fn from_code(code: i8) -> Option<ShareRecordState> {
         match code {
-            0 => Some(RecordState::Available),
-            2 => Some(RecordState::Acknowledged),
-            3 => Some(RecordState::Archiving),
-            4 => Some(RecordState::Archived),
+            0 => Some(ShareRecordState::Available),
+            2 => Some(ShareRecordState::Acknowledged),
+            3 => Some(ShareRecordState::Archiving),
+            4 => Some(ShareRecordState::Archived),
             _ => None,
         }
     }
 
     /// Returns whether nothing more happens to the record.
     pub fn is_done(self) -> bool {
-        matches!(self, RecordState::Acknowledged | RecordState::Archived)
+        matches!(self, ShareRecordState::Acknowledged | ShareRecordState::Archived)
     }
 }
 
@@ -50,11 +50,11 @@ pub struct DeliveryState {
     /// How often it was delivered.
     pub count: i16,
     /// Its state.
-    pub state: RecordState,
+    pub state: ShareRecordState,
 }
 
 /// Neighbouring records with the same progress.
-pub type StateBatch = OffsetRun<DeliveryState>;
+pub type ShareStateBatch = OffsetRun<DeliveryState>;
 
 /// The stored progress of the records from the start offset on. Records without an entry were not delivered yet.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -64,8 +64,8 @@ pub struct DeliveryStates {
 
 impl DeliveryStates {
     /// Adds reports about records. Reports may arrive twice and in any order.
-    pub fn merge(&mut self, batches: impl IntoIterator<Item = StateBatch>) {
-        for StateBatch { first, last, value } in batches.into_iter().filter(|batch| batch.first <= batch.last) {
+    pub fn merge(&mut self, batches: impl IntoIterator<Item = ShareStateBatch>) {
+        for ShareStateBatch { first, last, value } in batches.into_iter().filter(|batch| batch.first <= batch.last) {
             let mut next = first;
             let known: Vec<OffsetRun<DeliveryState>> = self
                 .runs
@@ -93,7 +93,7 @@ impl DeliveryStates {
     }
 
     /// Returns all entries in the order of their offsets.
-    pub fn batches(&self) -> Vec<StateBatch> {
+    pub fn batches(&self) -> Vec<ShareStateBatch> {
         self.runs.from(0).map(|run| OffsetRun { first: run.first, last: run.last, value: *run.value }).collect()
     }
 }
@@ -102,13 +102,13 @@ impl DeliveryStates {
 mod tests {
     use super::*;
 
-    fn batch(first: Offset, last: Offset, state: RecordState, count: i16) -> StateBatch {
+    fn batch(first: Offset, last: Offset, state: ShareRecordState, count: i16) -> ShareStateBatch {
         OffsetRun { first, last, value: DeliveryState { count, state } }
     }
 
     #[test]
     fn a_later_report_wins_whatever_the_order() {
-        use RecordState::{Acknowledged, Archived, Available};
+        use ShareRecordState::{Acknowledged, Archived, Available};
         let reports = [
             batch(0, 9, Available, 1),
             batch(5, 6, Acknowledged, 1),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use regex::Regex;
 use strandline_common::ids::{ProducerId, Timestamp, TopicPartition};
 
-use super::transaction::{Transaction, TransactionState};
+use super::transaction::{TransactionMetadata, TransactionState};
 use crate::machine::ProducerIdAndEpoch;
 
 /// States that Kafka names and that are never listed.
@@ -59,8 +59,8 @@ impl TransactionFilter {
         self.states.iter().filter(|name| !is_known(name)).cloned().collect()
     }
 
-    pub(super) fn accepts(&self, id: &str, transaction: &Transaction, now: Timestamp) -> bool {
-        let Transaction { state, producer, started, .. } = transaction;
+    pub(super) fn accepts(&self, id: &str, transaction: &TransactionMetadata, now: Timestamp) -> bool {
+        let TransactionMetadata { state, producer, started, .. } = transaction;
         (self.producer_ids.is_empty() || self.producer_ids.contains(&producer.id))
             && (self.states.is_empty() || self.states.iter().any(|name| name == state.name()))
             && (self.longer_than_ms < 0 || now.saturating_sub(*started) > self.longer_than_ms)

@@ -20,13 +20,13 @@
 
 use strandline_protocol::ErrorCode;
 
-use super::shard::{DecisionContext, RequestDecision, TransactionEntry};
-use super::transaction::{LAST_EPOCH, RAISES_EPOCH, Transaction, TransactionOutcome, TransactionState};
+use super::shard::{TransactionEntry, TxnRequestContext, TxnRequestDecision};
+use super::transaction::{LAST_EPOCH, RAISES_EPOCH, TransactionMetadata, TransactionOutcome, TransactionState};
 use crate::machine::ProducerIdAndEpoch;
 
 /// An EndTxn request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EndRequest {
+pub struct EndTransactionRequest {
     /// The transactional id.
     pub transactional_id: String,
     /// The client's producer.
@@ -38,11 +38,14 @@ pub struct EndRequest {
 }
 
 /// The producer for the next transaction, if the client's protocol returns it; or the error.
-pub type EndReply = Result<Option<ProducerIdAndEpoch>, ErrorCode>;
+pub type EndTransactionReply = Result<Option<ProducerIdAndEpoch>, ErrorCode>;
 
 /// Decides a request.
-pub(super) fn decide(situation: &DecisionContext<'_>, request: &EndRequest) -> RequestDecision<EndReply> {
-    let refuse = |code| RequestDecision::Reply(Err(code));
+pub(super) fn decide(
+    situation: &TxnRequestContext<'_>,
+    request: &EndTransactionRequest,
+) -> TxnRequestDecision<EndTransactionReply> {
+    let refuse = |code| TxnRequestDecision::Reply(Err(code));
     if request.transactional_id.is_empty() {
         return refuse(ErrorCode::INVALID_REQUEST);
     }
@@ -77,8 +80,8 @@ pub(super) fn decide(situation: &DecisionContext<'_>, request: &EndRequest) -> R
     };
     match transaction.state {
         TransactionState::Ongoing => {}
-        _ if is_repeat && is_same => return RequestDecision::Reply(Ok(Some(producer))),
-        _ if !raises_epoch && is_same => return RequestDecision::Reply(Ok(None)),
+        _ if is_repeat && is_same => return TxnRequestDecision::Reply(Ok(Some(producer))),
+        _ if !raises_epoch && is_same => return TxnRequestDecision::Reply(Ok(None)),
         _ if raises_epoch && !is_repeat && !request.committed => {}
         _ => return refuse(ErrorCode::INVALID_TXN_STATE),
     }
@@ -86,27 +89,31 @@ pub(super) fn decide(situation: &DecisionContext<'_>, request: &EndRequest) -> R
     match end(transaction, outcome, situation) {
         Some(next) => {
             let reply = Ok(raises_epoch.then(|| next.next_producer()));
-            RequestDecision::Change(next, reply)
+            TxnRequestDecision::Change(next, reply)
         }
-        None => RequestDecision::NeedsId,
+        None => TxnRequestDecision::NeedsId,
     }
 }
 
 /// Decides that the coordinator aborts an open transaction. `reply` follows when this is in the log.
-pub(super) fn abort<T>(transaction: &Transaction, situation: &DecisionContext<'_>, reply: T) -> RequestDecision<T> {
+pub(super) fn abort<T>(
+    transaction: &TransactionMetadata,
+    situation: &TxnRequestContext<'_>,
+    reply: T,
+) -> TxnRequestDecision<T> {
     let outcome = TransactionOutcome { committed: false, version: situation.level, by_coordinator: true };
     match end(transaction, outcome, situation) {
-        Some(next) => RequestDecision::Change(next, reply),
-        None => RequestDecision::NeedsId,
+        Some(next) => TxnRequestDecision::Change(next, reply),
+        None => TxnRequestDecision::NeedsId,
     }
 }
 
 /// Returns the state with a decided outcome; `None` if that needs a new producer id and none is available.
 fn end(
-    transaction: &Transaction,
+    transaction: &TransactionMetadata,
     outcome: TransactionOutcome,
-    situation: &DecisionContext<'_>,
-) -> Option<Box<Transaction>> {
+    situation: &TxnRequestContext<'_>,
+) -> Option<Box<TransactionMetadata>> {
     let next_id = match outcome.version >= RAISES_EPOCH && transaction.is_exhausted() {
         true => Some(situation.fresh?),
         false => None,

@@ -15,13 +15,13 @@
 use strandline_protocol::ErrorCode;
 
 use super::end::abort;
-use super::shard::{DecisionContext, RequestDecision, TransactionEntry};
-use super::transaction::{LAST_EPOCH, Transaction, TransactionState};
+use super::shard::{TransactionEntry, TxnRequestContext, TxnRequestDecision};
+use super::transaction::{LAST_EPOCH, TransactionMetadata, TransactionState};
 use crate::machine::ProducerIdAndEpoch;
 
 /// An InitProducerId request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct InitRequest {
+pub struct InitTxnProducerRequest {
     /// The transactional id.
     pub transactional_id: String,
     /// How long a transaction may be open, in milliseconds.
@@ -31,29 +31,29 @@ pub struct InitRequest {
 }
 
 /// The producer for the next transaction, or the error.
-pub type InitReply = Result<ProducerIdAndEpoch, ErrorCode>;
+pub type InitTxnProducerReply = Result<ProducerIdAndEpoch, ErrorCode>;
 
 /// Decides a request.
 pub(super) fn decide(
-    situation: &DecisionContext<'_>,
-    request: &InitRequest,
+    situation: &TxnRequestContext<'_>,
+    request: &InitTxnProducerRequest,
     max_timeout_ms: i64,
-) -> RequestDecision<InitReply> {
-    let InitRequest { timeout_ms, current, .. } = *request;
+) -> TxnRequestDecision<InitTxnProducerReply> {
+    let InitTxnProducerRequest { timeout_ms, current, .. } = *request;
     if request.transactional_id.is_empty() {
-        return RequestDecision::Reply(Err(ErrorCode::INVALID_REQUEST));
+        return TxnRequestDecision::Reply(Err(ErrorCode::INVALID_REQUEST));
     }
     if timeout_ms <= 0 || i64::from(timeout_ms) > max_timeout_ms {
-        return RequestDecision::Reply(Err(ErrorCode::INVALID_TRANSACTION_TIMEOUT));
+        return TxnRequestDecision::Reply(Err(ErrorCode::INVALID_TRANSACTION_TIMEOUT));
     }
     let transaction = match situation.known {
-        TransactionEntry::Changing(_) => return RequestDecision::Reply(Err(ErrorCode::CONCURRENT_TRANSACTIONS)),
+        TransactionEntry::Changing(_) => return TxnRequestDecision::Reply(Err(ErrorCode::CONCURRENT_TRANSACTIONS)),
         TransactionEntry::Settled(transaction) => transaction,
         TransactionEntry::Never => {
-            let Some(id) = situation.fresh else { return RequestDecision::NeedsId };
-            let transaction = Transaction::new(id, timeout_ms, situation.now);
+            let Some(id) = situation.fresh else { return TxnRequestDecision::NeedsId };
+            let transaction = TransactionMetadata::new(id, timeout_ms, situation.now);
             let reply = Ok(transaction.producer);
-            return RequestDecision::Change(Box::new(transaction), reply);
+            return TxnRequestDecision::Change(Box::new(transaction), reply);
         }
     };
     let producer = transaction.producer;
@@ -62,7 +62,7 @@ pub(super) fn decide(
         given.id == producer.id || given.id == transaction.previous_id && given.epoch >= LAST_EPOCH
     };
     if !current.is_none_or(is_known) {
-        return RequestDecision::Reply(Err(ErrorCode::PRODUCER_FENCED));
+        return TxnRequestDecision::Reply(Err(ErrorCode::PRODUCER_FENCED));
     }
     if transaction.state == TransactionState::Ongoing {
         return abort(transaction, situation, Err(ErrorCode::CONCURRENT_TRANSACTIONS));
@@ -72,13 +72,13 @@ pub(super) fn decide(
             let next = match (transaction.is_exhausted(), situation.fresh) {
                 (false, _) => ProducerIdAndEpoch { epoch: producer.epoch + 1, ..producer },
                 (true, Some(id)) => ProducerIdAndEpoch { id, epoch: 0 },
-                (true, None) => return RequestDecision::NeedsId,
+                (true, None) => return TxnRequestDecision::NeedsId,
             };
             (next, if given.is_some() { producer.epoch } else { -1 })
         }
         Some(epoch) if epoch == transaction.last_epoch => (producer, epoch),
-        _ => return RequestDecision::Reply(Err(ErrorCode::PRODUCER_FENCED)),
+        _ => return TxnRequestDecision::Reply(Err(ErrorCode::PRODUCER_FENCED)),
     };
     let renewed = transaction.renewed(next, last_epoch, timeout_ms, situation.now);
-    RequestDecision::Change(Box::new(renewed), Ok(next))
+    TxnRequestDecision::Change(Box::new(renewed), Ok(next))
 }

@@ -8,7 +8,7 @@
 //! | [`partitions`] | AddPartitionsToTxn and AddOffsetsToTxn: the partitions that need a marker |
 //! | [`end`] | EndTxn, and transactions that the coordinator aborts itself |
 //! | [`admin`] | DescribeTransactions and ListTransactions |
-//! | [`shard`] | [`TransactionShard`]: the transactional ids of one partition; the entry point of every request |
+//! | [`shard`] | [`TxnCoordinatorShard`]: the transactional ids of one partition; the entry point of every request |
 //!
 //! ```text
 //!                  partition added        EndTxn, time-out          all markers written
@@ -29,7 +29,7 @@ pub mod shard;
 pub mod transaction;
 
 pub use shard::{
-    ClusterCall, ClusterCallResult, Reply, TransactionConfig, TransactionResult, TransactionSettled, TransactionShard,
-    TxnMarker,
+    Reply, TransactionConfig, TxnCompletedReply, TxnCoordinatorResult, TxnCoordinatorRpc, TxnCoordinatorRpcResult,
+    TxnCoordinatorShard, TxnMarker,
 };
-pub use transaction::{Transaction, TransactionState};
+pub use transaction::{TransactionMetadata, TransactionState};

@@ -15,13 +15,13 @@ use std::collections::BTreeSet;
 use strandline_common::ids::TopicPartition;
 use strandline_protocol::ErrorCode;
 
-use super::shard::{DecisionContext, RequestDecision, TransactionEntry};
-use super::transaction::{Transaction, TransactionState};
+use super::shard::{TransactionEntry, TxnRequestContext, TxnRequestDecision};
+use super::transaction::{TransactionMetadata, TransactionState};
 use crate::machine::ProducerIdAndEpoch;
 
 /// A request to add partitions to a transaction, or to verify that they are in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AddPartitionsRequest {
+pub struct AddTxnPartitionsRequest {
     /// The transactional id.
     pub transactional_id: String,
     /// The client's producer.
@@ -34,14 +34,14 @@ pub struct AddPartitionsRequest {
 
 /// The result of adding partitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AddPartitionsReply(pub ErrorCode);
+pub struct AddTxnPartitionsReply(pub ErrorCode);
 
 /// Decides a request to add partitions.
 pub(super) fn decide(
-    situation: &DecisionContext<'_>,
-    request: &AddPartitionsRequest,
-) -> RequestDecision<AddPartitionsReply> {
-    let refuse = |code| RequestDecision::Reply(AddPartitionsReply(code));
+    situation: &TxnRequestContext<'_>,
+    request: &AddTxnPartitionsRequest,
+) -> TxnRequestDecision<AddTxnPartitionsReply> {
+    let refuse = |code| TxnRequestDecision::Reply(AddTxnPartitionsReply(code));
     let transaction = match situation.known {
         _ if request.transactional_id.is_empty() => return refuse(ErrorCode::INVALID_REQUEST),
         TransactionEntry::Never => return refuse(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
@@ -55,13 +55,13 @@ pub(super) fn decide(
         return refuse(ErrorCode::NONE);
     }
     let next = transaction.joined(&request.partitions, request.version, situation.now);
-    RequestDecision::Change(Box::new(next), AddPartitionsReply(ErrorCode::NONE))
+    TxnRequestDecision::Change(Box::new(next), AddTxnPartitionsReply(ErrorCode::NONE))
 }
 
 /// Returns for each partition whether it is in the transaction.
 pub(super) fn verify(
-    known: Option<&Transaction>,
-    request: &AddPartitionsRequest,
+    known: Option<&TransactionMetadata>,
+    request: &AddTxnPartitionsRequest,
 ) -> Result<Vec<(TopicPartition, ErrorCode)>, ErrorCode> {
     if request.transactional_id.is_empty() {
         return Err(ErrorCode::INVALID_REQUEST);
@@ -78,7 +78,7 @@ pub(super) fn verify(
     Ok(request.partitions.iter().map(|partition| (partition.clone(), code(partition))).collect())
 }
 
-fn check_producer(transaction: &Transaction, given: ProducerIdAndEpoch) -> Result<(), ErrorCode> {
+fn check_producer(transaction: &TransactionMetadata, given: ProducerIdAndEpoch) -> Result<(), ErrorCode> {
     if given.id != transaction.producer.id {
         return Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING);
     }

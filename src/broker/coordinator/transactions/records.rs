@@ -18,9 +18,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use strandline_common::ids::TopicPartition;
 use strandline_protocol::{EncodeError, Message, Str, message};
 
-use super::transaction::{Transaction, TransactionState};
+use super::transaction::{TransactionMetadata, TransactionState};
 use crate::machine::ProducerIdAndEpoch;
-use crate::records::RecordError;
+use crate::records::CoordinatorRecordError;
 
 message! {
     /// The key of a transactional id's record.
@@ -58,7 +58,7 @@ pub struct TransactionRecord {
     /// The transactional id.
     pub transactional_id: String,
     /// Its state; `None` if the id is forgotten.
-    pub value: Option<Transaction>,
+    pub value: Option<TransactionMetadata>,
     /// The version of the value's format.
     pub version: i16,
 }
@@ -73,15 +73,18 @@ impl TransactionRecord {
     }
 
     /// Decodes a record into a transactional id and its state; `None` if the key or value has an unknown version.
-    pub fn decode(mut key: Bytes, value: Option<Bytes>) -> Result<Option<(String, Option<Transaction>)>, RecordError> {
+    pub fn decode(
+        mut key: Bytes,
+        value: Option<Bytes>,
+    ) -> Result<Option<(String, Option<TransactionMetadata>)>, CoordinatorRecordError> {
         let length = key.len();
-        if key.try_get_i16().map_err(|_| RecordError::ShortKey(length))? != KEY {
+        if key.try_get_i16().map_err(|_| CoordinatorRecordError::ShortKey(length))? != KEY {
             return Ok(None);
         }
         let id = TransactionLogKey::from_bytes(key, 0)?.transactional_id.into();
         let Some(mut value) = value else { return Ok(Some((id, None))) };
         let length = value.len();
-        let version = value.try_get_i16().map_err(|_| RecordError::ShortValue(length))?;
+        let version = value.try_get_i16().map_err(|_| CoordinatorRecordError::ShortValue(length))?;
         if !TransactionLogValue::VERSIONS.contains(version) {
             return Ok(None);
         }
@@ -91,7 +94,7 @@ impl TransactionRecord {
         let partitions = topics.flat_map(|PartitionsSchema { topic, partition_ids }| {
             partition_ids.into_iter().map(move |partition| TopicPartition::new(topic.as_str(), partition))
         });
-        let transaction = Transaction {
+        let transaction = TransactionMetadata {
             state,
             producer: ProducerIdAndEpoch { id: value.producer_id, epoch: value.producer_epoch },
             previous_id: value.previous_producer_id,
@@ -107,7 +110,7 @@ impl TransactionRecord {
     }
 }
 
-fn encode(value: &Transaction, version: i16) -> Result<Bytes, EncodeError> {
+fn encode(value: &TransactionMetadata, version: i16) -> Result<Bytes, EncodeError> {
     let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
     for TopicPartition { topic, partition } in &value.partitions {
         topics.entry(topic).or_default().push(*partition);
@@ -142,14 +145,14 @@ mod tests {
 
     fn record(version: i16) -> TransactionRecord {
         let partitions = [("flights", 1), ("flights", 0), ("__consumer_offsets", 7)];
-        let transaction = Transaction {
+        let transaction = TransactionMetadata {
             state: TransactionState::PrepareCommit,
             previous_id: 6,
             next_id: 8,
             partitions: partitions.into_iter().map(|(topic, index)| TopicPartition::new(topic, index)).collect(),
             started: 10,
             version: 2,
-            ..Transaction::new(7, 60_000, 20)
+            ..TransactionMetadata::new(7, 60_000, 20)
         };
         TransactionRecord { transactional_id: "billing".to_owned(), value: Some(transaction), version }
     }
@@ -169,7 +172,7 @@ mod tests {
     fn the_older_format_leaves_out_the_tagged_fields() {
         let (key, value) = record(0).encode().unwrap();
         let (_, value) = TransactionRecord::decode(key, value).unwrap().unwrap();
-        let expected = Transaction { previous_id: -1, next_id: -1, version: 0, ..record(0).value.unwrap() };
+        let expected = TransactionMetadata { previous_id: -1, next_id: -1, version: 0, ..record(0).value.unwrap() };
         assert_eq!(value, Some(expected));
     }
 

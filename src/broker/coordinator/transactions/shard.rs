@@ -14,12 +14,12 @@ use strandline_config::{ConfigValues, broker};
 use strandline_protocol::ErrorCode;
 
 use super::admin::{DescribedTransaction, ListedTransaction, TransactionFilter};
-use super::end::{self, EndReply, EndRequest};
-use super::init::{self, InitReply, InitRequest};
-use super::partitions::{self, AddPartitionsReply, AddPartitionsRequest};
+use super::end::{self, EndTransactionReply, EndTransactionRequest};
+use super::init::{self, InitTxnProducerReply, InitTxnProducerRequest};
+use super::partitions::{self, AddTxnPartitionsReply, AddTxnPartitionsRequest};
 use super::records::TransactionRecord;
-use super::transaction::{Transaction, TransactionState};
-use crate::machine::{self, ProducerIdAndEpoch, ReplyToken, TypedReplyToken, WriteId, replies};
+use super::transaction::{TransactionMetadata, TransactionState};
+use crate::machine::{self, CoordinatorWriteId, ProducerIdAndEpoch, ReplyToken, TypedReplyToken, replies};
 
 /// The part of the broker's configuration that the coordinator uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,25 +48,25 @@ impl TransactionConfig {
 
 replies! {
     /// To InitProducerId.
-    Init(InitReply),
+    Init(InitTxnProducerReply),
     /// To AddPartitionsToTxn and AddOffsetsToTxn.
-    Join(AddPartitionsReply),
+    Join(AddTxnPartitionsReply),
     /// To EndTxn.
-    End(EndReply),
-    /// To [`TransactionShard::settle`].
-    Settle(TransactionSettled),
+    End(EndTransactionReply),
+    /// To [`TxnCoordinatorShard::settle`].
+    Settle(TxnCompletedReply),
 }
 
 /// No change of the transactional id is under way: all partitions of its last transaction have their marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TransactionSettled;
+pub struct TxnCompletedReply;
 
 /// The result of a request to the transactions.
-pub type TransactionResult = machine::CoordinatorResult<TransactionRecord, Reply, ClusterCall>;
+pub type TxnCoordinatorResult = machine::CoordinatorResult<TransactionRecord, Reply, TxnCoordinatorRpc>;
 
 /// A request to the rest of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ClusterCall {
+pub enum TxnCoordinatorRpc {
     /// Allocates a producer id that was never used.
     AllocateProducerId,
     /// Writes a marker, and repeats this until the partition has it or no longer exists.
@@ -75,9 +75,9 @@ pub enum ClusterCall {
     Rest(String),
 }
 
-/// The answer to a [`ClusterCall`].
+/// The answer to a [`TxnCoordinatorRpc`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ClusterCallResult {
+pub enum TxnCoordinatorRpcResult {
     /// The producer id, or the reason why there is none.
     ProducerId(Result<ProducerId, ErrorCode>),
     /// The partition needs no more marker of this transaction.
@@ -109,14 +109,14 @@ pub(super) enum TransactionEntry<'a> {
     /// Nothing.
     Never,
     /// A change is being written, or markers are. `None` if the id itself is not in the log yet.
-    Changing(Option<&'a Transaction>),
+    Changing(Option<&'a TransactionMetadata>),
     /// Its state.
-    Settled(&'a Transaction),
+    Settled(&'a TransactionMetadata),
 }
 
 /// What a decision depends on besides the request.
 #[derive(Debug)]
-pub(super) struct DecisionContext<'a> {
+pub(super) struct TxnRequestContext<'a> {
     /// What is known of the transactional id.
     pub(super) known: TransactionEntry<'a>,
     /// The cluster's `transaction.version`.
@@ -129,11 +129,11 @@ pub(super) struct DecisionContext<'a> {
 
 /// The decision on a request.
 #[derive(Debug)]
-pub(super) enum RequestDecision<T> {
+pub(super) enum TxnRequestDecision<T> {
     /// Replies at once.
     Reply(T),
     /// Writes this state, and replies when it is in the log.
-    Change(Box<Transaction>, T),
+    Change(Box<TransactionMetadata>, T),
     /// Decides again when a producer id that was never used is available.
     NeedsId,
 }
@@ -141,8 +141,8 @@ pub(super) enum RequestDecision<T> {
 /// A request that may need a producer id.
 #[derive(Debug, Clone)]
 enum ProducerIdRequest {
-    Init(TypedReplyToken<InitReply>, InitRequest),
-    End(TypedReplyToken<EndReply>, EndRequest),
+    Init(TypedReplyToken<InitTxnProducerReply>, InitTxnProducerRequest),
+    End(TypedReplyToken<EndTransactionReply>, EndTransactionRequest),
     /// The time-out of this transactional id.
     TimeOut(String),
 }
@@ -151,7 +151,7 @@ enum ProducerIdRequest {
 #[derive(Debug, Default)]
 struct TransactionalIdState {
     /// Its state in the log; `None` until the first write succeeds.
-    stored: Option<Transaction>,
+    stored: Option<TransactionMetadata>,
     /// Whether a change is being written, or markers are.
     is_changing: bool,
     /// The partitions that still lack their marker.
@@ -162,26 +162,26 @@ struct TransactionalIdState {
 
 /// The changes that wait for a write.
 #[derive(Debug)]
-struct DeferredActions {
-    changes: Vec<(String, Option<Transaction>)>,
+struct TxnPostWriteActions {
+    changes: Vec<(String, Option<TransactionMetadata>)>,
     reply: Option<(ReplyToken, Reply)>,
 }
 
 /// The transactional ids of one partition of `__transaction_state`.
 #[derive(Debug)]
-pub struct TransactionShard {
+pub struct TxnCoordinatorShard {
     config: TransactionConfig,
     entries: BTreeMap<String, TransactionalIdState>,
     /// The open transactions by their deadline.
     deadlines: BTreeSet<(Timestamp, String)>,
     /// When to look for unused ids next; `None` until the shard has been loaded.
     next_expiry: Option<Timestamp>,
-    writes: BTreeMap<WriteId, DeferredActions>,
+    writes: BTreeMap<CoordinatorWriteId, TxnPostWriteActions>,
     next_write: u64,
     /// The requests that wait for a producer id, in their order.
     waiting: VecDeque<ProducerIdRequest>,
     /// The requests that wait until no change of a transactional id is under way.
-    settling: BTreeMap<String, Vec<TypedReplyToken<TransactionSettled>>>,
+    settling: BTreeMap<String, Vec<TypedReplyToken<TxnCompletedReply>>>,
     /// Allocated producer ids that were not needed after all.
     spare_ids: Vec<ProducerId>,
     /// The cluster's `transaction.version`.
@@ -190,10 +190,10 @@ pub struct TransactionShard {
     epoch: LeaderEpoch,
 }
 
-impl TransactionShard {
+impl TxnCoordinatorShard {
     /// Creates a shard without transactional ids.
-    pub fn new(config: TransactionConfig) -> TransactionShard {
-        TransactionShard {
+    pub fn new(config: TransactionConfig) -> TxnCoordinatorShard {
+        TxnCoordinatorShard {
             config,
             entries: BTreeMap::new(),
             deadlines: BTreeSet::new(),
@@ -211,21 +211,30 @@ impl TransactionShard {
     /// Handles InitProducerId. The reply may be in a later step.
     pub fn init(
         &mut self,
-        token: TypedReplyToken<InitReply>,
-        request: InitRequest,
+        token: TypedReplyToken<InitTxnProducerReply>,
+        request: InitTxnProducerRequest,
         now: Timestamp,
-    ) -> TransactionResult {
+    ) -> TxnCoordinatorResult {
         self.handle(ProducerIdRequest::Init(token, request), now)
     }
 
     /// Handles EndTxn. The reply follows when the outcome is in the log, before any marker is written.
-    pub fn end(&mut self, token: TypedReplyToken<EndReply>, request: EndRequest, now: Timestamp) -> TransactionResult {
+    pub fn end(
+        &mut self,
+        token: TypedReplyToken<EndTransactionReply>,
+        request: EndTransactionRequest,
+        now: Timestamp,
+    ) -> TxnCoordinatorResult {
         self.handle(ProducerIdRequest::End(token, request), now)
     }
 
     /// Replies when no change of the transactional id is under way, that is, after the last marker.
-    pub fn settle(&mut self, token: TypedReplyToken<TransactionSettled>, transactional_id: &str) -> TransactionResult {
-        let mut step = TransactionResult::default();
+    pub fn settle(
+        &mut self,
+        token: TypedReplyToken<TxnCompletedReply>,
+        transactional_id: &str,
+    ) -> TxnCoordinatorResult {
+        let mut step = TxnCoordinatorResult::default();
         self.settling.entry(transactional_id.to_owned()).or_default().push(token);
         self.report_settled(&mut step, transactional_id);
         step
@@ -234,11 +243,11 @@ impl TransactionShard {
     /// Adds partitions to a transaction. The reply follows when they are in the log.
     pub fn join(
         &mut self,
-        token: TypedReplyToken<AddPartitionsReply>,
-        request: &AddPartitionsRequest,
+        token: TypedReplyToken<AddTxnPartitionsReply>,
+        request: &AddTxnPartitionsRequest,
         now: Timestamp,
-    ) -> TransactionResult {
-        let mut step = TransactionResult::default();
+    ) -> TxnCoordinatorResult {
+        let mut step = TxnCoordinatorResult::default();
         let verdict = partitions::decide(&self.situation(&request.transactional_id, now), request);
         self.carry_out(&mut step, &request.transactional_id, Some(token), verdict);
         step
@@ -248,7 +257,7 @@ impl TransactionShard {
     ///
     /// # Errors
     /// The error for all partitions.
-    pub fn verify(&self, request: &AddPartitionsRequest) -> Result<Vec<(TopicPartition, ErrorCode)>, ErrorCode> {
+    pub fn verify(&self, request: &AddTxnPartitionsRequest) -> Result<Vec<(TopicPartition, ErrorCode)>, ErrorCode> {
         partitions::verify(self.stored(&request.transactional_id), request)
     }
 
@@ -280,11 +289,11 @@ impl TransactionShard {
         listed.collect()
     }
 
-    fn stored(&self, transactional_id: &str) -> Option<&Transaction> {
+    fn stored(&self, transactional_id: &str) -> Option<&TransactionMetadata> {
         self.entries.get(transactional_id)?.stored.as_ref()
     }
 
-    fn situation(&self, transactional_id: &str, now: Timestamp) -> DecisionContext<'_> {
+    fn situation(&self, transactional_id: &str, now: Timestamp) -> TxnRequestContext<'_> {
         let known = match self.entries.get(transactional_id) {
             None => TransactionEntry::Never,
             Some(TransactionalIdState { stored: Some(transaction), is_changing: false, .. }) => {
@@ -292,11 +301,11 @@ impl TransactionShard {
             }
             Some(entry) => TransactionEntry::Changing(entry.stored.as_ref()),
         };
-        DecisionContext { known, level: self.level, fresh: self.spare_ids.last().copied(), now }
+        TxnRequestContext { known, level: self.level, fresh: self.spare_ids.last().copied(), now }
     }
 
-    fn handle(&mut self, request: ProducerIdRequest, now: Timestamp) -> TransactionResult {
-        let mut step = TransactionResult::default();
+    fn handle(&mut self, request: ProducerIdRequest, now: Timestamp) -> TxnCoordinatorResult {
+        let mut step = TxnCoordinatorResult::default();
         let is_done = match &request {
             ProducerIdRequest::Init(token, init) => {
                 let situation = self.situation(&init.transactional_id, now);
@@ -308,12 +317,12 @@ impl TransactionShard {
                 self.carry_out(&mut step, &end.transactional_id, Some(*token), verdict)
             }
             ProducerIdRequest::TimeOut(id) => match self.situation(id, now) {
-                DecisionContext { known: TransactionEntry::Settled(transaction), .. }
+                TxnRequestContext { known: TransactionEntry::Settled(transaction), .. }
                     if transaction.state == TransactionState::Ongoing =>
                 {
                     tracing::info!(transactional_id = id, "aborting a transaction that was open for too long");
                     let verdict =
-                        end::abort(transaction, &self.situation(id, now), AddPartitionsReply(ErrorCode::NONE));
+                        end::abort(transaction, &self.situation(id, now), AddTxnPartitionsReply(ErrorCode::NONE));
                     self.carry_out(&mut step, id, None, verdict)
                 }
                 _ => true,
@@ -321,7 +330,7 @@ impl TransactionShard {
         };
         if !is_done {
             self.waiting.push_back(request);
-            step.calls.push(ClusterCall::AllocateProducerId);
+            step.calls.push(TxnCoordinatorRpc::AllocateProducerId);
         }
         step
     }
@@ -329,19 +338,19 @@ impl TransactionShard {
     /// Carries out a decision. Returns whether it needs no producer id.
     fn carry_out<T: Into<Reply>>(
         &mut self,
-        step: &mut TransactionResult,
+        step: &mut TxnCoordinatorResult,
         id: &str,
         token: Option<TypedReplyToken<T>>,
-        verdict: RequestDecision<T>,
+        verdict: TxnRequestDecision<T>,
     ) -> bool {
         match verdict {
-            RequestDecision::NeedsId => return false,
-            RequestDecision::Reply(reply) => {
+            TxnRequestDecision::NeedsId => return false,
+            TxnRequestDecision::Reply(reply) => {
                 if let Some(token) = token {
                     step.reply(token, reply);
                 }
             }
-            RequestDecision::Change(next, reply) => {
+            TxnRequestDecision::Change(next, reply) => {
                 if let Some(spare) = self.spare_ids.last().filter(|id| [next.producer.id, next.next_id].contains(id)) {
                     let spare = *spare;
                     self.spare_ids.retain(|id| *id != spare);
@@ -356,8 +365,8 @@ impl TransactionShard {
     /// Writes changes. Until they are in the log, other changes of these ids are refused.
     fn write(
         &mut self,
-        step: &mut TransactionResult,
-        changes: Vec<(String, Option<Transaction>)>,
+        step: &mut TxnCoordinatorResult,
+        changes: Vec<(String, Option<TransactionMetadata>)>,
         reply: Option<(ReplyToken, Reply)>,
     ) {
         let version = i16::from(self.level > 0);
@@ -370,14 +379,14 @@ impl TransactionShard {
                 version,
             });
         }
-        let id = WriteId(self.next_write);
+        let id = CoordinatorWriteId(self.next_write);
         self.next_write += 1;
-        self.writes.insert(id, DeferredActions { changes, reply });
-        step.writes.push(machine::RecordWrite::of(id, records));
+        self.writes.insert(id, TxnPostWriteActions { changes, reply });
+        step.writes.push(machine::CoordinatorWrite::of(id, records));
     }
 
     /// Applies a state that is in the log.
-    fn apply(&mut self, id: &str, value: Option<Transaction>) {
+    fn apply(&mut self, id: &str, value: Option<TransactionMetadata>) {
         let Some(transaction) = value else {
             self.forget_deadline(id);
             self.entries.remove(id);
@@ -391,12 +400,12 @@ impl TransactionShard {
     }
 
     /// Answers the requests that wait for the end of a change, if none is under way.
-    fn report_settled(&mut self, step: &mut TransactionResult, id: &str) {
+    fn report_settled(&mut self, step: &mut TxnCoordinatorResult, id: &str) {
         if self.entries.get(id).is_some_and(|entry| entry.is_changing) {
             return;
         }
         for token in self.settling.remove(id).unwrap_or_default() {
-            step.reply(token, TransactionSettled);
+            step.reply(token, TxnCompletedReply);
         }
     }
 
@@ -415,7 +424,7 @@ impl TransactionShard {
     }
 
     /// Sends the markers of a transaction whose outcome is in the log. Without any partition it is complete at once.
-    fn send_markers(&mut self, step: &mut TransactionResult, id: &str, now: Timestamp) {
+    fn send_markers(&mut self, step: &mut TxnCoordinatorResult, id: &str, now: Timestamp) {
         let Some(TransactionalIdState { stored: Some(transaction), unmarked, .. }) = self.entries.get(id) else {
             return;
         };
@@ -427,7 +436,7 @@ impl TransactionShard {
             return self.write(step, vec![(id.to_owned(), Some(complete))], None);
         }
         let marker = |partition: &TopicPartition| {
-            ClusterCall::WriteMarker(TxnMarker {
+            TxnCoordinatorRpc::WriteMarker(TxnMarker {
                 transactional_id: id.to_owned(),
                 partition: partition.clone(),
                 producer: transaction.producer,

@@ -89,7 +89,7 @@ impl TransactionState {
 
 /// A transactional id as the log stores it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Transaction {
+pub struct TransactionMetadata {
     /// The state.
     pub state: TransactionState,
     /// The current producer. While markers are under way, its epoch is that of the markers.
@@ -112,10 +112,10 @@ pub struct Transaction {
     pub version: i16,
 }
 
-impl Transaction {
+impl TransactionMetadata {
     /// Returns a new transactional id.
-    pub(super) fn new(id: ProducerId, timeout_ms: i32, now: Timestamp) -> Transaction {
-        Transaction {
+    pub(super) fn new(id: ProducerId, timeout_ms: i32, now: Timestamp) -> TransactionMetadata {
+        TransactionMetadata {
             state: TransactionState::Empty,
             producer: ProducerIdAndEpoch { id, epoch: 0 },
             previous_id: -1,
@@ -130,8 +130,8 @@ impl Transaction {
     }
 
     /// Returns the state after any change, with the fields that each change sets.
-    fn changed(&self, state: TransactionState, now: Timestamp) -> Transaction {
-        Transaction { state, previous_id: self.producer.id, next_id: -1, updated: now, ..self.clone() }
+    fn changed(&self, state: TransactionState, now: Timestamp) -> TransactionMetadata {
+        TransactionMetadata { state, previous_id: self.producer.id, next_id: -1, updated: now, ..self.clone() }
     }
 
     /// Returns the state with a producer for InitProducerId.
@@ -141,17 +141,17 @@ impl Transaction {
         last_epoch: ProducerEpoch,
         timeout_ms: i32,
         now: Timestamp,
-    ) -> Transaction {
+    ) -> TransactionMetadata {
         let partitions = BTreeSet::new();
         let changed = self.changed(TransactionState::Empty, now);
-        Transaction { producer, last_epoch, timeout_ms, partitions, started: -1, ..changed }
+        TransactionMetadata { producer, last_epoch, timeout_ms, partitions, started: -1, ..changed }
     }
 
     /// Returns the state with more partitions. The first ones begin a transaction.
-    pub(super) fn joined(&self, added: &BTreeSet<TopicPartition>, version: i16, now: Timestamp) -> Transaction {
+    pub(super) fn joined(&self, added: &BTreeSet<TopicPartition>, version: i16, now: Timestamp) -> TransactionMetadata {
         let started = if self.state == TransactionState::Ongoing { self.started } else { now };
         let partitions = self.partitions.union(added).cloned().collect();
-        Transaction { partitions, started, version, ..self.changed(TransactionState::Ongoing, now) }
+        TransactionMetadata { partitions, started, version, ..self.changed(TransactionState::Ongoing, now) }
     }
 
     /// Returns the state with a decided outcome. `next_id` is the next producer id if the epochs of the current one are
@@ -161,7 +161,7 @@ impl Transaction {
         outcome: TransactionOutcome,
         next_id: Option<ProducerId>,
         now: Timestamp,
-    ) -> Transaction {
+    ) -> TransactionMetadata {
         let TransactionOutcome { committed, version, by_coordinator } = outcome;
         let state = if committed { TransactionState::PrepareCommit } else { TransactionState::PrepareAbort };
         let mut next = self.changed(state, now);
@@ -179,13 +179,13 @@ impl Transaction {
     }
 
     /// Returns the state after the last marker is written.
-    pub(super) fn completed(&self, now: Timestamp) -> Transaction {
+    pub(super) fn completed(&self, now: Timestamp) -> TransactionMetadata {
         let state = if self.state == TransactionState::PrepareCommit {
             TransactionState::CompleteCommit
         } else {
             TransactionState::CompleteAbort
         };
-        Transaction { producer: self.next_producer(), partitions: BTreeSet::new(), ..self.changed(state, now) }
+        TransactionMetadata { producer: self.next_producer(), partitions: BTreeSet::new(), ..self.changed(state, now) }
     }
 
     /// Returns the producer for the next transaction.

@@ -15,12 +15,12 @@ use std::collections::{HashMap, HashSet};
 use strandline_common::ids::{Offset, ProducerId, Timestamp};
 use strandline_record::Batch;
 
-use super::LastBatch;
+use super::LastProducerBatch;
 use crate::transaction_index::AbortedTxn;
 
 /// What happens to a marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum MarkerRetention {
+pub(super) enum TxnMarkerRetention {
     /// It stays as it is.
     Stays,
     /// It stays, and its batch gets the delete horizon.
@@ -31,7 +31,7 @@ pub(super) enum MarkerRetention {
 
 /// The effects of a rewritten segment on the files beside it.
 #[derive(Debug, Clone, Default)]
-pub(super) struct RewriteEffects {
+pub(super) struct SegmentRewriteEffects {
     /// The aborted transactions without records, by the offset of their marker.
     pub(super) emptied: HashSet<Offset>,
     /// The offset of the last marker that was removed.
@@ -40,13 +40,13 @@ pub(super) struct RewriteEffects {
 
 /// Follows the transactions while the log is rewritten from its start.
 #[derive(Debug, Default)]
-pub(super) struct MarkerTracker {
+pub(super) struct TxnMarkerTracker {
     /// The producers that have records after their last marker.
     with_records: HashSet<ProducerId>,
-    effects: RewriteEffects,
+    effects: SegmentRewriteEffects,
 }
 
-impl MarkerTracker {
+impl TxnMarkerTracker {
     /// Notes a batch of a transaction. It counts even if the same run removes all of its records.
     pub(super) fn found_records(&mut self, producer: ProducerId) {
         self.with_records.insert(producer);
@@ -57,28 +57,31 @@ impl MarkerTracker {
     pub(super) fn decide(
         &mut self,
         marker: &Batch<'_>,
-        last: &HashMap<ProducerId, LastBatch>,
+        last: &HashMap<ProducerId, LastProducerBatch>,
         aborted: &[AbortedTxn],
         now: Timestamp,
-    ) -> MarkerRetention {
+    ) -> TxnMarkerRetention {
         let (producer, offset) = (marker.producer_id(), marker.base_offset());
         if self.with_records.remove(&producer) {
-            return MarkerRetention::Stays;
+            return TxnMarkerRetention::Stays;
         }
         let is_indexed = aborted.binary_search_by_key(&offset, |txn| txn.last_offset).is_ok();
         if is_indexed {
             self.effects.emptied.insert(offset);
         }
-        let Some(horizon) = marker.delete_horizon() else { return MarkerRetention::Expires };
-        if horizon > now || is_indexed || last.get(&producer) == Some(&LastBatch::Marker(marker.producer_epoch())) {
-            return MarkerRetention::Stays;
+        let Some(horizon) = marker.delete_horizon() else { return TxnMarkerRetention::Expires };
+        if horizon > now
+            || is_indexed
+            || last.get(&producer) == Some(&LastProducerBatch::Marker(marker.producer_epoch()))
+        {
+            return TxnMarkerRetention::Stays;
         }
         self.effects.last_removed = Some(offset);
-        MarkerRetention::Goes
+        TxnMarkerRetention::Goes
     }
 
     /// Returns the effects since the last call.
-    pub(super) fn take_effects(&mut self) -> RewriteEffects {
+    pub(super) fn take_effects(&mut self) -> SegmentRewriteEffects {
         std::mem::take(&mut self.effects)
     }
 }

@@ -20,8 +20,8 @@ use std::sync::Arc;
 use strandline_common::ids::Offset;
 use strandline_record::{Batch, EndTxnMarker, RecordView};
 
-use super::markers::{MarkerRetention, MarkerTracker};
-use super::{CleanedSegments, Compaction, LastBatch};
+use super::markers::{TxnMarkerRetention, TxnMarkerTracker};
+use super::{CleanedSegments, CompactionJob, LastProducerBatch};
 use crate::append::DECOMPRESSED_LIMIT;
 use crate::error::StorageError;
 use crate::fs::{File, OpenMode, remove_if_exists, with_suffix};
@@ -38,34 +38,34 @@ const WRITE_BYTES: usize = 1 << 20;
 type OffsetMap = HashMap<Box<[u8]>, Offset>;
 
 /// Called for each batch. Returns whether to stop the compaction.
-type ShouldStop<'a> = &'a dyn Fn() -> bool;
+type CompactionCancelCheck<'a> = &'a dyn Fn() -> bool;
 
 /// A compaction whose keys were read. Its segments are rewritten, one group after another.
 #[derive(Debug)]
 pub struct SegmentRewriter {
-    compaction: Compaction,
+    compaction: CompactionJob,
     map: OffsetMap,
     /// The map contains all keys before this offset.
     end: Offset,
     groups: VecDeque<Vec<Arc<Segment>>>,
-    markers: MarkerTracker,
+    markers: TxnMarkerTracker,
 }
 
-impl Compaction {
+impl CompactionJob {
     /// Reads the keys of the dirty part, as many as fit into `room` bytes. All keys of the first batch are read in any
     /// case.
     ///
     /// # Errors
     /// File system errors, damage in a segment, and [`io::ErrorKind::Interrupted`] if `stop` returned `true`.
-    pub fn read(self, room: usize, stop: ShouldStop<'_>) -> Result<SegmentRewriter, StorageError> {
+    pub fn read(self, room: usize, stop: CompactionCancelCheck<'_>) -> Result<SegmentRewriter, StorageError> {
         let (map, end) = self.map_keys(room, stop)?;
         let last = self.segments.partition_point(|segment| segment.base_offset() < end);
         let groups = self.groups(&self.segments[..last]);
-        Ok(SegmentRewriter { compaction: self, map, end, groups, markers: MarkerTracker::default() })
+        Ok(SegmentRewriter { compaction: self, map, end, groups, markers: TxnMarkerTracker::default() })
     }
 
     /// Returns the last offset of each key in the dirty part, and the offset up to which keys were read.
-    fn map_keys(&self, room: usize, stop: ShouldStop<'_>) -> Result<(OffsetMap, Offset), StorageError> {
+    fn map_keys(&self, room: usize, stop: CompactionCancelCheck<'_>) -> Result<(OffsetMap, Offset), StorageError> {
         let mut map = OffsetMap::new();
         let (mut size, mut end, mut full) = (0, self.dirty.0, false);
         let first = self.segments.partition_point(|segment| segment.base_offset() <= self.dirty.0);
@@ -145,8 +145,8 @@ impl SegmentRewriter {
     /// Writes the compacted version of the next group beside its segments. Returns `None` after the last group.
     ///
     /// # Errors
-    /// As [`Compaction::read`]. The unfinished file is removed.
-    pub fn next(&mut self, stop: ShouldStop<'_>) -> Result<Option<CleanedSegments>, StorageError> {
+    /// As [`CompactionJob::read`]. The unfinished file is removed.
+    pub fn next(&mut self, stop: CompactionCancelCheck<'_>) -> Result<Option<CleanedSegments>, StorageError> {
         let Some(old) = self.groups.pop_front() else { return Ok(None) };
         let path = with_suffix(&segment::path(&self.compaction.dir, old[0].base_offset(), LOG), ".cleaned");
         let fs = self.compaction.handles.fs();
@@ -159,7 +159,7 @@ impl SegmentRewriter {
             }
             out.flush()?;
             file.sync()?;
-            let Compaction { handles, config, .. } = &self.compaction;
+            let CompactionJob { handles, config, .. } = &self.compaction;
             let written = Segment::open_at(handles, path.clone(), old[0].base_offset(), out.size, shape(config));
             let indexes = written.build_indexes()?;
             let effects = markers.take_effects();
@@ -174,7 +174,7 @@ impl SegmentRewriter {
         })
     }
 
-    fn batch(&self, batch: &Batch<'_>, markers: &mut MarkerTracker, out: &mut BufferedWriter<'_>) -> io::Result<()> {
+    fn batch(&self, batch: &Batch<'_>, markers: &mut TxnMarkerTracker, out: &mut BufferedWriter<'_>) -> io::Result<()> {
         if batch.base_offset() >= self.end {
             return out.put(batch.as_bytes());
         }
@@ -214,24 +214,25 @@ impl SegmentRewriter {
 
     /// Writes a batch without its records, if it must stay.
     fn put_empty(&self, batch: &Batch<'_>, out: &mut BufferedWriter<'_>) -> io::Result<()> {
-        let Compaction { last_batches, high_watermark, .. } = &self.compaction;
-        let is_last = last_batches.get(&batch.producer_id()) == Some(&LastBatch::Records(batch.last_offset()));
+        let CompactionJob { last_batches, high_watermark, .. } = &self.compaction;
+        let is_last = last_batches.get(&batch.producer_id()) == Some(&LastProducerBatch::Records(batch.last_offset()));
         if is_last || batch.next_offset() == *high_watermark { out.put(&batch.emptied()) } else { Ok(()) }
     }
 
     fn control_batch(
         &self,
         batch: &Batch<'_>,
-        markers: &mut MarkerTracker,
+        markers: &mut TxnMarkerTracker,
         out: &mut BufferedWriter<'_>,
     ) -> io::Result<()> {
-        let Compaction { aborted, last_batches, high_watermark, config, now, expired, .. } = &self.compaction;
+        let CompactionJob { aborted, last_batches, high_watermark, config, now, expired, .. } = &self.compaction;
         let is_marker = EndTxnMarker::read(batch).map_err(invalid)?.is_some();
-        match if is_marker { markers.decide(batch, last_batches, aborted, *expired) } else { MarkerRetention::Stays } {
-            MarkerRetention::Stays => out.put(batch.as_bytes()),
-            MarkerRetention::Goes if batch.next_offset() == *high_watermark => out.put(batch.as_bytes()),
-            MarkerRetention::Goes => Ok(()),
-            MarkerRetention::Expires => {
+        match if is_marker { markers.decide(batch, last_batches, aborted, *expired) } else { TxnMarkerRetention::Stays }
+        {
+            TxnMarkerRetention::Stays => out.put(batch.as_bytes()),
+            TxnMarkerRetention::Goes if batch.next_offset() == *high_watermark => out.put(batch.as_bytes()),
+            TxnMarkerRetention::Goes => Ok(()),
+            TxnMarkerRetention::Expires => {
                 let horizon = now.saturating_add(config.delete_retention_ms);
                 let stamped = batch.retaining(DECOMPRESSED_LIMIT, Some(horizon), |_| true).map_err(invalid)?;
                 stamped.map_or(Ok(()), |stamped| out.put(&stamped))
@@ -268,7 +269,7 @@ impl BufferedWriter<'_> {
 
 fn each_batch(
     segment: &Segment,
-    stop: ShouldStop<'_>,
+    stop: CompactionCancelCheck<'_>,
     mut visit: impl FnMut(&Batch<'_>) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut result = Ok(());

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use strandline_common::ids::{Offset, Timestamp};
 
 use super::CleanedSegments;
-use super::markers::RewriteEffects;
+use super::markers::SegmentRewriteEffects;
 use crate::error::StorageError;
 use crate::fs::{OpenMode, remove_if_exists, with_suffix};
 use crate::log::Log;
@@ -83,7 +83,7 @@ impl Log {
             path: path.to_owned(),
             size,
             indexes,
-            effects: RewriteEffects::default(),
+            effects: SegmentRewriteEffects::default(),
         })
     }
 }

@@ -26,12 +26,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use strandline_common::os;
 
-use super::{DirEntry, File, FileLock, FileStat, FileSystem, MapUsage, MappedFile, OpenMode, SharedFs, VolumeSpace};
+use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, SharedFs, VolumeSpace, WeakMmapRef};
 use crate::disk_space::is_bulk;
 
 /// How a disk is broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FaultKind {
+pub enum DiskFaultKind {
     /// Writes fail.
     Writes,
     /// Reads fail.
@@ -44,14 +44,14 @@ pub enum FaultKind {
     Filled,
 }
 
-impl FaultKind {
+impl DiskFaultKind {
     fn concerns(self, act: DiskOperation) -> bool {
         match self {
-            FaultKind::Writes => act != DiskOperation::Reads,
-            FaultKind::Reads => act == DiskOperation::Reads,
-            FaultKind::All => true,
-            FaultKind::Full => matches!(act, DiskOperation::Grows | DiskOperation::Appends),
-            FaultKind::Filled => act == DiskOperation::Appends,
+            DiskFaultKind::Writes => act != DiskOperation::Reads,
+            DiskFaultKind::Reads => act == DiskOperation::Reads,
+            DiskFaultKind::All => true,
+            DiskFaultKind::Full => matches!(act, DiskOperation::Grows | DiskOperation::Appends),
+            DiskFaultKind::Filled => act == DiskOperation::Appends,
         }
     }
 }
@@ -60,7 +60,7 @@ impl FaultKind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskFault {
     /// How the disk is broken.
-    pub breakage: FaultKind,
+    pub breakage: DiskFaultKind,
     /// The affected files: a pattern for their names, in which `*` matches any text and `?` one character. It must
     /// match the end of the path, beginning at any of its folders: `*.log`, `flights-0/*`. `None` matches all files.
     pub names: Option<String>,
@@ -78,8 +78,10 @@ impl DiskFault {
 
     fn error(&self) -> io::Error {
         match self.breakage {
-            FaultKind::Full | FaultKind::Filled => io::Error::from_raw_os_error(os::DISK_FULL),
-            FaultKind::Writes | FaultKind::Reads | FaultKind::All => io::Error::from_raw_os_error(os::DISK_FAILED[0]),
+            DiskFaultKind::Full | DiskFaultKind::Filled => io::Error::from_raw_os_error(os::DISK_FULL),
+            DiskFaultKind::Writes | DiskFaultKind::Reads | DiskFaultKind::All => {
+                io::Error::from_raw_os_error(os::DISK_FAILED[0])
+            }
         }
     }
 }
@@ -108,10 +110,10 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
 /// assert!(disk.open(Path::new("/a/b.log"), OpenMode::Create).is_ok());
 /// ```
 #[derive(Debug, Clone, Default)]
-pub struct DiskFaults(Arc<FaultState>);
+pub struct DiskFaults(Arc<DiskFaultState>);
 
 #[derive(Debug, Default)]
-struct FaultState {
+struct DiskFaultState {
     any: AtomicBool,
     faults: Mutex<Vec<DiskFault>>,
 }
@@ -255,13 +257,13 @@ impl FileSystem for FaultyFs {
     }
 
     fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
-        let is_filled = self.faults.0.faults.lock().iter().any(|fault| fault.breakage == FaultKind::Filled);
+        let is_filled = self.faults.0.faults.lock().iter().any(|fault| fault.breakage == DiskFaultKind::Filled);
         self.under.volume(dir).map(|volume| VolumeSpace { usable: if is_filled { 0 } else { volume.usable }, ..volume })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         let under = self.under.lock(path)?;
-        Ok(Box::new(FaultyLock { under, path: path.into(), faults: self.faults.clone() }))
+        Ok(Box::new(FaultyFileLock { under, path: path.into(), faults: self.faults.clone() }))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
@@ -330,19 +332,19 @@ impl File for FaultyFile {
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
         let under = self.under.map(len)?;
-        Ok(Arc::new(FaultyMap { under, path: self.path.clone(), faults: self.faults.clone() }))
+        Ok(Arc::new(FaultyMappedFile { under, path: self.path.clone(), faults: self.faults.clone() }))
     }
 }
 
 #[derive(Debug)]
-struct FaultyMap {
+struct FaultyMappedFile {
     under: Arc<dyn MappedFile>,
     path: Arc<Path>,
     faults: DiskFaults,
 }
 
 #[allow(unsafe_code)]
-impl MappedFile for FaultyMap {
+impl MappedFile for FaultyMappedFile {
     fn len(&self) -> u64 {
         self.under.len()
     }
@@ -359,19 +361,19 @@ impl MappedFile for FaultyMap {
         unsafe { self.under.sparse_slice(start, len) }
     }
 
-    fn weak_ref(&self) -> Option<MapUsage> {
+    fn weak_ref(&self) -> Option<WeakMmapRef> {
         self.under.weak_ref()
     }
 }
 
 #[derive(Debug)]
-struct FaultyLock {
+struct FaultyFileLock {
     under: Box<dyn FileLock>,
     path: Box<Path>,
     faults: DiskFaults,
 }
 
-impl FileLock for FaultyLock {
+impl FileLock for FaultyFileLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
         self.faults.check(&self.path, DiskOperation::Grows)?;
         self.under.set_holder(text)
@@ -399,14 +401,14 @@ mod tests {
         (faults, disk, file)
     }
 
-    fn fault(breakage: FaultKind, names: Option<&str>, times: Option<u64>) -> DiskFault {
+    fn fault(breakage: DiskFaultKind, names: Option<&str>, times: Option<u64>) -> DiskFault {
         DiskFault { breakage, names: names.map(str::to_owned), times }
     }
 
     #[test]
     fn a_disk_with_failing_writes_leaves_half_a_write_and_allows_reads() {
         let (faults, disk, file) = disk();
-        faults.set(vec![fault(FaultKind::Writes, None, None)]);
+        faults.set(vec![fault(DiskFaultKind::Writes, None, None)]);
         let error = file.write_at(4, &mut [IoSlice::new(b"ab"), IoSlice::new(b"cdef")]).unwrap_err();
         assert_eq!(error.raw_os_error(), Some(os::DISK_FAILED[0]));
         let mut bytes = [0; 16];
@@ -423,7 +425,7 @@ mod tests {
     #[test]
     fn a_full_disk_refuses_writes_and_allows_truncation() {
         let (faults, disk, file) = disk();
-        faults.set(vec![fault(FaultKind::Full, None, None)]);
+        faults.set(vec![fault(DiskFaultKind::Full, None, None)]);
         assert_eq!(file.write_at(4, &mut [IoSlice::new(b"ab")]).unwrap_err().kind(), io::ErrorKind::StorageFull);
         assert!(file.set_len(100).is_err());
         file.set_len(4).unwrap();
@@ -440,7 +442,7 @@ mod tests {
         let map = file.map(8).unwrap();
         // SAFETY: these bytes are written, and do not change while the slice is in use.
         let taken = unsafe { map.slice(0, 4) }.unwrap();
-        faults.set(vec![fault(FaultKind::Reads, None, None)]);
+        faults.set(vec![fault(DiskFaultKind::Reads, None, None)]);
         assert!(disk.open(Path::new(PATH), OpenMode::Read).is_err());
         assert!(file.read_at(0, &mut [0; 4]).is_err());
         // SAFETY: the call fails, so no bytes are read.
@@ -449,7 +451,7 @@ mod tests {
         file.write_at(4, &mut [IoSlice::new(b"ab")]).unwrap();
         file.sync().unwrap();
         assert_eq!((file.len().unwrap(), disk.list(Path::new("/data/flights-0")).unwrap().len()), (6, 1));
-        faults.set(vec![fault(FaultKind::All, Some("*.log"), Some(2))]);
+        faults.set(vec![fault(DiskFaultKind::All, Some("*.log"), Some(2))]);
         assert!(file.sync().is_err() && file.read_at(0, &mut [0; 4]).is_err());
         // SAFETY: these bytes are written, and do not change while the slice is in use.
         assert_eq!(&unsafe { map.slice(4, 2) }.unwrap()[..], b"ab");
@@ -459,8 +461,8 @@ mod tests {
     fn a_fault_affects_only_matching_files_and_a_number_of_calls() {
         let (faults, disk, file) = disk();
         faults.set(vec![
-            fault(FaultKind::Writes, Some("*.index"), None),
-            fault(FaultKind::Writes, Some("flights-?/*"), Some(2)),
+            fault(DiskFaultKind::Writes, Some("*.index"), None),
+            fault(DiskFaultKind::Writes, Some("flights-?/*"), Some(2)),
         ]);
         assert!(file.sync().is_err() && file.sync().is_err());
         file.sync().unwrap();
@@ -480,7 +482,7 @@ mod tests {
             ("*", "/data", true),
         ] {
             assert_eq!(
-                fault(FaultKind::Writes, Some(pattern), None).is_for(Path::new(path)),
+                fault(DiskFaultKind::Writes, Some(pattern), None).is_for(Path::new(path)),
                 is_for,
                 "{pattern} {path}"
             );

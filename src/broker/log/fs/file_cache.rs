@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use strandline_common::blocking::DiskMutex;
 
 use super::real::open_files_limit;
-use super::{File, MapUsage, MappedFile, OpenMode, SharedFs};
+use super::{File, MappedFile, OpenMode, SharedFs, WeakMmapRef};
 use crate::page_cache::PageCacheBudget;
 
 /// The limit for readers of a data directory, which use few files at a time.
@@ -54,7 +54,7 @@ struct FileCacheInner {
 /// A file that was unlinked while slices of its maps were in use.
 #[derive(Debug)]
 struct UnlinkedFile {
-    maps: Vec<MapUsage>,
+    maps: Vec<WeakMmapRef>,
     len: u64,
 }
 
@@ -130,7 +130,7 @@ impl FileCache {
 
     /// Returns a handle for the file at `path`, without opening it.
     pub fn handle(&self, path: PathBuf) -> Arc<CachedFile> {
-        let state = DiskMutex::new(FileState { path, open: None, maps: Vec::new(), is_listed: false });
+        let state = DiskMutex::new(CachedFileState { path, open: None, maps: Vec::new(), is_listed: false });
         Arc::new(CachedFile { pool: Arc::clone(&self.pool), used: AtomicU64::new(0), state })
     }
 }
@@ -200,21 +200,21 @@ impl FileCacheInner {
 pub struct CachedFile {
     pool: Arc<FileCacheInner>,
     used: AtomicU64,
-    state: DiskMutex<FileState>,
+    state: DiskMutex<CachedFileState>,
 }
 
 #[derive(Debug)]
-struct FileState {
+struct CachedFileState {
     path: PathBuf,
-    open: Option<OpenFile>,
+    open: Option<CachedFileHandle>,
     /// Whether the file is in [`FileCacheInner::known`].
     is_listed: bool,
     /// Weak references to the file's maps, kept as long as the maps or slices of them exist.
-    maps: Vec<MapUsage>,
+    maps: Vec<WeakMmapRef>,
 }
 
 #[derive(Debug)]
-struct OpenFile {
+struct CachedFileHandle {
     file: Arc<dyn File>,
     writable: bool,
     map: Option<Arc<dyn MappedFile>>,
@@ -257,11 +257,11 @@ impl CachedFile {
     fn with_open<T>(
         self: &Arc<Self>,
         write: bool,
-        f: impl FnOnce(&mut OpenFile, &mut Vec<MapUsage>) -> io::Result<T>,
+        f: impl FnOnce(&mut CachedFileHandle, &mut Vec<WeakMmapRef>) -> io::Result<T>,
     ) -> io::Result<T> {
         self.touch();
         let mut state = self.state.lock();
-        let FileState { path, open, maps, is_listed } = &mut *state;
+        let CachedFileState { path, open, maps, is_listed } = &mut *state;
         if let Some(open) = open
             && (open.writable || !write)
         {
@@ -274,7 +274,7 @@ impl CachedFile {
             (open.file, open.writable) = (file, true);
             return f(open, maps);
         }
-        let result = f(open.insert(OpenFile { file, writable: write, map: None }), maps);
+        let result = f(open.insert(CachedFileHandle { file, writable: write, map: None }), maps);
         // The state is still locked, so `opened` does not close this file.
         self.pool.opened(self, std::mem::replace(is_listed, true));
         result
@@ -317,7 +317,7 @@ impl CachedFile {
         }
     }
 
-    fn close_locked(&self, state: &mut FileState) {
+    fn close_locked(&self, state: &mut CachedFileState) {
         if state.open.take().is_some() {
             self.pool.open.fetch_sub(1, Ordering::Relaxed);
         }

@@ -11,25 +11,25 @@ use std::sync::Arc;
 use bytes::Bytes;
 use memmap2::{MmapOptions, MmapRaw};
 
-use super::{MapUsage, MappedFile, resident};
+use super::{MappedFile, WeakMmapRef, resident};
 
 /// A read-only, shared map of a file.
 #[derive(Debug)]
-pub(super) struct FileMap {
+pub(super) struct ReadOnlyMmap {
     raw: Arc<MmapRaw>,
 }
 
-impl FileMap {
+impl ReadOnlyMmap {
     /// Maps the first `len` bytes of `file`, which may still be shorter.
-    pub(super) fn new(file: &std::fs::File, len: u64) -> io::Result<FileMap> {
+    pub(super) fn new(file: &std::fs::File, len: u64) -> io::Result<ReadOnlyMmap> {
         let len = usize::try_from(len).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
         let raw = MmapOptions::new().len(len.max(1)).map_raw_read_only(file)?;
-        Ok(FileMap { raw: Arc::new(raw) })
+        Ok(ReadOnlyMmap { raw: Arc::new(raw) })
     }
 }
 
 #[allow(unsafe_code)]
-impl MappedFile for FileMap {
+impl MappedFile for ReadOnlyMmap {
     fn len(&self) -> u64 {
         self.raw.len() as u64
     }
@@ -44,13 +44,13 @@ impl MappedFile for FileMap {
         unsafe { self.slice_range(start, len, false) }
     }
 
-    fn weak_ref(&self) -> Option<MapUsage> {
+    fn weak_ref(&self) -> Option<WeakMmapRef> {
         let raw: Arc<dyn Any + Send + Sync> = self.raw.clone();
         Some(Arc::downgrade(&raw))
     }
 }
 
-impl FileMap {
+impl ReadOnlyMmap {
     /// Checks a range against the bounds of the map and returns its bytes.
     // SAFETY: callers must uphold the contract of `MappedFile::slice`.
     #[allow(unsafe_code)]

@@ -23,12 +23,12 @@ const TOTAL: u64 = 1 << 30;
 /// A disk in memory. Clones are the same disk.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryFs {
-    state: Arc<Mutex<DiskState>>,
+    state: Arc<Mutex<MemoryFsState>>,
 }
 
 /// What a file system can share between two files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum FileSharing {
+pub enum FileLinkSupport {
     /// Blocks, as Btrfs and XFS.
     Blocks,
     /// Whole files with two names, as ext4.
@@ -39,30 +39,30 @@ pub enum FileSharing {
 }
 
 #[derive(Debug, Default)]
-struct DiskState {
-    inodes: Vec<Inode>,
-    names: BTreeMap<PathBuf, Node>,
+struct MemoryFsState {
+    inodes: Vec<MemoryFsInode>,
+    names: BTreeMap<PathBuf, MemoryFsNode>,
     locks: BTreeSet<PathBuf>,
-    journal: Vec<JournalOp>,
-    fault: Option<Fault>,
+    journal: Vec<MemoryFsJournalOp>,
+    fault: Option<MemoryFsFault>,
     now: Timestamp,
-    sharing: FileSharing,
+    sharing: FileLinkSupport,
 }
 
 #[derive(Debug, Default)]
-struct Inode {
+struct MemoryFsInode {
     data: Vec<u8>,
     modified: Timestamp,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Node {
+enum MemoryFsNode {
     Dir,
     File(usize),
 }
 
 #[derive(Debug, Clone)]
-enum JournalOp {
+enum MemoryFsJournalOp {
     Write {
         inode: usize,
         position: u64,
@@ -103,7 +103,7 @@ enum JournalOp {
 
 /// How operations fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Fault {
+pub struct MemoryFsFault {
     /// The first operation that fails, counted as [`MemoryFs::operations`] counts.
     pub at: usize,
     /// The error that the caller gets.
@@ -130,17 +130,22 @@ impl MemoryFs {
         let journal = &self.state.lock().journal;
         journal
             .iter()
-            .filter(|op| matches!(op, JournalOp::Sync { .. } | JournalOp::SyncDir { .. } | JournalOp::SyncAll))
+            .filter(|op| {
+                matches!(
+                    op,
+                    MemoryFsJournalOp::Sync { .. } | MemoryFsJournalOp::SyncDir { .. } | MemoryFsJournalOp::SyncAll
+                )
+            })
             .count()
     }
 
     /// Makes a future operation fail. `None`: no operation fails.
-    pub fn fail_at(&self, fault: Option<Fault>) {
+    pub fn fail_at(&self, fault: Option<MemoryFsFault>) {
         self.state.lock().fault = fault;
     }
 
     /// Sets what two files can share.
-    pub fn set_sharing(&self, sharing: FileSharing) {
+    pub fn set_sharing(&self, sharing: FileLinkSupport) {
         self.state.lock().sharing = sharing;
     }
 
@@ -155,12 +160,12 @@ impl MemoryFs {
         let state = self.state.lock();
         let journal = &state.journal[..at.min(state.journal.len())];
         // Operations that are lost in order: those on the bytes of one file, or on the names in one folder.
-        let mut groups: BTreeMap<SyncScope, (Vec<usize>, usize)> = BTreeMap::new();
-        let mut folders = DirectoryIds::default();
+        let mut groups: BTreeMap<FsyncTarget, (Vec<usize>, usize)> = BTreeMap::new();
+        let mut folders = MemoryFsDirectoryIds::default();
         for (index, op) in journal.iter().enumerate() {
             let group = match op {
-                JournalOp::Failed => continue,
-                JournalOp::SyncAll => {
+                MemoryFsJournalOp::Failed => continue,
+                MemoryFsJournalOp::SyncAll => {
                     groups.values_mut().for_each(|(ops, safe)| *safe = ops.len());
                     continue;
                 }
@@ -169,7 +174,7 @@ impl MemoryFs {
             let (ops, safe) = groups.entry(group).or_default();
             folders.follow(index, op);
             match op {
-                JournalOp::Sync { .. } | JournalOp::SyncDir { .. } => *safe = ops.len(),
+                MemoryFsJournalOp::Sync { .. } | MemoryFsJournalOp::SyncDir { .. } => *safe = ops.len(),
                 _ => ops.push(index),
             }
         }
@@ -177,7 +182,7 @@ impl MemoryFs {
         for (group, (ops, safe)) in &groups {
             let end = safe + choose(ops.len() - safe + 1);
             kept.extend(ops[..end].iter().map(|index| (*index, journal[*index].clone())));
-            if let SyncScope::Folder(Some(made)) = group {
+            if let FsyncTarget::Folder(Some(made)) = group {
                 inside.push((*made, &ops[..end]));
             }
             if let Some(index) = ops.get(end)
@@ -192,7 +197,7 @@ impl MemoryFs {
                 ops.iter().for_each(|index| drop(kept.remove(index)));
             }
         }
-        let mut image = DiskState { now: state.now, ..DiskState::default() };
+        let mut image = MemoryFsState { now: state.now, ..MemoryFsState::default() };
         for op in kept.values() {
             image.apply(op);
         }
@@ -207,7 +212,7 @@ impl MemoryFs {
     /// Flips every bit of one byte of a file, without an entry in the journal.
     pub fn damage(&self, path: &Path, position: usize) {
         let mut state = self.state.lock();
-        if let Some(Node::File(inode)) = state.names.get(path).copied()
+        if let Some(MemoryFsNode::File(inode)) = state.names.get(path).copied()
             && let Some(byte) = state.inodes[inode].data.get_mut(position)
         {
             *byte = !*byte;
@@ -216,7 +221,7 @@ impl MemoryFs {
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum SyncScope {
+enum FsyncTarget {
     File(usize),
     /// The index of the operation that created the folder; `None` for folders that always existed.
     Folder(Option<usize>),
@@ -224,32 +229,34 @@ enum SyncScope {
 
 /// Maps names to folders while a journal is replayed: a folder may be removed and another one get its name.
 #[derive(Debug, Default)]
-struct DirectoryIds(BTreeMap<PathBuf, usize>);
+struct MemoryFsDirectoryIds(BTreeMap<PathBuf, usize>);
 
-impl DirectoryIds {
-    fn group_of(&self, op: &JournalOp) -> SyncScope {
-        let folder = |path: Option<&Path>| SyncScope::Folder(path.and_then(|path| self.0.get(path)).copied());
+impl MemoryFsDirectoryIds {
+    fn group_of(&self, op: &MemoryFsJournalOp) -> FsyncTarget {
+        let folder = |path: Option<&Path>| FsyncTarget::Folder(path.and_then(|path| self.0.get(path)).copied());
         match op {
-            JournalOp::Write { inode, .. } | JournalOp::SetLen { inode, .. } | JournalOp::Sync { inode } => {
-                SyncScope::File(*inode)
-            }
-            JournalOp::Create { path, .. }
-            | JournalOp::Link { path, .. }
-            | JournalOp::CreateDir { path }
-            | JournalOp::Remove { path } => folder(path.parent()),
-            JournalOp::Rename { to, .. } => folder(to.parent()),
-            JournalOp::SyncDir { dir } => folder(Some(dir)),
+            MemoryFsJournalOp::Write { inode, .. }
+            | MemoryFsJournalOp::SetLen { inode, .. }
+            | MemoryFsJournalOp::Sync { inode } => FsyncTarget::File(*inode),
+            MemoryFsJournalOp::Create { path, .. }
+            | MemoryFsJournalOp::Link { path, .. }
+            | MemoryFsJournalOp::CreateDir { path }
+            | MemoryFsJournalOp::Remove { path } => folder(path.parent()),
+            MemoryFsJournalOp::Rename { to, .. } => folder(to.parent()),
+            MemoryFsJournalOp::SyncDir { dir } => folder(Some(dir)),
             // `SyncAll` belongs to all groups and `Failed` to none. Callers must handle both first.
-            JournalOp::SyncAll | JournalOp::Failed => SyncScope::Folder(None),
+            MemoryFsJournalOp::SyncAll | MemoryFsJournalOp::Failed => FsyncTarget::Folder(None),
         }
     }
 
-    fn follow(&mut self, index: usize, op: &JournalOp) {
+    fn follow(&mut self, index: usize, op: &MemoryFsJournalOp) {
         match op {
             // The root always exists.
-            JournalOp::CreateDir { path } if path.parent().is_some() => _ = self.0.insert(path.clone(), index),
-            JournalOp::Remove { path } => at_or_below(&self.0, path).iter().for_each(|name| _ = self.0.remove(name)),
-            JournalOp::Rename { from, to } => {
+            MemoryFsJournalOp::CreateDir { path } if path.parent().is_some() => _ = self.0.insert(path.clone(), index),
+            MemoryFsJournalOp::Remove { path } => {
+                at_or_below(&self.0, path).iter().for_each(|name| _ = self.0.remove(name))
+            }
+            MemoryFsJournalOp::Rename { from, to } => {
                 for name in at_or_below(&self.0, from) {
                     if let (Some(made), Ok(rest)) = (self.0.remove(&name), name.strip_prefix(from)) {
                         self.0.insert(if rest.as_os_str().is_empty() { to.clone() } else { to.join(rest) }, made);
@@ -266,34 +273,34 @@ fn at_or_below<T>(names: &BTreeMap<PathBuf, T>, path: &Path) -> Vec<PathBuf> {
     names.range(path.to_owned()..).map(|(name, _)| name).take_while(|name| name.starts_with(path)).cloned().collect()
 }
 
-impl JournalOp {
+impl MemoryFsJournalOp {
     /// Returns a torn write: cut short, or with zeros at its end.
-    fn torn(&self, choose: &mut dyn FnMut(usize) -> usize) -> Option<JournalOp> {
-        let JournalOp::Write { inode, position, data } = self else { return None };
+    fn torn(&self, choose: &mut dyn FnMut(usize) -> usize) -> Option<MemoryFsJournalOp> {
+        let MemoryFsJournalOp::Write { inode, position, data } = self else { return None };
         let whole = choose(data.len().max(1));
         let mut data = data.clone();
         match choose(2) {
             0 => data.truncate(whole),
             _ => data[whole..].fill(0),
         }
-        Some(JournalOp::Write { inode: *inode, position: *position, data })
+        Some(MemoryFsJournalOp::Write { inode: *inode, position: *position, data })
     }
 }
 
-impl DiskState {
+impl MemoryFsState {
     /// Adds `op` to the journal and applies it, unless it is set to fail.
-    fn perform(&mut self, op: JournalOp) -> io::Result<()> {
+    fn perform(&mut self, op: MemoryFsJournalOp) -> io::Result<()> {
         let index = self.journal.len();
         let fault = self.fault.filter(|fault| index == fault.at || (fault.stays && index > fault.at));
         let op = match (fault, op) {
             (None, op) => op,
-            (Some(fault), JournalOp::Write { inode, position, mut data }) if fault.written > 0 => {
+            (Some(fault), MemoryFsJournalOp::Write { inode, position, mut data }) if fault.written > 0 => {
                 data.truncate(fault.written);
-                JournalOp::Write { inode, position, data }
+                MemoryFsJournalOp::Write { inode, position, data }
             }
             (Some(fault), _) => {
                 // Failed operations are counted too. Otherwise a single fault would hit every later operation.
-                self.journal.push(JournalOp::Failed);
+                self.journal.push(MemoryFsJournalOp::Failed);
                 return Err(fault.kind.into());
             }
         };
@@ -302,16 +309,19 @@ impl DiskState {
         fault.map_or(Ok(()), |fault| Err(fault.kind.into()))
     }
 
-    fn apply(&mut self, op: &JournalOp) {
+    fn apply(&mut self, op: &MemoryFsJournalOp) {
         let now = self.now;
-        if let JournalOp::Write { inode, .. } | JournalOp::SetLen { inode, .. } | JournalOp::Create { inode, .. } = op {
+        if let MemoryFsJournalOp::Write { inode, .. }
+        | MemoryFsJournalOp::SetLen { inode, .. }
+        | MemoryFsJournalOp::Create { inode, .. } = op
+        {
             while self.inodes.len() <= *inode {
-                self.inodes.push(Inode::default());
+                self.inodes.push(MemoryFsInode::default());
             }
             self.inodes[*inode].modified = now;
         }
         match op {
-            JournalOp::Write { inode, position, data } => {
+            MemoryFsJournalOp::Write { inode, position, data } => {
                 let file = &mut self.inodes[*inode].data;
                 let end = *position as usize + data.len();
                 if file.len() < end {
@@ -320,20 +330,20 @@ impl DiskState {
                 }
                 file[*position as usize..end].copy_from_slice(data);
             }
-            JournalOp::SetLen { inode, len } => self.inodes[*inode].data.resize(*len as usize, 0),
-            JournalOp::Create { path, inode } => {
-                self.names.insert(path.clone(), Node::File(*inode));
+            MemoryFsJournalOp::SetLen { inode, len } => self.inodes[*inode].data.resize(*len as usize, 0),
+            MemoryFsJournalOp::Create { path, inode } => {
+                self.names.insert(path.clone(), MemoryFsNode::File(*inode));
             }
-            JournalOp::Link { path, inode } => {
+            MemoryFsJournalOp::Link { path, inode } => {
                 while self.inodes.len() <= *inode {
-                    self.inodes.push(Inode::default());
+                    self.inodes.push(MemoryFsInode::default());
                 }
-                self.names.insert(path.clone(), Node::File(*inode));
+                self.names.insert(path.clone(), MemoryFsNode::File(*inode));
             }
-            JournalOp::CreateDir { path } => {
-                self.names.insert(path.clone(), Node::Dir);
+            MemoryFsJournalOp::CreateDir { path } => {
+                self.names.insert(path.clone(), MemoryFsNode::Dir);
             }
-            JournalOp::Rename { from, to } => {
+            MemoryFsJournalOp::Rename { from, to } => {
                 for name in at_or_below(&self.names, from) {
                     if let (Some(node), Ok(rest)) = (self.names.remove(&name), name.strip_prefix(from)) {
                         let name = if rest.as_os_str().is_empty() { to.clone() } else { to.join(rest) };
@@ -341,10 +351,13 @@ impl DiskState {
                     }
                 }
             }
-            JournalOp::Remove { path } => {
+            MemoryFsJournalOp::Remove { path } => {
                 at_or_below(&self.names, path).iter().for_each(|name| _ = self.names.remove(name))
             }
-            JournalOp::Sync { .. } | JournalOp::SyncDir { .. } | JournalOp::SyncAll | JournalOp::Failed => {}
+            MemoryFsJournalOp::Sync { .. }
+            | MemoryFsJournalOp::SyncDir { .. }
+            | MemoryFsJournalOp::SyncAll
+            | MemoryFsJournalOp::Failed => {}
         }
     }
 
@@ -353,23 +366,23 @@ impl DiskState {
         let mut journal = Vec::new();
         for (path, node) in &self.names {
             journal.push(match *node {
-                Node::Dir => JournalOp::CreateDir { path: path.clone() },
-                Node::File(inode) => JournalOp::Create { path: path.clone(), inode },
+                MemoryFsNode::Dir => MemoryFsJournalOp::CreateDir { path: path.clone() },
+                MemoryFsNode::File(inode) => MemoryFsJournalOp::Create { path: path.clone(), inode },
             });
         }
         let parents: BTreeSet<_> = self.names.keys().filter_map(|path| path.parent()).collect();
-        journal.extend(parents.into_iter().map(|dir| JournalOp::SyncDir { dir: dir.to_owned() }));
+        journal.extend(parents.into_iter().map(|dir| MemoryFsJournalOp::SyncDir { dir: dir.to_owned() }));
         for (inode, file) in self.inodes.iter().enumerate() {
-            journal.push(JournalOp::Write { inode, position: 0, data: file.data.clone() });
-            journal.push(JournalOp::Sync { inode });
+            journal.push(MemoryFsJournalOp::Write { inode, position: 0, data: file.data.clone() });
+            journal.push(MemoryFsJournalOp::Sync { inode });
         }
         self.journal = journal;
     }
 
     fn file(&self, path: &Path) -> io::Result<usize> {
         match self.names.get(path) {
-            Some(Node::File(inode)) => Ok(*inode),
-            Some(Node::Dir) => Err(io::ErrorKind::IsADirectory.into()),
+            Some(MemoryFsNode::File(inode)) => Ok(*inode),
+            Some(MemoryFsNode::Dir) => Err(io::ErrorKind::IsADirectory.into()),
             None => Err(io::ErrorKind::NotFound.into()),
         }
     }
@@ -381,11 +394,11 @@ impl FileSystem for MemoryFs {
         let inode = match (state.file(path), mode) {
             (Err(error), OpenMode::Create | OpenMode::Fresh) if error.kind() == io::ErrorKind::NotFound => {
                 let inode = state.inodes.len();
-                state.perform(JournalOp::Create { path: path.to_owned(), inode })?;
+                state.perform(MemoryFsJournalOp::Create { path: path.to_owned(), inode })?;
                 inode
             }
             (Ok(inode), OpenMode::Fresh) => {
-                state.perform(JournalOp::SetLen { inode, len: 0 })?;
+                state.perform(MemoryFsJournalOp::SetLen { inode, len: 0 })?;
                 inode
             }
             (inode, _) => inode?,
@@ -395,13 +408,13 @@ impl FileSystem for MemoryFs {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         let state = self.state.lock();
-        if state.names.get(dir) != Some(&Node::Dir) {
+        if state.names.get(dir) != Some(&MemoryFsNode::Dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
         let inside = state.names.iter().filter(|(name, _)| name.parent() == Some(dir));
-        let entry = |(name, node): (&PathBuf, &Node)| {
+        let entry = |(name, node): (&PathBuf, &MemoryFsNode)| {
             let name = name.file_name()?.to_str()?.to_owned();
-            Some(DirEntry { name, is_dir: *node == Node::Dir })
+            Some(DirEntry { name, is_dir: *node == MemoryFsNode::Dir })
         };
         Ok(inside.filter_map(entry).collect())
     }
@@ -409,8 +422,8 @@ impl FileSystem for MemoryFs {
     fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
         let state = self.state.lock();
         Ok(state.names.get(path).map(|node| match node {
-            Node::Dir => FileStat { len: 0, modified: 0, is_linked: false, id: (0, 0) },
-            Node::File(inode) => {
+            MemoryFsNode::Dir => FileStat { len: 0, modified: 0, is_linked: false, id: (0, 0) },
+            MemoryFsNode::File(inode) => {
                 let file = &state.inodes[*inode];
                 let is_linked = state.names.values().filter(|other| *other == node).nth(1).is_some();
                 FileStat { len: file.data.len() as u64, modified: file.modified, is_linked, id: (1, *inode as u64) }
@@ -422,7 +435,7 @@ impl FileSystem for MemoryFs {
         let mut state = self.state.lock();
         let mut missing: Vec<_> = dir.ancestors().take_while(|dir| !state.names.contains_key(*dir)).collect();
         while let Some(path) = missing.pop() {
-            state.perform(JournalOp::CreateDir { path: path.to_owned() })?;
+            state.perform(MemoryFsJournalOp::CreateDir { path: path.to_owned() })?;
         }
         Ok(())
     }
@@ -432,61 +445,61 @@ impl FileSystem for MemoryFs {
         if !state.names.contains_key(from) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.perform(JournalOp::Rename { from: from.to_owned(), to: to.to_owned() })
+        state.perform(MemoryFsJournalOp::Rename { from: from.to_owned(), to: to.to_owned() })
     }
 
     fn reflink(&self, file: &Path, name: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         let source = state.file(file)?;
-        if state.sharing != FileSharing::Blocks {
+        if state.sharing != FileLinkSupport::Blocks {
             return Err(io::ErrorKind::Unsupported.into());
         }
         if state.names.contains_key(name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let (inode, data) = (state.inodes.len(), state.inodes[source].data.clone());
-        state.perform(JournalOp::Create { path: name.to_owned(), inode })?;
-        state.perform(JournalOp::Write { inode, position: 0, data })
+        state.perform(MemoryFsJournalOp::Create { path: name.to_owned(), inode })?;
+        state.perform(MemoryFsJournalOp::Write { inode, position: 0, data })
     }
 
     fn link(&self, file: &Path, name: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        if state.sharing == FileSharing::Nothing {
+        if state.sharing == FileLinkSupport::Nothing {
             return Err(io::ErrorKind::Unsupported.into());
         }
         let inode = state.file(file)?;
         if state.names.contains_key(name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        state.perform(JournalOp::Link { path: name.to_owned(), inode })
+        state.perform(MemoryFsJournalOp::Link { path: name.to_owned(), inode })
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.file(path)?;
-        state.perform(JournalOp::Remove { path: path.to_owned() })
+        state.perform(MemoryFsJournalOp::Remove { path: path.to_owned() })
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        if state.names.get(dir) != Some(&Node::Dir) {
+        if state.names.get(dir) != Some(&MemoryFsNode::Dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.perform(JournalOp::Remove { path: dir.to_owned() })
+        state.perform(MemoryFsJournalOp::Remove { path: dir.to_owned() })
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.state.lock().perform(JournalOp::SyncDir { dir: dir.to_owned() })
+        self.state.lock().perform(MemoryFsJournalOp::SyncDir { dir: dir.to_owned() })
     }
 
     fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
         let state = self.state.lock();
-        if state.names.get(dir) != Some(&Node::Dir) {
+        if state.names.get(dir) != Some(&MemoryFsNode::Dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
         let files = state.names.values().filter_map(|node| match node {
-            Node::File(inode) => Some(state.inodes[*inode].data.len() as u64),
-            Node::Dir => None,
+            MemoryFsNode::File(inode) => Some(state.inodes[*inode].data.len() as u64),
+            MemoryFsNode::Dir => None,
         });
         Ok(VolumeSpace { total: TOTAL, usable: TOTAL.saturating_sub(files.sum()) })
     }
@@ -496,7 +509,7 @@ impl FileSystem for MemoryFs {
         if !self.state.lock().locks.insert(path.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        Ok(Box::new(MemoryLock { fs: self.clone(), path: path.to_owned() }))
+        Ok(Box::new(MemoryFsLock { fs: self.clone(), path: path.to_owned() }))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
@@ -506,22 +519,22 @@ impl FileSystem for MemoryFs {
 }
 
 #[derive(Debug)]
-struct MemoryLock {
+struct MemoryFsLock {
     fs: MemoryFs,
     path: PathBuf,
 }
 
-impl FileLock for MemoryLock {
+impl FileLock for MemoryFsLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
         self.fs.open(&self.path, OpenMode::Fresh)?.write_at(0, &mut [IoSlice::new(text.as_bytes())])
     }
 
     fn sync_volume(&self) -> io::Result<()> {
-        self.fs.state.lock().perform(JournalOp::SyncAll)
+        self.fs.state.lock().perform(MemoryFsJournalOp::SyncAll)
     }
 }
 
-impl Drop for MemoryLock {
+impl Drop for MemoryFsLock {
     fn drop(&mut self) {
         self.fs.state.lock().locks.remove(&self.path);
     }
@@ -529,14 +542,14 @@ impl Drop for MemoryLock {
 
 #[derive(Debug)]
 struct MemoryFile {
-    state: Arc<Mutex<DiskState>>,
+    state: Arc<Mutex<MemoryFsState>>,
     inode: usize,
 }
 
 impl File for MemoryFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         let data = parts.iter().map(|part| &**part).collect::<Vec<&[u8]>>().concat();
-        self.state.lock().perform(JournalOp::Write { inode: self.inode, position, data })
+        self.state.lock().perform(MemoryFsJournalOp::Write { inode: self.inode, position, data })
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
@@ -553,27 +566,27 @@ impl File for MemoryFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.state.lock().perform(JournalOp::SetLen { inode: self.inode, len })
+        self.state.lock().perform(MemoryFsJournalOp::SetLen { inode: self.inode, len })
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.state.lock().perform(JournalOp::Sync { inode: self.inode })
+        self.state.lock().perform(MemoryFsJournalOp::Sync { inode: self.inode })
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
-        Ok(Arc::new(MemoryMap { state: Arc::clone(&self.state), inode: self.inode, len }))
+        Ok(Arc::new(MemoryFsMappedFile { state: Arc::clone(&self.state), inode: self.inode, len }))
     }
 }
 
 #[derive(Debug)]
-struct MemoryMap {
-    state: Arc<Mutex<DiskState>>,
+struct MemoryFsMappedFile {
+    state: Arc<Mutex<MemoryFsState>>,
     inode: usize,
     len: u64,
 }
 
 #[allow(unsafe_code)]
-impl MappedFile for MemoryMap {
+impl MappedFile for MemoryFsMappedFile {
     fn len(&self) -> u64 {
         self.len
     }
@@ -602,89 +615,4 @@ pub fn choices(seed: u64) -> impl FnMut(usize) -> usize {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fs::read_file;
-
-    fn write(fs: &MemoryFs, path: &str, bytes: &[u8]) -> Arc<dyn File> {
-        let file = fs.open(Path::new(path), OpenMode::Create).unwrap();
-        file.write_at(file.len().unwrap(), &mut [IoSlice::new(bytes)]).unwrap();
-        file
-    }
-
-    #[test]
-    fn a_crash_keeps_synced_bytes_and_any_prefix_of_the_others() {
-        let fs = MemoryFs::new();
-        fs.create_dir_all(Path::new("/d")).unwrap();
-        fs.sync_dir(Path::new("/")).unwrap();
-        write(&fs, "/d/a", b"safe").sync().unwrap();
-        fs.sync_dir(Path::new("/d")).unwrap();
-        write(&fs, "/d/a", b"maybe");
-        let mut seen = BTreeSet::new();
-        for seed in 0..200 {
-            let image = fs.crash(fs.operations(), &mut choices(seed));
-            let bytes = read_file(&image, Path::new("/d/a"), 100).unwrap().unwrap();
-            assert!(bytes.starts_with(b"safe"));
-            seen.insert(bytes);
-        }
-        assert!(seen.contains(&b"safe"[..]) && seen.contains(&b"safemaybe"[..]) && seen.contains(&b"safema"[..]));
-        assert!(seen.contains(&b"safe\0\0\0\0\0"[..]), "a length without its bytes");
-    }
-
-    #[test]
-    fn syncing_the_volume_syncs_all_files_and_names() {
-        let fs = MemoryFs::new();
-        let lock = fs.lock(Path::new("/lock")).unwrap();
-        fs.create_dir_all(Path::new("/d")).unwrap();
-        write(&fs, "/d/a", b"safe");
-        write(&fs, "/d/b", b"safe too");
-        lock.sync_volume().unwrap();
-        write(&fs, "/d/a", b"lost");
-        write(&fs, "/d/c", b"lost");
-        let image = fs.crash(fs.operations(), &mut |_| 0);
-        let read = |name| read_file(&image, Path::new(name), 100).unwrap();
-        assert_eq!((read("/d/a").unwrap(), read("/d/b").unwrap()), (b"safe".to_vec(), b"safe too".to_vec()));
-        assert_eq!(read("/d/c"), None);
-    }
-
-    #[test]
-    fn a_recreated_folder_does_not_share_files_with_the_renamed_one() {
-        let fs = MemoryFs::new();
-        let (root, folder) = (Path::new("/"), Path::new("/d"));
-        let make = |bytes| {
-            fs.create_dir_all(folder).unwrap();
-            write(&fs, "/d/a", bytes).sync().unwrap();
-            fs.sync_dir(folder).unwrap();
-        };
-        let found = || read_file(&fs.crash(fs.operations(), &mut |_| 0), Path::new("/d/a"), 100).unwrap();
-        make(b"old");
-        fs.sync_dir(root).unwrap();
-        fs.rename(folder, Path::new("/gone")).unwrap();
-        make(b"new");
-        assert_eq!(found().unwrap(), b"old");
-        fs.sync_dir(root).unwrap();
-        assert_eq!(found().unwrap(), b"new");
-    }
-
-    #[test]
-    fn written_bytes_reduce_the_free_space() {
-        let fs = MemoryFs::new();
-        fs.create_dir_all(Path::new("/d")).unwrap();
-        write(&fs, "/d/a", b"1234");
-        assert_eq!(fs.volume(Path::new("/d")).unwrap(), VolumeSpace { total: TOTAL, usable: TOTAL - 4 });
-        assert!(fs.volume(Path::new("/e")).is_err());
-    }
-
-    #[test]
-    fn the_operation_with_a_fault_fails() {
-        let fs = MemoryFs::new();
-        let file = write(&fs, "/a", b"1");
-        let kind = io::ErrorKind::StorageFull;
-        fs.fail_at(Some(Fault { at: fs.operations(), kind, stays: false, written: 2 }));
-        assert_eq!(file.write_at(1, &mut [IoSlice::new(b"2345")]).unwrap_err().kind(), kind);
-        assert_eq!(read_file(&fs, Path::new("/a"), 9).unwrap().unwrap(), b"123");
-        file.set_len(1).unwrap();
-        fs.fail_at(Some(Fault { at: fs.operations(), kind, stays: true, written: 0 }));
-        assert!(file.set_len(0).is_err() && file.set_len(0).is_err());
-    }
-}
+mod tests;

@@ -11,20 +11,20 @@ use super::FileSystem;
 
 /// How a volume treats names.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct NameRules {
+pub struct FileNameRules {
     /// Whether names that differ only in case are one name.
     pub ignores_case: bool,
     /// Whether the names of Windows' devices are reserved.
     pub reserves_devices: bool,
 }
 
-impl NameRules {
+impl FileNameRules {
     /// Finds the rules in the folder of `existing`, whose name must have a letter. Nothing is written.
-    pub fn beside(fs: &dyn FileSystem, existing: &Path) -> io::Result<NameRules> {
+    pub fn beside(fs: &dyn FileSystem, existing: &Path) -> io::Result<FileNameRules> {
         let (dir, name) = split(existing);
         let other = in_other_case(name);
         let ignores_case = fs.stat(&dir.join(&other))?.is_some() && fs.list(dir)?.iter().all(|one| one.name != other);
-        Ok(NameRules { ignores_case, reserves_devices: ignores_case && reserves_devices(fs, dir) })
+        Ok(FileNameRules { ignores_case, reserves_devices: ignores_case && reserves_devices(fs, dir) })
     }
 
     /// Returns a sentence with the reason if a topic cannot have folders of its own beside those of the `others`.
@@ -108,7 +108,7 @@ pub fn check_topics<'a>(fs: &dyn FileSystem, root: &Path, topics: impl Iterator<
     let Some((topic, other)) = pairs.find(|(topic, other)| topic != other) else { return Ok(()) };
     let probe = root.join(".strandline-case");
     fs.create_dir_all(&probe)?;
-    let rules = NameRules::beside(fs, &probe);
+    let rules = FileNameRules::beside(fs, &probe);
     fs.remove_dir_all(&probe)?;
     let refusal = rules?.refusal(topic, [other].into_iter());
     refusal.map_or(Ok(()), |sentence| Err(io::Error::new(io::ErrorKind::InvalidFilename, sentence)))

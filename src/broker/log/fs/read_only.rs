@@ -126,16 +126,16 @@ impl File for ReadOnlyFile {
         let mut bytes = vec![0; len];
         let read = self.file.read_at(0, &mut bytes)?;
         bytes.truncate(read);
-        Ok(Arc::new(CopiedContent(bytes.into())))
+        Ok(Arc::new(CopiedFileContent(bytes.into())))
     }
 }
 
 /// A copy of a file's content at the time of the call.
 #[derive(Debug)]
-struct CopiedContent(Bytes);
+struct CopiedFileContent(Bytes);
 
 #[allow(unsafe_code)]
-impl MappedFile for CopiedContent {
+impl MappedFile for CopiedFileContent {
     fn len(&self) -> u64 {
         self.0.len() as u64
     }

@@ -18,7 +18,7 @@ use unix as system;
 #[cfg(windows)]
 use windows as system;
 
-use super::writeback::{self, Writeback};
+use super::writeback::{self, FileWritebackState};
 use super::{
     DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, SharedFs, VolumeSpace, read_lock_holder,
 };
@@ -58,7 +58,7 @@ impl FileSystem for RealFs {
                 options.write(true).create(true).truncate(true);
             }
         }
-        Ok(Arc::new(RealFile { file: Arc::new(options.open(path)?), writeback: Writeback::new(path) }))
+        Ok(Arc::new(RealFile { file: Arc::new(options.open(path)?), writeback: FileWritebackState::new(path) }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -139,7 +139,7 @@ impl FileSystem for RealFs {
         let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         system::lock(&file)?;
         let dir = path.parent().unwrap_or(Path::new(".")).to_owned();
-        Ok(Box::new(RealLock { file, dir }))
+        Ok(Box::new(RealFileLock { file, dir }))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
@@ -152,7 +152,7 @@ impl FileSystem for RealFs {
 }
 
 #[derive(Debug)]
-struct RealLock {
+struct RealFileLock {
     file: fs::File,
     /// What is synced if the system has no `syncfs`.
     #[cfg_attr(all(target_os = "linux", not(feature = "portable")), allow(dead_code))]
@@ -160,13 +160,13 @@ struct RealLock {
 }
 
 #[cfg(windows)]
-impl Drop for RealLock {
+impl Drop for RealFileLock {
     fn drop(&mut self) {
         system::unlock(&self.file);
     }
 }
 
-impl FileLock for RealLock {
+impl FileLock for RealFileLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
         self.file.set_len(0)?;
         self.file.write_all_at(text.as_bytes(), 0)
@@ -207,7 +207,7 @@ fn sync_all(dir: &Path) -> io::Result<()> {
 #[derive(Debug)]
 struct RealFile {
     file: Arc<fs::File>,
-    writeback: Writeback,
+    writeback: FileWritebackState,
 }
 
 impl File for RealFile {
@@ -256,7 +256,7 @@ impl File for RealFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fs::{Durability, read_file, replace_file};
+    use crate::fs::{FsyncMode, read_file, replace_file};
 
     #[test]
     #[cfg(unix)]
@@ -338,8 +338,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("checkpoint");
         assert_eq!(read_file(&RealFs, &path, 10).unwrap(), None);
-        replace_file(&RealFs, &path, b"old and long", Durability::Synced).unwrap();
-        replace_file(&RealFs, &path, b"new", Durability::Lazy).unwrap();
+        replace_file(&RealFs, &path, b"old and long", FsyncMode::Synced).unwrap();
+        replace_file(&RealFs, &path, b"new", FsyncMode::Lazy).unwrap();
         assert_eq!(read_file(&RealFs, &path, 10).unwrap().unwrap(), b"new");
         assert_eq!(RealFs.list(dir.path()).unwrap().len(), 1);
         assert!(read_file(&RealFs, &path, 2).unwrap_err().to_string().contains("3 bytes"));

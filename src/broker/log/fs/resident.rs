@@ -19,25 +19,25 @@ const LEAST: usize = 32 << 20;
 const BLOCK: usize = 64 << 10;
 
 /// The ranges of this process that readers are done with and that may still be mapped.
-static RANGES: Mutex<ResidentRanges> = Mutex::new(ResidentRanges { queue: VecDeque::new(), bytes: 0 });
+static RANGES: Mutex<ResidentMmapRanges> = Mutex::new(ResidentMmapRanges { queue: VecDeque::new(), bytes: 0 });
 
 #[derive(Debug, Default)]
-struct ResidentRanges {
+struct ResidentMmapRanges {
     /// The oldest first.
-    queue: VecDeque<ResidentRange>,
+    queue: VecDeque<ResidentMmapRange>,
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct ResidentRange {
+struct ResidentMmapRange {
     map: Weak<MmapRaw>,
     start: usize,
     end: usize,
 }
 
-impl ResidentRange {
+impl ResidentMmapRange {
     /// Extends this range by one of the same map that it touches. Returns whether it did.
-    fn join(&mut self, other: &ResidentRange) -> bool {
+    fn join(&mut self, other: &ResidentMmapRange) -> bool {
         let joins = Weak::ptr_eq(&self.map, &other.map) && other.start <= self.end && self.start <= other.end;
         if joins {
             (self.start, self.end) = (self.start.min(other.start), self.end.max(other.end));
@@ -59,18 +59,18 @@ pub(super) fn left(map: &Arc<MmapRaw>, start: usize, len: usize) {
 
     // Not `lock`: a process that was forked while another thread held the lock would wait for ever.
     let Some(mut ranges) = RANGES.try_lock() else { return unmap(map, start, len) };
-    ranges.add(ResidentRange { map: Arc::downgrade(map), start, end: start + len });
+    ranges.add(ResidentMmapRange { map: Arc::downgrade(map), start, end: start + len });
     let due = ranges.take_due();
     drop(ranges);
-    for ResidentRange { map, start, end } in due {
+    for ResidentMmapRange { map, start, end } in due {
         if let Some(map) = map.upgrade() {
             unmap(&map, start, end - start);
         }
     }
 }
 
-impl ResidentRanges {
-    fn add(&mut self, range: ResidentRange) {
+impl ResidentMmapRanges {
+    fn add(&mut self, range: ResidentMmapRange) {
         if let Some(last) = self.queue.back_mut() {
             let before = last.end - last.start;
             if last.join(&range) {
@@ -83,7 +83,7 @@ impl ResidentRanges {
     }
 
     /// Removes and returns the oldest ranges if there are more than [`MOST`] bytes.
-    fn take_due(&mut self) -> Vec<ResidentRange> {
+    fn take_due(&mut self) -> Vec<ResidentMmapRange> {
         let mut due = Vec::new();
         if self.bytes <= MOST {
             return due;
@@ -113,7 +113,7 @@ mod tests {
     use std::io::Write;
 
     use super::super::MappedFile;
-    use super::super::map::FileMap;
+    use super::super::map::ReadOnlyMmap;
     use super::*;
 
     /// Returns the resident bytes of a file's map, as the system counts them.
@@ -131,7 +131,7 @@ mod tests {
         let piece: Vec<u8> = (0..1 << 20).map(|at| (at % 251) as u8).collect();
         let pieces = 160;
         (0..pieces).for_each(|_| file.write_all(&piece).unwrap());
-        let map = FileMap::new(file.as_file(), (pieces * piece.len()) as u64).unwrap();
+        let map = ReadOnlyMmap::new(file.as_file(), (pieces * piece.len()) as u64).unwrap();
         // SAFETY: these bytes are written, and do not change while the slice is in use.
         let held = unsafe { map.slice(0, piece.len()) }.unwrap();
         for at in 0..pieces {
@@ -146,10 +146,10 @@ mod tests {
     #[test]
     #[allow(unsafe_code)]
     fn a_sparse_slice_through_the_wrappers_of_a_broker_unmaps_nothing() {
-        use crate::fs::{OpenMode, RealFs, faulty::DiskFaults, watched::WatchedFs};
+        use crate::fs::{OpenMode, RealFs, faulty::DiskFaults, watched::ErrorReportingFs};
         let (file, len) = (tempfile::NamedTempFile::new().unwrap(), 2 * MOST);
         file.as_file().set_len(len as u64).unwrap();
-        let fs = WatchedFs::of(DiskFaults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
+        let fs = ErrorReportingFs::of(DiskFaults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
         let map = fs.open(file.path(), OpenMode::Read).unwrap().map(len as u64).unwrap();
         // SAFETY: these bytes are written, and do not change while the slice is in use.
         assert_eq!(unsafe { map.sparse_slice(0, len) }.unwrap()[0], 0);
@@ -158,8 +158,8 @@ mod tests {
 
     #[test]
     fn adjacent_ranges_are_merged() {
-        let mut ranges = ResidentRanges::default();
-        let range = |start, end| ResidentRange { map: Weak::new(), start, end };
+        let mut ranges = ResidentMmapRanges::default();
+        let range = |start, end| ResidentMmapRange { map: Weak::new(), start, end };
         [range(0, 10), range(10, 20), range(5, 12), range(40, 50)].into_iter().for_each(|range| ranges.add(range));
         assert_eq!((ranges.queue.len(), ranges.bytes), (2, 30));
     }

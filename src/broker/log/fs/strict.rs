@@ -23,9 +23,9 @@ use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode
 
 /// A strict view of a disk in memory; see the module. Clones know the same open files.
 #[derive(Debug, Clone)]
-pub struct StrictFs {
+pub struct WindowsRulesFs {
     under: SharedFs,
-    state: Arc<Mutex<StrictFsState>>,
+    state: Arc<Mutex<WindowsRulesFsState>>,
 }
 
 /// [`FileStat::id`].
@@ -39,7 +39,7 @@ enum FileUsage {
 }
 
 #[derive(Debug, Default)]
-struct StrictFsState {
+struct WindowsRulesFsState {
     next_number: u64,
     uses: BTreeMap<u64, (FileId, FileUsage)>,
     /// The names that are removed when their file is closed.
@@ -48,7 +48,7 @@ struct StrictFsState {
     scanned: usize,
 }
 
-impl StrictFsState {
+impl WindowsRulesFsState {
     fn is_open(&self, id: FileId) -> bool {
         self.uses.values().any(|(used, _)| *used == id)
     }
@@ -75,15 +75,15 @@ fn refuse_if(is_refused: bool, path: &Path, reason: &str) -> io::Result<()> {
     }
 }
 
-impl StrictFs {
+impl WindowsRulesFs {
     /// Wraps a disk. It knows only the files that are opened through it, as after a restart of the machine.
-    pub fn new(under: SharedFs) -> StrictFs {
-        StrictFs { under, state: Arc::default() }
+    pub fn new(under: SharedFs) -> WindowsRulesFs {
+        WindowsRulesFs { under, state: Arc::default() }
     }
 
     /// Returns a disk as a broker on Windows gets it: strict, and inside a [`WindowsFs`] that does not pause.
     pub fn as_on_windows(under: SharedFs) -> SharedFs {
-        WindowsFs::over(Arc::new(StrictFs::new(under)), Duration::ZERO)
+        WindowsFs::over(Arc::new(WindowsRulesFs::new(under)), Duration::ZERO)
     }
 
     /// Refuses the next `count` renames and removals, as while a virus scanner has the file open.
@@ -113,7 +113,7 @@ impl StrictFs {
     }
 
     /// Refuses if a file in the folder `dir`, at any depth, is open.
-    fn check_closed(&self, state: &StrictFsState, dir: &Path) -> io::Result<()> {
+    fn check_closed(&self, state: &WindowsRulesFsState, dir: &Path) -> io::Result<()> {
         self.under.list(dir).unwrap_or_default().into_iter().try_for_each(|entry| {
             let path = dir.join(entry.name);
             match entry.is_dir {
@@ -123,14 +123,14 @@ impl StrictFs {
         })
     }
 
-    fn begin(&self, state: &mut StrictFsState, id: FileId, usage: FileUsage) -> UsageGuard {
+    fn begin(&self, state: &mut WindowsRulesFsState, id: FileId, usage: FileUsage) -> FileUsageGuard {
         state.next_number += 1;
         state.uses.insert(state.next_number, (id, usage));
-        UsageGuard { fs: self.clone(), number: state.next_number, id }
+        FileUsageGuard { fs: self.clone(), number: state.next_number, id }
     }
 }
 
-impl FileSystem for StrictFs {
+impl FileSystem for WindowsRulesFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let (mut state, path) = (self.state.lock(), self.resolve(path)?);
         state.check_name(&path)?;
@@ -138,7 +138,7 @@ impl FileSystem for StrictFs {
         refuse_if(is_cut, &path, "is mapped, and so cannot shrink")?;
         let under = self.under.open(&path, mode)?;
         let used = self.begin(&mut state, self.id(&path)?, FileUsage::Open);
-        Ok(Arc::new(StrictFile { under, path, mode, used }))
+        Ok(Arc::new(WindowsRulesFile { under, path, mode, used }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -207,7 +207,7 @@ impl FileSystem for StrictFs {
         let (mut state, path) = (self.state.lock(), self.resolve(path)?);
         state.check_name(&path)?;
         let under = self.under.lock(&path)?;
-        Ok(Box::new(StrictLock { under, _used: self.begin(&mut state, self.id(&path)?, FileUsage::Locked) }))
+        Ok(Box::new(WindowsRulesFileLock { under, _used: self.begin(&mut state, self.id(&path)?, FileUsage::Locked) }))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
@@ -217,13 +217,13 @@ impl FileSystem for StrictFs {
 
 /// Keeps a file open until it is dropped.
 #[derive(Debug)]
-struct UsageGuard {
-    fs: StrictFs,
+struct FileUsageGuard {
+    fs: WindowsRulesFs,
     number: u64,
     id: FileId,
 }
 
-impl Drop for UsageGuard {
+impl Drop for FileUsageGuard {
     fn drop(&mut self) {
         let mut state = self.fs.state.lock();
         state.uses.remove(&self.number);
@@ -237,14 +237,14 @@ impl Drop for UsageGuard {
 }
 
 #[derive(Debug)]
-struct StrictFile {
+struct WindowsRulesFile {
     under: Arc<dyn File>,
     path: PathBuf,
     mode: OpenMode,
-    used: UsageGuard,
+    used: FileUsageGuard,
 }
 
-impl StrictFile {
+impl WindowsRulesFile {
     fn is(&self, usage: FileUsage) -> bool {
         self.used.fs.state.lock().has(self.used.id, usage)
     }
@@ -254,7 +254,7 @@ impl StrictFile {
     }
 }
 
-impl File for StrictFile {
+impl File for WindowsRulesFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         self.check_writable()?;
         self.under.write_at(position, parts)
@@ -284,18 +284,18 @@ impl File for StrictFile {
         refuse_if(len > self.len()?, &self.path, "is shorter than the map")?;
         let (under, fs) = (self.under.map(len)?, &self.used.fs);
         let used = fs.begin(&mut fs.state.lock(), self.used.id, FileUsage::Mapped);
-        Ok(Arc::new(StrictMap { under, used: Arc::new(used) }))
+        Ok(Arc::new(WindowsRulesMappedFile { under, used: Arc::new(used) }))
     }
 }
 
 #[derive(Debug)]
-struct StrictMap {
+struct WindowsRulesMappedFile {
     under: Arc<dyn MappedFile>,
-    used: Arc<UsageGuard>,
+    used: Arc<FileUsageGuard>,
 }
 
 #[allow(unsafe_code)]
-impl MappedFile for StrictMap {
+impl MappedFile for WindowsRulesMappedFile {
     fn len(&self) -> u64 {
         self.under.len()
     }
@@ -309,7 +309,7 @@ impl MappedFile for StrictMap {
 /// Bytes that keep their file mapped.
 struct MappedSlice {
     bytes: Bytes,
-    _used: Arc<UsageGuard>,
+    _used: Arc<FileUsageGuard>,
 }
 
 impl AsRef<[u8]> for MappedSlice {
@@ -319,12 +319,12 @@ impl AsRef<[u8]> for MappedSlice {
 }
 
 #[derive(Debug)]
-struct StrictLock {
+struct WindowsRulesFileLock {
     under: Box<dyn FileLock>,
-    _used: UsageGuard,
+    _used: FileUsageGuard,
 }
 
-impl FileLock for StrictLock {
+impl FileLock for WindowsRulesFileLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
         self.under.set_holder(text)
     }

@@ -11,18 +11,18 @@ use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode
 
 /// A file system whose syncs succeed immediately.
 #[derive(Debug)]
-pub struct UnsyncedFs(SharedFs);
+pub struct NoFsyncFs(SharedFs);
 
-impl UnsyncedFs {
+impl NoFsyncFs {
     /// Forwards everything except syncs to `under`.
     pub fn over(under: SharedFs) -> SharedFs {
-        Arc::new(UnsyncedFs(under))
+        Arc::new(NoFsyncFs(under))
     }
 }
 
-impl FileSystem for UnsyncedFs {
+impl FileSystem for NoFsyncFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(UnsyncedFile(self.0.open(path, mode)?)))
+        Ok(Arc::new(NoFsyncFile(self.0.open(path, mode)?)))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -78,7 +78,7 @@ impl FileSystem for UnsyncedFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
-        Ok(Box::new(UnsyncedLock(self.0.lock(path)?)))
+        Ok(Box::new(NoFsyncFileLock(self.0.lock(path)?)))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
@@ -99,9 +99,9 @@ impl FileSystem for UnsyncedFs {
 }
 
 #[derive(Debug)]
-struct UnsyncedFile(Arc<dyn File>);
+struct NoFsyncFile(Arc<dyn File>);
 
-impl File for UnsyncedFile {
+impl File for NoFsyncFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         self.0.write_at(position, parts)
     }
@@ -132,9 +132,9 @@ impl File for UnsyncedFile {
 }
 
 #[derive(Debug)]
-struct UnsyncedLock(Box<dyn FileLock>);
+struct NoFsyncFileLock(Box<dyn FileLock>);
 
-impl FileLock for UnsyncedLock {
+impl FileLock for NoFsyncFileLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
         self.0.set_holder(text)
     }

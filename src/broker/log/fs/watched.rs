@@ -15,33 +15,33 @@ use bytes::Bytes;
 use strandline_common::os;
 
 use super::{
-    DirEntry, File, FileLock, FileStat, FileSystem, MapUsage, MappedFile, OpenMode, RemoteFs, SharedFs, VolumeSpace,
+    DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RemoteFs, SharedFs, VolumeSpace, WeakMmapRef,
 };
 use crate::disk_space::{DiskSpace, is_bulk, is_out_of_space};
 
 /// The callback for failures.
-type OnFailure = dyn Fn(&Path, &io::Error) + Send + Sync;
+type IoFailureCallback = dyn Fn(&Path, &io::Error) + Send + Sync;
 
 /// A file system whose failures are reported.
-pub struct WatchedFs {
+pub struct ErrorReportingFs {
     under: SharedFs,
-    on_failure: Arc<OnFailure>,
+    on_failure: Arc<IoFailureCallback>,
     room: Option<Arc<DiskSpace>>,
 }
 
-impl WatchedFs {
+impl ErrorReportingFs {
     /// Calls `on_failure` for each failed read and write of `under`.
     pub fn of(under: SharedFs, on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static) -> SharedFs {
-        Arc::new(WatchedFs { under, on_failure: Arc::new(on_failure), room: None })
+        Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), room: None })
     }
 
-    /// As [`WatchedFs::of`], and keeps the reserve of `room`.
+    /// As [`ErrorReportingFs::of`], and keeps the reserve of `room`.
     pub fn with_room(
         under: SharedFs,
         room: Arc<DiskSpace>,
         on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static,
     ) -> SharedFs {
-        Arc::new(WatchedFs { under, on_failure: Arc::new(on_failure), room: Some(room) })
+        Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), room: Some(room) })
     }
 
     /// Runs an operation that may need space for a name.
@@ -54,13 +54,13 @@ impl WatchedFs {
     }
 }
 
-impl fmt::Debug for WatchedFs {
+impl fmt::Debug for ErrorReportingFs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("WatchedFs").field(&self.under).finish()
+        f.debug_tuple("ErrorReportingFs").field(&self.under).finish()
     }
 }
 
-fn report(on_failure: &OnFailure, path: &Path, error: &io::Error) {
+fn report(on_failure: &IoFailureCallback, path: &Path, error: &io::Error) {
     let broken = matches!(
         error.kind(),
         io::ErrorKind::StorageFull
@@ -77,7 +77,7 @@ fn report(on_failure: &OnFailure, path: &Path, error: &io::Error) {
 fn grow<T>(
     room: Option<&DiskSpace>,
     may_use_reserve: bool,
-    (on_failure, path): (&OnFailure, &Path),
+    (on_failure, path): (&IoFailureCallback, &Path),
     mut work: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
     let Some(room) = room else { return work().inspect_err(|error| report(on_failure, path, error)) };
@@ -88,11 +88,11 @@ fn grow<T>(
     })
 }
 
-impl FileSystem for WatchedFs {
+impl FileSystem for ErrorReportingFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let under = self.grow(path, || self.under.open(path, mode))?;
         let (on_failure, room) = (self.on_failure.clone(), self.room.clone());
-        Ok(Arc::new(WatchedFile { under, path: path.into(), on_failure, room, is_bulk: is_bulk(path) }))
+        Ok(Arc::new(ErrorReportingFile { under, path: path.into(), on_failure, room, is_bulk: is_bulk(path) }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -150,7 +150,7 @@ impl FileSystem for WatchedFs {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         let under = self.grow(path, || self.under.lock(path))?;
         let (on_failure, room) = (self.on_failure.clone(), self.room.clone());
-        Ok(Box::new(WatchedLock { under, path: path.into(), on_failure, room }))
+        Ok(Box::new(ErrorReportingFileLock { under, path: path.into(), on_failure, room }))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
@@ -162,28 +162,28 @@ impl FileSystem for WatchedFs {
     }
 }
 
-struct WatchedFile {
+struct ErrorReportingFile {
     under: Arc<dyn File>,
     path: Arc<Path>,
-    on_failure: Arc<OnFailure>,
+    on_failure: Arc<IoFailureCallback>,
     room: Option<Arc<DiskSpace>>,
     is_bulk: bool,
 }
 
-impl WatchedFile {
+impl ErrorReportingFile {
     #[inline]
     fn watch<T>(&self, result: io::Result<T>) -> io::Result<T> {
         result.inspect_err(|error| report(&*self.on_failure, &self.path, error))
     }
 }
 
-impl fmt::Debug for WatchedFile {
+impl fmt::Debug for ErrorReportingFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("WatchedFile").field(&self.under).finish()
+        f.debug_tuple("ErrorReportingFile").field(&self.under).finish()
     }
 }
 
-impl File for WatchedFile {
+impl File for ErrorReportingFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         let (room, watcher) = (self.room.as_deref(), (&*self.on_failure, &*self.path));
         if !self.is_bulk {
@@ -216,24 +216,24 @@ impl File for WatchedFile {
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
         let under = self.watch(self.under.map(len))?;
-        Ok(Arc::new(WatchedMap { under, path: self.path.clone(), on_failure: self.on_failure.clone() }))
+        Ok(Arc::new(ErrorReportingMappedFile { under, path: self.path.clone(), on_failure: self.on_failure.clone() }))
     }
 }
 
-struct WatchedMap {
+struct ErrorReportingMappedFile {
     under: Arc<dyn MappedFile>,
     path: Arc<Path>,
-    on_failure: Arc<OnFailure>,
+    on_failure: Arc<IoFailureCallback>,
 }
 
-impl fmt::Debug for WatchedMap {
+impl fmt::Debug for ErrorReportingMappedFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("WatchedMap").field(&self.under).finish()
+        f.debug_tuple("ErrorReportingMappedFile").field(&self.under).finish()
     }
 }
 
 #[allow(unsafe_code)]
-impl MappedFile for WatchedMap {
+impl MappedFile for ErrorReportingMappedFile {
     fn len(&self) -> u64 {
         self.under.len()
     }
@@ -248,25 +248,25 @@ impl MappedFile for WatchedMap {
         unsafe { self.under.sparse_slice(start, len) }.inspect_err(|error| report(&*self.on_failure, &self.path, error))
     }
 
-    fn weak_ref(&self) -> Option<MapUsage> {
+    fn weak_ref(&self) -> Option<WeakMmapRef> {
         self.under.weak_ref()
     }
 }
 
-struct WatchedLock {
+struct ErrorReportingFileLock {
     under: Box<dyn FileLock>,
     path: Box<Path>,
-    on_failure: Arc<OnFailure>,
+    on_failure: Arc<IoFailureCallback>,
     room: Option<Arc<DiskSpace>>,
 }
 
-impl fmt::Debug for WatchedLock {
+impl fmt::Debug for ErrorReportingFileLock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("WatchedLock").field(&self.under).finish()
+        f.debug_tuple("ErrorReportingFileLock").field(&self.under).finish()
     }
 }
 
-impl FileLock for WatchedLock {
+impl FileLock for ErrorReportingFileLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
         match &self.room {
             Some(room) => room.provide(true, || self.under.set_holder(text)),

@@ -22,7 +22,7 @@ use parking_lot::{Mutex, RwLock};
 use strandline_common::blocking::in_place;
 use strandline_common::ids::Uuid;
 
-use super::copying_map::CopyingMap;
+use super::copying_map::CopyingMappedFile;
 use super::{
     DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RealFs, SharedFs, VolumeSpace, copy_file,
 };
@@ -45,30 +45,30 @@ pub(super) fn machine() -> SharedFs {
 pub struct WindowsFs {
     under: SharedFs,
     first_pause: Duration,
-    /// Locked while a file is opened or closed, or a name changes. Lock this before a [`HandleSlot`], never after it.
+    /// Locked while a file is opened or closed, or a name changes. Lock this before a [`FileHandleSlot`], never after it.
     state: Arc<Mutex<WindowsFsState>>,
 }
 
 /// The handle of a file; `None` while it is closed. Reads and writes hold the read lock.
-type HandleSlot = RwLock<Option<Arc<dyn File>>>;
+type FileHandleSlot = RwLock<Option<Arc<dyn File>>>;
 /// A lock; `None` after its folder was removed.
-type LockSlot = RwLock<Option<Box<dyn FileLock>>>;
+type FileLockSlot = RwLock<Option<Box<dyn FileLock>>>;
 
 #[derive(Debug, Default)]
 struct WindowsFsState {
     next_number: u64,
-    files: BTreeMap<u64, OpenFile>,
-    locks: Vec<(PathBuf, Weak<LockSlot>)>,
+    files: BTreeMap<u64, WindowsOpenFile>,
+    locks: Vec<(PathBuf, Weak<FileLockSlot>)>,
 }
 
 #[derive(Debug)]
-struct OpenFile {
+struct WindowsOpenFile {
     /// The current, absolute path.
     path: PathBuf,
     /// [`FileStat::id`] when the handle was opened.
     id: (u64, u64),
     is_writable: bool,
-    slot: Arc<HandleSlot>,
+    slot: Arc<FileHandleSlot>,
 }
 
 impl WindowsFsState {
@@ -136,7 +136,7 @@ impl WindowsFs {
     fn close(&self, state: &WindowsFsState, path: &Path) -> io::Result<()> {
         let mut linked = BTreeSet::new();
         self.find_linked(path, &mut linked)?;
-        let is_affected = |file: &&OpenFile| file.path.starts_with(path) || linked.contains(&file.id);
+        let is_affected = |file: &&WindowsOpenFile| file.path.starts_with(path) || linked.contains(&file.id);
         state.files.values().filter(is_affected).for_each(|file| *file.slot.write() = None);
         Ok(())
     }
@@ -189,7 +189,7 @@ impl FileSystem for WindowsFs {
             let id = self.under.stat(&path)?.ok_or(io::ErrorKind::NotFound)?.id;
             let number = state.next_number;
             state.next_number += 1;
-            state.files.insert(number, OpenFile { path: path.clone(), id, is_writable, slot: slot.clone() });
+            state.files.insert(number, WindowsOpenFile { path: path.clone(), id, is_writable, slot: slot.clone() });
             let handle = Arc::new(FileHandle { fs: self.clone(), number, slot });
             Ok(Arc::new(WindowsFile { handle, is_writable }) as Arc<dyn File>)
         })
@@ -282,7 +282,7 @@ impl FileSystem for WindowsFs {
         let locks = &mut self.state.lock().locks;
         locks.retain(|(_, lock)| lock.strong_count() > 0);
         locks.push((path, Arc::downgrade(&lock)));
-        Ok(Box::new(WindowsLock(lock)))
+        Ok(Box::new(WindowsFileLock(lock)))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
@@ -299,9 +299,9 @@ impl FileSystem for WindowsFs {
 }
 
 #[derive(Debug)]
-struct WindowsLock(Arc<LockSlot>);
+struct WindowsFileLock(Arc<FileLockSlot>);
 
-impl FileLock for WindowsLock {
+impl FileLock for WindowsFileLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
         self.0.read().as_ref().ok_or(io::ErrorKind::NotFound)?.set_holder(text)
     }
@@ -315,7 +315,7 @@ impl FileLock for WindowsLock {
 struct FileHandle {
     fs: WindowsFs,
     number: u64,
-    slot: Arc<HandleSlot>,
+    slot: Arc<FileHandleSlot>,
 }
 
 impl std::fmt::Debug for FileHandle {
@@ -356,7 +356,7 @@ impl Drop for FileHandle {
     fn drop(&mut self) {
         let mut state = self.fs.state.lock();
         *self.slot.write() = None;
-        let Some(OpenFile { path, .. }) = state.files.remove(&self.number) else { return };
+        let Some(WindowsOpenFile { path, .. }) = state.files.remove(&self.number) else { return };
         if path.file_name().and_then(|name| name.to_str()).is_some_and(is_kept) && !state.is_open(&path) {
             // A file that remains only takes space until the next start.
             let _ = self.fs.close(&state, &path).and_then(|()| self.fs.under.remove_file(&path));
@@ -395,6 +395,6 @@ impl File for WindowsFile {
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
-        Ok(Arc::new(CopyingMap { file: Arc::new(self.clone()), len }))
+        Ok(Arc::new(CopyingMappedFile { file: Arc::new(self.clone()), len }))
     }
 }

@@ -40,7 +40,7 @@ pub(super) fn steps_taken() -> u64 {
 
 /// How far a file was handed to the disk.
 #[derive(Debug)]
-pub(super) struct Writeback {
+pub(super) struct FileWritebackState {
     handed: AtomicU64,
     /// The path at which the file was opened.
     path: PathBuf,
@@ -51,9 +51,9 @@ enum WritebackTask {
     Drop(PathBuf, Range<u64>),
 }
 
-impl Writeback {
-    pub(super) fn new(path: &Path) -> Writeback {
-        Writeback { handed: AtomicU64::new(0), path: path.to_owned() }
+impl FileWritebackState {
+    pub(super) fn new(path: &Path) -> FileWritebackState {
+        FileWritebackState { handed: AtomicU64::new(0), path: path.to_owned() }
     }
 
     /// Starts to write what was appended, if it is enough for a step. Does not wait for the disk.
@@ -172,13 +172,13 @@ mod tests {
         // The tasks never run, so any open file works.
         let file = Arc::new(fs::File::open(std::env::current_exe().unwrap()).unwrap());
         let (sender, tasks) = sync_channel(1);
-        let append = |log: &Writeback, end| log.submit(&file, log.next(end).unwrap(), Some(&sender));
+        let append = |log: &FileWritebackState, end| log.submit(&file, log.next(end).unwrap(), Some(&sender));
         let next_write = || match tasks.try_recv() {
             Ok(WritebackTask::Write(_, path, bytes)) => Some((path, bytes)),
             _ => None,
         };
-        let first = Writeback::new(Path::new("0.log"));
-        let second = Writeback::new(Path::new("1.log"));
+        let first = FileWritebackState::new(Path::new("0.log"));
+        let second = FileWritebackState::new(Path::new("1.log"));
 
         append(&first, 2 * STEP);
         append(&second, 2 * STEP);
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn each_byte_is_in_one_step_once_the_appends_have_left_it_behind() {
-        let writeback = Writeback::new(Path::new("0.log"));
+        let writeback = FileWritebackState::new(Path::new("0.log"));
         let mut steps = Vec::new();
         for end in (1..=1500).map(|n| n * 10_000) {
             let step = writeback.next(end);

@@ -19,19 +19,19 @@ fn batch(epoch: ProducerEpoch, first_sequence: i32, len: i32, first_offset: Offs
 }
 
 fn append(states: &mut ProducerStates, batch: &ProducerBatch) {
-    let verified = batch.transactional.then_some(VerificationStatus::UNCHECKED);
-    assert_eq!(states.check(batch, &[], verified), Ok(SequenceCheck::Append));
+    let verified = batch.transactional.then_some(TxnVerificationStatus::UNCHECKED);
+    assert_eq!(states.check(batch, &[], verified), Ok(SequenceCheckResult::Append));
     states.update(batch);
 }
 
 #[test]
 fn a_producer_that_is_restored_twice_has_one_open_transaction() {
     let mut states = ProducerStates::new();
-    let entry = |first| ProducerEntry { current_txn_first_offset: Some(first), ..ProducerEntry::default() };
+    let entry = |first| ProducerStateEntry { current_txn_first_offset: Some(first), ..ProducerStateEntry::default() };
     states.restore(1, entry(10));
     states.restore(1, entry(20));
     assert_eq!(states.first_open_txn(), Some(20));
-    states.restore(1, ProducerEntry::default());
+    states.restore(1, ProducerStateEntry::default());
     assert_eq!(states.first_open_txn(), None);
 }
 
@@ -52,7 +52,7 @@ fn one_of_the_last_five_batches_is_a_duplicate_and_an_older_one_is_out_of_order(
     }
     for n in 1..6 {
         let verdict = states.check(&batch(0, n * 10, 10, 999), &[], None).unwrap();
-        assert!(matches!(verdict, SequenceCheck::Duplicate(known) if known.first_offset() == i64::from(n) * 10));
+        assert!(matches!(verdict, SequenceCheckResult::Duplicate(known) if known.first_offset() == i64::from(n) * 10));
     }
     assert!(states.check(&batch(0, 0, 10, 999), &[], None).is_err());
     assert!(states.check(&batch(0, 50, 9, 999), &[], None).is_err(), "the same begin with another end");
@@ -66,7 +66,7 @@ fn sequences_wrap_to_zero() {
     let mut states = ProducerStates::new();
     append(&mut states, &batch(0, i32::MAX - 1, 5, 0));
     assert_eq!(states.get(7).unwrap().last_sequence(), 2);
-    assert!(matches!(states.check(&batch(0, i32::MAX - 1, 5, 9), &[], None), Ok(SequenceCheck::Duplicate(_))));
+    assert!(matches!(states.check(&batch(0, i32::MAX - 1, 5, 9), &[], None), Ok(SequenceCheckResult::Duplicate(_))));
     append(&mut states, &batch(0, 3, 1, 5));
 }
 
@@ -84,7 +84,7 @@ fn a_higher_epoch_begins_at_zero_and_fences_the_lower_one() {
 fn batches_of_one_append_follow_each_other() {
     let states = ProducerStates::new();
     let first = batch(0, 0, 5, 0);
-    assert_eq!(states.check(&batch(0, 5, 5, 5), &[first], None), Ok(SequenceCheck::Append));
+    assert_eq!(states.check(&batch(0, 5, 5, 5), &[first], None), Ok(SequenceCheckResult::Append));
     assert!(states.check(&batch(0, 6, 5, 5), &[first], None).is_err());
 }
 

@@ -6,8 +6,8 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_record::Batch;
 
 use super::{BatchInfo, INITIAL_WINDOW_BYTES, Segment};
-use crate::fs::Durability;
-use crate::index_file::Fingerprint;
+use crate::fs::FsyncMode;
+use crate::index_file::FilePrefixChecksum;
 use crate::offset_index::{self, OffsetIndex, OffsetIndexEntry};
 use crate::time_index::{self, TimeIndex, TimeIndexEntry};
 
@@ -142,7 +142,7 @@ impl Segment {
     }
 
     /// Writes the missing entries to the index files.
-    pub(crate) fn flush_indexes(&self, durability: Durability) -> io::Result<()> {
+    pub(crate) fn flush_indexes(&self, durability: FsyncMode) -> io::Result<()> {
         self.offset_index.flush(durability)?;
         self.time_index.flush(durability)
     }
@@ -157,14 +157,14 @@ impl Segment {
     }
 
     /// Completes the time index, and returns the fingerprints of both indexes.
-    pub(crate) fn index_fingerprints(&self) -> io::Result<Option<[Fingerprint; 2]>> {
+    pub(crate) fn index_fingerprints(&self) -> io::Result<Option<[FilePrefixChecksum; 2]>> {
         self.reopen()?;
         self.index_max_timestamp()?;
         Ok(self.offset_index.fingerprint().zip(self.time_index.fingerprint()).map(Into::into))
     }
 
     /// Resets both indexes to an earlier [`Segment::index_fingerprints`]. If this returns `false`, they must be rebuilt.
-    pub(crate) fn restore_indexes(&mut self, [offsets, times]: [Fingerprint; 2]) -> io::Result<bool> {
+    pub(crate) fn restore_indexes(&mut self, [offsets, times]: [FilePrefixChecksum; 2]) -> io::Result<bool> {
         if !self.offset_index.restore(offsets)? || !self.time_index.restore(times)? {
             return Ok(false);
         }

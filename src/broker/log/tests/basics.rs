@@ -121,8 +121,9 @@ fn a_topic_can_replace_timestamps_and_compression() {
 fn a_duplicate_batch_returns_its_first_offset_even_after_a_restart() {
     let fs = memory();
     let (mut log, _) = open(&fs, small());
-    let from =
-        |base_sequence| build(NOW, &["a", "b"], Compression::NONE, ProducerState { id: 7, epoch: 0, base_sequence });
+    let from = |base_sequence| {
+        build(NOW, &["a", "b"], Compression::NONE, BatchProducerFields { id: 7, epoch: 0, base_sequence })
+    };
     log.append_as_leader(from(0), 0, NOW).unwrap();
     log.append_as_leader(from(2), 0, NOW).unwrap();
     for _ in 0..2 {

@@ -13,7 +13,7 @@ use crate::fs::{FileSystem, OpenMode};
 
 /// Appends a transaction with one batch. Every third one is aborted, and timestamps are out of order.
 fn append_transaction(log: &mut Log, number: i64) {
-    let producer = ProducerState { id: number, epoch: 0, base_sequence: 0 };
+    let producer = BatchProducerFields { id: number, epoch: 0, base_sequence: 0 };
     let mut builder = BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
     builder.append(NOW + number * 37 % 101, None, Some(&[b'x'; 100]), std::iter::empty());
     log.append_as_leader(builder.build().unwrap(), (number / 10) as i32, NOW).unwrap();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use strandline_record::Codec;
 
 use super::*;
-use crate::fs::memory::{Fault, MemoryFs, choices};
+use crate::fs::memory::{MemoryFs, MemoryFsFault, choices};
 
 /// Enough for all keys of these tests.
 const ROOM: usize = 1 << 20;
@@ -129,7 +129,7 @@ fn a_log_without_remaining_records_keeps_its_end_offset() {
             break;
         }
         let at = fs.operations() + operations;
-        fs.fail_at(Some(Fault { at, kind: ErrorKind::StorageFull, stays: false, written: 0 }));
+        fs.fail_at(Some(MemoryFsFault { at, kind: ErrorKind::StorageFull, stays: false, written: 0 }));
         assert!(log.append_as_leader(big.clone(), 0, NOW).is_err());
     }
     fs.fail_at(None);
@@ -157,7 +157,7 @@ fn a_replica_that_is_built_from_a_compacted_log_knows_its_producers() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let (mut log, _) = open(&fs, config());
     let batch = |id, base_sequence, key: &str| {
-        let producer = ProducerState { id, epoch: 3, base_sequence };
+        let producer = BatchProducerFields { id, epoch: 3, base_sequence };
         let mut builder = BatchBuilder::new(BatchOptions { producer, ..BatchOptions::default() });
         builder.append(NOW, Some(key.as_bytes()), Some(b"value"), std::iter::empty());
         builder.build().unwrap()

@@ -8,15 +8,15 @@ use strandline_common::ids::Uuid;
 use strandline_record::EndTxnMarker;
 
 use super::*;
-use crate::fs::memory::{FileSharing, MemoryFs};
+use crate::fs::memory::{FileLinkSupport, MemoryFs};
 use crate::fs::read_file;
 use crate::{AppendOrigin, copy_log, shared_offsets};
 
-const PRODUCER: ProducerState = ProducerState { id: 7, epoch: 0, base_sequence: 0 };
+const PRODUCER: BatchProducerFields = BatchProducerFields { id: 7, epoch: 0, base_sequence: 0 };
 
 /// Appends a record of a transaction.
 fn write(log: &mut Log, timestamp: Timestamp, sequence: i32) {
-    let producer = ProducerState { base_sequence: sequence, ..PRODUCER };
+    let producer = BatchProducerFields { base_sequence: sequence, ..PRODUCER };
     let mut builder = BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
     builder.append(timestamp, None, Some(b"value"), std::iter::empty());
     log.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
@@ -100,7 +100,7 @@ fn a_log_ends_at_a_moment_behind_the_transactions_that_ended_by_then() {
 fn no_truncation_lets_a_copy_change_the_files_of_its_origin() {
     for offset in (0..9).rev() {
         let memory = MemoryFs::new();
-        memory.set_sharing(FileSharing::Names);
+        memory.set_sharing(FileLinkSupport::Names);
         let fs: SharedFs = Arc::new(memory);
         let config = LogConfig { index_interval_bytes: 0, ..small() };
         let (mut log, _) = Log::open(options(&fs, "/origin", config.clone())).unwrap();
@@ -135,7 +135,7 @@ fn no_truncation_lets_a_copy_change_the_files_of_its_origin() {
         for _ in 0..2 {
             copy.append_as_leader(batch_at(NOW + 5, &["new"]), 0, NOW).unwrap();
         }
-        let producer = ProducerState { id: 8, ..PRODUCER };
+        let producer = BatchProducerFields { id: 8, ..PRODUCER };
         let mut builder = BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
         builder.append(NOW, None, Some(b"value"), std::iter::empty());
         copy.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();

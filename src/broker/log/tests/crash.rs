@@ -8,7 +8,7 @@ use strandline_record::EndTxnMarker;
 
 use super::*;
 use crate::fs::OpenMode;
-use crate::fs::memory::{Fault, MemoryFs, choices};
+use crate::fs::memory::{MemoryFs, MemoryFsFault, choices};
 use crate::{AppendError, AppendOrigin};
 
 /// The operations of a test, and how far the log was synced at each point.
@@ -32,7 +32,7 @@ impl Story {
 
     fn append(&mut self, n: i64) {
         let (first, second) = (format!("first {n}"), "x".repeat((n * 37 % 300) as usize));
-        let sequence = ProducerState { id: 7, epoch: 0, base_sequence: self.log.log_end_offset() as i32 };
+        let sequence = BatchProducerFields { id: 7, epoch: 0, base_sequence: self.log.log_end_offset() as i32 };
         let bytes = build(NOW + n * 10, &[&first, &second], Compression::NONE, sequence);
         let info = self.log.append_as_leader(bytes, (n / 20) as i32, NOW).unwrap();
         self.expected.extend([(info.first_offset, first), (info.last_offset, second)]);
@@ -78,7 +78,7 @@ fn check_whole(mut log: Log, context: &str) {
         assert_eq!(fast.map(|found| found.offset), slow.map(|(_, (offset, _))| *offset), "{context}");
     }
     let next = log.log_end_offset();
-    let sequence = ProducerState { id: 7, epoch: 0, base_sequence: next as i32 };
+    let sequence = BatchProducerFields { id: 7, epoch: 0, base_sequence: next as i32 };
     let again = build(NOW + 10_000, &["again"], Compression::NONE, sequence);
     assert_eq!(log.append_as_leader(again, 9, NOW).unwrap().first_offset, next, "{context}");
 }
@@ -214,7 +214,7 @@ fn segments_removed_before_a_kill_do_not_return_after_a_clean_stop() {
         let mut story = Story::new();
         story.append(1);
         let at = story.fs.operations() + step;
-        story.fs.fail_at(Some(Fault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
+        story.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
         let _ = story.log.truncate_fully_and_start_at(0, NOW);
         story.fs.fail_at(None);
         let shared: SharedFs = Arc::new(story.fs.clone());
@@ -247,7 +247,7 @@ fn records_truncated_before_a_kill_do_not_return_after_a_clean_stop() {
         last.sync().unwrap();
         let opening = || LogOptions { recovery_point: base, ..options(&shared, "/flights-0", small()) };
         let at = story.fs.operations() + step;
-        story.fs.fail_at(Some(Fault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
+        story.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
         let failed = Log::open(opening()).is_err();
         story.fs.fail_at(None);
         let (mut log, report) = Log::open(opening()).unwrap();
@@ -296,7 +296,7 @@ fn epochs_and_producers_of_a_closed_log_survive_a_later_crash() {
 fn aborted_transactions_of_a_closed_log_survive_a_later_crash() {
     for killed_before in [false, true] {
         let mut story = Story::new();
-        let producer = ProducerState { id: 9, epoch: 0, base_sequence: 0 };
+        let producer = BatchProducerFields { id: 9, epoch: 0, base_sequence: 0 };
         let mut builder = BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
         builder.append(NOW, None, Some(b"never"), std::iter::empty());
         story.log.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
@@ -326,7 +326,7 @@ fn truncated_epochs_are_removed_even_if_the_checkpoint_cannot_be_written() {
     story.log.truncate_to(4, NOW).unwrap();
     // The disk has space for the batch of the other leader, and for nothing after it.
     let at = story.fs.operations() + 1;
-    story.fs.fail_at(Some(Fault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
+    story.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
     story.log.append_as_leader(batch(&["c", "d"]), 0, NOW).unwrap();
     story.fs.fail_at(None);
     let fs: SharedFs = Arc::new(story.fs.clone());
@@ -356,7 +356,7 @@ fn the_rest_of_a_failed_write_does_not_return_after_a_clean_stop() {
         story.append(0);
         story.flush();
         let kind = io::ErrorKind::StorageFull;
-        story.fs.fail_at(Some(Fault { at: story.fs.operations(), kind, stays: false, written }));
+        story.fs.fail_at(Some(MemoryFsFault { at: story.fs.operations(), kind, stays: false, written }));
         assert!(story.log.append_as_leader(batch(&["a", "b"]), 0, NOW).is_err());
         story.log.close(NOW).unwrap();
         for seed in 0..50 {
@@ -373,7 +373,7 @@ fn a_partly_failed_write_is_undone_and_the_log_stays_writable() {
         let mut story = Story::new();
         story.append(0);
         let kind = io::ErrorKind::StorageFull;
-        story.fs.fail_at(Some(Fault { at: story.fs.operations(), kind, stays: false, written }));
+        story.fs.fail_at(Some(MemoryFsFault { at: story.fs.operations(), kind, stays: false, written }));
         let error = story.log.append_as_leader(batch(&["lost"]), 0, NOW).unwrap_err();
         assert!(matches!(error, AppendError::Storage(_)), "{error}");
         assert_eq!(all(&story.log), story.expected);
@@ -389,7 +389,7 @@ fn a_disk_that_stays_broken_refuses_writes_but_not_reads() {
         story.append(n);
     }
     let kind = io::ErrorKind::ReadOnlyFilesystem;
-    story.fs.fail_at(Some(Fault { at: story.fs.operations(), kind, stays: true, written: 0 }));
+    story.fs.fail_at(Some(MemoryFsFault { at: story.fs.operations(), kind, stays: true, written: 0 }));
     for _ in 0..3 {
         assert!(matches!(story.log.append_as_leader(batch(&["lost"]), 0, NOW), Err(AppendError::Storage(_))));
         assert_eq!(all(&story.log), story.expected);
@@ -408,7 +408,7 @@ fn after_a_failed_sync_the_log_refuses_writes_and_keeps_its_recovery_point() {
     story.flush();
     story.append(1);
     let kind = io::ErrorKind::Other;
-    story.fs.fail_at(Some(Fault { at: story.fs.operations(), kind, stays: false, written: 0 }));
+    story.fs.fail_at(Some(MemoryFsFault { at: story.fs.operations(), kind, stays: false, written: 0 }));
     let error = story.log.flush(NOW).unwrap_err();
     assert!(error.to_string().contains("may be lost"), "{error}");
     assert_eq!((story.log.recovery_point(), story.log.has_failed()), (2, true));
@@ -428,7 +428,7 @@ fn acknowledged_records_survive_the_failure_of_any_operation() {
     };
     for at in 2..count {
         let mut story = Story::new();
-        story.fs.fail_at(Some(Fault { at, kind: io::ErrorKind::Other, stays: false, written: at % 50 }));
+        story.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::Other, stays: false, written: at % 50 }));
         run(&mut story);
         assert_eq!(all(&story.log), story.expected, "operation {at} failed");
         story.fs.fail_at(None);

@@ -31,7 +31,7 @@ impl Story {
 
     fn send(&mut self, batches: Range<i32>, are_duplicates: bool) {
         for number in batches {
-            let producer = ProducerState { id: 7, epoch: 0, base_sequence: 2 * number };
+            let producer = BatchProducerFields { id: 7, epoch: 0, base_sequence: 2 * number };
             let batch = build(self.timestamp, &["ebb", "flow"], Compression::NONE, producer);
             let appended = self.log.append_as_leader(batch, self.leader_epoch, NOW).unwrap();
             assert_eq!((appended.first_offset, appended.duplicate), (2 * Offset::from(number), are_duplicates));
@@ -107,7 +107,7 @@ fn a_snapshot_without_its_history_is_completed_from_the_log() {
         let path = producer_history::path(Path::new("/flights-0"), 20);
         story.fs.remove_file(&path).unwrap();
         if let Some(bytes) = damage {
-            crate::fs::replace_file(story.fs.as_ref(), &path, bytes, crate::fs::Durability::Lazy).unwrap();
+            crate::fs::replace_file(story.fs.as_ref(), &path, bytes, crate::fs::FsyncMode::Lazy).unwrap();
         }
         story.log = Log::open(LogOptions { clean: true, ..options(&story.fs, "/flights-0", small()) }).unwrap().0;
         story.send(5..10, true);

@@ -138,7 +138,7 @@ fn a_truncated_log_is_a_prefix_and_earlier_reads_stay_valid() {
     let path = dir.path().join("flights-0");
     let options = options(&RealFs::shared(), path.to_str().unwrap(), small());
     let (mut log, _) = Log::open(options.clone()).unwrap();
-    let producer = |sequence| ProducerState { id: 7, epoch: 0, base_sequence: sequence };
+    let producer = |sequence| BatchProducerFields { id: 7, epoch: 0, base_sequence: sequence };
     for n in 0..100 {
         let value = n.to_string();
         let bytes = build(NOW, &[&value, "b"], Compression::NONE, producer(n * 2));

@@ -8,7 +8,7 @@ use super::*;
 use crate::fs::memory::MemoryFs;
 use crate::fs::{FileSystem, OpenMode};
 use crate::producer_snapshot;
-use crate::producer_state::{ProducerEntry, ProducerStates};
+use crate::producer_state::{ProducerStateEntry, ProducerStates};
 
 #[test]
 fn a_producer_snapshot_with_offsets_past_its_own_is_skipped() {
@@ -20,7 +20,7 @@ fn a_producer_snapshot_with_offsets_past_its_own_is_skipped() {
     drop(log);
 
     let mut states = ProducerStates::new();
-    states.restore(1, ProducerEntry { current_txn_first_offset: Some(1000), ..ProducerEntry::default() });
+    states.restore(1, ProducerStateEntry { current_txn_first_offset: Some(1000), ..ProducerStateEntry::default() });
     let path = Path::new("/flights-0/00000000000000000002.snapshot");
     let file = fs.open(path, OpenMode::Fresh).unwrap();
     file.write_at(0, &mut [IoSlice::new(&producer_snapshot::encode(&states))]).unwrap();
@@ -51,7 +51,7 @@ fn a_batch_with_offsets_past_the_log_end_does_not_change_producer_state() {
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, small());
-    let producer = ProducerState { id: 7, epoch: 0, base_sequence: 0 };
+    let producer = BatchProducerFields { id: 7, epoch: 0, base_sequence: 0 };
     log.append_as_leader(build(NOW, &["ebb"], Compression::NONE, producer), 0, NOW).unwrap();
     log.roll(NOW).unwrap();
     log.append_as_leader(batch(&["flow"]), 0, NOW).unwrap();

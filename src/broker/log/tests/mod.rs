@@ -18,11 +18,11 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
-use strandline_record::{BatchBuilder, BatchOptions, Compression, ProducerState, batches};
+use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields, Compression, batches};
 
 use super::fs::SharedFs;
 use super::fs::file_cache::FileCache;
-use super::fs::strict::StrictFs;
+use super::fs::strict::WindowsRulesFs;
 use super::{Log, LogConfig, LogOptions, RecoveryReport};
 
 /// The current time in most tests.
@@ -42,7 +42,7 @@ thread_local! {
 /// the file system of Windows.
 pub(super) fn options(fs: &SharedFs, dir: &str, config: LogConfig) -> LogOptions {
     let is_strict = dir == "/flights-0" && OPENED.replace(OPENED.get() + 1).is_multiple_of(4);
-    let fs = if is_strict { StrictFs::as_on_windows(fs.clone()) } else { fs.clone() };
+    let fs = if is_strict { WindowsRulesFs::as_on_windows(fs.clone()) } else { fs.clone() };
     LogOptions {
         partition: TopicPartition::new("flights", 0),
         dir: dir.into(),
@@ -63,7 +63,7 @@ pub(super) fn open(fs: &SharedFs, config: LogConfig) -> (Log, RecoveryReport) {
 
 /// Returns a batch with one record for each value. The first has `timestamp`, each later one a millisecond more.
 pub(super) fn batch_at(timestamp: Timestamp, values: &[&str]) -> Bytes {
-    build(timestamp, values, Compression::NONE, ProducerState::NONE)
+    build(timestamp, values, Compression::NONE, BatchProducerFields::NONE)
 }
 
 /// Returns a batch with one record for each value.
@@ -72,7 +72,12 @@ pub(super) fn batch(values: &[&str]) -> Bytes {
 }
 
 /// Returns a batch with the given compression and producer state.
-pub(super) fn build(timestamp: Timestamp, values: &[&str], compression: Compression, producer: ProducerState) -> Bytes {
+pub(super) fn build(
+    timestamp: Timestamp,
+    values: &[&str],
+    compression: Compression,
+    producer: BatchProducerFields,
+) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions { compression, producer, ..BatchOptions::default() });
     for (index, value) in values.iter().enumerate() {
         builder.append(timestamp + index as i64, Some(b"key"), Some(value.as_bytes()), std::iter::empty());

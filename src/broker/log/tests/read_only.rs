@@ -8,7 +8,7 @@ use strandline_record::{Codec, EndTxnMarker};
 use super::*;
 use crate::fs::memory::{MemoryFs, choices};
 use crate::fs::{FileSystem, OpenMode};
-use crate::{AppendOrigin, LogDir, LogReader, ReadOnlyDir, ReadOnlyLog, StorageError};
+use crate::{AppendOrigin, LogDir, LogReader, ReadOnlyDataDir, ReadOnlyLog, StorageError};
 
 const ROOT: &str = "/";
 
@@ -19,7 +19,7 @@ fn flights() -> TopicPartition {
 /// Returns the log of `flights` from a disk that is only read, or `None` if it has no folder. The disk must not change.
 fn look(fs: &MemoryFs) -> Option<ReadOnlyLog> {
     let before = fs.operations();
-    let dir = ReadOnlyDir::open(Arc::new(fs.clone()), Path::new(ROOT));
+    let dir = ReadOnlyDataDir::open(Arc::new(fs.clone()), Path::new(ROOT));
     let found = match dir {
         Err(StorageError::NoDataDir { .. }) => None,
         // The crash was so early that even the root folder was lost.
@@ -78,11 +78,11 @@ fn fill(log: &mut Log, count: i64) {
         let (value, time) = (format!("{n} {}", "x".repeat((n * 37 % 200) as usize)), NOW + n * 5);
         let codec = Compression::new(if n % 5 == 0 { Codec::Zstd } else { Codec::None });
         if n % 7 != 3 {
-            log.append_as_leader(build(time, &[&value, "second"], codec, ProducerState::NONE), 0, NOW).unwrap();
+            log.append_as_leader(build(time, &[&value, "second"], codec, BatchProducerFields::NONE), 0, NOW).unwrap();
             continue;
         }
         let sequence = n as i32 / 7;
-        let producer = ProducerState { id: 9, epoch: 0, base_sequence: sequence };
+        let producer = BatchProducerFields { id: 9, epoch: 0, base_sequence: sequence };
         let mut builder = BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
         builder.append(time, None, Some(value.as_bytes()), std::iter::empty());
         log.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
@@ -166,7 +166,7 @@ fn a_closed_data_dir_is_trusted_and_one_in_use_is_refused() {
     fill(&mut log, 60);
     log.delete_records(11);
     let expected = read(&log.reader());
-    let held = ReadOnlyDir::open(Arc::new(fs.clone()), Path::new(ROOT)).unwrap_err();
+    let held = ReadOnlyDataDir::open(Arc::new(fs.clone()), Path::new(ROOT)).unwrap_err();
     assert!(held.to_string().contains("in use by the broker of process 4711"), "{held}");
     let starts = [(flights(), log.log_start_offset())].into_iter().collect();
     log.close(NOW).unwrap();
@@ -174,7 +174,7 @@ fn a_closed_data_dir_is_trusted_and_one_in_use_is_refused() {
     dir.mark_clean(1).unwrap();
     drop((log, dir));
 
-    let dir = ReadOnlyDir::open(Arc::new(fs.clone()), Path::new(ROOT)).unwrap();
+    let dir = ReadOnlyDataDir::open(Arc::new(fs.clone()), Path::new(ROOT)).unwrap();
     assert_eq!((dir.meta().unwrap().node_id, dir.is_clean().unwrap()), (3, true));
     assert_eq!(dir.partitions().unwrap(), [flights()]);
     let found = look(&fs).unwrap();
@@ -209,7 +209,7 @@ fn a_truncated_copy_is_read_up_to_its_last_complete_batch() {
 #[test]
 fn a_folder_that_is_not_a_data_dir_is_reported() {
     let fs = MemoryFs::new();
-    let open = |path: &str| ReadOnlyDir::open(Arc::new(fs.clone()), Path::new(path));
+    let open = |path: &str| ReadOnlyDataDir::open(Arc::new(fs.clone()), Path::new(path));
     assert!(matches!(open("/nowhere"), Err(StorageError::Io { .. })));
     fs.create_dir_all(Path::new("/photos")).unwrap();
     assert!(open("/photos").unwrap_err().to_string().contains("neither meta.properties nor a partition directory"));

@@ -17,7 +17,7 @@ fn config() -> LogConfig {
 
 /// Appends a record of a producer's transaction.
 fn write(log: &mut Log, id: ProducerId, epoch: ProducerEpoch, sequence: i32, (key, value): (&str, &str)) {
-    let producer = ProducerState { id, epoch, base_sequence: sequence };
+    let producer = BatchProducerFields { id, epoch, base_sequence: sequence };
     let mut builder = BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
     builder.append(NOW, Some(key.as_bytes()), Some(value.as_bytes()), std::iter::empty());
     log.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();

@@ -8,10 +8,10 @@ use std::time::Duration;
 use strandline_common::ids::Uuid;
 
 use super::*;
-use crate::fs::memory::{FileSharing, MemoryFs, choices};
-use crate::fs::names::{NameRules, check_topics};
+use crate::fs::memory::{FileLinkSupport, MemoryFs, choices};
+use crate::fs::names::{FileNameRules, check_topics};
 use crate::fs::windows::WindowsFs;
-use crate::fs::{Durability, File, FileSystem, OpenMode, read_file, replace_file};
+use crate::fs::{File, FileSystem, FsyncMode, OpenMode, read_file, replace_file};
 use crate::{LogDir, copy_log};
 
 fn at(path: &str) -> &Path {
@@ -25,12 +25,12 @@ fn disk() -> MemoryFs {
     disk
 }
 
-fn strict() -> StrictFs {
-    StrictFs::new(Arc::new(disk()))
+fn strict() -> WindowsRulesFs {
+    WindowsRulesFs::new(Arc::new(disk()))
 }
 
 fn windows(disk: &MemoryFs) -> SharedFs {
-    StrictFs::as_on_windows(Arc::new(disk.clone()))
+    WindowsRulesFs::as_on_windows(Arc::new(disk.clone()))
 }
 
 fn write(fs: &dyn FileSystem, path: &str, text: &str) -> Arc<dyn File> {
@@ -116,12 +116,12 @@ fn strict_ignores_case_and_refuses_devices_and_colons() {
 
 #[test]
 fn an_open_file_stays_readable_when_it_is_replaced_or_deleted() {
-    for sharing in [FileSharing::Names, FileSharing::Nothing] {
+    for sharing in [FileLinkSupport::Names, FileLinkSupport::Nothing] {
         let disk = disk();
         disk.set_sharing(sharing);
         let fs = windows(&disk);
         let replaced = write(&*fs, "/data/t-0/a", "one");
-        replace_file(&*fs, at("/data/t-0/a"), b"two", Durability::Synced).unwrap();
+        replace_file(&*fs, at("/data/t-0/a"), b"two", FsyncMode::Synced).unwrap();
         let deleted = fs.open(at("/data/t-0/a"), OpenMode::Read).unwrap();
         deleted.sync().unwrap();
         fs.remove_file(at("/data/t-0/a")).unwrap();
@@ -152,13 +152,13 @@ fn a_copy_is_deleted_while_the_original_has_their_shared_file_open() {
 
 #[test]
 fn a_crash_while_an_open_file_is_replaced_leaves_the_old_or_the_new_one() {
-    for sharing in [FileSharing::Names, FileSharing::Nothing] {
+    for sharing in [FileLinkSupport::Names, FileLinkSupport::Nothing] {
         let disk = disk();
         disk.set_sharing(sharing);
         let fs = windows(&disk);
-        replace_file(&*fs, at("/data/a"), b"old", Durability::Synced).unwrap();
+        replace_file(&*fs, at("/data/a"), b"old", FsyncMode::Synced).unwrap();
         let (_open, from) = (fs.open(at("/data/a"), OpenMode::Read).unwrap(), disk.operations());
-        replace_file(&*fs, at("/data/a"), b"new", Durability::Synced).unwrap();
+        replace_file(&*fs, at("/data/a"), b"new", FsyncMode::Synced).unwrap();
         for (operations, seed) in (from..=disk.operations()).flat_map(|at| (0..20).map(move |seed| (at, seed))) {
             let image = disk.crash(operations, &mut choices(seed));
             let found = read_file(&image, at("/data/a"), 9).unwrap().unwrap();
@@ -211,7 +211,7 @@ fn topics_that_differ_in_case_never_share_a_folder() {
     let disk = MemoryFs::new();
     let fs = windows(&disk);
     let dir = LogDir::open(FileCache::new(fs.clone(), 64), at("/data"), "1").unwrap();
-    assert_eq!(dir.name_rules(), NameRules { ignores_case: true, reserves_devices: true });
+    assert_eq!(dir.name_rules(), FileNameRules { ignores_case: true, reserves_devices: true });
     let create = |dir: &LogDir, topic| dir.create_log(TopicPartition::new(topic, 0), Uuid::random(), small(), NOW);
     let mut log = create(&dir, "Orders").unwrap();
     let operations = disk.operations();
@@ -226,7 +226,7 @@ fn topics_that_differ_in_case_never_share_a_folder() {
     create(&dir, "orders").unwrap();
 
     let dir = LogDir::open(FileCache::new(Arc::new(disk.clone()), 64), at("/linux"), "1").unwrap();
-    assert_eq!(dir.name_rules(), NameRules::default());
+    assert_eq!(dir.name_rules(), FileNameRules::default());
     ["ORDERS", "Orders", "orders", "aux.events"].into_iter().for_each(|topic| drop(create(&dir, topic).unwrap()));
     check_topics(&disk, at("/linux"), ["Orders", "orders"].into_iter()).unwrap();
 }

@@ -1,7 +1,7 @@
 //! Tests of the decision: the rules of Kafka's `StandardAuthorizer`.
 
 use proptest::prelude::*;
-use strandline_protocol::acl::{AclFilter, NameFilter};
+use strandline_protocol::acl::{AclFilter, AclPatternFilter};
 
 use super::*;
 
@@ -104,12 +104,12 @@ fn filters_find_what_kafkas_do() {
         };
         entries.iter().map(|entry| filter.matches(entry)).collect::<Vec<_>>()
     };
-    assert_eq!(found(NameFilter::Any, None, None), [true, true, true]);
-    assert_eq!(found(NameFilter::Any, Some("flights"), None), [false, false, true]);
-    assert_eq!(found(NameFilter::Match, Some("flights"), None), [true, true, true]);
-    assert_eq!(found(NameFilter::Only(PatternType::Prefixed), None, None), [false, true, false]);
-    assert_eq!(found(NameFilter::Only(PatternType::Literal), Some("*"), None), [true, false, false]);
-    assert_eq!(found(NameFilter::Any, None, Some("User:bob")), [false, true, true]);
+    assert_eq!(found(AclPatternFilter::Any, None, None), [true, true, true]);
+    assert_eq!(found(AclPatternFilter::Any, Some("flights"), None), [false, false, true]);
+    assert_eq!(found(AclPatternFilter::Match, Some("flights"), None), [true, true, true]);
+    assert_eq!(found(AclPatternFilter::Only(PatternType::Prefixed), None, None), [false, true, false]);
+    assert_eq!(found(AclPatternFilter::Only(PatternType::Literal), Some("*"), None), [true, false, false]);
+    assert_eq!(found(AclPatternFilter::Any, None, Some("User:bob")), [false, true, true]);
 }
 
 /// Decides by looking at every entry.

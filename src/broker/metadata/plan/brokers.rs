@@ -11,7 +11,7 @@ use strandline_common::ids::{NodeId, ProducerId, Uuid};
 use strandline_protocol::{ErrorCode, Str};
 
 use super::configs::config_record;
-use super::{ApiError, FEATURES, PlanResult, failover, features};
+use super::{ApiError, FEATURES, MetadataPlanResult, failover, features};
 use crate::image::{EndpointImage, MetadataImage, PartitionImage, ResourceType};
 use crate::records::{
     BrokerEndpoint, BrokerFeature, MetadataRecord, PartitionChangeRecord, ProducerIdsRecord, RegisterBrokerRecord,
@@ -23,7 +23,7 @@ const PRODUCER_ID_BLOCK: i64 = 1_000;
 
 /// The registration of a started broker (BrokerRegistration).
 #[derive(Debug, Clone, PartialEq)]
-pub struct Registration {
+pub struct NewBrokerRegistration {
     /// Its broker id.
     pub id: NodeId,
     /// A new id for each start.
@@ -44,15 +44,15 @@ pub struct Registration {
     pub is_cordoned: bool,
 }
 
-impl Registration {
+impl NewBrokerRegistration {
     /// Creates the registration of a broker of this version that listens at `host:port`.
-    pub fn new(id: NodeId, (host, port): (&str, u16), log_dir: Uuid) -> Registration {
+    pub fn new(id: NodeId, (host, port): (&str, u16), log_dir: Uuid) -> NewBrokerRegistration {
         let (name, host) = (Str::from("PLAINTEXT"), Str::from(host));
-        Registration::at(id, vec![BrokerEndpoint { name, host, port, security_protocol: 0 }], log_dir)
+        NewBrokerRegistration::at(id, vec![BrokerEndpoint { name, host, port, security_protocol: 0 }], log_dir)
     }
 
     /// Creates the registration of a broker of this version with these listeners.
-    pub fn at(id: NodeId, endpoints: Vec<BrokerEndpoint>, log_dir: Uuid) -> Registration {
+    pub fn at(id: NodeId, endpoints: Vec<BrokerEndpoint>, log_dir: Uuid) -> NewBrokerRegistration {
         let features = FEATURES.into_iter().chain([features::MIRROR_FEATURE]).map(
             |(name, min_supported_version, max_supported_version)| BrokerFeature {
                 name: Str::from(name),
@@ -60,7 +60,7 @@ impl Registration {
                 max_supported_version,
             },
         );
-        Registration {
+        NewBrokerRegistration {
             id,
             incarnation_id: Uuid::random(),
             endpoints,
@@ -83,7 +83,11 @@ impl Registration {
 /// As in Kafka's controller: DUPLICATE_BROKER_REGISTRATION if another live broker has its id, or another broker has its
 /// log dir; UNSUPPORTED_VERSION if it does not support a feature at the cluster's level; INVALID_REGISTRATION without a
 /// listener or a log dir.
-pub fn register_broker(image: &MetadataImage, registration: &Registration, is_alive: bool) -> PlanResult {
+pub fn register_broker(
+    image: &MetadataImage,
+    registration: &NewBrokerRegistration,
+    is_alive: bool,
+) -> MetadataPlanResult {
     let refuse = |code, sentence: String| Err(ApiError::new(code, sentence));
     let id = registration.id;
     let known = image.broker(id);
@@ -175,7 +179,7 @@ pub fn register_broker(image: &MetadataImage, registration: &Registration, is_al
 ///
 /// # Errors
 /// BROKER_ID_NOT_REGISTERED.
-pub fn unregister_broker(image: &MetadataImage, id: NodeId) -> PlanResult {
+pub fn unregister_broker(image: &MetadataImage, id: NodeId) -> MetadataPlanResult {
     let Some(broker) = image.broker(id) else {
         return Err(ApiError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("no broker {id} is registered")));
     };

@@ -14,8 +14,8 @@ use strandline_protocol::{ErrorCode, Str};
 use super::change::{MIN_IN_SYNC, keeps_eligible};
 use super::failover::change_of;
 use super::features::{KNOWS_STOPPING, MIRROR_FEATURE, supported_by_all};
-use super::{ApiError, PlanResult};
-use crate::image::{Configs, MetadataImage, ResourceType, TopicImage};
+use super::{ApiError, MetadataPlanResult};
+use crate::image::{MetadataImage, ResourceConfigMap, ResourceType, TopicImage};
 use crate::records::{ConfigRecord, MetadataRecord, PartitionChangeRecord};
 
 impl From<ConfigError> for ApiError {
@@ -37,7 +37,7 @@ impl From<ConfigError> for ApiError {
 /// Returns the configs of broker `id`: its properties, overridden by the dynamic configs for all brokers and for this
 /// one. The errors are for stored entries that are invalid and were ignored.
 pub fn broker_values(image: &MetadataImage, properties: &ConfigValues, id: NodeId) -> (ConfigValues, Vec<ConfigError>) {
-    let none = Configs::new();
+    let none = ResourceConfigMap::new();
     let all = image.configs(ResourceType::Broker, "").unwrap_or(&none);
     let own = image.configs(ResourceType::Broker, &id.to_string()).unwrap_or(&none);
     let (values, mut refused) = properties.with_stored(ConfigSource::DynamicDefaultBroker, all);
@@ -74,7 +74,7 @@ pub fn alter_configs(
     broker: &Arc<ConfigValues>,
     resource: (ResourceType, &str),
     changes: Vec<(String, AlterConfigOp)>,
-) -> PlanResult {
+) -> MetadataPlanResult {
     replace_configs(image, broker, resource, altered(image, broker, resource, &changes)?)
 }
 
@@ -87,7 +87,7 @@ pub fn altered(
     broker: &Arc<ConfigValues>,
     (kind, name): (ResourceType, &str),
     changes: &[(String, AlterConfigOp)],
-) -> Result<Configs, ApiError> {
+) -> Result<ResourceConfigMap, ApiError> {
     let current = match kind {
         ResourceType::Topic => {
             existing(image, name)?;
@@ -116,15 +116,16 @@ pub fn replace_configs(
     image: &MetadataImage,
     broker: &Arc<ConfigValues>,
     (kind, name): (ResourceType, &str),
-    wanted: Configs,
-) -> PlanResult {
+    wanted: ResourceConfigMap,
+) -> MetadataPlanResult {
     if kind == ResourceType::Topic {
         existing(image, name)?;
     }
     let have = explicit(image, kind, name);
     check(broker, (kind, name), &have, &wanted)?;
     if kind == ResourceType::Topic {
-        let values = |configs: &Configs| ConfigValues::stored(ConfigOwner::topic(name), broker.clone(), configs).0;
+        let values =
+            |configs: &ResourceConfigMap| ConfigValues::stored(ConfigOwner::topic(name), broker.clone(), configs).0;
         let (before, after) = (values(&have), values(&wanted));
         strandline_config::tiered::check_change(&before, &after)
             .and_then(|()| strandline_config::mirror::check_change(&before, &after))
@@ -184,7 +185,7 @@ fn existing<'a>(image: &'a MetadataImage, name: &str) -> Result<&'a TopicImage, 
     image.topic(name).ok_or_else(missing)
 }
 
-fn explicit(image: &MetadataImage, kind: ResourceType, name: &str) -> Configs {
+fn explicit(image: &MetadataImage, kind: ResourceType, name: &str) -> ResourceConfigMap {
     image.configs(kind, name).cloned().unwrap_or_default()
 }
 
@@ -202,10 +203,10 @@ fn owner(kind: ResourceType, name: &str) -> ConfigOwner {
 fn check(
     broker: &Arc<ConfigValues>,
     (kind, name): (ResourceType, &str),
-    have: &Configs,
-    wanted: &Configs,
+    have: &ResourceConfigMap,
+    wanted: &ResourceConfigMap,
 ) -> Result<(), ApiError> {
-    let problems = |configs: &Configs| match kind {
+    let problems = |configs: &ResourceConfigMap| match kind {
         ResourceType::Topic | ResourceType::Group | ResourceType::ClientMetrics => {
             ConfigValues::problems(owner(kind, name), broker.clone(), configs)
         }

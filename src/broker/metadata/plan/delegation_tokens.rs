@@ -12,7 +12,7 @@
 use strandline_common::ids::{Timestamp, Uuid};
 use strandline_common::principal::Principal;
 use strandline_protocol::{ErrorCode, Str};
-use strandline_security::delegation::TokenKey;
+use strandline_security::delegation::DelegationTokenSecretKey;
 
 use super::ApiError;
 use crate::delegation_tokens::DelegationToken;
@@ -21,9 +21,9 @@ use crate::records::{MetadataRecord, RemoveDelegationTokenRecord};
 
 /// The configuration of tokens.
 #[derive(Debug, Clone)]
-pub struct TokenRules {
+pub struct DelegationTokenConfig {
     /// `delegation.token.secret.key`
-    pub key: TokenKey,
+    pub key: DelegationTokenSecretKey,
     /// `delegation.token.max.lifetime.ms`
     pub max_lifetime: i64,
     /// `delegation.token.expiry.time.ms`
@@ -32,7 +32,7 @@ pub struct TokenRules {
 
 /// A request for a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NewToken {
+pub struct NewDelegationToken {
     /// The principal that the token acts for.
     pub owner: Principal,
     /// The principal that sent the request.
@@ -72,8 +72,12 @@ pub fn check_renewers(renewers: &[Principal]) -> Result<(), ApiError> {
 }
 
 /// Returns a new token, and its record.
-pub fn create_token(rules: &TokenRules, new_token: NewToken, now: Timestamp) -> (DelegationToken, Vec<MetadataRecord>) {
-    let NewToken { owner, requester, renewers, max_lifetime } = new_token;
+pub fn create_token(
+    rules: &DelegationTokenConfig,
+    new_token: NewDelegationToken,
+    now: Timestamp,
+) -> (DelegationToken, Vec<MetadataRecord>) {
+    let NewDelegationToken { owner, requester, renewers, max_lifetime } = new_token;
     let max = now.saturating_add(shorter(rules.max_lifetime, max_lifetime));
     let expires = max.min(now.saturating_add(rules.period));
     let token =
@@ -90,7 +94,7 @@ pub fn create_token(rules: &TokenRules, new_token: NewToken, now: Timestamp) -> 
 /// owner nor a renewer.
 pub fn renew_token(
     image: &MetadataImage,
-    rules: &TokenRules,
+    rules: &DelegationTokenConfig,
     hmac: &[u8],
     client: &Principal,
     period: i64,
@@ -109,7 +113,7 @@ pub fn renew_token(
 /// The same as for [`renew_token`].
 pub fn expire_token(
     image: &MetadataImage,
-    rules: &TokenRules,
+    rules: &DelegationTokenConfig,
     hmac: &[u8],
     client: &Principal,
     period: i64,
@@ -134,7 +138,11 @@ fn shorter(most: i64, requested: i64) -> i64 {
     if requested > 0 { most.min(requested) } else { most }
 }
 
-fn find<'a>(image: &'a MetadataImage, rules: &TokenRules, hmac: &[u8]) -> Result<&'a DelegationToken, ApiError> {
+fn find<'a>(
+    image: &'a MetadataImage,
+    rules: &DelegationTokenConfig,
+    hmac: &[u8],
+) -> Result<&'a DelegationToken, ApiError> {
     let found = image.delegation_tokens().iter().find(|token| rules.key.is_hmac(&token.id, hmac));
     found.ok_or_else(|| {
         let sentence = "there is no delegation token with this HMAC: it may have expired, or it was deleted";

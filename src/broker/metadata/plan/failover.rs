@@ -9,7 +9,7 @@ use strandline_common::ids::{LeaderEpoch, NodeId, Uuid};
 use strandline_protocol::ErrorCode;
 
 use super::change::PartitionChangeBuilder;
-use super::{ApiError, LogEnds, PlanResult};
+use super::{ApiError, MetadataPlanResult, ReportedReplicaLogEnds};
 use crate::image::{BrokerImage, MetadataImage, PartitionImage, TopicImage};
 use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord, PartitionChangeRecord};
 
@@ -103,7 +103,7 @@ pub fn elect_unclean(image: &MetadataImage, allows: impl Fn(&str) -> bool, most:
 /// As in Kafka's controller: STALE_BROKER_EPOCH, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, NOT_CONTROLLER if the
 /// leader has newer metadata than this controller, FENCED_LEADER_EPOCH, INVALID_UPDATE_VERSION, INELIGIBLE_REPLICA for
 /// a follower that is fenced or has restarted, INVALID_REQUEST.
-pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> PlanResult {
+pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataPlanResult {
     let (leader, broker_epoch) = request.leader;
     let refuse = |code, sentence: String| Err(ApiError::new(code, sentence));
     match image.broker(leader) {
@@ -181,8 +181,8 @@ pub fn elect_leader(
     topic: &str,
     partition: i32,
     how: ElectionType,
-    ends: &LogEnds,
-) -> PlanResult {
+    ends: &ReportedReplicaLogEnds,
+) -> MetadataPlanResult {
     let name = format!("{topic}-{partition}");
     let index = usize::try_from(partition).unwrap_or(usize::MAX);
     let found = image.topic(topic).and_then(|topic| Some((topic, topic.partitions.get(index)?)));
@@ -301,7 +301,7 @@ pub(super) mod tests {
     pub(in crate::plan) fn cluster(replicas: &[&[NodeId]]) -> MetadataImage {
         let mut image = MetadataImage::default();
         for id in 1..=BROKERS {
-            let registration = plan::Registration::new(id, ("localhost", 9092), Uuid::random());
+            let registration = plan::NewBrokerRegistration::new(id, ("localhost", 9092), Uuid::random());
             let records = plan::register_broker(&image, &registration, false).unwrap();
             apply(&mut image, records);
             let records = unfence_broker(&image, id);
@@ -405,7 +405,7 @@ pub(super) mod tests {
     fn a_requested_election_is_refused_if_it_is_not_needed() {
         let mut image = cluster(&[&[1, 2, 3]]);
         let elect = |image: &MetadataImage, how| {
-            elect_leader(image, "t", 0, how, &LogEnds::default()).map_err(|refusal| refusal.code)
+            elect_leader(image, "t", 0, how, &ReportedReplicaLogEnds::default()).map_err(|refusal| refusal.code)
         };
         assert_eq!(elect(&image, ElectionType::Preferred), Err(ErrorCode::ELECTION_NOT_NEEDED));
         fence(&mut image, 1);
@@ -473,7 +473,7 @@ pub(super) mod tests {
                     }
                     Event::Elect(unclean) => {
                         let how = if unclean { ElectionType::Unclean } else { ElectionType::Preferred };
-                        if let Ok(records) = elect_leader(&image, "t", 0, how, &LogEnds::default()) {
+                        if let Ok(records) = elect_leader(&image, "t", 0, how, &ReportedReplicaLogEnds::default()) {
                             apply(&mut image, records);
                         }
                     }

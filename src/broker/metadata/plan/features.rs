@@ -22,7 +22,7 @@ use strandline_protocol::{ErrorCode, Str};
 
 use super::change::{ELIGIBLE_FEATURE, MIN_IN_SYNC};
 use super::configs::config_record;
-use super::{ApiError, PlanResult, Registration};
+use super::{ApiError, MetadataPlanResult, NewBrokerRegistration};
 use crate::image::{BrokerImage, MetadataImage, ResourceType};
 use crate::records::{FeatureLevelRecord, MetadataRecord};
 
@@ -106,7 +106,7 @@ fn unset(image: &MetadataImage) -> impl Iterator<Item = (&'static str, i16)> {
 }
 
 /// Returns the records that store the levels of automatic features, if all brokers support them after a registration.
-pub(super) fn finalize(image: &MetadataImage, registration: &Registration) -> Vec<MetadataRecord> {
+pub(super) fn finalize(image: &MetadataImage, registration: &NewBrokerRegistration) -> Vec<MetadataRecord> {
     // The data dir of an older Apache Kafka must stay readable for it.
     let is_ours = level_of(image, METADATA_VERSION_FEATURE) == METADATA_VERSION;
     let supported = unset(image).filter(|(name, level)| {
@@ -184,7 +184,7 @@ pub fn update_features(
     node: NodeId,
     updates: &[FeatureUpdate],
     min_in_sync_replicas: i32,
-) -> PlanResult {
+) -> MetadataPlanResult {
     let mut records = Vec::new();
     for update in updates {
         let FeatureUpdate { name, level, .. } = update;

@@ -16,7 +16,7 @@ use crate::topic_name::is_internal;
 
 /// The replicas of a partition that have no room.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FullReplicas {
+pub struct DiskFullReplicas {
     /// Their brokers; at least one.
     pub full: Vec<NodeId>,
     /// Whether at least `min.insync.replicas` other replicas are in sync.
@@ -24,18 +24,18 @@ pub struct FullReplicas {
 }
 
 /// Returns the replicas of a partition that have no room; `None` if all have some.
-pub fn shortage(image: &MetadataImage, topic: &str, index: i32) -> Option<FullReplicas> {
+pub fn shortage(image: &MetadataImage, topic: &str, index: i32) -> Option<DiskFullReplicas> {
     shortage_of(image, topic, image.partition(topic, index)?)
 }
 
-fn shortage_of(image: &MetadataImage, topic: &str, partition: &PartitionImage) -> Option<FullReplicas> {
+fn shortage_of(image: &MetadataImage, topic: &str, partition: &PartitionImage) -> Option<DiskFullReplicas> {
     let is_full = |id: &NodeId| image.broker(*id).is_some_and(|broker| broker.is_full && !broker.fenced);
     let full: Vec<NodeId> = partition.replicas.iter().copied().filter(is_full).collect();
     if full.is_empty() || is_internal(topic) {
         return None;
     }
     let needed = min_in_sync(image, topic).min(partition.replicas.len()).max(1);
-    Some(FullReplicas { has_enough: partition.isr.iter().filter(|id| !full.contains(id)).count() >= needed, full })
+    Some(DiskFullReplicas { has_enough: partition.isr.iter().filter(|id| !full.contains(id)).count() >= needed, full })
 }
 
 /// Returns the next step after a broker has reported whether its disk is full: first the change of its state, and then the
@@ -59,7 +59,7 @@ pub fn report_room(image: &MetadataImage, id: NodeId, is_full: bool) -> Vec<Meta
 
 fn hand_over(image: &MetadataImage, topic: &TopicImage, index: usize) -> Option<PartitionChangeRecord> {
     let partition = &topic.partitions[index];
-    let FullReplicas { full, has_enough } = shortage_of(image, &topic.name, partition)?;
+    let DiskFullReplicas { full, has_enough } = shortage_of(image, &topic.name, partition)?;
     if has_enough {
         let mut change = PartitionChangeBuilder::of(image, topic, index)?;
         change.isr.retain(|id| !full.contains(id));
@@ -92,10 +92,10 @@ mod tests {
         let mut image = cluster(&[&[1, 2, 3]]);
         image.set_config((ResourceType::Topic, "t"), "min.insync.replicas", Some("2")).unwrap();
         assert_eq!(report(&mut image, 1, true), (2, vec![2, 3]));
-        assert_eq!(shortage(&image, "t", 0), Some(FullReplicas { full: vec![1], has_enough: true }));
+        assert_eq!(shortage(&image, "t", 0), Some(DiskFullReplicas { full: vec![1], has_enough: true }));
         assert_eq!(report(&mut image, 2, true), (3, vec![2, 3]));
         assert_eq!(report(&mut image, 3, true), (3, vec![2, 3]));
-        assert_eq!(shortage(&image, "t", 0), Some(FullReplicas { full: vec![1, 2, 3], has_enough: false }));
+        assert_eq!(shortage(&image, "t", 0), Some(DiskFullReplicas { full: vec![1, 2, 3], has_enough: false }));
         let mut restored = MetadataImage::default();
         apply(&mut restored, image.records());
         assert_eq!(shortage(&restored, "t", 0), shortage(&image, "t", 0));

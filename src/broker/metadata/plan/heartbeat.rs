@@ -19,7 +19,7 @@ use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord};
 
 /// The state that a broker reports and requests (BrokerHeartbeat).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Heartbeat {
+pub struct BrokerHeartbeatState {
     /// Its broker id.
     pub id: NodeId,
     /// Its broker epoch.
@@ -45,7 +45,10 @@ pub struct BrokerStatus {
 ///
 /// # Errors
 /// BROKER_ID_NOT_REGISTERED; STALE_BROKER_EPOCH if the broker has registered again since this process started.
-pub fn heartbeat(image: &MetadataImage, beat: &Heartbeat) -> Result<(BrokerStatus, Vec<MetadataRecord>), ApiError> {
+pub fn heartbeat(
+    image: &MetadataImage,
+    beat: &BrokerHeartbeatState,
+) -> Result<(BrokerStatus, Vec<MetadataRecord>), ApiError> {
     let id = beat.id;
     let Some(broker) = image.broker(id) else {
         return Err(ApiError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("no broker {id} is registered")));
@@ -100,21 +103,21 @@ mod tests {
 
     use super::*;
     use crate::plan::failover::tests::create;
-    use crate::plan::{self, NO_LEADER, Registration};
+    use crate::plan::{self, NO_LEADER, NewBrokerRegistration};
 
     fn apply(image: &mut MetadataImage, records: Vec<MetadataRecord>) {
         records.into_iter().for_each(|record| image.apply(&record).unwrap());
     }
 
     fn register(image: &mut MetadataImage, id: NodeId) {
-        let registration = Registration::new(id, ("localhost", 9092), Uuid::random());
+        let registration = NewBrokerRegistration::new(id, ("localhost", 9092), Uuid::random());
         let records = plan::register_broker(image, &registration, false).unwrap();
         apply(image, records);
     }
 
-    fn beat(image: &mut MetadataImage, id: NodeId, want: impl FnOnce(&mut Heartbeat)) -> BrokerStatus {
+    fn beat(image: &mut MetadataImage, id: NodeId, want: impl FnOnce(&mut BrokerHeartbeatState)) -> BrokerStatus {
         let epoch = image.broker(id).unwrap().epoch;
-        let mut beat = Heartbeat { id, epoch, is_caught_up: true, want_fence: false, want_shut_down: false };
+        let mut beat = BrokerHeartbeatState { id, epoch, is_caught_up: true, want_fence: false, want_shut_down: false };
         want(&mut beat);
         let (standing, records) = heartbeat(image, &beat).unwrap();
         apply(image, records);
@@ -143,7 +146,7 @@ mod tests {
     #[test]
     fn a_broker_that_stops_hands_over_first() {
         let mut image = cluster();
-        let stop = |beat: &mut Heartbeat| beat.want_shut_down = true;
+        let stop = |beat: &mut BrokerHeartbeatState| beat.want_shut_down = true;
         assert_eq!(beat(&mut image, 1, stop), BrokerStatus { is_fenced: false, may_stop: false });
         let shared = image.partition("t", 0).unwrap();
         assert_eq!((shared.leader, &shared.isr[..]), (2, &[2, 3][..]));
@@ -169,9 +172,10 @@ mod tests {
         let mut image = cluster();
         let old = image.broker(1).unwrap().epoch;
         register(&mut image, 1);
-        let late = |epoch| Heartbeat { id: 1, epoch, is_caught_up: true, want_fence: false, want_shut_down: false };
+        let late =
+            |epoch| BrokerHeartbeatState { id: 1, epoch, is_caught_up: true, want_fence: false, want_shut_down: false };
         assert_eq!(heartbeat(&image, &late(old)).unwrap_err().code, ErrorCode::STALE_BROKER_EPOCH);
-        let unknown = Heartbeat { id: 9, ..late(old) };
+        let unknown = BrokerHeartbeatState { id: 9, ..late(old) };
         assert_eq!(heartbeat(&image, &unknown).unwrap_err().code, ErrorCode::BROKER_ID_NOT_REGISTERED);
     }
 
@@ -181,10 +185,10 @@ mod tests {
         register(&mut image, 1);
         let shared = image.partition("t", 0).unwrap();
         assert_eq!((shared.leader, &shared.isr[..]), (2, &[2, 3][..]));
-        let registration = Registration::new(1, ("localhost", 9092), Uuid::random());
+        let registration = NewBrokerRegistration::new(1, ("localhost", 9092), Uuid::random());
         let refusal = plan::register_broker(&image, &registration, true).unwrap_err();
         assert_eq!(refusal.code, ErrorCode::DUPLICATE_BROKER_REGISTRATION);
-        let copy = Registration { id: 7, log_dirs: image.broker(2).unwrap().log_dirs.clone(), ..registration };
+        let copy = NewBrokerRegistration { id: 7, log_dirs: image.broker(2).unwrap().log_dirs.clone(), ..registration };
         let refusal = plan::register_broker(&image, &copy, false).unwrap_err();
         assert_eq!(refusal.code, ErrorCode::DUPLICATE_BROKER_REGISTRATION);
     }
@@ -192,7 +196,7 @@ mod tests {
     #[test]
     fn a_repeated_registration_keeps_the_broker_epoch() {
         let mut image = cluster();
-        let registration = Registration::new(1, ("localhost", 9092), Uuid::random());
+        let registration = NewBrokerRegistration::new(1, ("localhost", 9092), Uuid::random());
         let records = plan::register_broker(&image, &registration, false).unwrap();
         apply(&mut image, records);
         beat(&mut image, 1, |_| ());
@@ -206,11 +210,11 @@ mod tests {
     #[test]
     fn a_restart_of_a_single_broker_changes_no_partition() {
         let mut image = MetadataImage::default();
-        let registration = Registration::new(1, ("localhost", 9092), Uuid::random());
+        let registration = NewBrokerRegistration::new(1, ("localhost", 9092), Uuid::random());
         let records = plan::register_broker(&image, &registration, false).unwrap();
         apply(&mut image, records);
         assert!(image.broker(1).unwrap().is_active(), "there is no other broker to wait for");
-        let again = Registration { incarnation_id: Uuid::random(), ..registration };
+        let again = NewBrokerRegistration { incarnation_id: Uuid::random(), ..registration };
         assert_eq!(plan::register_broker(&image, &again, false), Ok(Vec::new()));
     }
 }

@@ -22,13 +22,13 @@ mod topics;
 
 pub use acls::{check_acl, create_acls, delete_acls};
 pub use balance::prefer_leaders;
-pub use brokers::{Registration, allocate_producer_ids, elect_leaders, register_broker, unregister_broker};
+pub use brokers::{NewBrokerRegistration, allocate_producer_ids, elect_leaders, register_broker, unregister_broker};
 pub use configs::{
     alter_configs, altered, broker_values, client_metrics_values, group_values, replace_configs, topic_values,
 };
 pub use delegation_tokens::{
-    NewToken, TokenRules, check_renewers, create_token, expire_token, may_use_tokens, remove_expired_tokens,
-    renew_token,
+    DelegationTokenConfig, NewDelegationToken, check_renewers, create_token, expire_token, may_use_tokens,
+    remove_expired_tokens, renew_token,
 };
 pub use failover::{
     AlterIsr, ElectionType, NO_LEADER, alter_isr, elect_leader, elect_unclean, fence_broker, leave, unfence_broker,
@@ -37,12 +37,12 @@ pub use features::{
     FEATURES, FeatureUpdate, GROUP_FEATURE, SHARE_FEATURE, STREAMS_FEATURE, UpgradeType, bootstrap, served_level,
     supported_by_all, supported_features, update_features,
 };
-pub use full_disks::{FullReplicas, report_room, shortage};
-pub use heartbeat::{BrokerStatus, Heartbeat, heartbeat};
+pub use full_disks::{DiskFullReplicas, report_room, shortage};
+pub use heartbeat::{BrokerHeartbeatState, BrokerStatus, heartbeat};
 pub use reassign::{ReassignmentTarget, reassign};
-pub use recovery::{LeaderlessPartition, LogEnd, LogEnds, elect_last_leader, leaderless};
+pub use recovery::{LeaderlessPartition, ReportedReplicaLogEnd, ReportedReplicaLogEnds, elect_last_leader, leaderless};
 pub use replicas::add_replicas;
-pub use scram::{NewScram, ScramChange, ScramResults, alter_scram, credential_record};
+pub use scram::{AlterScramResults, NewScramCredential, ScramCredentialChange, alter_scram, credential_record};
 pub use topics::{CreateTopic, create_partitions, create_topic, delete_topic};
 
 use strandline_protocol::ErrorCode;
@@ -65,4 +65,4 @@ impl ApiError {
 }
 
 /// The records for a request, or why it is rejected.
-pub type PlanResult = Result<Vec<super::MetadataRecord>, ApiError>;
+pub type MetadataPlanResult = Result<Vec<super::MetadataRecord>, ApiError>;

@@ -38,7 +38,7 @@ pub struct LeaderlessPartition {
 
 /// Where a replica's log ends while its partition has no leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LogEnd {
+pub struct ReportedReplicaLogEnd {
     /// The id of the topic.
     pub topic_id: Uuid,
     /// The partition.
@@ -53,8 +53,8 @@ pub struct LogEnd {
     pub is_estimate: bool,
 }
 
-impl LogEnd {
-    fn is_after(&self, other: &LogEnd) -> bool {
+impl ReportedReplicaLogEnd {
+    fn is_after(&self, other: &ReportedReplicaLogEnd) -> bool {
         match self.last_epoch >= 0 && other.last_epoch >= 0 {
             true => (self.last_epoch, self.offset) > (other.last_epoch, other.offset),
             false => self.offset > other.offset,
@@ -89,22 +89,28 @@ pub fn leaderless(image: &MetadataImage, id: NodeId) -> Vec<LeaderlessPartition>
 
 /// The last report of a broker.
 #[derive(Debug)]
-struct LogEndReport {
+struct BrokerLogEndReport {
     broker_epoch: i64,
     /// Each log end, with the time since which it has waited for the other replicas.
-    ends: HashMap<(Uuid, usize), (LogEnd, Option<Duration>)>,
+    ends: HashMap<(Uuid, usize), (ReportedReplicaLogEnd, Option<Duration>)>,
 }
 
 /// The log ends that the brokers have reported to the active controller.
 #[derive(Debug, Default)]
-pub struct LogEnds {
-    reports: HashMap<NodeId, LogEndReport>,
+pub struct ReportedReplicaLogEnds {
+    reports: HashMap<NodeId, BrokerLogEndReport>,
 }
 
-impl LogEnds {
+impl ReportedReplicaLogEnds {
     /// Replaces the report of a broker. A wait begins only when the partition needs recovery: until then an eligible
     /// replica is missing, which has no time to report if it returns uncleanly and the wait is over already.
-    pub fn report(&mut self, image: &MetadataImage, (id, broker_epoch): (NodeId, i64), ends: &[LogEnd], now: Duration) {
+    pub fn report(
+        &mut self,
+        image: &MetadataImage,
+        (id, broker_epoch): (NodeId, i64),
+        ends: &[ReportedReplicaLogEnd],
+        now: Duration,
+    ) {
         let before = self.reports.remove(&id).filter(|report| report.broker_epoch == broker_epoch);
         let ends = ends.iter().filter_map(|end| {
             let key = (end.topic_id, usize::try_from(end.partition).ok()?);
@@ -113,7 +119,7 @@ impl LogEnds {
             let waits = image.topic_by_id(key.0)?.partitions.get(key.1)?.needs_recovery();
             Some((key, (*end, waits.then(|| since.unwrap_or(now)))))
         });
-        self.reports.insert(id, LogEndReport { broker_epoch, ends: ends.collect() });
+        self.reports.insert(id, BrokerLogEndReport { broker_epoch, ends: ends.collect() });
     }
 
     /// Elects leaders for the partitions that broker `id` has reported, as far as that is possible. The last leader of a
@@ -126,7 +132,7 @@ impl LogEnds {
             let report = |node: &NodeId| self.end_of(image, *node, topic, *index).filter(|(end, _)| !end.is_estimate);
             let (reports, replicas) = (partition.replicas.iter().filter_map(report).count(), partition.replicas.len());
             // A partition without records has no folder, so a broker cannot notice that it has lost one.
-            let has_waited = |(end, since): (LogEnd, Option<Duration>)| {
+            let has_waited = |(end, since): (ReportedReplicaLogEnd, Option<Duration>)| {
                 since.is_some_and(|since| now >= since + patience) && (end.offset > 0 || 2 * reports > replicas)
             };
             let is_complete =
@@ -152,7 +158,7 @@ impl LogEnds {
         id: NodeId,
         topic: &TopicImage,
         index: usize,
-    ) -> Option<(LogEnd, Option<Duration>)> {
+    ) -> Option<(ReportedReplicaLogEnd, Option<Duration>)> {
         let (broker, report) = (image.broker(id)?, self.reports.get(&id)?);
         let (end, since) = *report.ends.get(&(topic.id, index))?;
         let is_current = end.leader_epoch == topic.partitions.get(index)?.leader_epoch;
@@ -180,7 +186,7 @@ mod tests {
     use super::super::change::tests::{keep, restart};
     use super::super::failover::tests::{apply, cluster, fence, unfence};
     use super::*;
-    use crate::plan::{self, ElectionType, Registration};
+    use crate::plan::{self, ElectionType, NewBrokerRegistration};
 
     const PATIENCE: Duration = Duration::from_secs(9);
 
@@ -192,7 +198,8 @@ mod tests {
         }
         [1, 2].into_iter().for_each(|id| restart(&mut image, id, false));
         let log_dir = if has_new_disk { Uuid::random() } else { image.broker(3).unwrap().log_dirs[0] };
-        let records = plan::register_broker(&image, &Registration::new(3, ("localhost", 9092), log_dir), false);
+        let records =
+            plan::register_broker(&image, &NewBrokerRegistration::new(3, ("localhost", 9092), log_dir), false);
         apply(&mut image, records.unwrap());
         image
     }
@@ -200,14 +207,21 @@ mod tests {
     /// Unfences a broker, which reports its log end. Returns the leader afterwards.
     fn report(
         image: &mut MetadataImage,
-        ends: &mut LogEnds,
+        ends: &mut ReportedReplicaLogEnds,
         id: NodeId,
         end: (LeaderEpoch, Offset),
         now: Duration,
     ) -> NodeId {
         unfence(image, id);
         let LeaderlessPartition { topic_id, leader_epoch, .. } = leaderless(image, id).remove(0);
-        let end = LogEnd { topic_id, partition: 0, leader_epoch, last_epoch: end.0, offset: end.1, is_estimate: false };
+        let end = ReportedReplicaLogEnd {
+            topic_id,
+            partition: 0,
+            leader_epoch,
+            last_epoch: end.0,
+            offset: end.1,
+            is_estimate: false,
+        };
         ends.report(image, (id, image.broker(id).unwrap().epoch), &[end], now);
         let records = ends.elect(image, id, PATIENCE, now);
         apply(image, records);
@@ -222,7 +236,7 @@ mod tests {
             ([(4, 90), (3, 100), (3, 100)], 1),
             ([(4, 90), (-1, 100), (-1, 0)], 2),
         ] {
-            let (mut image, mut ends) = (after_power_loss(true, false), LogEnds::default());
+            let (mut image, mut ends) = (after_power_loss(true, false), ReportedReplicaLogEnds::default());
             let leaders = [3, 1, 2].map(|id| report(&mut image, &mut ends, id, reported[id as usize - 1], PATIENCE));
             assert_eq!(leaders, [NO_LEADER, NO_LEADER, leader], "{reported:?}");
             assert!(image.partition("t", 0).unwrap().recovering);
@@ -231,7 +245,7 @@ mod tests {
 
     #[test]
     fn the_last_leader_waits_for_a_missing_replica_only_for_some_time() {
-        let (mut image, mut ends) = (after_power_loss(true, false), LogEnds::default());
+        let (mut image, mut ends) = (after_power_loss(true, false), ReportedReplicaLogEnds::default());
         assert_eq!(report(&mut image, &mut ends, 1, (4, 100), Duration::ZERO), NO_LEADER);
         assert_eq!(report(&mut image, &mut ends, 3, (4, 90), PATIENCE), NO_LEADER);
         assert_eq!(report(&mut image, &mut ends, 3, (4, 90), PATIENCE + PATIENCE / 2), NO_LEADER);
@@ -240,7 +254,7 @@ mod tests {
 
     #[test]
     fn a_last_leader_with_an_empty_log_does_not_lead_by_its_own_report() {
-        let (mut image, mut ends) = (after_power_loss(true, false), LogEnds::default());
+        let (mut image, mut ends) = (after_power_loss(true, false), ReportedReplicaLogEnds::default());
         for now in [Duration::ZERO, 100 * PATIENCE] {
             assert_eq!(report(&mut image, &mut ends, 3, (-1, 0), now), NO_LEADER);
         }
@@ -249,7 +263,7 @@ mod tests {
 
     #[test]
     fn the_wait_begins_when_the_last_eligible_replica_returns_uncleanly() {
-        let (mut image, mut ends) = (cluster(&[&[3, 1, 2]]), LogEnds::default());
+        let (mut image, mut ends) = (cluster(&[&[3, 1, 2]]), ReportedReplicaLogEnds::default());
         keep(&mut image);
         [1, 2].into_iter().for_each(|id| fence(&mut image, id));
         restart(&mut image, 3, false);
@@ -266,7 +280,7 @@ mod tests {
     #[test]
     fn after_a_lost_disk_the_partition_waits_for_all_replicas_or_an_operator() {
         for (keeps_eligible, is_forced) in [(true, true), (true, false), (false, true), (false, false)] {
-            let (mut image, mut ends) = (after_power_loss(keeps_eligible, true), LogEnds::default());
+            let (mut image, mut ends) = (after_power_loss(keeps_eligible, true), ReportedReplicaLogEnds::default());
             for now in [Duration::ZERO, 100 * PATIENCE] {
                 assert_eq!(report(&mut image, &mut ends, 3, (-1, 0), now), NO_LEADER);
                 assert_eq!(report(&mut image, &mut ends, 1, (4, 90), now), NO_LEADER);
@@ -285,7 +299,7 @@ mod tests {
     #[test]
     fn the_report_of_a_broker_that_has_gone_since_does_not_count() {
         for restarts in [false, true] {
-            let (mut image, mut ends) = (after_power_loss(true, true), LogEnds::default());
+            let (mut image, mut ends) = (after_power_loss(true, true), ReportedReplicaLogEnds::default());
             report(&mut image, &mut ends, 1, (4, 100), PATIENCE);
             fence(&mut image, 1);
             if restarts {

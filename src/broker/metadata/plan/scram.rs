@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use strandline_protocol::{ErrorCode, Str};
-use strandline_security::sasl::scram::{Credential, LEAST_ITERATIONS};
+use strandline_security::sasl::scram::{LEAST_ITERATIONS, StoredScramCredential};
 
 use super::ApiError;
 use crate::image::{MetadataImage, scram_hash};
@@ -18,18 +18,18 @@ const MAX_ITERATIONS: i32 = 16_384;
 
 /// A change of one credential.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ScramChange {
+pub struct ScramCredentialChange {
     /// The user.
     pub user: String,
     /// Kafka's number for the mechanism.
     pub mechanism: i8,
     /// The new credential; `None` deletes it.
-    pub new: Option<NewScram>,
+    pub new: Option<NewScramCredential>,
 }
 
 /// A credential as a client sends it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NewScram {
+pub struct NewScramCredential {
     /// The salt.
     pub salt: Vec<u8>,
     /// The salted password.
@@ -39,13 +39,16 @@ pub struct NewScram {
 }
 
 /// The result for each user.
-pub type ScramResults = Vec<(String, Result<(), ApiError>)>;
+pub type AlterScramResults = Vec<(String, Result<(), ApiError>)>;
 
 /// Returns the result for each user, and the records for those that are changed.
-pub fn alter_scram(image: &MetadataImage, changes: Vec<ScramChange>) -> (ScramResults, Vec<MetadataRecord>) {
+pub fn alter_scram(
+    image: &MetadataImage,
+    changes: Vec<ScramCredentialChange>,
+) -> (AlterScramResults, Vec<MetadataRecord>) {
     let mut times: BTreeMap<String, usize> = BTreeMap::new();
     changes.iter().for_each(|change| *times.entry(change.user.clone()).or_default() += 1);
-    let (mut results, mut records) = (ScramResults::new(), Vec::new());
+    let (mut results, mut records) = (AlterScramResults::new(), Vec::new());
     for change in changes {
         let user = change.user.clone();
         let result = match times.get_mut(&user) {
@@ -63,16 +66,16 @@ pub fn alter_scram(image: &MetadataImage, changes: Vec<ScramChange>) -> (ScramRe
     (results, records)
 }
 
-fn record(image: &MetadataImage, change: ScramChange) -> Result<MetadataRecord, ApiError> {
+fn record(image: &MetadataImage, change: ScramCredentialChange) -> Result<MetadataRecord, ApiError> {
     let unacceptable = |sentence: &str| ApiError::new(ErrorCode::UNACCEPTABLE_CREDENTIAL, sentence);
-    let ScramChange { user, mechanism, new } = change;
+    let ScramCredentialChange { user, mechanism, new } = change;
     if user.is_empty() {
         return Err(unacceptable("Username must not be empty"));
     }
     let hash = scram_hash(mechanism)
         .ok_or_else(|| ApiError::new(ErrorCode::UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism"))?;
     let name = Str::from(user.as_str());
-    let Some(NewScram { salt, salted, iterations }) = new else {
+    let Some(NewScramCredential { salt, salted, iterations }) = new else {
         return match image.scram(hash, &user) {
             Some(_) => Ok(MetadataRecord::RemoveUserScram(RemoveUserScramCredentialRecord { name, mechanism })),
             None => {
@@ -89,12 +92,12 @@ fn record(image: &MetadataImage, change: ScramChange) -> Result<MetadataRecord, 
     if salt.is_empty() || salted.is_empty() {
         return Err(unacceptable("The salt and the salted password must not be empty"));
     }
-    let credential = Credential::of_salted(hash, &salted, salt, count);
+    let credential = StoredScramCredential::of_salted(hash, &salted, salt, count);
     Ok(credential_record(&user, mechanism, &credential))
 }
 
 /// Returns the record of a credential.
-pub fn credential_record(user: &str, mechanism: i8, credential: &Credential) -> MetadataRecord {
+pub fn credential_record(user: &str, mechanism: i8, credential: &StoredScramCredential) -> MetadataRecord {
     MetadataRecord::UserScram(UserScramCredentialRecord {
         name: Str::from(user),
         mechanism,
@@ -107,20 +110,20 @@ pub fn credential_record(user: &str, mechanism: i8, credential: &Credential) -> 
 
 #[cfg(test)]
 mod tests {
-    use strandline_security::sasl::scram::Hash;
+    use strandline_security::sasl::scram::ScramHashAlgorithm;
 
     use super::*;
 
-    fn set(user: &str, mechanism: i8, iterations: i32) -> ScramChange {
-        let new = Some(NewScram { salt: vec![1], salted: vec![2; 32], iterations });
-        ScramChange { user: user.to_owned(), mechanism, new }
+    fn set(user: &str, mechanism: i8, iterations: i32) -> ScramCredentialChange {
+        let new = Some(NewScramCredential { salt: vec![1], salted: vec![2; 32], iterations });
+        ScramCredentialChange { user: user.to_owned(), mechanism, new }
     }
 
-    fn delete(user: &str) -> ScramChange {
-        ScramChange { user: user.to_owned(), mechanism: 1, new: None }
+    fn delete(user: &str) -> ScramCredentialChange {
+        ScramCredentialChange { user: user.to_owned(), mechanism: 1, new: None }
     }
 
-    fn codes(results: &ScramResults) -> Vec<(&str, ErrorCode)> {
+    fn codes(results: &AlterScramResults) -> Vec<(&str, ErrorCode)> {
         let code =
             |result: &Result<(), ApiError>| result.as_ref().err().map_or(ErrorCode::NONE, |refusal| refusal.code);
         results.iter().map(|(user, result)| (user.as_str(), code(result))).collect()
@@ -147,14 +150,14 @@ mod tests {
         for record in &records {
             image.apply(record).unwrap();
         }
-        assert_eq!(image.scram(Hash::Sha256, "app").unwrap().iterations, 8192);
-        assert!(image.scram(Hash::Sha512, "app").is_none());
+        assert_eq!(image.scram(ScramHashAlgorithm::Sha256, "app").unwrap().iterations, 8192);
+        assert!(image.scram(ScramHashAlgorithm::Sha512, "app").is_none());
         // A snapshot has the same credentials.
         let mut other = MetadataImage::default();
         image.records().iter().for_each(|record| other.apply(record).unwrap());
         assert_eq!(other, image);
         let (_, records) = alter_scram(&image, vec![delete("app")]);
         records.iter().for_each(|record| image.apply(record).unwrap());
-        assert!(image.scram(Hash::Sha256, "app").is_none());
+        assert!(image.scram(ScramHashAlgorithm::Sha256, "app").is_none());
     }
 }

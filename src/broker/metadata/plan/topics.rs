@@ -10,8 +10,8 @@ use strandline_config::{ConfigValues, broker as broker_key, mirror, tiered, topi
 use strandline_protocol::{ErrorCode, Str};
 
 use super::features::{KNOWS_MIRRORING, MIRROR_FEATURE, supported_by_all};
-use super::{ApiError, PlanResult, configs, placement};
-use crate::image::{BrokerImage, Configs, MetadataImage, ResourceType, TopicImage};
+use super::{ApiError, MetadataPlanResult, configs, placement};
+use crate::image::{BrokerImage, MetadataImage, ResourceConfigMap, ResourceType, TopicImage};
 use crate::records::{MetadataRecord, PartitionRecord, RemoveTopicRecord, TopicRecord};
 use crate::topic_name;
 
@@ -30,7 +30,7 @@ pub struct CreateTopic {
     /// The replicas of each partition, if the client chose them.
     pub assignments: BTreeMap<i32, Vec<NodeId>>,
     /// Its explicit configs.
-    pub configs: Configs,
+    pub configs: ResourceConfigMap,
 }
 
 impl CreateTopic {
@@ -52,7 +52,7 @@ impl CreateTopic {
 }
 
 /// Creates a topic. Values that the request lacks come from `broker`'s configs.
-pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<ConfigValues>) -> PlanResult {
+pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<ConfigValues>) -> MetadataPlanResult {
     topic_name::validate(&request.name)
         .map_err(|why| ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, format!("Topic name is invalid: {why}")))?;
     if image.topic(&request.name).is_some() {
@@ -112,7 +112,7 @@ pub fn create_partitions(
     name: &str,
     count: i32,
     assignments: Option<&[Vec<NodeId>]>,
-) -> PlanResult {
+) -> MetadataPlanResult {
     let unknown = || ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no topic '{name}'"));
     let topic = image.topic(name).ok_or_else(unknown)?;
     let have = topic.partitions.len();

@@ -6,7 +6,7 @@ use std::task::Poll;
 
 use strandline_protocol::messages::fetch::FetchResponse;
 
-use super::{LinkError, ResponseFuture};
+use super::{LeaderRequestError, LeaderResponseFuture};
 
 /// How many requests of one task may be in flight.
 pub(super) const MAX_IN_FLIGHT: usize = 4;
@@ -16,14 +16,14 @@ pub(super) struct InFlightFetch<'a> {
     pub(super) sequence: u64,
     /// Whether it fetches lagging partitions, for which the leader already has records.
     pub(super) catches_up: bool,
-    pub(super) future: ResponseFuture<'a, FetchResponse>,
-    pub(super) result: Option<Result<FetchResponse, LinkError>>,
+    pub(super) future: LeaderResponseFuture<'a, FetchResponse>,
+    pub(super) result: Option<Result<FetchResponse, LeaderRequestError>>,
 }
 
 /// Polls all requests in flight, in order, until the first one has its response.
 pub(super) async fn next_response(
     in_flight: &mut VecDeque<InFlightFetch<'_>>,
-) -> Option<(u64, Result<FetchResponse, LinkError>)> {
+) -> Option<(u64, Result<FetchResponse, LeaderRequestError>)> {
     poll_fn(|context| {
         for fetch in in_flight.iter_mut().filter(|fetch| fetch.result.is_none()) {
             if let Poll::Ready(result) = fetch.future.as_mut().poll(context) {

@@ -4,7 +4,7 @@ use strandline_common::ids::{LeaderEpoch, NodeId, Offset};
 use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::LeaderLink;
+use super::LeaderClient;
 use crate::Partition;
 
 // The sentinel timestamps of ListOffsets.
@@ -15,7 +15,7 @@ pub(super) const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 /// Asks a leader for offsets.
 pub(super) struct LeaderOffsetClient<'a> {
-    pub(super) link: &'a dyn LeaderLink,
+    pub(super) link: &'a dyn LeaderClient,
     pub(super) local: NodeId,
 }
 

@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strandline_common::ids::Timestamp;
-use strandline_log::{AppendError, AppendInfo, AppendOptions, FirstTxnBatch, Log, VerificationGuard};
-use strandline_metrics::traffic::TrafficKind;
+use strandline_log::{AppendError, AppendInfo, AppendOptions, FirstTxnBatch, Log, TxnVerificationGuard};
+use strandline_metrics::traffic::TopicCounterKind;
 use strandline_protocol::ErrorCode;
 
-use super::{NON_TRANSACTIONAL, Partition, PendingAck, ReplicaRole};
-use crate::error::WriteError;
+use super::{NON_TRANSACTIONAL, Partition, PendingProduceAck, ReplicaRole};
+use crate::error::PartitionAppendError;
 use crate::isr::LeaderState;
-use crate::waiters::Waiter;
+use crate::waiters::PartitionWaiter;
 
 impl Partition {
     /// Appends a producer's batches, all or none, and wakes the requests that wait for them.
     ///
     /// # Errors
-    /// [`WriteError`]. Nothing was appended.
-    pub fn append(&self, records: Bytes, now: Timestamp) -> Result<AppendInfo, WriteError> {
+    /// [`PartitionAppendError`]. Nothing was appended.
+    pub fn append(&self, records: Bytes, now: Timestamp) -> Result<AppendInfo, PartitionAppendError> {
         self.append_as_leader(records, NON_TRANSACTIONAL, now, false).map(|(appended, _)| appended)
     }
 
@@ -27,12 +27,12 @@ impl Partition {
     /// the batches, or `None` if they already do.
     ///
     /// # Errors
-    /// [`WriteError`]. Nothing was appended.
+    /// [`PartitionAppendError`]. Nothing was appended.
     pub fn append_acks_all(
         &self,
         records: Bytes,
         now: Timestamp,
-    ) -> Result<(AppendInfo, Option<PendingAck>), WriteError> {
+    ) -> Result<(AppendInfo, Option<PendingProduceAck>), PartitionAppendError> {
         self.append_as_leader(records, NON_TRANSACTIONAL, now, true)
     }
 
@@ -40,11 +40,15 @@ impl Partition {
     ///
     /// # Errors
     /// This broker is not the leader, or the log would reject the batch regardless of the verification.
-    pub fn begin_verification(&self, batch: FirstTxnBatch, now: Timestamp) -> Result<VerificationGuard, WriteError> {
+    pub fn begin_verification(
+        &self,
+        batch: FirstTxnBatch,
+        now: Timestamp,
+    ) -> Result<TxnVerificationGuard, PartitionAppendError> {
         let mut inner = self.inner.lock();
         match inner.role {
             ReplicaRole::Leading(_) => Ok(inner.log.begin_verification(batch, now)?),
-            ReplicaRole::Following => Err(WriteError::NotLeader(self.leader_hint())),
+            ReplicaRole::Following => Err(PartitionAppendError::NotLeader(self.leader_hint())),
         }
     }
 
@@ -52,14 +56,14 @@ impl Partition {
     /// [`Partition::append_acks_all`].
     ///
     /// # Errors
-    /// [`WriteError`]. Nothing was appended.
+    /// [`PartitionAppendError`]. Nothing was appended.
     pub fn append_as_leader(
         &self,
         records: Bytes,
         options: AppendOptions,
         now: Timestamp,
         acks_all: bool,
-    ) -> Result<(AppendInfo, Option<PendingAck>), WriteError> {
+    ) -> Result<(AppendInfo, Option<PendingProduceAck>), PartitionAppendError> {
         self.append_with(options, acks_all, |log| log.append(records, self.leader_epoch(), options, now))
     }
 
@@ -69,12 +73,12 @@ impl Partition {
         options: AppendOptions,
         acks_all: bool,
         append: impl FnOnce(&mut Log) -> Result<AppendInfo, AppendError>,
-    ) -> Result<(AppendInfo, Option<PendingAck>), WriteError> {
+    ) -> Result<(AppendInfo, Option<PendingProduceAck>), PartitionAppendError> {
         let stalls = &self.shared_state.stalls;
         let (mut guard, lock_wait) = stalls.lock(&self.inner);
         let inner = &mut *guard;
         let ReplicaRole::Leading(leadership) = &mut inner.role else {
-            return Err(WriteError::NotLeader(self.leader_hint()));
+            return Err(PartitionAppendError::NotLeader(self.leader_hint()));
         };
         if inner.log.config().mirror_of.is_some() {
             return self.refuse_as_mirror(&inner.log, options).map(|skipped| (skipped, None));
@@ -84,12 +88,13 @@ impl Partition {
         let in_sync = leadership.isr_size();
         let needed = leadership.effective_min_isr();
         if acks_all && in_sync < needed {
-            return Err(WriteError::NotEnoughReplicas { in_sync, needed });
+            return Err(PartitionAppendError::NotEnoughReplicas { in_sync, needed });
         }
 
         inner.log.replicated(leadership.high_watermark());
         let appended = stalls.append(&mut inner.log, lock_wait, append)?;
-        let replication = PendingAck { offset: appended.last_offset + 1, leadership_period: inner.leadership_period };
+        let replication =
+            PendingProduceAck { offset: appended.last_offset + 1, leadership_period: inner.leadership_period };
         let pending_replication = |leadership: &LeaderState| {
             let is_committed = leadership.high_watermark() >= replication.offset;
             (!is_committed).then_some(replication)
@@ -101,8 +106,8 @@ impl Partition {
 
         if let Some(traffic) = &self.traffic {
             let record_count = appended.last_offset - appended.first_offset + 1;
-            traffic.add(TrafficKind::RecordsIn, u64::try_from(record_count).unwrap_or(0));
-            traffic.add(TrafficKind::BytesIn, appended.size as u64);
+            traffic.add(TopicCounterKind::RecordsIn, u64::try_from(record_count).unwrap_or(0));
+            traffic.add(TopicCounterKind::BytesIn, appended.size as u64);
         }
 
         // Without followers there is no lag to measure, so skip reading the clock.
@@ -122,7 +127,7 @@ impl Partition {
     }
 
     /// Returns the result of an append that waits for all in-sync replicas, or `None` while it is pending.
-    pub fn replication_result(&self, append: PendingAck) -> Option<Result<(), ErrorCode>> {
+    pub fn replication_result(&self, append: PendingProduceAck) -> Option<Result<(), ErrorCode>> {
         let inner = self.inner.lock();
         let ReplicaRole::Leading(leadership) = &inner.role else { return Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)) };
         if inner.leadership_period != append.leadership_period {
@@ -138,7 +143,7 @@ impl Partition {
     }
 
     /// Registers `waiter` to be woken when [`Partition::replication_result`] may have a result for `append`.
-    pub fn wait_for_replication(&self, waiter: &Arc<Waiter>, append: PendingAck) {
+    pub fn wait_for_replication(&self, waiter: &Arc<PartitionWaiter>, append: PendingProduceAck) {
         self.commit_waiters.add(waiter, append.offset);
     }
 
@@ -147,12 +152,12 @@ impl Partition {
     /// # Errors
     /// NOT_ENOUGH_REPLICAS_AFTER_APPEND, or NOT_LEADER_OR_FOLLOWER if another broker becomes the leader before the
     /// result is known.
-    pub async fn await_replication(&self, append: PendingAck) -> Result<(), ErrorCode> {
+    pub async fn await_replication(&self, append: PendingProduceAck) -> Result<(), ErrorCode> {
         if let Some(result) = self.replication_result(append) {
             return result;
         }
 
-        let waiter = Waiter::new();
+        let waiter = PartitionWaiter::new();
         loop {
             // Register before checking, so that a wakeup between the two steps is not lost.
             self.wait_for_replication(&waiter, append);

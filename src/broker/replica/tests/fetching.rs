@@ -18,13 +18,13 @@ struct Scripted {
 struct ToScripted(Arc<Scripted>);
 
 impl LeaderConnector for ToScripted {
-    fn link(&self, _: NodeId) -> Arc<dyn LeaderLink> {
+    fn link(&self, _: NodeId) -> Arc<dyn LeaderClient> {
         Arc::new(ToScripted(self.0.clone()))
     }
 }
 
-impl LeaderLink for ToScripted {
-    fn fetch(&self, request: FetchRequest) -> ResponseFuture<'_, FetchResponse> {
+impl LeaderClient for ToScripted {
+    fn fetch(&self, request: FetchRequest) -> LeaderResponseFuture<'_, FetchResponse> {
         let named =
             request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|partition| partition.partition));
         let count = {
@@ -43,7 +43,7 @@ impl LeaderLink for ToScripted {
         })
     }
 
-    fn list_offsets(&self, _: ListOffsetsRequest) -> ResponseFuture<'_, ListOffsetsResponse> {
+    fn list_offsets(&self, _: ListOffsetsRequest) -> LeaderResponseFuture<'_, ListOffsetsResponse> {
         Box::pin(pending())
     }
 }
@@ -70,22 +70,22 @@ async fn a_partition_is_fetched_after_its_pause_even_during_a_long_poll() {
 struct ManualLeader(mpsc::UnboundedSender<(FetchRequest, oneshot::Sender<()>)>);
 
 impl LeaderConnector for ManualLeader {
-    fn link(&self, _: NodeId) -> Arc<dyn LeaderLink> {
+    fn link(&self, _: NodeId) -> Arc<dyn LeaderClient> {
         Arc::new(self.clone())
     }
 }
 
-impl LeaderLink for ManualLeader {
-    fn fetch(&self, request: FetchRequest) -> ResponseFuture<'_, FetchResponse> {
+impl LeaderClient for ManualLeader {
+    fn fetch(&self, request: FetchRequest) -> LeaderResponseFuture<'_, FetchResponse> {
         let (respond, response) = oneshot::channel();
         self.0.send((request, respond)).unwrap();
         Box::pin(async move {
-            response.await.map_err(|error| LinkError(error.to_string()))?;
+            response.await.map_err(|error| LeaderRequestError(error.to_string()))?;
             Ok(FetchResponse { session_id: 77, ..Default::default() })
         })
     }
 
-    fn list_offsets(&self, _: ListOffsetsRequest) -> ResponseFuture<'_, ListOffsetsResponse> {
+    fn list_offsets(&self, _: ListOffsetsRequest) -> LeaderResponseFuture<'_, ListOffsetsResponse> {
         Box::pin(pending())
     }
 }

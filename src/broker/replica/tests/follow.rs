@@ -3,10 +3,10 @@
 use std::io::ErrorKind;
 
 use strandline_log::checkpoint;
-use strandline_log::fs::memory::Fault;
+use strandline_log::fs::memory::MemoryFsFault;
 
 use super::*;
-use crate::{FollowError, LeaderData, ThrottleRates};
+use crate::{FollowerAppendError, LeaderFetchData, ReplicationThrottleRates};
 
 #[tokio::test]
 async fn an_append_is_replicated_when_all_followers_have_it() {
@@ -87,7 +87,7 @@ async fn acks_all_is_refused_below_min_isr() {
     }
     trio.update(1);
     let refused = trio.leader().append_acks_all(batch("a"), NOW).unwrap_err();
-    assert!(matches!(refused, crate::WriteError::NotEnoughReplicas { in_sync: 1, needed: 2 }));
+    assert!(matches!(refused, crate::PartitionAppendError::NotEnoughReplicas { in_sync: 1, needed: 2 }));
     // Without acks=all the append succeeds. It is committed once enough replicas have it.
     trio.leader().append(batch("b"), NOW).unwrap();
     assert_eq!(trio.leader().high_watermark(), 0);
@@ -284,7 +284,7 @@ async fn a_failed_disk_stops_only_its_own_replica() {
     trio.append("a");
     trio.all_until_safe(1).await;
     let fs = trio.brokers[&3].fs.clone();
-    fs.fail_at(Some(Fault { at: fs.operations(), kind: ErrorKind::StorageFull, stays: true, written: 0 }));
+    fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind: ErrorKind::StorageFull, stays: true, written: 0 }));
     trio.append("b");
     until(|| trio.partition(2).log_end_offset() == 2, || "2 does not follow".to_owned()).await;
     trio.clock.advance(Duration::from_secs(31));
@@ -299,7 +299,7 @@ async fn a_follower_serves_consumers_up_to_its_high_watermark() {
     let trio = Trio::start();
     trio.append("a");
     trio.all_until_safe(1).await;
-    let from = FetchFrom {
+    let from = PartitionReadParams {
         offset: 0,
         current_leader_epoch: -1,
         last_fetched_epoch: -1,
@@ -314,14 +314,14 @@ async fn a_follower_serves_consumers_up_to_its_high_watermark() {
     // Only the leader knows which replica is near.
     assert_eq!(trio.leader().nearest(0, |node| node != 2), Some(3));
     assert_eq!((trio.leader().nearest(0, |_| false), follower.nearest(0, |_| true)), (None, None));
-    let fenced = FetchFrom { current_leader_epoch: 1, ..from };
+    let fenced = PartitionReadParams { current_leader_epoch: 1, ..from };
     assert_eq!(follower.fetch_nearby(fenced).unwrap_err().code(), ErrorCode::UNKNOWN_LEADER_EPOCH);
 }
 
 #[tokio::test]
 async fn a_broker_without_a_replica_cannot_fetch_as_a_follower() {
     let trio = Trio::start();
-    let from = FetchFrom {
+    let from = PartitionReadParams {
         offset: 0,
         current_leader_epoch: 0,
         last_fetched_epoch: -1,
@@ -329,10 +329,10 @@ async fn a_broker_without_a_replica_cannot_fetch_as_a_follower() {
         min_one: true,
         read_committed: false,
     };
-    let replica = ReplicaFetch { node: 9, broker_epoch: -1, log_start_offset: 0 };
+    let replica = FetchingFollower { node: 9, broker_epoch: -1, log_start_offset: 0 };
     let refused = trio.leader().fetch_as_replica(replica, from, Duration::ZERO).unwrap_err();
     assert_eq!(refused.code(), ErrorCode::UNKNOWN_LEADER_EPOCH);
-    let blind = FetchFrom { current_leader_epoch: -1, ..from };
+    let blind = PartitionReadParams { current_leader_epoch: -1, ..from };
     let refused = trio.leader().fetch_as_replica(replica, blind, Duration::ZERO).unwrap_err();
     assert_eq!(refused.code(), ErrorCode::NOT_LEADER_OR_FOLLOWER);
 }
@@ -348,8 +348,8 @@ fn follower() -> (Trio, Arc<Partition>) {
     (trio, follower)
 }
 
-fn data(records: Bytes) -> LeaderData {
-    LeaderData { records, high_watermark: 1, log_start_offset: 0 }
+fn data(records: Bytes) -> LeaderFetchData {
+    LeaderFetchData { records, high_watermark: 1, log_start_offset: 0 }
 }
 
 /// Returns a batch with the leader's offset and epoch.
@@ -397,9 +397,9 @@ async fn a_late_fetch_response_is_ignored() {
     let old = follower.begin_following(NOW).unwrap();
     follower.append_fetched(&old, data(stamped(batch("a"), 1, 0)), NOW).unwrap();
     let late = follower.append_fetched(&old, data(stamped(batch("a"), 1, 0)), NOW);
-    assert!(matches!(late, Err(FollowError::Overtaken)));
-    assert!(matches!(follower.truncate_diverging(&old, (0, 0), NOW), Err(FollowError::Overtaken)));
-    assert!(matches!(follower.handle_offset_out_of_range(&old, 0..0, NOW), Err(FollowError::Overtaken)));
+    assert!(matches!(late, Err(FollowerAppendError::Overtaken)));
+    assert!(matches!(follower.truncate_diverging(&old, (0, 0), NOW), Err(FollowerAppendError::Overtaken)));
+    assert!(matches!(follower.handle_offset_out_of_range(&old, 0..0, NOW), Err(FollowerAppendError::Overtaken)));
     assert_eq!(values(&follower), ["first", "a"]);
 }
 
@@ -424,14 +424,14 @@ async fn records_are_withheld_from_a_follower_that_is_not_in_sync_and_from_no_ot
     trio.update_all();
     let (leader, second) = (trio.leader(), Duration::from_secs(1));
     let manager = trio.brokers[&1].manager.clone();
-    manager.set_throttle_rates(ThrottleRates { leader: 1_000, follower: u64::MAX });
+    manager.set_throttle_rates(ReplicationThrottleRates { leader: 1_000, follower: u64::MAX });
     manager.gave_throttled(3_000, Duration::ZERO);
     assert_eq!(leader.withheld_from(3, second), None, "the partition is not throttled");
-    trio.throttled = ThrottledRoles { as_leader: true, as_follower: false };
+    trio.throttled = ThrottledReplicaRoles { as_leader: true, as_follower: false };
     trio.update(1);
     assert_eq!(leader.withheld_from(3, second), Some(3 * second));
     assert_eq!((leader.withheld_from(2, second), leader.withheld_from(3, 3 * second)), (None, None));
-    manager.set_throttle_rates(ThrottleRates { leader: 3_000, follower: u64::MAX });
+    manager.set_throttle_rates(ReplicationThrottleRates { leader: 3_000, follower: u64::MAX });
     assert_eq!(leader.withheld_from(3, second), None);
 }
 
@@ -482,7 +482,7 @@ async fn records_before_the_leaders_log_start_do_not_return_after_a_kill() {
     let position = partition.begin_following(NOW).unwrap();
     assert_eq!((position.offset, position.last_fetched_epoch), (1, 0));
     // The leader had another record at offset 0, and deleted it. Its epochs begin after that.
-    let data = LeaderData { records: stamped(batch("second"), 1, 1), high_watermark: 2, log_start_offset: 1 };
+    let data = LeaderFetchData { records: stamped(batch("second"), 1, 1), high_watermark: 2, log_start_offset: 1 };
     partition.append_fetched(&position, data, NOW).unwrap();
     assert_eq!((partition.log_start_offset(), values(&partition)), (1, vec!["second".to_owned()]));
     drop(partition);

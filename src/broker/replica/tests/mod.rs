@@ -25,11 +25,11 @@ use strandline_protocol::messages::list_offsets::{
 use strandline_protocol::{ErrorCode, Records};
 use strandline_record::{BatchBuilder, BatchOptions, batches};
 
-use super::fetcher::{FetcherConfig, LeaderConnector, LeaderLink, LinkError, ResponseFuture};
+use super::fetcher::{FetcherConfig, LeaderClient, LeaderConnector, LeaderRequestError, LeaderResponseFuture};
 use super::session::FetchLimits;
 use super::{
-    FetchFrom, IsrRequest, IsrState, Partition, PartitionSpec, PendingAck, ReplicaFetch, ReplicaManager,
-    ThrottledRoles, Waiter,
+    FetchingFollower, IsrChangeRequest, IsrState, Partition, PartitionReadParams, PartitionSpec, PartitionWaiter,
+    PendingProduceAck, ReplicaManager, ThrottledReplicaRoles,
 };
 
 pub(super) const NOW: i64 = 1_700_000_000_000;
@@ -48,14 +48,14 @@ struct Trio {
     isr: Vec<NodeId>,
     config: LogConfig,
     min_in_sync_replicas: i32,
-    throttled: ThrottledRoles,
+    throttled: ThrottledReplicaRoles,
 }
 
 struct Broker {
     manager: Arc<ReplicaManager>,
     fs: Arc<MemoryFs>,
     shutdown: Shutdown,
-    isr_requests: tokio::sync::mpsc::UnboundedReceiver<IsrRequest>,
+    isr_requests: tokio::sync::mpsc::UnboundedReceiver<IsrChangeRequest>,
 }
 
 /// The simulated network between the brokers.
@@ -81,23 +81,23 @@ struct Call {
 }
 
 impl LeaderConnector for Way {
-    fn link(&self, to: NodeId) -> Arc<dyn LeaderLink> {
+    fn link(&self, to: NodeId) -> Arc<dyn LeaderClient> {
         Arc::new(Call { net: self.net.clone(), from: self.from, to })
     }
 }
 
 impl Call {
-    fn leader(&self) -> Result<Arc<ReplicaManager>, LinkError> {
+    fn leader(&self) -> Result<Arc<ReplicaManager>, LeaderRequestError> {
         let cut = self.net.cut.lock();
         if cut.contains(&self.from) || cut.contains(&self.to) {
-            return Err(LinkError(format!("{} cannot reach {}", self.from, self.to)));
+            return Err(LeaderRequestError(format!("{} cannot reach {}", self.from, self.to)));
         }
-        self.net.brokers.lock().get(&self.to).cloned().ok_or_else(|| LinkError(format!("{} is down", self.to)))
+        self.net.brokers.lock().get(&self.to).cloned().ok_or_else(|| LeaderRequestError(format!("{} is down", self.to)))
     }
 }
 
-impl LeaderLink for Call {
-    fn fetch(&self, request: FetchRequest) -> ResponseFuture<'_, FetchResponse> {
+impl LeaderClient for Call {
+    fn fetch(&self, request: FetchRequest) -> LeaderResponseFuture<'_, FetchResponse> {
         Box::pin(async move {
             let leader = self.leader()?;
             let requested = &request.topics[0].partitions[0];
@@ -105,7 +105,7 @@ impl LeaderLink for Call {
             let data = match leader.get(TOPIC, 0) {
                 None => refuse(ErrorCode::NOT_LEADER_OR_FOLLOWER),
                 Some(partition) => {
-                    let from = FetchFrom {
+                    let from = PartitionReadParams {
                         offset: requested.fetch_offset,
                         current_leader_epoch: requested.current_leader_epoch,
                         last_fetched_epoch: requested.last_fetched_epoch,
@@ -113,14 +113,14 @@ impl LeaderLink for Call {
                         min_one: true,
                         read_committed: false,
                     };
-                    let replica = ReplicaFetch {
+                    let replica = FetchingFollower {
                         node: request.replica_state.replica_id,
                         broker_epoch: request.replica_state.replica_epoch,
                         log_start_offset: requested.log_start_offset,
                     };
                     let now = self.net.clock.lock().as_ref().unwrap().monotonic();
                     let mut fetched = partition.fetch_as_replica(replica, from, now);
-                    let waiter = Waiter::new();
+                    let waiter = PartitionWaiter::new();
                     loop {
                         partition.wait_as_replica(&waiter);
                         match fetched {
@@ -160,7 +160,7 @@ impl LeaderLink for Call {
         })
     }
 
-    fn list_offsets(&self, request: ListOffsetsRequest) -> ResponseFuture<'_, ListOffsetsResponse> {
+    fn list_offsets(&self, request: ListOffsetsRequest) -> LeaderResponseFuture<'_, ListOffsetsResponse> {
         Box::pin(async move {
             let leader = self.leader()?.get(TOPIC, 0).unwrap();
             assert_eq!(request.replica_id, self.from);
@@ -194,7 +194,7 @@ impl Trio {
             isr: vec![1, 2, 3],
             config,
             min_in_sync_replicas,
-            throttled: ThrottledRoles::default(),
+            throttled: ThrottledReplicaRoles::default(),
         };
         for node in 1..=3 {
             trio.boot(node, Arc::new(MemoryFs::new()));
@@ -286,7 +286,7 @@ impl Trio {
     }
 
     /// Appends one record to the leader's log, with acks=all.
-    fn append(&self, value: &str) -> Option<PendingAck> {
+    fn append(&self, value: &str) -> Option<PendingProduceAck> {
         self.leader().append_acks_all(batch(value), NOW).unwrap().1
     }
 

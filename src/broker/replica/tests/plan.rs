@@ -7,7 +7,7 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::FetchRequest;
 
 use super::super::following::FetchPosition;
-use super::super::session::{FetchLimits, FetchPlan, PartitionKey};
+use super::super::session::{FetchLimits, FollowerFetchPlan, PartitionKey};
 
 const A: PartitionKey = (Uuid([1; 16]), 0);
 const B: PartitionKey = (Uuid([1; 16]), 1);
@@ -18,13 +18,13 @@ fn at(offset: Offset) -> FetchPosition {
     FetchPosition { leader_epoch: 3, offset, last_fetched_epoch: 2, log_start_offset: 0, high_watermark: offset }
 }
 
-fn plan(keys: &[PartitionKey]) -> FetchPlan {
-    let mut plan = FetchPlan::new(FetchLimits::default());
+fn plan(keys: &[PartitionKey]) -> FollowerFetchPlan {
+    let mut plan = FollowerFetchPlan::new(FetchLimits::default());
     keys.iter().for_each(|key| plan.follow(*key, at(0), false));
     plan
 }
 
-fn ask(plan: &mut FetchPlan, now: Duration) -> Option<FetchRequest> {
+fn ask(plan: &mut FollowerFetchPlan, now: Duration) -> Option<FetchRequest> {
     plan.request((2, 9), now).map(|(_, request)| request)
 }
 
@@ -185,13 +185,13 @@ fn without_a_session_only_the_first_request_returns_at_once() {
     assert_eq!(ask(&mut plan, START).unwrap().max_wait_ms, 500);
 }
 
-fn ask_under_quota(plan: &mut FetchPlan, is_exceeded: bool) -> Option<FetchRequest> {
+fn ask_under_quota(plan: &mut FollowerFetchPlan, is_exceeded: bool) -> Option<FetchRequest> {
     plan.hold_back(|| is_exceeded);
     ask(plan, START)
 }
 
 /// Puts all partitions of the plan into a session, with a response that has no records.
-fn in_session(plan: &mut FetchPlan) {
+fn in_session(plan: &mut FollowerFetchPlan) {
     ask(plan, START).unwrap();
     plan.answered(ErrorCode::NONE, 77).unwrap();
 }

@@ -1,22 +1,27 @@
 //! Lives that share objects.
 
 use strandline_common::ids::Uuid;
-use strandline_store::{Options, Store};
+use strandline_store::{ObjectStoreOptions, Store};
 
 use super::*;
 use crate::RemoteSegment;
-use crate::topics::{StoredTopics, TopicsError};
+use crate::topics::{RemoteTopicLookupError, StoredTopics};
 
 struct World {
     dir: tempfile::TempDir,
-    files: RemoteFiles,
+    files: RemoteSegmentStore,
 }
 
-fn life(cluster_id: &str) -> PartitionName {
-    PartitionName { cluster_id: cluster_id.into(), topic: "flights".into(), topic_id: Uuid::random(), partition: 0 }
+fn life(cluster_id: &str) -> RemotePartitionDir {
+    RemotePartitionDir {
+        cluster_id: cluster_id.into(),
+        topic: "flights".into(),
+        topic_id: Uuid::random(),
+        partition: 0,
+    }
 }
 
-fn origin(of: &PartitionName, end: Offset, is_fork: bool) -> TopicOrigin {
+fn origin(of: &RemotePartitionDir, end: Offset, is_fork: bool) -> TopicOrigin {
     TopicOrigin {
         folder: of.topic_folder(),
         epoch: 1,
@@ -31,18 +36,23 @@ fn origin(of: &PartitionName, end: Offset, is_fork: bool) -> TopicOrigin {
 impl World {
     fn new() -> World {
         let dir = tempfile::tempdir().unwrap();
-        World { files: RemoteFiles::new(Store::open(dir.path().to_str().unwrap(), &Options::default()).unwrap()), dir }
+        World {
+            files: RemoteSegmentStore::new(
+                Store::open(dir.path().to_str().unwrap(), &ObjectStoreOptions::default()).unwrap(),
+            ),
+            dir,
+        }
     }
 
     /// Writes the next state of a life, after a change.
-    async fn change(&self, name: &PartitionName, change: impl FnOnce(&mut RemoteState)) {
+    async fn change(&self, name: &RemotePartitionDir, change: impl FnOnce(&mut RemoteLogState)) {
         let (number, mut state) = self.files.newest_state(name).await.unwrap().unwrap_or_default();
         change(&mut state);
         assert!(self.files.create_state(name, number + 1, &state).await.unwrap());
     }
 
     /// Adds a segment of five records.
-    async fn upload(&self, name: &PartitionName, start: Offset) {
+    async fn upload(&self, name: &RemotePartitionDir, start: Offset) {
         let object = name.segment(start, start + 5, 0);
         let path = self.dir.path().join(&object);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -54,18 +64,19 @@ impl World {
     }
 
     /// Applies retention, and returns how many objects it deletes.
-    async fn expire(&self, name: &PartitionName, log_start: Offset) -> usize {
+    async fn expire(&self, name: &RemotePartitionDir, log_start: Offset) -> usize {
         let mut gone = Vec::new();
         self.change(name, |state| gone = state.begin_at(log_start)).await;
         self.files.release(name, &gone).await.unwrap()
     }
 
-    async fn delete(&self, name: &PartitionName) {
+    async fn delete(&self, name: &RemotePartitionDir) {
         while self.files.delete_life(&name.topic_folder()).await.unwrap() > 0 {}
     }
 
-    async fn newest(&self) -> Result<Uuid, TopicsError> {
-        let topics = StoredTopics::list(self.dir.path().to_str().unwrap(), &Options::default(), None).await?;
+    async fn newest(&self) -> Result<Uuid, RemoteTopicLookupError> {
+        let topics =
+            StoredTopics::list(self.dir.path().to_str().unwrap(), &ObjectStoreOptions::default(), None).await?;
         Ok(topics.topic("flights").await?.unwrap().topic_id)
     }
 }

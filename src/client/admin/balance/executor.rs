@@ -11,7 +11,7 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 
 use super::inventory::ClusterInventory;
-use super::{MoveOptions, MoveProgress, PartitionMove};
+use super::{PartitionMove, ReassignmentOptions, ReassignmentProgress};
 use crate::configs::ConfigResource;
 use crate::{Admin, PerItemResults, outcome};
 
@@ -26,15 +26,15 @@ const LAG: Duration = Duration::from_secs(30);
 
 /// Executes the plans of one call.
 #[derive(Debug)]
-pub(super) struct PlanExecutor<'a> {
+pub(super) struct ReassignmentExecutor<'a> {
     admin: &'a Admin,
-    options: &'a MoveOptions,
-    progress: MoveProgress,
+    options: &'a ReassignmentOptions,
+    progress: ReassignmentProgress,
 }
 
-impl<'a> PlanExecutor<'a> {
-    pub(super) fn new(admin: &'a Admin, options: &'a MoveOptions) -> PlanExecutor<'a> {
-        PlanExecutor { admin, options, progress: MoveProgress::default() }
+impl<'a> ReassignmentExecutor<'a> {
+    pub(super) fn new(admin: &'a Admin, options: &'a ReassignmentOptions) -> ReassignmentExecutor<'a> {
+        ReassignmentExecutor { admin, options, progress: ReassignmentProgress::default() }
     }
 
     /// Executes `moves`, which begin with those that the survey found in progress. Returns whether all were started:

@@ -7,16 +7,16 @@ use strandline_connection::{ClientError, Result};
 use strandline_network::metadata::ClusterView;
 use strandline_protocol::ErrorCode;
 
-use super::plan::{self, Broker, BrokerRole, Partition, TooFewBrokers};
+use super::plan::{self, BalancerBroker, BalancerPartition, BrokerPlacementRole, TooFewBrokers};
 use super::{BalanceReport, BrokerLoad, PartitionMove};
 use crate::Admin;
 
 /// The brokers and partitions of a cluster, as they will be after the moves in progress.
 #[derive(Debug, Default)]
 pub(super) struct ClusterInventory {
-    pub(super) brokers: Vec<Broker>,
+    pub(super) brokers: Vec<BalancerBroker>,
     /// The partitions in the order of their names, and these names.
-    pub(super) partitions: Vec<Partition>,
+    pub(super) partitions: Vec<BalancerPartition>,
     pub(super) names: Vec<TopicPartition>,
     /// The id of each topic; zero before Kafka 2.8.
     pub(super) ids: HashMap<String, Uuid>,
@@ -70,7 +70,7 @@ impl ClusterInventory {
                     }
                 }
                 survey.leaderless.extend(view.leader.is_none().then_some(survey.names.len()));
-                survey.partitions.push(Partition { replicas, bytes });
+                survey.partitions.push(BalancerPartition { replicas, bytes });
                 survey.names.push(name);
             }
         }
@@ -88,7 +88,7 @@ impl ClusterInventory {
                 let (code, sentence) = (ErrorCode::BROKER_ID_NOT_REGISTERED, format!("the brokers are {ids:?}"));
                 return Err(ClientError::with_message(code, format!("drain broker {id}"), Some(&sentence)));
             }
-            survey.brokers.push(Broker { id: *id, rack: None, role: BrokerRole::Leaving });
+            survey.brokers.push(BalancerBroker { id: *id, rack: None, role: BrokerPlacementRole::Leaving });
         }
         Ok(survey)
     }
@@ -133,14 +133,14 @@ impl ClusterInventory {
                 }
             };
             let role = match problem {
-                _ if leaving.contains(&id) => BrokerRole::Leaving,
+                _ if leaving.contains(&id) => BrokerPlacementRole::Leaving,
                 Some(problem) => {
                     self.closed.push(format!("broker {id} {problem}, so its partitions are not moved"));
-                    BrokerRole::Closed
+                    BrokerPlacementRole::Closed
                 }
-                None => BrokerRole::Open,
+                None => BrokerPlacementRole::Open,
             };
-            self.brokers.push(Broker { id, rack: described.broker.rack, role });
+            self.brokers.push(BalancerBroker { id, rack: described.broker.rack, role });
         }
         Ok(sizes)
     }
@@ -155,7 +155,7 @@ impl ClusterInventory {
         let with_role = |role| -> Vec<NodeId> {
             self.brokers.iter().filter(|broker| broker.role == role).map(|broker| broker.id).collect()
         };
-        let (leaving, open) = (with_role(BrokerRole::Leaving), with_role(BrokerRole::Open));
+        let (leaving, open) = (with_role(BrokerPlacementRole::Leaving), with_role(BrokerPlacementRole::Open));
         let refused =
             |code, sentence: String| ClientError::with_message(code, format!("drain {leaving:?}"), Some(&sentence));
         let plan = plan::drain(&self.brokers, &self.partitions).map_err(|TooFewBrokers { partition }| {
@@ -207,7 +207,9 @@ impl ClusterInventory {
             }
         };
         let mut moves = self.moving.clone();
-        for (index, (name, Partition { replicas, bytes })) in self.names.iter().zip(&self.partitions).enumerate() {
+        for (index, (name, BalancerPartition { replicas, bytes })) in
+            self.names.iter().zip(&self.partitions).enumerate()
+        {
             let moving = self.moving.binary_search_by(|one| one.partition.cmp(name));
             add(0, moving.map_or(replicas, |at| &self.moving[at].before), *bytes);
             let target = planned.binary_search_by_key(&index, |(moved, _)| *moved).ok().map(|at| &planned[at].1);

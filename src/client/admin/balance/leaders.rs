@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::plan::{AIM, BrokerRole, ReplicaLayout};
+use super::plan::{AIM, BrokerPlacementRole, ReplicaLayout};
 
 /// For each broker and each other one, the partitions that the first leads and the second could lead. An entry is outdated
 /// if the partition has got another leader since.
-type LeaderCandidates = Vec<BTreeMap<usize, Vec<usize>>>;
+type PreferredLeaderCandidates = Vec<BTreeMap<usize, Vec<usize>>>;
 
 impl ReplicaLayout {
     /// Evens out the preferred leaders, if they are uneven. Only partitions for which `may_change` is set get another one.
@@ -21,7 +21,7 @@ impl ReplicaLayout {
         if self.is_even(&led) {
             return;
         }
-        let mut offers: LeaderCandidates = vec![BTreeMap::new(); led.len()];
+        let mut offers: PreferredLeaderCandidates = vec![BTreeMap::new(); led.len()];
         for partition in (0..may_change.len()).filter(|partition| may_change[*partition]) {
             self.offer(partition, &mut offers);
         }
@@ -54,9 +54,9 @@ impl ReplicaLayout {
         }
     }
 
-    fn offer(&self, partition: usize, offers: &mut LeaderCandidates) {
+    fn offer(&self, partition: usize, offers: &mut PreferredLeaderCandidates) {
         let Some((leader, followers)) = self.replicas(partition).split_first() else { return };
-        for follower in followers.iter().filter(|follower| self.roles[**follower] == BrokerRole::Open) {
+        for follower in followers.iter().filter(|follower| self.roles[**follower] == BrokerPlacementRole::Open) {
             offers[*leader].entry(*follower).or_default().push(partition);
         }
     }
@@ -70,7 +70,7 @@ impl ReplicaLayout {
     }
 
     /// Returns the brokers to which `from` can pass a lead, each with the broker before it and the length of the chain.
-    fn reach(&self, from: usize, offers: &mut LeaderCandidates) -> BTreeMap<usize, (usize, usize)> {
+    fn reach(&self, from: usize, offers: &mut PreferredLeaderCandidates) -> BTreeMap<usize, (usize, usize)> {
         let (mut reached, mut next) = (BTreeMap::new(), VecDeque::from([(from, 1)]));
         while let Some((giver, steps)) = next.pop_front().filter(|_| reached.len() + 1 < self.open.len()) {
             for (taker, partitions) in &mut offers[giver] {

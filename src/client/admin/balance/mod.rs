@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use super::Admin;
 use super::nodes::VoterChange;
-use executor::PlanExecutor;
+use executor::ReassignmentExecutor;
 use inventory::ClusterInventory;
 
 /// How often a drain plans at most. It plans again if partitions have changed meanwhile.
@@ -32,18 +32,18 @@ const ROUNDS: usize = 10;
 
 /// The options of a balance, a drain or a reassignment.
 #[derive(Debug, Clone, Default)]
-pub struct MoveOptions {
+pub struct ReassignmentOptions {
     /// Whether to return the plan, and change nothing.
     pub dry_run: bool,
     /// The limit at each broker, in bytes per second. It is removed at the end.
     pub throttle: Option<u64>,
     /// Gets each change of the progress.
-    pub progress: watch::Sender<MoveProgress>,
+    pub progress: watch::Sender<ReassignmentProgress>,
 }
 
 /// How far the moves have come. A partition counts when its move is complete.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct MoveProgress {
+pub struct ReassignmentProgress {
     /// The partitions that have moved.
     pub partitions_done: usize,
     /// All partitions that move.
@@ -56,9 +56,9 @@ pub struct MoveProgress {
     pub waiting_for: Vec<NodeId>,
 }
 
-impl std::fmt::Display for MoveProgress {
+impl std::fmt::Display for ReassignmentProgress {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let MoveProgress { partitions_done, partitions, bytes_done, bytes, waiting_for } = self;
+        let ReassignmentProgress { partitions_done, partitions, bytes_done, bytes, waiting_for } = self;
         write!(f, "moved {partitions_done} of {partitions} partitions, {bytes_done} of {bytes} bytes")?;
         waiting_for
             .iter()
@@ -116,7 +116,7 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the requests.
-    pub async fn balance(&self, options: &MoveOptions) -> Result<BalanceReport> {
+    pub async fn balance(&self, options: &ReassignmentOptions) -> Result<BalanceReport> {
         let survey = ClusterInventory::of(self, &[]).await?;
         let plan = plan::balance(&survey.brokers, &survey.partitions);
         let mut report = survey.report(&plan.moves);
@@ -126,7 +126,7 @@ impl Admin {
             report.notes.push(note.to_owned());
         }
         if !options.dry_run {
-            let mut mover = PlanExecutor::new(self, options);
+            let mut mover = ReassignmentExecutor::new(self, options);
             if !mover.run(&survey, &report.moves, false).await? {
                 report.notes.push("some partitions changed concurrently and were not moved: balance again".to_owned());
             }
@@ -143,7 +143,12 @@ impl Admin {
     /// INVALID_REPLICATION_FACTOR if too few brokers remain, LEADER_NOT_AVAILABLE if a partition has no leader to copy
     /// from, TOPIC_AUTHORIZATION_FAILED if a broker may have replicas that this user cannot see, BROKER_ID_NOT_REGISTERED;
     /// nothing has changed then. The errors of the requests.
-    pub async fn drain(&self, leaving: &[NodeId], keeps_vote: bool, options: &MoveOptions) -> Result<BalanceReport> {
+    pub async fn drain(
+        &self,
+        leaving: &[NodeId],
+        keeps_vote: bool,
+        options: &ReassignmentOptions,
+    ) -> Result<BalanceReport> {
         if leaving.is_empty() {
             return Err(ClientError::invalid("specify at least one broker to drain"));
         }
@@ -153,7 +158,7 @@ impl Admin {
             for id in leaving {
                 report.notes.extend(self.cordon_if_possible(*id).await?);
             }
-            let (mut mover, mut moves) = (PlanExecutor::new(self, options), report.moves.clone());
+            let (mut mover, mut moves) = (ReassignmentExecutor::new(self, options), report.moves.clone());
             for round in 1.. {
                 mover.run(&survey, &moves, false).await?;
                 // A topic may have been created before the cordon took effect.
@@ -193,7 +198,7 @@ impl Admin {
     pub async fn reassign(
         &self,
         targets: &[(TopicPartition, Vec<NodeId>)],
-        options: &MoveOptions,
+        options: &ReassignmentOptions,
     ) -> Result<BalanceReport> {
         let survey = ClusterInventory::of(self, &[]).await?;
         let mut planned = Vec::new();
@@ -222,7 +227,7 @@ impl Admin {
         planned.sort();
         let mut report = survey.report(&planned);
         if !options.dry_run {
-            let mut mover = PlanExecutor::new(self, options);
+            let mut mover = ReassignmentExecutor::new(self, options);
             if !mover.run(&survey, &report.moves, true).await? {
                 report.notes.push("some topics were deleted concurrently and were not moved".to_owned());
             }

@@ -20,7 +20,7 @@ pub(super) const AIM: i128 = 5;
 
 /// What may happen to the replicas of a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BrokerRole {
+pub enum BrokerPlacementRole {
     /// It gives and gets replicas.
     Open,
     /// It keeps its replicas and gets none, because it is down or cordoned.
@@ -31,18 +31,18 @@ pub enum BrokerRole {
 
 /// A broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Broker {
+pub struct BalancerBroker {
     /// Its node id.
     pub id: NodeId,
     /// Its rack. Brokers without one count as one rack.
     pub rack: Option<String>,
     /// What may happen to its replicas.
-    pub role: BrokerRole,
+    pub role: BrokerPlacementRole,
 }
 
 /// A partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Partition {
+pub struct BalancerPartition {
     /// Its replicas, the preferred leader first. A broker that the planner was not given counts as closed.
     pub replicas: Vec<NodeId>,
     /// The size of one replica.
@@ -68,7 +68,7 @@ pub struct TooFewBrokers {
 }
 
 /// Plans the moves that even out the open brokers. Partitions with a replica on another broker stay as they are.
-pub fn balance(brokers: &[Broker], partitions: &[Partition]) -> BalancePlan {
+pub fn balance(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> BalancePlan {
     let mut layout = ReplicaLayout::new(brokers, partitions);
     // The later step never undoes the earlier one, but may make room for it.
     while layout.even_bytes() | layout.even_replicas() {}
@@ -81,9 +81,9 @@ pub fn balance(brokers: &[Broker], partitions: &[Partition]) -> BalancePlan {
 ///
 /// # Errors
 /// Too few brokers remain.
-pub fn drain(brokers: &[Broker], partitions: &[Partition]) -> Result<BalancePlan, TooFewBrokers> {
+pub fn drain(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> Result<BalancePlan, TooFewBrokers> {
     let mut layout = ReplicaLayout::new(brokers, partitions);
-    let is_leaving = |broker: &usize| layout.roles[*broker] == BrokerRole::Leaving;
+    let is_leaving = |broker: &usize| layout.roles[*broker] == BrokerPlacementRole::Leaving;
     let mut going: Vec<(usize, usize)> = (0..partitions.len())
         .flat_map(|partition| {
             layout.replicas(partition).iter().copied().filter(is_leaving).map(move |from| (partition, from))
@@ -104,12 +104,12 @@ pub fn drain(brokers: &[Broker], partitions: &[Partition]) -> Result<BalancePlan
 
 /// The mean of a quantity over the open brokers, as a fraction.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct MeanLoad {
+pub(super) struct MeanBrokerLoad {
     total: i128,
     brokers: i128,
 }
 
-impl MeanLoad {
+impl MeanBrokerLoad {
     pub(super) fn mean(&self) -> i64 {
         i64::try_from(self.total / self.brokers).unwrap_or(i64::MAX)
     }
@@ -134,14 +134,14 @@ impl MeanLoad {
 }
 
 /// A replica in the order of sizes. The middle part mixes equal partitions, so that a broker does not get one topic's only.
-pub(super) type Replica = (i64, u32, usize);
+pub(super) type BalancerReplica = (i64, u32, usize);
 
 /// The replicas of all brokers while they are planned. Brokers and partitions are indexes.
 #[derive(Debug)]
 pub(super) struct ReplicaLayout {
     ids: Vec<NodeId>,
     racks: Vec<usize>,
-    pub(super) roles: Vec<BrokerRole>,
+    pub(super) roles: Vec<BrokerPlacementRole>,
     pub(super) open: Vec<usize>,
     /// The replicas of all partitions in a row, and where those of each partition begin.
     slots: Vec<usize>,
@@ -150,7 +150,7 @@ pub(super) struct ReplicaLayout {
     /// Whether all replicas of a partition are on open brokers.
     is_movable: Vec<bool>,
     /// The movable replicas of each broker.
-    pub(super) held: Vec<BTreeSet<Replica>>,
+    pub(super) held: Vec<BTreeSet<BalancerReplica>>,
     /// The pairs of a broker and a rack to which none of its replicas can move, as far as they are known.
     blocked: BTreeSet<(usize, usize)>,
     pub(super) bytes: Vec<i64>,
@@ -158,18 +158,18 @@ pub(super) struct ReplicaLayout {
 }
 
 impl ReplicaLayout {
-    fn new(brokers: &[Broker], partitions: &[Partition]) -> ReplicaLayout {
-        let mut all: BTreeMap<NodeId, (Option<&str>, BrokerRole)> =
+    fn new(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> ReplicaLayout {
+        let mut all: BTreeMap<NodeId, (Option<&str>, BrokerPlacementRole)> =
             brokers.iter().map(|broker| (broker.id, (broker.rack.as_deref(), broker.role))).collect();
         for id in partitions.iter().flat_map(|partition| &partition.replicas) {
-            all.entry(*id).or_insert((None, BrokerRole::Closed));
+            all.entry(*id).or_insert((None, BrokerPlacementRole::Closed));
         }
         let names: Vec<Option<&str>> = all.values().map(|(rack, _)| *rack).collect();
-        let roles: Vec<BrokerRole> = all.values().map(|(_, role)| *role).collect();
+        let roles: Vec<BrokerPlacementRole> = all.values().map(|(_, role)| *role).collect();
         let mut layout = ReplicaLayout {
             ids: all.keys().copied().collect(),
             racks: names.iter().map(|rack| names.iter().position(|other| other == rack).unwrap_or(0)).collect(),
-            open: (0..roles.len()).filter(|broker| roles[*broker] == BrokerRole::Open).collect(),
+            open: (0..roles.len()).filter(|broker| roles[*broker] == BrokerPlacementRole::Open).collect(),
             slots: Vec::new(),
             starts: vec![0],
             // The sizes come from brokers. With this limit their sums cannot overflow.
@@ -185,12 +185,13 @@ impl ReplicaLayout {
             counts: vec![0; roles.len()],
             roles,
         };
-        let mut held: Vec<Vec<Replica>> = vec![Vec::new(); layout.ids.len()];
+        let mut held: Vec<Vec<BalancerReplica>> = vec![Vec::new(); layout.ids.len()];
         for (index, partition) in partitions.iter().enumerate() {
             let start = layout.slots.len();
             layout.slots.extend(partition.replicas.iter().filter_map(|id| layout.ids.binary_search(id).ok()));
             layout.starts.push(layout.slots.len());
-            let is_movable = layout.slots[start..].iter().all(|broker| layout.roles[*broker] == BrokerRole::Open);
+            let is_movable =
+                layout.slots[start..].iter().all(|broker| layout.roles[*broker] == BrokerPlacementRole::Open);
             layout.is_movable.push(is_movable);
             let sized = layout.sized(index);
             for broker in &layout.slots[start..] {
@@ -203,7 +204,7 @@ impl ReplicaLayout {
         layout
     }
 
-    fn sized(&self, partition: usize) -> Replica {
+    fn sized(&self, partition: usize) -> BalancerReplica {
         (self.sizes[partition], (partition as u32).wrapping_mul(0x9e37_79b9), partition)
     }
 
@@ -215,9 +216,9 @@ impl ReplicaLayout {
         &mut self.slots[self.starts[partition]..self.starts[partition + 1]]
     }
 
-    pub(super) fn band(&self, values: &[i64]) -> MeanLoad {
+    pub(super) fn band(&self, values: &[i64]) -> MeanBrokerLoad {
         let total = self.open.iter().map(|broker| i128::from(values[*broker])).sum();
-        MeanLoad { total, brokers: self.open.len().max(1) as i128 }
+        MeanBrokerLoad { total, brokers: self.open.len().max(1) as i128 }
     }
 
     /// Returns whether all open brokers are within 10 % of the mean.
@@ -267,11 +268,11 @@ impl ReplicaLayout {
 
     /// Returns the broker for a replica of a leaving broker. After the rack, it prefers a broker that lacks bytes, then
     /// the one with the fewest replicas among those with room, then the one with the fewest bytes.
-    fn successor(&self, partition: usize, band: &MeanLoad) -> Option<usize> {
+    fn successor(&self, partition: usize, band: &MeanBrokerLoad) -> Option<usize> {
         let (replicas, size) = (self.replicas(partition), self.sizes[partition]);
         let (least, most) = (band.mean() - band.slack(), band.mean() + band.slack());
         let rank = |to: &usize| {
-            let staying = replicas.iter().filter(|other| self.roles[**other] != BrokerRole::Leaving);
+            let staying = replicas.iter().filter(|other| self.roles[**other] != BrokerPlacementRole::Leaving);
             let in_rack = staying.filter(|other| self.racks[**other] == self.racks[*to]).count();
             match self.bytes[*to] {
                 bytes if size > 0 && bytes < least => (in_rack, 0, bytes),
@@ -282,7 +283,7 @@ impl ReplicaLayout {
         self.open.iter().copied().filter(|to| !replicas.contains(to)).min_by_key(rank)
     }
 
-    fn plan(&self, partitions: &[Partition]) -> BalancePlan {
+    fn plan(&self, partitions: &[BalancerPartition]) -> BalancePlan {
         let racks = |ids: &[NodeId]| {
             let brokers = ids.iter().filter_map(|id| self.ids.binary_search(id).ok());
             brokers.map(|broker| self.racks[broker]).collect::<BTreeSet<_>>().len()

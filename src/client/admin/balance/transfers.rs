@@ -5,23 +5,23 @@
 
 use std::collections::BTreeSet;
 
-use super::plan::{AIM, EVEN, MeanLoad, Replica, ReplicaLayout};
+use super::plan::{AIM, BalancerReplica, EVEN, MeanBrokerLoad, ReplicaLayout};
 
 /// How far a transfer may go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum TransferLimit {
+enum ReplicaTransferLimit {
     /// Until one of the two brokers is at the mean. No replica then passes through a third broker.
     ToMean,
     /// Until both are equal, if racks or large partitions leave no other way.
     ToEachOther,
 }
 
-impl TransferLimit {
+impl ReplicaTransferLimit {
     /// Returns the amount that a broker with `high` should give to one with `low`.
-    fn amount(self, band: &MeanLoad, high: i64, low: i64) -> i64 {
+    fn amount(self, band: &MeanBrokerLoad, high: i64, low: i64) -> i64 {
         match self {
-            TransferLimit::ToMean => (high - band.mean()).min(band.mean() - low),
-            TransferLimit::ToEachOther => (high - low) / 2,
+            ReplicaTransferLimit::ToMean => (high - band.mean()).min(band.mean() - low),
+            ReplicaTransferLimit::ToEachOther => (high - low) / 2,
         }
     }
 }
@@ -38,8 +38,8 @@ impl ReplicaLayout {
             let mut sweep = |step: &dyn Fn(&mut ReplicaLayout, usize, usize) -> bool| {
                 pairs.iter().filter(|(from, to)| step(self, *from, *to)).count() > 0
             };
-            let moves = sweep(&|layout, from, to| layout.give_bytes(from, to, &band, TransferLimit::ToMean))
-                || sweep(&|layout, from, to| layout.give_bytes(from, to, &band, TransferLimit::ToEachOther))
+            let moves = sweep(&|layout, from, to| layout.give_bytes(from, to, &band, ReplicaTransferLimit::ToMean))
+                || sweep(&|layout, from, to| layout.give_bytes(from, to, &band, ReplicaTransferLimit::ToEachOther))
                 || sweep(&|layout, from, to| layout.exchange(from, to, &band));
             if !moves {
                 return has_moved;
@@ -57,7 +57,7 @@ impl ReplicaLayout {
         loop {
             let pairs = self.pairs(&self.counts);
             let mut sweep = |reach| pairs.iter().filter(|(from, to)| self.give_replicas(*from, *to, reach)).count() > 0;
-            if !(sweep(TransferLimit::ToMean) || sweep(TransferLimit::ToEachOther)) {
+            if !(sweep(ReplicaTransferLimit::ToMean) || sweep(ReplicaTransferLimit::ToEachOther)) {
                 return has_moved;
             }
             has_moved = true;
@@ -73,7 +73,7 @@ impl ReplicaLayout {
     }
 
     /// Returns the replicas with `least` to `most` bytes that can move between two brokers, the smallest first.
-    fn candidates(&mut self, from: usize, to: usize, least: i64, most: i64) -> Vec<Replica> {
+    fn candidates(&mut self, from: usize, to: usize, least: i64, most: i64) -> Vec<BalancerReplica> {
         if self.is_blocked(from, to) {
             return Vec::new();
         }
@@ -81,12 +81,12 @@ impl ReplicaLayout {
         fitting.filter(|(_, _, partition)| self.may_shift(*partition, from, to)).copied().collect()
     }
 
-    fn give_bytes(&mut self, from: usize, to: usize, band: &MeanLoad, reach: TransferLimit) -> bool {
+    fn give_bytes(&mut self, from: usize, to: usize, band: &MeanBrokerLoad, reach: ReplicaTransferLimit) -> bool {
         // The bytes to give, and the largest replica that is worth its move.
         let wanted = |layout: &ReplicaLayout| {
             let (high, low) = (layout.bytes[from], layout.bytes[to]);
             let (amount, most) = (reach.amount(band, high, low), high - low - band.slack().max(1));
-            let most = if reach == TransferLimit::ToMean { most.min(amount + band.slack()) } else { most };
+            let most = if reach == ReplicaTransferLimit::ToMean { most.min(amount + band.slack()) } else { most };
             (amount > 0 && band.calls_for(high, low, AIM)).then_some((amount, most))
         };
         let Some((_, most)) = wanted(self) else { return false };
@@ -105,7 +105,7 @@ impl ReplicaLayout {
     }
 
     /// Exchanges a larger replica for a smaller one, if no single replica fits.
-    fn exchange(&mut self, from: usize, to: usize, band: &MeanLoad) -> bool {
+    fn exchange(&mut self, from: usize, to: usize, band: &MeanBrokerLoad) -> bool {
         if !band.calls_for(self.bytes[from], self.bytes[to], EVEN) {
             return false;
         }
@@ -131,7 +131,7 @@ impl ReplicaLayout {
     }
 
     /// Moves the smallest replicas, which cost least.
-    fn give_replicas(&mut self, from: usize, to: usize, reach: TransferLimit) -> bool {
+    fn give_replicas(&mut self, from: usize, to: usize, reach: ReplicaTransferLimit) -> bool {
         let (counts, bytes) = (self.band(&self.counts), self.band(&self.bytes));
         let is_wanted = |layout: &ReplicaLayout| {
             let (high, low) = (layout.counts[from], layout.counts[to]);

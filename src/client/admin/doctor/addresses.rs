@@ -4,12 +4,12 @@ use strandline_common::ids::NodeId;
 use strandline_connection::ClientError;
 use strandline_connection::ConnectStage;
 
-use super::facts::{AddressProbe, ClusterFacts, ProbeFailure};
+use super::facts::{AddressProbe, AddressProbeFailure, ClusterDiagnostics};
 use super::report::{Code, DoctorReport, counted, some};
 
 /// Adds the findings about addresses, TLS and authentication. Returns whether a broker has described the cluster: otherwise
 /// nothing else is known.
-pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) -> bool {
+pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) -> bool {
     let reached = facts.bootstrap.iter().find(|tried| tried.failure.is_none());
     for tried in &facts.bootstrap {
         let Some(failure) = &tried.failure else { continue };
@@ -37,11 +37,11 @@ pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) -> bool {
     true
 }
 
-fn bootstrap(tried: &AddressProbe, failure: &ProbeFailure) -> (Code, String) {
+fn bootstrap(tried: &AddressProbe, failure: &AddressProbeFailure) -> (Code, String) {
     let address = tried.address();
     match failure {
-        ProbeFailure::Tls(cause) => (Code::TlsFailed, format!("{address} cannot be used, because {cause}.")),
-        ProbeFailure::Login(error) => (Code::LoginFailed, format!("The {error}.")),
+        AddressProbeFailure::Tls(cause) => (Code::TlsFailed, format!("{address} cannot be used, because {cause}.")),
+        AddressProbeFailure::Login(error) => (Code::LoginFailed, format!("The {error}.")),
         failure => {
             let (cause, advice) = explained(tried, failure);
             (Code::BootstrapUnreachable, format!("Bootstrap server {address} cannot be reached: {cause}{advice}."))
@@ -50,29 +50,30 @@ fn bootstrap(tried: &AddressProbe, failure: &ProbeFailure) -> (Code, String) {
 }
 
 /// Returns why an address cannot be reached, and what to do.
-fn explained(tried: &AddressProbe, failure: &ProbeFailure) -> (String, &'static str) {
+fn explained(tried: &AddressProbe, failure: &AddressProbeFailure) -> (String, &'static str) {
     match failure {
-        ProbeFailure::Unresolved => {
+        AddressProbeFailure::Unresolved => {
             (format!("this host cannot resolve the name {}", tried.host), "; check the spelling and DNS")
         }
-        ProbeFailure::Refused => {
+        AddressProbeFailure::Refused => {
             ("nothing is listening on this port".to_owned(), "; check the port, and whether the broker is running")
         }
-        ProbeFailure::Silent(ConnectStage::Connecting) => {
+        AddressProbeFailure::Silent(ConnectStage::Connecting) => {
             ("it does not respond".to_owned(), "; check the address and firewalls")
         }
-        ProbeFailure::Silent(stage) => (stage.silence().to_owned(), ""),
-        ProbeFailure::Tls(cause) | ProbeFailure::Other(cause) => (cause.to_string(), ""),
-        ProbeFailure::Login(error) => (error.clone(), ""),
+        AddressProbeFailure::Silent(stage) => (stage.silence().to_owned(), ""),
+        AddressProbeFailure::Tls(cause) | AddressProbeFailure::Other(cause) => (cause.to_string(), ""),
+        AddressProbeFailure::Login(error) => (error.clone(), ""),
     }
 }
 
 /// Adds a finding for each kind of failure at advertised addresses, with all its brokers.
-fn advertised(facts: &ClusterFacts, reached: &AddressProbe, report: &mut DoctorReport) {
-    let failed: Vec<(NodeId, &AddressProbe, &ProbeFailure)> =
+fn advertised(facts: &ClusterDiagnostics, reached: &AddressProbe, report: &mut DoctorReport) {
+    let failed: Vec<(NodeId, &AddressProbe, &AddressProbeFailure)> =
         facts.brokers.iter().filter_map(|(id, tried)| Some((*id, tried, tried.failure.as_ref()?))).collect();
-    let (refused, unreachable): (Vec<_>, Vec<_>) =
-        failed.iter().partition(|(_, _, failure)| matches!(failure, ProbeFailure::Tls(_) | ProbeFailure::Login(_)));
+    let (refused, unreachable): (Vec<_>, Vec<_>) = failed
+        .iter()
+        .partition(|(_, _, failure)| matches!(failure, AddressProbeFailure::Tls(_) | AddressProbeFailure::Login(_)));
     for (id, tried, failure) in refused {
         let (code, text) = bootstrap(tried, failure);
         report.problem(code, format!("Broker {id}: {text}"));
@@ -130,56 +131,60 @@ fn advertised(facts: &ClusterFacts, reached: &AddressProbe, report: &mut DoctorR
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::report::Severity;
+    use crate::doctor::report::DiagnosticSeverity;
     use crate::doctor::testing::{found, tried};
 
-    fn bootstrap_only(failure: ProbeFailure) -> ClusterFacts {
-        ClusterFacts { bootstrap: vec![tried("kafka", Some(failure))], ..ClusterFacts::default() }
+    fn bootstrap_only(failure: AddressProbeFailure) -> ClusterDiagnostics {
+        ClusterDiagnostics { bootstrap: vec![tried("kafka", Some(failure))], ..ClusterDiagnostics::default() }
     }
 
-    fn facts(brokers: &[(NodeId, &str, Option<ProbeFailure>)]) -> ClusterFacts {
+    fn facts(brokers: &[(NodeId, &str, Option<AddressProbeFailure>)]) -> ClusterDiagnostics {
         let brokers = brokers.iter().map(|(id, host, failure)| (*id, tried(host, failure.clone()))).collect();
-        ClusterFacts { bootstrap: vec![tried("kafka", None)], brokers, ..ClusterFacts::default() }
+        ClusterDiagnostics { bootstrap: vec![tried("kafka", None)], brokers, ..ClusterDiagnostics::default() }
     }
 
     #[test]
     fn an_unreachable_bootstrap_server_is_named_with_the_reason() {
-        let text = found(&bootstrap_only(ProbeFailure::Unresolved), Code::BootstrapUnreachable);
+        let text = found(&bootstrap_only(AddressProbeFailure::Unresolved), Code::BootstrapUnreachable);
         assert!(text.contains("kafka:9092") && text.contains("cannot resolve the name kafka"), "{text}");
-        let text = found(&bootstrap_only(ProbeFailure::Refused), Code::BootstrapUnreachable);
+        let text = found(&bootstrap_only(AddressProbeFailure::Refused), Code::BootstrapUnreachable);
         assert!(text.contains("nothing is listening on this port"), "{text}");
-        let text = found(&bootstrap_only(ProbeFailure::Silent(ConnectStage::Asking)), Code::BootstrapUnreachable);
+        let text =
+            found(&bootstrap_only(AddressProbeFailure::Silent(ConnectStage::Asking)), Code::BootstrapUnreachable);
         assert!(text.contains("whether it requires TLS"), "{text}");
-        assert!(found(&bootstrap_only(ProbeFailure::Tls("why".into())), Code::TlsFailed).contains("why"));
-        assert!(found(&bootstrap_only(ProbeFailure::Login("login as bob".into())), Code::LoginFailed).contains("bob"));
+        assert!(found(&bootstrap_only(AddressProbeFailure::Tls("why".into())), Code::TlsFailed).contains("why"));
+        assert!(
+            found(&bootstrap_only(AddressProbeFailure::Login("login as bob".into())), Code::LoginFailed)
+                .contains("bob")
+        );
     }
 
     #[test]
     fn one_of_several_bootstrap_servers_is_only_a_warning() {
         let mut facts = facts(&[]);
-        facts.bootstrap.push(tried("other", Some(ProbeFailure::Refused)));
-        assert_eq!(facts.report().findings[0].severity, Severity::Warning);
+        facts.bootstrap.push(tried("other", Some(AddressProbeFailure::Refused)));
+        assert_eq!(facts.report().findings[0].severity, DiagnosticSeverity::Warning);
     }
 
     #[test]
     fn an_advertised_address_that_this_host_cannot_reach_is_a_problem() {
-        let text = found(&facts(&[(1, "localhost", Some(ProbeFailure::Refused))]), Code::AdvertisedUnreachable);
+        let text = found(&facts(&[(1, "localhost", Some(AddressProbeFailure::Refused))]), Code::AdvertisedUnreachable);
         assert!(text.contains("Broker 1 advertises localhost:9092") && text.contains("such as kafka:9092"), "{text}");
     }
 
     #[test]
     fn a_silent_broker_among_reachable_ones_may_hang() {
-        let facts = facts(&[(1, "a", None), (2, "b", Some(ProbeFailure::Silent(ConnectStage::Handshaking)))]);
+        let facts = facts(&[(1, "a", None), (2, "b", Some(AddressProbeFailure::Silent(ConnectStage::Handshaking)))]);
         let text = found(&facts, Code::AdvertisedUnreachable);
         assert!(text.contains("): check for a broker that is down or hung"), "{text}");
     }
 
     #[test]
     fn many_unreachable_brokers_are_one_finding() {
-        let brokers: Vec<_> = (0..100).map(|id| (id, "pod", Some(ProbeFailure::Unresolved))).collect();
+        let brokers: Vec<_> = (0..100).map(|id| (id, "pod", Some(AddressProbeFailure::Unresolved))).collect();
         let facts = facts(&brokers);
         assert!(found(&facts, Code::AdvertisedUnreachable).contains("100 of 100 brokers"));
-        assert_eq!(facts.report().findings.iter().filter(|one| one.severity == Severity::Problem).count(), 1);
+        assert_eq!(facts.report().findings.iter().filter(|one| one.severity == DiagnosticSeverity::Problem).count(), 1);
     }
 
     #[test]
@@ -190,7 +195,7 @@ mod tests {
     #[test]
     fn a_broker_that_closes_the_connection_may_require_a_login() {
         let error = ClientError::disconnected(&"kafka:9092".into(), "it closed the connection");
-        let mut facts = ClusterFacts { no_metadata: Some(error), ..facts(&[]) };
+        let mut facts = ClusterDiagnostics { no_metadata: Some(error), ..facts(&[]) };
         assert!(found(&facts, Code::LoginFailed).contains("SASL_PLAINTEXT"));
         facts.no_metadata = Some(ClientError::timeout("the metadata", std::time::Duration::ZERO));
         found(&facts, Code::NoMetadata);

@@ -16,15 +16,15 @@ use strandline_connection::{ConnectStage, Connection};
 use strandline_network::config::NetworkConfig;
 use strandline_network::metadata::ClusterView;
 use strandline_network::offsets::{EARLIEST, LATEST, list_offsets_each};
-use strandline_network::{MetadataScope, Network};
+use strandline_network::{MetadataRequestScope, Network};
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::DiagnosisScope;
 use super::facts::{
-    AddressProbe, ClusterFacts, GroupFacts, GroupSample, ObservedQuorum, OpenTransaction, PartitionOffsets,
-    ProbeFailure, TopicFacts, TopicPermissions, TransactionOwner,
+    AddressProbe, AddressProbeFailure, ClusterDiagnostics, GroupDiagnostics, GroupStateSample, OpenTransaction,
+    PartitionOffsets, QuorumDiagnostics, TopicDiagnostics, TopicPermissions, TransactionOwner,
 };
 use super::topics::similar;
 use crate::Admin;
@@ -51,7 +51,7 @@ const WITH_RIGHTS: i16 = 8;
 
 /// An examination in progress, with connections of its own, which are closed when it is dropped.
 #[derive(Debug)]
-pub(super) struct FactCollector<'a> {
+pub(super) struct DiagnosticsCollector<'a> {
     question: &'a DiagnosisScope,
     network: Arc<Network>,
     admin: Admin,
@@ -59,19 +59,19 @@ pub(super) struct FactCollector<'a> {
     deadline: Duration,
 }
 
-impl Drop for FactCollector<'_> {
+impl Drop for DiagnosticsCollector<'_> {
     fn drop(&mut self) {
         self.network.close();
     }
 }
 
-impl<'a> FactCollector<'a> {
+impl<'a> DiagnosticsCollector<'a> {
     /// Creates an examination that uses this configuration with short timeouts.
     pub(super) fn new(
         connector: &Connector,
         config: &NetworkConfig,
         question: &'a DiagnosisScope,
-    ) -> FactCollector<'a> {
+    ) -> DiagnosticsCollector<'a> {
         let config = NetworkConfig {
             connect_timeout: config.connect_timeout.min(CONNECT),
             request_timeout: config.request_timeout.min(LIMIT),
@@ -79,7 +79,7 @@ impl<'a> FactCollector<'a> {
         };
         let network = Network::new(connector.clone(), config);
         let deadline = connector.clock.monotonic() + TOTAL;
-        FactCollector { question, admin: Admin::with_network(network.clone(), LIMIT), network, deadline }
+        DiagnosticsCollector { question, admin: Admin::with_network(network.clone(), LIMIT), network, deadline }
     }
 
     fn clock(&self) -> &SharedClock {
@@ -101,23 +101,23 @@ impl<'a> FactCollector<'a> {
     }
 
     /// Collects the facts.
-    pub(super) async fn facts(&self) -> ClusterFacts {
+    pub(super) async fn facts(&self) -> ClusterDiagnostics {
         let config = self.network.config();
         let bootstrap = config.bootstrap.iter().map(|(host, port)| self.try_address(host, *port));
-        let mut facts = ClusterFacts {
+        let mut facts = ClusterDiagnostics {
             now: self.clock().now(),
             logs_in: config.security.login.is_some(),
             bootstrap: join_all(bootstrap).await,
             names_topics: !self.question.topics.is_empty(),
             reader: self.question.reader.clone(),
-            ..ClusterFacts::default()
+            ..ClusterDiagnostics::default()
         };
         if facts.bootstrap.iter().all(|tried| tried.failure.is_some()) {
             return facts;
         }
-        let view = match self.limited("the metadata", self.network.refresh(MetadataScope::All, false)).await {
+        let view = match self.limited("the metadata", self.network.refresh(MetadataRequestScope::All, false)).await {
             Ok(view) => view,
-            Err(error) => return ClusterFacts { no_metadata: Some(error), ..facts },
+            Err(error) => return ClusterDiagnostics { no_metadata: Some(error), ..facts },
         };
         let (brokers, health) = tokio::join!(self.brokers(&view, &facts.bootstrap), self.health());
         (facts.brokers, facts.health) = (brokers, health);
@@ -125,10 +125,10 @@ impl<'a> FactCollector<'a> {
             return facts;
         }
         let Some(admin) = facts.health.source(&self.admin) else { return self.with_details(&view, facts).await };
-        let current = FactCollector { network: admin.network().clone(), admin, ..*self };
-        match current.limited("the metadata", current.network.refresh(MetadataScope::All, false)).await {
+        let current = DiagnosticsCollector { network: admin.network().clone(), admin, ..*self };
+        match current.limited("the metadata", current.network.refresh(MetadataRequestScope::All, false)).await {
             Ok(view) => current.with_details(&view, facts).await,
-            Err(error) => ClusterFacts { no_metadata: Some(error), ..facts },
+            Err(error) => ClusterDiagnostics { no_metadata: Some(error), ..facts },
         }
     }
 
@@ -142,7 +142,7 @@ impl<'a> FactCollector<'a> {
     }
 
     /// Adds the facts about the quorum, the topics and the group.
-    async fn with_details(&self, view: &ClusterView, mut facts: ClusterFacts) -> ClusterFacts {
+    async fn with_details(&self, view: &ClusterView, mut facts: ClusterDiagnostics) -> ClusterDiagnostics {
         let group = async {
             match &self.question.group {
                 Some(id) => Some(self.group(id).await),
@@ -170,9 +170,9 @@ impl<'a> FactCollector<'a> {
                     self.network.adopt(host, port, connection);
                     None
                 }
-                Err(error) => Some(ProbeFailure::new(&error, *stage.lock())),
+                Err(error) => Some(AddressProbeFailure::new(&error, *stage.lock())),
             },
-            () = self.wait(CONNECT) => Some(ProbeFailure::Silent(*stage.lock())),
+            () = self.wait(CONNECT) => Some(AddressProbeFailure::Silent(*stage.lock())),
         };
         AddressProbe { host: host.to_owned(), port, failure }
     }
@@ -201,14 +201,14 @@ impl<'a> FactCollector<'a> {
         Some(self.admin.list_jobs(None, LIMIT.min(left)).await)
     }
 
-    async fn quorum(&self) -> Result<ObservedQuorum> {
+    async fn quorum(&self) -> Result<QuorumDiagnostics> {
         let (began, since) = (self.clock().now(), self.clock().monotonic());
         let quorum = self.limited("DescribeQuorum", self.admin.describe_quorum()).await?;
         let within = self.clock().monotonic().saturating_sub(since);
-        Ok(ObservedQuorum { quorum, at: began + within.as_millis() as Timestamp / 2, within })
+        Ok(QuorumDiagnostics { quorum, at: began + within.as_millis() as Timestamp / 2, within })
     }
 
-    async fn group(&self, id: &str) -> GroupFacts {
+    async fn group(&self, id: &str) -> GroupDiagnostics {
         let first = self.group_now(id).await;
         let is_missing = match &first.described {
             Ok(described) => described.state == "Dead",
@@ -218,11 +218,11 @@ impl<'a> FactCollector<'a> {
         if is_missing && let Ok(groups) = self.limited("the groups", self.admin.list_groups()).await {
             near = similar(id, groups.iter().map(|group| group.id.as_str()));
         }
-        GroupFacts { id: id.to_owned(), similar: near, first, unread: HashMap::new(), second: None }
+        GroupDiagnostics { id: id.to_owned(), similar: near, first, unread: HashMap::new(), second: None }
     }
 
     /// Requests the state and the committed offsets of a group.
-    async fn group_now(&self, id: &str) -> GroupSample {
+    async fn group_now(&self, id: &str) -> GroupStateSample {
         let ids = [id.to_owned()];
         let describing = async {
             let described = self.admin.describe_groups(&ids).await?.pop();
@@ -239,11 +239,11 @@ impl<'a> FactCollector<'a> {
             },
             _ => (committed, HashMap::new()),
         };
-        GroupSample { described, committed, jobs, ends: HashMap::new() }
+        GroupStateSample { described, committed, jobs, ends: HashMap::new() }
     }
 
     /// Returns the topics in question: the named ones, or those that the group reads, or else all topics.
-    async fn topics(&self, view: &ClusterView, group: Option<&GroupFacts>) -> Vec<TopicFacts> {
+    async fn topics(&self, view: &ClusterView, group: Option<&GroupDiagnostics>) -> Vec<TopicDiagnostics> {
         let mut names: BTreeSet<String> = self.question.topics.iter().cloned().collect();
         if let (true, Some(group)) = (names.is_empty(), group) {
             let committed = group.first.committed.iter().flat_map(HashMap::keys);
@@ -261,7 +261,7 @@ impl<'a> FactCollector<'a> {
             true => self.limited("the topics", self.details(&names)).await.unwrap_or_default(),
             false => HashMap::new(),
         };
-        let mut topics: Vec<TopicFacts> = names
+        let mut topics: Vec<TopicDiagnostics> = names
             .into_iter()
             .map(|name| {
                 let (code, rights) =
@@ -269,7 +269,7 @@ impl<'a> FactCollector<'a> {
                 let found = view.topics.get(name.as_str()).cloned().ok_or(code);
                 let known = || similar(&name, view.topics.keys().map(|known| &**known));
                 let similar = if found.is_err() { known() } else { None };
-                TopicFacts {
+                TopicDiagnostics {
                     name,
                     is_in_question,
                     found,
@@ -315,8 +315,8 @@ impl<'a> FactCollector<'a> {
     }
 
     /// Requests `min.insync.replicas` and the state of a mirror, of the topics where they matter.
-    async fn add_min_isr(&self, topics: &mut [TopicFacts]) {
-        let matters = |topic: &&TopicFacts| {
+    async fn add_min_isr(&self, topics: &mut [TopicDiagnostics]) {
+        let matters = |topic: &&TopicDiagnostics| {
             topic.found.is_ok()
                 && (topic.is_in_question || topic.partitions().any(|(_, one)| one.isr.len() < one.replicas.len()))
         };
@@ -342,7 +342,7 @@ impl<'a> FactCollector<'a> {
     }
 
     /// Requests the offsets of the topics in question from the leaders that this host can reach.
-    async fn add_offsets(&self, view: &ClusterView, facts: &mut ClusterFacts) {
+    async fn add_offsets(&self, view: &ClusterView, facts: &mut ClusterDiagnostics) {
         let reached: HashSet<i32> =
             facts.brokers.iter().filter(|(_, tried)| tried.failure.is_none()).map(|(id, _)| *id).collect();
         let partitions = facts.topics.iter().filter(|topic| topic.is_in_question).flat_map(|topic| topic.partitions());
@@ -399,7 +399,7 @@ impl<'a> FactCollector<'a> {
     }
 
     /// Returns the transactions that hold back records of the topics in question.
-    async fn transactions(&self, facts: &ClusterFacts) -> Vec<OpenTransaction> {
+    async fn transactions(&self, facts: &ClusterDiagnostics) -> Vec<OpenTransaction> {
         let mut blocked: BTreeMap<TopicPartition, Offset> = BTreeMap::new();
         for topic in &facts.topics {
             let held = topic.offsets.iter().filter(|(_, offsets)| offsets.stable < offsets.end);
@@ -469,7 +469,7 @@ impl<'a> FactCollector<'a> {
     }
 
     /// Looks at the group again after a second, if it has members that should make progress.
-    async fn look_again(&self, facts: &mut ClusterFacts) {
+    async fn look_again(&self, facts: &mut ClusterDiagnostics) {
         let Some(group) = &facts.group else { return };
         let Ok(described) = &group.first.described else { return };
         let committed = group.first.committed.as_ref().ok();
@@ -483,7 +483,7 @@ impl<'a> FactCollector<'a> {
         self.wait(APART).await;
         let (second, ends) = tokio::join!(self.group_now(&group.id), self.list(&partitions, LATEST, false));
         if let Some(group) = &mut facts.group {
-            group.second = Some(GroupSample { ends, ..second });
+            group.second = Some(GroupStateSample { ends, ..second });
         }
     }
 }

@@ -17,12 +17,12 @@ use super::{addresses, groups, jobs, nodes, quorum, reader, topics, transactions
 use crate::groups::GroupDescription;
 use crate::health::ClusterHealth;
 use crate::jobs::JobListing;
-use crate::quorum::Quorum;
-use crate::share_groups::ShareBacklog;
+use crate::quorum::QuorumDescription;
+use crate::share_groups::SharePartitionBacklog;
 
 /// Everything that one examination has learnt.
 #[derive(Debug, Clone, Default)]
-pub(super) struct ClusterFacts {
+pub(super) struct ClusterDiagnostics {
     /// The time on this host.
     pub(super) now: Timestamp,
     /// Whether the client's configuration has a login.
@@ -36,15 +36,15 @@ pub(super) struct ClusterFacts {
     /// What the brokers say about themselves.
     pub(super) health: ClusterHealth,
     /// The state of the metadata quorum; `None` if it was not requested.
-    pub(super) quorum: Option<Result<ObservedQuorum>>,
+    pub(super) quorum: Option<Result<QuorumDiagnostics>>,
     /// Whether the user has named the topics in question.
     pub(super) names_topics: bool,
     /// The topics, sorted by name: those in question, or all.
-    pub(super) topics: Vec<TopicFacts>,
+    pub(super) topics: Vec<TopicDiagnostics>,
     /// The open transactions that hold back records of these topics.
     pub(super) transactions: Vec<OpenTransaction>,
     /// The group in question.
-    pub(super) group: Option<GroupFacts>,
+    pub(super) group: Option<GroupDiagnostics>,
     /// The jobs; `None` if they were not requested.
     pub(super) jobs: Option<Result<JobListing>>,
     /// The consumer that receives nothing.
@@ -56,12 +56,12 @@ pub(super) struct ClusterFacts {
 pub(super) struct AddressProbe {
     pub(super) host: String,
     pub(super) port: u16,
-    pub(super) failure: Option<ProbeFailure>,
+    pub(super) failure: Option<AddressProbeFailure>,
 }
 
 /// Why an address cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum ProbeFailure {
+pub(super) enum AddressProbeFailure {
     /// This host cannot resolve the name.
     Unresolved,
     /// Nothing listens on the port.
@@ -78,8 +78,8 @@ pub(super) enum ProbeFailure {
 
 /// The quorum, and the time on this host when its leader described it.
 #[derive(Debug, Clone)]
-pub(super) struct ObservedQuorum {
-    pub(super) quorum: Quorum,
+pub(super) struct QuorumDiagnostics {
+    pub(super) quorum: QuorumDescription,
     pub(super) at: Timestamp,
     /// How long the request took.
     pub(super) within: Duration,
@@ -87,7 +87,7 @@ pub(super) struct ObservedQuorum {
 
 /// A topic.
 #[derive(Debug, Clone)]
-pub(super) struct TopicFacts {
+pub(super) struct TopicDiagnostics {
     pub(super) name: String,
     /// Whether the examination is about this topic in particular.
     pub(super) is_in_question: bool,
@@ -147,23 +147,23 @@ pub(super) enum TransactionOwner {
 
 /// A group, as its coordinator described it, and a second later if it was active.
 #[derive(Debug, Clone)]
-pub(super) struct GroupFacts {
+pub(super) struct GroupDiagnostics {
     pub(super) id: String,
     /// An existing group with a similar id, if this one does not exist.
     pub(super) similar: Option<String>,
-    pub(super) first: GroupSample,
+    pub(super) first: GroupStateSample,
     /// The number of records after the committed offset, or after the start of the log, by partition.
     pub(super) unread: HashMap<TopicPartition, i64>,
-    pub(super) second: Option<GroupSample>,
+    pub(super) second: Option<GroupStateSample>,
 }
 
 /// A group at one moment.
 #[derive(Debug, Clone)]
-pub(super) struct GroupSample {
+pub(super) struct GroupStateSample {
     pub(super) described: Result<GroupDescription>,
     pub(super) committed: Result<HashMap<TopicPartition, CommittedOffset>>,
     /// The jobs of a share group, whose committed offsets are its start offsets.
-    pub(super) jobs: HashMap<TopicPartition, ShareBacklog>,
+    pub(super) jobs: HashMap<TopicPartition, SharePartitionBacklog>,
     /// The end of each partition with a committed offset.
     pub(super) ends: HashMap<TopicPartition, Offset>,
 }
@@ -181,7 +181,7 @@ pub struct IdleConsumer {
     pub read_committed: bool,
 }
 
-impl ClusterFacts {
+impl ClusterDiagnostics {
     /// Returns the findings, the most severe first.
     pub(super) fn report(&self) -> DoctorReport {
         let mut report = DoctorReport::default();
@@ -214,20 +214,20 @@ impl AddressProbe {
     }
 }
 
-impl ProbeFailure {
+impl AddressProbeFailure {
     /// Returns the failure for the error of an attempt that had come to `stage`.
-    pub(super) fn new(error: &ClientError, stage: ConnectStage) -> ProbeFailure {
+    pub(super) fn new(error: &ClientError, stage: ConnectStage) -> AddressProbeFailure {
         match error {
-            ClientError::Timeout { .. } => ProbeFailure::Silent(stage),
-            ClientError::Tls { cause, .. } => ProbeFailure::Tls(cause.clone()),
+            ClientError::Timeout { .. } => AddressProbeFailure::Silent(stage),
+            ClientError::Tls { cause, .. } => AddressProbeFailure::Tls(cause.clone()),
             // The system has no kind of its own for this error.
-            ClientError::Disconnected { cause, .. } if cause.contains("lookup address") => ProbeFailure::Unresolved,
-            ClientError::Disconnected { kind: Some(io::ErrorKind::ConnectionRefused), .. } => ProbeFailure::Refused,
-            ClientError::Disconnected { cause, .. } if stage == ConnectStage::Handshaking => ProbeFailure::Tls(cause.clone()),
-            ClientError::Disconnected { cause, .. } if stage == ConnectStage::Asking => ProbeFailure::Other(
+            ClientError::Disconnected { cause, .. } if cause.contains("lookup address") => AddressProbeFailure::Unresolved,
+            ClientError::Disconnected { kind: Some(io::ErrorKind::ConnectionRefused), .. } => AddressProbeFailure::Refused,
+            ClientError::Disconnected { cause, .. } if stage == ConnectStage::Handshaking => AddressProbeFailure::Tls(cause.clone()),
+            ClientError::Disconnected { cause, .. } if stage == ConnectStage::Asking => AddressProbeFailure::Other(
                 format!("it accepts the connection and closes it ({cause}): if it expects TLS, set security.protocol to SSL or SASL_SSL").into(),
             ),
-            ClientError::Disconnected { cause, .. } => ProbeFailure::Other(cause.clone()),
+            ClientError::Disconnected { cause, .. } => AddressProbeFailure::Other(cause.clone()),
             ClientError::Kafka { code, context, message } if stage == ConnectStage::LoggingIn => {
                 let reason = message.as_deref().unwrap_or(code.message()).trim_end_matches('.');
                 let is_kerberos = ["Kerberos", "KDC", "keytab", "ticket"].iter().any(|word| reason.contains(word));
@@ -235,14 +235,14 @@ impl ProbeFailure {
                     ErrorCode::SASL_AUTHENTICATION_FAILED if !is_kerberos => "; check the username and password",
                     _ => "",
                 };
-                ProbeFailure::Login(format!("{context} fails: {reason}{advice}"))
+                AddressProbeFailure::Login(format!("{context} fails: {reason}{advice}"))
             }
-            other => ProbeFailure::Other(other.to_string().into()),
+            other => AddressProbeFailure::Other(other.to_string().into()),
         }
     }
 }
 
-impl TopicFacts {
+impl TopicDiagnostics {
     /// Returns its partitions, if it exists.
     pub(super) fn partitions(&self) -> impl Iterator<Item = (TopicPartition, &PartitionView)> {
         let partitions = self.found.as_ref().map(|found| found.partitions.as_slice()).unwrap_or_default();

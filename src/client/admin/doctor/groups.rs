@@ -6,7 +6,7 @@ use strandline_common::ids::{Offset, TopicPartition};
 use strandline_connection::ClientError;
 use strandline_protocol::ErrorCode;
 
-use super::facts::{ClusterFacts, GroupFacts, GroupSample};
+use super::facts::{ClusterDiagnostics, GroupDiagnostics, GroupStateSample};
 use super::report::{Code, DoctorReport, counted, some};
 use crate::groups::{GroupDescription, GroupMember};
 
@@ -14,7 +14,7 @@ use crate::groups::{GroupDescription, GroupMember};
 const REBALANCING: [&str; 4] = ["PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling"];
 
 /// Adds the findings about the group in question.
-pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) {
+pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
     let Some(group) = &facts.group else { return };
     let described = match &group.first.described {
         Ok(described) if described.state == "Dead" && described.members.is_empty() => return missing(group, report),
@@ -33,7 +33,7 @@ pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) {
     }
 }
 
-fn refused(facts: &ClusterFacts, group: &GroupFacts, error: &ClientError, report: &mut DoctorReport) {
+fn refused(facts: &ClusterDiagnostics, group: &GroupDiagnostics, error: &ClientError, report: &mut DoctorReport) {
     let id = &group.id;
     match error.code() {
         Some(ErrorCode::GROUP_ID_NOT_FOUND) => missing(group, report),
@@ -59,7 +59,7 @@ fn refused(facts: &ClusterFacts, group: &GroupFacts, error: &ClientError, report
     }
 }
 
-fn missing(group: &GroupFacts, report: &mut DoctorReport) {
+fn missing(group: &GroupDiagnostics, report: &mut DoctorReport) {
     let id = &group.id;
     let advice = match &group.similar {
         Some(similar) => format!("did you mean {similar}?"),
@@ -68,7 +68,7 @@ fn missing(group: &GroupFacts, report: &mut DoctorReport) {
     report.problem(Code::GroupMissing, format!("Group {id} does not exist: {advice}"));
 }
 
-fn members(facts: &ClusterFacts, group: &GroupFacts, first: &GroupDescription, report: &mut DoctorReport) {
+fn members(facts: &ClusterDiagnostics, group: &GroupDiagnostics, first: &GroupDescription, report: &mut DoctorReport) {
     let id = &group.id;
     let later = group.second.as_ref().and_then(|moment| moment.described.as_ref().ok());
     let is_rebalancing = |described: &GroupDescription| REBALANCING.contains(&described.state.as_str());
@@ -148,32 +148,37 @@ fn named(member: &GroupMember) -> String {
 }
 
 /// The committed offset and the log of a partition.
-struct PartitionProgress {
+struct GroupPartitionProgress {
     partition: TopicPartition,
     committed: Option<Offset>,
     start: Offset,
     end: Offset,
 }
 
-fn places(facts: &ClusterFacts, moment: &GroupSample) -> Vec<PartitionProgress> {
+fn places(facts: &ClusterDiagnostics, moment: &GroupStateSample) -> Vec<GroupPartitionProgress> {
     let committed = moment.committed.as_ref().ok();
     let partitions = facts.topics.iter().filter(|topic| topic.is_in_question).flat_map(|topic| topic.partitions());
     let place = |(partition, _): (TopicPartition, _)| {
         let offsets = facts.offsets(&partition)?;
         let committed = committed.and_then(|all| all.get(&partition)).map(|committed| committed.offset);
-        Some(PartitionProgress { partition, committed, start: offsets.start, end: offsets.end })
+        Some(GroupPartitionProgress { partition, committed, start: offsets.start, end: offsets.end })
     };
     partitions.filter_map(place).collect()
 }
 
-fn offsets(facts: &ClusterFacts, group: &GroupFacts, described: &GroupDescription, report: &mut DoctorReport) {
+fn offsets(
+    facts: &ClusterDiagnostics,
+    group: &GroupDiagnostics,
+    described: &GroupDescription,
+    report: &mut DoctorReport,
+) {
     let id = &group.id;
     let places = places(facts, &group.first);
-    let reset = |places: &[&PartitionProgress]| {
+    let reset = |places: &[&GroupPartitionProgress]| {
         let topic = places.first().map_or("", |place| &place.partition.topic);
         format!("`strandline groups reset {id} --topic {topic} --to earliest --execute`")
     };
-    let with_commit = |place: &&PartitionProgress, is_so: fn(Offset, &PartitionProgress) -> bool| {
+    let with_commit = |place: &&GroupPartitionProgress, is_so: fn(Offset, &GroupPartitionProgress) -> bool| {
         place.committed.is_some_and(|committed| is_so(committed, place))
     };
     let beyond: Vec<_> = places.iter().filter(|place| with_commit(place, |at, place| at > place.end)).collect();
@@ -224,7 +229,12 @@ fn offsets(facts: &ClusterFacts, group: &GroupFacts, described: &GroupDescriptio
     }
 }
 
-fn lag(group: &GroupFacts, described: &GroupDescription, places: &[PartitionProgress], report: &mut DoctorReport) {
+fn lag(
+    group: &GroupDiagnostics,
+    described: &GroupDescription,
+    places: &[GroupPartitionProgress],
+    report: &mut DoctorReport,
+) {
     let id = &group.id;
     let mut topics: BTreeMap<&str, Offset> = BTreeMap::new();
     for place in places.iter().filter(|place| place.committed.is_some() || place.end > place.start) {
@@ -270,7 +280,7 @@ fn lag(group: &GroupFacts, described: &GroupDescription, places: &[PartitionProg
 }
 
 /// Returns how many records arrived between the two moments in partitions where the group committed no progress.
-fn grown(group: &GroupFacts) -> Offset {
+fn grown(group: &GroupDiagnostics) -> Offset {
     let Some(second) = &group.second else { return 0 };
     let (Ok(before), Ok(after)) = (&group.first.committed, &second.committed) else { return 0 };
     if after.iter().any(|(partition, now)| before.get(partition).is_none_or(|then| then.offset < now.offset)) {
@@ -285,7 +295,7 @@ mod tests {
     use std::collections::HashMap;
 
     use super::*;
-    use crate::doctor::facts::{PartitionOffsets, ProbeFailure};
+    use crate::doctor::facts::{AddressProbeFailure, PartitionOffsets};
     use crate::doctor::testing::{found, healthy, partition, topic, tried};
     use strandline_network::offsets::CommittedOffset;
 
@@ -304,7 +314,7 @@ mod tests {
         members: Vec<GroupMember>,
         committed: &[(i32, Offset)],
         ends: &[(i32, Offset)],
-    ) -> GroupSample {
+    ) -> GroupStateSample {
         let name = |index: i32| TopicPartition::new("t", index);
         let described = GroupDescription {
             id: "g".to_owned(),
@@ -315,7 +325,7 @@ mod tests {
         };
         let committed = committed.iter().map(|(index, offset)| (name(*index), CommittedOffset::new(*offset)));
         let ends = ends.iter().map(|(index, end)| (name(*index), *end));
-        GroupSample {
+        GroupStateSample {
             described: Ok(described),
             committed: Ok(committed.collect()),
             jobs: HashMap::new(),
@@ -324,20 +334,20 @@ mod tests {
     }
 
     /// Returns the facts of a group that reads `t`, whose two partitions have the offsets 10 to 100.
-    fn with(first: GroupSample) -> ClusterFacts {
+    fn with(first: GroupStateSample) -> ClusterDiagnostics {
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1]), partition(Some(1), &[1], &[1])]);
         topic.offsets = (0..2).map(|index| (index, PartitionOffsets { start: 10, end: 100, stable: 100 })).collect();
-        let group = GroupFacts { id: "g".to_owned(), similar: None, first, unread: HashMap::new(), second: None };
-        ClusterFacts { topics: vec![topic], names_topics: true, group: Some(group), ..healthy() }
+        let group = GroupDiagnostics { id: "g".to_owned(), similar: None, first, unread: HashMap::new(), second: None };
+        ClusterDiagnostics { topics: vec![topic], names_topics: true, group: Some(group), ..healthy() }
     }
 
-    fn refused(code: ErrorCode) -> ClusterFacts {
+    fn refused(code: ErrorCode) -> ClusterDiagnostics {
         let described = Err(ClientError::kafka(code, "describe group g"));
-        with(GroupSample { described, committed: Ok(HashMap::new()), jobs: HashMap::new(), ends: HashMap::new() })
+        with(GroupStateSample { described, committed: Ok(HashMap::new()), jobs: HashMap::new(), ends: HashMap::new() })
     }
 
-    fn reads(facts: &ClusterFacts) -> bool {
-        facts.report().findings.iter().all(|finding| finding.severity == super::super::Severity::Fine)
+    fn reads(facts: &ClusterDiagnostics) -> bool {
+        facts.report().findings.iter().all(|finding| finding.severity == super::super::DiagnosticSeverity::Fine)
     }
 
     #[test]
@@ -368,14 +378,14 @@ mod tests {
     #[test]
     fn a_coordinator_at_an_unreachable_address_is_not_a_second_problem() {
         let error = ClientError::disconnected(&"kafka:9092".into(), "refused");
-        let mut facts = with(GroupSample {
+        let mut facts = with(GroupStateSample {
             described: Err(error),
             committed: Ok(HashMap::new()),
             jobs: HashMap::new(),
             ends: HashMap::new(),
         });
         found(&facts, Code::NoCoordinator);
-        facts.brokers = vec![(1, tried("kafka", Some(ProbeFailure::Refused)))];
+        facts.brokers = vec![(1, tried("kafka", Some(AddressProbeFailure::Refused)))];
         assert!(found(&facts, Code::NotChecked).contains("group g (this host cannot reach its coordinator)"));
     }
 

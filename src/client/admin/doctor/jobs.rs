@@ -1,11 +1,11 @@
 //! Reports jobs that are failed, lost, retrying or blocked.
 
-use super::facts::ClusterFacts;
+use super::facts::ClusterDiagnostics;
 use super::report::{Code, DoctorReport, counted, some, span};
-use crate::jobs::{Job, JobState};
+use crate::jobs::{JobDescription, JobState};
 
 /// Adds the findings about jobs.
-pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) {
+pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
     let listing = match &facts.jobs {
         None => return,
         Some(Err(error)) => return report.not_checked("the jobs", error),
@@ -16,7 +16,8 @@ pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) {
         let topics = some(listing.unreadable.iter().map(|(topic, _)| topic));
         report.not_checked(&format!("the job status in {topics}"), error);
     }
-    let jobs: Vec<&Job> = listing.jobs.iter().filter(|job| is_general || is_in_question(facts, job)).collect();
+    let jobs: Vec<&JobDescription> =
+        listing.jobs.iter().filter(|job| is_general || is_in_question(facts, job)).collect();
     let findings_before = report.findings.len();
     for job in &jobs {
         judge_job(job, report);
@@ -30,12 +31,12 @@ pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) {
 }
 
 /// Returns whether a job writes a topic in question, or has the name of the group in question.
-fn is_in_question(facts: &ClusterFacts, job: &Job) -> bool {
+fn is_in_question(facts: &ClusterDiagnostics, job: &JobDescription) -> bool {
     let writes_topic = facts.topics.iter().any(|topic| job.report.outputs.contains(&topic.name));
     writes_topic || facts.group.as_ref().is_some_and(|group| group.id == job.name)
 }
 
-fn judge_job(job: &Job, report: &mut DoctorReport) {
+fn judge_job(job: &JobDescription, report: &mut DoctorReport) {
     let title = format!("The {} {}", job.report.kind, job.name);
     let host = job.report.host.as_deref().unwrap_or("its host");
     let error = job.report.error.as_deref().and_then(|error| error.lines().next()).unwrap_or_default();

@@ -29,9 +29,9 @@ use futures_util::future::BoxFuture;
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber;
 
-use examination::FactCollector;
+use examination::DiagnosticsCollector;
 pub use facts::IdleConsumer;
-pub use report::{Code, DoctorReport, Finding, Severity};
+pub use report::{Code, DiagnosticFinding, DiagnosticSeverity, DoctorReport};
 use strandline_connection::Connector;
 use strandline_network::config::NetworkConfig;
 
@@ -53,7 +53,7 @@ pub fn examine<'a>(
     question: &'a DiagnosisScope,
 ) -> BoxFuture<'a, DoctorReport> {
     Box::pin(async move {
-        let examination = FactCollector::new(connector, config, question);
+        let examination = DiagnosticsCollector::new(connector, config, question);
         // The clients would log the same failures that the report contains.
         examination.facts().with_subscriber(Dispatch::none()).await.report()
     })

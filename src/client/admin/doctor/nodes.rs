@@ -1,11 +1,11 @@
 //! Reports the problems that the nodes have found in their own health.
 
-use super::facts::ClusterFacts;
+use super::facts::ClusterDiagnostics;
 use super::report::{Code, DoctorReport, span};
 use crate::health::{HealthProblem, NO_ANSWER};
 
 /// Adds the findings about the nodes. Returns whether some broker has current metadata, which the other checks need.
-pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) -> bool {
+pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) -> bool {
     let outdated_for = facts.health.outdated_for();
     for HealthProblem { node, cause, is_severe, text } in facts.health.problems() {
         // The judgement of the addresses has that one.

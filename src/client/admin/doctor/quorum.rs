@@ -7,7 +7,7 @@ use strandline_common::ids::Timestamp;
 use strandline_connection::ClientError;
 use strandline_protocol::ErrorCode;
 
-use super::facts::{ClusterFacts, ObservedQuorum};
+use super::facts::{ClusterDiagnostics, QuorumDiagnostics};
 use super::report::{Code, DoctorReport, counted, some, span};
 
 /// How long a voter may not have fetched before it is reported, in milliseconds.
@@ -16,7 +16,7 @@ const SILENT: i64 = 10_000;
 const TOLERANCE: i64 = 5_000;
 
 /// Adds the findings about the metadata quorum and the clocks.
-pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) {
+pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
     const SUBJECT: &str = "the metadata quorum and the clocks";
     match &facts.quorum {
         None => {}
@@ -39,7 +39,7 @@ pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) {
     }
 }
 
-fn describe(observed: &ObservedQuorum, report: &mut DoctorReport) {
+fn describe(observed: &QuorumDiagnostics, report: &mut DoctorReport) {
     let quorum = &observed.quorum;
     if quorum.leader < 0 {
         let text =
@@ -77,7 +77,7 @@ fn describe(observed: &ObservedQuorum, report: &mut DoctorReport) {
     clock(now, observed, report);
 }
 
-fn clock(theirs: Timestamp, observed: &ObservedQuorum, report: &mut DoctorReport) {
+fn clock(theirs: Timestamp, observed: &QuorumDiagnostics, report: &mut DoctorReport) {
     let (difference, leader) = (theirs - observed.at, observed.quorum.leader);
     if difference.abs() > TOLERANCE + observed.within.as_millis() as i64 {
         let way = if difference > 0 { "ahead of" } else { "behind" };
@@ -104,8 +104,8 @@ mod tests {
 
     const NOW: Timestamp = 1_700_000_000_000;
 
-    fn with(last_fetches: &[Timestamp]) -> ClusterFacts {
-        ClusterFacts { quorum: Some(Ok(quorum(NOW, last_fetches))), ..healthy() }
+    fn with(last_fetches: &[Timestamp]) -> ClusterDiagnostics {
+        ClusterDiagnostics { quorum: Some(Ok(quorum(NOW, last_fetches))), ..healthy() }
     }
 
     #[test]
@@ -117,7 +117,7 @@ mod tests {
         found(&facts, Code::NoController);
         assert!(found(&with(&[NOW, 0, 0]), Code::NoController).contains("Only 1 of 3 voters"));
         let late = ClientError::kafka(ErrorCode::REQUEST_TIMED_OUT, "describe the quorum");
-        found(&ClusterFacts { quorum: Some(Err(late)), ..healthy() }, Code::NoController);
+        found(&ClusterDiagnostics { quorum: Some(Err(late)), ..healthy() }, Code::NoController);
     }
 
     #[test]
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn a_cluster_without_the_api_is_not_checked() {
         let error = ClientError::kafka(ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "describe the quorum");
-        let facts = ClusterFacts { quorum: Some(Err(error)), ..healthy() };
+        let facts = ClusterDiagnostics { quorum: Some(Err(error)), ..healthy() };
         assert!(found(&facts, Code::NotChecked).contains("is not authorized to describe"));
         assert!(facts.report().is_ok());
     }

@@ -1,10 +1,10 @@
 //! Judges the state of a consumer in this process that receives nothing.
 
-use super::facts::ClusterFacts;
+use super::facts::ClusterDiagnostics;
 use super::report::{Code, DoctorReport, some};
 
 /// Adds the findings about the consumer itself.
-pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) {
+pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
     let Some(reader) = &facts.reader else { return };
     if !reader.paused.is_empty() {
         let text = format!("This consumer has paused {}: resume it to continue reading.", some(&reader.paused));
@@ -37,10 +37,10 @@ mod tests {
     use crate::doctor::facts::{IdleConsumer, PartitionOffsets};
     use crate::doctor::testing::{found, healthy, partition, topic};
 
-    fn with(reader: IdleConsumer) -> ClusterFacts {
+    fn with(reader: IdleConsumer) -> ClusterDiagnostics {
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
         topic.offsets.insert(0, PartitionOffsets { start: 0, end: 7, stable: 7 });
-        ClusterFacts { topics: vec![topic], reader: Some(reader), ..healthy() }
+        ClusterDiagnostics { topics: vec![topic], reader: Some(reader), ..healthy() }
     }
 
     #[test]

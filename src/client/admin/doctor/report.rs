@@ -7,7 +7,7 @@ const EXAMPLES: usize = 3;
 
 /// How severe a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Severity {
+pub enum DiagnosticSeverity {
     /// It keeps clients from reading or writing.
     Problem,
     /// It may become a problem, or explains why a client reads less than expected.
@@ -18,14 +18,14 @@ pub enum Severity {
     Fine,
 }
 
-impl Severity {
+impl DiagnosticSeverity {
     /// Returns `problem`, `warning`, `unknown` or `fine`.
     pub fn name(self) -> &'static str {
         match self {
-            Severity::Problem => "problem",
-            Severity::Warning => "warning",
-            Severity::Unknown => "unknown",
-            Severity::Fine => "fine",
+            DiagnosticSeverity::Problem => "problem",
+            DiagnosticSeverity::Warning => "warning",
+            DiagnosticSeverity::Unknown => "unknown",
+            DiagnosticSeverity::Fine => "fine",
         }
     }
 }
@@ -110,16 +110,16 @@ codes! {
 
 /// One result of an examination.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
+pub struct DiagnosticFinding {
     /// How severe it is.
-    pub severity: Severity,
+    pub severity: DiagnosticSeverity,
     /// Its subject.
     pub code: Code,
     /// A sentence that names the subject and says what to do.
     pub text: String,
 }
 
-impl Display for Finding {
+impl Display for DiagnosticFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.severity.name(), self.text)
     }
@@ -129,13 +129,13 @@ impl Display for Finding {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DoctorReport {
     /// The findings.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<DiagnosticFinding>,
 }
 
 impl DoctorReport {
     /// Returns whether there is no problem. Warnings are allowed.
     pub fn is_ok(&self) -> bool {
-        self.findings.iter().all(|finding| finding.severity != Severity::Problem)
+        self.findings.iter().all(|finding| finding.severity != DiagnosticSeverity::Problem)
     }
 
     /// Returns whether there is a finding with this code.
@@ -144,25 +144,25 @@ impl DoctorReport {
     }
 
     pub(super) fn problem(&mut self, code: Code, text: impl Into<String>) {
-        self.add(Severity::Problem, code, text);
+        self.add(DiagnosticSeverity::Problem, code, text);
     }
 
     pub(super) fn warning(&mut self, code: Code, text: impl Into<String>) {
-        self.add(Severity::Warning, code, text);
+        self.add(DiagnosticSeverity::Warning, code, text);
     }
 
     pub(super) fn fine(&mut self, code: Code, text: impl Into<String>) {
-        self.add(Severity::Fine, code, text);
+        self.add(DiagnosticSeverity::Fine, code, text);
     }
 
     /// Adds that `what` could not be checked, and why.
     pub(super) fn not_checked(&mut self, what: &str, why: impl Display) {
         let text = format!("Could not check {what} ({}).", why.to_string().trim_end_matches('.'));
-        self.add(Severity::Unknown, Code::NotChecked, text);
+        self.add(DiagnosticSeverity::Unknown, Code::NotChecked, text);
     }
 
-    fn add(&mut self, severity: Severity, code: Code, text: impl Into<String>) {
-        self.findings.push(Finding { severity, code, text: text.into() });
+    fn add(&mut self, severity: DiagnosticSeverity, code: Code, text: impl Into<String>) {
+        self.findings.push(DiagnosticFinding { severity, code, text: text.into() });
     }
 
     /// Sorts the findings by severity, and keeps the order of the checks otherwise.

@@ -1,18 +1,23 @@
 //! Judges a share group: whether it reads the topics, whether jobs wait, and whether it has given some up.
 
-use super::facts::{ClusterFacts, GroupFacts};
+use super::facts::{ClusterDiagnostics, GroupDiagnostics};
 use super::report::{Code, DoctorReport, counted, some};
 use crate::groups::GroupDescription;
-use crate::share_groups::ShareBacklog;
+use crate::share_groups::SharePartitionBacklog;
 
 /// Adds the findings about a share group that exists.
-pub(super) fn judge(facts: &ClusterFacts, group: &GroupFacts, described: &GroupDescription, report: &mut DoctorReport) {
+pub(super) fn judge(
+    facts: &ClusterDiagnostics,
+    group: &GroupDiagnostics,
+    described: &GroupDescription,
+    report: &mut DoctorReport,
+) {
     let id = &group.id;
     if let Err(error) = &group.first.committed {
         return report.not_checked(&format!("the jobs of share group {id}"), error);
     }
     let mut topics = Vec::new();
-    let (mut jobs, mut lag): (Vec<&ShareBacklog>, i64) = (Vec::new(), 0);
+    let (mut jobs, mut lag): (Vec<&SharePartitionBacklog>, i64) = (Vec::new(), 0);
     for topic in facts.topics.iter().filter(|topic| topic.is_in_question && topic.found.is_ok()) {
         let before = jobs.len();
         for (name, found) in group.first.jobs.iter().filter(|(name, _)| name.topic == topic.name) {

@@ -6,13 +6,13 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
 use strandline_network::metadata::{PartitionView, TopicView};
 
-use super::facts::{AddressProbe, ClusterFacts, ObservedQuorum, ProbeFailure, TopicFacts};
+use super::facts::{AddressProbe, AddressProbeFailure, ClusterDiagnostics, QuorumDiagnostics, TopicDiagnostics};
 use super::report::Code;
-use crate::quorum::{Quorum, QuorumReplica};
+use crate::quorum::{QuorumDescription, QuorumReplica};
 
 /// Returns the text of the only finding with this code.
 #[track_caller]
-pub(super) fn found(facts: &ClusterFacts, code: Code) -> String {
+pub(super) fn found(facts: &ClusterDiagnostics, code: Code) -> String {
     let report = facts.report();
     let mut texts = report.findings.iter().filter(|finding| finding.code == code).map(|finding| &finding.text);
     let text = texts.next().unwrap_or_else(|| panic!("no {} in: {report}", code.name()));
@@ -20,16 +20,16 @@ pub(super) fn found(facts: &ClusterFacts, code: Code) -> String {
     text.clone()
 }
 
-pub(super) fn tried(host: &str, failure: Option<ProbeFailure>) -> AddressProbe {
+pub(super) fn tried(host: &str, failure: Option<AddressProbeFailure>) -> AddressProbe {
     AddressProbe { host: host.to_owned(), port: 9092, failure }
 }
 
 /// Returns the facts of a cluster with one broker.
-pub(super) fn healthy() -> ClusterFacts {
-    ClusterFacts {
+pub(super) fn healthy() -> ClusterDiagnostics {
+    ClusterDiagnostics {
         bootstrap: vec![tried("kafka", None)],
         brokers: vec![(1, tried("kafka", None))],
-        ..ClusterFacts::default()
+        ..ClusterDiagnostics::default()
     }
 }
 
@@ -38,9 +38,9 @@ pub(super) fn partition(leader: Option<NodeId>, replicas: &[NodeId], isr: &[Node
 }
 
 /// Returns a topic in question, without offsets.
-pub(super) fn topic(name: &str, partitions: &[PartitionView]) -> TopicFacts {
+pub(super) fn topic(name: &str, partitions: &[PartitionView]) -> TopicDiagnostics {
     let view = TopicView { name: name.into(), id: Uuid::ZERO, internal: false, partitions: partitions.to_vec() };
-    TopicFacts {
+    TopicDiagnostics {
         name: name.to_owned(),
         is_in_question: true,
         found: Ok(Arc::new(view)),
@@ -53,7 +53,7 @@ pub(super) fn topic(name: &str, partitions: &[PartitionView]) -> TopicFacts {
 }
 
 /// Returns a quorum led by node 1 whose voters fetched last at these times.
-pub(super) fn quorum(at: Timestamp, last_fetches: &[Timestamp]) -> ObservedQuorum {
+pub(super) fn quorum(at: Timestamp, last_fetches: &[Timestamp]) -> QuorumDiagnostics {
     let voter = |(id, last_fetch): (NodeId, &Timestamp)| QuorumReplica {
         id,
         directory_id: Uuid::ZERO,
@@ -61,6 +61,6 @@ pub(super) fn quorum(at: Timestamp, last_fetches: &[Timestamp]) -> ObservedQuoru
         last_fetch: Some(*last_fetch),
     };
     let voters = (1..).zip(last_fetches).map(voter).collect();
-    let quorum = Quorum { leader: 1, epoch: 1, high_watermark: 1, voters, observers: Vec::new() };
-    ObservedQuorum { quorum, at, within: Duration::ZERO }
+    let quorum = QuorumDescription { leader: 1, epoch: 1, high_watermark: 1, voters, observers: Vec::new() };
+    QuorumDiagnostics { quorum, at, within: Duration::ZERO }
 }

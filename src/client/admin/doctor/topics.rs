@@ -5,11 +5,11 @@ use strandline_config::mirror;
 use strandline_network::metadata::PartitionView;
 use strandline_protocol::ErrorCode;
 
-use super::facts::{ClusterFacts, TopicFacts};
+use super::facts::{ClusterDiagnostics, TopicDiagnostics};
 use super::report::{Code, DoctorReport, counted, some};
 
 /// Adds the findings about topics.
-pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) {
+pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
     for topic in &facts.topics {
         match topic.found {
             Err(code) => missing(topic, code, report),
@@ -31,7 +31,7 @@ pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) {
     replicas(facts, report);
 }
 
-fn missing(topic: &TopicFacts, code: ErrorCode, report: &mut DoctorReport) {
+fn missing(topic: &TopicDiagnostics, code: ErrorCode, report: &mut DoctorReport) {
     let name = &topic.name;
     match (code, &topic.similar) {
         (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, Some(similar)) => {
@@ -61,7 +61,7 @@ fn allow(operation: &str, topic: &str) -> String {
     format!("grant access (`strandline acls create --allow User:NAME --operation {operation} --topic {topic}`)")
 }
 
-fn rights(facts: &ClusterFacts, topic: &TopicFacts, report: &mut DoctorReport) {
+fn rights(facts: &ClusterDiagnostics, topic: &TopicDiagnostics, report: &mut DoctorReport) {
     let name = &topic.name;
     match topic.rights {
         Some(rights) if !rights.read => {
@@ -80,7 +80,7 @@ fn rights(facts: &ClusterFacts, topic: &TopicFacts, report: &mut DoctorReport) {
     }
 }
 
-fn records(topic: &TopicFacts, report: &mut DoctorReport) {
+fn records(topic: &TopicDiagnostics, report: &mut DoctorReport) {
     let name = &topic.name;
     let with_leader = topic.partitions().filter(|(_, partition)| partition.leader.is_some()).count();
     if topic.offsets.len() < with_leader {
@@ -104,7 +104,7 @@ fn records(topic: &TopicFacts, report: &mut DoctorReport) {
 }
 
 /// Adds one finding for each problem of replicas, with the number of its partitions.
-fn replicas(facts: &ClusterFacts, report: &mut DoctorReport) {
+fn replicas(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
     let partitions: Vec<_> = facts
         .topics
         .iter()
@@ -183,12 +183,12 @@ mod tests {
     use crate::doctor::facts::{PartitionOffsets, TopicPermissions};
     use crate::doctor::testing::{found, healthy, partition, topic};
 
-    fn with(topic: TopicFacts) -> ClusterFacts {
-        ClusterFacts { topics: vec![topic], ..healthy() }
+    fn with(topic: TopicDiagnostics) -> ClusterDiagnostics {
+        ClusterDiagnostics { topics: vec![topic], ..healthy() }
     }
 
-    fn absent(code: ErrorCode, similar: Option<&str>) -> ClusterFacts {
-        with(TopicFacts { found: Err(code), similar: similar.map(str::to_owned), ..topic("flihgts", &[]) })
+    fn absent(code: ErrorCode, similar: Option<&str>) -> ClusterDiagnostics {
+        with(TopicDiagnostics { found: Err(code), similar: similar.map(str::to_owned), ..topic("flihgts", &[]) })
     }
 
     #[test]

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::facts::{ClusterFacts, OpenTransaction, TransactionOwner};
+use super::facts::{ClusterDiagnostics, OpenTransaction, TransactionOwner};
 use super::report::{Code, DoctorReport, some, span};
 
 /// The age of a transaction from which it is a problem, in milliseconds. Most transactions last for less than a second.
 const LONG: i64 = 10_000;
 
 /// Adds a finding for each producer with an open transaction.
-pub(super) fn judge(facts: &ClusterFacts, report: &mut DoctorReport) {
+pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
     let mut producers: BTreeMap<_, Vec<&OpenTransaction>> = BTreeMap::new();
     for transaction in &facts.transactions {
         producers.entry(transaction.producer).or_default().push(transaction);
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
     use crate::doctor::testing::{found, healthy};
 
-    fn with(owner: TransactionOwner) -> ClusterFacts {
+    fn with(owner: TransactionOwner) -> ClusterDiagnostics {
         let open = |partition| OpenTransaction {
             partition: TopicPartition::new("t", partition),
             first_offset: 5,
@@ -63,7 +63,7 @@ mod tests {
             last_timestamp: 100_000,
             owner: owner.clone(),
         };
-        ClusterFacts { transactions: vec![open(0), open(1)], now: 160_000, ..healthy() }
+        ClusterDiagnostics { transactions: vec![open(0), open(1)], now: 160_000, ..healthy() }
     }
 
     #[test]

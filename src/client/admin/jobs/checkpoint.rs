@@ -7,11 +7,11 @@ use serde_json::Value;
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_record::RecordView;
 
-use super::JobPositions;
-use super::status::{OwnedTopics, is_topic_character};
+use super::JobSourceOffsets;
+use super::status::{JobOwnedTopics, is_topic_character};
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Checkpoint {
+pub(super) struct JobCheckpoint {
     pub(super) offset: Offset,
     pub(super) timestamp: Timestamp,
     pub(super) kind: &'static str,
@@ -19,8 +19,8 @@ pub(super) struct Checkpoint {
     pub(super) run: Option<String>,
     /// Whether it comes from a release that publishes no status.
     pub(super) is_legacy: bool,
-    pub(super) positions: JobPositions,
-    pub(super) owned: OwnedTopics,
+    pub(super) positions: JobSourceOffsets,
+    pub(super) owned: JobOwnedTopics,
     /// The topics that held no records before the job first used them.
     pub(super) started_empty: BTreeSet<String>,
     /// The IDs that the job's topics had when it last used them.
@@ -29,19 +29,19 @@ pub(super) struct Checkpoint {
     pub(super) target: Option<String>,
 }
 
-impl Checkpoint {
+impl JobCheckpoint {
     /// Parses a record; returns `None` unless it is a checkpoint of the job `name`.
-    pub(super) fn parse(name: &str, record: &RecordView<'_>) -> Option<Checkpoint> {
+    pub(super) fn parse(name: &str, record: &RecordView<'_>) -> Option<JobCheckpoint> {
         if record.key? != name.as_bytes() {
             return None;
         }
         let json: Value = serde_json::from_slice(record.value?).ok()?;
         let kind = kind_of(&json["format"])?;
-        let mut positions = JobPositions::deserialize(&json["positions"]).unwrap_or_default();
+        let mut positions = JobSourceOffsets::deserialize(&json["positions"]).unwrap_or_default();
         if positions.is_empty() {
             positions = legacy_positions(kind, &json).unwrap_or_default();
         }
-        Some(Checkpoint {
+        Some(JobCheckpoint {
             offset: record.offset,
             timestamp: record.timestamp,
             kind,
@@ -73,8 +73,8 @@ fn started_empty(json: &Value) -> BTreeSet<String> {
     keys(topics).filter(|topic| topics[topic.as_str()].as_bool() == Some(true)).collect()
 }
 
-fn owned_topics(name: &str, kind: &str, json: &Value) -> OwnedTopics {
-    let mut owned = OwnedTopics::default();
+fn owned_topics(name: &str, kind: &str, json: &Value) -> JobOwnedTopics {
+    let mut owned = JobOwnedTopics::default();
     match kind {
         "pipeline" => {
             owned.changelogs.extend(keys(&json["changelogs"]));
@@ -93,16 +93,16 @@ fn owned_topics(name: &str, kind: &str, json: &Value) -> OwnedTopics {
 }
 
 /// Returns the positions of a checkpoint without the `positions` field.
-fn legacy_positions(kind: &str, json: &Value) -> Option<JobPositions> {
+fn legacy_positions(kind: &str, json: &Value) -> Option<JobSourceOffsets> {
     match kind {
-        "view" => JobPositions::deserialize(&json["offsets"]).ok(),
+        "view" => JobSourceOffsets::deserialize(&json["offsets"]).ok(),
         "export" => {
             let topic = json["settings"]["topic"].as_str()?.to_owned();
             let written = if json["unfinished"].is_null() { &json["offsets"] } else { &json["unfinished"] };
-            Some(JobPositions::from([(topic, Deserialize::deserialize(written).ok()?)]))
+            Some(JobSourceOffsets::from([(topic, Deserialize::deserialize(written).ok()?)]))
         }
         "pipeline" => {
-            let mut positions = JobPositions::new();
+            let mut positions = JobSourceOffsets::new();
             for (input, lanes) in json["windows"]["lanes"].as_object()? {
                 let topic = json["inputs"][input]["topic"].as_str()?;
                 let offsets = positions.entry(topic.to_owned()).or_default();

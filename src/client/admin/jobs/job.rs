@@ -5,22 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use strandline_common::ids::Timestamp;
 
-use super::checkpoint::Checkpoint;
+use super::checkpoint::JobCheckpoint;
 use super::state_topic;
-use super::status::{JobState, OwnedTopics, RunReport, StatusRecord};
-use super::tail::StateTopicTail;
+use super::status::{JobOwnedTopics, JobRunReport, JobState, JobStatusRecord};
+use super::tail::JobStateTopicTail;
 
 /// The heartbeat interval assumed for a run that has written a checkpoint but no status yet.
 const DEFAULT_HEARTBEAT_MS: i64 = 10_000;
 
 /// A job and its current status.
 #[derive(Debug, Clone, Default, Serialize)]
-pub struct Job {
+pub struct JobDescription {
     /// The job's name.
     pub name: String,
     /// The last report, with its state, positions and lag brought up to date.
     #[serde(flatten)]
-    pub report: RunReport,
+    pub report: JobRunReport,
     /// When the job last committed a micro-batch or found itself caught up.
     pub last_success: Option<Timestamp>,
     /// The milliseconds since then, by the cluster's clock.
@@ -38,16 +38,16 @@ pub struct Job {
     #[serde(skip)]
     pub(super) topic_ids: BTreeMap<String, String>,
     #[serde(skip)]
-    pub(super) owned: OwnedTopics,
+    pub(super) owned: JobOwnedTopics,
     #[serde(skip)]
     pub(super) started_empty: BTreeSet<String>,
     #[serde(skip)]
     pub(super) output_ids: BTreeMap<String, String>,
 }
 
-impl Job {
+impl JobDescription {
     /// Returns the job that a state topic describes, if any.
-    pub(super) fn new(name: &str, tail: &StateTopicTail, now: Timestamp) -> Option<Job> {
+    pub(super) fn new(name: &str, tail: &JobStateTopicTail, now: Timestamp) -> Option<JobDescription> {
         if tail.is_foreign {
             return None;
         }
@@ -74,7 +74,7 @@ impl Job {
             "sink" => status.owner.is_some(),
             _ => false,
         };
-        Some(Job {
+        Some(JobDescription {
             name: name.to_owned(),
             report,
             last_success: status.last_success,
@@ -105,16 +105,16 @@ impl Job {
 }
 
 /// Returns the status implied by a checkpoint from a reset, an earlier release, or a run that is just starting.
-fn implied_status(checkpoint: &Checkpoint, earlier: Option<&StatusRecord>) -> StatusRecord {
+fn implied_status(checkpoint: &JobCheckpoint, earlier: Option<&JobStatusRecord>) -> JobStatusRecord {
     let is_starting = checkpoint.run.is_some() && !checkpoint.is_legacy;
-    let mut report = RunReport {
+    let mut report = JobRunReport {
         run: checkpoint.run.clone().unwrap_or_default(),
         kind: checkpoint.kind.to_owned(),
         state: if is_starting { JobState::Running } else { JobState::Stopped },
         inputs: checkpoint.positions.keys().cloned().collect(),
         outputs: checkpoint.owned.outputs.iter().chain(&checkpoint.target).cloned().collect(),
         heartbeat_ms: DEFAULT_HEARTBEAT_MS,
-        ..RunReport::default()
+        ..JobRunReport::default()
     };
     let mut last_success = None;
     if checkpoint.is_legacy {
@@ -123,15 +123,15 @@ fn implied_status(checkpoint: &Checkpoint, earlier: Option<&StatusRecord>) -> St
             report.partitions.insert(topic.clone(), offsets.keys().copied().collect());
         }
     } else if let Some(earlier) = earlier {
-        let RunReport { inputs, outputs, partitions, query, details, .. } = earlier.report.clone();
-        report = RunReport { inputs, outputs, partitions, query, details, ..report };
+        let JobRunReport { inputs, outputs, partitions, query, details, .. } = earlier.report.clone();
+        report = JobRunReport { inputs, outputs, partitions, query, details, ..report };
         last_success = earlier.last_success;
     }
-    StatusRecord {
+    JobStatusRecord {
         report,
         owner: checkpoint.run.clone(),
         time: checkpoint.timestamp,
         last_success,
-        ..StatusRecord::default()
+        ..JobStatusRecord::default()
     }
 }

@@ -32,16 +32,16 @@ use std::time::Duration;
 use strandline_common::ids::Offset;
 use strandline_connection::{ClientError, Result};
 
-pub use delete::{DeleteError, DeletionPlan};
-pub use job::Job;
-pub use publish::{PublishOutcome, PublishResult, StatusUpdate};
+pub use delete::{DeleteJobError, JobDeletionPlan};
+pub use job::JobDescription;
+pub use publish::{JobStatusPublishOutcome, JobStatusPublishResult, JobStatusUpdate};
 pub use read::JobListing;
-pub use status::{JobState, RunReport};
+pub use status::{JobRunReport, JobState};
 
 use crate::Admin;
 
 /// The offsets before which a job's output reflects every record, by topic and partition.
-pub type JobPositions = BTreeMap<String, BTreeMap<i32, Offset>>;
+pub type JobSourceOffsets = BTreeMap<String, BTreeMap<i32, Offset>>;
 
 pub(crate) const STATE_SUFFIX: &str = "-state";
 

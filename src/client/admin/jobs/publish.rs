@@ -12,15 +12,15 @@ use strandline_protocol::Records;
 use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use strandline_record::{BatchBuilder, BatchOptions};
 
-use super::status::{StatusRecord, is_topic};
-use super::tail::StateTopicTail;
-use super::{Job, JobState, RunReport, state_topic};
+use super::status::{JobStatusRecord, is_topic};
+use super::tail::JobStateTopicTail;
+use super::{JobDescription, JobRunReport, JobState, state_topic};
 use crate::{Admin, outcome, unanswered};
 
 /// A status that a run wants to publish.
 #[derive(Debug, Clone, Default, Deserialize)]
-pub struct StatusUpdate {
-    report: RunReport,
+pub struct JobStatusUpdate {
+    report: JobRunReport,
     /// The milliseconds since the run's last success.
     success_age_ms: Option<i64>,
     /// The milliseconds since the run's service started, if it has one.
@@ -34,7 +34,7 @@ pub struct StatusUpdate {
 /// Whether a status was written, or why not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum PublishOutcome {
+pub enum JobStatusPublishOutcome {
     /// The status was written.
     Written,
     /// The state topic does not exist.
@@ -49,23 +49,23 @@ pub enum PublishOutcome {
 
 /// The result of [`Admin::publish_job_status`].
 #[derive(Debug, Serialize)]
-pub struct PublishResult {
-    outcome: PublishOutcome,
+pub struct JobStatusPublishResult {
+    outcome: JobStatusPublishOutcome,
     /// The job's owner before this update.
     owner: Option<String>,
 }
 
 /// Returns the status that follows `tail`, or the reason not to write one.
 fn next_status(
-    tail: &StateTopicTail,
-    job: Option<&Job>,
-    update: &StatusUpdate,
+    tail: &JobStateTopicTail,
+    job: Option<&JobDescription>,
+    update: &JobStatusUpdate,
     now: Timestamp,
-) -> Result<StatusRecord, PublishOutcome> {
+) -> Result<JobStatusRecord, JobStatusPublishOutcome> {
     let mut report = update.report.clone();
     let newest = tail.pending.as_ref().or(tail.checkpoint.as_ref());
     if tail.is_foreign || newest.is_some_and(|checkpoint| checkpoint.kind != report.kind) {
-        return Err(PublishOutcome::Foreign);
+        return Err(JobStatusPublishOutcome::Foreign);
     }
     let mut status = tail.status.clone().unwrap_or_default();
     status.owned = tail.owned();
@@ -76,7 +76,7 @@ fn next_status(
             None => owned_before || update.takes_over,
         };
         if !is_current {
-            return Err(PublishOutcome::Superseded);
+            return Err(JobStatusPublishOutcome::Superseded);
         }
         status.generation = status.generation.saturating_add(u64::from(!owned_before));
         status.owner = Some(report.run.clone());
@@ -85,7 +85,7 @@ fn next_status(
     } else if let Some(job) = job {
         let is_busy = job.report.state.is_active() && job.report.run != report.run;
         if is_busy || (job.owner.is_some() && job.report.kind != report.kind) {
-            return Err(PublishOutcome::Deferred);
+            return Err(JobStatusPublishOutcome::Deferred);
         }
         status.owner.clone_from(&job.owner);
         report.positions.clone_from(&job.report.positions);
@@ -98,7 +98,7 @@ fn next_status(
         }
     }
     let own_success = update.success_age_ms.map(|age| now.saturating_sub(age));
-    Ok(StatusRecord {
+    Ok(JobStatusRecord {
         report,
         time: now,
         last_success: own_success.or(job.and_then(|job| job.last_success)),
@@ -117,28 +117,28 @@ impl Admin {
     pub fn publish_job_status<'a>(
         &'a self,
         name: &'a str,
-        update: &'a StatusUpdate,
+        update: &'a JobStatusUpdate,
         within: Duration,
-    ) -> BoxFuture<'a, Result<PublishResult, ClientError>> {
+    ) -> BoxFuture<'a, Result<JobStatusPublishResult, ClientError>> {
         Box::pin(retrying(&self.network, within, move || self.publish_once(name, update)))
     }
 
-    async fn publish_once(&self, name: &str, update: &StatusUpdate) -> Result<PublishResult, ClientError> {
+    async fn publish_once(&self, name: &str, update: &JobStatusUpdate) -> Result<JobStatusPublishResult, ClientError> {
         let topic = state_topic(name);
         let mut names: Vec<String> = update.report.positions.keys().cloned().collect();
         names.push(topic.clone());
         let mut described = self.describe_topics(&names).await?;
         if let Some((_, Err(error))) = described.pop() {
-            let missing = PublishResult { outcome: PublishOutcome::Missing, owner: None };
+            let missing = JobStatusPublishResult { outcome: JobStatusPublishOutcome::Missing, owner: None };
             return if error.is_missing_topic() { Ok(missing) } else { Err(error) };
         }
         let (now, tail) = tokio::join!(self.cluster_time(), self.read_tail(name, None));
         let tail = tail?;
-        let job = Job::new(name, &tail, now);
+        let job = JobDescription::new(name, &tail, now);
         let owner = job.as_ref().and_then(|job| job.owner.clone());
         let mut status = match next_status(&tail, job.as_ref(), update, now) {
             Ok(status) => status,
-            Err(outcome) => return Ok(PublishResult { outcome, owner }),
+            Err(outcome) => return Ok(JobStatusPublishResult { outcome, owner }),
         };
         // A failing job may be failing because its input was recreated, so it keeps the earlier ids.
         if update.is_owner && matches!(update.report.state, JobState::Running | JobState::Stopped) {
@@ -147,7 +147,7 @@ impl Admin {
         }
         let value = serde_json::to_string(&status).map_err(|error| ClientError::invalid(error.to_string()))?;
         self.append(&topic, &status.key(), &value).await?;
-        Ok(PublishResult { outcome: PublishOutcome::Written, owner })
+        Ok(JobStatusPublishResult { outcome: JobStatusPublishOutcome::Written, owner })
     }
 
     /// Appends one record to partition 0 of a topic whose metadata is known.

@@ -9,12 +9,12 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_connection::{ClientError, Result};
-use strandline_network::fetch::FetchBatches;
+use strandline_network::fetch::FetchBatchesRequest;
 use strandline_network::offsets::{EARLIEST, LATEST};
 use strandline_record::batches;
 
-use super::tail::{BackwardSearch, StateTopicTail};
-use super::{Job, STATE_SUFFIX, state_topic};
+use super::tail::{JobStateBackwardScan, JobStateTopicTail};
+use super::{JobDescription, STATE_SUFFIX, state_topic};
 use crate::Admin;
 
 /// The number of state topics that are read concurrently.
@@ -28,7 +28,7 @@ const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Default)]
 pub struct JobListing {
     /// The jobs, sorted by name.
-    pub jobs: Vec<Job>,
+    pub jobs: Vec<JobDescription>,
     /// The topics ending in `-state` that could not be read, with the reason.
     pub unreadable: Vec<(String, ClientError)>,
 }
@@ -59,7 +59,7 @@ impl Admin {
             let tails: Vec<_> = stream::iter(reads).buffer_unordered(CONCURRENCY).collect().await;
             for (name, tail) in tails {
                 match tail {
-                    Ok(tail) => listing.jobs.extend(Job::new(&name, &tail, now)),
+                    Ok(tail) => listing.jobs.extend(JobDescription::new(&name, &tail, now)),
                     Err(error) if error.is_missing_topic() => {}
                     Err(error) => listing.unreadable.push((state_topic(&name), error)),
                 }
@@ -123,14 +123,14 @@ impl Admin {
         &'a self,
         name: &'a str,
         log: Option<Range<Offset>>,
-    ) -> BoxFuture<'a, Result<StateTopicTail>> {
+    ) -> BoxFuture<'a, Result<JobStateTopicTail>> {
         Box::pin(async move {
             let partition = state_partition(name);
             let log = match log {
                 Some(log) => log,
                 None => self.log_range(&partition).await?,
             };
-            let mut search = BackwardSearch::new(name, log);
+            let mut search = JobStateBackwardScan::new(name, log);
             while let Some(range) = search.next_range() {
                 let chunks = self.fetch_range(&partition, range.clone()).await?;
                 let fetched: Vec<_> = chunks.iter().flat_map(|chunk| batches(chunk).flatten()).collect();
@@ -143,7 +143,7 @@ impl Admin {
     }
 
     async fn fetch_range(&self, partition: &TopicPartition, range: Range<Offset>) -> Result<Vec<bytes::Bytes>> {
-        let mut fetch = FetchBatches {
+        let mut fetch = FetchBatchesRequest {
             partition: partition.clone(),
             offset: range.start,
             max_bytes: BYTES_PER_OFFSET * (range.end - range.start) as i32,

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::{Offset, Timestamp};
 
-use super::JobPositions;
+use super::JobSourceOffsets;
 
 /// The prefix of status keys. Job names cannot contain a slash.
 pub(super) const KEY_PREFIX: &str = "status/";
@@ -64,7 +64,7 @@ impl JobState {
 /// What a run reports about itself. The run has already redacted credentials.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct RunReport {
+pub struct JobRunReport {
     /// The run's id.
     pub run: String,
     /// `pipeline`, `view`, `export`, `capture` or `sink`.
@@ -94,7 +94,7 @@ pub struct RunReport {
     /// Row and error counts for this run.
     pub counters: BTreeMap<String, i64>,
     /// The input positions.
-    pub positions: JobPositions,
+    pub positions: JobSourceOffsets,
     /// The lag, if only the job can measure it: a capture's WAL bytes.
     pub lag: Option<i64>,
     /// The heartbeat interval.
@@ -103,8 +103,8 @@ pub struct RunReport {
 
 /// A status record. Times use the cluster's clock.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct StatusRecord {
-    pub(super) report: RunReport,
+pub(super) struct JobStatusRecord {
+    pub(super) report: JobRunReport,
     pub(super) generation: u64,
     /// The run that started this generation. Other runs publish only while no run is active.
     pub(super) owner: Option<String>,
@@ -119,18 +119,18 @@ pub(super) struct StatusRecord {
     /// The ids of the topics that the positions refer to.
     pub(super) topic_ids: BTreeMap<String, String>,
     /// Kept here because a reset erases them from the checkpoint.
-    pub(super) owned: OwnedTopics,
+    pub(super) owned: JobOwnedTopics,
 }
 
 /// The topics that a job has written, besides its state topic.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct OwnedTopics {
+pub(super) struct JobOwnedTopics {
     pub(super) changelogs: BTreeSet<String>,
     pub(super) outputs: BTreeSet<String>,
     pub(super) rejected: Option<String>,
 }
 
-impl StatusRecord {
+impl JobStatusRecord {
     pub(super) fn key(&self) -> String {
         format!("{KEY_PREFIX}{}", self.generation % KEYS)
     }

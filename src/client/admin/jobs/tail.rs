@@ -9,8 +9,8 @@ use std::ops::Range;
 use strandline_common::ids::{Offset, ProducerId};
 use strandline_record::{Batch, BatchError, EndTxnMarker, RecordView};
 
-use super::checkpoint::Checkpoint;
-use super::status::{KEY_PREFIX, OwnedTopics, StatusRecord};
+use super::checkpoint::JobCheckpoint;
+use super::status::{JobOwnedTopics, JobStatusRecord, KEY_PREFIX};
 
 /// The number of offsets in the first and in the largest range.
 const FIRST_RANGE: Offset = 2;
@@ -20,28 +20,28 @@ const DECOMPRESSED: usize = 64 << 20;
 
 /// The current contents of a state topic.
 #[derive(Debug, Default)]
-pub(super) struct StateTopicTail {
-    pub(super) status: Option<StatusRecord>,
+pub(super) struct JobStateTopicTail {
+    pub(super) status: Option<JobStatusRecord>,
     /// The last committed checkpoint.
-    pub(super) checkpoint: Option<Checkpoint>,
+    pub(super) checkpoint: Option<JobCheckpoint>,
     /// A later checkpoint whose transaction marker is not written yet.
-    pub(super) pending: Option<Checkpoint>,
+    pub(super) pending: Option<JobCheckpoint>,
     /// The offset before which the outcome of every record is known.
     pub(super) seen: Offset,
     /// Whether the topic contains a record that no job wrote.
     pub(super) is_foreign: bool,
 }
 
-impl StateTopicTail {
+impl JobStateTopicTail {
     /// Returns the checkpoint if a reset or another run wrote it after the status.
-    pub(super) fn superseding(&self) -> Option<&Checkpoint> {
+    pub(super) fn superseding(&self) -> Option<&JobCheckpoint> {
         let checkpoint = self.checkpoint.as_ref()?;
         let Some(status) = &self.status else { return Some(checkpoint) };
         let is_same_run = checkpoint.run.as_ref() == Some(&status.report.run);
         (checkpoint.offset >= status.seen && !is_same_run).then_some(checkpoint)
     }
 
-    pub(super) fn owned(&self) -> OwnedTopics {
+    pub(super) fn owned(&self) -> JobOwnedTopics {
         let mut owned = self.status.as_ref().map(|status| status.owned.clone()).unwrap_or_default();
         if let Some(checkpoint) = &self.checkpoint {
             let saved = checkpoint.owned.clone();
@@ -53,9 +53,9 @@ impl StateTopicTail {
     }
 }
 
-/// A backward search: fetch each [`BackwardSearch::next_range`], and pass its batches to [`BackwardSearch::add`], newest first.
+/// A backward search: fetch each [`JobStateBackwardScan::next_range`], and pass its batches to [`JobStateBackwardScan::add`], newest first.
 #[derive(Debug)]
-pub(super) struct BackwardSearch<'a> {
+pub(super) struct JobStateBackwardScan<'a> {
     name: &'a str,
     log_start: Offset,
     /// Everything from this offset on has been read or skipped.
@@ -63,14 +63,14 @@ pub(super) struct BackwardSearch<'a> {
     range_size: Offset,
     /// Whether the next marker of each producer is a commit.
     outcomes: HashMap<ProducerId, bool>,
-    pub(super) tail: StateTopicTail,
+    pub(super) tail: JobStateTopicTail,
 }
 
-impl<'a> BackwardSearch<'a> {
-    pub(super) fn new(name: &'a str, log: Range<Offset>) -> BackwardSearch<'a> {
-        let tail = StateTopicTail { seen: log.end, ..StateTopicTail::default() };
+impl<'a> JobStateBackwardScan<'a> {
+    pub(super) fn new(name: &'a str, log: Range<Offset>) -> JobStateBackwardScan<'a> {
+        let tail = JobStateTopicTail { seen: log.end, ..JobStateTopicTail::default() };
         let outcomes = HashMap::new();
-        BackwardSearch { name, log_start: log.start, position: log.end, range_size: FIRST_RANGE, outcomes, tail }
+        JobStateBackwardScan { name, log_start: log.start, position: log.end, range_size: FIRST_RANGE, outcomes, tail }
     }
 
     pub(super) fn next_range(&mut self) -> Option<Range<Offset>> {
@@ -117,7 +117,7 @@ impl<'a> BackwardSearch<'a> {
     }
 
     fn add_status(&mut self, record: &RecordView<'_>) {
-        let Ok(status) = serde_json::from_slice::<StatusRecord>(record.value.unwrap_or_default()) else {
+        let Ok(status) = serde_json::from_slice::<JobStatusRecord>(record.value.unwrap_or_default()) else {
             self.tail.is_foreign = true;
             return;
         };
@@ -127,7 +127,7 @@ impl<'a> BackwardSearch<'a> {
     }
 
     fn add_checkpoint(&mut self, record: &RecordView<'_>, is_committed: bool) {
-        match Checkpoint::parse(self.name, record) {
+        match JobCheckpoint::parse(self.name, record) {
             None => self.tail.is_foreign = true,
             Some(checkpoint) if is_committed => self.tail.checkpoint = Some(checkpoint),
             Some(checkpoint) => {
@@ -141,7 +141,7 @@ impl<'a> BackwardSearch<'a> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use strandline_record::{BatchBuilder, BatchOptions, ProducerState};
+    use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields};
 
     use super::*;
 
@@ -158,19 +158,19 @@ mod tests {
         }
 
         fn record(&mut self, key: &str, value: &[u8], transactional: bool) -> Offset {
-            let producer = ProducerState { id: 7, epoch: 0, base_sequence: 0 };
+            let producer = BatchProducerFields { id: 7, epoch: 0, base_sequence: 0 };
             let mut builder = BatchBuilder::new(BatchOptions { producer, transactional, ..BatchOptions::default() });
             builder.append(0, Some(key.as_bytes()), Some(value), std::iter::empty());
             self.push(&builder.build().unwrap())
         }
 
-        fn publish(&mut self, status: &StatusRecord) {
+        fn publish(&mut self, status: &JobStatusRecord) {
             self.record(&status.key(), &serde_json::to_vec(status).unwrap(), false);
         }
 
         /// Returns the tail, and the number of batches read.
-        fn search(&self) -> (StateTopicTail, usize) {
-            let mut search = BackwardSearch::new("job", 0..self.0.len() as Offset);
+        fn search(&self) -> (JobStateTopicTail, usize) {
+            let mut search = JobStateBackwardScan::new("job", 0..self.0.len() as Offset);
             let mut count = 0;
             while let Some(range) = search.next_range() {
                 for offset in range.rev() {
@@ -181,11 +181,11 @@ mod tests {
             (search.tail, count)
         }
 
-        fn next_status(&self, takes_over: bool) -> StatusRecord {
+        fn next_status(&self, takes_over: bool) -> JobStatusRecord {
             let (tail, _) = self.search();
             let generation = tail.status.map_or(0, |status| status.generation) + u64::from(takes_over);
             let checkpoint = tail.checkpoint.map(|checkpoint| checkpoint.offset);
-            StatusRecord { generation, seen: tail.seen, checkpoint, ..StatusRecord::default() }
+            JobStatusRecord { generation, seen: tail.seen, checkpoint, ..JobStatusRecord::default() }
         }
     }
 
@@ -214,7 +214,7 @@ mod tests {
                     0 | 1 => in_flight.push(log.next_status(event == 0)),
                     2 | 3 => if let Some(status) = in_flight.pop() {
                         newest = newest.max(Some((status.generation, time)));
-                        log.publish(&StatusRecord { time, ..status });
+                        log.publish(&JobStatusRecord { time, ..status });
                     },
                     4 => open = Some(log.record("job", CHECKPOINT, true)),
                     _ => {

@@ -15,7 +15,7 @@ use crate::{ClientError, Result};
 
 /// An assignment strategy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Assignor {
+pub enum PartitionAssignor {
     /// `range`
     Range,
     /// `roundrobin`
@@ -28,7 +28,7 @@ pub enum Assignor {
 
 /// A member, as the group leader sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Member {
+pub struct AssignorMember {
     /// Its id.
     pub id: String,
     /// `group.instance.id`
@@ -44,37 +44,41 @@ pub struct Member {
 }
 
 /// Each member's partitions, by its id.
-pub type Assignments = HashMap<String, Vec<TopicPartition>>;
+pub type MemberAssignments = HashMap<String, Vec<TopicPartition>>;
 
-impl Assignor {
+impl PartitionAssignor {
     /// All assignors.
-    pub const ALL: [Assignor; 4] =
-        [Assignor::Range, Assignor::RoundRobin, Assignor::Sticky, Assignor::CooperativeSticky];
+    pub const ALL: [PartitionAssignor; 4] = [
+        PartitionAssignor::Range,
+        PartitionAssignor::RoundRobin,
+        PartitionAssignor::Sticky,
+        PartitionAssignor::CooperativeSticky,
+    ];
 
     /// Returns Kafka's name.
     pub fn name(self) -> &'static str {
         match self {
-            Assignor::Range => "range",
-            Assignor::RoundRobin => "roundrobin",
-            Assignor::Sticky => "sticky",
-            Assignor::CooperativeSticky => "cooperative-sticky",
+            PartitionAssignor::Range => "range",
+            PartitionAssignor::RoundRobin => "roundrobin",
+            PartitionAssignor::Sticky => "sticky",
+            PartitionAssignor::CooperativeSticky => "cooperative-sticky",
         }
     }
 
     /// Returns the assignor with this name.
-    pub fn from_name(name: &str) -> Option<Assignor> {
-        Assignor::ALL.into_iter().find(|assignor| assignor.name() == name)
+    pub fn from_name(name: &str) -> Option<PartitionAssignor> {
+        PartitionAssignor::ALL.into_iter().find(|assignor| assignor.name() == name)
     }
 
     /// Returns the assignors of `partition.assignment.strategy`.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a name that is unknown or listed twice, and for an empty list.
-    pub(crate) fn from_names(names: &[String]) -> Result<Vec<Assignor>> {
+    pub(crate) fn from_names(names: &[String]) -> Result<Vec<PartitionAssignor>> {
         let mut assignors = Vec::with_capacity(names.len());
         for name in names {
-            let assignor = Assignor::from_name(name).ok_or_else(|| {
-                let names = Assignor::ALL.map(Assignor::name).join(", ");
+            let assignor = PartitionAssignor::from_name(name).ok_or_else(|| {
+                let names = PartitionAssignor::ALL.map(PartitionAssignor::name).join(", ");
                 ClientError::invalid(format!("partition.assignment.strategy has {name:?}: each must be one of {names}"))
             })?;
             if assignors.contains(&assignor) {
@@ -90,23 +94,23 @@ impl Assignor {
 
     /// Returns whether members keep their partitions during a rebalance.
     pub fn is_cooperative(self) -> bool {
-        self == Assignor::CooperativeSticky
+        self == PartitionAssignor::CooperativeSticky
     }
 
     /// Assigns the partitions of `topics`, a map from name to number of partitions, to the members that subscribe to
     /// them. The result has every member.
-    pub fn assign(self, members: &[Member], topics: &BTreeMap<String, usize>) -> Assignments {
-        let mut shares: Assignments = members.iter().map(|member| (member.id.clone(), Vec::new())).collect();
+    pub fn assign(self, members: &[AssignorMember], topics: &BTreeMap<String, usize>) -> MemberAssignments {
+        let mut shares: MemberAssignments = members.iter().map(|member| (member.id.clone(), Vec::new())).collect();
         // Static members come first, sorted by instance id, which survives a restart: so they get the same partitions
         // again. Among the others, members with fewer topics come first, because they cannot get partitions of other
         // topics.
-        let mut sorted: Vec<&Member> = members.iter().collect();
+        let mut sorted: Vec<&AssignorMember> = members.iter().collect();
         sorted.sort_by_key(|m| (m.instance_id.is_none(), m.instance_id.clone(), m.topics.len(), m.id.clone()));
         match self {
-            Assignor::Range => range(&sorted, topics, &mut shares),
-            Assignor::RoundRobin => round_robin(&sorted, topics, &mut shares),
-            Assignor::Sticky => sticky(&sorted, topics, &mut shares),
-            Assignor::CooperativeSticky => {
+            PartitionAssignor::Range => range(&sorted, topics, &mut shares),
+            PartitionAssignor::RoundRobin => round_robin(&sorted, topics, &mut shares),
+            PartitionAssignor::Sticky => sticky(&sorted, topics, &mut shares),
+            PartitionAssignor::CooperativeSticky => {
                 sticky(&sorted, topics, &mut shares);
                 hold_back(&sorted, &mut shares);
             }
@@ -115,11 +119,11 @@ impl Assignor {
     }
 }
 
-fn give(shares: &mut Assignments, member: &Member, partition: TopicPartition) {
+fn give(shares: &mut MemberAssignments, member: &AssignorMember, partition: TopicPartition) {
     shares.entry(member.id.clone()).or_default().push(partition);
 }
 
-fn range(members: &[&Member], topics: &BTreeMap<String, usize>, shares: &mut Assignments) {
+fn range(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, shares: &mut MemberAssignments) {
     for (topic, count) in topics {
         let takers: Vec<_> = members.iter().filter(|member| member.topics.contains(topic)).collect();
         if takers.is_empty() {
@@ -140,7 +144,7 @@ fn all_partitions(topics: &BTreeMap<String, usize>) -> impl Iterator<Item = Topi
     topics.iter().flat_map(|(topic, count)| (0..*count).map(|index| TopicPartition::new(topic.as_str(), index as i32)))
 }
 
-fn round_robin(members: &[&Member], topics: &BTreeMap<String, usize>, shares: &mut Assignments) {
+fn round_robin(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, shares: &mut MemberAssignments) {
     let mut turn = 0;
     for partition in all_partitions(topics) {
         let next = (0..members.len()).find(|step| {
@@ -157,7 +161,7 @@ fn round_robin(members: &[&Member], topics: &BTreeMap<String, usize>, shares: &m
 
 /// Returns the owner of each partition. If two members claim it, the one with the later generation owns it; in the same
 /// generation, neither does.
-fn owners<'a>(members: &[&'a Member]) -> HashMap<&'a TopicPartition, Option<usize>> {
+fn owners<'a>(members: &[&'a AssignorMember]) -> HashMap<&'a TopicPartition, Option<usize>> {
     let mut owners: HashMap<&TopicPartition, (i32, Option<usize>)> = HashMap::new();
     for (index, member) in members.iter().enumerate() {
         let owned = member.owned.iter().map(|partition| (partition, member.generation));
@@ -178,7 +182,7 @@ fn owners<'a>(members: &[&'a Member]) -> HashMap<&'a TopicPartition, Option<usiz
     owners.into_iter().map(|(partition, (_, owner))| (partition, owner)).collect()
 }
 
-fn sticky(members: &[&Member], topics: &BTreeMap<String, usize>, shares: &mut Assignments) {
+fn sticky(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, shares: &mut MemberAssignments) {
     let owners = owners(members);
     let may = |member: usize, partition: &TopicPartition| members[member].topics.contains(&partition.topic);
     let mut loads: Vec<Vec<TopicPartition>> = vec![Vec::new(); members.len()];
@@ -218,7 +222,7 @@ fn sticky(members: &[&Member], topics: &BTreeMap<String, usize>, shares: &mut As
 }
 
 /// Removes partitions that another member still owns: they are assigned after that member has revoked them.
-fn hold_back(members: &[&Member], shares: &mut Assignments) {
+fn hold_back(members: &[&AssignorMember], shares: &mut MemberAssignments) {
     let owners = owners(members);
     for (index, member) in members.iter().enumerate() {
         if let Some(share) = shares.get_mut(&member.id) {
@@ -233,12 +237,12 @@ mod tests {
 
     use super::*;
 
-    fn member(id: &str, topics: &[&str], owned: &[(&str, i32)]) -> Member {
-        Member {
+    fn member(id: &str, topics: &[&str], owned: &[(&str, i32)]) -> AssignorMember {
+        AssignorMember {
             id: id.to_owned(),
             topics: topics.iter().map(ToString::to_string).collect(),
             owned: owned.iter().map(|(topic, index)| TopicPartition::new(*topic, *index)).collect(),
-            ..Member::default()
+            ..AssignorMember::default()
         }
     }
 
@@ -246,39 +250,39 @@ mod tests {
         counts.iter().map(|(topic, count)| (topic.to_string(), *count)).collect()
     }
 
-    fn text(shares: &Assignments, id: &str) -> String {
+    fn text(shares: &MemberAssignments, id: &str) -> String {
         shares[id].iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
     fn range_assigns_consecutive_partitions_of_each_topic() {
         let members = [member("b", &["t", "u"], &[]), member("a", &["t", "u"], &[])];
-        let shares = Assignor::Range.assign(&members, &topics(&[("t", 3), ("u", 3)]));
+        let shares = PartitionAssignor::Range.assign(&members, &topics(&[("t", 3), ("u", 3)]));
         assert_eq!(text(&shares, "a"), "t-0 t-1 u-0 u-1");
         assert_eq!(text(&shares, "b"), "t-2 u-2");
     }
 
     #[test]
     fn range_puts_static_members_first() {
-        let named = Member { instance_id: Some("z".to_owned()), ..member("z-1", &["t"], &[]) };
-        let shares = Assignor::Range.assign(&[member("a", &["t"], &[]), named], &topics(&[("t", 3)]));
+        let named = AssignorMember { instance_id: Some("z".to_owned()), ..member("z-1", &["t"], &[]) };
+        let shares = PartitionAssignor::Range.assign(&[member("a", &["t"], &[]), named], &topics(&[("t", 3)]));
         assert_eq!(text(&shares, "z-1"), "t-0 t-1");
     }
 
     #[test]
     fn range_prefers_members_that_subscribe_to_fewer_topics() {
         let members = [member("a", &["t", "u"], &[]), member("b", &["t"], &[])];
-        let shares = Assignor::Range.assign(&members, &topics(&[("t", 1), ("u", 1)]));
+        let shares = PartitionAssignor::Range.assign(&members, &topics(&[("t", 1), ("u", 1)]));
         assert_eq!((text(&shares, "a"), text(&shares, "b")), ("u-0".to_owned(), "t-0".to_owned()));
     }
 
     #[test]
     fn round_robin_goes_round_all_topics() {
         let members = [member("a", &["t", "u"], &[]), member("b", &["t", "u"], &[])];
-        let shares = Assignor::RoundRobin.assign(&members, &topics(&[("t", 3), ("u", 3)]));
+        let shares = PartitionAssignor::RoundRobin.assign(&members, &topics(&[("t", 3), ("u", 3)]));
         assert_eq!(text(&shares, "a"), "t-0 t-2 u-1");
         let members = [member("a", &["t"], &[]), member("b", &["t", "u"], &[]), member("c", &["t", "u", "v"], &[])];
-        let shares = Assignor::RoundRobin.assign(&members, &topics(&[("t", 1), ("u", 2), ("v", 3)]));
+        let shares = PartitionAssignor::RoundRobin.assign(&members, &topics(&[("t", 1), ("u", 2), ("v", 3)]));
         assert_eq!(text(&shares, "a"), "t-0");
         assert_eq!(text(&shares, "b"), "u-0");
         assert_eq!(text(&shares, "c"), "u-1 v-0 v-1 v-2");
@@ -287,7 +291,7 @@ mod tests {
     #[test]
     fn sticky_moves_no_more_than_it_must() {
         let members = [member("a", &["t"], &[("t", 0), ("t", 1), ("t", 2), ("t", 3)]), member("b", &["t"], &[])];
-        let shares = Assignor::Sticky.assign(&members, &topics(&[("t", 4)]));
+        let shares = PartitionAssignor::Sticky.assign(&members, &topics(&[("t", 4)]));
         assert_eq!(text(&shares, "a"), "t-0 t-1");
         assert_eq!(text(&shares, "b"), "t-2 t-3");
     }
@@ -297,28 +301,28 @@ mod tests {
         let before =
             |partitions: &[i32]| (partitions.iter().map(|index| TopicPartition::new("t", *index)).collect(), 4);
         let members = [
-            Member { previous: before(&[1, 2]), ..member("a", &["t"], &[]) },
-            Member { previous: before(&[0, 3]), ..member("b", &["t"], &[]) },
+            AssignorMember { previous: before(&[1, 2]), ..member("a", &["t"], &[]) },
+            AssignorMember { previous: before(&[0, 3]), ..member("b", &["t"], &[]) },
         ];
-        let shares = Assignor::Sticky.assign(&members, &topics(&[("t", 4)]));
+        let shares = PartitionAssignor::Sticky.assign(&members, &topics(&[("t", 4)]));
         assert_eq!((text(&shares, "a").as_str(), text(&shares, "b").as_str()), ("t-1 t-2", "t-0 t-3"));
     }
 
     #[test]
     fn cooperative_sticky_assigns_a_moving_partition_after_its_revocation() {
         let members = [member("a", &["t"], &[("t", 0), ("t", 1), ("t", 2), ("t", 3)]), member("b", &["t"], &[])];
-        let shares = Assignor::CooperativeSticky.assign(&members, &topics(&[("t", 4)]));
+        let shares = PartitionAssignor::CooperativeSticky.assign(&members, &topics(&[("t", 4)]));
         assert_eq!((text(&shares, "a").as_str(), text(&shares, "b").as_str()), ("t-0 t-1", ""));
         let members = [member("a", &["t"], &[("t", 0), ("t", 1)]), member("b", &["t"], &[])];
-        let shares = Assignor::CooperativeSticky.assign(&members, &topics(&[("t", 4)]));
+        let shares = PartitionAssignor::CooperativeSticky.assign(&members, &topics(&[("t", 4)]));
         assert_eq!(text(&shares, "b"), "t-2 t-3");
     }
 
     #[test]
     fn the_owner_with_the_later_generation_keeps_a_partition() {
-        let old = Member { generation: 1, ..member("a", &["t"], &[("t", 0)]) };
-        let new = Member { generation: 2, ..member("b", &["t"], &[("t", 0)]) };
-        let shares = Assignor::Sticky.assign(&[old, new], &topics(&[("t", 2)]));
+        let old = AssignorMember { generation: 1, ..member("a", &["t"], &[("t", 0)]) };
+        let new = AssignorMember { generation: 2, ..member("b", &["t"], &[("t", 0)]) };
+        let shares = PartitionAssignor::Sticky.assign(&[old, new], &topics(&[("t", 2)]));
         assert_eq!((text(&shares, "a").as_str(), text(&shares, "b").as_str()), ("t-1", "t-0"));
     }
 
@@ -332,7 +336,7 @@ mod tests {
             let names = ["t", "u", "v"];
             let topics: BTreeMap<String, usize> =
                 names.iter().zip(&counts).map(|(name, count)| (name.to_string(), *count)).collect();
-            let mut members: Vec<Member> = subscriptions
+            let mut members: Vec<AssignorMember> = subscriptions
                 .iter()
                 .enumerate()
                 .map(|(index, bits)| {
@@ -344,7 +348,7 @@ mod tests {
                 let at = who % members.len();
                 members[at].owned.push(TopicPartition::new(names[topic], index));
             }
-            for assignor in Assignor::ALL {
+            for assignor in PartitionAssignor::ALL {
                 let shares = assignor.assign(&members, &topics);
                 let mut seen = BTreeSet::new();
                 for member in &members {
@@ -354,13 +358,13 @@ mod tests {
                         prop_assert!(seen.insert(partition.clone()), "{partition} twice");
                     }
                 }
-                if assignor != Assignor::CooperativeSticky {
+                if assignor != PartitionAssignor::CooperativeSticky {
                     let wanted = all_partitions(&topics)
                         .filter(|partition| members.iter().any(|m| m.topics.contains(&partition.topic)));
                     prop_assert_eq!(seen.len(), wanted.count());
                 }
                 let alike = members.iter().all(|member| member.topics == members[0].topics);
-                if alike && matches!(assignor, Assignor::Sticky | Assignor::RoundRobin) {
+                if alike && matches!(assignor, PartitionAssignor::Sticky | PartitionAssignor::RoundRobin) {
                     let loads: Vec<_> = shares.values().map(Vec::len).collect();
                     prop_assert!(loads.iter().max().unwrap() - loads.iter().min().unwrap() <= 1);
                 }

@@ -157,7 +157,7 @@ pub(super) struct FetchedPartition {
 
 /// The request of a fetch, and how to read its response.
 #[derive(Debug, Clone)]
-pub(super) struct DecodeOptions {
+pub(super) struct FetchDecodeOptions {
     pub(super) partition: Arc<TopicPartition>,
     pub(super) from: Offset,
     pub(super) check_crcs: bool,
@@ -167,8 +167,8 @@ pub(super) struct DecodeOptions {
 
 impl FetchedPartition {
     /// Reads the batches of a response. Control batches, and under `read_committed` aborted batches, are left out.
-    pub(super) fn read(reading: DecodeOptions, bytes: &Bytes) -> Result<FetchedPartition> {
-        let DecodeOptions { partition, from, check_crcs, aborted } = reading;
+    pub(super) fn read(reading: FetchDecodeOptions, bytes: &Bytes) -> Result<FetchedPartition> {
+        let FetchDecodeOptions { partition, from, check_crcs, aborted } = reading;
         let wrong = |cause| ClientError::Batch { partition: TopicPartition::clone(&partition), cause };
         let mut fetched = FetchedPartition { batches: VecDeque::new(), next_offset: from, leader_epoch: None };
         let mut aborted = aborted.map(AbortedProducers::new);
@@ -262,7 +262,7 @@ impl AbortedProducers {
 
 #[cfg(test)]
 mod tests {
-    use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression, ProducerState};
+    use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields, Codec, Compression};
 
     use super::*;
 
@@ -271,7 +271,7 @@ mod tests {
             base_offset,
             compression: Compression::new(codec),
             transactional: producer.is_some(),
-            producer: ProducerState { id: producer.unwrap_or(-1), epoch: 0, base_sequence: 0 },
+            producer: BatchProducerFields { id: producer.unwrap_or(-1), epoch: 0, base_sequence: 0 },
             ..BatchOptions::default()
         });
         for index in 0..values {
@@ -286,8 +286,8 @@ mod tests {
         [&prefix[..], &built[16..]].concat().into()
     }
 
-    fn reading(from: Offset, aborted: Option<Vec<(ProducerId, Offset)>>) -> DecodeOptions {
-        DecodeOptions { partition: Arc::new(TopicPartition::new("t", 0)), from, check_crcs: true, aborted }
+    fn reading(from: Offset, aborted: Option<Vec<(ProducerId, Offset)>>) -> FetchDecodeOptions {
+        FetchDecodeOptions { partition: Arc::new(TopicPartition::new("t", 0)), from, check_crcs: true, aborted }
     }
 
     fn offsets(fetched: &mut FetchedPartition, at_once: usize) -> Vec<Vec<Offset>> {

@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use strandline_common::ids::{TopicPartition, Uuid};
-use strandline_network::offsets::{self, CommitIdentity, CommittedOffset};
+use strandline_network::offsets::{self, CommittedOffset, OffsetCommitIdentity};
 use tokio::task::JoinHandle;
 
-use super::group::{Group, SharedGroupState};
+use super::group::{GroupMembershipDriver, SharedGroupState};
 use super::{Consumer, RebalanceEvent};
 use crate::{ClientError, Result};
 
@@ -37,12 +37,12 @@ fn with_notes(
 
 /// The commit before partitions are revoked; dropping this aborts it.
 #[derive(Debug)]
-pub(super) struct LastCommit {
+pub(super) struct PreRevokeCommitTask {
     ended: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }
 
-impl Drop for LastCommit {
+impl Drop for PreRevokeCommitTask {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -119,7 +119,7 @@ impl Consumer {
             over.store(true, Ordering::Release);
             arrived.notify_one();
         });
-        self.last_commit = Some(LastCommit { ended, task });
+        self.last_commit = Some(PreRevokeCommitTask { ended, task });
         self.events = events;
         Vec::new()
     }
@@ -134,16 +134,16 @@ impl Consumer {
     ///
     /// A consumer that its group has removed keeps its identity until it has joined again, so that the coordinator
     /// refuses its commits.
-    pub fn committer(&self) -> Option<CommitIdentity> {
+    pub fn committer(&self) -> Option<OffsetCommitIdentity> {
         self.committing().map(|(committer, _)| committer)
     }
 
     /// Returns the identity for commits, with the membership that it comes from.
-    fn committing(&self) -> Option<(CommitIdentity, Option<Arc<SharedGroupState>>)> {
-        let (Group { link, .. }, id) = (self.group.as_ref()?, self.config.group_id.as_ref()?);
+    fn committing(&self) -> Option<(OffsetCommitIdentity, Option<Arc<SharedGroupState>>)> {
+        let (GroupMembershipDriver { link, .. }, id) = (self.group.as_ref()?, self.config.group_id.as_ref()?);
         Some(match self.subscription.is_shared() {
             true => (link.committer(), Some(link.clone())),
-            false => (CommitIdentity::anyone(id), None),
+            false => (OffsetCommitIdentity::anyone(id), None),
         })
     }
 

@@ -14,15 +14,15 @@ use parking_lot::Mutex;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_network::config::ConsumerConfig;
 use strandline_network::metadata::BrokerView;
-use strandline_network::{ConnectionKind, MetadataScope, Network};
+use strandline_network::{ConnectionKind, MetadataRequestScope, Network};
 use strandline_protocol::messages::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic, PartitionData,
 };
 use strandline_protocol::{ApiKey, ErrorCode};
 use tokio::sync::Notify;
 
-use super::batch::{DecodeOptions, FetchedPartition};
-use super::session::{FetchSession, PartitionFetchParams, SessionRequest, Watermarks};
+use super::batch::{FetchDecodeOptions, FetchedPartition};
+use super::session::{FetchSession, FetchSessionRequest, PartitionFetchParams, Watermarks};
 use super::subscription::Assignment;
 use crate::{ClientError, Result};
 
@@ -44,7 +44,7 @@ pub(super) struct Fetcher {
 
 /// The fetch request for one partition.
 #[derive(Debug, Clone)]
-struct PartitionRequest {
+struct PartitionFetchRequest {
     name: Arc<TopicPartition>,
     stamp: u64,
     ask: PartitionFetchParams,
@@ -73,7 +73,7 @@ impl Fetcher {
         }
         let this = self.clone();
         self.network.spawn(async move {
-            let wanted = topics.as_deref().map_or(MetadataScope::All, MetadataScope::Topics);
+            let wanted = topics.as_deref().map_or(MetadataRequestScope::All, MetadataRequestScope::Topics);
             if let Err(error) = this.network.refresh(wanted, this.config.allow_auto_create).await {
                 tracing::debug!(%error, "could not refresh the metadata");
                 if error.is_refusal() {
@@ -105,12 +105,12 @@ impl Fetcher {
     }
 
     /// Returns the fetch requests that can be sent now, by broker, and when there may be more.
-    fn gather(&self) -> (HashMap<NodeId, Vec<PartitionRequest>>, Option<Duration>) {
+    fn gather(&self) -> (HashMap<NodeId, Vec<PartitionFetchRequest>>, Option<Duration>) {
         let now = self.now();
         let view = self.network.view();
         let mut wake_at: Option<Duration> = None;
         let mut leaderless = false;
-        let mut requests: HashMap<NodeId, Vec<PartitionRequest>> = HashMap::new();
+        let mut requests: HashMap<NodeId, Vec<PartitionFetchRequest>> = HashMap::new();
         let mut held: HashSet<NodeId> = self.busy.lock().clone();
         let (mut assignment, mut created_again) = (self.assignment.lock(), Vec::new());
         for partition in assignment.iter_mut() {
@@ -141,7 +141,7 @@ impl Fetcher {
             }
             let ask = PartitionFetchParams { topic_id, from: partition.fetch_from, leader_epoch };
             let (name, stamp, from_leader) = (name.clone(), partition.stamp, preferred.is_none());
-            requests.entry(node).or_default().push(PartitionRequest { name, stamp, ask, from_leader });
+            requests.entry(node).or_default().push(PartitionFetchRequest { name, stamp, ask, from_leader });
         }
         created_again.iter().for_each(|name| assignment.created_again(name, self.config.offset_reset));
         drop(assignment);
@@ -156,7 +156,7 @@ impl Fetcher {
         (requests, wake_at)
     }
 
-    fn fetch(&self, node: NodeId, mut requested: Vec<PartitionRequest>) {
+    fn fetch(&self, node: NodeId, mut requested: Vec<PartitionFetchRequest>) {
         // Another task may have started the same fetch meanwhile, and a record must not be returned twice.
         if !self.busy.lock().insert(node) {
             return;
@@ -200,7 +200,7 @@ impl Fetcher {
         });
     }
 
-    async fn exchange(&self, node: NodeId, requested: &[PartitionRequest]) -> Result<FetchResponse> {
+    async fn exchange(&self, node: NodeId, requested: &[PartitionFetchRequest]) -> Result<FetchResponse> {
         let connection = self.network.connection_for(node, ConnectionKind::Fetch).await?;
         let mut version = connection.version(ApiKey::Fetch)?;
         if requested.iter().any(|requested| requested.ask.topic_id.is_zero()) {
@@ -219,7 +219,7 @@ impl Fetcher {
         }
     }
 
-    fn request(&self, step: SessionRequest) -> FetchRequest {
+    fn request(&self, step: FetchSessionRequest) -> FetchRequest {
         let mut topics: BTreeMap<String, FetchTopic> = BTreeMap::new();
         for (name, ask) in step.ask {
             let topic = topics.entry(name.topic).or_insert_with_key(|topic| FetchTopic {
@@ -258,7 +258,7 @@ impl Fetcher {
         }
     }
 
-    fn answered(&self, node: NodeId, requested: &[PartitionRequest], mut response: FetchResponse) {
+    fn answered(&self, node: NodeId, requested: &[PartitionFetchRequest], mut response: FetchResponse) {
         let mut answers: HashMap<(usize, i32), PartitionData> = HashMap::new();
         for (index, topic) in response.responses.iter_mut().enumerate() {
             for answer in std::mem::take(&mut topic.partitions) {
@@ -293,7 +293,7 @@ impl Fetcher {
         }
     }
 
-    fn note_leader(&self, requested: &PartitionRequest, answer: &PartitionData, response: &FetchResponse) {
+    fn note_leader(&self, requested: &PartitionFetchRequest, answer: &PartitionData, response: &FetchResponse) {
         let leader = &answer.current_leader;
         if leader.leader_id < 0 {
             return;
@@ -306,7 +306,7 @@ impl Fetcher {
         self.network.note_leader(&name.topic, name.partition, leader.leader_id, leader.leader_epoch, endpoint);
     }
 
-    fn partition_answered(&self, node: NodeId, requested: &PartitionRequest, answer: PartitionData) {
+    fn partition_answered(&self, node: NodeId, requested: &PartitionFetchRequest, answer: PartitionData) {
         if answer.error_code != ErrorCode::NONE {
             let error = ClientError::kafka(answer.error_code, format!("fetch of {}", requested.name));
             return self.failed(requested, &error);
@@ -316,7 +316,7 @@ impl Fetcher {
             aborted.map(|transaction| (transaction.producer_id, transaction.first_offset)).collect()
         });
         let (partition, from) = (requested.name.clone(), requested.ask.from);
-        let reading = DecodeOptions { partition, from, check_crcs: self.config.check_crcs, aborted };
+        let reading = FetchDecodeOptions { partition, from, check_crcs: self.config.check_crcs, aborted };
         // The records are checked and decompressed before the lock is taken.
         let fetched = FetchedPartition::read(reading, answer.records.as_deref().unwrap_or(&bytes::Bytes::new()));
         let marks = Watermarks {
@@ -346,7 +346,7 @@ impl Fetcher {
         }
     }
 
-    fn failed(&self, requested: &PartitionRequest, error: &ClientError) {
+    fn failed(&self, requested: &PartitionFetchRequest, error: &ClientError) {
         let now = self.now();
         let mut refresh = error.wants_metadata();
         {
@@ -412,7 +412,7 @@ mod tests {
         let values = values(ConfigScope::Consumer, &[]);
         let config = NetworkConfig::new(&connector, &values).unwrap();
         let network = Network::new(connector, config);
-        network.refresh(MetadataScope::All, false).await.unwrap();
+        network.refresh(MetadataRequestScope::All, false).await.unwrap();
         let assignment = Arc::new(Mutex::new(Assignment::default()));
         assignment.lock().set([name(0)]);
         assignment.lock().get_mut(&name(0)).unwrap().found(0, -1);

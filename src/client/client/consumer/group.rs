@@ -15,8 +15,8 @@ use strandline_common::ids::{TopicPartition, Uuid};
 use strandline_connection::Connection;
 use strandline_network::config::ConsumerConfig;
 use strandline_network::metadata::ClusterView;
-use strandline_network::offsets::{self, CommitIdentity, CommittedOffset};
-use strandline_network::{ConnectionKind, MetadataScope, Network};
+use strandline_network::offsets::{self, CommittedOffset, OffsetCommitIdentity};
+use strandline_network::{ConnectionKind, MetadataRequestScope, Network};
 use strandline_protocol::messages::describe_groups::{DescribeGroupsRequest, DescribedGroupMember};
 use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
 use strandline_protocol::{ErrorCode, Str};
@@ -25,9 +25,10 @@ use tokio::task::JoinHandle;
 
 use super::member::classic::ClassicMember;
 use super::member::consumer::ConsumerMember;
-use super::member::plan::{AssignmentInput, AssignmentResult};
+use super::member::plan::{GroupAssignmentInput, GroupAssignmentResult};
 use super::member::{
-    CommitErrorAction, MemberConfig, MemberEffects, MemberRequest, MemberResponse, Membership, OutgoingRequest,
+    CommitErrorAction, GroupMemberConfig, GroupMemberEffects, GroupMemberRequest, GroupMemberResponse, GroupMembership,
+    OutgoingMemberRequest,
 };
 use crate::{ClientError, Result};
 
@@ -38,7 +39,7 @@ const COMMIT_PATIENCE: Duration = Duration::from_secs(2);
 
 /// A consumer's membership in its group.
 #[derive(Debug)]
-pub(super) struct Group {
+pub(super) struct GroupMembershipDriver {
     pub(super) link: Arc<SharedGroupState>,
     task: Option<JoinHandle<()>>,
 }
@@ -49,7 +50,7 @@ pub(super) struct SharedGroupState {
     network: Arc<Network>,
     config: Arc<ConsumerConfig>,
     group: Arc<str>,
-    state: Mutex<GroupState>,
+    state: Mutex<MembershipDriverState>,
     /// Wakes the task.
     changed: Notify,
     /// Wakes the caller.
@@ -57,36 +58,36 @@ pub(super) struct SharedGroupState {
 }
 
 #[derive(Debug)]
-struct GroupState {
-    member: Box<dyn Membership>,
+struct MembershipDriverState {
+    member: Box<dyn GroupMembership>,
     /// The requests that the task has yet to take.
-    outgoing: Vec<OutgoingRequest>,
+    outgoing: Vec<OutgoingMemberRequest>,
     wake_at: Option<Duration>,
 }
 
-impl Group {
+impl GroupMembershipDriver {
     /// Creates the member, which joins with the first poll.
     ///
     /// # Errors
-    /// The errors of [`MemberConfig::new`].
+    /// The errors of [`GroupMemberConfig::new`].
     pub(super) fn new(
         network: Arc<Network>,
         config: Arc<ConsumerConfig>,
         group: &str,
         arrived: Arc<Notify>,
-    ) -> Result<Group> {
-        let settings = MemberConfig::new(&config, group, rand::random())?;
-        let member: Box<dyn Membership> = match config.follows_coordinator {
+    ) -> Result<GroupMembershipDriver> {
+        let settings = GroupMemberConfig::new(&config, group, rand::random())?;
+        let member: Box<dyn GroupMembership> = match config.follows_coordinator {
             true => Box::new(ConsumerMember::new(settings, Uuid::random().to_string())),
             false => Box::new(ClassicMember::new(settings)),
         };
-        let state = Mutex::new(GroupState { member, outgoing: Vec::new(), wake_at: None });
+        let state = Mutex::new(MembershipDriverState { member, outgoing: Vec::new(), wake_at: None });
         let link = SharedGroupState { network, config, group: group.into(), state, changed: Notify::new(), arrived };
-        Ok(Group { link: Arc::new(link), task: None })
+        Ok(GroupMembershipDriver { link: Arc::new(link), task: None })
     }
 
-    /// Advances the membership during a poll: see [`Membership::poll`].
-    pub(super) fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView) -> MemberEffects {
+    /// Advances the membership during a poll: see [`GroupMembership::poll`].
+    pub(super) fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView) -> GroupMemberEffects {
         if self.task.as_ref().is_none_or(JoinHandle::is_finished) {
             self.task = Some(self.link.network.spawn(self.link.clone().run()));
         }
@@ -111,15 +112,18 @@ impl Group {
 
 impl SharedGroupState {
     /// Passes an event to the member. The task sends the requests that follow.
-    fn handle(&self, event: impl FnOnce(&mut dyn Membership, Duration) -> MemberEffects) -> MemberEffects {
+    fn handle(
+        &self,
+        event: impl FnOnce(&mut dyn GroupMembership, Duration) -> GroupMemberEffects,
+    ) -> GroupMemberEffects {
         self.handle_with(|member, now| ((), event(member, now))).1
     }
 
     /// Like [`SharedGroupState::handle`], for an event with a result of its own.
     fn handle_with<T>(
         &self,
-        event: impl FnOnce(&mut dyn Membership, Duration) -> (T, MemberEffects),
-    ) -> (T, MemberEffects) {
+        event: impl FnOnce(&mut dyn GroupMembership, Duration) -> (T, GroupMemberEffects),
+    ) -> (T, GroupMemberEffects) {
         let now = self.network.connector().clock.monotonic();
         let mut state = self.state.lock();
         let (result, mut step) = event(&mut *state.member, now);
@@ -150,7 +154,7 @@ impl SharedGroupState {
     }
 
     /// Returns the identity for commits.
-    pub(super) fn committer(&self) -> CommitIdentity {
+    pub(super) fn committer(&self) -> OffsetCommitIdentity {
         self.state.lock().member.committer()
     }
 
@@ -183,33 +187,36 @@ impl SharedGroupState {
     }
 
     /// Sends a request, and returns its ticket with the answer.
-    async fn exchange(&self, OutgoingRequest { ticket, request }: OutgoingRequest) -> (u64, Result<MemberResponse>) {
+    async fn exchange(
+        &self,
+        OutgoingMemberRequest { ticket, request }: OutgoingMemberRequest,
+    ) -> (u64, Result<GroupMemberResponse>) {
         let timeout = self.network.config().request_timeout;
         let answer = match request {
-            MemberRequest::Join(request) => self.join(ticket, &request).await.map(MemberResponse::Join),
-            MemberRequest::Assign(plan) => self.assign(&plan).await.map(MemberResponse::Assigned),
-            MemberRequest::Sync(request) => {
-                self.ask(ticket, ConnectionKind::Join, |_| request, timeout).await.map(MemberResponse::Sync)
+            GroupMemberRequest::Join(request) => self.join(ticket, &request).await.map(GroupMemberResponse::Join),
+            GroupMemberRequest::Assign(plan) => self.assign(&plan).await.map(GroupMemberResponse::Assigned),
+            GroupMemberRequest::Sync(request) => {
+                self.ask(ticket, ConnectionKind::Join, |_| request, timeout).await.map(GroupMemberResponse::Sync)
             }
-            MemberRequest::Heartbeat(request) => {
+            GroupMemberRequest::Heartbeat(request) => {
                 let timeout = timeout.min(self.config.session_timeout);
-                self.ask(ticket, ConnectionKind::Group, |_| request, timeout).await.map(MemberResponse::Heartbeat)
+                self.ask(ticket, ConnectionKind::Group, |_| request, timeout).await.map(GroupMemberResponse::Heartbeat)
             }
-            MemberRequest::Leave(leave) => self
+            GroupMemberRequest::Leave(leave) => self
                 .ask(ticket, ConnectionKind::Group, |version| leave.request(version), timeout)
                 .await
-                .map(MemberResponse::Leave),
-            MemberRequest::ConsumerHeartbeat(request) => self
+                .map(GroupMemberResponse::Leave),
+            GroupMemberRequest::ConsumerHeartbeat(request) => self
                 .ask(ticket, ConnectionKind::Group, |_| request, timeout)
                 .await
-                .map(MemberResponse::ConsumerHeartbeat),
+                .map(GroupMemberResponse::ConsumerHeartbeat),
         };
         self.note(&answer);
         (ticket, answer)
     }
 
     /// Looks up the coordinator again if necessary, and logs failures that last.
-    fn note(&self, answer: &Result<MemberResponse>) {
+    fn note(&self, answer: &Result<GroupMemberResponse>) {
         let code = match answer {
             Ok(answer) => answer.code(),
             Err(error) => {
@@ -285,9 +292,9 @@ impl SharedGroupState {
     }
 
     /// Computes the assignment of all members, for their leader.
-    async fn assign(&self, plan: &AssignmentInput) -> Result<AssignmentResult> {
+    async fn assign(&self, plan: &GroupAssignmentInput) -> Result<GroupAssignmentResult> {
         let topics: Vec<Arc<str>> = plan.topics().into_iter().map(Arc::from).collect();
-        let view = self.network.refresh(MetadataScope::Topics(&topics), self.config.allow_auto_create).await?;
+        let view = self.network.refresh(MetadataRequestScope::Topics(&topics), self.config.allow_auto_create).await?;
         let count = |name: &Arc<str>| Some((name.to_string(), view.topics.get(name)?.partitions.len()));
         Ok(plan.assign(topics.iter().filter_map(count).collect()))
     }
@@ -327,7 +334,7 @@ impl SharedGroupState {
     /// The errors of [`offsets::commit`]; at once for a member that was removed from its group.
     pub(super) async fn commit(
         &self,
-        mut committer: CommitIdentity,
+        mut committer: OffsetCommitIdentity,
         offsets: &HashMap<TopicPartition, CommittedOffset>,
         within: Duration,
     ) -> Result<()> {
@@ -356,7 +363,7 @@ impl SharedGroupState {
     /// The errors of [`SharedGroupState::commit`].
     pub(super) async fn commit_once(
         &self,
-        committer: &CommitIdentity,
+        committer: &OffsetCommitIdentity,
         offsets: &HashMap<TopicPartition, CommittedOffset>,
     ) -> Result<()> {
         self.check_membership()?;
@@ -370,7 +377,7 @@ impl SharedGroupState {
 
     fn refused(
         &self,
-        committer: &CommitIdentity,
+        committer: &OffsetCommitIdentity,
         offsets: &HashMap<TopicPartition, CommittedOffset>,
         error: ClientError,
     ) -> CommitErrorAction {
@@ -379,7 +386,7 @@ impl SharedGroupState {
     }
 }
 
-impl Drop for Group {
+impl Drop for GroupMembershipDriver {
     fn drop(&mut self) {
         self.stop();
     }

@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
-use strandline_admin::doctor::{Code, DiagnosisScope, Finding, IdleConsumer, Severity, examine};
+use strandline_admin::doctor::{Code, DiagnosisScope, DiagnosticFinding, DiagnosticSeverity, IdleConsumer, examine};
 use strandline_common::ids::TopicPartition;
-use strandline_network::config::OffsetReset;
+use strandline_network::config::OffsetResetStrategy;
 use tokio::task::JoinHandle;
 
 use super::Consumer;
-use super::subscription::{AssignedPartition, Position};
+use super::subscription::{AssignedPartition, ConsumerPosition};
 
 /// How long a consumer polls without a record before the cluster is examined.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -39,7 +39,7 @@ const STEP: Duration = Duration::from_secs(1);
 
 /// How long a consumer has polled without a record.
 #[derive(Debug, Default)]
-pub(super) struct IdleTracker {
+pub(super) struct ConsumerIdleTracker {
     /// The time spent in polls since the last record.
     waited: Duration,
     /// The last check, on the monotonic clock.
@@ -50,7 +50,7 @@ pub(super) struct IdleTracker {
     examination: Option<JoinHandle<()>>,
 }
 
-impl IdleTracker {
+impl ConsumerIdleTracker {
     /// Handles a record.
     pub(super) fn ends(&mut self) {
         (self.waited, self.checked, self.has_received) = (Duration::ZERO, None, true);
@@ -68,7 +68,7 @@ impl IdleTracker {
     }
 }
 
-impl Drop for IdleTracker {
+impl Drop for ConsumerIdleTracker {
     fn drop(&mut self) {
         if let Some(examination) = &self.examination {
             examination.abort();
@@ -108,7 +108,8 @@ impl Consumer {
     /// Returns whether the consumer has never received a record, and begins at the end of a partition because
     /// `auto.offset.reset` is not set.
     fn has_skipped(&self, partition: &AssignedPartition) -> bool {
-        let began_at_end = self.config.offset_reset_is_default && partition.reset_by == Some(OffsetReset::Latest);
+        let began_at_end =
+            self.config.offset_reset_is_default && partition.reset_by == Some(OffsetResetStrategy::Latest);
         began_at_end && !self.silence.has_received
     }
 
@@ -127,7 +128,7 @@ impl Consumer {
             assignment.iter().filter(|partition| is_one(partition)).map(|partition| (*partition.name).clone()).collect()
         };
         let position = |partition: &AssignedPartition| {
-            if let Position::At(offset) = partition.place { Some(offset) } else { None }
+            if let ConsumerPosition::At(offset) = partition.place { Some(offset) } else { None }
         };
         IdleConsumer {
             positions: assignment.iter().map(|one| ((*one.name).clone(), position(one))).collect(),
@@ -160,12 +161,12 @@ impl Consumer {
 }
 
 /// Returns whether a finding explains that the consumer receives nothing.
-fn explains(finding: &Finding, reader: &IdleConsumer) -> bool {
+fn explains(finding: &DiagnosticFinding, reader: &IdleConsumer) -> bool {
     match finding.code {
         Code::OpenTransaction => reader.read_committed,
         Code::Paused | Code::BeganAtEnd => true,
         Code::IdleMembers => reader.positions.is_empty(),
-        code => finding.severity == Severity::Problem && PROBLEMS.contains(&code),
+        code => finding.severity == DiagnosticSeverity::Problem && PROBLEMS.contains(&code),
     }
 }
 
@@ -184,7 +185,7 @@ mod tests {
 
     use super::super::tests::{logs, name, serve};
     use super::*;
-    use strandline_network::notices::WarningSubscriber;
+    use strandline_network::notices::WarningLogSubscriber;
 
     static LOGGED: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
@@ -210,8 +211,8 @@ mod tests {
     #[tokio::test]
     async fn a_consumer_without_records_logs_the_reason_once() {
         // With a single subscriber, `tracing` disables an event for all threads if a thread without one logs it first.
-        let _second = tracing::Dispatch::new(WarningSubscriber(|_, _| ()));
-        let _logs = tracing::subscriber::set_default(WarningSubscriber(|_, sentence| LOGGED.lock().push(sentence)));
+        let _second = tracing::Dispatch::new(WarningLogSubscriber(|_, _| ()));
+        let _logs = tracing::subscriber::set_default(WarningLogSubscriber(|_, sentence| LOGGED.lock().push(sentence)));
         let (mut late, clock) = consumer(&[]);
         for _ in 0..2 {
             assert!(while_time_passes(&clock, late.poll(None, LONG)).await.unwrap().batches.is_empty());
@@ -254,7 +255,7 @@ mod tests {
 
     #[test]
     fn only_the_time_in_polls_counts() {
-        let mut silence = IdleTracker::default();
+        let mut silence = ConsumerIdleTracker::default();
         let minutes = (0..9).map(|minute| Duration::from_secs(60 * minute));
         assert!(!minutes.into_iter().any(|now| silence.lasts(now)), "each poll was short");
         silence.ends();

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
 use strandline_connection::lost;
-use strandline_network::MetadataScope;
-use strandline_network::config::OffsetReset;
+use strandline_network::MetadataRequestScope;
+use strandline_network::config::OffsetResetStrategy;
 use strandline_network::offsets;
 use strandline_protocol::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
@@ -21,19 +21,19 @@ use strandline_protocol::messages::offset_for_leader_epoch::{
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::fetcher::Fetcher;
-use super::subscription::{AssignedPartition, LogDivergence, Position};
+use super::subscription::{AssignedPartition, ConsumerPosition, LogDivergence};
 use crate::{ClientError, Result};
 
 /// Before this version, only brokers may send OffsetForLeaderEpoch.
 const FOR_CONSUMERS: i16 = 3;
 
 /// A partition to be located, and the stamp of its position at that time.
-type PositionLookup = (TopicPartition, u64);
+type FetchPositionLookup = (TopicPartition, u64);
 
 /// A position to be validated against the leader's log.
 #[derive(Debug, Clone)]
-struct UnvalidatedPosition {
-    sought: PositionLookup,
+struct UnvalidatedFetchPosition {
+    sought: FetchPositionLookup,
     from: Offset,
     epoch: LeaderEpoch,
     leader: NodeId,
@@ -52,12 +52,12 @@ impl Fetcher {
             }
             let sought = (TopicPartition::clone(&partition.name), partition.stamp);
             match partition.place {
-                Position::Unknown => unknown.push(sought),
-                Position::Reset(timestamp) => resets.push((sought, timestamp)),
-                Position::At(_) => match view.leader(&partition.name.topic, partition.name.partition) {
+                ConsumerPosition::Unknown => unknown.push(sought),
+                ConsumerPosition::Reset(timestamp) => resets.push((sought, timestamp)),
+                ConsumerPosition::At(_) => match view.leader(&partition.name.topic, partition.name.partition) {
                     Some((leader, leader_epoch)) if partition.is_doubtful(leader_epoch) => {
                         let (from, epoch) = (partition.fetch_from, partition.fetched_epoch);
-                        doubtful.push(UnvalidatedPosition { sought, from, epoch, leader, leader_epoch });
+                        doubtful.push(UnvalidatedFetchPosition { sought, from, epoch, leader, leader_epoch });
                     }
                     _ => continue,
                 },
@@ -79,7 +79,7 @@ impl Fetcher {
     }
 
     /// Runs a lookup in the background.
-    fn look<F>(&self, sought: Vec<PositionLookup>, search: impl FnOnce(Fetcher) -> F)
+    fn look<F>(&self, sought: Vec<FetchPositionLookup>, search: impl FnOnce(Fetcher) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -97,7 +97,7 @@ impl Fetcher {
     }
 
     /// Changes a partition, unless its position was set meanwhile.
-    fn settle(&self, (name, stamp): &PositionLookup, change: impl FnOnce(&mut AssignedPartition) -> Result<()>) {
+    fn settle(&self, (name, stamp): &FetchPositionLookup, change: impl FnOnce(&mut AssignedPartition) -> Result<()>) {
         let mut assignment = self.assignment.lock();
         let Some(partition) = assignment.unchanged(name, *stamp) else { return };
         if let Err(error) = change(partition) {
@@ -112,7 +112,7 @@ impl Fetcher {
     }
 
     /// Handles a failed lookup: it is retried, and an error that is not retriable goes to the caller.
-    fn not_located(&self, sought: &PositionLookup, error: ClientError) {
+    fn not_located(&self, sought: &FetchPositionLookup, error: ClientError) {
         tracing::debug!(partition = %sought.0, %error, "could not find the position in a partition");
         self.settle(sought, |partition| {
             if error.retriable() {
@@ -123,7 +123,7 @@ impl Fetcher {
         });
     }
 
-    async fn find_committed(self, unknown: Vec<PositionLookup>) {
+    async fn find_committed(self, unknown: Vec<FetchPositionLookup>) {
         let names: Vec<_> = unknown.iter().map(|(name, _)| name.clone()).collect();
         let within = self.network.config().request_timeout;
         let committed = match &self.config.group_id {
@@ -147,12 +147,12 @@ impl Fetcher {
         }
     }
 
-    async fn look_up(self, resets: Vec<(PositionLookup, Timestamp)>) {
+    async fn look_up(self, resets: Vec<(FetchPositionLookup, Timestamp)>) {
         let view = self.network.view();
         if resets.iter().any(|((name, _), _)| view.leader(&name.topic, name.partition).is_none()) {
             let topics: BTreeSet<&str> = resets.iter().map(|((name, _), _)| name.topic.as_str()).collect();
             let topics: Vec<Arc<str>> = topics.into_iter().map(Arc::from).collect();
-            let _ = self.network.refresh(MetadataScope::Topics(&topics), false).await;
+            let _ = self.network.refresh(MetadataRequestScope::Topics(&topics), false).await;
         }
         let wanted: Vec<_> = resets.iter().map(|((name, _), timestamp)| (name.clone(), *timestamp)).collect();
         let stamps: HashMap<_, _> = resets.into_iter().map(|(sought, _)| sought).collect();
@@ -190,15 +190,15 @@ impl Fetcher {
     }
 
     /// Asks each leader whether its log still has the records that were read.
-    async fn compare(self, doubtful: Vec<UnvalidatedPosition>) {
-        let mut by_leader: HashMap<NodeId, Vec<UnvalidatedPosition>> = HashMap::new();
+    async fn compare(self, doubtful: Vec<UnvalidatedFetchPosition>) {
+        let mut by_leader: HashMap<NodeId, Vec<UnvalidatedFetchPosition>> = HashMap::new();
         for one in doubtful {
             by_leader.entry(one.leader).or_default().push(one);
         }
         join_all(by_leader.into_iter().map(|(leader, requested)| self.compare_with(leader, requested))).await;
     }
 
-    async fn compare_with(&self, leader: NodeId, requested: Vec<UnvalidatedPosition>) {
+    async fn compare_with(&self, leader: NodeId, requested: Vec<UnvalidatedFetchPosition>) {
         match self.epoch_ends(leader, &requested).await {
             Ok(Some(ends)) => {
                 for doubtful in &requested {
@@ -230,7 +230,7 @@ impl Fetcher {
     async fn epoch_ends(
         &self,
         leader: NodeId,
-        requested: &[UnvalidatedPosition],
+        requested: &[UnvalidatedFetchPosition],
     ) -> Result<Option<HashMap<TopicPartition, EpochEndOffset>>> {
         let connection = self.network.connection(leader).await?;
         let version = match connection.version(ApiKey::OffsetForLeaderEpoch) {
@@ -257,14 +257,14 @@ impl Fetcher {
         Ok(Some(ends.collect()))
     }
 
-    fn compared(&self, doubtful: &UnvalidatedPosition, answer: &EpochEndOffset) {
+    fn compared(&self, doubtful: &UnvalidatedFetchPosition, answer: &EpochEndOffset) {
         let name = &doubtful.sought.0;
         let now = self.network.connector().clock.now();
         self.settle(&doubtful.sought, |partition| {
             let end = if answer.leader_epoch < 0 { -1 } else { answer.end_offset };
             match partition.compared(doubtful.from, doubtful.leader_epoch, end) {
                 LogDivergence::Nowhere => Ok(()),
-                LogDivergence::At { position } if self.config.offset_reset == OffsetReset::None => {
+                LogDivergence::At { position } if self.config.offset_reset == OffsetResetStrategy::None => {
                     Err(ClientError::Truncated { partition: name.clone(), end, position })
                 }
                 LogDivergence::At { position } => {

@@ -53,12 +53,12 @@ use tokio::sync::Notify;
 use crate::{ClientError, Connector, Result};
 
 pub use batch::FetchedBatch;
-use commit::LastCommit;
+use commit::PreRevokeCommitTask;
 use fetcher::Fetcher;
-use group::Group;
-use idle::IdleTracker;
-use rebalance::PollGuard;
-use subscription::{Assignment, Position, Subscription};
+use group::GroupMembershipDriver;
+use idle::ConsumerIdleTracker;
+use rebalance::ConsumerPollGuard;
+use subscription::{Assignment, ConsumerPosition, Subscription};
 
 /// A change of a consumer's assignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,12 +89,12 @@ pub struct Consumer {
     arrived: Arc<Notify>,
     fetcher: Fetcher,
     subscription: Subscription,
-    group: Option<Group>,
+    group: Option<GroupMembershipDriver>,
     /// Partitions that were returned as revoked, to be removed by the next poll.
     revoked: Vec<TopicPartition>,
     /// The commit before partitions are revoked. Meanwhile no records are returned, and polls do not wait for it beyond
     /// their timeout.
-    last_commit: Option<LastCommit>,
+    last_commit: Option<PreRevokeCommitTask>,
     /// Topics that are read whole, each with the number of its assigned partitions. That is 0 until the topic exists.
     whole: Vec<(Arc<str>, usize)>,
     /// When they may be looked up again, on the monotonic clock.
@@ -105,7 +105,7 @@ pub struct Consumer {
     next_commit: Duration,
     /// Held by the commit in progress, so that an older commit cannot arrive after a newer one.
     committing: Arc<tokio::sync::Mutex<commit::CommitMetadata>>,
-    silence: IdleTracker,
+    silence: ConsumerIdleTracker,
     closed: bool,
 }
 
@@ -125,7 +125,7 @@ impl Consumer {
         let group = config
             .group_id
             .as_deref()
-            .map(|id| Group::new(network.clone(), config.clone(), id, arrived.clone()))
+            .map(|id| GroupMembershipDriver::new(network.clone(), config.clone(), id, arrived.clone()))
             .transpose()?;
         let fetcher = Fetcher::new(network.clone(), config.clone(), assignment.clone(), arrived.clone());
         let next_commit = network.connector().clock.monotonic() + config.auto_commit.unwrap_or_default();
@@ -143,7 +143,7 @@ impl Consumer {
             events: Vec::new(),
             next_commit,
             committing: Arc::default(),
-            silence: IdleTracker::default(),
+            silence: ConsumerIdleTracker::default(),
             closed: false,
             config,
         })
@@ -240,7 +240,7 @@ impl Consumer {
             let before = assignment.names();
             assignment.set(partitions.iter().map(|(name, _)| name.clone()));
             for (name, offset) in partitions.iter().filter(|(name, _)| !before.contains(name)) {
-                assignment.seek(name, offset.map_or(Position::Reset(EARLIEST), Position::At));
+                assignment.seek(name, offset.map_or(ConsumerPosition::Reset(EARLIEST), ConsumerPosition::At));
             }
         }
         self.fetcher.drive();
@@ -293,7 +293,7 @@ impl Consumer {
                 ));
             }
             let member = self.group.as_ref().filter(|_| self.subscription.is_shared());
-            let _polling = member.map(|group| PollGuard::begin(&group.link));
+            let _polling = member.map(|group| ConsumerPollGuard::begin(&group.link));
             let most = most.unwrap_or(self.config.max_poll_records).max(1);
             let deadline = self.now() + timeout;
             loop {
@@ -343,7 +343,7 @@ impl Consumer {
     pub fn poll_events(&mut self) -> Result<Vec<RebalanceEvent>> {
         self.check_open()?;
         let Some(group) = self.group.as_ref().filter(|_| self.subscription.is_shared()) else { return Ok(Vec::new()) };
-        let _polling = PollGuard::begin(&group.link);
+        let _polling = ConsumerPollGuard::begin(&group.link);
         self.step()
     }
 
@@ -419,7 +419,7 @@ impl Consumer {
         if let Some(group) = &mut self.group {
             group.stop();
         }
-        self.silence = IdleTracker::default();
+        self.silence = ConsumerIdleTracker::default();
         // The background tasks end when nothing is assigned.
         self.assignment.lock().clear();
         self.network.close();

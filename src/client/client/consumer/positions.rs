@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 
-use super::subscription::Position;
+use super::subscription::ConsumerPosition;
 use super::{Consumer, not_assigned};
 use crate::{ClientError, Result};
 
@@ -25,14 +25,14 @@ impl Consumer {
         if offset < 0 {
             return Err(ClientError::invalid(format!("the offset is {offset}: it must be at least 0")));
         }
-        self.set_place(partition, Position::At(offset))
+        self.set_place(partition, ConsumerPosition::At(offset))
     }
 
     /// Goes back to a record that was returned. Unlike after a seek, the position belongs to the topic of that record.
     /// A partition that is not assigned belongs to another member, and is ignored.
     pub fn rewind(&mut self, name: &TopicPartition, offset: Offset) {
         let mut assignment = self.assignment.lock();
-        assignment.seek(name, Position::At(offset));
+        assignment.seek(name, ConsumerPosition::At(offset));
         let Some(partition) = assignment.get_mut(name) else { return };
         partition.topic_id = partition.read_from;
         drop(assignment);
@@ -69,10 +69,10 @@ impl Consumer {
 
     fn seek_all(&mut self, partitions: &[TopicPartition], timestamp: Timestamp) -> Result<()> {
         let all = if partitions.is_empty() { self.assignment() } else { partitions.to_vec() };
-        all.iter().try_for_each(|partition| self.set_place(partition, Position::Reset(timestamp)))
+        all.iter().try_for_each(|partition| self.set_place(partition, ConsumerPosition::Reset(timestamp)))
     }
 
-    fn set_place(&mut self, partition: &TopicPartition, place: Position) -> Result<()> {
+    fn set_place(&mut self, partition: &TopicPartition, place: ConsumerPosition) -> Result<()> {
         self.check_open()?;
         let mut assignment = self.assignment.lock();
         assignment.seek(partition, place);
@@ -137,8 +137,8 @@ impl Consumer {
                         return Err(error);
                     }
                     match assignment.get(partition).ok_or_else(|| not_assigned(partition))?.place {
-                        Position::At(offset) => return Ok(offset),
-                        Position::Unknown | Position::Reset(_) => {}
+                        ConsumerPosition::At(offset) => return Ok(offset),
+                        ConsumerPosition::Unknown | ConsumerPosition::Reset(_) => {}
                     }
                 }
                 self.fetcher.drive();

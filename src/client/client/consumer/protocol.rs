@@ -9,7 +9,7 @@ use strandline_protocol::embedded::{
 };
 use strandline_protocol::{DecodeError, Decoder, Encoder, Message, Str};
 
-use super::assignor::{Assignor, Member};
+use super::assignor::{AssignorMember, PartitionAssignor};
 
 fn indexes<'a>(partitions: impl IntoIterator<Item = &'a TopicPartition>) -> Vec<TopicIndexes> {
     let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
@@ -20,12 +20,12 @@ fn indexes<'a>(partitions: impl IntoIterator<Item = &'a TopicPartition>) -> Vec<
 }
 
 /// Encodes a member's metadata for JoinGroup, for one of its assignors.
-pub(super) fn write_subscription(assignor: Assignor, member: &Member) -> Bytes {
+pub(super) fn write_subscription(assignor: PartitionAssignor, member: &AssignorMember) -> Bytes {
     // Java's cooperative assignor reads the generation from the user data.
     let user_data = match assignor {
-        Assignor::CooperativeSticky => Some(Bytes::copy_from_slice(&member.generation.to_be_bytes())),
-        Assignor::Sticky => Some(sticky_user_data(member)),
-        Assignor::Range | Assignor::RoundRobin => None,
+        PartitionAssignor::CooperativeSticky => Some(Bytes::copy_from_slice(&member.generation.to_be_bytes())),
+        PartitionAssignor::Sticky => Some(sticky_user_data(member)),
+        PartitionAssignor::Range | PartitionAssignor::RoundRobin => None,
     };
     let subscription = Subscription {
         topics: member.topics.iter().map(Str::from).collect(),
@@ -39,7 +39,7 @@ pub(super) fn write_subscription(assignor: Assignor, member: &Member) -> Bytes {
 
 /// Encodes the partitions that a member had before. It has given them up before it joins, so they are not among its
 /// owned ones.
-fn sticky_user_data(member: &Member) -> Bytes {
+fn sticky_user_data(member: &AssignorMember) -> Bytes {
     let (partitions, generation) = &member.previous;
     let data = StickyUserData { previous_assignment: indexes(partitions), generation: *generation };
     let mut encoder = Encoder::new();
@@ -52,21 +52,21 @@ fn sticky_user_data(member: &Member) -> Bytes {
 /// # Errors
 /// A decoding error.
 pub(super) fn read_subscription(
-    assignor: Assignor,
+    assignor: PartitionAssignor,
     id: &str,
     instance_id: Option<&str>,
     bytes: Bytes,
-) -> Result<Member, DecodeError> {
+) -> Result<AssignorMember, DecodeError> {
     let (_, subscription): (_, Subscription) = read(bytes)?;
     let previous = match (assignor, subscription.user_data) {
-        (Assignor::Sticky, Some(data)) if !data.is_empty() => {
+        (PartitionAssignor::Sticky, Some(data)) if !data.is_empty() => {
             let newest = StickyUserData::decode(&mut Decoder::new(data.clone()), 1);
             let data = newest.or_else(|_| StickyUserData::decode(&mut Decoder::new(data), 0))?;
             (partitions(&data.previous_assignment), data.generation)
         }
         _ => (Vec::new(), -1),
     };
-    Ok(Member {
+    Ok(AssignorMember {
         id: id.to_owned(),
         instance_id: instance_id.map(str::to_owned),
         topics: subscription.topics.iter().map(ToString::to_string).collect(),
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn a_subscription_survives_a_round_trip() {
-        let member = Member {
+        let member = AssignorMember {
             id: "m".to_owned(),
             instance_id: None,
             topics: ["t".to_owned(), "u".to_owned()].into(),
@@ -97,24 +97,24 @@ mod tests {
             generation: 7,
             previous: (Vec::new(), -1),
         };
-        for assignor in Assignor::ALL {
+        for assignor in PartitionAssignor::ALL {
             let bytes = write_subscription(assignor, &member);
             assert_eq!(read_subscription(assignor, "m", None, bytes).unwrap(), member);
         }
-        let member = Member { previous: (vec![TopicPartition::new("u", 1)], 6), ..member };
-        let bytes = write_subscription(Assignor::Sticky, &member);
-        assert_eq!(read_subscription(Assignor::Sticky, "m", None, bytes).unwrap(), member);
+        let member = AssignorMember { previous: (vec![TopicPartition::new("u", 1)], 6), ..member };
+        let bytes = write_subscription(PartitionAssignor::Sticky, &member);
+        assert_eq!(read_subscription(PartitionAssignor::Sticky, "m", None, bytes).unwrap(), member);
     }
 
     #[test]
     fn older_and_newer_subscription_versions_are_read() {
         let old = Bytes::from_static(&[0, 0, 0, 0, 0, 1, 0, 1, b't', 0xff, 0xff, 0xff, 0xff]);
-        let member = read_subscription(Assignor::Range, "m", None, old).unwrap();
+        let member = read_subscription(PartitionAssignor::Range, "m", None, old).unwrap();
         assert_eq!((member.topics.len(), member.owned.len(), member.generation), (1, 0, -1));
-        let mut future = write_subscription(Assignor::Range, &member).to_vec();
+        let mut future = write_subscription(PartitionAssignor::Range, &member).to_vec();
         future[1] = 99;
         future.extend_from_slice(b"more");
-        assert_eq!(read_subscription(Assignor::Range, "m", None, future.into()).unwrap(), member);
+        assert_eq!(read_subscription(PartitionAssignor::Range, "m", None, future.into()).unwrap(), member);
     }
 
     #[test]

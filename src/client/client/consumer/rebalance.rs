@@ -94,16 +94,16 @@ impl Consumer {
 }
 
 /// Marks the caller as polling until it is dropped.
-pub(super) struct PollGuard(Arc<SharedGroupState>);
+pub(super) struct ConsumerPollGuard(Arc<SharedGroupState>);
 
-impl PollGuard {
-    pub(super) fn begin(link: &Arc<SharedGroupState>) -> PollGuard {
+impl ConsumerPollGuard {
+    pub(super) fn begin(link: &Arc<SharedGroupState>) -> ConsumerPollGuard {
         link.poll_begins();
-        PollGuard(link.clone())
+        ConsumerPollGuard(link.clone())
     }
 }
 
-impl Drop for PollGuard {
+impl Drop for ConsumerPollGuard {
     fn drop(&mut self) {
         self.0.poll_ended();
     }

@@ -15,7 +15,7 @@ pub(super) struct PartitionFetchParams {
 
 /// The session fields of a fetch request.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct SessionRequest {
+pub(super) struct FetchSessionRequest {
     pub(super) session_id: i32,
     pub(super) epoch: i32,
     /// New or changed partitions.
@@ -45,7 +45,7 @@ pub(super) struct Watermarks {
 
 impl FetchSession {
     /// Returns the next request, for these partitions.
-    pub(super) fn next(&mut self, wanted: HashMap<TopicPartition, PartitionFetchParams>) -> SessionRequest {
+    pub(super) fn next(&mut self, wanted: HashMap<TopicPartition, PartitionFetchParams>) -> FetchSessionRequest {
         // A topic that was deleted and created again has the same name, so the session starts again too.
         if self.epoch > 0 && wanted.iter().any(|(p, ask)| self.known.get(p).is_some_and(|k| k.topic_id != ask.topic_id))
         {
@@ -56,7 +56,7 @@ impl FetchSession {
             self.known = wanted;
             self.marks.clear();
             // The broker closes the given session and starts another.
-            return SessionRequest { session_id: self.id, epoch: 0, ask, forget: Vec::new() };
+            return FetchSessionRequest { session_id: self.id, epoch: 0, ask, forget: Vec::new() };
         }
         let ask = wanted
             .iter()
@@ -67,7 +67,7 @@ impl FetchSession {
         let forget = gone.map(|(partition, known)| (partition.clone(), known.topic_id)).collect();
         self.marks.retain(|partition, _| wanted.contains_key(partition));
         self.known = wanted;
-        SessionRequest { session_id: self.id, epoch: self.epoch, ask, forget }
+        FetchSessionRequest { session_id: self.id, epoch: self.epoch, ask, forget }
     }
 
     /// Handles a response to the last request; `session_id` is 0 if the broker keeps no session.

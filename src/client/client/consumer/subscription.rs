@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use regex::Regex;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use strandline_network::config::OffsetReset;
+use strandline_network::config::OffsetResetStrategy;
 use strandline_network::metadata::ClusterView;
 use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 
@@ -59,7 +59,7 @@ impl Subscription {
 
 /// The position in a partition.
 #[derive(Debug)]
-pub(super) enum Position {
+pub(super) enum ConsumerPosition {
     /// Unknown: the group may have a committed offset.
     Unknown,
     /// To be looked up by time.
@@ -71,14 +71,14 @@ pub(super) enum Position {
 #[derive(Debug)]
 pub(super) struct AssignedPartition {
     pub(super) name: Arc<TopicPartition>,
-    pub(super) place: Position,
+    pub(super) place: ConsumerPosition,
     /// The leader epoch of the record before the position; -1 if it is not known.
     pub(super) leader_epoch: LeaderEpoch,
     /// Changes when the position is set from outside.
     pub(super) stamp: u64,
     pub(super) paused: bool,
     /// The `auto.offset.reset` that set its position, if there was no committed offset or it was out of range.
-    pub(super) reset_by: Option<OffsetReset>,
+    pub(super) reset_by: Option<OffsetResetStrategy>,
     /// The next offset to fetch: the position, or ahead of it.
     pub(super) fetch_from: Offset,
     pub(super) fetching: bool,
@@ -151,7 +151,7 @@ impl Assignment {
         let stamp = self.stamps;
         self.partitions.entry(name.clone()).or_insert_with(|| AssignedPartition {
             name: Arc::new(name),
-            place: Position::Unknown,
+            place: ConsumerPosition::Unknown,
             leader_epoch: -1,
             stamp,
             paused: false,
@@ -185,12 +185,12 @@ impl Assignment {
 
     /// Gives up the position of a partition whose topic was created again. All records of the new topic are unread, so
     /// it starts at the first one, unless the policy forbids a reset.
-    pub(super) fn created_again(&mut self, name: &TopicPartition, policy: OffsetReset) {
+    pub(super) fn created_again(&mut self, name: &TopicPartition, policy: OffsetResetStrategy) {
         match policy {
-            OffsetReset::None => self.fail(name, ClientError::NoOffset(name.clone())),
+            OffsetResetStrategy::None => self.fail(name, ClientError::NoOffset(name.clone())),
             _ => {
                 tracing::warn!(partition = %name, "the topic was recreated, so it is read from the beginning");
-                self.seek(name, Position::Reset(EARLIEST));
+                self.seek(name, ConsumerPosition::Reset(EARLIEST));
             }
         }
     }
@@ -247,7 +247,7 @@ impl Assignment {
     }
 
     /// Sets a partition's position and drops its fetched records. Returns `false` if it is not assigned.
-    pub(super) fn seek(&mut self, name: &TopicPartition, place: Position) -> bool {
+    pub(super) fn seek(&mut self, name: &TopicPartition, place: ConsumerPosition) -> bool {
         let Some(partition) = self.partitions.get_mut(name) else { return false };
         self.stamps += 1;
         self.errors.remove(name);
@@ -258,7 +258,7 @@ impl Assignment {
         (partition.leader_epoch, partition.topic_id) = (-1, Uuid::ZERO);
         (partition.preferred, partition.reset_by) = (None, None);
         (partition.failures, partition.not_before) = (0, Duration::ZERO);
-        partition.fetch_from = if let Position::At(offset) = place { offset } else { -1 };
+        partition.fetch_from = if let ConsumerPosition::At(offset) = place { offset } else { -1 };
         partition.place = place;
         true
     }
@@ -266,7 +266,7 @@ impl Assignment {
     /// Returns the offsets to commit now: the next offset to return, for each partition with a position.
     pub(super) fn positions(&self) -> impl Iterator<Item = (TopicPartition, CommittedOffset)> + '_ {
         self.partitions.iter().filter_map(|(name, partition)| {
-            let Position::At(offset) = partition.place else { return None };
+            let ConsumerPosition::At(offset) = partition.place else { return None };
             let leader_epoch = partition.leader_epoch;
             let topic_id = if partition.is_sought { Uuid::ZERO } else { partition.topic_id };
             let committed = CommittedOffset { offset, leader_epoch, metadata: String::new(), topic_id };
@@ -294,7 +294,7 @@ impl Assignment {
             {
                 if let Some(mut batch) = fetched.take(left) {
                     left -= batch.len();
-                    partition.place = Position::At(batch.next_offset());
+                    partition.place = ConsumerPosition::At(batch.next_offset());
                     (partition.leader_epoch, partition.read_from) = (batch.leader_epoch(), partition.topic_id);
                     batch.topic_id = partition.topic_id;
                     self.read_topics.insert(batch.topic_id);
@@ -302,7 +302,7 @@ impl Assignment {
                 }
                 if fetched.is_empty() {
                     // The position moves past the control batches and the aborted ones.
-                    partition.place = Position::At(fetched.next_offset());
+                    partition.place = ConsumerPosition::At(fetched.next_offset());
                     partition.leader_epoch = fetched.leader_epoch().unwrap_or(partition.leader_epoch);
                     partition.fetched.pop_front();
                 }
@@ -319,7 +319,11 @@ impl AssignedPartition {
     /// Returns whether more should be fetched, if its broker is idle.
     pub(super) fn wants_more(&self, now: Duration) -> bool {
         let waits = self.is_out_of_range && !self.fetched.is_empty();
-        matches!(self.place, Position::At(_)) && !self.paused && !self.fetching && !waits && now >= self.not_before
+        matches!(self.place, ConsumerPosition::At(_))
+            && !self.paused
+            && !self.fetching
+            && !waits
+            && now >= self.not_before
     }
 
     /// Returns whether enough was fetched ahead.
@@ -339,7 +343,7 @@ impl AssignedPartition {
         (self.fetch_from, self.is_out_of_range, self.is_sought) = (fetched.next_offset(), false, false);
         self.fetched_epoch = fetched.leader_epoch().unwrap_or(self.fetched_epoch);
         (self.failures, self.not_before) = (0, Duration::ZERO);
-        let moves = matches!(self.place, Position::At(offset) if offset != fetched.next_offset());
+        let moves = matches!(self.place, ConsumerPosition::At(offset) if offset != fetched.next_offset());
         if !fetched.is_empty() || moves {
             self.fetched.push_back(fetched);
         }
@@ -349,16 +353,16 @@ impl AssignedPartition {
     pub(super) fn lag(&self, read_committed: bool) -> Option<Offset> {
         let end = if read_committed { self.marks.last_stable } else { self.marks.high_watermark };
         match self.place {
-            Position::At(offset) if end >= 0 => Some((end - offset).max(0)),
+            ConsumerPosition::At(offset) if end >= 0 => Some((end - offset).max(0)),
             _ => None,
         }
     }
 
     /// Applies `auto.offset.reset`, because there is no committed offset, or it is out of range.
-    pub(super) fn reset(&mut self, policy: OffsetReset, now: Timestamp) -> Result<(), ClientError> {
+    pub(super) fn reset(&mut self, policy: OffsetResetStrategy, now: Timestamp) -> Result<(), ClientError> {
         let timestamp =
             policy.timestamp(now).ok_or_else(|| ClientError::NoOffset(TopicPartition::clone(&self.name)))?;
-        (self.place, self.reset_by) = (Position::Reset(timestamp), Some(policy));
+        (self.place, self.reset_by) = (ConsumerPosition::Reset(timestamp), Some(policy));
         self.fetched.clear();
         Ok(())
     }
@@ -379,7 +383,7 @@ impl AssignedPartition {
     /// Handles the response of the leader of `leader_epoch`: the epoch of the record before `from` ends at `end` (-1:
     /// unknown). Drops fetched records that the leader lacks.
     pub(super) fn compared(&mut self, from: Offset, leader_epoch: LeaderEpoch, end: Offset) -> LogDivergence {
-        let Position::At(position) = self.place else { return LogDivergence::Nowhere };
+        let ConsumerPosition::At(position) = self.place else { return LogDivergence::Nowhere };
         if from != self.fetch_from {
             // A fetch in progress has moved it: the leader is asked again.
             return LogDivergence::Nowhere;
@@ -397,9 +401,9 @@ impl AssignedPartition {
     /// record means the end.
     pub(super) fn found(&mut self, offset: Offset, epoch: LeaderEpoch) {
         if offset < 0 {
-            self.place = Position::Reset(LATEST);
+            self.place = ConsumerPosition::Reset(LATEST);
         } else {
-            (self.place, self.fetch_from, self.fetched_epoch) = (Position::At(offset), offset, epoch);
+            (self.place, self.fetch_from, self.fetched_epoch) = (ConsumerPosition::At(offset), offset, epoch);
             (self.failures, self.not_before) = (0, Duration::ZERO);
         }
     }
@@ -410,7 +414,7 @@ mod tests {
     use strandline_record::{BatchBuilder, BatchOptions};
 
     use super::*;
-    use crate::consumer::batch::DecodeOptions;
+    use crate::consumer::batch::FetchDecodeOptions;
 
     fn name(partition: i32) -> TopicPartition {
         TopicPartition::new("t", partition)
@@ -422,14 +426,16 @@ mod tests {
             builder.append(0, None, Some(b"v"), std::iter::empty());
         }
         let partition = Arc::new(name(partition));
-        let reading = DecodeOptions { partition, from: base_offset, check_crcs: true, aborted: None };
+        let reading = FetchDecodeOptions { partition, from: base_offset, check_crcs: true, aborted: None };
         FetchedPartition::read(reading, &builder.build().unwrap()).unwrap()
     }
 
     fn standing() -> Assignment {
         let mut assignment = Assignment::default();
         assignment.set([name(0), name(1)]);
-        assert!(assignment.seek(&name(0), Position::At(10)) && assignment.seek(&name(1), Position::At(20)));
+        assert!(
+            assignment.seek(&name(0), ConsumerPosition::At(10)) && assignment.seek(&name(1), ConsumerPosition::At(20))
+        );
         assignment
     }
 
@@ -463,17 +469,17 @@ mod tests {
         let partition = assignment.get_mut(&name(0)).unwrap();
         partition.arrived(fetched(0, 10, 5));
         let stamp = partition.stamp;
-        assignment.seek(&name(0), Position::At(0));
+        assignment.seek(&name(0), ConsumerPosition::At(0));
         assert!(assignment.take(10).is_empty() && assignment.unchanged(&name(0), stamp).is_none());
-        assert!(!assignment.seek(&name(9), Position::At(0)));
+        assert!(!assignment.seek(&name(9), ConsumerPosition::At(0)));
     }
 
     #[test]
     fn partitions_that_stay_assigned_keep_their_position() {
         let mut assignment = standing();
         assignment.set([name(1), name(2)]);
-        assert!(matches!(assignment.get(&name(1)).unwrap().place, Position::At(20)));
-        assert!(matches!(assignment.get(&name(2)).unwrap().place, Position::Unknown));
+        assert!(matches!(assignment.get(&name(1)).unwrap().place, ConsumerPosition::At(20)));
+        assert!(matches!(assignment.get(&name(2)).unwrap().place, ConsumerPosition::Unknown));
         assert!(assignment.get(&name(0)).is_none());
     }
 
@@ -484,7 +490,7 @@ mod tests {
             assignment.fail(&name(partition), ClientError::NoOffset(name(partition)));
         }
         assignment.fail(&name(9), ClientError::NoOffset(name(9)));
-        assignment.seek(&name(0), Position::At(3));
+        assignment.seek(&name(0), ConsumerPosition::At(3));
         assert!(assignment.take_error_of(&name(0)).is_none());
         assert!(matches!(assignment.take_error(), Some(ClientError::NoOffset(of)) if of == name(1)));
         assert!(assignment.take_error().is_none());
@@ -509,13 +515,13 @@ mod tests {
     fn a_reset_follows_the_policy() {
         let mut assignment = standing();
         let partition = assignment.get_mut(&name(0)).unwrap();
-        assert!(partition.reset(OffsetReset::None, 0).is_err());
-        partition.reset(OffsetReset::ByDuration(Duration::from_secs(1)), 5_000).unwrap();
-        assert!(matches!(partition.place, Position::Reset(4_000)));
+        assert!(partition.reset(OffsetResetStrategy::None, 0).is_err());
+        partition.reset(OffsetResetStrategy::ByDuration(Duration::from_secs(1)), 5_000).unwrap();
+        assert!(matches!(partition.place, ConsumerPosition::Reset(4_000)));
         partition.found(-1, -1);
-        assert!(matches!(partition.place, Position::Reset(LATEST)));
+        assert!(matches!(partition.place, ConsumerPosition::Reset(LATEST)));
         partition.found(33, -1);
-        assert!(matches!(partition.place, Position::At(33)));
+        assert!(matches!(partition.place, ConsumerPosition::At(33)));
     }
 
     #[test]

@@ -28,7 +28,7 @@ use strandline_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupRespo
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_record::{BatchBuilder, BatchOptions};
 
-use super::assignor::Assignor;
+use super::assignor::PartitionAssignor;
 use super::*;
 
 /// The number of records in each batch of the log.
@@ -177,7 +177,8 @@ pub(super) fn serve(broker: &FakeBroker, state: FakeState) -> Arc<Mutex<FakeStat
         state.generation += 1;
         let offered = &request.protocols[0];
         let member =
-            protocol::read_subscription(Assignor::CooperativeSticky, "m-1", None, offered.metadata.clone()).unwrap();
+            protocol::read_subscription(PartitionAssignor::CooperativeSticky, "m-1", None, offered.metadata.clone())
+                .unwrap();
         state.owned.push(member.owned);
         let metadata = offered.metadata.clone();
         let members = vec![JoinGroupResponseMember { member_id: "m-1".into(), metadata, ..Default::default() }];

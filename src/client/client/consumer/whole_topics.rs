@@ -8,7 +8,7 @@ use strandline_network::connection_errors::MISSING;
 use strandline_network::offsets::EARLIEST;
 
 use super::Consumer;
-use super::subscription::Position;
+use super::subscription::ConsumerPosition;
 use crate::Result;
 
 impl Consumer {
@@ -55,7 +55,7 @@ impl Consumer {
                 let (name, mut assignment) = (TopicPartition::new(&**topic, *assigned as i32), self.assignment.lock());
                 assignment.add(name.clone());
                 // All its records are newer than this consumer.
-                assignment.seek(&name, Position::Reset(EARLIEST));
+                assignment.seek(&name, ConsumerPosition::Reset(EARLIEST));
                 *assigned += 1;
             }
         }

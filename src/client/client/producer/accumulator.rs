@@ -17,17 +17,17 @@ use strandline_protocol::ErrorCode;
 use strandline_record::{BatchBuilder, BatchOptions, Codec};
 use tokio::sync::Notify;
 
-use super::Record;
+use super::ProducerRecord;
 use super::coordinator::TransactionManager;
 use super::delivery::{BatchDelivery, Delivery};
-use super::failures::UnreportedFailures;
+use super::failures::UnreportedSendFailures;
 use super::partition_queue::{CompressionRatio, PartitionQueue, UnsentBatch};
 use super::partitioner::{StickyPartitioner, draw, partition_of_key};
 use crate::ClientError;
 
 /// Why a record was not accepted.
 #[derive(Debug)]
-pub enum AppendRejection {
+pub enum RecordAppendRejection {
     /// The topic or the given partition is not known (yet).
     Topic,
     /// `buffer.memory` is used up.
@@ -38,11 +38,11 @@ pub enum AppendRejection {
 
 /// The queues of unsent records.
 #[derive(Debug)]
-pub struct Accumulator {
+pub struct RecordAccumulator {
     config: ProducerConfig,
     clock: SharedClock,
     /// Each record looks up its topic, and comparing a few names costs less than hashing one.
-    topics: RwLock<BTreeMap<Arc<str>, Arc<TopicQueues>>>,
+    topics: RwLock<BTreeMap<Arc<str>, Arc<TopicBatchQueues>>>,
     memory: BufferMemory,
     /// `batch.size`, or the larger size that the batches of a table have had.
     largest_batch: AtomicUsize,
@@ -61,14 +61,14 @@ pub struct Accumulator {
     pub(crate) stopped: Shutdown,
     /// Every batch that is not done; a flush waits for them.
     incomplete: Mutex<HashMap<usize, Arc<BatchDelivery>>>,
-    pub(super) failures: Mutex<UnreportedFailures>,
+    pub(super) failures: Mutex<UnreportedSendFailures>,
     /// Set if the producer has a transactional id.
     pub transactions: Option<Arc<TransactionManager>>,
 }
 
 /// The queues of a topic's partitions.
 #[derive(Debug)]
-pub(crate) struct TopicQueues {
+pub(crate) struct TopicBatchQueues {
     id: Uuid,
     /// How many partitions the topic has in the latest metadata.
     count: usize,
@@ -86,14 +86,14 @@ struct BufferMemory {
     freed: Notify,
 }
 
-impl Accumulator {
+impl RecordAccumulator {
     /// Creates empty queues. The same `seed` leads to the same backoffs of the transaction's requests.
-    pub fn new(config: ProducerConfig, clock: SharedClock, seed: u64) -> Accumulator {
+    pub fn new(config: ProducerConfig, clock: SharedClock, seed: u64) -> RecordAccumulator {
         let transactional = config.transactional.as_ref();
         let transactions =
             transactional.map(|(id, timeout_ms)| Arc::new(TransactionManager::new(id, *timeout_ms, &config, seed)));
         let memory = BufferMemory { limit: config.buffer_memory, used: AtomicUsize::new(0), freed: Notify::new() };
-        Accumulator {
+        RecordAccumulator {
             largest_batch: AtomicUsize::new(config.batch_size),
             config,
             clock,
@@ -116,9 +116,9 @@ impl Accumulator {
     #[inline]
     pub fn append(
         &self,
-        record: &Record<'_>,
+        record: &ProducerRecord<'_>,
         view: impl Fn() -> Option<Arc<TopicView>>,
-    ) -> Result<Delivery, AppendRejection> {
+    ) -> Result<Delivery, RecordAppendRejection> {
         let topics = self.topics.read();
         let topic = topics.get(record.topic).ok_or_else(|| self.unknown())?;
         let batch_size = self.config.batch_size;
@@ -127,8 +127,8 @@ impl Accumulator {
         })
     }
 
-    /// Returns the queues of a known topic: see [`Accumulator::append_to_topic`].
-    pub(crate) fn queues(&self, topic: &str) -> Option<Arc<TopicQueues>> {
+    /// Returns the queues of a known topic: see [`RecordAccumulator::append_to_topic`].
+    pub(crate) fn queues(&self, topic: &str) -> Option<Arc<TopicBatchQueues>> {
         self.topics.read().get(topic).cloned()
     }
 
@@ -138,35 +138,35 @@ impl Accumulator {
         self.close_cause.get().cloned().map_or(ClientError::Closed("producer"), ClientError::ClusterFailed)
     }
 
-    fn unknown(&self) -> AppendRejection {
+    fn unknown(&self) -> RecordAppendRejection {
         match self.closed.load(Ordering::Acquire) {
-            true => AppendRejection::Never(self.closed_error()),
-            false => AppendRejection::Topic,
+            true => RecordAppendRejection::Never(self.closed_error()),
+            false => RecordAppendRejection::Topic,
         }
     }
 
-    /// Like [`Accumulator::append`], for a topic that was looked up before, and batches of `batch_size` bytes. `taken` is
+    /// Like [`RecordAccumulator::append`], for a topic that was looked up before, and batches of `batch_size` bytes. `taken` is
     /// called under the partition's lock with the batch, the record's index in it and its timestamp.
     #[inline]
     pub(crate) fn append_to_topic<T>(
         &self,
-        topic: &TopicQueues,
-        record: &Record<'_>,
+        topic: &TopicBatchQueues,
+        record: &ProducerRecord<'_>,
         batch_size: usize,
         view: impl Fn() -> Option<Arc<TopicView>>,
         taken: impl FnOnce(&Arc<BatchDelivery>, u32, Timestamp) -> T,
-    ) -> Result<T, AppendRejection> {
+    ) -> Result<T, RecordAppendRejection> {
         if self.closed.load(Ordering::Acquire) {
-            return Err(AppendRejection::Never(self.closed_error()));
+            return Err(RecordAppendRejection::Never(self.closed_error()));
         }
         if let Some(transactions) = &self.transactions {
-            transactions.check_accepts().map_err(AppendRejection::Never)?;
+            transactions.check_accepts().map_err(RecordAppendRejection::Never)?;
         }
         let headers: usize = record.headers.iter().map(|h| h.key.len() + h.value.map_or(0, <[u8]>::len) + 10).sum();
         let key = record.key.unwrap_or_default();
         let bound = BatchBuilder::record_size_bound(key.len(), record.value.map_or(0, <[u8]>::len), headers);
         if bound > self.config.max_request_size || bound > self.memory.limit {
-            return Err(AppendRejection::Never(self.too_large(bound)));
+            return Err(RecordAppendRejection::Never(self.too_large(bound)));
         }
         let count = topic.count;
         let partition = match (record.partition, record.key) {
@@ -178,13 +178,13 @@ impl Accumulator {
         let queue = usize::try_from(partition)
             .ok()
             .and_then(|at| topic.partitions[..count].get(at))
-            .ok_or(AppendRejection::Topic)?;
+            .ok_or(RecordAppendRejection::Topic)?;
         let timestamp = match record.timestamp {
             None => self.clock.now(),
             Some(timestamp) if timestamp >= 0 => timestamp,
             Some(timestamp) => {
                 let sentence = format!("timestamp is {timestamp}: it must be at least 0, milliseconds since 1970");
-                return Err(AppendRejection::Never(ClientError::invalid(sentence)));
+                return Err(RecordAppendRejection::Never(ClientError::invalid(sentence)));
             }
         };
         let mut inner = queue.inner.lock();
@@ -192,7 +192,7 @@ impl Accumulator {
         if let Some(transactions) = self.transactions.as_ref().filter(|transactions| !transactions.accepts()) {
             // The sender locks the transaction first, and then the queue.
             drop(inner);
-            return Err(AppendRejection::Never(transactions.refusal()));
+            return Err(RecordAppendRejection::Never(transactions.refusal()));
         }
         if !matches!(&inner.open, Some(open) if open.builder.has_room(bound, open.batch_size)) {
             let mut batch_size = batch_size;
@@ -207,7 +207,7 @@ impl Accumulator {
                 self.wake.notify_one();
             }
         }
-        let Some(open) = &mut inner.open else { return Err(AppendRejection::Memory) };
+        let Some(open) = &mut inner.open else { return Err(RecordAppendRejection::Memory) };
         let index = open.builder.append(timestamp, record.key, record.value, record.headers.iter().copied());
         // With compression a batch can hold more than was reserved for it. The difference is counted, but never waited
         // for.
@@ -230,17 +230,17 @@ impl Accumulator {
     #[cold]
     fn begin(
         &self,
-        topic: &TopicQueues,
+        topic: &TopicBatchQueues,
         queue: &PartitionQueue,
         bound: usize,
         batch_size: usize,
-    ) -> Result<UnsentBatch, AppendRejection> {
+    ) -> Result<UnsentBatch, RecordAppendRejection> {
         self.largest_batch.fetch_max(batch_size, Ordering::AcqRel);
         let size = batch_size.max(bound + strandline_record::HEADER_LEN);
         if !self.memory.reserve(size) {
             // The open batches need not wait for more records, because none can be added for now.
             self.wake.notify_one();
-            return Err(AppendRejection::Memory);
+            return Err(RecordAppendRejection::Memory);
         }
         let compression = self.config.compression;
         let transactional = self.transactions.is_some();
@@ -283,11 +283,11 @@ impl Accumulator {
         for partition in partitions.len()..count {
             partitions.push(Arc::new(PartitionQueue::new(name.clone(), partition as i32, ratio.clone())));
         }
-        let queues = TopicQueues { id, count, partitions, sticky: StickyPartitioner::default(), ratio };
+        let queues = TopicBatchQueues { id, count, partitions, sticky: StickyPartitioner::default(), ratio };
         topics.insert(name.clone(), Arc::new(queues));
     }
 
-    /// Like [`Accumulator::set_partitions`], but only for a topic that records were sent to.
+    /// Like [`RecordAccumulator::set_partitions`], but only for a topic that records were sent to.
     pub(crate) fn set_partitions_if_known(&self, name: &Arc<str>, id: Uuid, count: usize) {
         if count > 0 && self.topics.read().contains_key(name) {
             self.set_partitions(name, id, count);
@@ -313,7 +313,7 @@ impl Accumulator {
         let incomplete = std::mem::take(&mut *self.incomplete.lock());
         for batch in incomplete.into_values() {
             self.note_failed(batch.clone());
-            batch.complete(super::delivery::BatchOutcome::failed(error.clone()));
+            batch.complete(super::delivery::BatchDeliveryOutcome::failed(error.clone()));
         }
     }
 
@@ -346,7 +346,7 @@ impl Accumulator {
         std::mem::take(&mut *self.listed.lock())
     }
 
-    /// Returns whether partitions got unsent batches since the last call of [`Accumulator::take_listed`].
+    /// Returns whether partitions got unsent batches since the last call of [`RecordAccumulator::take_listed`].
     pub(crate) fn has_listed(&self) -> bool {
         !self.listed.lock().is_empty()
     }
@@ -400,8 +400,8 @@ impl Accumulator {
     }
 }
 
-/// The guard of [`Accumulator::hurry`].
-pub(crate) struct FlushGuard<'a>(&'a Accumulator);
+/// The guard of [`RecordAccumulator::hurry`].
+pub(crate) struct FlushGuard<'a>(&'a RecordAccumulator);
 
 impl Drop for FlushGuard<'_> {
     fn drop(&mut self) {
@@ -409,8 +409,8 @@ impl Drop for FlushGuard<'_> {
     }
 }
 
-/// The guard of [`Accumulator::patience`].
-pub(super) struct LingerGuard<'a>(&'a Accumulator);
+/// The guard of [`RecordAccumulator::patience`].
+pub(super) struct LingerGuard<'a>(&'a RecordAccumulator);
 
 impl Drop for LingerGuard<'_> {
     fn drop(&mut self) {
@@ -418,7 +418,7 @@ impl Drop for LingerGuard<'_> {
     }
 }
 
-impl TopicQueues {
+impl TopicBatchQueues {
     /// Returns the number of known partitions.
     pub(crate) fn partition_count(&self) -> usize {
         self.count

@@ -32,56 +32,56 @@ const BATCH_LIMITS: &[&str] = &["max.message.bytes", "segment.bytes"];
 const REQUEST_LIMITS: &[&str] = &["socket.request.max.bytes"];
 
 /// See the module.
-pub(super) struct BatchSize {
+pub(super) struct AdaptiveBatchSize {
     pub(super) bytes: usize,
-    state: BatchSizeState,
+    state: AdaptiveBatchSizeState,
 }
 
-enum BatchSizeState {
+enum AdaptiveBatchSizeState {
     Small,
-    Asking(JoinHandle<Option<SizeLimits>>),
+    Asking(JoinHandle<Option<ProduceSizeLimits>>),
     Settled,
 }
 
 /// The largest sizes that all brokers of a topic take.
-struct SizeLimits {
+struct ProduceSizeLimits {
     batch: usize,
     request: usize,
 }
 
-impl BatchSize {
-    pub(super) fn new(config: &ProducerConfig) -> BatchSize {
-        BatchSize {
+impl AdaptiveBatchSize {
+    pub(super) fn new(config: &ProducerConfig) -> AdaptiveBatchSize {
+        AdaptiveBatchSize {
             bytes: config.batch_size,
-            state: if config.may_grow { BatchSizeState::Small } else { BatchSizeState::Settled },
+            state: if config.may_grow { AdaptiveBatchSizeState::Small } else { AdaptiveBatchSizeState::Settled },
         }
     }
 
     /// Lets the size grow if it is time, after this many batches. Never waits.
     pub(super) fn adjust(&mut self, producer: &Producer, topic: &Arc<str>, partitions: usize, batches: usize) {
         match &mut self.state {
-            BatchSizeState::Small if batches >= MANY_BATCHES => {
+            AdaptiveBatchSizeState::Small if batches >= MANY_BATCHES => {
                 let admin = Admin::with_network(producer.network.clone(), producer.config.request_timeout);
                 let ask = |brokers| producer.network.spawn(limits(admin, topic.clone(), brokers));
                 self.state = brokers(&producer.network.view(), topic)
                     .map(ask)
-                    .map_or(BatchSizeState::Settled, BatchSizeState::Asking);
+                    .map_or(AdaptiveBatchSizeState::Settled, AdaptiveBatchSizeState::Asking);
             }
-            BatchSizeState::Asking(request) => {
+            AdaptiveBatchSizeState::Asking(request) => {
                 let Some(answer) = request.now_or_never() else { return };
                 if let Ok(Some(limits)) = answer {
                     self.bytes = grown(&producer.config, &limits, partitions);
                 }
-                self.state = BatchSizeState::Settled;
+                self.state = AdaptiveBatchSizeState::Settled;
             }
-            BatchSizeState::Small | BatchSizeState::Settled => {}
+            AdaptiveBatchSizeState::Small | AdaptiveBatchSizeState::Settled => {}
         }
     }
 }
 
-impl Drop for BatchSize {
+impl Drop for AdaptiveBatchSize {
     fn drop(&mut self) {
-        if let BatchSizeState::Asking(request) = &self.state {
+        if let AdaptiveBatchSizeState::Asking(request) = &self.state {
             request.abort();
         }
     }
@@ -92,7 +92,7 @@ pub(super) async fn largest_joined(network: Arc<Network>, config: ProducerConfig
     let Some(brokers) = brokers(&network.view(), &topic) else { return 0 };
     match limits(Admin::with_network(network, config.request_timeout), topic, brokers).await {
         // Compression may add a little, and a request ends with the batch that takes it past `max.request.size`.
-        Some(SizeLimits { batch, request }) if request / 2 >= config.max_request_size => {
+        Some(ProduceSizeLimits { batch, request }) if request / 2 >= config.max_request_size => {
             LARGEST_JOINED.min(batch.min(config.max_request_size) / 32 * 31)
         }
         _ => 0,
@@ -106,12 +106,12 @@ fn brokers(view: &ClusterView, topic: &str) -> Option<BTreeSet<NodeId>> {
 }
 
 /// Returns `None` if any of the configs cannot be read.
-async fn limits(admin: Admin, topic: Arc<str>, brokers: BTreeSet<NodeId>) -> Option<SizeLimits> {
+async fn limits(admin: Admin, topic: Arc<str>, brokers: BTreeSet<NodeId>) -> Option<ProduceSizeLimits> {
     let requests = brokers.into_iter().map(|id| least(&admin, ConfigResource::Broker(Some(id)), REQUEST_LIMITS));
     let (batch, requests) =
         join(least(&admin, ConfigResource::Topic(topic.to_string()), BATCH_LIMITS), join_all(requests)).await;
     // `None` is less than any number.
-    Some(SizeLimits { batch: batch?, request: requests.into_iter().min()?? })
+    Some(ProduceSizeLimits { batch: batch?, request: requests.into_iter().min()?? })
 }
 
 /// Returns the least value of these configs; `None` if one cannot be read.
@@ -124,7 +124,7 @@ async fn least(admin: &Admin, resource: ConfigResource, names: &[&str]) -> Optio
 
 /// Returns the size within these limits. It is the size before compression, and leaves most of the memory for batches that are
 /// not open.
-fn grown(config: &ProducerConfig, limits: &SizeLimits, partitions: usize) -> usize {
+fn grown(config: &ProducerConfig, limits: &ProduceSizeLimits, partitions: usize) -> usize {
     // A request takes a batch of one partition after the other, until it has reached `max.request.size`.
     let any_request_fits = limits.request / 2 >= config.max_request_size;
     let of_request = limits.request / if any_request_fits { 1 } else { partitions.max(1) };
@@ -148,7 +148,7 @@ mod tests {
             partitions in 1..40usize,
         ) {
             let config = ProducerConfig { max_request_size, ..ProducerConfig::new(&values(ConfigScope::Producer, &[])).unwrap() };
-            let size = grown(&config, &SizeLimits { batch: 1 << 20, request }, partitions);
+            let size = grown(&config, &ProduceSizeLimits { batch: 1 << 20, request }, partitions);
             let fullest = size * partitions.min(max_request_size.div_ceil(size));
             prop_assert!(size == config.batch_size || fullest < request, "{size}");
         }

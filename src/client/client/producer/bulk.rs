@@ -15,18 +15,18 @@ use std::time::Duration;
 
 use strandline_common::ids::Offset;
 
-use super::accumulator::{AppendRejection, FlushGuard, LingerGuard, TopicQueues};
-use super::batch_size::BatchSize;
+use super::accumulator::{FlushGuard, LingerGuard, RecordAppendRejection, TopicBatchQueues};
+use super::batch_size::AdaptiveBatchSize;
 use super::delivery::BatchDelivery;
 use super::failures::{FailedRecords, is_same_kind};
-use super::{Delivery, Producer, Record};
+use super::{Delivery, Producer, ProducerRecord};
 use crate::{ClientError, Result};
 
 /// Sends many records to one topic; see the module.
 pub struct BulkSender<'a> {
     producer: &'a Producer,
     topic: Arc<str>,
-    queues: Arc<TopicQueues>,
+    queues: Arc<TopicBatchQueues>,
     /// Whether the number of partitions was requested since the last harvest.
     learnt: bool,
     /// Since when `buffer.memory` has been used up, on the monotonic clock.
@@ -35,22 +35,22 @@ pub struct BulkSender<'a> {
     hurry: Option<FlushGuard<'a>>,
     /// A quota makes the sending slower, and does not fail records.
     _patience: LingerGuard<'a>,
-    runs: BatchTracker,
-    batch_size: BatchSize,
+    runs: BulkDeliveryTracker,
+    batch_size: AdaptiveBatchSize,
 }
 
 /// The results of the records.
 #[derive(Debug, Clone, Default)]
-pub struct BulkReport {
+pub struct BulkSendReport {
     /// The written records, by partition.
-    pub written: BTreeMap<i32, WrittenRecords>,
+    pub written: BTreeMap<i32, PartitionWriteSummary>,
     /// The numbers of the failed records, in order, each with the reason.
     pub failed: Vec<(u64, ClientError)>,
     /// The deliveries of the failed records. They stay unobserved, so that a slow or interrupted send still logs them.
     deliveries: Vec<Delivery>,
 }
 
-impl BulkReport {
+impl BulkSendReport {
     /// Stops the producer from logging these failures, because the caller reports them.
     pub fn mark_observed(&self) {
         for delivery in &self.deliveries {
@@ -83,7 +83,7 @@ impl BulkReport {
 
 /// The written records of one partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct WrittenRecords {
+pub struct PartitionWriteSummary {
     /// The number of records.
     pub count: u64,
     /// The smallest offset; `None` if the broker did not return it: with `acks` 0.
@@ -94,19 +94,19 @@ pub struct WrittenRecords {
 
 /// The accepted records by batch, and the results of the batches that are done.
 #[derive(Default)]
-struct BatchTracker {
+struct BulkDeliveryTracker {
     /// The newest batch of each partition.
-    open: Vec<Option<BatchRecords>>,
-    closed: Vec<BatchRecords>,
+    open: Vec<Option<BulkBatchRecords>>,
+    closed: Vec<BulkBatchRecords>,
     /// The number of batches so far.
     begun: usize,
     /// Empty lists for reuse.
     spare: Vec<Vec<(u32, u32)>>,
-    report: BulkReport,
+    report: BulkSendReport,
 }
 
 /// Records of one batch.
-struct BatchRecords {
+struct BulkBatchRecords {
     batch: Arc<BatchDelivery>,
     /// The number of the first record.
     first: u64,
@@ -125,8 +125,8 @@ impl<'a> BulkSender<'a> {
         if let Some(transactions) = &producer.accumulator.transactions {
             transactions.check_accepts()?;
         }
-        let (runs, _patience) = (BatchTracker::default(), producer.accumulator.patience());
-        let (topic, batch_size) = (topic.clone(), BatchSize::new(&producer.config));
+        let (runs, _patience) = (BulkDeliveryTracker::default(), producer.accumulator.patience());
+        let (topic, batch_size) = (topic.clone(), AdaptiveBatchSize::new(&producer.config));
         Ok(BulkSender {
             producer,
             topic,
@@ -162,7 +162,7 @@ impl<'a> BulkSender<'a> {
     /// Errors that end all sending: [`ClientError::Closed`]; [`ClientError::BufferFull`] if there was no memory for
     /// `max.block.ms`; the error of the metadata request for the topic's partitions.
     #[inline]
-    pub fn send(&mut self, number: u64, record: &Record<'_>, deadline: Duration) -> Result<bool> {
+    pub fn send(&mut self, number: u64, record: &ProducerRecord<'_>, deadline: Duration) -> Result<bool> {
         match self.append(number, record) {
             Ok(()) => {
                 self.full_since = None;
@@ -179,7 +179,7 @@ impl<'a> BulkSender<'a> {
     }
 
     #[inline]
-    fn append(&mut self, number: u64, record: &Record<'_>) -> std::result::Result<(), AppendRejection> {
+    fn append(&mut self, number: u64, record: &ProducerRecord<'_>) -> std::result::Result<(), RecordAppendRejection> {
         let BulkSender { producer, topic, queues, runs, batch_size, .. } = self;
         let view = || producer.network.view().topics.get(&**topic).cloned();
         let taken = |batch: &Arc<BatchDelivery>, index, _| runs.note(batch, index, number);
@@ -190,8 +190,8 @@ impl<'a> BulkSender<'a> {
     fn send_waiting(
         &mut self,
         number: u64,
-        record: &Record<'_>,
-        mut refused: AppendRejection,
+        record: &ProducerRecord<'_>,
+        mut refused: RecordAppendRejection,
         deadline: Duration,
     ) -> Result<bool> {
         let producer = self.producer;
@@ -202,7 +202,7 @@ impl<'a> BulkSender<'a> {
             // Registered before the attempt, so that memory freed in between is not missed.
             let freed = producer.accumulator.freed();
             match refused {
-                AppendRejection::Memory => {
+                RecordAppendRejection::Memory => {
                     refused = match self.append(number, record) {
                         Ok(()) => {
                             self.full_since = None;
@@ -210,7 +210,7 @@ impl<'a> BulkSender<'a> {
                         }
                         Err(refused) => refused,
                     };
-                    if !matches!(refused, AppendRejection::Memory) {
+                    if !matches!(refused, RecordAppendRejection::Memory) {
                         continue;
                     }
                     let full_since = *self.full_since.get_or_insert(now);
@@ -230,7 +230,7 @@ impl<'a> BulkSender<'a> {
                         }
                     });
                 }
-                AppendRejection::Topic => {
+                RecordAppendRejection::Topic => {
                     if !self.learnt {
                         let learnt = connector.runtime.block_on(async {
                             tokio::select! {
@@ -247,14 +247,14 @@ impl<'a> BulkSender<'a> {
                     }
                     refused = match self.append(number, record) {
                         Ok(()) => return Ok(true),
-                        Err(AppendRejection::Topic) => AppendRejection::Never(self.no_partition(record)),
+                        Err(RecordAppendRejection::Topic) => RecordAppendRejection::Never(self.no_partition(record)),
                         Err(refused) => refused,
                     };
                 }
-                AppendRejection::Never(error @ (ClientError::Closed(_) | ClientError::ClusterFailed(_))) => {
+                RecordAppendRejection::Never(error @ (ClientError::Closed(_) | ClientError::ClusterFailed(_))) => {
                     return Err(error);
                 }
-                AppendRejection::Never(error) => {
+                RecordAppendRejection::Never(error) => {
                     self.refuse(number, error);
                     return Ok(true);
                 }
@@ -262,7 +262,7 @@ impl<'a> BulkSender<'a> {
         }
     }
 
-    fn no_partition(&self, record: &Record<'_>) -> ClientError {
+    fn no_partition(&self, record: &ProducerRecord<'_>) -> ClientError {
         let (topic, known) = (&self.topic, self.partition_count());
         ClientError::invalid(match record.partition {
             Some(partition) if partition < 0 => format!("partition is {partition}: it must be at least 0"),
@@ -321,18 +321,18 @@ impl<'a> BulkSender<'a> {
     }
 
     /// Returns the results: of all records if [`BulkSender::finish`] has returned `true`.
-    pub fn into_report(self) -> BulkReport {
+    pub fn into_report(self) -> BulkSendReport {
         self.runs.report
     }
 }
 
 impl std::fmt::Debug for BulkSender<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Bulk").field("topic", &self.topic).finish_non_exhaustive()
+        f.debug_struct("BulkSender").field("topic", &self.topic).finish_non_exhaustive()
     }
 }
 
-impl BatchTracker {
+impl BulkDeliveryTracker {
     /// Notes that the record `number` is in `batch`.
     #[inline]
     fn note(&mut self, batch: &Arc<BatchDelivery>, index: u32, number: u64) {
@@ -355,7 +355,7 @@ impl BatchTracker {
         self.begun += 1;
         let mut records = self.spare.pop().unwrap_or_default();
         records.push((index, 0));
-        let before = self.open[at].replace(BatchRecords { batch: batch.clone(), first: number, records });
+        let before = self.open[at].replace(BulkBatchRecords { batch: batch.clone(), first: number, records });
         self.closed.extend(before);
     }
 
@@ -375,7 +375,7 @@ impl BatchTracker {
     }
 
     /// Collects the results of a batch that is done.
-    fn settle(&mut self, mut run: BatchRecords) {
+    fn settle(&mut self, mut run: BulkBatchRecords) {
         let written = self.report.written.entry(run.batch.partition());
         match (run.batch.written(), &run.records[..]) {
             (Some(base), [(first, _), ..]) => {
@@ -384,7 +384,7 @@ impl BatchTracker {
                 written.or_default().add(run.records.len() as u64, at(*first), at(last));
             }
             _ => {
-                let mut count = WrittenRecords::default();
+                let mut count = PartitionWriteSummary::default();
                 for (index, distance) in &run.records {
                     let delivery = run.batch.delivery(*index, -1);
                     match delivery.peek() {
@@ -407,7 +407,7 @@ impl BatchTracker {
     }
 }
 
-impl WrittenRecords {
+impl PartitionWriteSummary {
     fn add(&mut self, count: u64, first: Option<Offset>, last: Option<Offset>) {
         let least = |a: Offset, b: Option<Offset>| b.map_or(a, |b| a.min(b));
         self.count += count;

@@ -9,36 +9,36 @@ use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 use strandline_connection::Connection;
 use strandline_network::config::ProducerConfig;
-use strandline_network::{ConnectionKind, MetadataScope, Network};
+use strandline_network::{ConnectionKind, MetadataRequestScope, Network};
 use strandline_protocol::{ErrorCode, Str};
 use tokio::sync::oneshot;
 
-use super::transaction::{CallId, Transaction, TxnRequest, TxnResponse, VersionedRequest};
+use super::transaction::{TxnOperationId, TxnRequest, TxnResponse, TxnStateMachine, VersionedTxnRequest};
 use crate::{ClientError, Result};
 
 /// The transactions of a producer with a transactional id.
 #[derive(Debug)]
 pub struct TransactionManager {
     id: Str,
-    /// A copy of [`Transaction::accepts`], so that accepting a record needs no lock.
+    /// A copy of [`TxnStateMachine::accepts`], so that accepting a record needs no lock.
     accepts: AtomicBool,
-    state: Mutex<CoordinatorState>,
+    state: Mutex<TransactionManagerState>,
     coordinator: Mutex<Option<NodeId>>,
 }
 
 #[derive(Debug)]
-struct CoordinatorState {
-    machine: Transaction,
-    waiting: HashMap<CallId, oneshot::Sender<Result<()>>>,
+struct TransactionManagerState {
+    machine: TxnStateMachine,
+    waiting: HashMap<TxnOperationId, oneshot::Sender<Result<()>>>,
 }
 
 impl TransactionManager {
     pub(crate) fn new(id: &str, timeout_ms: i32, config: &ProducerConfig, seed: u64) -> TransactionManager {
-        let machine = Transaction::new(id, timeout_ms, config, seed);
+        let machine = TxnStateMachine::new(id, timeout_ms, config, seed);
         TransactionManager {
             id: id.into(),
             accepts: AtomicBool::new(false),
-            state: Mutex::new(CoordinatorState { machine, waiting: HashMap::new() }),
+            state: Mutex::new(TransactionManagerState { machine, waiting: HashMap::new() }),
             coordinator: Mutex::default(),
         }
     }
@@ -62,7 +62,7 @@ impl TransactionManager {
     }
 
     /// Passes an event to the state machine.
-    pub fn pass<T>(&self, event: impl FnOnce(&mut Transaction) -> T) -> T {
+    pub fn pass<T>(&self, event: impl FnOnce(&mut TxnStateMachine) -> T) -> T {
         let mut state = self.state.lock();
         let result = event(&mut state.machine);
         self.settle(&mut state);
@@ -70,7 +70,7 @@ impl TransactionManager {
     }
 
     /// Passes a call of the program to the state machine, and returns the receiver of its result. The sender must be woken.
-    pub fn call(&self, call: impl FnOnce(&mut Transaction) -> CallId) -> oneshot::Receiver<Result<()>> {
+    pub fn call(&self, call: impl FnOnce(&mut TxnStateMachine) -> TxnOperationId) -> oneshot::Receiver<Result<()>> {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.state.lock();
         let ticket = call(&mut state.machine);
@@ -79,7 +79,7 @@ impl TransactionManager {
         receiver
     }
 
-    fn settle(&self, state: &mut CoordinatorState) {
+    fn settle(&self, state: &mut TransactionManagerState) {
         self.accepts.store(state.machine.accepts(), Ordering::Release);
         for (ticket, result) in state.machine.take_results() {
             if let Some(waiting) = state.waiting.remove(&ticket) {
@@ -95,7 +95,7 @@ impl TransactionManager {
     }
 
     /// Sends a request of the state machine, and returns the answer.
-    pub(crate) async fn send(&self, network: &Network, mut call: VersionedRequest) -> Result<TxnResponse> {
+    pub(crate) async fn send(&self, network: &Network, mut call: VersionedTxnRequest) -> Result<TxnResponse> {
         let (request, timeout) = (&mut call.request, network.config().request_timeout);
         if let TxnRequest::Features(request) = request {
             return network.call_any(request).await.map(TxnResponse::Features);
@@ -153,7 +153,7 @@ impl TransactionManager {
             }
         };
         if !network.view().brokers.contains_key(&node) {
-            network.refresh(MetadataScope::Topics(&[]), false).await?;
+            network.refresh(MetadataRequestScope::Topics(&[]), false).await?;
         }
         network.connection(node).await.inspect_err(|_| self.forget(network, request))
     }

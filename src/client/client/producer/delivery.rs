@@ -18,7 +18,7 @@ use strandline_common::ids::{Offset, Timestamp};
 use crate::{ClientError, Result};
 
 /// Called once a batch is done.
-type Callback = Box<dyn FnOnce() + Send>;
+type DeliveryCallback = Box<dyn FnOnce() + Send>;
 
 /// The invalid records of a batch with their errors, sorted by index.
 pub(crate) type InvalidRecords = Arc<[(u32, ClientError)]>;
@@ -46,7 +46,7 @@ pub struct Delivery {
 
 /// The result of a batch.
 #[derive(Debug, Clone)]
-pub(crate) enum BatchOutcome {
+pub(crate) enum BatchDeliveryOutcome {
     /// The broker has written it.
     Written {
         /// The offset of its first record, if the broker returned it.
@@ -63,9 +63,9 @@ pub(crate) enum BatchOutcome {
     },
 }
 
-impl BatchOutcome {
-    pub(crate) fn failed(error: ClientError) -> BatchOutcome {
-        BatchOutcome::Failed { error, culprits: Arc::new([]) }
+impl BatchDeliveryOutcome {
+    pub(crate) fn failed(error: ClientError) -> BatchDeliveryOutcome {
+        BatchDeliveryOutcome::Failed { error, culprits: Arc::new([]) }
     }
 }
 
@@ -75,24 +75,24 @@ pub(crate) struct BatchDelivery {
     partition: i32,
     /// The number of its records.
     records: AtomicU32,
-    state: Mutex<BatchState>,
+    state: Mutex<BatchDeliveryState>,
 }
 
 /// Selects the records for the first part of a split batch. The second part gets the rest.
-pub(crate) enum SplitPoint {
+pub(crate) enum BatchSplitPoint {
     /// The records before this index.
     Before(u32),
     /// The records at these indexes, in ascending order.
     Indexes(Vec<u32>),
 }
 
-impl SplitPoint {
+impl BatchSplitPoint {
     /// Returns the part that contains a record, and the record's index in that part.
     pub(crate) fn locate(&self, index: u32) -> (usize, u32) {
         match self {
-            SplitPoint::Before(end) if index < *end => (0, index),
-            SplitPoint::Before(end) => (1, index - end),
-            SplitPoint::Indexes(indexes) => match indexes.binary_search(&index) {
+            BatchSplitPoint::Before(end) if index < *end => (0, index),
+            BatchSplitPoint::Before(end) => (1, index - end),
+            BatchSplitPoint::Indexes(indexes) => match indexes.binary_search(&index) {
                 Ok(position) => (0, position as u32),
                 Err(removed) => (1, index - removed as u32),
             },
@@ -102,27 +102,27 @@ impl SplitPoint {
     /// Returns the number of records in the first part.
     pub(crate) fn count(&self) -> u32 {
         match self {
-            SplitPoint::Before(end) => *end,
-            SplitPoint::Indexes(indexes) => indexes.len() as u32,
+            BatchSplitPoint::Before(end) => *end,
+            BatchSplitPoint::Indexes(indexes) => indexes.len() as u32,
         }
     }
 }
 
-enum BatchState {
+enum BatchDeliveryState {
     Waiting {
         wakers: Vec<Waker>,
-        callbacks: Vec<Callback>,
+        callbacks: Vec<DeliveryCallback>,
     },
     /// The result, and the indexes of the failed records whose errors the program has observed.
-    Done(BatchOutcome, BTreeSet<u32>),
-    Split(SplitPoint, [Arc<BatchDelivery>; 2]),
+    Done(BatchDeliveryOutcome, BTreeSet<u32>),
+    Split(BatchSplitPoint, [Arc<BatchDelivery>; 2]),
     /// The batch that has its records, and the index of the first one there.
     Joined(Arc<BatchDelivery>, u32),
 }
 
 impl BatchDelivery {
     pub(crate) fn new(topic: Arc<str>, partition: i32) -> Arc<BatchDelivery> {
-        let state = BatchState::Waiting { wakers: Vec::new(), callbacks: Vec::new() };
+        let state = BatchDeliveryState::Waiting { wakers: Vec::new(), callbacks: Vec::new() };
         Arc::new(BatchDelivery { topic, partition, records: AtomicU32::new(0), state: Mutex::new(state) })
     }
 
@@ -135,7 +135,9 @@ impl BatchDelivery {
     /// Calls `visit` with the topic and error of each failed record that the program has not observed.
     pub(crate) fn for_each_unobserved(&self, mut visit: impl FnMut(&Arc<str>, &ClientError)) {
         let state = self.state.lock();
-        let BatchState::Done(BatchOutcome::Failed { error, culprits }, observed) = &*state else { return };
+        let BatchDeliveryState::Done(BatchDeliveryOutcome::Failed { error, culprits }, observed) = &*state else {
+            return;
+        };
         for index in 0..self.records.load(Ordering::Relaxed) {
             if !observed.contains(&index) {
                 visit(&self.topic, own_error(culprits, index).unwrap_or(error));
@@ -165,10 +167,10 @@ impl BatchDelivery {
     /// Returns whether the results of all records are known.
     pub(crate) fn is_done(&self) -> bool {
         let parts: Vec<_> = match &*self.state.lock() {
-            BatchState::Waiting { .. } => return false,
-            BatchState::Done(..) => return true,
-            BatchState::Split(_, parts) => parts.to_vec(),
-            BatchState::Joined(whole, _) => vec![whole.clone()],
+            BatchDeliveryState::Waiting { .. } => return false,
+            BatchDeliveryState::Done(..) => return true,
+            BatchDeliveryState::Split(_, parts) => parts.to_vec(),
+            BatchDeliveryState::Joined(whole, _) => vec![whole.clone()],
         };
         parts.iter().all(|part| part.is_done())
     }
@@ -177,19 +179,19 @@ impl BatchDelivery {
     /// whole. Otherwise each record has its own result.
     pub(crate) fn written(&self) -> Option<Option<Offset>> {
         match &*self.state.lock() {
-            BatchState::Done(BatchOutcome::Written { base_offset, .. }, _) => Some(*base_offset),
-            BatchState::Joined(whole, start) => Some(whole.written()?.map(|base| base + i64::from(*start))),
+            BatchDeliveryState::Done(BatchDeliveryOutcome::Written { base_offset, .. }, _) => Some(*base_offset),
+            BatchDeliveryState::Joined(whole, start) => Some(whole.written()?.map(|base| base + i64::from(*start))),
             _ => None,
         }
     }
 
     /// Sets the result of the batch; only the first call counts.
-    pub(crate) fn complete(&self, outcome: BatchOutcome) {
-        self.settle(BatchState::Done(outcome, BTreeSet::new()));
+    pub(crate) fn complete(&self, outcome: BatchDeliveryOutcome) {
+        self.settle(BatchDeliveryState::Done(outcome, BTreeSet::new()));
     }
 
     /// Splits the batch in two, and returns the states of the parts.
-    pub(crate) fn split(&self, cut: SplitPoint) -> [Arc<BatchDelivery>; 2] {
+    pub(crate) fn split(&self, cut: BatchSplitPoint) -> [Arc<BatchDelivery>; 2] {
         let rest = self.records.load(Ordering::Relaxed).saturating_sub(cut.count());
         let parts = [cut.count(), rest].map(|records| {
             let part = BatchDelivery::new(self.topic.clone(), self.partition);
@@ -197,7 +199,7 @@ impl BatchDelivery {
             part
         });
         // Callbacks for the whole batch run when both parts are done.
-        for callback in self.settle(BatchState::Split(cut, parts.clone())) {
+        for callback in self.settle(BatchDeliveryState::Split(cut, parts.clone())) {
             self.on_done(callback);
         }
         parts
@@ -205,20 +207,20 @@ impl BatchDelivery {
 
     /// Notes that its records are those of `whole` from the index `start` on.
     pub(crate) fn join(&self, whole: &Arc<BatchDelivery>, start: u32) {
-        let callbacks = self.settle(BatchState::Joined(whole.clone(), start));
+        let callbacks = self.settle(BatchDeliveryState::Joined(whole.clone(), start));
         callbacks.into_iter().for_each(|callback| whole.on_done(callback));
     }
 
     /// Changes the state, and wakes waiting tasks. Runs the callbacks if the batch is done, and otherwise returns them.
-    fn settle(&self, settled: BatchState) -> Vec<Callback> {
-        let is_done = matches!(settled, BatchState::Done(..));
+    fn settle(&self, settled: BatchDeliveryState) -> Vec<DeliveryCallback> {
+        let is_done = matches!(settled, BatchDeliveryState::Done(..));
         let mut state = self.state.lock();
-        if !matches!(*state, BatchState::Waiting { .. }) {
+        if !matches!(*state, BatchDeliveryState::Waiting { .. }) {
             return Vec::new();
         }
         let before = std::mem::replace(&mut *state, settled);
         drop(state);
-        let BatchState::Waiting { wakers, callbacks } = before else { return Vec::new() };
+        let BatchDeliveryState::Waiting { wakers, callbacks } = before else { return Vec::new() };
         wakers.into_iter().for_each(Waker::wake);
         if !is_done {
             return callbacks;
@@ -227,20 +229,20 @@ impl BatchDelivery {
         Vec::new()
     }
 
-    fn on_done(&self, callback: Callback) {
+    fn on_done(&self, callback: DeliveryCallback) {
         let mut state = self.state.lock();
         match &mut *state {
-            BatchState::Waiting { callbacks, .. } => callbacks.push(callback),
-            BatchState::Done(..) => {
+            BatchDeliveryState::Waiting { callbacks, .. } => callbacks.push(callback),
+            BatchDeliveryState::Done(..) => {
                 drop(state);
                 callback();
             }
-            BatchState::Joined(whole, _) => {
+            BatchDeliveryState::Joined(whole, _) => {
                 let whole = whole.clone();
                 drop(state);
                 whole.on_done(callback);
             }
-            BatchState::Split(_, parts) => {
+            BatchDeliveryState::Split(_, parts) => {
                 let [first, second] = parts.clone();
                 drop(state);
                 first.on_done(Box::new(move || second.on_done(callback)));
@@ -300,23 +302,23 @@ impl Delivery {
             let part = {
                 let mut state = batch.state.lock();
                 match &mut *state {
-                    BatchState::Waiting { wakers, .. } => {
+                    BatchDeliveryState::Waiting { wakers, .. } => {
                         waiting(wakers);
                         return None;
                     }
-                    BatchState::Done(outcome, observed) => {
+                    BatchDeliveryState::Done(outcome, observed) => {
                         let result = self.judge(outcome, index);
                         if is_seen && result.is_err() {
                             observed.insert(index);
                         }
                         return Some(result);
                     }
-                    BatchState::Split(cut, parts) => {
+                    BatchDeliveryState::Split(cut, parts) => {
                         let (part, index_in_part) = cut.locate(index);
                         index = index_in_part;
                         parts[part].clone()
                     }
-                    BatchState::Joined(whole, start) => {
+                    BatchDeliveryState::Joined(whole, start) => {
                         index += *start;
                         whole.clone()
                     }
@@ -326,15 +328,17 @@ impl Delivery {
         }
     }
 
-    fn judge(&self, outcome: &BatchOutcome, index: u32) -> Result<DeliveredRecord> {
+    fn judge(&self, outcome: &BatchDeliveryOutcome, index: u32) -> Result<DeliveredRecord> {
         match outcome {
-            BatchOutcome::Written { base_offset, append_time } => Ok(DeliveredRecord {
+            BatchDeliveryOutcome::Written { base_offset, append_time } => Ok(DeliveredRecord {
                 topic: self.batch.topic.clone(),
                 partition: self.batch.partition,
                 offset: base_offset.map(|base| base + i64::from(index)),
                 timestamp: append_time.unwrap_or(self.timestamp),
             }),
-            BatchOutcome::Failed { error, culprits } => Err(own_error(culprits, index).unwrap_or(error).clone()),
+            BatchDeliveryOutcome::Failed { error, culprits } => {
+                Err(own_error(culprits, index).unwrap_or(error).clone())
+            }
         }
     }
 }
@@ -373,8 +377,8 @@ mod tests {
 
     use super::*;
 
-    fn written(base_offset: i64) -> BatchOutcome {
-        BatchOutcome::Written { base_offset: Some(base_offset), append_time: None }
+    fn written(base_offset: i64) -> BatchDeliveryOutcome {
+        BatchDeliveryOutcome::Written { base_offset: Some(base_offset), append_time: None }
     }
 
     #[tokio::test]
@@ -385,7 +389,7 @@ mod tests {
         let waiting = tokio::spawn(deliveries[1].clone());
         tokio::task::yield_now().await;
         batch.complete(written(100));
-        batch.complete(BatchOutcome::failed(ClientError::Closed("producer")));
+        batch.complete(BatchDeliveryOutcome::failed(ClientError::Closed("producer")));
         let delivered = waiting.await.unwrap().unwrap();
         assert_eq!((delivered.offset, delivered.timestamp, delivered.partition), (Some(101), 8, 3));
     }
@@ -402,7 +406,7 @@ mod tests {
             });
         };
         count(&deliveries[0]);
-        let parts = batch.split(SplitPoint::Before(2));
+        let parts = batch.split(BatchSplitPoint::Before(2));
         count(&deliveries[4]);
         parts[0].complete(written(10));
         assert_eq!(deliveries[1].result().unwrap().unwrap().offset, Some(11));
@@ -419,7 +423,7 @@ mod tests {
     fn only_the_refused_records_are_reported() {
         let batch = BatchDelivery::new("t".into(), 0);
         let culprits = [(1, ClientError::Invalid("no key".into()))].into();
-        batch.complete(BatchOutcome::Failed {
+        batch.complete(BatchDeliveryOutcome::Failed {
             error: ClientError::Invalid("another record was wrong".into()),
             culprits,
         });

@@ -45,7 +45,7 @@ impl fmt::Display for FailedRecords {
 
 /// The failed batches that have not been reported yet. All times are on the monotonic clock.
 #[derive(Debug, Default)]
-pub struct UnreportedFailures {
+pub struct UnreportedSendFailures {
     /// Each batch with the time of its failure, oldest first.
     batches: Vec<(Duration, Arc<BatchDelivery>)>,
     not_before: Duration,
@@ -53,7 +53,7 @@ pub struct UnreportedFailures {
     summaries: Vec<Duration>,
 }
 
-impl UnreportedFailures {
+impl UnreportedSendFailures {
     pub(super) fn push(&mut self, now: Duration, batch: Arc<BatchDelivery>) {
         self.batches.push((now, batch));
     }
@@ -116,7 +116,7 @@ impl UnreportedFailures {
     }
 }
 
-impl Drop for UnreportedFailures {
+impl Drop for UnreportedSendFailures {
     fn drop(&mut self) {
         log(self.take_all());
     }
@@ -136,13 +136,13 @@ pub(super) fn is_same_kind(left: &ClientError, right: &ClientError) -> bool {
 mod tests {
     use strandline_protocol::ErrorCode;
 
-    use super::super::delivery::BatchOutcome;
+    use super::super::delivery::BatchDeliveryOutcome;
     use super::*;
 
     fn failed_batch(topic: &str, records: u32, code: ErrorCode) -> Arc<BatchDelivery> {
         let batch = BatchDelivery::new(topic.into(), 0);
         batch.set_records(records);
-        batch.complete(BatchOutcome::failed(ClientError::kafka(code, "produce")));
+        batch.complete(BatchDeliveryOutcome::failed(ClientError::kafka(code, "produce")));
         batch
     }
 
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn observing_one_record_does_not_hide_the_rest_of_its_batch() {
-        let mut failures = UnreportedFailures::default();
+        let mut failures = UnreportedSendFailures::default();
         let batch = failed_batch("a", 5, ErrorCode::INVALID_RECORD);
         failures.push(Duration::ZERO, batch.clone());
         batch.delivery(1, 0).result();
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn failures_are_grouped_by_topic_and_error_code() {
-        let mut failures = UnreportedFailures::default();
+        let mut failures = UnreportedSendFailures::default();
         failures.push(Duration::ZERO, failed_batch("a", 1, ErrorCode::INVALID_RECORD));
         failures.push(Duration::ZERO, failed_batch("b", 2, ErrorCode::INVALID_RECORD));
         failures.push(Duration::ZERO, failed_batch("a", 4, ErrorCode::MESSAGE_TOO_LARGE));
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn continuous_failures_are_rate_limited_and_all_counted() {
-        let mut failures = UnreportedFailures::default();
+        let mut failures = UnreportedSendFailures::default();
         let mut lines = Vec::new();
         for millis in (0..10_000).step_by(100) {
             let now = Duration::from_millis(millis);

@@ -22,12 +22,12 @@ use strandline_network::metadata::ClusterView;
 use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use strandline_protocol::messages::produce::{ProduceRequest, ProduceResponse};
 
-use super::accumulator::Accumulator;
+use super::accumulator::RecordAccumulator;
 use super::coordinator::TransactionManager;
-use super::delivery::BatchOutcome;
+use super::delivery::BatchDeliveryOutcome;
 use super::partition_queue::PartitionQueue;
-use super::partitions::{CompletedBatch, InFlightBatch, ProducerPartitions, SendContext};
-use super::transaction::{TxnResponse, VersionedRequest};
+use super::partitions::{CompletedBatch, InFlightBatch, ProducerPartitions, ProducerSendContext};
+use super::transaction::{TxnResponse, VersionedTxnRequest};
 use crate::{ClientError, Result};
 
 /// The last version of Produce with the protocol before `transaction.version` 2.
@@ -56,7 +56,7 @@ pub struct SenderEffects {
 
 /// A producer without connections.
 pub struct ProducerStateMachine {
-    accumulator: Arc<Accumulator>,
+    accumulator: Arc<RecordAccumulator>,
     partitions: ProducerPartitions,
     news: SenderEffects,
     /// Whether a record of a transaction has failed in this turn.
@@ -68,7 +68,7 @@ pub struct ProducerStateMachine {
 
 impl ProducerStateMachine {
     /// Creates a producer that sends the records of `accumulator`. The same `seed` leads to the same backoffs.
-    pub fn new(accumulator: Arc<Accumulator>, config: ProducerConfig, seed: u64) -> ProducerStateMachine {
+    pub fn new(accumulator: Arc<RecordAccumulator>, config: ProducerConfig, seed: u64) -> ProducerStateMachine {
         let partitions = ProducerPartitions::new(config, seed);
         ProducerStateMachine {
             accumulator,
@@ -130,7 +130,7 @@ impl ProducerStateMachine {
         view: &ClusterView,
         may_send: impl FnMut(NodeId) -> bool,
     ) -> Vec<OutgoingBatches> {
-        let turn = SendContext { now, view, hurry: self.accumulator.in_a_hurry() };
+        let turn = ProducerSendContext { now, view, hurry: self.accumulator.in_a_hurry() };
         let Some(transactions) = &self.accumulator.transactions else {
             let requests = self.partitions.requests(&turn, may_send, |_, _| true);
             return requests.into_iter().map(|(node, sent)| self.outgoing(node, sent)).collect();
@@ -181,7 +181,7 @@ impl ProducerStateMachine {
     }
 
     /// Returns the next request of the transaction, if one is due.
-    pub fn transaction_call(&mut self, now: Duration) -> Option<VersionedRequest> {
+    pub fn transaction_call(&mut self, now: Duration) -> Option<VersionedTxnRequest> {
         self.accumulator.transactions.as_ref()?.pass(|transaction| transaction.next_call(now))
     }
 
@@ -229,7 +229,7 @@ impl ProducerStateMachine {
     /// Sets the result of a batch.
     fn finish(&mut self, done: CompletedBatch, now: Duration) {
         let CompletedBatch { delivery, reserved, mut outcome, was_sent } = done;
-        if let BatchOutcome::Failed { error, .. } = &mut outcome {
+        if let BatchDeliveryOutcome::Failed { error, .. } = &mut outcome {
             self.has_failed = true;
             if let Some(transactions) = self.affected() {
                 *error = transactions.pass(|transaction| transaction.record_failed(error.clone(), was_sent, now));
@@ -237,7 +237,7 @@ impl ProducerStateMachine {
         }
         // The memory is released first, because a task that the result wakes may send at once.
         self.accumulator.release(&delivery, reserved);
-        if matches!(outcome, BatchOutcome::Failed { .. }) {
+        if matches!(outcome, BatchDeliveryOutcome::Failed { .. }) {
             self.accumulator.note_failed(delivery.clone());
         }
         delivery.complete(outcome);

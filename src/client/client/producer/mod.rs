@@ -48,23 +48,23 @@ use strandline_record::Header;
 use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::{ClientError, Connector, Result};
-use accumulator::{Accumulator, AppendRejection};
+use accumulator::{RecordAccumulator, RecordAppendRejection};
 pub use bulk::BulkSender;
 use coordinator::TransactionManager;
-use delivery::{BatchDelivery, BatchOutcome};
+use delivery::{BatchDelivery, BatchDeliveryOutcome};
 pub use delivery::{DeliveredRecord, Delivery};
-use failures::UnreportedFailures;
+use failures::UnreportedSendFailures;
 pub use record_queue::RecordQueue;
-use sender::Sender;
+use sender::ProducerSender;
 use strandline_network::config::{NetworkConfig, ProducerConfig};
 use strandline_network::metadata::TopicView;
-use strandline_network::offsets::{CommitIdentity, CommittedOffset};
-use strandline_network::{MetadataScope, Network};
-use transaction::{CallId, Transaction};
+use strandline_network::offsets::{CommittedOffset, OffsetCommitIdentity};
+use strandline_network::{MetadataRequestScope, Network};
+use transaction::{TxnOperationId, TxnStateMachine};
 
 /// A record to send. Its bytes are copied into the batch.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Record<'a> {
+pub struct ProducerRecord<'a> {
     /// The topic.
     pub topic: &'a str,
     /// The partition; if `None`, the key selects it, or the producer if there is no key.
@@ -81,7 +81,7 @@ pub struct Record<'a> {
 
 /// Why [`Producer::try_send`] did not accept a record.
 #[derive(Debug, Clone)]
-pub enum NotSent {
+pub enum RecordNotAccepted {
     /// It would have to wait for metadata or memory.
     WouldBlock,
     /// Retrying will not help.
@@ -91,7 +91,7 @@ pub enum NotSent {
 /// Sends records to a cluster. Cheap to share behind an [`Arc`]; any thread may send.
 #[derive(Debug)]
 pub struct Producer {
-    accumulator: Arc<Accumulator>,
+    accumulator: Arc<RecordAccumulator>,
     network: Arc<Network>,
     config: ProducerConfig,
     sender: Mutex<Option<JoinHandle<()>>>,
@@ -109,7 +109,7 @@ impl Producer {
         let config = ProducerConfig::new(values)?;
         let connections = NetworkConfig::new(&connector, values)?;
         let network = Network::new(connector.clone(), connections);
-        let accumulator = Arc::new(Accumulator::new(config.clone(), connector.clock.clone(), rand::random()));
+        let accumulator = Arc::new(RecordAccumulator::new(config.clone(), connector.clock.clone(), rand::random()));
 
         let weak = Arc::downgrade(&accumulator);
         network.supervisor().on_failure(move |cause| {
@@ -120,7 +120,7 @@ impl Producer {
             }
         });
 
-        let sender = Sender::new(accumulator.clone(), network.clone(), config.clone());
+        let sender = ProducerSender::new(accumulator.clone(), network.clone(), config.clone());
         let sender = network.spawn(sender.run());
         Ok(Producer { accumulator, network, config, stop: sender.abort_handle(), sender: Mutex::new(Some(sender)) })
     }
@@ -138,12 +138,12 @@ impl Producer {
     /// Accepts a record if that is possible at once.
     ///
     /// # Errors
-    /// [`NotSent::WouldBlock`] while the topic is not known or `buffer.memory` is used up.
+    /// [`RecordNotAccepted::WouldBlock`] while the topic is not known or `buffer.memory` is used up.
     #[inline]
-    pub fn try_send(&self, record: &Record<'_>) -> std::result::Result<Delivery, NotSent> {
+    pub fn try_send(&self, record: &ProducerRecord<'_>) -> std::result::Result<Delivery, RecordNotAccepted> {
         self.append(record).map_err(|refused| match refused {
-            AppendRejection::Never(error) => NotSent::Failed(self.refused(error)),
-            AppendRejection::Topic | AppendRejection::Memory => NotSent::WouldBlock,
+            RecordAppendRejection::Never(error) => RecordNotAccepted::Failed(self.refused(error)),
+            RecordAppendRejection::Topic | RecordAppendRejection::Memory => RecordNotAccepted::WouldBlock,
         })
     }
 
@@ -154,10 +154,10 @@ impl Producer {
     /// [`ClientError::BufferFull`], the topic's error, MESSAGE_TOO_LARGE for a record over `max.request.size`, and
     /// [`ClientError::Invalid`] for an invalid record or if it would have to wait on a task.
     #[inline]
-    pub fn send(&self, record: &Record<'_>) -> Result<Delivery> {
+    pub fn send(&self, record: &ProducerRecord<'_>) -> Result<Delivery> {
         match self.append(record) {
             Ok(delivery) => Ok(delivery),
-            Err(AppendRejection::Never(error)) => Err(self.refused(error)),
+            Err(RecordAppendRejection::Never(error)) => Err(self.refused(error)),
             Err(_) if tokio::runtime::Handle::try_current().is_ok() => {
                 Err(ClientError::invalid("send would block this async task: use send_async"))
             }
@@ -169,7 +169,7 @@ impl Producer {
     ///
     /// # Errors
     /// The errors of [`Producer::send`].
-    pub fn send_async<'a>(&'a self, record: &'a Record<'a>) -> BoxFuture<'a, Result<Delivery>> {
+    pub fn send_async<'a>(&'a self, record: &'a ProducerRecord<'a>) -> BoxFuture<'a, Result<Delivery>> {
         Box::pin(async move {
             let deadline = self.network.connector().clock.monotonic() + self.config.max_block;
             self.send_by(record, deadline).await.map_err(|error| self.refused(error))
@@ -177,7 +177,7 @@ impl Producer {
     }
 
     /// Like [`Producer::send_async`], with a deadline on the monotonic clock instead of `max.block.ms`.
-    async fn send_by(&self, record: &Record<'_>, deadline: Duration) -> Result<Delivery> {
+    async fn send_by(&self, record: &ProducerRecord<'_>, deadline: Duration) -> Result<Delivery> {
         let clock = &self.network.connector().clock;
         loop {
             // Registered before the attempt, so that memory freed in between is not missed.
@@ -188,9 +188,9 @@ impl Producer {
             };
             let left = deadline.saturating_sub(clock.monotonic());
             match refused {
-                AppendRejection::Never(error) => return Err(error),
-                AppendRejection::Topic => self.learn(record, left).await?,
-                AppendRejection::Memory => tokio::select! {
+                RecordAppendRejection::Never(error) => return Err(error),
+                RecordAppendRejection::Topic => self.learn(record, left).await?,
+                RecordAppendRejection::Memory => tokio::select! {
                     () = freed => {}
                     () = clock.sleep(left) => {
                         let limit = self.config.buffer_memory;
@@ -202,19 +202,21 @@ impl Producer {
     }
 
     #[inline]
-    fn append(&self, record: &Record<'_>) -> std::result::Result<Delivery, AppendRejection> {
+    fn append(&self, record: &ProducerRecord<'_>) -> std::result::Result<Delivery, RecordAppendRejection> {
         self.accumulator.append(record, || self.network.view().topics.get(record.topic).cloned())
     }
 
     /// Requests the metadata of a record's topic.
-    async fn learn(&self, record: &Record<'_>, within: Duration) -> Result<()> {
+    async fn learn(&self, record: &ProducerRecord<'_>, within: Duration) -> Result<()> {
         let topic = self.partitions(record.topic, within).await?;
         let known = topic.partitions.len();
         match record.partition {
             Some(partition) if usize::try_from(partition).is_ok_and(|at| at >= known) => {
                 // Partitions may have been added since.
-                let view =
-                    self.network.refresh(MetadataScope::Topics(std::slice::from_ref(&topic.name)), false).await?;
+                let view = self
+                    .network
+                    .refresh(MetadataRequestScope::Topics(std::slice::from_ref(&topic.name)), false)
+                    .await?;
                 let known = view.topics.get(record.topic).map_or(0, |topic| topic.partitions.len());
                 self.accumulator.set_partitions_if_known(&topic.name, view.topic_id(record.topic), known);
                 if partition as usize >= known {
@@ -264,7 +266,7 @@ impl Producer {
     }
 
     /// Passes a call to the transaction, and returns its result.
-    async fn call(&self, call: impl FnOnce(&mut Transaction, Duration) -> CallId) -> Result<()> {
+    async fn call(&self, call: impl FnOnce(&mut TxnStateMachine, Duration) -> TxnOperationId) -> Result<()> {
         let now = self.network.connector().clock.monotonic();
         let mut result = self.transactions()?.call(|transaction| call(transaction, now));
         if let Ok(result) = result.try_recv() {
@@ -283,7 +285,7 @@ impl Producer {
     /// [`ClientError::Invalid`] without a `transactional.id` or while a transaction is open; the coordinator's error after
     /// `max.block.ms`.
     pub fn begin_transaction(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move { self.call(Transaction::begin).await })
+        Box::pin(async move { self.call(TxnStateMachine::begin).await })
     }
 
     /// Adds the offsets of a group to the transaction. They take effect together with its records.
@@ -292,7 +294,7 @@ impl Producer {
     /// The error of the coordinator, or of the group. The transaction can then only be aborted.
     pub fn send_offsets<'a>(
         &'a self,
-        committer: &'a CommitIdentity,
+        committer: &'a OffsetCommitIdentity,
         offsets: &'a HashMap<TopicPartition, CommittedOffset>,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move { self.call(|transaction, now| transaction.send_offsets(committer, offsets, now)).await })
@@ -323,7 +325,7 @@ impl Producer {
     /// # Errors
     /// [`ClientError::Invalid`] if no transaction is open.
     pub fn refuse_records(&self) -> Result<()> {
-        self.transactions()?.pass(Transaction::close)?;
+        self.transactions()?.pass(TxnStateMachine::close)?;
         self.accumulator.finish_appends();
         Ok(())
     }
@@ -335,7 +337,7 @@ impl Producer {
     pub fn abort_transaction(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.refuse_records()?;
-            self.transactions()?.pass(Transaction::abandon);
+            self.transactions()?.pass(TxnStateMachine::abandon);
             self.accumulator.wake.notify_one();
             self.flush().await;
             // The caller knows that these records were not written.
@@ -370,13 +372,13 @@ impl Producer {
         self.note_refused(&error);
         let batch = BatchDelivery::new(topic.into(), partition.unwrap_or(-1));
         batch.set_records(1);
-        batch.complete(BatchOutcome::failed(error));
+        batch.complete(BatchDeliveryOutcome::failed(error));
         self.accumulator.note_failed(batch.clone());
         batch.delivery(0, -1)
     }
 
     /// Locks the failures that have not been logged yet, so that the caller can report them early.
-    pub fn failures(&self) -> MutexGuard<'_, UnreportedFailures> {
+    pub fn failures(&self) -> MutexGuard<'_, UnreportedSendFailures> {
         self.accumulator.failures.lock()
     }
 

@@ -50,7 +50,7 @@ pub(crate) struct UnsentBatch {
 
 impl std::fmt::Debug for UnsentBatch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Waiting").field("records", &self.builder.record_count()).finish_non_exhaustive()
+        f.debug_struct("UnsentBatch").field("records", &self.builder.record_count()).finish_non_exhaustive()
     }
 }
 

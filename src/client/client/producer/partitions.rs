@@ -32,16 +32,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, TopicPartition, Uuid};
-use strandline_network::config::{Jitter, ProducerConfig};
+use strandline_network::config::{BackoffJitter, ProducerConfig};
 use strandline_network::metadata::ClusterView;
 use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::delivery::{BatchDelivery, BatchOutcome};
+use super::delivery::{BatchDelivery, BatchDeliveryOutcome};
 use super::partition_queue::PartitionQueue;
 use crate::{ClientError, Result};
-use partition::{DrainContext, NextAction, PartitionBatches, ProducerIdAndEpoch, SealedBatch};
+use partition::{BatchDrainContext, PartitionBatches, PartitionSendAction, ProducerIdAndEpoch, SealedBatch};
 
 /// The first version of Produce that identifies topics by id.
 const TOPIC_IDS: i16 = 13;
@@ -62,7 +62,7 @@ pub(crate) struct CompletedBatch {
     pub(crate) delivery: Arc<BatchDelivery>,
     /// The memory that was reserved for it.
     pub(crate) reserved: usize,
-    pub(crate) outcome: BatchOutcome,
+    pub(crate) outcome: BatchDeliveryOutcome,
     /// Whether it was sent to a broker.
     pub(crate) was_sent: bool,
 }
@@ -85,7 +85,7 @@ pub(crate) struct SendResults {
 
 /// The circumstances of a call.
 #[derive(Clone, Copy)]
-pub(crate) struct SendContext<'a> {
+pub(crate) struct ProducerSendContext<'a> {
     /// The time on the monotonic clock.
     pub(crate) now: Duration,
     /// The cluster's metadata.
@@ -97,7 +97,7 @@ pub(crate) struct SendContext<'a> {
 /// The partitions of a producer.
 pub(crate) struct ProducerPartitions {
     config: ProducerConfig,
-    jitter: Jitter,
+    jitter: BackoffJitter,
     all: Vec<PartitionBatches>,
     /// The partitions with batches.
     active: Vec<usize>,
@@ -127,7 +127,7 @@ impl ProducerPartitions {
     pub(crate) fn new(config: ProducerConfig, seed: u64) -> ProducerPartitions {
         ProducerPartitions {
             config,
-            jitter: Jitter::new(seed),
+            jitter: BackoffJitter::new(seed),
             all: Vec::new(),
             active: Vec::new(),
             first: 0,
@@ -273,7 +273,7 @@ impl ProducerPartitions {
     /// partition may get batches, which it may not before it is in the transaction.
     pub(crate) fn requests(
         &mut self,
-        turn: &SendContext<'_>,
+        turn: &ProducerSendContext<'_>,
         mut may_send: impl FnMut(NodeId) -> bool,
         mut may_write: impl FnMut(&str, i32) -> bool,
     ) -> Vec<(NodeId, Vec<InFlightBatch>)> {
@@ -293,7 +293,7 @@ impl ProducerPartitions {
             if is_full || !may_send(leader) || !may_write(&queue.topic, queue.partition) {
                 continue;
             }
-            let moment = DrainContext {
+            let moment = BatchDrainContext {
                 now: turn.now,
                 linger: self.config.linger,
                 hurry: turn.hurry,
@@ -304,15 +304,15 @@ impl ProducerPartitions {
             let next = self.all[slot].next(&moment);
             self.results.joined.append(&mut self.all[slot].joined);
             match next {
-                NextAction::Batch(ready) => {
+                PartitionSendAction::Batch(ready) => {
                     let (size, sent) = requests.entry(leader).or_default();
                     *size += ready.bytes.len();
                     let topic_id = turn.view.topic_id(&self.all[slot].queue.topic);
                     sent.push(InFlightBatch { slot, topic_id, at: turn.now, ready });
                 }
-                NextAction::Later(later) => later.into_iter().for_each(|at| self.wake(at)),
-                NextAction::NeedsIdentity => self.identifying.is_needed = true,
-                NextAction::Failed(delivery, reserved, cause) => {
+                PartitionSendAction::Later(later) => later.into_iter().for_each(|at| self.wake(at)),
+                PartitionSendAction::NeedsIdentity => self.identifying.is_needed = true,
+                PartitionSendAction::Failed(delivery, reserved, cause) => {
                     let error = ClientError::invalid(format!("{}: {cause}", self.all[slot].name()));
                     self.results.fail(delivery, reserved, error, false);
                 }
@@ -440,7 +440,7 @@ impl ProducerPartitions {
 
 impl SendResults {
     fn fail(&mut self, delivery: Arc<BatchDelivery>, reserved: usize, error: ClientError, was_sent: bool) {
-        self.done.push(CompletedBatch { delivery, reserved, outcome: BatchOutcome::failed(error), was_sent });
+        self.done.push(CompletedBatch { delivery, reserved, outcome: BatchDeliveryOutcome::failed(error), was_sent });
     }
 }
 

@@ -21,11 +21,11 @@ use strandline_common::ids::Timestamp;
 use strandline_record::Header;
 use tokio::sync::{Notify, watch};
 
-use super::{Delivery, NotSent, Producer, Record};
+use super::{Delivery, Producer, ProducerRecord, RecordNotAccepted};
 use crate::{ClientError, Result};
 
 /// Called with the delivery of a queued record, once it was accepted or has failed permanently.
-pub type AcceptCallback = Box<dyn FnOnce(Delivery) + Send>;
+pub type RecordAcceptedCallback = Box<dyn FnOnce(Delivery) + Send>;
 
 /// The size that a record counts for until it is encoded, in bytes.
 const DEFERRED_SIZE: usize = 128;
@@ -69,7 +69,7 @@ struct QueuedRecord {
     deferred: Option<DeferredPayload>,
     /// On the monotonic clock.
     deadline: Duration,
-    taken: AcceptCallback,
+    taken: RecordAcceptedCallback,
 }
 
 impl QueuedRecord {
@@ -105,8 +105,8 @@ impl RecordQueue {
     #[inline]
     pub fn send(
         self: &Arc<Self>,
-        record: &Record<'_>,
-        taken: impl FnOnce() -> AcceptCallback,
+        record: &ProducerRecord<'_>,
+        taken: impl FnOnce() -> RecordAcceptedCallback,
     ) -> Result<Option<Delivery>> {
         let waits = {
             let lines = self.lines.lock();
@@ -115,8 +115,8 @@ impl RecordQueue {
         if !waits {
             match self.producer.try_send(record) {
                 Ok(delivery) => return Ok(Some(delivery)),
-                Err(NotSent::Failed(error)) => return Err(error),
-                Err(NotSent::WouldBlock) => {}
+                Err(RecordNotAccepted::Failed(error)) => return Err(error),
+                Err(RecordNotAccepted::WouldBlock) => {}
             }
         }
         self.hold(record, None, taken).map(|()| None)
@@ -128,9 +128,9 @@ impl RecordQueue {
     /// [`ClientError::BufferFull`] if the queues are full.
     pub fn send_deferred(
         self: &Arc<Self>,
-        record: &Record<'_>,
+        record: &ProducerRecord<'_>,
         payload: DeferredPayload,
-        taken: impl FnOnce() -> AcceptCallback,
+        taken: impl FnOnce() -> RecordAcceptedCallback,
     ) -> Result<()> {
         self.hold(record, Some(payload), taken)
     }
@@ -138,9 +138,9 @@ impl RecordQueue {
     #[cold]
     fn hold(
         self: &Arc<Self>,
-        record: &Record<'_>,
+        record: &ProducerRecord<'_>,
         deferred: Option<DeferredPayload>,
-        taken: impl FnOnce() -> AcceptCallback,
+        taken: impl FnOnce() -> RecordAcceptedCallback,
     ) -> Result<()> {
         let Producer { config, network, .. } = &self.producer;
         let held = QueuedRecord {
@@ -219,7 +219,7 @@ impl RecordQueue {
         }
 
         let headers: Vec<_> = held.headers.iter().map(|(key, value)| Header { key, value: value.as_deref() }).collect();
-        let record = Record {
+        let record = ProducerRecord {
             topic,
             partition: held.partition,
             timestamp: held.timestamp,

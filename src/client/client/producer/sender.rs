@@ -15,20 +15,20 @@ use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_connection::PendingResponse;
 use strandline_network::config::ProducerConfig;
 use strandline_network::metadata::{BrokerView, ClusterView};
-use strandline_network::{MetadataScope, Network};
+use strandline_network::{MetadataRequestScope, Network};
 use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use strandline_protocol::messages::produce::{ProduceRequest, ProduceResponse};
 use strandline_protocol::{ApiKey, ErrorCode};
 
-use super::accumulator::Accumulator;
+use super::accumulator::RecordAccumulator;
 use super::machine::{OutgoingBatches, ProducerStateMachine};
 use super::partitions::InFlightBatch;
 use super::transaction::TxnResponse;
 use super::{batch_size, failures};
 use crate::{ClientError, Result};
-use brokers::BrokerStates;
+use brokers::BrokerSendStates;
 
-type EventFuture = Pin<Box<dyn Future<Output = SenderEvent> + Send>>;
+type SenderEventFuture = Pin<Box<dyn Future<Output = SenderEvent> + Send>>;
 
 enum SenderEvent {
     Produced {
@@ -57,23 +57,27 @@ struct MetadataRefresh {
     not_before: Duration,
 }
 
-pub(super) struct Sender {
-    accumulator: Arc<Accumulator>,
+pub(super) struct ProducerSender {
+    accumulator: Arc<RecordAccumulator>,
     network: Arc<Network>,
     config: ProducerConfig,
     machine: ProducerStateMachine,
-    brokers: BrokerStates,
+    brokers: BrokerSendStates,
     refreshing: MetadataRefresh,
-    tasks: FuturesUnordered<EventFuture>,
+    tasks: FuturesUnordered<SenderEventFuture>,
 }
 
-impl Sender {
-    pub(super) fn new(accumulator: Arc<Accumulator>, network: Arc<Network>, config: ProducerConfig) -> Sender {
-        Sender {
+impl ProducerSender {
+    pub(super) fn new(
+        accumulator: Arc<RecordAccumulator>,
+        network: Arc<Network>,
+        config: ProducerConfig,
+    ) -> ProducerSender {
+        ProducerSender {
             machine: ProducerStateMachine::new(accumulator.clone(), config.clone(), rand::random()),
             accumulator,
             network,
-            brokers: BrokerStates::new(&config),
+            brokers: BrokerSendStates::new(&config),
             refreshing: MetadataRefresh::default(),
             tasks: FuturesUnordered::new(),
             config,
@@ -315,13 +319,13 @@ impl Sender {
         (self.refreshing.is_needed, self.refreshing.is_sent) = (false, true);
         let network = self.network.clone();
         let refreshing =
-            async move { SenderEvent::Refreshed(network.refresh(MetadataScope::Topics(&topics), true).await) };
+            async move { SenderEvent::Refreshed(network.refresh(MetadataRequestScope::Topics(&topics), true).await) };
         self.tasks.push(Box::pin(refreshing));
         None
     }
 }
 
-impl Drop for Sender {
+impl Drop for ProducerSender {
     /// All deliveries and calls get a result, even if the sender ended unexpectedly.
     fn drop(&mut self) {
         // After a panic, the supervisor does this, with the cause.

@@ -103,7 +103,14 @@ fn producer(connector: &Connector, pairs: &[(&str, &str)]) -> Producer {
 }
 
 async fn send(producer: &Producer, value: &str, partition: Option<i32>) -> Result<Delivery> {
-    producer.send_async(&Record { topic: "t", partition, value: Some(value.as_bytes()), ..Record::default() }).await
+    producer
+        .send_async(&ProducerRecord {
+            topic: "t",
+            partition,
+            value: Some(value.as_bytes()),
+            ..ProducerRecord::default()
+        })
+        .await
 }
 
 async fn send_many(clock: &ManualClock, producer: &Producer, count: usize) -> Vec<Delivery> {
@@ -145,8 +152,10 @@ async fn a_record_just_before_the_closing_keeps_the_sender_running() {
     let producer = producer(&connector, &[]);
     send_many(&clock, &producer, 1).await;
     while_time_passes(&clock, producer.flush()).await;
-    let sender = Sender::new(producer.accumulator.clone(), producer.network.clone(), producer.config.clone());
-    producer.try_send(&Record { topic: "t", partition: Some(0), value: Some(b"last"), ..Record::default() }).unwrap();
+    let sender = ProducerSender::new(producer.accumulator.clone(), producer.network.clone(), producer.config.clone());
+    producer
+        .try_send(&ProducerRecord { topic: "t", partition: Some(0), value: Some(b"last"), ..ProducerRecord::default() })
+        .unwrap();
     producer.accumulator.closed.store(true, Ordering::Release);
     assert!(!sender.is_finished());
     while_time_passes(&clock, producer.close(Duration::from_secs(1))).await;
@@ -179,7 +188,7 @@ async fn keys_choose_the_partition_as_in_java() {
     let log = serve(&broker, Box::new(|_, _| None));
     let (connector, clock) = connector(&broker);
     let producer = producer(&connector, &[]);
-    let record = Record { topic: "t", key: Some(b"foobar"), value: Some(b"v"), ..Record::default() };
+    let record = ProducerRecord { topic: "t", key: Some(b"foobar"), value: Some(b"v"), ..ProducerRecord::default() };
     let delivery = while_time_passes(&clock, producer.send_async(&record)).await.unwrap();
     while_time_passes(&clock, delivery.clone()).await.unwrap();
     // murmur2("foobar") is -790332482, whose positive form ends in 6.
@@ -345,7 +354,7 @@ async fn a_full_buffer_blocks_and_then_fails() {
         }
     };
     assert_eq!(refused.to_string(), "buffer.memory (1000 bytes) has been full for 2000 ms (max.block.ms)");
-    let record = Record { topic: "t", value: Some(&[0; 2000]), ..Record::default() };
+    let record = ProducerRecord { topic: "t", value: Some(&[0; 2000]), ..ProducerRecord::default() };
     let large = producer.send_async(&record).await.unwrap_err();
     assert!(large.to_string().contains("buffer.memory allows 1000"), "{large}");
 }
@@ -372,7 +381,7 @@ async fn a_missing_topic_or_partition_is_named_in_the_error() {
     let producer = producer(&connector, &[("max.block.ms", "1000")]);
     let no_partition = while_time_passes(&clock, send(&producer, "v", Some(2))).await.unwrap_err();
     assert_eq!(no_partition.to_string(), "t has no partition 2: it has 2");
-    let record = Record { topic: "u", value: Some(b"v"), ..Record::default() };
+    let record = ProducerRecord { topic: "u", value: Some(b"v"), ..ProducerRecord::default() };
     let no_topic = while_time_passes(&clock, producer.send_async(&record)).await.unwrap_err();
     assert_eq!(no_topic.code(), Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
     assert!(producer.send(&record).unwrap_err().to_string().contains("use send_async"));

@@ -47,9 +47,9 @@ use strandline_protocol::{ErrorCode, Str};
 
 use super::partitions::partition::ProducerIdAndEpoch;
 use crate::{ClientError, Result};
-pub use requests::{TxnOffsets, TxnRequest, TxnResponse, VersionedRequest};
-use strandline_network::config::{Backoff, Jitter, ProducerConfig};
-use strandline_network::offsets::CommitIdentity;
+pub use requests::{TxnOffsets, TxnRequest, TxnResponse, VersionedTxnRequest};
+use strandline_network::config::{Backoff, BackoffJitter, ProducerConfig};
+use strandline_network::offsets::OffsetCommitIdentity;
 
 /// The first delay while the coordinator completes the last transaction.
 const SOON: Duration = Duration::from_millis(20);
@@ -58,12 +58,12 @@ const SOONER: Duration = Duration::from_millis(2);
 
 /// A call of the program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct CallId(pub u64);
+pub struct TxnOperationId(pub u64);
 
 /// A call that waits for its result.
 #[derive(Debug, Clone, Copy)]
-struct PendingCall {
-    ticket: CallId,
+struct PendingTxnOperation {
+    ticket: TxnOperationId,
     /// On the monotonic clock.
     deadline: Duration,
 }
@@ -71,12 +71,12 @@ struct PendingCall {
 #[derive(Debug)]
 enum TransactionPhase {
     Idle,
-    Beginning(PendingCall),
+    Beginning(PendingTxnOperation),
     Open,
     /// Without a waiting call, the outcome is not known, because there was no answer in time.
     Ending {
         committed: bool,
-        waiting: Option<PendingCall>,
+        waiting: Option<PendingTxnOperation>,
     },
     /// The answer arrived when no call was waiting.
     Ended {
@@ -86,7 +86,7 @@ enum TransactionPhase {
 
 /// A request in flight.
 #[derive(Debug, Clone, PartialEq)]
-enum InFlightRequest {
+enum InFlightTxnRequest {
     Features,
     Init,
     AddPartitions(BTreeSet<TopicPartition>),
@@ -103,7 +103,7 @@ struct CurrentTransaction {
     /// With the older protocol: partitions to add, and those that were added.
     to_add: BTreeSet<TopicPartition>,
     added: HashSet<TopicPartition>,
-    offsets: VecDeque<GroupOffsets>,
+    offsets: VecDeque<PendingTxnOffsetCommit>,
     /// Whether a request or batch of it may arrive after its end.
     has_strays: bool,
     /// Whether an EndTxn had no answer.
@@ -121,9 +121,9 @@ struct CurrentTransaction {
 }
 
 #[derive(Debug)]
-struct GroupOffsets {
-    waiting: PendingCall,
-    committer: CommitIdentity,
+struct PendingTxnOffsetCommit {
+    waiting: PendingTxnOperation,
+    committer: OffsetCommitIdentity,
     offsets: TxnOffsets,
     /// Whether the group was added.
     is_added: bool,
@@ -131,12 +131,12 @@ struct GroupOffsets {
 
 /// The transactions of a producer.
 #[derive(Debug)]
-pub struct Transaction {
+pub struct TxnStateMachine {
     id: Str,
     timeout_ms: i32,
     max_block: Duration,
     retry: Backoff,
-    jitter: Jitter,
+    jitter: BackoffJitter,
     phase: TransactionPhase,
     current: CurrentTransaction,
     identity: Option<ProducerIdAndEpoch>,
@@ -152,24 +152,24 @@ pub struct Transaction {
     /// Why the producer cannot be used any more.
     fatal: Option<ClientError>,
     /// The request in flight, and when it was sent.
-    sent: Option<(InFlightRequest, Duration)>,
+    sent: Option<(InFlightTxnRequest, Duration)>,
     failures: u32,
     last_error: Option<ClientError>,
     /// When the next request may be sent.
     not_before: Duration,
     tickets: u64,
-    results: Vec<(CallId, Result<()>)>,
+    results: Vec<(TxnOperationId, Result<()>)>,
 }
 
-impl Transaction {
+impl TxnStateMachine {
     /// Creates the state of a producer that is not initialized. The same `seed` leads to the same backoffs.
-    pub(crate) fn new(id: &str, timeout_ms: i32, config: &ProducerConfig, seed: u64) -> Transaction {
-        Transaction {
+    pub(crate) fn new(id: &str, timeout_ms: i32, config: &ProducerConfig, seed: u64) -> TxnStateMachine {
+        TxnStateMachine {
             id: id.into(),
             timeout_ms,
             max_block: config.max_block,
             retry: config.retry,
-            jitter: Jitter::new(seed),
+            jitter: BackoffJitter::new(seed),
             phase: TransactionPhase::Idle,
             current: CurrentTransaction::default(),
             identity: None,
@@ -188,7 +188,7 @@ impl Transaction {
     }
 
     /// Returns the results of the calls that have ended since the last time.
-    pub(crate) fn take_results(&mut self) -> Vec<(CallId, Result<()>)> {
+    pub(crate) fn take_results(&mut self) -> Vec<(TxnOperationId, Result<()>)> {
         std::mem::take(&mut self.results)
     }
 
@@ -237,7 +237,7 @@ impl Transaction {
     }
 
     /// Begins a transaction.
-    pub fn begin(&mut self, now: Duration) -> CallId {
+    pub fn begin(&mut self, now: Duration) -> TxnOperationId {
         let waiting = self.waiting_call(now);
         let refusal = match &self.phase {
             _ if self.fatal.is_some() => self.fatal.clone(),
@@ -261,7 +261,12 @@ impl Transaction {
     }
 
     /// Adds the offsets of a group to the transaction. They take effect together with its records.
-    pub fn send_offsets(&mut self, committer: &CommitIdentity, offsets: &TxnOffsets, now: Duration) -> CallId {
+    pub fn send_offsets(
+        &mut self,
+        committer: &OffsetCommitIdentity,
+        offsets: &TxnOffsets,
+        now: Duration,
+    ) -> TxnOperationId {
         let waiting = self.waiting_call(now);
         if !self.accepts() {
             let refusal = self.refusal();
@@ -270,7 +275,7 @@ impl Transaction {
             self.done(waiting, Ok(()));
         } else {
             let (committer, offsets) = (committer.clone(), offsets.clone());
-            self.current.offsets.push_back(GroupOffsets { waiting, committer, offsets, is_added: false });
+            self.current.offsets.push_back(PendingTxnOffsetCommit { waiting, committer, offsets, is_added: false });
         }
         waiting.ticket
     }
@@ -297,7 +302,7 @@ impl Transaction {
     }
 
     /// Ends the transaction. All its batches must be done.
-    pub fn end(&mut self, committed: bool, now: Duration) -> CallId {
+    pub fn end(&mut self, committed: bool, now: Duration) -> TxnOperationId {
         let waiting = self.waiting_call(now);
         if !committed {
             self.abandon();
@@ -336,12 +341,12 @@ impl Transaction {
         waiting.ticket
     }
 
-    fn waiting_call(&mut self, now: Duration) -> PendingCall {
+    fn waiting_call(&mut self, now: Duration) -> PendingTxnOperation {
         self.tickets += 1;
-        PendingCall { ticket: CallId(self.tickets), deadline: now + self.max_block }
+        PendingTxnOperation { ticket: TxnOperationId(self.tickets), deadline: now + self.max_block }
     }
 
-    fn done(&mut self, waiting: PendingCall, result: Result<()>) {
+    fn done(&mut self, waiting: PendingTxnOperation, result: Result<()>) {
         self.results.push((waiting.ticket, result));
     }
 
@@ -393,7 +398,7 @@ impl Transaction {
         (self.phase, self.fatal) = (TransactionPhase::Idle, Some(closed));
     }
 
-    fn waiting(&self) -> Option<PendingCall> {
+    fn waiting(&self) -> Option<PendingTxnOperation> {
         match self.phase {
             TransactionPhase::Beginning(waiting) => Some(waiting),
             TransactionPhase::Ending { waiting, .. } => waiting,

@@ -18,7 +18,7 @@ const BUSY: Duration = Duration::from_secs(5);
 
 /// The records that callers want, and those that brokers were asked for.
 #[derive(Debug, Default)]
-pub(super) struct FetchDemand {
+pub(super) struct ShareFetchDemand {
     /// The number of callers that wait for a record.
     waiting: usize,
     /// When a caller last waited for a record, or took one.
@@ -32,13 +32,13 @@ pub(super) struct FetchDemand {
 
 /// What a broker is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct FetchAmount {
+pub(super) struct ShareFetchAmount {
     pub(super) records: usize,
     /// Whether it waits for a record if it has none.
     pub(super) waits: bool,
 }
 
-impl FetchDemand {
+impl ShareFetchDemand {
     /// Notes that a caller begins to wait.
     pub(super) fn begin(&mut self) {
         self.waiting += 1;
@@ -77,7 +77,7 @@ impl FetchDemand {
 
     /// Returns what to ask a broker for, when `ready` records are left and `most` may be locked ahead; `None` if there are
     /// enough, or if it is another broker's turn.
-    pub(super) fn ask(&mut self, node: NodeId, ready: usize, most: usize, now: Duration) -> Option<FetchAmount> {
+    pub(super) fn ask(&mut self, node: NodeId, ready: usize, most: usize, now: Duration) -> Option<ShareFetchAmount> {
         while self.taken.front().is_some_and(|(at, _)| now.saturating_sub(*at) > AHEAD) {
             self.taken.pop_front();
         }
@@ -103,7 +103,7 @@ impl FetchDemand {
                 waits = false;
             }
         }
-        Some(FetchAmount { records, waits })
+        Some(ShareFetchAmount { records, waits })
     }
 
     /// Notes the answer of a broker.
@@ -128,13 +128,13 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn want(records: usize, waits: bool) -> Option<FetchAmount> {
-        Some(FetchAmount { records, waits })
+    fn want(records: usize, waits: bool) -> Option<ShareFetchAmount> {
+        Some(ShareFetchAmount { records, waits })
     }
 
     #[test]
     fn nothing_is_locked_before_somebody_wants_it() {
-        let mut demand = FetchDemand::default();
+        let mut demand = ShareFetchDemand::default();
         assert_eq!(demand.ask(1, 0, MOST, ms(0)), None);
         demand.begin();
         assert_eq!(demand.ask(1, 0, MOST, ms(0)), want(1, true));
@@ -148,9 +148,9 @@ mod tests {
 
     #[test]
     fn fast_callers_get_as_much_as_they_take_in_a_moment() {
-        let mut demand = FetchDemand::default();
+        let mut demand = ShareFetchDemand::default();
         (0..1000).for_each(|n| demand.taken(ms(n)));
-        let Some(FetchAmount { records, .. }) = demand.ask(1, 0, MOST, ms(1000)) else {
+        let Some(ShareFetchAmount { records, .. }) = demand.ask(1, 0, MOST, ms(1000)) else {
             panic!("nothing is asked for")
         };
         assert!((240..=260).contains(&records), "{records}");
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn brokers_with_records_take_turns() {
-        let mut demand = FetchDemand::default();
+        let mut demand = ShareFetchDemand::default();
         demand.begin();
         for node in [1, 2, 3] {
             assert_eq!(demand.ask(node, 0, MOST, ms(0)), want(1, true));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, Offset};
 use strandline_common::runs::OffsetRangeMap;
 
-use super::{JobOutcome, PartitionId};
+use super::{PartitionId, QueueJobOutcome};
 
 /// How long before its end a lock is renewed, as a part of its duration.
 const EARLY: u32 = 2;
@@ -37,14 +37,14 @@ impl AcknowledgeType {
     }
 }
 
-impl From<JobOutcome> for AcknowledgeType {
-    fn from(decision: JobOutcome) -> AcknowledgeType {
+impl From<QueueJobOutcome> for AcknowledgeType {
+    fn from(decision: QueueJobOutcome) -> AcknowledgeType {
         match decision {
-            JobOutcome::Accept => AcknowledgeType::Accept,
-            JobOutcome::Release => AcknowledgeType::Release,
-            JobOutcome::Reject => AcknowledgeType::Reject,
-            JobOutcome::HandBack => AcknowledgeType::HandBack,
-            JobOutcome::DeadLetter => AcknowledgeType::DeadLetter,
+            QueueJobOutcome::Accept => AcknowledgeType::Accept,
+            QueueJobOutcome::Release => AcknowledgeType::Release,
+            QueueJobOutcome::Reject => AcknowledgeType::Reject,
+            QueueJobOutcome::HandBack => AcknowledgeType::HandBack,
+            QueueJobOutcome::DeadLetter => AcknowledgeType::DeadLetter,
         }
     }
 }
@@ -61,13 +61,13 @@ pub(super) struct AcknowledgedRange {
 /// The locked records by broker and partition.
 #[derive(Debug, Default)]
 pub(super) struct AcquisitionLocks {
-    partitions: BTreeMap<(NodeId, PartitionId), PartitionLocks>,
+    partitions: BTreeMap<(NodeId, PartitionId), PartitionAcquisitionLocks>,
     /// How long a lock holds.
     duration: Duration,
 }
 
 #[derive(Debug, Default)]
-struct PartitionLocks {
+struct PartitionAcquisitionLocks {
     /// When each lock is to be renewed.
     open: OffsetRangeMap<Duration>,
     decided: OffsetRangeMap<AcknowledgeType>,
@@ -206,7 +206,10 @@ impl AcquisitionLocks {
         self.partitions.keys().any(|(known, _)| *known == node)
     }
 
-    fn of_node(&mut self, node: NodeId) -> impl Iterator<Item = (&(NodeId, PartitionId), &mut PartitionLocks)> {
+    fn of_node(
+        &mut self,
+        node: NodeId,
+    ) -> impl Iterator<Item = (&(NodeId, PartitionId), &mut PartitionAcquisitionLocks)> {
         self.partitions.iter_mut().filter(move |((known, _), _)| *known == node)
     }
 }

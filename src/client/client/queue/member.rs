@@ -5,12 +5,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
-use strandline_network::{ConnectionKind, MetadataScope};
+use strandline_network::{ConnectionKind, MetadataRequestScope};
 use strandline_protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use strandline_protocol::{ErrorCode, Str};
 use tokio::task::JoinHandle;
 
-use super::{PartitionId, QueueInner, reader, start};
+use super::{PartitionId, ShareConsumerInner, reader, start};
 use crate::{ClientError, Result};
 
 /// The epoch with which a member leaves.
@@ -23,11 +23,11 @@ const FOREVER: Duration = Duration::from_secs(1 << 30);
 const BRIEF: Duration = Duration::from_millis(100);
 
 /// Sends heartbeats until the queue is closed or fails.
-pub(super) fn start(inner: &Arc<QueueInner>) -> JoinHandle<()> {
+pub(super) fn start(inner: &Arc<ShareConsumerInner>) -> JoinHandle<()> {
     let (weak, network) = (Arc::downgrade(inner), inner.network.clone());
     let what = format!("group {}", inner.config.group_id);
     inner.network.spawn(async move {
-        let (mut member, mut failures) = (Member::default(), 0);
+        let (mut member, mut failures) = (ShareMembership::default(), 0);
         while let Some(inner) = Weak::upgrade(&weak) {
             let mut news = inner.news.subscribe();
             if inner.state.lock().is_over() {
@@ -77,7 +77,7 @@ pub(super) fn start(inner: &Arc<QueueInner>) -> JoinHandle<()> {
 
 /// What the coordinator knows of this member.
 #[derive(Debug, Default)]
-struct Member {
+struct ShareMembership {
     /// 0 before it has joined.
     epoch: i32,
     /// When the next heartbeat is due.
@@ -88,12 +88,12 @@ struct Member {
     is_unsubscribed: bool,
 }
 
-impl QueueInner {
+impl ShareConsumerInner {
     /// Sends a heartbeat if one is due, and finds the leaders of the partitions. Returns how long to wait.
     ///
     /// While no job is taken, other members should read this member's partitions. Without any job it leaves. With a job, which
     /// takes long, it stays, because it would lose the lock; if it has only some of the partitions, it unsubscribes.
-    async fn advance(self: &Arc<Self>, member: &mut Member) -> Result<Duration> {
+    async fn advance(self: &Arc<Self>, member: &mut ShareMembership) -> Result<Duration> {
         let clock = &self.network.connector().clock;
         let (over_at, has_locks, assigned) = {
             let state = self.state.lock();
@@ -103,7 +103,7 @@ impl QueueInner {
         let is_busy = over_at.is_some_and(|over_at| over_at <= clock.monotonic());
         if is_busy && !has_locks {
             self.leave(member).await;
-            *member = Member { is_prepared: member.is_prepared, ..Member::default() };
+            *member = ShareMembership { is_prepared: member.is_prepared, ..ShareMembership::default() };
             self.state.lock().assigned = Arc::default();
             self.state.lock().reads_since = None;
             self.wake_tasks();
@@ -126,7 +126,7 @@ impl QueueInner {
         topics.map(|topic| topic.partitions.len()).sum()
     }
 
-    async fn beat(&self, member: &mut Member, unsubscribes: bool) -> Result<()> {
+    async fn beat(&self, member: &mut ShareMembership, unsubscribes: bool) -> Result<()> {
         // A member joins with topics.
         let unsubscribes = unsubscribes && member.epoch != 0;
         if member.epoch == 0 {
@@ -196,7 +196,7 @@ impl QueueInner {
         let mut leaders = self.leaders();
         if is_stale || leaders.values().any(Option::is_none) {
             let topics: Vec<Arc<str>> = self.config.topics.iter().map(|topic| Arc::from(topic.as_str())).collect();
-            self.network.refresh(MetadataScope::Topics(&topics), false).await?;
+            self.network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
             leaders = self.leaders();
             self.wake_tasks();
         }
@@ -220,7 +220,7 @@ impl QueueInner {
         assigned.iter().map(|partition| (*partition, leader(partition))).collect()
     }
 
-    async fn leave(&self, member: &Member) {
+    async fn leave(&self, member: &ShareMembership) {
         if member.epoch == 0 {
             return;
         }

@@ -2,7 +2,7 @@
 //!
 //! | file | what is in it |
 //! |---|---|
-//! | this one | [`Queue`]: the next record, and what became of it |
+//! | this one | [`ShareConsumer`]: the next record, and what became of it |
 //! | `state` | the records that no caller has taken yet, and which of them is next: state without I/O |
 //! | `member` | heartbeats: which partitions this member reads, and from which brokers |
 //! | `start` | where a new group begins |
@@ -39,7 +39,7 @@ use tokio::task::JoinHandle;
 
 use super::consumer::FetchedBatch;
 use crate::{ClientError, Connector, Result};
-use state::QueueState;
+use state::ShareConsumerState;
 
 /// How often a caller looks whether the group was joined, or whether a suspect may be taken.
 const JOINING: Duration = Duration::from_millis(50);
@@ -49,7 +49,7 @@ type PartitionId = (Uuid, i32);
 
 /// The configuration of a queue.
 #[derive(Debug, Clone)]
-pub struct QueueConfig {
+pub struct ShareConsumerConfig {
     /// The share group.
     pub group_id: String,
     /// The topics.
@@ -65,10 +65,10 @@ pub struct QueueConfig {
     pub max_wait: Duration,
 }
 
-impl QueueConfig {
+impl ShareConsumerConfig {
     /// Returns the configuration for a group and its topics.
-    pub fn new(group_id: &str, topics: impl IntoIterator<Item = String>) -> QueueConfig {
-        QueueConfig {
+    pub fn new(group_id: &str, topics: impl IntoIterator<Item = String>) -> ShareConsumerConfig {
+        ShareConsumerConfig {
             group_id: group_id.to_owned(),
             topics: topics.into_iter().collect(),
             start: None,
@@ -81,7 +81,7 @@ impl QueueConfig {
 
 /// What became of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum JobOutcome {
+pub enum QueueJobOutcome {
     /// It is done.
     Accept,
     /// It may be tried again, by any member.
@@ -96,7 +96,7 @@ pub enum JobOutcome {
 
 /// A record that is locked for this member.
 #[derive(Debug, Clone)]
-pub struct Job {
+pub struct QueueJob {
     /// The record: the only one of this part of its batch.
     pub record: FetchedBatch,
     /// How often it was delivered, this time included.
@@ -106,19 +106,19 @@ pub struct Job {
     /// Whether this is its last delivery: if it is released, or its member crashes, the group gives it up.
     pub is_last: bool,
     /// Its id in this queue.
-    pub id: JobId,
+    pub id: QueueJobId,
 }
 
 /// The id of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct JobId {
+pub struct QueueJobId {
     partition: PartitionId,
     offset: Offset,
 }
 
 /// What a wait for a job has ended with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReceiveResult {
+pub enum QueueReceiveResult {
     /// A job has arrived.
     Job,
     /// No job has arrived for some time.
@@ -129,7 +129,7 @@ pub enum ReceiveResult {
 
 /// How many jobs were decided.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct OutcomeCounts {
+pub struct QueueJobOutcomeCounts {
     /// Accepted ones.
     pub accepted: u64,
     /// Released ones.
@@ -142,16 +142,16 @@ pub struct OutcomeCounts {
 
 /// A member of a share group. Clones share it.
 #[derive(Debug, Clone)]
-pub struct Queue {
-    inner: Arc<QueueInner>,
+pub struct ShareConsumer {
+    inner: Arc<ShareConsumerInner>,
 }
 
 #[derive(Debug)]
-struct QueueInner {
+struct ShareConsumerInner {
     network: Arc<Network>,
-    config: QueueConfig,
+    config: ShareConsumerConfig,
     member_id: String,
-    state: Mutex<QueueState>,
+    state: Mutex<ShareConsumerState>,
     /// Wakes the callers that wait for a job.
     arrived: Notify,
     /// Wakes the callers that wait until the brokers have confirmed all decisions.
@@ -163,19 +163,19 @@ struct QueueInner {
 }
 
 /// Counts a caller that waits for a job.
-struct WaiterGuard<'a>(&'a QueueInner);
+struct QueueWaiterGuard<'a>(&'a ShareConsumerInner);
 
-impl Queue {
+impl ShareConsumer {
     /// Creates a queue, with a configuration that all clients have. It joins its group when the first job is asked for.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for an invalid configuration.
-    pub fn new(connector: Connector, values: &ConfigValues, config: QueueConfig) -> Result<Queue> {
+    pub fn new(connector: Connector, values: &ConfigValues, config: ShareConsumerConfig) -> Result<ShareConsumer> {
         let connections = NetworkConfig::new(&connector, values)?;
         if config.group_id.is_empty() || config.topics.is_empty() {
             return Err(ClientError::invalid("a queue needs a group_id and at least one topic"));
         }
-        let inner = QueueInner {
+        let inner = ShareConsumerInner {
             network: Network::new(connector, connections),
             config,
             member_id: Uuid::random().to_string(),
@@ -195,7 +195,7 @@ impl Queue {
                 inner.has_left.send_replace(true);
             }
         });
-        Ok(Queue { inner })
+        Ok(ShareConsumer { inner })
     }
 
     /// Returns the connections to its cluster.
@@ -206,20 +206,20 @@ impl Queue {
     /// Waits for the next job. Returns `None` after the queue was closed.
     ///
     /// # Errors
-    /// The errors of [`Queue::wait`].
-    pub async fn next(&self) -> Result<Option<Job>> {
+    /// The errors of [`ShareConsumer::wait`].
+    pub async fn next(&self) -> Result<Option<QueueJob>> {
         loop {
             if let Some(job) = self.take() {
                 return Ok(Some(job));
             }
-            if self.wait(None).await? == ReceiveResult::Closed {
+            if self.wait(None).await? == QueueReceiveResult::Closed {
                 return Ok(None);
             }
         }
     }
 
     /// Returns the next job, if one has arrived.
-    pub fn take(&self) -> Option<Job> {
+    pub fn take(&self) -> Option<QueueJob> {
         let mut state = self.inner.state.lock();
         if state.is_stopped {
             return None;
@@ -236,8 +236,8 @@ impl Queue {
         self.inner.state.lock().has_dead_letters = true;
     }
 
-    /// Returns a job that has arrived with its last delivery, also after [`Queue::stop`].
-    pub fn take_last(&self) -> Option<Job> {
+    /// Returns a job that has arrived with its last delivery, also after [`ShareConsumer::stop`].
+    pub fn take_last(&self) -> Option<QueueJob> {
         self.inner.state.lock().take_last()
     }
 
@@ -253,11 +253,11 @@ impl Queue {
         }
     }
 
-    /// Waits until [`Queue::take`] has a job, or until none has arrived for the time `idle`. The first call joins the group.
+    /// Waits until [`ShareConsumer::take`] has a job, or until none has arrived for the time `idle`. The first call joins the group.
     ///
     /// # Errors
     /// The group or its topics cannot be read. The queue has ended then.
-    pub fn wait(&self, idle: Option<Duration>) -> BoxFuture<'_, Result<ReceiveResult>> {
+    pub fn wait(&self, idle: Option<Duration>) -> BoxFuture<'_, Result<QueueReceiveResult>> {
         Box::pin(async move {
             let (inner, clock) = (&*self.inner, &self.inner.network.connector().clock);
             let began = clock.monotonic();
@@ -272,17 +272,17 @@ impl Queue {
                         return Err(error.clone());
                     }
                     if state.is_closing || state.is_stopped {
-                        return Ok(ReceiveResult::Closed);
+                        return Ok(QueueReceiveResult::Closed);
                     }
                     if state.heartbeats.is_none() {
                         state.heartbeats = Some(member::start(&self.inner));
                     }
                     if state.has_job(clock.monotonic()) {
-                        return Ok(ReceiveResult::Job);
+                        return Ok(QueueReceiveResult::Job);
                     }
                     if waiting.is_none() {
                         state.demand.begin();
-                        waiting = Some(WaiterGuard(inner));
+                        waiting = Some(QueueWaiterGuard(inner));
                     }
                     // Joining the group takes a moment, in which no job can arrive.
                     let until = idle.map(|idle| state.reads_since.map(|since| since.max(began) + idle));
@@ -299,7 +299,7 @@ impl Queue {
                 tokio::select! {
                     () = arrived => {}
                     () = idle => if until.flatten().is_some_and(|until| clock.monotonic() >= until) {
-                        return Ok(ReceiveResult::Nothing);
+                        return Ok(QueueReceiveResult::Nothing);
                     }
                 }
             }
@@ -307,13 +307,13 @@ impl Queue {
     }
 
     /// Reports what became of a job. Returns `false` if it was not locked any more: another member gets it, or has got it.
-    pub fn decide(&self, job: JobId, decision: JobOutcome) -> bool {
+    pub fn decide(&self, job: QueueJobId, decision: QueueJobOutcome) -> bool {
         let is_in_time = {
             let mut state = self.inner.state.lock();
             let is_in_time = state.locks.decide(job.partition, job.offset, decision.into());
             state.suspects.remove(&job);
             // A closed queue has released the job.
-            state.counts.late += u64::from(!is_in_time && !state.is_closing && decision != JobOutcome::HandBack);
+            state.counts.late += u64::from(!is_in_time && !state.is_closing && decision != QueueJobOutcome::HandBack);
             is_in_time
         };
         self.inner.wake_tasks();
@@ -321,18 +321,18 @@ impl Queue {
     }
 
     /// Renews the lock of a job now. Without this call, it is renewed in time.
-    pub fn renew(&self, job: JobId) {
+    pub fn renew(&self, job: QueueJobId) {
         self.inner.state.lock().locks.renew_soon(job.partition, job.offset);
         self.inner.wake_tasks();
     }
 
     /// Returns how many jobs were decided so far, as the brokers have confirmed it.
-    pub fn counts(&self) -> OutcomeCounts {
+    pub fn counts(&self) -> QueueJobOutcomeCounts {
         self.inner.state.lock().counts
     }
 
     /// Returns the group and the topics.
-    pub fn config(&self) -> &QueueConfig {
+    pub fn config(&self) -> &ShareConsumerConfig {
         &self.inner.config
     }
 
@@ -380,7 +380,7 @@ impl Queue {
     }
 }
 
-impl QueueInner {
+impl ShareConsumerInner {
     /// Wakes the readers and the heartbeats.
     fn wake_tasks(&self) {
         self.news.send_modify(|news| *news = news.wrapping_add(1));
@@ -395,14 +395,14 @@ impl QueueInner {
     }
 }
 
-impl Drop for WaiterGuard<'_> {
+impl Drop for QueueWaiterGuard<'_> {
     fn drop(&mut self) {
         let now = self.0.network.connector().clock.monotonic();
         self.0.state.lock().demand.end(now);
     }
 }
 
-impl Drop for QueueInner {
+impl Drop for ShareConsumerInner {
     fn drop(&mut self) {
         let state = self.state.get_mut();
         // The broker releases the locks when the connection ends.

@@ -19,17 +19,17 @@ use tokio::task::JoinHandle;
 use super::locks::{AcknowledgeType, AcknowledgedRange};
 use super::session::{ShareSession, delivered};
 use super::state::BufferedRecords;
-use super::{PartitionId, QueueInner};
+use super::{PartitionId, ShareConsumerInner};
 use crate::{ClientError, Result};
 
 /// The first version of both requests that knows renewals and strict limits.
 const RENEWS: i16 = 2;
 
 /// A request without a response so far.
-type InFlightRequest<T> = Option<BoxFuture<'static, Result<T>>>;
+type InFlightShareRequest<T> = Option<BoxFuture<'static, Result<T>>>;
 
 /// Starts reading from a broker. The task ends when this member has no partitions there any more.
-pub(super) fn start(inner: &Arc<QueueInner>, node: NodeId) -> JoinHandle<()> {
+pub(super) fn start(inner: &Arc<ShareConsumerInner>, node: NodeId) -> JoinHandle<()> {
     let (weak, network) = (Arc::downgrade(inner), inner.network.clone());
     let what = format!("group {} at broker {node}", inner.config.group_id);
     inner.network.spawn(async move {
@@ -77,7 +77,7 @@ struct BrokerPartitions {
 }
 
 impl BrokerPartitions {
-    fn update(&mut self, inner: &QueueInner, node: NodeId) -> &BTreeSet<PartitionId> {
+    fn update(&mut self, inner: &ShareConsumerInner, node: NodeId) -> &BTreeSet<PartitionId> {
         let (assigned, view) = (inner.state.lock().assigned.clone(), inner.network.view());
         let is_same = |(known, seen): &(Arc<_>, Arc<_>)| Arc::ptr_eq(known, &assigned) && Arc::ptr_eq(seen, &view);
         if !self.known.as_ref().is_some_and(is_same) {
@@ -90,7 +90,7 @@ impl BrokerPartitions {
 }
 
 /// Reads until there is nothing more to read from the broker.
-async fn read(weak: &Weak<QueueInner>, node: NodeId) -> Result<()> {
+async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
     let Some(inner) = weak.upgrade() else { return Ok(()) };
     let network = inner.network.clone();
     let connection = network.connection_for(node, ConnectionKind::Fetch).await?;
@@ -101,8 +101,8 @@ async fn read(weak: &Weak<QueueInner>, node: NodeId) -> Result<()> {
     let mut news = inner.news.subscribe();
     drop(inner);
     let (mut fetching, mut reporting): (
-        InFlightRequest<ShareFetchResponse>,
-        InFlightRequest<ShareAcknowledgeResponse>,
+        InFlightShareRequest<ShareFetchResponse>,
+        InFlightShareRequest<ShareAcknowledgeResponse>,
     ) = (None, None);
     let (mut reported, mut partitions) = (Vec::new(), BrokerPartitions::default());
     // Whether a request has followed the current fetch, which ends its wait on Strandline's brokers.
@@ -195,7 +195,7 @@ fn note(brokers: &mut BTreeSet<NodeId>, node: NodeId, is_pending: bool) {
 }
 
 /// Waits for a response; forever if there is no request.
-async fn answered<T>(pending: &mut InFlightRequest<T>) -> Result<T> {
+async fn answered<T>(pending: &mut InFlightShareRequest<T>) -> Result<T> {
     match pending {
         Some(pending) => pending.await,
         None => std::future::pending().await,
@@ -209,7 +209,7 @@ async fn sleep(network: &Network, rest: Option<Duration>) {
     }
 }
 
-impl QueueInner {
+impl ShareConsumerInner {
     /// Handles the records of a response.
     fn fetched(&self, node: NodeId, response: ShareFetchResponse) -> Result<()> {
         if response.error_code != ErrorCode::NONE {

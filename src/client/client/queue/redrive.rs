@@ -13,13 +13,13 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use strandline_admin::Admin;
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_network::fetch::FetchBatches;
+use strandline_network::fetch::FetchBatchesRequest;
 use strandline_network::offsets::CommittedOffset;
 use strandline_protocol::ErrorCode;
 use strandline_record::{Header, RecordView, batches};
 
 use crate::consumer::{Consumer, FetchedBatch, RebalanceEvent};
-use crate::producer::{Producer, Record};
+use crate::producer::{Producer, ProducerRecord};
 use crate::{ClientError, Result};
 
 /// How the headers begin that a dead letter has in addition to those of its record.
@@ -44,7 +44,7 @@ const REFUSALS: [ErrorCode; 3] =
 
 /// The result of [`redrive`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RedriveReport {
+pub struct DeadLetterRedriveReport {
     /// The number of letters that were sent back.
     pub sent: u64,
     /// The number of letters that were not: their partition is deleted or refuses them, or they lack their record and it
@@ -67,7 +67,7 @@ pub fn redrive<'a>(
     producer: &'a Producer,
     group: &'a str,
     topic: &'a str,
-) -> BoxFuture<'a, Result<RedriveReport>> {
+) -> BoxFuture<'a, Result<DeadLetterRedriveReport>> {
     Box::pin(async move {
         let counts = partition_counts(admin).await?;
         let Some(count) = counts.get(topic) else {
@@ -80,7 +80,8 @@ pub fn redrive<'a>(
         // Letters that arrive meanwhile stay, so that a job that fails again does not circulate.
         let ends = consumer.list_offsets(&latest.collect()).await?;
         let ends = ends.into_iter().map(|(partition, end)| (partition, end.offset)).collect();
-        let mut call = Redrive { admin, producer, group, counts, ends, redriven: RedriveReport::default() };
+        let mut call =
+            DeadLetterRedrive { admin, producer, group, counts, ends, redriven: DeadLetterRedriveReport::default() };
         consumer.subscribe([topic])?;
         let ended = call.run(consumer).await;
         consumer.unsubscribe().await;
@@ -89,7 +90,7 @@ pub fn redrive<'a>(
 }
 
 /// One call of [`redrive`].
-struct Redrive<'a> {
+struct DeadLetterRedrive<'a> {
     admin: &'a Admin,
     producer: &'a Producer,
     group: &'a str,
@@ -97,10 +98,10 @@ struct Redrive<'a> {
     counts: HashMap<String, i32>,
     /// The ends of the dead-letter topic when the call began.
     ends: HashMap<TopicPartition, Offset>,
-    redriven: RedriveReport,
+    redriven: DeadLetterRedriveReport,
 }
 
-impl Redrive<'_> {
+impl DeadLetterRedrive<'_> {
     /// Sends the letters of the partitions that the group assigns to this member.
     async fn run(&mut self, consumer: &mut Consumer) -> Result<()> {
         let mut is_assigned = false;
@@ -233,8 +234,13 @@ async fn send_back(
 
 /// Returns the records of a batch from `offset` on; `None` if the log lacks that offset.
 async fn batch_at(admin: &Admin, partition: &TopicPartition, offset: Offset) -> Result<Option<FetchedBatch>> {
-    let fetch =
-        FetchBatches { partition: partition.clone(), offset, max_bytes: 1, read_committed: false, check_crcs: true };
+    let fetch = FetchBatchesRequest {
+        partition: partition.clone(),
+        offset,
+        max_bytes: 1,
+        read_committed: false,
+        check_crcs: true,
+    };
     let fetched = match fetch.fetch(admin.network(), admin.timeout()).await {
         Err(error) if error.code() == Some(ErrorCode::OFFSET_OUT_OF_RANGE) => return Ok(None),
         fetched => fetched?,
@@ -253,8 +259,14 @@ async fn send(
     value: Option<&[u8]>,
     headers: &[Header<'_>],
 ) -> Result<()> {
-    let record =
-        Record { topic: &partition.topic, partition: Some(partition.partition), timestamp: None, key, value, headers };
+    let record = ProducerRecord {
+        topic: &partition.topic,
+        partition: Some(partition.partition),
+        timestamp: None,
+        key,
+        value,
+        headers,
+    };
     producer.send_async(&record).await?.await?;
     Ok(())
 }

@@ -15,9 +15,9 @@ use strandline_protocol::messages::share_fetch::{
 };
 use strandline_record::{BatchError, batches};
 
-use super::demand::FetchAmount;
+use super::demand::ShareFetchAmount;
 use super::locks::{AcknowledgeType, AcknowledgedRange};
-use super::{PartitionId, QueueConfig};
+use super::{PartitionId, ShareConsumerConfig};
 use crate::consumer::FetchedBatch;
 
 /// The epoch of the last request.
@@ -50,8 +50,8 @@ impl ShareSession {
     pub(super) fn fetch(
         &mut self,
         partitions: &BTreeSet<PartitionId>,
-        want: FetchAmount,
-        config: &QueueConfig,
+        want: ShareFetchAmount,
+        config: &ShareConsumerConfig,
     ) -> ShareFetchRequest {
         let new = by_topic(partitions.difference(&self.partitions).map(|partition| (*partition, ())));
         let partition = |(partition_index, ())| FetchPartition { partition_index, ..Default::default() };
@@ -131,7 +131,7 @@ fn by_topic<T>(partitions: impl IntoIterator<Item = (PartitionId, T)>) -> BTreeM
 
 /// The records of one partition in a response.
 #[derive(Debug, Default)]
-pub(super) struct DeliveredRecords {
+pub(super) struct ShareFetchedRecords {
     /// The records that are locked for this member, with their number of deliveries.
     pub(super) jobs: Vec<(FetchedBatch, i16)>,
     /// Locked offsets without a record.
@@ -145,8 +145,8 @@ pub(super) fn delivered(
     partition: &Arc<TopicPartition>,
     records: &Bytes,
     acquired: &[AcquiredRecords],
-) -> DeliveredRecords {
-    let mut found = DeliveredRecords::default();
+) -> ShareFetchedRecords {
+    let mut found = ShareFetchedRecords::default();
     let mut at = 0;
     // The first offset that is not found yet, for each range.
     let mut next: Vec<Offset> = acquired.iter().map(|range| range.first_offset).collect();
@@ -207,13 +207,13 @@ mod tests {
 
     #[test]
     fn only_changes_are_sent_after_the_first_request() {
-        let config = QueueConfig::new("g", ["t".to_owned()]);
+        let config = ShareConsumerConfig::new("g", ["t".to_owned()]);
         let mut session = ShareSession::new("g", "m");
         let both = BTreeSet::from([(TOPIC, 0), (TOPIC, 1)]);
-        let first = session.fetch(&both, FetchAmount { records: 5, waits: true }, &config);
+        let first = session.fetch(&both, ShareFetchAmount { records: 5, waits: true }, &config);
         assert_eq!((first.share_session_epoch, first.topics[0].partitions.len()), (0, 2));
         assert_eq!((first.max_records, first.max_wait_ms), (5, 500));
-        let next = session.fetch(&BTreeSet::from([(TOPIC, 0)]), FetchAmount { records: 5, waits: false }, &config);
+        let next = session.fetch(&BTreeSet::from([(TOPIC, 0)]), ShareFetchAmount { records: 5, waits: false }, &config);
         assert_eq!((next.share_session_epoch, next.topics.len(), next.max_wait_ms), (1, 0, 0));
         assert_eq!(next.forgotten_topics_data[0].partitions, [1]);
         let renewal = AcknowledgedRange { partition: (TOPIC, 1), first: 3, last: 4, kind: AcknowledgeType::Renew };

@@ -12,7 +12,7 @@ use strandline_common::ids::NodeId;
 use strandline_network::Network;
 use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 
-use super::QueueConfig;
+use super::ShareConsumerConfig;
 use crate::Result;
 
 /// The config of a group with its start.
@@ -30,7 +30,7 @@ const SPREADING: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Sets the start of the group, unless it has one. Returns how often the group delivers a record at most; 0 if that is unknown.
-pub(super) async fn prepare(network: &Arc<Network>, config: &QueueConfig) -> Result<i16> {
+pub(super) async fn prepare(network: &Arc<Network>, config: &ShareConsumerConfig) -> Result<i16> {
     let admin = Admin::with_network(network.clone(), network.config().request_timeout);
     let mut limit = 0;
     match set(&admin, config, &mut limit).await {
@@ -48,7 +48,7 @@ pub(super) async fn prepare(network: &Arc<Network>, config: &QueueConfig) -> Res
 }
 
 /// Returns whether the value was changed.
-async fn set(admin: &Admin, config: &QueueConfig, limit: &mut i16) -> Result<bool> {
+async fn set(admin: &Admin, config: &ShareConsumerConfig, limit: &mut i16) -> Result<bool> {
     let group = ConfigResource::Group(config.group_id.clone());
     let wanted = config.start.as_deref().unwrap_or(DEFAULT);
     let mut entries = Vec::new();
@@ -71,7 +71,7 @@ async fn set(admin: &Admin, config: &QueueConfig, limit: &mut i16) -> Result<boo
 }
 
 /// Waits until the brokers know the new value that use it: the leaders of the topics and the coordinator of the group.
-async fn spread(network: &Network, config: &QueueConfig) {
+async fn spread(network: &Network, config: &ShareConsumerConfig) {
     let clock = &network.connector().clock;
     let deadline = clock.monotonic() + SPREADING;
     let request = DescribeConfigsRequest {

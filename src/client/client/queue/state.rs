@@ -16,9 +16,9 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, Uuid};
 use tokio::task::JoinHandle;
 
-use super::demand::{FetchAmount, FetchDemand};
+use super::demand::{ShareFetchAmount, ShareFetchDemand};
 use super::locks::{AcknowledgeType, AcquisitionLocks};
-use super::{Job, JobId, OutcomeCounts, PartitionId};
+use super::{PartitionId, QueueJob, QueueJobId, QueueJobOutcomeCounts};
 use crate::ClientError;
 use crate::consumer::FetchedBatch;
 
@@ -30,7 +30,7 @@ const ISOLATING: Duration = Duration::from_millis(750);
 const DEFAULT_LIMIT: i16 = 5;
 
 #[derive(Debug, Default)]
-pub(super) struct QueueState {
+pub(super) struct ShareConsumerState {
     /// The assigned partitions.
     pub(super) assigned: Arc<BTreeSet<PartitionId>>,
     /// Whether the leaders of some may have changed.
@@ -39,10 +39,10 @@ pub(super) struct QueueState {
     /// The records that no caller has taken yet. Suspects are in front, and the most delivered one is first.
     pub(super) ready: VecDeque<BufferedRecords>,
     /// The suspects that callers have taken.
-    pub(super) suspects: HashSet<JobId>,
+    pub(super) suspects: HashSet<QueueJobId>,
     /// Whether the last record that was taken is a suspect. Then its neighbours probably are too.
     was_suspect: bool,
-    pub(super) demand: FetchDemand,
+    pub(super) demand: ShareFetchDemand,
     /// The brokers that have not answered a fetch yet.
     pub(super) fetching: BTreeSet<NodeId>,
     /// The brokers that have not answered a report yet.
@@ -55,7 +55,7 @@ pub(super) struct QueueState {
     pub(super) reads_since: Option<Duration>,
     pub(super) readers: HashMap<NodeId, JoinHandle<()>>,
     pub(super) heartbeats: Option<JoinHandle<()>>,
-    pub(super) counts: OutcomeCounts,
+    pub(super) counts: QueueJobOutcomeCounts,
     /// The error with which the queue has ended.
     pub(super) failed: Option<ClientError>,
     pub(super) is_stopped: bool,
@@ -72,7 +72,7 @@ pub(super) struct BufferedRecords {
     pub(super) since: Duration,
 }
 
-impl QueueState {
+impl ShareConsumerState {
     fn limit(&self) -> i16 {
         if self.delivery_limit > 0 { self.delivery_limit } else { DEFAULT_LIMIT }
     }
@@ -122,7 +122,7 @@ impl QueueState {
     }
 
     /// Returns what to request from a broker, if anything. `most` records may be locked ahead.
-    pub(super) fn ask(&mut self, node: NodeId, most: usize, now: Duration) -> Option<FetchAmount> {
+    pub(super) fn ask(&mut self, node: NodeId, most: usize, now: Duration) -> Option<ShareFetchAmount> {
         if self.is_stopped || self.is_isolating() {
             return None;
         }
@@ -142,7 +142,7 @@ impl QueueState {
     }
 
     /// Returns the next job.
-    pub(super) fn take(&mut self, now: Duration) -> Option<Job> {
+    pub(super) fn take(&mut self, now: Duration) -> Option<QueueJob> {
         while !self.is_closing && self.has_job(now) {
             if let Some(job) = self.pop() {
                 self.demand.taken(now);
@@ -153,7 +153,7 @@ impl QueueState {
     }
 
     /// Returns the next job if this is its last delivery.
-    pub(super) fn take_last(&mut self) -> Option<Job> {
+    pub(super) fn take_last(&mut self) -> Option<QueueJob> {
         while self.ready.front()?.deliveries >= self.limit() {
             if let Some(job) = self.pop() {
                 return Some(job);
@@ -173,9 +173,10 @@ impl QueueState {
     }
 
     /// Removes the next record, and returns its job; `None` if its broker has taken the lock back.
-    fn pop(&mut self) -> Option<Job> {
+    fn pop(&mut self) -> Option<QueueJob> {
         let BufferedRecords { records: record, deliveries, topic, .. } = self.split_first()?;
-        let id = JobId { partition: (topic, record.partition().partition), offset: record.records().next()?.offset };
+        let id =
+            QueueJobId { partition: (topic, record.partition().partition), offset: record.records().next()?.offset };
         if !self.locks.is_locked(id.partition, id.offset) {
             return None;
         }
@@ -184,7 +185,7 @@ impl QueueState {
         if is_suspect {
             self.suspects.insert(id);
         }
-        Some(Job { record, deliveries, is_suspect, is_last: deliveries >= self.limit(), id })
+        Some(QueueJob { record, deliveries, is_suspect, is_last: deliveries >= self.limit(), id })
     }
 
     /// Hands back the records that no caller has taken for a while. One that Apache Kafka would give up then stays. Returns when
@@ -197,7 +198,7 @@ impl QueueState {
 
     /// Hands back some of the records that no caller has taken.
     pub(super) fn hand_back(&mut self, which: impl Fn(&BufferedRecords) -> bool) {
-        let QueueState { ready, locks, .. } = self;
+        let ShareConsumerState { ready, locks, .. } = self;
         ready.retain(|ready| {
             if !which(ready) {
                 return true;

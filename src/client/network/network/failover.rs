@@ -24,7 +24,7 @@ use strandline_protocol::ApiKey;
 use strandline_protocol::messages::metadata::MetadataResponse;
 use tokio::task::JoinHandle;
 
-use super::{ConnectionSlot, MetadataScope, Network, metadata_request};
+use super::{BrokerConnectionSlot, MetadataRequestScope, Network, metadata_request};
 use crate::metadata::ClusterView;
 
 /// The time between two checks, which is also the timeout of a check.
@@ -154,20 +154,20 @@ impl Network {
         }
 
         let topics: Vec<Arc<str>> = self.view().topics.keys().cloned().collect();
-        let request = metadata_request(MetadataScope::Topics(&topics), false, version);
+        let request = metadata_request(MetadataRequestScope::Topics(&topics), false, version);
         let response = connection.call_at(&request, version, self.config.request_timeout).await?;
         Ok(response.error_code.is_none().then_some(response))
     }
 
     /// Returns the connection slots whose broker is known.
-    fn broker_slots(&self) -> Vec<(NodeId, Arc<ConnectionSlot>)> {
+    fn broker_slots(&self) -> Vec<(NodeId, Arc<BrokerConnectionSlot>)> {
         let slots = self.slots.lock().clone();
         let nodes = self.watchdog.nodes.lock();
         slots.into_iter().filter_map(|((host, port, _), slot)| Some((*nodes.get(&(host, port))?, slot))).collect()
     }
 }
 
-impl ConnectionSlot {
+impl BrokerConnectionSlot {
     fn is_silent(&self) -> bool {
         let is_connecting = self.attempt.try_lock().is_err();
         let connection = self.ready.read().clone().filter(|connection| !connection.is_closed());

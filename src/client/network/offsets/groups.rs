@@ -17,7 +17,7 @@ use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::retrying;
 use crate::metadata::ClusterView;
-use crate::network::{ConnectionKind, MetadataScope, Network};
+use crate::network::{ConnectionKind, MetadataRequestScope, Network};
 
 /// Later versions commit and fetch offsets by topic id instead of by name.
 const COMMIT_BY_NAME: i16 = 9;
@@ -46,7 +46,7 @@ impl CommittedOffset {
 
 /// The identity of a commit: a member of a group, or a client outside the membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CommitIdentity {
+pub struct OffsetCommitIdentity {
     /// The group.
     pub group: String,
     /// Its generation; -1 without a membership.
@@ -57,10 +57,10 @@ pub struct CommitIdentity {
     pub instance_id: Option<String>,
 }
 
-impl CommitIdentity {
+impl OffsetCommitIdentity {
     /// Creates the identity of a client that is not a member: a consumer with its own assignment, or an admin client.
-    pub fn anyone(group: impl Into<String>) -> CommitIdentity {
-        CommitIdentity { group: group.into(), generation: -1, member_id: String::new(), instance_id: None }
+    pub fn anyone(group: impl Into<String>) -> OffsetCommitIdentity {
+        OffsetCommitIdentity { group: group.into(), generation: -1, member_id: String::new(), instance_id: None }
     }
 }
 
@@ -190,7 +190,7 @@ pub fn of_current_topics(
 /// [`ErrorCode::UNKNOWN_MEMBER_ID`] the member no longer owns these partitions.
 pub fn commit_once<'a>(
     network: &'a Network,
-    committer: &'a CommitIdentity,
+    committer: &'a OffsetCommitIdentity,
     offsets: &'a HashMap<TopicPartition, CommittedOffset>,
 ) -> BoxFuture<'a, Result<()>> {
     Box::pin(async move {
@@ -226,7 +226,7 @@ pub fn commit_once<'a>(
 
 /// Returns the request to commit offsets.
 pub fn commit_request(
-    committer: &CommitIdentity,
+    committer: &OffsetCommitIdentity,
     offsets: &HashMap<TopicPartition, CommittedOffset>,
     version: i16,
 ) -> OffsetCommitRequest {
@@ -279,7 +279,7 @@ pub fn check_committed(group: &str, response: &OffsetCommitResponse) -> Result<(
 /// The errors of [`commit_once`].
 pub fn commit<'a>(
     network: &'a Network,
-    committer: &'a CommitIdentity,
+    committer: &'a OffsetCommitIdentity,
     offsets: &'a HashMap<TopicPartition, CommittedOffset>,
     within: Duration,
 ) -> BoxFuture<'a, Result<()>> {
@@ -292,7 +292,7 @@ pub fn commit<'a>(
             let Err(error) = commit_once(network, committer, offsets).await else { return Ok(Ok(())) };
             if error.is_missing_topic() {
                 // The coordinator may not know a new topic yet, so the metadata decides.
-                let view = network.refresh(MetadataScope::Topics(&topics), false).await?;
+                let view = network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
                 if topics.iter().any(|topic| !view.topics.contains_key(topic)) {
                     return Ok(Err(error));
                 }

@@ -7,7 +7,7 @@ use strandline_client::ClientError;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_log::testing::committed;
 use strandline_record::batches;
-use strandline_replica::FetchFrom;
+use strandline_replica::PartitionReadParams;
 
 use super::programs::{HEARTBEAT, MAX_POLL, Outcome, SESSION, TRANSACTION_TIMEOUT};
 use super::{INVOICES, ORDERS, PARTITIONS, Simulation};
@@ -100,7 +100,7 @@ impl Simulation {
         if self.nodes[self.places[at].node].stalls_until > now {
             return None;
         }
-        let from = FetchFrom {
+        let from = PartitionReadParams {
             offset,
             current_leader_epoch: -1,
             last_fetched_epoch: -1,
@@ -198,7 +198,7 @@ impl Simulation {
             let partition = broker.partition().unwrap();
             let (stable, end) = (partition.last_stable_offset(), partition.log_end_offset());
             assert_eq!(stable, end, "a transaction hangs in {}", broker.id());
-            let from = FetchFrom {
+            let from = PartitionReadParams {
                 offset: 0,
                 current_leader_epoch: -1,
                 last_fetched_epoch: -1,
@@ -208,7 +208,7 @@ impl Simulation {
             };
             let mut next = Some(0);
             while let Some(offset) = next {
-                let fetched = partition.fetch(FetchFrom { offset, ..from }).unwrap();
+                let fetched = partition.fetch(PartitionReadParams { offset, ..from }).unwrap();
                 let found = committed(&fetched.records, fetched.aborted);
                 values.extend(found.records.into_iter().map(|(_, value)| value));
                 next = found.next;

@@ -11,11 +11,12 @@ use strandline_client::consumer::RebalanceEvent;
 use strandline_client::consumer::member::classic::ClassicMember;
 use strandline_client::consumer::member::consumer::ConsumerMember;
 use strandline_client::consumer::member::{
-    CommitErrorAction, MemberConfig, MemberEffects, MemberRequest, MemberResponse, Membership, OutgoingRequest,
+    CommitErrorAction, GroupMemberConfig, GroupMemberEffects, GroupMemberRequest, GroupMemberResponse, GroupMembership,
+    OutgoingMemberRequest,
 };
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_network::offsets::{self, CommitIdentity, CommittedOffset};
+use strandline_network::offsets::{self, CommittedOffset, OffsetCommitIdentity};
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::network::{Line, Purpose};
@@ -54,8 +55,8 @@ pub(super) struct Polled {
 
 pub(super) struct Consumer {
     pub(super) group: &'static str,
-    member: Box<dyn Membership>,
-    settings: MemberConfig,
+    member: Box<dyn GroupMembership>,
+    settings: GroupMemberConfig,
     /// How often its wake-up was planned; only the last plan counts.
     wakes: u64,
     coordinator: Option<usize>,
@@ -77,7 +78,7 @@ pub(super) struct Consumer {
 
 /// A commit in progress.
 struct Commit {
-    committer: CommitIdentity,
+    committer: OffsetCommitIdentity,
     offsets: Offsets,
     began: Duration,
     within: Duration,
@@ -87,13 +88,13 @@ struct Commit {
 
 impl Consumer {
     pub(super) fn new(
-        settings: MemberConfig,
+        settings: GroupMemberConfig,
         group: &'static str,
         (member_id, is_classic): (String, bool),
         auto_commit: Option<Duration>,
         now: Duration,
     ) -> Consumer {
-        let member: Box<dyn Membership> = match is_classic {
+        let member: Box<dyn GroupMembership> = match is_classic {
             true => Box::new(ClassicMember::new(settings.clone())),
             false => Box::new(ConsumerMember::new(settings.clone(), member_id)),
         };
@@ -127,10 +128,10 @@ impl Simulation {
     fn drive(
         &mut self,
         id: usize,
-        event: impl FnOnce(&mut dyn Membership, Duration) -> MemberEffects,
-    ) -> MemberEffects {
+        event: impl FnOnce(&mut dyn GroupMembership, Duration) -> GroupMemberEffects,
+    ) -> GroupMemberEffects {
         let now = self.now();
-        let Some(consumer) = self.consumers.get_mut(&id) else { return MemberEffects::default() };
+        let Some(consumer) = self.consumers.get_mut(&id) else { return GroupMemberEffects::default() };
         let mut step = event(&mut *consumer.member, now);
         consumer.wakes += 1;
         let wakes = consumer.wakes;
@@ -180,14 +181,14 @@ impl Simulation {
     }
 
     /// Sends a request of a member.
-    fn exchange(&mut self, id: usize, OutgoingRequest { ticket, request }: OutgoingRequest) {
-        if let MemberRequest::Assign(plan) = request {
+    fn exchange(&mut self, id: usize, OutgoingMemberRequest { ticket, request }: OutgoingMemberRequest) {
+        if let GroupMemberRequest::Assign(plan) = request {
             // Looks up the numbers of partitions.
             let latency = self.latency();
             return self.at(self.now() + latency, move |simulation| {
                 let counts = BTreeMap::from([(ORDERS.to_owned(), simulation.count(ORDERS))]);
                 simulation.drive(id, |member, now| {
-                    member.answered(ticket, Ok(MemberResponse::Assigned(plan.assign(counts))), now)
+                    member.answered(ticket, Ok(GroupMemberResponse::Assigned(plan.assign(counts))), now)
                 });
             });
         }
@@ -199,7 +200,7 @@ impl Simulation {
         });
     }
 
-    fn send_to(&mut self, id: usize, node: usize, ticket: u64, request: MemberRequest) {
+    fn send_to(&mut self, id: usize, node: usize, ticket: u64, request: GroupMemberRequest) {
         let Some(consumer) = self.consumers.get_mut(&id) else { return };
         if !consumer.member.send(ticket) {
             return;
@@ -217,27 +218,27 @@ impl Simulation {
             };
         }
         match request {
-            MemberRequest::Join(request) => {
+            GroupMemberRequest::Join(request) => {
                 // An earlier JoinGroup has no answer, and this one would wait for it.
                 if self.is_busy(line(Purpose::Join)) {
                     self.close(line(Purpose::Join));
                 }
-                ask!(Join, request, longest, MemberResponse::Join);
+                ask!(Join, request, longest, GroupMemberResponse::Join);
             }
-            MemberRequest::Sync(request) => ask!(Join, request, REQUEST_TIMEOUT, MemberResponse::Sync),
-            MemberRequest::Heartbeat(request) => ask!(Group, request, beat, MemberResponse::Heartbeat),
-            MemberRequest::Leave(leave) => {
-                ask!(Group, leave.request(leave_version), REQUEST_TIMEOUT, MemberResponse::Leave)
+            GroupMemberRequest::Sync(request) => ask!(Join, request, REQUEST_TIMEOUT, GroupMemberResponse::Sync),
+            GroupMemberRequest::Heartbeat(request) => ask!(Group, request, beat, GroupMemberResponse::Heartbeat),
+            GroupMemberRequest::Leave(leave) => {
+                ask!(Group, leave.request(leave_version), REQUEST_TIMEOUT, GroupMemberResponse::Leave)
             }
-            MemberRequest::ConsumerHeartbeat(request) => {
-                ask!(Group, request, REQUEST_TIMEOUT, MemberResponse::ConsumerHeartbeat);
+            GroupMemberRequest::ConsumerHeartbeat(request) => {
+                ask!(Group, request, REQUEST_TIMEOUT, GroupMemberResponse::ConsumerHeartbeat);
             }
-            MemberRequest::Assign(_) => unreachable!("it needs no coordinator"),
+            GroupMemberRequest::Assign(_) => unreachable!("it needs no coordinator"),
         }
     }
 
-    fn member_answered(&mut self, id: usize, ticket: u64, answer: Result<MemberResponse>) {
-        let code = answer.as_ref().map_or(ErrorCode::NOT_COORDINATOR, MemberResponse::code);
+    fn member_answered(&mut self, id: usize, ticket: u64, answer: Result<GroupMemberResponse>) {
+        let code = answer.as_ref().map_or(ErrorCode::NOT_COORDINATOR, GroupMemberResponse::code);
         if matches!(code, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
             self.forget_coordinator(id);
         }
@@ -387,10 +388,12 @@ impl Simulation {
     }
 
     /// Returns the identity for commits.
-    pub(super) fn committer(&self, id: usize) -> CommitIdentity {
+    pub(super) fn committer(&self, id: usize) -> OffsetCommitIdentity {
         let consumer = &self.consumers[&id];
         match self.wrong {
-            Wrong::ForgetsWhoItWas if consumer.member.removal().is_some() => CommitIdentity::anyone(consumer.group),
+            Wrong::ForgetsWhoItWas if consumer.member.removal().is_some() => {
+                OffsetCommitIdentity::anyone(consumer.group)
+            }
             _ => consumer.member.committer(),
         }
     }
@@ -479,7 +482,7 @@ impl Simulation {
     fn commit_refused(
         &mut self,
         id: usize,
-        committer: &CommitIdentity,
+        committer: &OffsetCommitIdentity,
         offsets: &Offsets,
         error: ClientError,
     ) -> CommitErrorAction {
@@ -496,7 +499,7 @@ impl Simulation {
     fn commit_once(
         &mut self,
         id: usize,
-        committer: CommitIdentity,
+        committer: OffsetCommitIdentity,
         offsets: Offsets,
         then: impl FnOnce(&mut Simulation, Result<()>) + 'static,
     ) {

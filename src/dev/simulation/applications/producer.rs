@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_client::producer::Record;
-use strandline_client::producer::accumulator::{Accumulator, AppendRejection};
+use strandline_client::producer::ProducerRecord;
+use strandline_client::producer::accumulator::{RecordAccumulator, RecordAppendRejection};
 use strandline_client::producer::coordinator::TransactionManager;
 use strandline_client::producer::delivery::Delivery;
 use strandline_client::producer::machine::{OutgoingBatches, ProducerStateMachine};
-use strandline_client::producer::transaction::{Transaction, TxnRequest, TxnResponse, VersionedRequest};
+use strandline_client::producer::transaction::{TxnRequest, TxnResponse, TxnStateMachine, VersionedTxnRequest};
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::Uuid;
 use strandline_network::config::ProducerConfig;
 use strandline_network::metadata::ClusterView;
-use strandline_network::offsets::CommitIdentity;
+use strandline_network::offsets::OffsetCommitIdentity;
 use strandline_protocol::ErrorCode;
 use tokio::sync::oneshot;
 
@@ -28,7 +28,7 @@ use super::{Simulation, Wrong};
 type Then = Box<dyn FnOnce(&mut Simulation, Result<()>)>;
 
 pub(super) struct Producer {
-    accumulator: Arc<Accumulator>,
+    accumulator: Arc<RecordAccumulator>,
     machine: ProducerStateMachine,
     view: Arc<ClusterView>,
     max_in_flight: usize,
@@ -72,7 +72,7 @@ impl Producer {
 
 impl Simulation {
     pub(super) fn add_producer(&mut self, id: usize, config: ProducerConfig) {
-        let accumulator = Arc::new(Accumulator::new(config.clone(), self.cluster.clock.clone(), id as u64));
+        let accumulator = Arc::new(RecordAccumulator::new(config.clone(), self.cluster.clock.clone(), id as u64));
         let max_in_flight = config.max_in_flight;
         let transactional_id = config.transactional.as_ref().map(|(id, _)| id.clone()).unwrap_or_default();
         let mut machine = ProducerStateMachine::new(accumulator.clone(), config, id as u64);
@@ -113,9 +113,14 @@ impl Simulation {
         let count = self.count(topic);
         let Some(producer) = self.producers.get(&id) else { return Err(ClientError::Closed("producer")) };
         producer.accumulator.set_partitions(&topic.into(), Uuid::ZERO, count);
-        let record = Record { topic, partition: Some(partition), value: Some(value.as_bytes()), ..Record::default() };
+        let record = ProducerRecord {
+            topic,
+            partition: Some(partition),
+            value: Some(value.as_bytes()),
+            ..ProducerRecord::default()
+        };
         let delivery = producer.accumulator.append(&record, || None).map_err(|refused| match refused {
-            AppendRejection::Never(error) => error,
+            RecordAppendRejection::Never(error) => error,
             refused => panic!("{refused:?}"),
         });
         self.turn(id);
@@ -223,7 +228,7 @@ impl Simulation {
     }
 
     /// Sends a request of a transaction.
-    fn send_call(&mut self, id: usize, VersionedRequest { mut request, most }: VersionedRequest) {
+    fn send_call(&mut self, id: usize, VersionedTxnRequest { mut request, most }: VersionedTxnRequest) {
         let version = self.release.version(request.key(), most);
         request.fit(version);
         let (which, partition) = match request {
@@ -240,7 +245,7 @@ impl Simulation {
                 let Some(producer) = simulation.producers.get_mut(&id) else { return };
                 if simulation.nodes[current].is_up {
                     producer.coordinators[which] = Some(current);
-                    simulation.send_call(id, VersionedRequest { request, most });
+                    simulation.send_call(id, VersionedTxnRequest { request, most });
                 } else {
                     let error = ClientError::kafka(ErrorCode::COORDINATOR_NOT_AVAILABLE, "FindCoordinator");
                     simulation.call_answered(id, which, Err(error));
@@ -320,7 +325,7 @@ impl Simulation {
     pub(super) fn send_offsets(
         &mut self,
         id: usize,
-        committer: &CommitIdentity,
+        committer: &OffsetCommitIdentity,
         offsets: &Offsets,
         then: impl FnOnce(&mut Simulation, Result<()>) + 'static,
     ) {
@@ -341,11 +346,11 @@ impl Simulation {
         let Some(producer) = self.producers.get_mut(&id) else {
             return self.at(now, move |simulation| then(simulation, Err(ClientError::Closed("producer"))));
         };
-        if let Err(error) = producer.transactions().pass(Transaction::close) {
+        if let Err(error) = producer.transactions().pass(TxnStateMachine::close) {
             return self.at(now, move |simulation| then(simulation, Err(error)));
         }
         if !committed {
-            producer.transactions().pass(Transaction::abandon);
+            producer.transactions().pass(TxnStateMachine::abandon);
         }
         let then: Then = Box::new(move |simulation, ended| {
             let now = simulation.now();

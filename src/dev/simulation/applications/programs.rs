@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use strandline_client::consumer::RebalanceEvent;
-use strandline_client::consumer::member::MemberConfig;
+use strandline_client::consumer::member::GroupMemberConfig;
 use strandline_client::producer::delivery::Delivery;
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::Uuid;
@@ -146,7 +146,7 @@ impl Simulation {
             ("max.poll.interval.ms", max_poll),
         ];
         let values = ConfigValues::client(ConfigScope::Consumer, pairs).unwrap().0;
-        let settings = MemberConfig::new(&ConsumerConfig::new(&values).unwrap(), group, 0.5).unwrap();
+        let settings = GroupMemberConfig::new(&ConsumerConfig::new(&values).unwrap(), group, 0.5).unwrap();
         let member_id = Uuid((id as u128).to_be_bytes()).to_string();
         let consumer = Consumer::new(settings, group, (member_id, self.assignor.is_some()), auto_commit, self.now());
         self.consumers.insert(id, consumer);

@@ -6,18 +6,21 @@ use strandline_broker::coordinators::txn_verification::TxnVerificationMode;
 use strandline_broker::handlers::{consumer_group_heartbeat, join_group, leave_group, sync_group};
 use strandline_common::ids::{TopicPartition, Uuid};
 use strandline_coordinator::groups::classic::heartbeat::HeartbeatRequest as Beat;
-use strandline_coordinator::groups::classic::join::JoinReply;
-use strandline_coordinator::groups::classic::leave::LeaveReply;
-use strandline_coordinator::groups::classic::sync::SyncReply;
+use strandline_coordinator::groups::classic::join::JoinGroupReply;
+use strandline_coordinator::groups::classic::leave::LeaveGroupReply;
+use strandline_coordinator::groups::classic::sync::SyncGroupReply;
 use strandline_coordinator::groups::consumer::heartbeat::{TopicResolver, not_written};
-use strandline_coordinator::groups::offsets::{CommitPartition, CommitReply, CommitRequest, CommitTopic, FetchTopics};
-use strandline_coordinator::transactions::end::{EndReply, EndRequest};
-use strandline_coordinator::transactions::init::{InitReply, InitRequest};
-use strandline_coordinator::transactions::partitions::{AddPartitionsReply as Joined, AddPartitionsRequest};
-use strandline_coordinator::{
-    self as coordinator, CoordinatorResultOf, GroupShard, ProducerIdAndEpoch, ReplyToken, TransactionShard,
+use strandline_coordinator::groups::offsets::{
+    CommitOffsetsReply, CommitOffsetsRequest, OffsetFetchSelection, PartitionOffsetCommit, TopicOffsetCommit,
 };
-use strandline_log::{AppendOptions, AppendOrigin, FirstTxnBatch, VerificationGuard};
+use strandline_coordinator::transactions::end::{EndTransactionReply, EndTransactionRequest};
+use strandline_coordinator::transactions::init::{InitTxnProducerReply, InitTxnProducerRequest};
+use strandline_coordinator::transactions::partitions::{AddTxnPartitionsReply as Joined, AddTxnPartitionsRequest};
+use strandline_coordinator::{
+    self as coordinator, CoordinatorResultOf, GroupCoordinatorShard, ProducerIdAndEpoch, ReplyToken,
+    TxnCoordinatorShard,
+};
+use strandline_log::{AppendOptions, AppendOrigin, FirstTxnBatch, TxnVerificationGuard};
 use strandline_protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use strandline_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
@@ -48,7 +51,7 @@ use strandline_protocol::messages::txn_offset_commit::{
 };
 use strandline_protocol::{ApiKey, Decoder, ErrorCode, Request, Str, decode_request_header, encode_response};
 use strandline_record::batches;
-use strandline_replica::PendingAck;
+use strandline_replica::PendingProduceAck;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
@@ -155,7 +158,7 @@ impl Simulation {
     fn ask_groups<T: TryFrom<coordinator::Reply>>(
         &mut self,
         node: usize,
-        ask: impl FnOnce(&mut GroupShard, ReplyToken, i64) -> CoordinatorResultOf<GroupShard>,
+        ask: impl FnOnce(&mut GroupCoordinatorShard, ReplyToken, i64) -> CoordinatorResultOf<GroupCoordinatorShard>,
     ) -> Later<Result<T, ErrorCode>> {
         let is_here = self.check_coordinator(node, self.cluster.group_coordinator());
         reply(is_here.and_then(|()| self.cluster.ask_groups(ask)))
@@ -171,7 +174,7 @@ impl Simulation {
     fn ask_transactions<T: TryFrom<coordinator::transactions::Reply>>(
         &mut self,
         node: usize,
-        ask: impl FnOnce(&mut TransactionShard, ReplyToken, i64) -> CoordinatorResultOf<TransactionShard>,
+        ask: impl FnOnce(&mut TxnCoordinatorShard, ReplyToken, i64) -> CoordinatorResultOf<TxnCoordinatorShard>,
     ) -> Later<Result<T, ErrorCode>> {
         let is_here = self.check_coordinator(node, self.cluster.transaction_coordinator());
         reply(is_here.and_then(|()| self.cluster.ask_transactions(ask)))
@@ -187,8 +190,8 @@ impl Simulation {
         let (fresh_id, image) = (self.fresh_id(), self.cluster.image.clone());
         let join = join_group::to_coordinator(request, version, ("client".into(), "/client".into()), fresh_id);
         let pending = self.ask_groups(node, |groups, token, now| groups.join(token.into(), join, &image, now));
-        map(pending, move |reply: Result<JoinReply, _>| {
-            join_group::to_client(reply.unwrap_or_else(|code| JoinReply::error(&member_id, code)), version)
+        map(pending, move |reply: Result<JoinGroupReply, _>| {
+            join_group::to_client(reply.unwrap_or_else(|code| JoinGroupReply::error(&member_id, code)), version)
         })
     }
 
@@ -196,7 +199,9 @@ impl Simulation {
         let sync = sync_group::to_coordinator(request, version).unwrap();
         let image = self.cluster.image.clone();
         let pending = self.ask_groups(node, |groups, token, now| groups.sync(token.into(), sync, &image, now));
-        map(pending, |reply: Result<SyncReply, _>| sync_group::to_client(reply.unwrap_or_else(SyncReply::error)))
+        map(pending, |reply: Result<SyncGroupReply, _>| {
+            sync_group::to_client(reply.unwrap_or_else(SyncGroupReply::error))
+        })
     }
 
     fn beat(&mut self, node: usize, request: HeartbeatRequest) -> Later<HeartbeatResponse> {
@@ -216,8 +221,8 @@ impl Simulation {
     fn leave(&mut self, node: usize, version: i16, request: LeaveGroupRequest) -> Later<LeaveGroupResponse> {
         let leave = leave_group::to_coordinator(request, version);
         let pending = self.ask_groups(node, |groups, token, now| groups.leave(token.into(), leave, now));
-        map(pending, move |reply: Result<LeaveReply, _>| {
-            let reply = reply.unwrap_or_else(|error| LeaveReply { error, members: Vec::new() });
+        map(pending, move |reply: Result<LeaveGroupReply, _>| {
+            let reply = reply.unwrap_or_else(|error| LeaveGroupReply { error, members: Vec::new() });
             leave_group::to_client(reply, version)
         })
     }
@@ -247,13 +252,13 @@ impl Simulation {
         version: i16,
         request: OffsetCommitRequest,
     ) -> Later<OffsetCommitResponse> {
-        let topics = request.topics.into_iter().map(|topic| CommitTopic {
+        let topics = request.topics.into_iter().map(|topic| TopicOffsetCommit {
             name: topic.name.to_string(),
             topic_id: Uuid::ZERO,
             partitions: topic
                 .partitions
                 .into_iter()
-                .map(|one| CommitPartition {
+                .map(|one| PartitionOffsetCommit {
                     partition: one.partition_index,
                     offset: one.committed_offset,
                     leader_epoch: one.committed_leader_epoch,
@@ -261,7 +266,7 @@ impl Simulation {
                 })
                 .collect(),
         });
-        let commit = CommitRequest {
+        let commit = CommitOffsetsRequest {
             group_id: request.group_id.to_string(),
             generation_id: request.generation_id_or_member_epoch,
             member_id: request.member_id.to_string(),
@@ -274,8 +279,8 @@ impl Simulation {
         let member = commit.member_id.clone();
         let pending = self.ask_groups(node, |groups, token, now| groups.commit(token.into(), commit, now));
         self.check_offsets(Some(&member));
-        map(pending, move |reply: Result<CommitReply, _>| {
-            let reply = reply.unwrap_or_else(|code| CommitReply::error(&topics, code));
+        map(pending, move |reply: Result<CommitOffsetsReply, _>| {
+            let reply = reply.unwrap_or_else(|code| CommitOffsetsReply::error(&topics, code));
             let code = |code| match code {
                 ErrorCode::GROUP_ID_NOT_FOUND if version < 9 => ErrorCode::ILLEGAL_GENERATION,
                 code => code,
@@ -312,8 +317,8 @@ impl Simulation {
         let mut answers = Vec::new();
         for (name, partitions) in topics.iter().filter(|_| is_here.is_ok()) {
             let stable = partitions.iter().map(|index| {
-                let read = |groups: &GroupShard| {
-                    let topics = FetchTopics::Named(vec![(name.to_string(), Uuid::ZERO, vec![*index])]);
+                let read = |groups: &GroupCoordinatorShard| {
+                    let topics = OffsetFetchSelection::Named(vec![(name.to_string(), Uuid::ZERO, vec![*index])]);
                     let fetched = groups.fetch_offsets(&group_id, &topics);
                     let offset = fetched[0].1[0].1.as_ref().map_or(-1, |found| found.offset);
                     let is_unstable = request.require_stable && groups.is_unstable(&group_id, name, *index);
@@ -371,13 +376,13 @@ impl Simulation {
             return ready(InitProducerIdResponse { producer_id, producer_epoch: 0, ..Default::default() });
         };
         self.note_stray(&transactional_id);
-        let init = InitRequest {
+        let init = InitTxnProducerRequest {
             transactional_id: transactional_id.to_string(),
             timeout_ms: request.transaction_timeout_ms,
             current: (current.id != -1).then_some(current),
         };
         let pending = self.ask_transactions(node, |shard, token, now| shard.init(token.into(), init, now));
-        map(pending, move |reply: Result<InitReply, _>| match reply.and_then(|reply| reply) {
+        map(pending, move |reply: Result<InitTxnProducerReply, _>| match reply.and_then(|reply| reply) {
             Ok(ProducerIdAndEpoch { id, epoch }) => {
                 InitProducerIdResponse { producer_id: id, producer_epoch: epoch, ..Default::default() }
             }
@@ -396,7 +401,7 @@ impl Simulation {
         let partitions = topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(|partition| TopicPartition::new(topic.name.to_string(), *partition))
         });
-        let join = AddPartitionsRequest {
+        let join = AddTxnPartitionsRequest {
             transactional_id: request.v3_and_below_transactional_id.to_string(),
             producer: ProducerIdAndEpoch {
                 id: request.v3_and_below_producer_id,
@@ -427,7 +432,7 @@ impl Simulation {
         request: AddOffsetsToTxnRequest,
     ) -> Later<AddOffsetsToTxnResponse> {
         self.note_stray(&request.transactional_id);
-        let join = AddPartitionsRequest {
+        let join = AddTxnPartitionsRequest {
             transactional_id: request.transactional_id.to_string(),
             producer: ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch },
             partitions: [self.cluster.brokers[self.cluster.group_coordinator()].id().clone()].into(),
@@ -441,14 +446,14 @@ impl Simulation {
     }
 
     fn decide(&mut self, node: usize, version: i16, request: EndTxnRequest) -> Later<EndTxnResponse> {
-        let end = EndRequest {
+        let end = EndTransactionRequest {
             transactional_id: request.transactional_id.to_string(),
             producer: ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch },
             committed: request.committed,
             version: if version >= 5 { 2 } else { 0 },
         };
         let pending = self.ask_transactions(node, |shard, token, now| shard.end(token.into(), end, now));
-        map(pending, move |reply: Result<EndReply, _>| match reply.and_then(|reply| reply) {
+        map(pending, move |reply: Result<EndTransactionReply, _>| match reply.and_then(|reply| reply) {
             Ok(next) => {
                 let next = next.unwrap_or(ProducerIdAndEpoch { id: -1, epoch: -1 });
                 EndTxnResponse { producer_id: next.id, producer_epoch: next.epoch, ..Default::default() }
@@ -465,17 +470,17 @@ impl Simulation {
         joining: TxnVerificationMode,
         at: usize,
         batch: FirstTxnBatch,
-    ) -> Result<VerificationGuard, ErrorCode> {
+    ) -> Result<TxnVerificationGuard, ErrorCode> {
         if joining != TxnVerificationMode::Added && !self.release.verifies {
-            return Ok(VerificationGuard::Unchecked);
+            return Ok(TxnVerificationGuard::Unchecked);
         }
         let partition = self.cluster.brokers[at].partition().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         let guard = partition.begin_verification(batch, self.cluster.now());
         let guard = guard.map_err(|error| error.code())?;
-        if !matches!(guard, VerificationGuard::Noted(_)) {
+        if !matches!(guard, TxnVerificationGuard::Noted(_)) {
             return Ok(guard);
         }
-        let request = AddPartitionsRequest {
+        let request = AddTxnPartitionsRequest {
             transactional_id: transactional_id.to_owned(),
             producer: ProducerIdAndEpoch { id: batch.producer_id, epoch: batch.epoch },
             partitions: [partition.id().clone()].into(),
@@ -514,13 +519,13 @@ impl Simulation {
         let first = FirstTxnBatch { producer_id: producer.id, epoch: producer.epoch, sequence: -1, raises_epoch };
         let is_here = self.check_coordinator(node, at);
         let guard = is_here.and_then(|()| self.guard(&request.transactional_id, joining, at, first));
-        let topics = request.topics.iter().map(|topic| CommitTopic {
+        let topics = request.topics.iter().map(|topic| TopicOffsetCommit {
             name: topic.name.to_string(),
             topic_id: Uuid::ZERO,
             partitions: topic
                 .partitions
                 .iter()
-                .map(|one| CommitPartition {
+                .map(|one| PartitionOffsetCommit {
                     partition: one.partition_index,
                     offset: one.committed_offset,
                     leader_epoch: one.committed_leader_epoch,
@@ -528,8 +533,8 @@ impl Simulation {
                 })
                 .collect(),
         });
-        let topics: Vec<CommitTopic> = topics.collect();
-        let commit = CommitRequest {
+        let topics: Vec<TopicOffsetCommit> = topics.collect();
+        let commit = CommitOffsetsRequest {
             group_id: request.group_id.to_string(),
             generation_id: request.generation_id_or_member_epoch,
             member_id: request.member_id.to_string(),
@@ -538,7 +543,7 @@ impl Simulation {
             retention_time_ms: -1,
             topics: topics.clone(),
         };
-        let pending: Later<Result<CommitReply, ErrorCode>> = match guard {
+        let pending: Later<Result<CommitOffsetsReply, ErrorCode>> = match guard {
             Ok(guard) => self.ask_groups(node, |groups, token, now| {
                 groups.commit_in_transaction(token.into(), commit, (producer, guard), now)
             }),
@@ -546,7 +551,7 @@ impl Simulation {
             Err(code) => ready(Err(code)),
         };
         map(pending, move |reply| {
-            let reply = reply.unwrap_or_else(|code| CommitReply::error(&topics, code));
+            let reply = reply.unwrap_or_else(|code| CommitOffsetsReply::error(&topics, code));
             let code = |code| match code {
                 ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::STALE_MEMBER_EPOCH if version < 6 => {
                     ErrorCode::ILLEGAL_GENERATION
@@ -632,7 +637,7 @@ impl Simulation {
         version: i16,
         (at, records): (usize, Bytes),
         transactional_id: Option<&Str>,
-    ) -> Result<(i64, Option<PendingAck>), ErrorCode> {
+    ) -> Result<(i64, Option<PendingProduceAck>), ErrorCode> {
         if !self.leads(node, at) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
@@ -645,7 +650,7 @@ impl Simulation {
         if let Some(code) = self.refusal() {
             return Err(code);
         }
-        let mut guard = VerificationGuard::Open;
+        let mut guard = TxnVerificationGuard::Open;
         if let Some(transactional_id) = transactional_id {
             let joining = match version {
                 12.. => TxnVerificationMode::Added,

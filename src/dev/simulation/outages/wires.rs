@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::NodeId;
-use strandline_common::transport::{BoxStream, IoFuture, Listener, SharedTransport, Transport};
+use strandline_common::transport::{BoxStream, IoFuture, SharedTransport, Transport, TransportListener};
 use strandline_log::fs::memory::choices;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
@@ -105,10 +105,10 @@ impl std::fmt::Debug for Interface {
 }
 
 impl Transport for Interface {
-    fn bind<'a>(&'a self, _: &'a str, port: u16) -> IoFuture<'a, Box<dyn Listener>> {
+    fn bind<'a>(&'a self, _: &'a str, port: u16) -> IoFuture<'a, Box<dyn TransportListener>> {
         let (sender, streams) = mpsc::unbounded_channel();
         self.wires.listeners.lock().unwrap().insert(port, sender);
-        let listener: Box<dyn Listener> = Box::new(Port { port, streams: streams.into() });
+        let listener: Box<dyn TransportListener> = Box::new(Port { port, streams: streams.into() });
         Box::pin(async { Ok(listener) })
     }
 
@@ -134,7 +134,7 @@ struct Port {
     streams: tokio::sync::Mutex<mpsc::UnboundedReceiver<BoxStream>>,
 }
 
-impl Listener for Port {
+impl TransportListener for Port {
     fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok(SocketAddr::from(([127, 0, 0, 1], self.port)))
     }

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use strandline_common::ids::Offset;
 use strandline_log::testing::committed;
-use strandline_replica::FetchFrom;
+use strandline_replica::PartitionReadParams;
 
 use self::programs::{Late, Outcome, Program, Written};
 use super::cluster::{Broker, Cluster};
@@ -100,7 +100,7 @@ impl Simulation {
             let Some(partition) = self.cluster.brokers[broker].partition() else { continue };
             let (next, seen) = &mut self.readers[index];
             loop {
-                let from = FetchFrom {
+                let from = PartitionReadParams {
                     offset: *next,
                     current_leader_epoch: -1,
                     last_fetched_epoch: -1,

@@ -3,15 +3,17 @@
 
 use bytes::Bytes;
 use strandline_common::ids::Uuid;
-use strandline_coordinator::groups::offsets::{CommitPartition, CommitReply, CommitRequest, CommitTopic};
-use strandline_coordinator::transactions::end::{EndReply, EndRequest};
-use strandline_coordinator::transactions::init::{InitReply, InitRequest};
-use strandline_coordinator::transactions::partitions::{AddPartitionsReply, AddPartitionsRequest};
-use strandline_coordinator::transactions::{Reply, TransactionShard};
+use strandline_coordinator::groups::offsets::{
+    CommitOffsetsReply, CommitOffsetsRequest, PartitionOffsetCommit, TopicOffsetCommit,
+};
+use strandline_coordinator::transactions::end::{EndTransactionReply, EndTransactionRequest};
+use strandline_coordinator::transactions::init::{InitTxnProducerReply, InitTxnProducerRequest};
+use strandline_coordinator::transactions::partitions::{AddTxnPartitionsReply, AddTxnPartitionsRequest};
+use strandline_coordinator::transactions::{Reply, TxnCoordinatorShard};
 use strandline_coordinator::{CoordinatorResultOf, ProducerIdAndEpoch, ReplyToken};
-use strandline_log::{AppendOptions, AppendOrigin, FirstTxnBatch, VerificationGuard};
+use strandline_log::{AppendOptions, AppendOrigin, FirstTxnBatch, TxnVerificationGuard};
 use strandline_protocol::ErrorCode;
-use strandline_record::{BatchBuilder, BatchOptions, ProducerState};
+use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields};
 
 use super::{DATA, PROGRAMS, Simulation, TIMEOUT, TOPIC};
 
@@ -55,7 +57,7 @@ pub(super) struct Program {
 pub(super) struct Late {
     pub(super) broker: usize,
     batch: Bytes,
-    guard: VerificationGuard,
+    guard: TxnVerificationGuard,
 }
 
 /// Errors that pass: the client repeats the request.
@@ -109,7 +111,7 @@ impl Simulation {
     /// Sends a request to the transaction coordinator. Returns an error if it does not run, or if the response is lost.
     fn ask<T: TryFrom<Reply>>(
         &mut self,
-        ask: impl FnOnce(&mut TransactionShard, ReplyToken, i64) -> CoordinatorResultOf<TransactionShard>,
+        ask: impl FnOnce(&mut TxnCoordinatorShard, ReplyToken, i64) -> CoordinatorResultOf<TxnCoordinatorShard>,
     ) -> Result<T, ErrorCode> {
         let mut reply = self.cluster.ask_transactions(ask)?;
         // The coordinator may be killed after the change is in its log, and before the client has the response.
@@ -122,12 +124,13 @@ impl Simulation {
     }
 
     fn init(&mut self, program: usize) {
-        let request = InitRequest {
+        let request = InitTxnProducerRequest {
             transactional_id: PROGRAMS[program].into(),
             timeout_ms: TIMEOUT.as_millis() as i32,
             current: None,
         };
-        let reply: Result<InitReply, _> = self.ask(|shard, token, now| shard.init(token.into(), request, now));
+        let reply: Result<InitTxnProducerReply, _> =
+            self.ask(|shard, token, now| shard.init(token.into(), request, now));
         self.cluster.trace(format!("{program} begins: {reply:?}"));
         if let Ok(Ok(producer)) = reply {
             self.programs[program].producer = Some(producer);
@@ -141,18 +144,18 @@ impl Simulation {
         producer: ProducerIdAndEpoch,
         broker: usize,
         sequence: i32,
-    ) -> Result<VerificationGuard, ErrorCode> {
+    ) -> Result<TxnVerificationGuard, ErrorCode> {
         let partition = self.cluster.brokers[broker].partition().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         if self.skips_coordinator {
-            return Ok(VerificationGuard::Unchecked);
+            return Ok(TxnVerificationGuard::Unchecked);
         }
         let batch = FirstTxnBatch { producer_id: producer.id, epoch: producer.epoch, sequence, raises_epoch: true };
         let guard = partition.begin_verification(batch, self.cluster.now()).map_err(|error| error.code())?;
-        if matches!(guard, VerificationGuard::Noted(_)) {
+        if matches!(guard, TxnVerificationGuard::Noted(_)) {
             let transactional_id = PROGRAMS[program].to_owned();
             let partitions = [partition.id().clone()].into();
-            let request = AddPartitionsRequest { transactional_id, producer, partitions, version: 2 };
-            let AddPartitionsReply(code) = self.ask(|shard, token, now| shard.join(token.into(), &request, now))?;
+            let request = AddTxnPartitionsRequest { transactional_id, producer, partitions, version: 2 };
+            let AddTxnPartitionsReply(code) = self.ask(|shard, token, now| shard.join(token.into(), &request, now))?;
             if code != ErrorCode::NONE {
                 return Err(code);
             }
@@ -169,7 +172,7 @@ impl Simulation {
     ) -> Result<(), ErrorCode> {
         let (broker, sequence) = (DATA[partition], self.written[number].records[partition]);
         let guard = self.guard(program, producer, broker, sequence)?;
-        let producer = ProducerState { id: producer.id, epoch: producer.epoch, base_sequence: sequence };
+        let producer = BatchProducerFields { id: producer.id, epoch: producer.epoch, base_sequence: sequence };
         let mut builder = BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
         builder.append(self.cluster.now(), None, Some(number.to_string().as_bytes()), std::iter::empty());
         let batch = builder.build().unwrap();
@@ -187,7 +190,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn append(&mut self, broker: usize, batch: Bytes, guard: VerificationGuard) -> Result<(), ErrorCode> {
+    fn append(&mut self, broker: usize, batch: Bytes, guard: TxnVerificationGuard) -> Result<(), ErrorCode> {
         let partition = self.cluster.brokers[broker].partition().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         let admission = AppendOptions { origin: AppendOrigin::Client, guard, transaction_version: 0 };
         let appended = partition.append_as_leader(batch, admission, self.cluster.now(), true);
@@ -207,21 +210,21 @@ impl Simulation {
     fn commit_offset(&mut self, program: usize, producer: ProducerIdAndEpoch, number: usize) -> Result<(), ErrorCode> {
         let guard = self.guard(program, producer, self.cluster.group_coordinator(), -1)?;
         let offset = i64::try_from(number).unwrap();
-        let partition = CommitPartition { partition: 0, offset, leader_epoch: -1, metadata: None };
-        let request = CommitRequest {
+        let partition = PartitionOffsetCommit { partition: 0, offset, leader_epoch: -1, metadata: None };
+        let request = CommitOffsetsRequest {
             group_id: PROGRAMS[program].into(),
             generation_id: -1,
             member_id: String::new(),
             group_instance_id: None,
             knows_member_epochs: true,
             retention_time_ms: -1,
-            topics: vec![CommitTopic { name: TOPIC.into(), topic_id: Uuid::ZERO, partitions: vec![partition] }],
+            topics: vec![TopicOffsetCommit { name: TOPIC.into(), topic_id: Uuid::ZERO, partitions: vec![partition] }],
         };
         let commit = (producer, guard);
         let mut reply = self
             .cluster
             .ask_groups(|groups, token, now| groups.commit_in_transaction(token.into(), request, commit, now))?;
-        let reply: CommitReply = reply.try_recv().unwrap().try_into().unwrap();
+        let reply: CommitOffsetsReply = reply.try_recv().unwrap().try_into().unwrap();
         match reply.topics[0].1[0].1 {
             ErrorCode::NONE => {
                 self.written[number].has_offset = true;
@@ -236,8 +239,9 @@ impl Simulation {
         if committed && !was_sent {
             self.written[number].outcome = Outcome::Unknown;
         }
-        let request = EndRequest { transactional_id: PROGRAMS[program].into(), producer, committed, version: 2 };
-        let reply: Result<EndReply, _> = self.ask(|shard, token, now| shard.end(token.into(), request, now));
+        let request =
+            EndTransactionRequest { transactional_id: PROGRAMS[program].into(), producer, committed, version: 2 };
+        let reply: Result<EndTransactionReply, _> = self.ask(|shard, token, now| shard.end(token.into(), request, now));
         self.cluster.trace(format!("{program} ends {number} as {producer:?}, commits: {committed}: {reply:?}"));
         match reply.and_then(|reply| reply) {
             Ok(next) => {

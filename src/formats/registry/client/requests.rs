@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hyper::HeaderMap;
 use serde_json::Value;
-use strandline_security::http::{self, RequestBody, Response, Url};
+use strandline_security::http::{self, HttpClientResponse, HttpRequestSpec, HttpUrl};
 
 use super::{RegistryClient, RegistryError, Result};
 
@@ -18,7 +18,8 @@ const JSON: &str = "application/vnd.schemaregistry.v1+json";
 impl RegistryClient {
     /// Sends a request to the first server that answers.
     pub(super) async fn send(&self, method: &str, path: &str, body: Option<String>) -> Result<Value> {
-        let content = RequestBody { method, body: body.as_ref().map(|body| (JSON, body.as_bytes())), largest: LARGEST };
+        let content =
+            HttpRequestSpec { method, body: body.as_ref().map(|body| (JSON, body.as_bytes())), largest: LARGEST };
         let retries = self.settings.retries;
         let (mut problem, mut delay, mut requested) = ("it has no address".to_owned(), retries.first, Duration::ZERO);
         let mut spent = Duration::ZERO;
@@ -45,7 +46,7 @@ impl RegistryClient {
                 },
             };
             for url in &self.settings.urls {
-                let target = Url { path: format!("{}{path}", url.path.trim_end_matches('/')), ..url.clone() };
+                let target = HttpUrl { path: format!("{}{path}", url.path.trim_end_matches('/')), ..url.clone() };
                 let answered = tokio::select! {
                     answered = self.exchange(target, token.as_deref(), content) => answered,
                     () = self.clock.sleep(self.settings.timeout) => {
@@ -72,10 +73,10 @@ impl RegistryClient {
     /// Sends one request, and follows redirects. Credentials go only to the configured servers.
     async fn exchange(
         &self,
-        mut url: Url,
+        mut url: HttpUrl,
         token: Option<&str>,
-        content: RequestBody<'_>,
-    ) -> std::result::Result<(Response, HeaderMap), String> {
+        content: HttpRequestSpec<'_>,
+    ) -> std::result::Result<(HttpClientResponse, HeaderMap), String> {
         let settings = &self.settings;
         for _ in 0..=MAX_REDIRECTS {
             let mut headers = vec![("accept", format!("{JSON}, application/json; q=0.5"))];
@@ -90,8 +91,8 @@ impl RegistryClient {
                 matches!(response.status, 307 | 308) || matches!(response.status, 301..=303) && content.body.is_none();
             let next = header(&headers, "location").filter(|_| is_moved).and_then(|location| {
                 match location.starts_with('/') {
-                    true => Some(Url { path: location.to_owned(), ..url.clone() }),
-                    false => Url::parse(location).filter(|next| next.is_secure || !url.is_secure),
+                    true => Some(HttpUrl { path: location.to_owned(), ..url.clone() }),
+                    false => HttpUrl::parse(location).filter(|next| next.is_secure || !url.is_secure),
                 }
             });
             let Some(next) = next else { return Ok((response, headers)) };
@@ -111,7 +112,7 @@ fn may_pass(status: u16) -> bool {
 }
 
 /// Returns the content of a response.
-fn understood(url: &Url, response: &Response) -> Result<Value> {
+fn understood(url: &HttpUrl, response: &HttpClientResponse) -> Result<Value> {
     let at = url.authority();
     let value = serde_json::from_slice::<Value>(&response.body);
     if (200..300).contains(&response.status) {

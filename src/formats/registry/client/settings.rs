@@ -26,12 +26,12 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use strandline_config::adopt::is_for_registry;
-use strandline_config::security::{self as key, SecurityKeys};
+use strandline_config::security::{self as key, SecurityConfigReader};
 use strandline_config::{ConfigScope, ConfigValues};
-use strandline_security::http::{Proxy, Url};
+use strandline_security::http::{HttpProxy, HttpUrl};
 use strandline_security::tls::{TlsClient, TlsSettings};
-use strandline_security::token::TokenCache;
-use strandline_security::{Secret, SetupError};
+use strandline_security::token::OAuthTokenCache;
+use strandline_security::{Secret, SecurityConfigError};
 
 use super::oauth::Issuer;
 use crate::percent;
@@ -93,12 +93,12 @@ pub enum SubjectNames {
 
 impl SubjectNames {
     /// Reads the name of a strategy, also as the name of a Java class.
-    fn parse(key: &str, text: &str) -> Result<SubjectNames, SetupError> {
+    fn parse(key: &str, text: &str) -> Result<SubjectNames, SecurityConfigError> {
         match text.rsplit('.').next().unwrap_or_default() {
             "TopicNameStrategy" => Ok(SubjectNames::Topic),
             "RecordNameStrategy" => Ok(SubjectNames::Record),
             "TopicRecordNameStrategy" => Ok(SubjectNames::TopicRecord),
-            _ => Err(SetupError(format!(
+            _ => Err(SecurityConfigError(format!(
                 "{key} is {text}: it must be TopicNameStrategy, RecordNameStrategy or TopicRecordNameStrategy"
             ))),
         }
@@ -123,7 +123,7 @@ impl SubjectNames {
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// The addresses.
-    pub urls: Vec<Url>,
+    pub urls: Vec<HttpUrl>,
     /// The headers of the login.
     pub headers: Vec<(String, Secret)>,
     /// TLS, if an address needs it.
@@ -135,9 +135,9 @@ pub struct Settings {
     /// Whether new schemas of written values are registered.
     pub registers: bool,
     /// The tokens for requests, if an OAuth server issues them.
-    pub tokens: Option<Arc<TokenCache>>,
+    pub tokens: Option<Arc<OAuthTokenCache>>,
     /// The proxy for all requests.
-    pub proxy: Option<Proxy>,
+    pub proxy: Option<HttpProxy>,
     /// How long a request may take.
     pub timeout: Duration,
     /// How requests are repeated.
@@ -155,7 +155,7 @@ impl Settings {
     pub fn of<'a>(
         own: impl IntoIterator<Item = (&'a str, &'a str)>,
         kafka: &[(String, String)],
-    ) -> Result<Option<Settings>, SetupError> {
+    ) -> Result<Option<Settings>, SecurityConfigError> {
         let mut keys: BTreeMap<&str, &str> = BTreeMap::new();
         for (key, value) in kafka.iter().filter(|(key, _)| is_for_registry(key)) {
             keys.insert(key.strip_prefix(PREFIX).unwrap_or(key), value);
@@ -167,8 +167,8 @@ impl Settings {
         for text in url.split(',').map(str::trim).filter(|text| !text.is_empty()) {
             let (plain, user) = without_user(text);
             user_info = user_info.or(user);
-            urls.push(Url::parse(&plain).ok_or_else(|| {
-                SetupError(format!(
+            urls.push(HttpUrl::parse(&plain).ok_or_else(|| {
+                SecurityConfigError(format!(
                     "the schema registry is {plain:?}: it must be http://HOST:PORT or https://HOST:PORT"
                 ))
             })?);
@@ -181,7 +181,7 @@ impl Settings {
                 _ => {
                     let sentence =
                         "basic.auth.credentials.source is SASL_INHERIT: sasl.username and sasl.password must be set";
-                    return Err(SetupError(sentence.to_owned()));
+                    return Err(SecurityConfigError(sentence.to_owned()));
                 }
             },
             _ => keys.get("basic.auth.user.info").map(|info| (*info).to_owned()).or(user_info),
@@ -202,7 +202,7 @@ impl Settings {
         if let Some((_, value)) = headers.iter().find(|(_, value)| value.reveal().contains(['\r', '\n'])) {
             // The value is secret, so only its length is shown.
             let length = value.reveal().len();
-            return Err(SetupError(format!(
+            return Err(SecurityConfigError(format!(
                 "a schema registry credential ({length} characters) contains a line break"
             )));
         }
@@ -225,7 +225,7 @@ impl Settings {
                 let authorization = Secret::new(format!("Basic {}", STANDARD.encode(client)));
                 let scope = keys.get("bearer.auth.scope").map(|scope| (*scope).to_owned());
                 let issuer = Issuer { url, tls: tls.clone(), proxy: proxy.clone(), authorization, scope, timeout };
-                Some(Arc::new(TokenCache::new(Arc::new(issuer))))
+                Some(Arc::new(OAuthTokenCache::new(Arc::new(issuer))))
             }
         };
         let strategy = |key| keys.get(key).map_or(Ok(SubjectNames::default()), |name| SubjectNames::parse(key, name));
@@ -259,30 +259,33 @@ fn unknown(key: &str) -> Option<String> {
     (!is_known).then(|| format!("unknown schema registry setting {key} has no effect{advice}"))
 }
 
-fn number(keys: &Keys<'_>, key: &str, default: f64) -> Result<f64, SetupError> {
+fn number(keys: &Keys<'_>, key: &str, default: f64) -> Result<f64, SecurityConfigError> {
     let Some(text) = keys.get(key) else { return Ok(default) };
     let number = text.trim().parse().ok().filter(|number| (0.0..=1e9).contains(number));
-    number
-        .ok_or_else(|| SetupError(format!("schema registry setting {key} is {text}: it must be a non-negative number")))
+    number.ok_or_else(|| {
+        SecurityConfigError(format!("schema registry setting {key} is {text}: it must be a non-negative number"))
+    })
 }
 
-fn proxy(keys: &Keys<'_>) -> Result<Option<Proxy>, SetupError> {
+fn proxy(keys: &Keys<'_>) -> Result<Option<HttpProxy>, SecurityConfigError> {
     let given = |key: &str| keys.get(key).map(|text| text.trim()).filter(|text| !text.is_empty());
     let of_java = given("proxy.host").map(|host| format!("http://{host}:{}", given("proxy.port").unwrap_or("80")));
     let Some(text) = given("proxy").map(str::to_owned).or(of_java) else { return Ok(None) };
     let (plain, user) = without_user(&text);
-    let wrong = || SetupError("the schema registry proxy must be http://HOST:PORT or https://HOST:PORT".to_owned());
+    let wrong =
+        || SecurityConfigError("the schema registry proxy must be http://HOST:PORT or https://HOST:PORT".to_owned());
     let authorization = user.map(|user| Secret::new(format!("Basic {}", STANDARD.encode(user))));
-    Ok(Some(Proxy { url: Url::parse(&plain).ok_or_else(wrong)?, authorization }))
+    Ok(Some(HttpProxy { url: HttpUrl::parse(&plain).ok_or_else(wrong)?, authorization }))
 }
 
 /// Returns the endpoint that issues tokens, if they come from one.
-fn issuer(keys: &Keys<'_>, notices: &mut Vec<String>) -> Result<Option<Url>, SetupError> {
+fn issuer(keys: &Keys<'_>, notices: &mut Vec<String>) -> Result<Option<HttpUrl>, SecurityConfigError> {
     match keys.get("bearer.auth.credentials.source").copied() {
         Some("OAUTHBEARER") => {
             let text = for_oauth(keys, "issuer.endpoint.url")?;
-            let wrong = || SetupError(format!("bearer.auth.issuer.endpoint.url is {text:?}: it must be a URL"));
-            return Url::parse(text).map(Some).ok_or_else(wrong);
+            let wrong =
+                || SecurityConfigError(format!("bearer.auth.issuer.endpoint.url is {text:?}: it must be a URL"));
+            return HttpUrl::parse(text).map(Some).ok_or_else(wrong);
         }
         None | Some("STATIC_TOKEN") if keys.contains_key("bearer.auth.issuer.endpoint.url") => notices.push(
             "bearer.auth.issuer.endpoint.url has no effect: bearer.auth.credentials.source must be OAUTHBEARER"
@@ -296,14 +299,15 @@ fn issuer(keys: &Keys<'_>, notices: &mut Vec<String>) -> Result<Option<Url>, Set
     Ok(None)
 }
 
-fn for_oauth<'a>(keys: &Keys<'a>, name: &str) -> Result<&'a str, SetupError> {
+fn for_oauth<'a>(keys: &Keys<'a>, name: &str) -> Result<&'a str, SecurityConfigError> {
     let key = format!("bearer.auth.{name}");
     let value = keys.get(key.as_str()).copied();
-    value.ok_or_else(|| SetupError(format!("bearer.auth.credentials.source is OAUTHBEARER: {key} must be set")))
+    value
+        .ok_or_else(|| SecurityConfigError(format!("bearer.auth.credentials.source is OAUTHBEARER: {key} must be set")))
 }
 
 /// Reads the settings of TLS: the registry's own, or otherwise those of the Kafka client.
-fn tls(keys: &BTreeMap<&str, &str>, kafka: &[(String, String)]) -> Result<TlsClient, SetupError> {
+fn tls(keys: &BTreeMap<&str, &str>, kafka: &[(String, String)]) -> Result<TlsClient, SecurityConfigError> {
     let own: Vec<(&str, &str)> =
         keys.iter().map(|(key, value)| (*key, *value)).filter(|(key, _)| is_tls(key)).collect();
     let pairs: Vec<(&str, &str)> = match own.is_empty() {
@@ -315,8 +319,8 @@ fn tls(keys: &BTreeMap<&str, &str>, kafka: &[(String, String)]) -> Result<TlsCli
     // This key has no default, and no meaning here.
     let pairs = pairs.into_iter().chain([("bootstrap.servers", "registry:0")]);
     let (values, _) = ConfigValues::client(ConfigScope::Client, pairs)
-        .map_err(|error| SetupError(format!("schema registry: {error}")))?;
-    let keys = SecurityKeys::of_client(&values);
+        .map_err(|error| SecurityConfigError(format!("schema registry: {error}")))?;
+    let keys = SecurityConfigReader::of_client(&values);
     let verifies = keys.client_only(key::ENABLE_SSL_CERTIFICATE_VERIFICATION);
     TlsClient::new(&TlsSettings::of(&keys)?, verifies)
 }
@@ -339,7 +343,7 @@ fn without_user(url: &str) -> (String, Option<String>) {
 mod tests {
     use super::*;
 
-    fn settings(own: &[(&str, &str)], kafka: &[(&str, &str)]) -> Result<Option<Settings>, SetupError> {
+    fn settings(own: &[(&str, &str)], kafka: &[(&str, &str)]) -> Result<Option<Settings>, SecurityConfigError> {
         let kafka: Vec<_> = kafka.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         Settings::of(own.iter().copied(), &kafka)
     }

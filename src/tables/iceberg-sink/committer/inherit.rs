@@ -21,7 +21,7 @@ use strandline_iceberg::RowLimits;
 use strandline_iceberg::data::rows_before;
 use strandline_iceberg::manifest::DataFile;
 use strandline_store::Store;
-use strandline_tiered::PartitionName;
+use strandline_tiered::RemotePartitionDir;
 
 use super::super::fill::{FULL, Files};
 use super::super::folder::{Folder, Result, TableError};
@@ -94,14 +94,14 @@ impl TopicTables {
     }
 }
 
-fn folder_of(store: &Store, life: &PartitionName, suffix: &str) -> Folder {
+fn folder_of(store: &Store, life: &RemotePartitionDir, suffix: &str) -> Folder {
     Folder::of(store, &life.cluster_id, &format!("{}{suffix}", folder_name(&life.topic, life.topic_id)))
 }
 
 /// Returns the newest life before this one whose table has read or inherited anything, and that table.
-async fn newest_table(store: &Store, origin: TopicOrigin) -> Result<Option<(TopicOrigin, PartitionName, Table)>> {
+async fn newest_table(store: &Store, origin: TopicOrigin) -> Result<Option<(TopicOrigin, RemotePartitionDir, Table)>> {
     for origin in std::iter::successors(Some(origin), TopicOrigin::skipped) {
-        let Some(life) = PartitionName::in_folder(&origin.folder, 0) else { break };
+        let Some(life) = RemotePartitionDir::in_folder(&origin.folder, 0) else { break };
         let table = Table::open_if_exists(folder_of(store, &life, "")).await?;
         if let Some(table) = table.filter(|table| !table.metadata.offsets().is_empty()) {
             return Ok(Some((origin, life, table)));

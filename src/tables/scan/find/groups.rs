@@ -15,8 +15,8 @@ use strandline_protocol::ErrorCode;
 use super::SearchHit;
 use crate::ScanError;
 use crate::scan::{Scan, ScanOptions};
-use crate::schema::{Column, ScanSchema};
-use crate::source::SharedSource;
+use crate::schema::{ScanColumn, ScanSchema};
+use crate::source::SharedScanSource;
 
 /// The topic with the committed offsets of all groups.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -58,8 +58,8 @@ impl GroupOffsetsByTopic {
     ///
     /// # Errors
     /// The errors of a scan.
-    pub fn of_log(source: SharedSource) -> std::result::Result<GroupOffsetsByTopic, ScanError> {
-        let shape = ScanSchema::of(&[Column::Key, Column::Value]);
+    pub fn of_log(source: SharedScanSource) -> std::result::Result<GroupOffsetsByTopic, ScanError> {
+        let shape = ScanSchema::of(&[ScanColumn::Key, ScanColumn::Value]);
         let mut reader = Scan::new(source, ScanOptions { shape, ..ScanOptions::default() })?.reader();
         let mut last = HashMap::new();
         while let Some(batch) = reader.next_batch()? {

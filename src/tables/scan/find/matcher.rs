@@ -68,7 +68,7 @@ impl TextMatcher {
     }
 
     /// Returns whether a record matches. This may block until the registry has answered.
-    pub fn matches(&self, record: &RecordView<'_>, decoder: &Decoder) -> bool {
+    pub fn matches(&self, record: &RecordView<'_>, decoder: &SchemaToJsonDecoder) -> bool {
         self.matches_bytes(record) || self.matches_decoded(record, decoder)
     }
 
@@ -82,7 +82,7 @@ impl TextMatcher {
 
     /// Returns whether a record matches after it is decoded.
     #[inline]
-    pub(super) fn matches_decoded(&self, record: &RecordView<'_>, decoder: &Decoder) -> bool {
+    pub(super) fn matches_decoded(&self, record: &RecordView<'_>, decoder: &SchemaToJsonDecoder) -> bool {
         let has_text = |form| decoder.json(record, form).is_some_and(|json| self.is_in(json.as_bytes()));
         self.number_of(record).is_some() || has_text(Form::Value) || has_text(Form::Key)
     }
@@ -97,7 +97,7 @@ impl TextMatcher {
 }
 
 /// Converts the keys and values of a topic that have schemas to JSON.
-pub struct Decoder {
+pub struct SchemaToJsonDecoder {
     topic: String,
     catalog: SchemaLookup,
     /// The schemas so far, of values and of keys.
@@ -113,16 +113,16 @@ struct SchemaCache {
     unknown: usize,
 }
 
-impl std::fmt::Debug for Decoder {
+impl std::fmt::Debug for SchemaToJsonDecoder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Decoder").field("topic", &self.topic).finish_non_exhaustive()
+        f.debug_struct("SchemaToJsonDecoder").field("topic", &self.topic).finish_non_exhaustive()
     }
 }
 
-impl Decoder {
+impl SchemaToJsonDecoder {
     /// Creates the decoder of a topic.
-    pub fn new(topic: &str, catalog: SchemaLookup) -> Decoder {
-        Decoder { topic: topic.to_owned(), catalog, known: Default::default(), problem: OnceLock::new() }
+    pub fn new(topic: &str, catalog: SchemaLookup) -> SchemaToJsonDecoder {
+        SchemaToJsonDecoder { topic: topic.to_owned(), catalog, known: Default::default(), problem: OnceLock::new() }
     }
 
     /// Returns the first reason why a value that seems to have a schema was not decoded.

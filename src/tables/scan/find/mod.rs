@@ -25,11 +25,11 @@ use strandline_protocol::ErrorCode;
 use strandline_record::{Batch, BatchError, EndTxnMarker, batches};
 
 pub use self::groups::{GroupOffsetsByTopic, OFFSETS_TOPIC};
-pub use self::matcher::{Decoder, TextMatcher};
+pub use self::matcher::{SchemaToJsonDecoder, TextMatcher};
 use crate::ScanError;
 use crate::formats::SchemaLookup;
 use crate::scan::{Scan, ScanBound, ScanOptions};
-use crate::source::{PartitionCursor, PartitionRange, SharedSource};
+use crate::source::{PartitionCursor, PartitionOffsetRange, SharedScanSource};
 use crate::time_range::TimeRange;
 
 /// The default of the largest number of hits.
@@ -81,15 +81,15 @@ impl SearchResult {
 
 /// A topic that is searched.
 struct SearchedTopic {
-    source: SharedSource,
-    decoder: Decoder,
+    source: SharedScanSource,
+    decoder: SchemaToJsonDecoder,
     times: TimeRange,
 }
 
 /// What is left to search of a partition.
-struct RemainingRange {
+struct UnsearchedOffsetRange {
     topic: Arc<SearchedTopic>,
-    range: PartitionRange,
+    range: PartitionOffsetRange,
     /// The end of the log, up to which markers are looked for.
     log_end: Offset,
     cursor: Option<Box<dyn PartitionCursor>>,
@@ -99,7 +99,7 @@ struct RemainingRange {
 pub struct TopicSearcher {
     matcher: TextMatcher,
     limit: usize,
-    parts: VecDeque<RemainingRange>,
+    parts: VecDeque<UnsearchedOffsetRange>,
     /// The hits of the current partition whose transactions have had no marker yet.
     open: HashMap<ProducerId, Vec<SearchHit>>,
     /// No record after this time can be among the oldest hits.
@@ -132,7 +132,7 @@ impl TopicSearcher {
     /// The errors of [`Scan::new`], unless the client may not read the topic or it was deleted.
     pub fn add(
         &mut self,
-        source: SharedSource,
+        source: SharedScanSource,
         catalog: &SchemaLookup,
         [start, end]: [ScanBound; 2],
     ) -> Result<(), ScanError> {
@@ -147,11 +147,15 @@ impl TopicSearcher {
             Ok(fixed) => fixed,
             Err(error) => return self.leave_out(source.topic(), error),
         };
-        let topic = Arc::new(SearchedTopic { decoder: Decoder::new(source.topic(), catalog.clone()), source, times });
+        let topic = Arc::new(SearchedTopic {
+            decoder: SchemaToJsonDecoder::new(source.topic(), catalog.clone()),
+            source,
+            times,
+        });
         for range in scan.ranges().iter().filter(|range| range.start < range.end) {
             let log_end = bounds.iter().find(|it| it.partition == range.partition).map_or(range.end, |it| it.end);
             self.total += (range.end - range.start) as u64;
-            self.parts.push_back(RemainingRange { topic: topic.clone(), range: *range, log_end, cursor: None });
+            self.parts.push_back(UnsearchedOffsetRange { topic: topic.clone(), range: *range, log_end, cursor: None });
         }
         Ok(())
     }
@@ -239,11 +243,11 @@ impl TopicSearcher {
     }
 
     /// Searches the next chunk of a partition; returns whether its log has more.
-    fn read(&mut self, part: &mut RemainingRange) -> Result<bool, ScanError> {
+    fn read(&mut self, part: &mut UnsearchedOffsetRange) -> Result<bool, ScanError> {
         let source = &part.topic.source;
         let cursor = match &mut part.cursor {
             Some(cursor) => cursor,
-            none => none.insert(source.open(PartitionRange { end: part.log_end, ..part.range }, false)?),
+            none => none.insert(source.open(PartitionOffsetRange { end: part.log_end, ..part.range }, false)?),
         };
         let Some(chunk) = cursor.next()? else { return Ok(false) };
         let name = TopicPartition::new(source.topic(), part.range.partition);
@@ -256,7 +260,12 @@ impl TopicSearcher {
         Ok(part.range.start < part.log_end)
     }
 
-    fn search(&mut self, name: &TopicPartition, part: &RemainingRange, batch: &Batch<'_>) -> Result<(), BatchError> {
+    fn search(
+        &mut self,
+        name: &TopicPartition,
+        part: &UnsearchedOffsetRange,
+        batch: &Batch<'_>,
+    ) -> Result<(), BatchError> {
         let SearchedTopic { decoder, times, .. } = &*part.topic;
         if batch.is_control() {
             if let Some(marker) = EndTxnMarker::read(batch)? {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use strandline_client::ClientError;
 use strandline_client::consumer::RebalanceEvent;
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_network::offsets::{CommitIdentity, CommittedOffset, LATEST, of_current_topics};
+use strandline_network::offsets::{CommittedOffset, LATEST, OffsetCommitIdentity, of_current_topics};
 
 use super::TopicStream;
 
@@ -83,7 +83,9 @@ impl TopicStream {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] without a group, and if the stream commits by itself.
-    pub fn offsets_to_send(&self) -> Result<(CommitIdentity, HashMap<TopicPartition, CommittedOffset>), ClientError> {
+    pub fn offsets_to_send(
+        &self,
+    ) -> Result<(OffsetCommitIdentity, HashMap<TopicPartition, CommittedOffset>), ClientError> {
         let no_group = || ClientError::invalid("the stream has no group: create it with group_id");
         let committer = self.consumer.committer().ok_or_else(no_group)?;
         if self.commits {

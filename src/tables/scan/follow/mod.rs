@@ -26,17 +26,17 @@ use futures_util::future::BoxFuture;
 use strandline_client::ClientError;
 use strandline_client::consumer::{Consumer, FetchedBatch, PollResult, RebalanceEvent};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
-use strandline_network::MetadataScope;
+use strandline_network::MetadataRequestScope;
 use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 use strandline_protocol::ErrorCode;
 
-use self::row_buffer::{BatchLimits, RowBuffer};
+use self::row_buffer::{RowBatchLimits, RowBuffer};
 use super::ScanError;
 use super::decode_failures::DecodeWarnings;
-use super::parts::ScanParts;
+use super::parts::ScanDescriptor;
 use super::paths::FieldPath;
-use super::rows::{FinishedRows, RowsBuilder};
-use super::schema::{Column, ScanSchema};
+use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
+use super::schema::{ScanColumn, ScanSchema};
 use strandline_columns::Inference;
 
 /// The default of how long rows wait for more.
@@ -59,7 +59,7 @@ pub struct TopicStream {
     begun: BTreeSet<i32>,
     shape: ScanSchema,
     schema: SchemaRef,
-    limits: BatchLimits,
+    limits: RowBatchLimits,
     /// Whether the offsets of returned rows are committed when the next batch is requested.
     commits: bool,
     gathered: RowBuffer,
@@ -91,7 +91,7 @@ impl TopicStream {
     /// [`ScanError::Client`] for an error of the consumer.
     pub fn new(
         mut consumer: Consumer,
-        parts: &ScanParts,
+        parts: &ScanDescriptor,
         all: bool,
         max_wait: Duration,
         commits: bool,
@@ -117,7 +117,7 @@ impl TopicStream {
             begun: BTreeSet::new(),
             schema: parts.shape.schema(),
             shape: parts.shape.clone(),
-            limits: BatchLimits { batch_rows: parts.batch_rows.max(1), max_wait },
+            limits: RowBatchLimits { batch_rows: parts.batch_rows.max(1), max_wait },
             gathered: RowBuffer::default(),
             given: HashMap::new(),
             unplaced: Vec::new(),
@@ -323,8 +323,11 @@ impl TopicStream {
     }
 
     async fn refresh(&self) {
-        if let Err(error) =
-            self.consumer.network().refresh(MetadataScope::Topics(std::slice::from_ref(&self.topic)), false).await
+        if let Err(error) = self
+            .consumer
+            .network()
+            .refresh(MetadataRequestScope::Topics(std::slice::from_ref(&self.topic)), false)
+            .await
         {
             tracing::debug!(topic = %self.topic, %error, "could not refresh the metadata");
         }
@@ -393,15 +396,15 @@ impl TopicStream {
         if json.fields().iter().any(|field| !field.data_type().is_null()) {
             self.infers = false;
         }
-        let has_headers = self.shape.columns.iter().any(|(_, column)| *column == Column::Headers);
+        let has_headers = self.shape.columns.iter().any(|(_, column)| *column == ScanColumn::Headers);
         self.shape = ScanSchema { json: Some(Arc::new(json)), ..self.shape.clone() }.choose(self.columns.as_deref())?;
-        self.shape.columns.retain(|(_, column)| has_headers || *column != Column::Headers);
+        self.shape.columns.retain(|(_, column)| has_headers || *column != ScanColumn::Headers);
         self.schema = self.shape.schema();
         Ok(())
     }
 
-    fn decode(&self) -> Result<FinishedRows, ScanError> {
-        let mut rows = RowsBuilder::new(&self.shape, self.schema.clone(), usize::MAX, false);
+    fn decode(&self) -> Result<DecodedArrowRows, ScanError> {
+        let mut rows = ArrowRowsBuilder::new(&self.shape, self.schema.clone(), usize::MAX, false);
         self.gathered.batches.iter().for_each(|batch| rows.add_fetched(batch));
         rows.finish()
     }
@@ -415,7 +418,7 @@ impl TopicStream {
         if self.widen(&decoded) {
             decoded = self.decode()?;
         }
-        let FinishedRows { batch: made, failed, notices, .. } = decoded;
+        let DecodedArrowRows { batch: made, failed, notices, .. } = decoded;
         if let (0, Some(error)) = (made.num_rows(), failed) {
             return Err(error);
         }

@@ -30,7 +30,7 @@ impl RowBuffer {
     }
 
     /// Returns how long they may wait for more; `None` if there are none.
-    pub(super) fn waits(&self, limits: BatchLimits, now: Duration) -> Option<Duration> {
+    pub(super) fn waits(&self, limits: RowBatchLimits, now: Duration) -> Option<Duration> {
         if self.batches.is_empty() {
             return None;
         }
@@ -93,7 +93,7 @@ impl RowBuffer {
 
 /// The limits at which a record batch is returned.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct BatchLimits {
+pub(super) struct RowBatchLimits {
     pub(super) batch_rows: usize,
     pub(super) max_wait: Duration,
 }
@@ -115,7 +115,7 @@ mod tests {
         FetchedBatch::new(&partition, builder.build().unwrap(), 0).unwrap().unwrap()
     }
 
-    const LIMITS: BatchLimits = BatchLimits { batch_rows: 5, max_wait: Duration::from_secs(10) };
+    const LIMITS: RowBatchLimits = RowBatchLimits { batch_rows: 5, max_wait: Duration::from_secs(10) };
     const fn at(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
     }

@@ -16,12 +16,12 @@ use strandline_columns::join::joined;
 use strandline_columns::types::{content_of, field_of, list, map, pair_of, retyped, with_children};
 
 use super::TopicStream;
-use crate::rows::FinishedRows;
-use crate::schema::OnError;
+use crate::rows::DecodedArrowRows;
+use crate::schema::DecodeErrorPolicy;
 
 impl TopicStream {
     /// Widens the columns if the collected rows, which were `decoded`, need that. Returns whether a type has changed.
-    pub(super) fn widen(&mut self, decoded: &FinishedRows) -> bool {
+    pub(super) fn widen(&mut self, decoded: &DecodedArrowRows) -> bool {
         let mut inferred = self.shape.json.iter().flat_map(|json| json.fields()).filter(|it| is_inferred(it));
         let lacks_part = |it: &FieldRef| decoded.notices.left_out.keys().any(|path| path.starts_with(it.name()));
         if !decoded.misfits && !inferred.any(lacks_part) {
@@ -32,7 +32,7 @@ impl TopicStream {
             let found = self.collected_fields(schemas);
             let wider = |known: &FieldRef| match found.find(known.name()) {
                 // In JSON a single value can need the wider type, and the reader has chosen what becomes of such a value.
-                Some((_, own)) if shape.on_error == OnError::Raise || is_inferred(known) || !settles(own) => {
+                Some((_, own)) if shape.on_error == DecodeErrorPolicy::Raise || is_inferred(known) || !settles(own) => {
                     grown_field(known, own)
                 }
                 _ => known.clone(),

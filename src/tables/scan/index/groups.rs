@@ -9,7 +9,7 @@ use ahash::RandomState;
 
 use super::{NONE, RowId};
 
-struct RowGroup {
+struct GroupByEntry {
     hash: u64,
     first_row: RowId,
     size: u32,
@@ -17,22 +17,22 @@ struct RowGroup {
 }
 
 #[derive(Clone, Copy)]
-struct GroupLink {
+struct GroupByRowLink {
     /// The row's group, or `NONE` if it is unassigned or removed.
     group: u32,
     next_row: RowId,
 }
 
 #[derive(Default)]
-pub(super) struct GroupIndex {
+pub(super) struct GroupByIndex {
     ids: HashMap<u64, u32, RandomState>,
-    groups: Vec<RowGroup>,
+    groups: Vec<GroupByEntry>,
     /// Indexed by row.
-    links: Vec<GroupLink>,
+    links: Vec<GroupByRowLink>,
     touched: Vec<u32>,
 }
 
-impl GroupIndex {
+impl GroupByIndex {
     /// Returns whether a row belongs to a group.
     pub(super) fn contains(&self, row: RowId) -> bool {
         self.links.get(row as usize).is_some_and(|link| link.group != NONE)
@@ -41,14 +41,14 @@ impl GroupIndex {
     /// Adds a row that has never been in a group.
     pub(super) fn insert(&mut self, row: RowId, hash: u64) {
         let id = *self.ids.entry(hash).or_insert_with(|| {
-            self.groups.push(RowGroup { hash, first_row: NONE, size: 0, is_touched: false });
+            self.groups.push(GroupByEntry { hash, first_row: NONE, size: 0, is_touched: false });
             self.groups.len() as u32 - 1
         });
         if self.links.len() <= row as usize {
-            self.links.resize(row as usize + 1, GroupLink { group: NONE, next_row: NONE });
+            self.links.resize(row as usize + 1, GroupByRowLink { group: NONE, next_row: NONE });
         }
         let group = &mut self.groups[id as usize];
-        self.links[row as usize] = GroupLink { group: id, next_row: group.first_row };
+        self.links[row as usize] = GroupByRowLink { group: id, next_row: group.first_row };
         group.first_row = row;
         group.size += 1;
         self.touch(id);

@@ -18,7 +18,7 @@ pub(crate) struct RecordVersion {
     pub(crate) is_tombstone: bool,
 }
 
-struct LatestRecord {
+struct LatestKeyRecord {
     record: RecordVersion,
     /// The location of the key in [`KeyIndex::bytes`].
     key_start: usize,
@@ -36,7 +36,7 @@ struct LatestRecord {
 }
 
 /// A hash table entry. It stores the hash so that the table can grow without reading any key.
-struct HashSlot {
+struct KeyIndexSlot {
     hash: u32,
     first_head: u32,
 }
@@ -50,8 +50,8 @@ fn spread(hash: u32) -> u64 {
 #[derive(Default)]
 pub(crate) struct KeyIndex {
     hasher: RandomState,
-    table: HashTable<HashSlot>,
-    heads: Vec<LatestRecord>,
+    table: HashTable<KeyIndexSlot>,
+    heads: Vec<LatestKeyRecord>,
     bytes: Vec<u8>,
     /// The first head of each key that has changed since the last commit.
     changed: Vec<u32>,
@@ -65,11 +65,11 @@ impl KeyIndex {
         self.heads.len()
     }
 
-    fn head(&self, id: u32) -> &LatestRecord {
+    fn head(&self, id: u32) -> &LatestKeyRecord {
         &self.heads[id as usize]
     }
 
-    fn key(&self, head: &LatestRecord) -> &[u8] {
+    fn key(&self, head: &LatestKeyRecord) -> &[u8] {
         &self.bytes[head.key_start..][..head.key_len as usize]
     }
 
@@ -78,7 +78,7 @@ impl KeyIndex {
     }
 
     fn first_head(&self, hash: u32, key: &[u8]) -> Option<u32> {
-        let matches = |slot: &HashSlot| slot.hash == hash && self.key(self.head(slot.first_head)) == key;
+        let matches = |slot: &KeyIndexSlot| slot.hash == hash && self.key(self.head(slot.first_head)) == key;
         self.table.find(spread(hash), matches).map(|slot| slot.first_head)
     }
 
@@ -102,7 +102,7 @@ impl KeyIndex {
 
     fn add_key(&mut self, hash: u32, key: &[u8], record: RecordVersion) -> u32 {
         let id = self.heads.len() as u32;
-        self.heads.push(LatestRecord {
+        self.heads.push(LatestKeyRecord {
             record,
             key_start: self.bytes.len(),
             key_len: key.len() as u32,
@@ -114,13 +114,13 @@ impl KeyIndex {
         });
         self.bytes.extend_from_slice(key);
         self.changed.push(id);
-        self.table.insert_unique(spread(hash), HashSlot { hash, first_head: id }, |slot| spread(slot.hash));
+        self.table.insert_unique(spread(hash), KeyIndexSlot { hash, first_head: id }, |slot| spread(slot.hash));
         id
     }
 
     fn add_partition(&mut self, first: u32, record: RecordVersion) -> u32 {
         let id = self.heads.len() as u32;
-        let head = LatestRecord {
+        let head = LatestKeyRecord {
             record,
             row: NONE,
             is_first: false,
@@ -193,7 +193,7 @@ impl KeyIndex {
             let current = self.current_head(first);
             let mut id = first;
             while id != NONE {
-                let LatestRecord { record, row, next, .. } = *self.head(id);
+                let LatestKeyRecord { record, row, next, .. } = *self.head(id);
                 if current != Some(id) {
                     self.release_row(id);
                 } else if row == NONE {
@@ -215,7 +215,7 @@ impl KeyIndex {
         for head in self.heads.iter_mut().filter(|head| head.row != NONE) {
             head.row = new_rows[head.row as usize];
         }
-        let is_needed = |head: &LatestRecord| !head.is_expired && (keep_tombstones || !head.record.is_tombstone);
+        let is_needed = |head: &LatestKeyRecord| !head.is_expired && (keep_tombstones || !head.record.is_tombstone);
         if self.heads.iter().all(is_needed) {
             return;
         }

@@ -17,7 +17,7 @@ use arrow_array::{Array, BooleanArray, Int32Array, Int64Array, LargeBinaryArray,
 use arrow_buffer::{BooleanBuffer, BooleanBufferBuilder};
 use strandline_common::ids::{Offset, Timestamp};
 
-use self::groups::GroupIndex;
+use self::groups::GroupByIndex;
 use self::keys::{KeyIndex, RecordVersion};
 use crate::ScanError;
 
@@ -44,7 +44,7 @@ pub struct RowChanges {
 #[derive(Default)]
 pub struct RowIndex {
     keys: KeyIndex,
-    groups: GroupIndex,
+    groups: GroupByIndex,
     is_live: Vec<bool>,
     live_count: usize,
     /// No row before this one is live.
@@ -208,7 +208,7 @@ impl RowIndex {
 
     /// Removes every row from its group.
     pub fn clear_groups(&mut self) {
-        self.groups = GroupIndex::default();
+        self.groups = GroupByIndex::default();
     }
 
     /// Returns the groups that have gained or lost a row since the last call or compaction.

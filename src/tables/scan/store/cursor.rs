@@ -10,12 +10,12 @@ use bytes::Bytes;
 use strandline_common::ids::Offset;
 use strandline_record::{BatchError, LOG_OVERHEAD, batches};
 use strandline_tiered::object::CorruptSegment;
-use strandline_tiered::{RemoteLog, RemoteSegment, SegmentReader, StoreError, names};
+use strandline_tiered::{RemoteLog, RemoteSegment, RemoteStorageError, SegmentReader, names};
 use tokio::task::JoinHandle;
 
-use super::StoreSource;
+use super::ObjectStoreSource;
 use crate::ScanError;
-use crate::source::{LogChunk, PartitionCursor, PartitionRange};
+use crate::source::{LogChunk, PartitionCursor, PartitionOffsetRange};
 
 /// How many bytes are requested at once.
 const PART: u64 = 8 << 20;
@@ -26,7 +26,7 @@ const AHEAD: usize = 4;
 const KEPT_BUFFERS: usize = 128 << 20;
 
 /// Bytes of a segment, or the request for them.
-pub(super) struct SegmentPart<B> {
+pub(super) struct RemoteSegmentPart<B> {
     /// The index of the segment in the partition's state.
     segment: usize,
     /// Whether the scan needs no more of the segment. The bytes then end with a whole batch.
@@ -34,32 +34,36 @@ pub(super) struct SegmentPart<B> {
     pub(super) bytes: B,
 }
 
-pub(super) struct StoreCursor {
-    source: StoreSource,
+pub(super) struct ObjectStoreCursor {
+    source: ObjectStoreSource,
     /// The offsets that were not returned yet.
-    range: PartitionRange,
+    range: PartitionOffsetRange,
     read_committed: bool,
     /// The indexes of the segments that were not requested yet.
     segments: Range<usize>,
     /// The segment that is being requested, with its remaining bytes.
     remaining: Option<(usize, Range<u64>)>,
     /// The requests in flight, in order.
-    pub(super) requests: VecDeque<SegmentPart<JoinHandle<Result<Bytes, StoreError>>>>,
+    pub(super) requests: VecDeque<RemoteSegmentPart<JoinHandle<Result<Bytes, RemoteStorageError>>>>,
     /// The first bytes of a batch whose end is in the next part.
     partial: Bytes,
     /// The bytes of a part after such a batch.
-    ready: Option<SegmentPart<Bytes>>,
+    ready: Option<RemoteSegmentPart<Bytes>>,
     /// The offset after the last batch that was checked, with its segment.
     checked: Option<(usize, Offset)>,
 }
 
-impl StoreCursor {
-    pub(super) fn new(source: StoreSource, range: PartitionRange, read_committed: bool) -> StoreCursor {
-        let source = StoreSource { files: source.files.with_buffers(KEPT_BUFFERS), ..source };
+impl ObjectStoreCursor {
+    pub(super) fn new(
+        source: ObjectStoreSource,
+        range: PartitionOffsetRange,
+        read_committed: bool,
+    ) -> ObjectStoreCursor {
+        let source = ObjectStoreSource { files: source.files.with_buffers(KEPT_BUFFERS), ..source };
         let all = source.partitions.get(&range.partition).map_or(&[][..], |state| &state.segments);
         let first = all.partition_point(|segment| segment.end <= range.start);
         let segments = first..all.partition_point(|segment| segment.start < range.end);
-        StoreCursor {
+        ObjectStoreCursor {
             source,
             range,
             read_committed,
@@ -78,7 +82,7 @@ impl StoreCursor {
     }
 
     /// Blocks until a request has ended.
-    fn wait<T>(&self, request: JoinHandle<Result<T, StoreError>>) -> Result<T, ScanError> {
+    fn wait<T>(&self, request: JoinHandle<Result<T, RemoteStorageError>>) -> Result<T, ScanError> {
         let result = self.source.runtime.block_on(request).map_err(|error| ScanError::Store(error.to_string()))?;
         result.map_err(|error| self.source.failed(self.range.partition, &error))
     }
@@ -96,7 +100,7 @@ impl StoreCursor {
             let end = bytes.end.min(bytes.start + PART);
             let (files, object) = (self.source.files.clone(), self.segment(segment).object.clone());
             let request = self.source.runtime.spawn(async move { files.read(&object, bytes.start..end).await });
-            self.requests.push_back(SegmentPart { segment, is_last: end == bytes.end, bytes: request });
+            self.requests.push_back(RemoteSegmentPart { segment, is_last: end == bytes.end, bytes: request });
             self.remaining = (end < bytes.end).then_some((segment, end..bytes.end));
         }
         Ok(())
@@ -104,7 +108,7 @@ impl StoreCursor {
 
     /// Returns the positions in a segment between which the scan needs it.
     fn needed_bytes(&self, segment: &RemoteSegment) -> Result<Range<u64>, ScanError> {
-        let PartitionRange { start, end, .. } = self.range;
+        let PartitionOffsetRange { start, end, .. } = self.range;
         if start <= segment.start && segment.end <= end {
             return Ok(0..segment.bytes);
         }
@@ -114,25 +118,25 @@ impl StoreCursor {
     }
 
     /// Returns the next bytes, which begin with a batch.
-    fn next_part(&mut self) -> Result<Option<SegmentPart<Bytes>>, ScanError> {
+    fn next_part(&mut self) -> Result<Option<RemoteSegmentPart<Bytes>>, ScanError> {
         if let Some(ready) = self.ready.take() {
             return Ok(Some(ready));
         }
         self.request()?;
-        let Some(SegmentPart { segment, is_last, bytes }) = self.requests.pop_front() else { return Ok(None) };
+        let Some(RemoteSegmentPart { segment, is_last, bytes }) = self.requests.pop_front() else { return Ok(None) };
         let bytes = self.wait(bytes)?;
         if self.partial.is_empty() {
-            return Ok(Some(SegmentPart { segment, is_last, bytes }));
+            return Ok(Some(RemoteSegmentPart { segment, is_last, bytes }));
         }
         // Only the batch between two parts is copied.
         let (batch, others) = completed(&self.partial, bytes);
-        self.ready = (!others.is_empty()).then_some(SegmentPart { segment, is_last, bytes: others });
-        Ok(Some(SegmentPart { segment, is_last: is_last && self.ready.is_none(), bytes: batch }))
+        self.ready = (!others.is_empty()).then_some(RemoteSegmentPart { segment, is_last, bytes: others });
+        Ok(Some(RemoteSegmentPart { segment, is_last: is_last && self.ready.is_none(), bytes: batch }))
     }
 
     /// Checks the batches of a part, and keeps an incomplete one. Returns those that the scan needs, and the offset after
     /// them.
-    fn select(&mut self, part: &SegmentPart<Bytes>) -> Result<(Bytes, Offset), CorruptSegment> {
+    fn select(&mut self, part: &RemoteSegmentPart<Bytes>) -> Result<(Bytes, Offset), CorruptSegment> {
         let segment = self.segment(part.segment);
         let checked = self.checked.filter(|(index, _)| *index == part.segment);
         let mut next = checked.map_or(segment.start, |(_, next)| next);
@@ -185,7 +189,7 @@ fn completed(partial: &Bytes, mut part: Bytes) -> (Bytes, Bytes) {
     ([&partial[..], &end].concat().into(), part)
 }
 
-impl PartitionCursor for StoreCursor {
+impl PartitionCursor for ObjectStoreCursor {
     fn next(&mut self) -> Result<Option<LogChunk>, ScanError> {
         while self.range.start < self.range.end
             && let Some(part) = self.next_part()?
@@ -202,7 +206,7 @@ impl PartitionCursor for StoreCursor {
     }
 }
 
-impl Drop for StoreCursor {
+impl Drop for ObjectStoreCursor {
     fn drop(&mut self) {
         self.requests.iter().for_each(|request| request.bytes.abort());
     }

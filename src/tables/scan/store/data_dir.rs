@@ -14,16 +14,16 @@ use std::sync::Arc;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_log::fs::read_file;
-use strandline_log::{ReadOnlyDir, ReadOnlyLog, StorageError, partition_metadata};
-use strandline_store::{Options, Store, folder_of};
+use strandline_log::{ReadOnlyDataDir, ReadOnlyLog, StorageError, partition_metadata};
+use strandline_store::{ObjectStoreOptions, Store, folder_of};
 use strandline_tiered::names::STORE_CHECKPOINT;
-use strandline_tiered::{PartitionName, RemoteFiles};
+use strandline_tiered::{RemotePartitionDir, RemoteSegmentStore};
 use tokio::runtime::Handle;
 
-use super::StoreSource;
-use super::tiered::{RemotePart, TieredSource};
-use crate::LogSource;
-use crate::source::SharedSource;
+use super::ObjectStoreSource;
+use super::tiered::{RemoteLogPrefix, TieredSource};
+use crate::LocalLogSource;
+use crate::source::SharedScanSource;
 
 const CONCURRENT_STATES: usize = 16;
 const MAX_CHECKPOINT_BYTES: usize = 256 << 20;
@@ -40,7 +40,7 @@ pub struct OfflineTopic {
 
 /// The offsets between a partition's log start and its first local segment. They were either tiered or deleted.
 struct RemoteOffsetRange {
-    name: PartitionName,
+    name: RemotePartitionDir,
     offsets: Range<Offset>,
 }
 
@@ -50,14 +50,14 @@ impl OfflineTopic {
     /// # Errors
     /// The directory or its object store cannot be read.
     pub fn open(
-        dir: &ReadOnlyDir,
+        dir: &ReadOnlyDataDir,
         topic: &str,
-        options: &Options,
+        options: &ObjectStoreOptions,
         runtime: &Handle,
     ) -> Result<Option<OfflineTopic>, StorageError> {
         let logs = dir.open_topic(topic)?;
         let gaps = gaps(dir, topic, &logs)?;
-        let Some((local, damage)) = LogSource::from_logs(topic, logs) else { return Ok(None) };
+        let Some((local, damage)) = LocalLogSource::from_logs(topic, logs) else { return Ok(None) };
         let remote = remote_parts(dir, &gaps, options, runtime).map_err(StorageError::io("reading", dir.root()))?;
         let mut omissions = unreachable_records(dir, &gaps, &remote)?;
         for (partition, log) in local.partitions() {
@@ -86,14 +86,14 @@ impl OfflineTopic {
     }
 
     /// Returns its records.
-    pub fn source(&self) -> SharedSource {
+    pub fn source(&self) -> SharedScanSource {
         Arc::new(self.source.clone())
     }
 
     /// Returns the size of its segments in bytes. A segment that is both local and remote counts once.
     pub fn size(&self) -> u64 {
         let local: u64 = self.source.local.partitions().values().map(|log| log.reader.size()).sum();
-        local + self.source.remote.values().map(RemotePart::size).sum::<u64>()
+        local + self.source.remote.values().map(RemoteLogPrefix::size).sum::<u64>()
     }
 
     /// Returns the notes about damage and omissions.
@@ -103,7 +103,7 @@ impl OfflineTopic {
 }
 
 fn gaps(
-    dir: &ReadOnlyDir,
+    dir: &ReadOnlyDataDir,
     topic: &str,
     logs: &BTreeMap<i32, ReadOnlyLog>,
 ) -> Result<Vec<RemoteOffsetRange>, StorageError> {
@@ -115,8 +115,12 @@ fn gaps(
         if !offsets.is_empty()
             && let Some(topic_id) = partition_metadata::read(dir.fs(), &path)?
         {
-            let name =
-                PartitionName { cluster_id: meta.cluster_id.clone(), topic: topic.to_owned(), topic_id, partition };
+            let name = RemotePartitionDir {
+                cluster_id: meta.cluster_id.clone(),
+                topic: topic.to_owned(),
+                topic_id,
+                partition,
+            };
             gaps.push(RemoteOffsetRange { name, offsets });
         }
     }
@@ -125,11 +129,11 @@ fn gaps(
 
 /// Returns the remote segments under `URL/store` for each gap that they close.
 fn remote_parts(
-    dir: &ReadOnlyDir,
+    dir: &ReadOnlyDataDir,
     gaps: &[RemoteOffsetRange],
-    options: &Options,
+    options: &ObjectStoreOptions,
     runtime: &Handle,
-) -> io::Result<BTreeMap<i32, RemotePart>> {
+) -> io::Result<BTreeMap<i32, RemoteLogPrefix>> {
     let mut parts = BTreeMap::new();
     if gaps.is_empty() || dir.fs().remote().is_none() {
         return Ok(parts);
@@ -139,24 +143,24 @@ fn remote_parts(
     if folder_of(&url).is_some_and(|folder| !folder.exists()) {
         return Ok(parts);
     }
-    let files = RemoteFiles::new(Store::open(&url, options).map_err(io::Error::other)?);
+    let files = RemoteSegmentStore::new(Store::open(&url, options).map_err(io::Error::other)?);
     let reads = stream::iter(gaps).map(|gap| files.newest_state(&gap.name)).buffered(CONCURRENT_STATES);
     let states: Vec<_> = runtime.block_on(reads.try_collect()).map_err(io::Error::other)?;
     for (RemoteOffsetRange { name, offsets }, state) in gaps.iter().zip(states) {
         let Some((_, state)) = state.filter(|(_, state)| state.reach() >= offsets.end) else { continue };
         let offsets = state.log_start.clamp(offsets.start, offsets.end)..offsets.end;
         let states = BTreeMap::from([(name.partition, state)]);
-        let store = StoreSource::new(files.clone(), runtime.clone(), &name.topic, name.topic_id, states);
-        parts.insert(name.partition, RemotePart { name: name.clone(), offsets, store });
+        let store = ObjectStoreSource::new(files.clone(), runtime.clone(), &name.topic, name.topic_id, states);
+        parts.insert(name.partition, RemoteLogPrefix { name: name.clone(), offsets, store });
     }
     Ok(parts)
 }
 
 /// Returns a note for each gap in a tiered partition whose remote segments were not found.
 fn unreachable_records(
-    dir: &ReadOnlyDir,
+    dir: &ReadOnlyDataDir,
     gaps: &[RemoteOffsetRange],
-    found: &BTreeMap<i32, RemotePart>,
+    found: &BTreeMap<i32, RemoteLogPrefix>,
 ) -> Result<Vec<String>, StorageError> {
     let mut notes = Vec::new();
     if gaps.len() == found.len() {

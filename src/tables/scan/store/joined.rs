@@ -12,26 +12,26 @@
 use std::collections::BTreeMap;
 
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
-use strandline_tiered::files::{RemoteFiles, StoreError};
-use strandline_tiered::names::PartitionName;
+use strandline_tiered::files::{RemoteSegmentStore, RemoteStorageError};
+use strandline_tiered::names::RemotePartitionDir;
 use tokio::runtime::Handle;
 
-use super::StoreSource;
-use crate::source::{LogChunk, PartitionCursor, PartitionRange, ScanSource, last_batch_end};
-use crate::{FetchSource, ScanError};
+use super::ObjectStoreSource;
+use crate::source::{LogChunk, PartitionCursor, PartitionOffsetRange, ScanSource, last_batch_end};
+use crate::{KafkaFetchSource, ScanError};
 
 /// The source; see the module.
 #[derive(Debug, Clone)]
-pub struct JoinedSource {
-    brokers: FetchSource,
-    files: RemoteFiles,
+pub struct StoreAndBrokerSource {
+    brokers: KafkaFetchSource,
+    files: RemoteSegmentStore,
     runtime: Handle,
 }
 
-impl JoinedSource {
+impl StoreAndBrokerSource {
     /// Creates the source of a topic from that of its brokers and their store. Sends no request.
-    pub fn new(brokers: FetchSource, files: RemoteFiles, runtime: Handle) -> JoinedSource {
-        JoinedSource { brokers, files, runtime }
+    pub fn new(brokers: KafkaFetchSource, files: RemoteSegmentStore, runtime: Handle) -> StoreAndBrokerSource {
+        StoreAndBrokerSource { brokers, files, runtime }
     }
 
     /// Checks that the store has the remote records of the topic, if there are any.
@@ -49,18 +49,18 @@ impl JoinedSource {
     }
 
     /// Returns the part of a partition in the store, which must have the records up to `end`.
-    fn stored(&self, partition: i32, end: Offset) -> Result<StoreSource, ScanError> {
+    fn stored(&self, partition: i32, end: Offset) -> Result<ObjectStoreSource, ScanError> {
         let (topic, topic_id) = (self.brokers.topic().to_owned(), self.brokers.topic_id());
         let cluster_id = self.brokers.cluster_id().unwrap_or_default();
-        let name = PartitionName { cluster_id, topic, topic_id, partition };
+        let name = RemotePartitionDir { cluster_id, topic, topic_id, partition };
         let (files, wanted) = (self.files.clone(), name.clone());
         let reading = self.runtime.spawn(async move { files.newest_state(&wanted).await });
         let found = self.runtime.block_on(reading).map_err(|error| ScanError::Store(error.to_string()))?;
         let failed = |reason: &dyn std::fmt::Display| ScanError::Store(format!("{}: {reason}", self.files.url()));
-        match found.map_err(|error: StoreError| failed(&error))? {
+        match found.map_err(|error: RemoteStorageError| failed(&error))? {
             Some((_, state)) if state.end().is_some_and(|stored| stored >= end) => {
                 let states = BTreeMap::from([(partition, state)]);
-                Ok(StoreSource::new(self.files.clone(), self.runtime.clone(), &name.topic, topic_id, states))
+                Ok(ObjectStoreSource::new(self.files.clone(), self.runtime.clone(), &name.topic, topic_id, states))
             }
             _ => Err(failed(&format_args!("{name} does not have all records before offset {end}"))),
         }
@@ -78,7 +78,7 @@ impl JoinedSource {
     }
 }
 
-impl ScanSource for JoinedSource {
+impl ScanSource for StoreAndBrokerSource {
     fn topic(&self) -> &str {
         self.brokers.topic()
     }
@@ -87,7 +87,7 @@ impl ScanSource for JoinedSource {
         self.brokers.topic_id()
     }
 
-    fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionRange>, ScanError> {
+    fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionOffsetRange>, ScanError> {
         self.brokers.bounds(read_committed)
     }
 
@@ -95,25 +95,25 @@ impl ScanSource for JoinedSource {
         self.brokers.offsets_for_time(partitions, timestamp)
     }
 
-    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {
+    fn open(&self, range: PartitionOffsetRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {
         let end = self.brokers.local_start(range.partition)?.min(range.end);
         let mut stored = None;
         if range.start < end {
-            let old = PartitionRange { end, ..range };
+            let old = PartitionOffsetRange { end, ..range };
             match self.stored(range.partition, end).and_then(|source| source.open(old, read_committed)) {
                 Ok(cursor) => stored = Some((cursor, end)),
                 Err(error) => self.warn(range.partition, &error),
             }
         }
-        Ok(Box::new(JoinedCursor { source: self.clone(), range, read_committed, stored, brokers: None }))
+        Ok(Box::new(StoreAndBrokerCursor { source: self.clone(), range, read_committed, stored, brokers: None }))
     }
 }
 
 /// Reads one partition.
-struct JoinedCursor {
-    source: JoinedSource,
+struct StoreAndBrokerCursor {
+    source: StoreAndBrokerSource,
     /// What is not read yet.
-    range: PartitionRange,
+    range: PartitionOffsetRange,
     read_committed: bool,
     /// Reads the part in the store, which ends at this offset.
     stored: Option<(Box<dyn PartitionCursor>, Offset)>,
@@ -121,7 +121,7 @@ struct JoinedCursor {
     brokers: Option<Box<dyn PartitionCursor>>,
 }
 
-impl PartitionCursor for JoinedCursor {
+impl PartitionCursor for StoreAndBrokerCursor {
     fn next(&mut self) -> Result<Option<LogChunk>, ScanError> {
         while let Some((cursor, end)) = &mut self.stored {
             match cursor.next() {

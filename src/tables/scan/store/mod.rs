@@ -21,54 +21,54 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
-use strandline_tiered::files::{RemoteFiles, StoreError};
+use strandline_tiered::files::{RemoteSegmentStore, RemoteStorageError};
 use strandline_tiered::object::SegmentFooter;
 use strandline_tiered::remote_log::{RemoteLog, SegmentReader};
-use strandline_tiered::state::{RemoteSegment, RemoteState};
+use strandline_tiered::state::{RemoteLogState, RemoteSegment};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::ScanError;
-use crate::source::{PartitionCursor, PartitionRange, ScanSource};
-use cursor::StoreCursor;
+use crate::source::{PartitionCursor, PartitionOffsetRange, ScanSource};
+use cursor::ObjectStoreCursor;
 
 /// A topic in a store.
 #[derive(Clone)]
-pub struct StoreSource {
-    files: RemoteFiles,
+pub struct ObjectStoreSource {
+    files: RemoteSegmentStore,
     runtime: Handle,
     topic: Arc<str>,
     topic_id: Uuid,
-    partitions: Arc<BTreeMap<i32, RemoteState>>,
+    partitions: Arc<BTreeMap<i32, RemoteLogState>>,
     /// The parts after the batches that were read, by object.
     tails: Arc<Mutex<HashMap<String, Arc<SegmentFooter>>>>,
 }
 
-impl fmt::Debug for StoreSource {
+impl fmt::Debug for ObjectStoreSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("StoreSource").field("topic", &self.topic).finish_non_exhaustive()
+        f.debug_struct("ObjectStoreSource").field("topic", &self.topic).finish_non_exhaustive()
     }
 }
 
-impl StoreSource {
+impl ObjectStoreSource {
     /// Creates the source from the states of a topic's partitions. Requests are sent on `runtime`.
     pub fn new(
-        files: RemoteFiles,
+        files: RemoteSegmentStore,
         runtime: Handle,
         topic: &str,
         topic_id: Uuid,
-        partitions: BTreeMap<i32, RemoteState>,
-    ) -> StoreSource {
+        partitions: BTreeMap<i32, RemoteLogState>,
+    ) -> ObjectStoreSource {
         let (partitions, tails) = (Arc::new(partitions), Arc::default());
-        StoreSource { files, runtime, topic: topic.into(), topic_id, partitions, tails }
+        ObjectStoreSource { files, runtime, topic: topic.into(), topic_id, partitions, tails }
     }
 
     /// Returns the states of its partitions.
-    pub fn partitions(&self) -> &BTreeMap<i32, RemoteState> {
+    pub fn partitions(&self) -> &BTreeMap<i32, RemoteLogState> {
         &self.partitions
     }
 
-    fn failed(&self, partition: i32, error: &StoreError) -> ScanError {
+    fn failed(&self, partition: i32, error: &RemoteStorageError) -> ScanError {
         let name = TopicPartition::new(&*self.topic, partition);
         match error.is_missing() {
             true => ScanError::Removed { partition: name },
@@ -77,12 +77,16 @@ impl StoreSource {
     }
 }
 
-impl SegmentReader for StoreSource {
-    fn bytes<'a>(&'a self, segment: &'a RemoteSegment, range: Range<u64>) -> BoxFuture<'a, Result<Bytes, StoreError>> {
+impl SegmentReader for ObjectStoreSource {
+    fn bytes<'a>(
+        &'a self,
+        segment: &'a RemoteSegment,
+        range: Range<u64>,
+    ) -> BoxFuture<'a, Result<Bytes, RemoteStorageError>> {
         self.files.bytes(segment, range)
     }
 
-    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<SegmentFooter>, StoreError>> {
+    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<SegmentFooter>, RemoteStorageError>> {
         Box::pin(async move {
             if let Some(known) = self.tails.lock().get(&segment.object) {
                 return Ok(known.clone());
@@ -94,7 +98,7 @@ impl SegmentReader for StoreSource {
     }
 }
 
-impl ScanSource for StoreSource {
+impl ScanSource for ObjectStoreSource {
     fn topic(&self) -> &str {
         &self.topic
     }
@@ -103,11 +107,11 @@ impl ScanSource for StoreSource {
         self.topic_id
     }
 
-    fn bounds(&self, _: bool) -> Result<Vec<PartitionRange>, ScanError> {
+    fn bounds(&self, _: bool) -> Result<Vec<PartitionOffsetRange>, ScanError> {
         // Only records whose transactions are complete are copied.
-        let range = |(partition, state): (&i32, &RemoteState)| {
+        let range = |(partition, state): (&i32, &RemoteLogState)| {
             let end = state.end().unwrap_or(state.log_start);
-            PartitionRange { partition: *partition, start: state.log_start.min(end), end }
+            PartitionOffsetRange { partition: *partition, start: state.log_start.min(end), end }
         };
         Ok(self.partitions.iter().map(range).collect())
     }
@@ -131,7 +135,7 @@ impl ScanSource for StoreSource {
         Ok(offsets)
     }
 
-    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {
-        Ok(Box::new(StoreCursor::new(self.clone(), range, read_committed)))
+    fn open(&self, range: PartitionOffsetRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {
+        Ok(Box::new(ObjectStoreCursor::new(self.clone(), range, read_committed)))
     }
 }

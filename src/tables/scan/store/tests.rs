@@ -7,9 +7,9 @@ use object_store::path::Path;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_log::{AppendOrigin, FileCache, Log, LogConfig, LogOptions};
 use strandline_record::control::EndTxnMarker;
-use strandline_record::{BatchBuilder, BatchOptions, ProducerState};
+use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields};
 use strandline_store::Store;
-use strandline_tiered::PartitionName;
+use strandline_tiered::RemotePartitionDir;
 use strandline_tiered::object::SegmentObject;
 use tokio::runtime::Runtime;
 
@@ -40,10 +40,11 @@ fn append(log: &mut Log, size: usize, options: BatchOptions) {
 }
 
 /// Copies the closed segments up to an offset to a store, and returns the topic there.
-fn copied(log: &Log, end: Offset, runtime: &Runtime) -> StoreSource {
-    let files = RemoteFiles::new(Store::open("memory://", &Default::default()).unwrap());
-    let name = PartitionName { cluster_id: "c".into(), topic: "flights".into(), topic_id: Uuid::ZERO, partition: 0 };
-    let mut state = RemoteState::default();
+fn copied(log: &Log, end: Offset, runtime: &Runtime) -> ObjectStoreSource {
+    let files = RemoteSegmentStore::new(Store::open("memory://", &Default::default()).unwrap());
+    let name =
+        RemotePartitionDir { cluster_id: "c".into(), topic: "flights".into(), topic_id: Uuid::ZERO, partition: 0 };
+    let mut state = RemoteLogState::default();
     while state.end().unwrap_or(0) < end {
         let closed = log.copy_job(state.end().unwrap_or(0)).unwrap().read().unwrap();
         let object = SegmentObject::new(name.segment(closed.start, closed.end, 0), &closed).unwrap();
@@ -51,10 +52,10 @@ fn copied(log: &Log, end: Offset, runtime: &Runtime) -> StoreSource {
         state.segments.push(object.segment);
     }
     state.end_at(end);
-    StoreSource::new(files, runtime.handle().clone(), "flights", Uuid::ZERO, BTreeMap::from([(0, state)]))
+    ObjectStoreSource::new(files, runtime.handle().clone(), "flights", Uuid::ZERO, BTreeMap::from([(0, state)]))
 }
 
-fn offsets(source: &StoreSource, read_committed: bool) -> Vec<Offset> {
+fn offsets(source: &ObjectStoreSource, read_committed: bool) -> Vec<Offset> {
     let scan = Scan::new(Arc::new(source.clone()), ScanOptions { read_committed, ..ScanOptions::default() }).unwrap();
     let batches = scan.reader().map(Result::unwrap);
     let offsets = |batch: arrow_array::RecordBatch| {
@@ -67,7 +68,7 @@ fn offsets(source: &StoreSource, read_committed: bool) -> Vec<Offset> {
 fn aborted_records_are_left_out_before_their_marker_is_copied() {
     // Each batch has a segment of its own.
     let (mut log, runtime) = (log(300), Runtime::new().unwrap());
-    let producer = ProducerState { id: 7, epoch: 0, base_sequence: 0 };
+    let producer = BatchProducerFields { id: 7, epoch: 0, base_sequence: 0 };
     append(&mut log, 150, BatchOptions::default());
     append(&mut log, 150, BatchOptions { producer, transactional: true, ..BatchOptions::default() });
     let marker = EndTxnMarker { committed: false, coordinator_epoch: 0 };
@@ -114,7 +115,8 @@ fn only_the_part_of_a_segment_between_start_and_end_is_requested() {
     (0..31).for_each(|_| append(&mut log, 1 << 20, BatchOptions::default()));
     let source = copied(&log, 29, &runtime);
     for (start, end) in [(0, 1), (12, 15), (28, 29)] {
-        let mut cursor = StoreCursor::new(source.clone(), PartitionRange { partition: 0, start, end }, true);
+        let mut cursor =
+            ObjectStoreCursor::new(source.clone(), PartitionOffsetRange { partition: 0, start, end }, true);
         cursor.request().unwrap();
         let requested: usize =
             cursor.requests.drain(..).map(|part| runtime.block_on(part.bytes).unwrap().unwrap().len()).sum();

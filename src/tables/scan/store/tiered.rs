@@ -4,28 +4,28 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use strandline_common::ids::{Offset, Timestamp};
-use strandline_tiered::PartitionName;
+use strandline_tiered::RemotePartitionDir;
 
-use super::StoreSource;
-use crate::source::{LogChunk, PartitionCursor, PartitionRange, ScanSource, last_batch_end};
-use crate::{LogSource, ScanError};
+use super::ObjectStoreSource;
+use crate::source::{LogChunk, PartitionCursor, PartitionOffsetRange, ScanSource, last_batch_end};
+use crate::{LocalLogSource, ScanError};
 
 /// The source; see the module.
 #[derive(Debug, Clone)]
 pub(super) struct TieredSource {
-    pub(super) local: LogSource,
-    pub(super) remote: BTreeMap<i32, RemotePart>,
+    pub(super) local: LocalLogSource,
+    pub(super) remote: BTreeMap<i32, RemoteLogPrefix>,
 }
 
 /// The records of a partition that precede its first local segment.
 #[derive(Debug, Clone)]
-pub(super) struct RemotePart {
-    pub(super) name: PartitionName,
+pub(super) struct RemoteLogPrefix {
+    pub(super) name: RemotePartitionDir,
     pub(super) offsets: Range<Offset>,
-    pub(super) store: StoreSource,
+    pub(super) store: ObjectStoreSource,
 }
 
-impl RemotePart {
+impl RemoteLogPrefix {
     pub(super) fn size(&self) -> u64 {
         let segments = self.store.partitions.values().flat_map(|state| &state.segments);
         let needed = segments.filter(|segment| segment.start < self.offsets.end && segment.end > self.offsets.start);
@@ -35,7 +35,7 @@ impl RemotePart {
     /// Determines why the segment that contains offset `from` is missing: retention, topic deletion, or damage.
     fn explain(&self, error: ScanError, from: Offset) -> ScanError {
         let ScanError::Removed { partition } = error else { return error };
-        let StoreSource { files, runtime, .. } = &self.store;
+        let ObjectStoreSource { files, runtime, .. } = &self.store;
         match runtime.block_on(files.newest_state(&self.name)) {
             Ok(Some((_, state))) if state.log_start > from => {
                 ScanError::Gone { partition, from, log_start: state.log_start }
@@ -60,7 +60,7 @@ impl ScanSource for TieredSource {
         self.remote.is_empty()
     }
 
-    fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionRange>, ScanError> {
+    fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionOffsetRange>, ScanError> {
         let mut ranges = self.local.bounds(read_committed)?;
         for range in &mut ranges {
             if let Some(part) = self.remote.get(&range.partition) {
@@ -83,7 +83,7 @@ impl ScanSource for TieredSource {
         Ok(offsets)
     }
 
-    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {
+    fn open(&self, range: PartitionOffsetRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {
         let Some(part) = self.remote.get(&range.partition).filter(|part| part.offsets.contains(&range.start)) else {
             return self.local.open(range, read_committed);
         };
@@ -91,15 +91,15 @@ impl ScanSource for TieredSource {
         Ok(Box::new(TieredCursor {
             part: part.clone(),
             next_offset: range.start,
-            remote: Some(part.store.open(PartitionRange { end: boundary, ..range }, read_committed)?),
-            local: self.local.open(PartitionRange { start: boundary, ..range }, read_committed)?,
+            remote: Some(part.store.open(PartitionOffsetRange { end: boundary, ..range }, read_committed)?),
+            local: self.local.open(PartitionOffsetRange { start: boundary, ..range }, read_committed)?,
         }))
     }
 }
 
 /// Reads the remote part of a partition, and then the local part. Both are split at the same segment boundary.
 struct TieredCursor {
-    part: RemotePart,
+    part: RemoteLogPrefix,
     next_offset: Offset,
     remote: Option<Box<dyn PartitionCursor>>,
     local: Box<dyn PartitionCursor>,

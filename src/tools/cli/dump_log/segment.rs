@@ -6,7 +6,7 @@ use std::path::Path;
 
 use strandline_common::ids::Offset;
 use strandline_record::{
-    Batch, BatchBody, BatchError, ControlType, EndTxnMarker, HEADER_LEN, LOG_OVERHEAD, RecordView, TimestampType,
+    Batch, BatchBody, BatchError, ControlRecordType, EndTxnMarker, HEADER_LEN, LOG_OVERHEAD, RecordView, TimestampType,
     batch::increment_sequence,
 };
 
@@ -263,15 +263,15 @@ fn show_control(batch: &Batch<'_>, record: &RecordView<'_>, fields: &mut Fields<
         fields.add("endTxnMarker", Value::Word(word))?;
         return fields.add("coordinatorEpoch", Value::Int(marker.coordinator_epoch.into()));
     }
-    let word = match record.key.and_then(ControlType::from_key) {
-        Some(ControlType::Abort) => "ABORT(0)".to_owned(),
-        Some(ControlType::Commit) => "COMMIT(1)".to_owned(),
-        Some(ControlType::LeaderChange) => "LEADER_CHANGE(2)".to_owned(),
-        Some(ControlType::SnapshotHeader) => "SNAPSHOT_HEADER(3)".to_owned(),
-        Some(ControlType::SnapshotFooter) => "SNAPSHOT_FOOTER(4)".to_owned(),
-        Some(ControlType::KRaftVersion) => "KRAFT_VERSION(5)".to_owned(),
-        Some(ControlType::KRaftVoters) => "KRAFT_VOTERS(6)".to_owned(),
-        Some(ControlType::Unknown(id)) => format!("UNKNOWN({id})"),
+    let word = match record.key.and_then(ControlRecordType::from_key) {
+        Some(ControlRecordType::Abort) => "ABORT(0)".to_owned(),
+        Some(ControlRecordType::Commit) => "COMMIT(1)".to_owned(),
+        Some(ControlRecordType::LeaderChange) => "LEADER_CHANGE(2)".to_owned(),
+        Some(ControlRecordType::SnapshotHeader) => "SNAPSHOT_HEADER(3)".to_owned(),
+        Some(ControlRecordType::SnapshotFooter) => "SNAPSHOT_FOOTER(4)".to_owned(),
+        Some(ControlRecordType::KRaftVersion) => "KRAFT_VERSION(5)".to_owned(),
+        Some(ControlRecordType::KRaftVoters) => "KRAFT_VOTERS(6)".to_owned(),
+        Some(ControlRecordType::Unknown(id)) => format!("UNKNOWN({id})"),
         None => "UNKNOWN".to_owned(),
     };
     fields.add("controlType", Value::Word(&word))

@@ -8,9 +8,9 @@ use std::time::Duration;
 use strandline_admin::Admin;
 use strandline_admin::topics::NewTopic;
 use strandline_client::Connector;
-use strandline_client::producer::{Producer, Record};
+use strandline_client::producer::{Producer, ProducerRecord};
 use strandline_common::clock::SystemClock;
-use strandline_common::transport::Tcp;
+use strandline_common::transport::TcpTransport;
 use strandline_config::{ConfigScope, ConfigValues};
 use strandline_log::fs::SharedFs;
 use strandline_log::fs::memory::MemoryFs;
@@ -47,7 +47,7 @@ async fn cluster(fs: SharedFs, brokers: i32) -> LocalCluster {
 
 fn connector() -> Connector {
     let runtime = tokio::runtime::Handle::current();
-    let (transport, clock) = (Tcp::shared(), SystemClock::shared());
+    let (transport, clock) = (TcpTransport::shared(), SystemClock::shared());
     Connector { transport, clock, runtime, tokens: None, security: ClientSecurity::default() }
 }
 
@@ -75,7 +75,7 @@ fn producer(cluster: &LocalCluster, own: &[(&str, &str)]) -> Producer {
 async fn send(producer: &Producer, topic: &str, numbers: Range<u32>) {
     for number in numbers {
         let (value, partition) = (number.to_string(), Some((number % 2) as i32));
-        let record = Record { topic, partition, value: Some(value.as_bytes()), ..Record::default() };
+        let record = ProducerRecord { topic, partition, value: Some(value.as_bytes()), ..ProducerRecord::default() };
         producer.send_async(&record).await.unwrap().await.unwrap();
     }
 }

@@ -16,8 +16,8 @@ use strandline_log::fs::{FileSystem, share_or_copy};
 use strandline_metadata::MetadataImage;
 use strandline_snapshot::CopyError;
 use strandline_store::{TABLES, tables_folder};
-use strandline_tiered::topics::TopicsError;
-use strandline_tiered::{PartitionName, RemoteFiles, StoreError};
+use strandline_tiered::topics::RemoteTopicLookupError;
+use strandline_tiered::{RemotePartitionDir, RemoteSegmentStore, RemoteStorageError};
 
 use super::in_place;
 
@@ -32,8 +32,13 @@ pub(super) struct Warehouses<'a> {
 
 impl Warehouses<'_> {
     /// Fills the store of the fork, which has the topics in `image`. `files` is the origin's store, if it has remote segments.
-    pub(super) async fn fill(&self, files: Option<&RemoteFiles>, image: &MetadataImage) -> Result<(), CopyError> {
-        let failed = |source| CopyError::from(TopicsError::Read { url: self.from.display().to_string(), source });
+    pub(super) async fn fill(
+        &self,
+        files: Option<&RemoteSegmentStore>,
+        image: &MetadataImage,
+    ) -> Result<(), CopyError> {
+        let failed =
+            |source| CopyError::from(RemoteTopicLookupError::Read { url: self.from.display().to_string(), source });
         let segments = match files {
             Some(files) => self.segments(files).await.map_err(failed)?,
             None => HashSet::new(),
@@ -46,10 +51,10 @@ impl Warehouses<'_> {
     }
 
     /// Returns the file names of the fork's remote segments. Each has a random id.
-    async fn segments(&self, files: &RemoteFiles) -> Result<HashSet<String>, StoreError> {
+    async fn segments(&self, files: &RemoteSegmentStore) -> Result<HashSet<String>, RemoteStorageError> {
         let mut names = HashSet::new();
         for (topic, topic_id) in files.topics(self.fork).await? {
-            let any = PartitionName { cluster_id: self.fork.to_owned(), topic, topic_id, partition: 0 };
+            let any = RemotePartitionDir { cluster_id: self.fork.to_owned(), topic, topic_id, partition: 0 };
             let segments = files.partitions(&any).await?.into_values().flat_map(|(_, state)| state.segments);
             names.extend(segments.filter_map(|segment| segment.object.rsplit('/').next().map(str::to_owned)));
         }
@@ -61,8 +66,10 @@ impl Warehouses<'_> {
             self.share(Path::new(&cluster.name), &|name| cluster.name == self.fork || segments.contains(name))?;
         }
         let origins: Vec<TopicOrigin> = image.topics().filter_map(|topic| image.origin_of(&topic.name)).collect();
-        let lives =
-            origins.iter().flat_map(TopicOrigin::lives).filter_map(|life| PartitionName::in_folder(&life.folder, 0));
+        let lives = origins
+            .iter()
+            .flat_map(TopicOrigin::lives)
+            .filter_map(|life| RemotePartitionDir::in_folder(&life.folder, 0));
         let (mut clusters, mut ids): (BTreeSet<_>, BTreeSet<_>) =
             lives.map(|life| (life.cluster_id, life.topic_id.to_string())).unzip();
         clusters.insert(self.origin.to_owned());

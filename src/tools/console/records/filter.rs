@@ -1,7 +1,7 @@
 //! Which records match a search: by their key, by a text in them, or by both.
 
 use strandline_record::RecordView;
-use strandline_scan::find::{Decoder, TextMatcher};
+use strandline_scan::find::{SchemaToJsonDecoder, TextMatcher};
 use strandline_scan::formats::SchemaLookup;
 
 use super::Search;
@@ -12,7 +12,7 @@ use crate::answer::Problem;
 pub(super) struct Filter {
     key: Option<Vec<u8>>,
     text: Option<TextMatcher>,
-    decoder: Decoder,
+    decoder: SchemaToJsonDecoder,
 }
 
 impl Filter {
@@ -22,7 +22,11 @@ impl Filter {
     /// The text is too long.
     pub(super) fn new(search: &Search, topic: &str, catalog: SchemaLookup) -> Result<Filter, Problem> {
         let text = search.text.as_deref().filter(|text| !text.is_empty()).map(TextMatcher::new).transpose()?;
-        Ok(Filter { key: search.key.clone().map(String::into_bytes), text, decoder: Decoder::new(topic, catalog) })
+        Ok(Filter {
+            key: search.key.clone().map(String::into_bytes),
+            text,
+            decoder: SchemaToJsonDecoder::new(topic, catalog),
+        })
     }
 
     /// Returns whether a record has the key, and contains the text. This may block until the registry has answered.

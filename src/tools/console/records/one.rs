@@ -8,7 +8,7 @@ use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_network::fetch::FetchBatches;
+use strandline_network::fetch::FetchBatchesRequest;
 use strandline_record::batches;
 
 use super::record::{Cut, Record, decode};
@@ -46,7 +46,7 @@ pub(crate) async fn get(
     if usize::try_from(partition).map_or(true, |index| index >= topic.partitions.len()) || offset < 0 {
         return Err(missing());
     }
-    let fetch = FetchBatches {
+    let fetch = FetchBatchesRequest {
         partition: TopicPartition::new(&*name, partition),
         offset,
         max_bytes: 1,

@@ -15,7 +15,7 @@ use strandline_client::consumer::batch::AbortedProducers;
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_network::Network;
-use strandline_network::fetch::{FetchBatches, FetchedBatches};
+use strandline_network::fetch::{FetchBatchesRequest, FetchedBatches};
 use strandline_network::metadata::TopicView;
 use strandline_record::{BatchError, batches};
 
@@ -122,7 +122,7 @@ impl Reader {
     /// clock has come. Each call makes progress.
     ///
     /// # Errors
-    /// The errors of [`FetchBatches::fetch`].
+    /// The errors of [`FetchBatchesRequest::fetch`].
     pub(super) async fn read(&mut self, most: usize, until: Duration) -> Result<Vec<Record>> {
         let mut found = Vec::new();
         let mut is_late = false;
@@ -209,7 +209,7 @@ impl From {
     /// Fetches records from the offset `at` on; none at or after `end`.
     async fn fetch(&self, partition: i32, at: Offset, end: Offset) -> Result<Chunk> {
         let name = TopicPartition::new(&*self.topic, partition);
-        let fetch = FetchBatches {
+        let fetch = FetchBatchesRequest {
             partition: name.clone(),
             offset: at,
             max_bytes: self.chunk,

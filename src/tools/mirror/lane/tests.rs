@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use strandline_protocol::messages::fetch::AbortedTransaction;
-use strandline_record::{Batch, BatchBuilder, BatchOptions, EndTxnMarker, ProducerState, batches};
+use strandline_record::{Batch, BatchBuilder, BatchOptions, BatchProducerFields, EndTxnMarker, batches};
 
 use super::*;
 
@@ -33,7 +33,7 @@ impl Source {
     }
 
     fn write(&mut self, producer: Option<usize>, count: i64) {
-        let state = producer.map(|id| ProducerState { id: id as i64, epoch: 0, base_sequence: 0 });
+        let state = producer.map(|id| BatchProducerFields { id: id as i64, epoch: 0, base_sequence: 0 });
         let options = BatchOptions { transactional: state.is_some(), ..BatchOptions::default() };
         let mut builder = BatchBuilder::new(BatchOptions { producer: state.unwrap_or(options.producer), ..options });
         for offset in self.end..self.end + count {

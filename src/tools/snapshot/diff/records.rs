@@ -12,8 +12,8 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use strandline_admin::Admin;
 use strandline_common::ids::Offset;
-use strandline_scan::source::PartitionRange;
-use strandline_scan::{Binary, FetchSource, Scan, ScanError, ScanOptions, ScanReader, ScanSchema};
+use strandline_scan::source::PartitionOffsetRange;
+use strandline_scan::{Binary, KafkaFetchSource, Scan, ScanError, ScanOptions, ScanReader, ScanSchema};
 
 use super::record::{OFFSET, Record};
 use super::{DiffError, DiffOptions, Difference};
@@ -31,7 +31,7 @@ pub(super) fn compare(
     let scans = || Ok([scan(here, topic, Some(partition))?, scan(there, topic, Some(partition))?]);
     despite_deletions(scans, is_by_offset, found, |[ours, theirs], found| {
         for offsets in unshared(bounds(ours), bounds(theirs), shared) {
-            let range = [PartitionRange { partition, start: offsets.start, end: offsets.end }];
+            let range = [PartitionOffsetRange { partition, start: offsets.start, end: offsets.end }];
             compare_rows(Rows::of(&ours.within(&range))?, Rows::of(&theirs.within(&range))?, options, found)?;
         }
         Ok(())
@@ -108,7 +108,7 @@ fn compare_keys(
 
 /// Returns the committed records of a partition, or of all.
 fn scan(admin: &Admin, topic: &str, partition: Option<i32>) -> Result<Scan, DiffError> {
-    let source = FetchSource::new(admin.network().clone(), topic, admin.timeout());
+    let source = KafkaFetchSource::new(admin.network().clone(), topic, admin.timeout());
     let shape = ScanSchema { binary: Binary::Large, ..ScanSchema::default() };
     let options = ScanOptions { partitions: partition.map(|index| vec![index]), shape, ..ScanOptions::default() };
     Ok(Scan::new(Arc::new(source), options)?)

@@ -57,10 +57,10 @@ fn implies(allowed: Operation, wanted: Operation) -> bool {
 pub struct AclFilter {
     /// The type of the resource.
     pub kind: Option<ResourceKind>,
-    /// The name in the entry; with [`NameFilter::Match`], the name of a resource.
+    /// The name in the entry; with [`AclPatternFilter::Match`], the name of a resource.
     pub name: Option<String>,
     /// How names are compared.
-    pub pattern: NameFilter,
+    pub pattern: AclPatternFilter,
     /// The principal in the entry. `User:alice` does not find entries for `User:*`.
     pub principal: Option<String>,
     /// The address in the entry.
@@ -73,7 +73,7 @@ pub struct AclFilter {
 
 /// How a filter compares names.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum NameFilter {
+pub enum AclPatternFilter {
     /// The name in the entry is equal.
     #[default]
     Any,
@@ -83,25 +83,25 @@ pub enum NameFilter {
     Only(PatternType),
 }
 
-impl NameFilter {
-    /// Kafka's number for [`NameFilter::Match`].
+impl AclPatternFilter {
+    /// Kafka's number for [`AclPatternFilter::Match`].
     pub const MATCH: i8 = 2;
 
     /// Returns the filter with this number, if there is one.
-    pub fn from_code(code: i8) -> Option<NameFilter> {
+    pub fn from_code(code: i8) -> Option<AclPatternFilter> {
         match code {
-            ANY => Some(NameFilter::Any),
-            NameFilter::MATCH => Some(NameFilter::Match),
-            code => PatternType::from_code(code).map(NameFilter::Only),
+            ANY => Some(AclPatternFilter::Any),
+            AclPatternFilter::MATCH => Some(AclPatternFilter::Match),
+            code => PatternType::from_code(code).map(AclPatternFilter::Only),
         }
     }
 
     /// Returns Kafka's number for it.
     pub fn code(self) -> i8 {
         match self {
-            NameFilter::Any => ANY,
-            NameFilter::Match => NameFilter::MATCH,
-            NameFilter::Only(pattern) => pattern as i8,
+            AclPatternFilter::Any => ANY,
+            AclPatternFilter::Match => AclPatternFilter::MATCH,
+            AclPatternFilter::Only(pattern) => pattern as i8,
         }
     }
 }
@@ -110,16 +110,16 @@ impl AclFilter {
     /// Returns whether the filter selects an entry.
     pub fn matches(&self, acl: &Acl) -> bool {
         let is_name = |name: &String| match self.pattern {
-            NameFilter::Any => acl.name == *name,
-            NameFilter::Only(pattern) => acl.pattern == pattern && acl.name == *name,
-            NameFilter::Match => match acl.pattern {
+            AclPatternFilter::Any => acl.name == *name,
+            AclPatternFilter::Only(pattern) => acl.pattern == pattern && acl.name == *name,
+            AclPatternFilter::Match => match acl.pattern {
                 PatternType::Literal => acl.name == *name || acl.name == WILDCARD,
                 PatternType::Prefixed => name.starts_with(&acl.name),
             },
         };
         let is_pattern = match self.pattern {
-            NameFilter::Only(pattern) => acl.pattern == pattern,
-            NameFilter::Any | NameFilter::Match => true,
+            AclPatternFilter::Only(pattern) => acl.pattern == pattern,
+            AclPatternFilter::Any | AclPatternFilter::Match => true,
         };
         is_pattern
             && self.kind.is_none_or(|kind| acl.kind == kind)

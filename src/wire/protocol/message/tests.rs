@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::primitives::{DecodeProblem, EncodeProblem, Encoder, Seed, Str, Wire};
+use crate::primitives::{DecodeProblem, EncodeProblem, Encoder, SeededRng, Str, Wire};
 
 message! {
     /// A message with one field of each kind.
@@ -135,7 +135,7 @@ fn an_error_names_the_innermost_field_and_its_position() {
 
 #[test]
 fn sampled_values_survive_a_round_trip() {
-    let mut seed = Seed(1);
+    let mut seed = SeededRng(1);
     for _ in 0..200 {
         for version in Tide::VERSIONS.iter() {
             let tide = Tide::sample(&mut seed, Tide::version(version));

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::api::ApiKey;
 use crate::message::{Message, Request};
-use crate::primitives::{Encoder, Seed};
+use crate::primitives::{Encoder, SeededRng};
 
 /// A check of any message.
 trait Check {
@@ -47,7 +47,7 @@ fn each_version_of_each_message_survives_the_wire() {
     impl Check for Survives {
         fn check<T: Message>(&self) {
             for version in T::VERSIONS.iter() {
-                let mut seed = Seed(version as u64);
+                let mut seed = SeededRng(version as u64);
                 for _ in 0..20 {
                     let message = T::sample(&mut seed, T::version(version));
                     let bytes =
@@ -86,7 +86,9 @@ fn a_message_cut_short_is_refused_wherever_the_cut_is() {
         fn check<T: Message>(&self) {
             for version in T::VERSIONS.iter() {
                 let mut encoder = Encoder::new();
-                T::sample(&mut Seed(version as u64 + 100), T::version(version)).encode(&mut encoder, version).unwrap();
+                T::sample(&mut SeededRng(version as u64 + 100), T::version(version))
+                    .encode(&mut encoder, version)
+                    .unwrap();
                 let bytes = encoder.finish().into_bytes();
                 for len in 0..bytes.len().min(600) {
                     assert!(T::from_bytes(bytes.slice(..len), version).is_err(), "{} v{version} cut at {len}", T::NAME);
@@ -121,7 +123,7 @@ impl Check for DigestDamaged {
     fn check<T: Message>(&self) {
         let DigestDamaged { seed, position, byte } = *self;
         for version in T::VERSIONS.iter() {
-            let message = T::sample(&mut Seed(seed), T::version(version));
+            let message = T::sample(&mut SeededRng(seed), T::version(version));
             let mut bytes = message.to_bytes(version).unwrap().to_vec();
             if !bytes.is_empty() {
                 let position = position % bytes.len();

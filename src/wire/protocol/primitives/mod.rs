@@ -22,7 +22,7 @@ mod types;
 
 pub use decoder::{DecodeError, DecodeProblem, Decoder};
 pub use encoder::{EncodeError, EncodeProblem, Encoder, Frame, Tags};
-pub use sample::{Entropy, Seed};
+pub use sample::{Entropy, SeededRng};
 pub use string::Str;
 pub use types::Records;
 

@@ -13,9 +13,9 @@ pub trait Entropy {
 
 /// Numbers from a seed (splitmix64). The same seed always gives the same values.
 #[derive(Debug, Clone)]
-pub struct Seed(pub u64);
+pub struct SeededRng(pub u64);
 
-impl Entropy for Seed {
+impl Entropy for SeededRng {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;

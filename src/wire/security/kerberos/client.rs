@@ -10,73 +10,78 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use strandline_config::security::{self as key, SecurityKeys};
+use strandline_config::security::{self as key, SecurityConfigReader};
 
 use super::error::{KerberosError, KerberosErrorKind};
-use super::library::{Context, Credential, CredentialUsage, Library, Name};
+use super::library::{Context, Credential, GssCredentialUsage, Library, Name};
 use super::{NO_LAYER, NO_RULE, for_library, has_no_layer, keytab, keytab_of, option};
-use crate::SetupError;
-use crate::jaas::LoginModule;
+use crate::SecurityConfigError;
+use crate::jaas::JaasLoginModule;
 use crate::sasl::SaslError;
-use crate::token::TokenError;
+use crate::token::OAuthTokenError;
 
 /// The service name if none is set, as in librdkafka and kafka-python.
 const SERVICE: &str = "kafka";
 
 /// The Kerberos settings of a client.
 #[derive(Debug)]
-pub(crate) struct Initiator {
+pub(crate) struct KerberosInitiator {
     service: String,
     /// The host in the principal of all brokers, instead of each broker's own.
     host: Option<String>,
     principal: Option<String>,
-    tickets: TicketSource,
+    tickets: KerberosTicketSource,
     /// By host. Locked while tickets are fetched, so that many new connections cause one request to the KDC.
-    outcomes: Mutex<HashMap<String, Arc<TicketStatus>>>,
+    outcomes: Mutex<HashMap<String, Arc<KerberosTicketStatus>>>,
 }
 
 /// How brokers have responded to the current ticket for a host.
 #[derive(Debug, Default)]
-struct TicketStatus {
+struct KerberosTicketStatus {
     was_accepted: AtomicBool,
     was_refused: AtomicBool,
 }
 
 /// The source of a client's tickets.
 #[derive(Debug)]
-enum TicketSource {
+enum KerberosTicketSource {
     /// A ticket cache that `kinit` fills; `None` for the default one.
     Cache(Option<CString>),
     /// A keytab, and the client's own cache in memory.
     Keytab { keytab: CString, cache: CString },
 }
 
-impl Initiator {
+impl KerberosInitiator {
     /// Reads the settings of librdkafka, and the options of Java's `Krb5LoginModule`.
-    pub(crate) fn of(keys: &SecurityKeys<'_>, module: Option<&LoginModule>) -> Result<Initiator, SetupError> {
+    pub(crate) fn of(
+        keys: &SecurityConfigReader<'_>,
+        module: Option<&JaasLoginModule>,
+    ) -> Result<KerberosInitiator, SecurityConfigError> {
         let own = keys.client_only(key::SASL_KERBEROS_KEYTAB).map(|path| (key::SASL_KERBEROS_KEYTAB.name(), path));
         let tickets = match own.or_else(|| Some(("keyTab in sasl.jaas.config", keytab_of(module)?))) {
             Some((key, path)) => {
                 let cache = for_library(key, format!("MEMORY:strandline-{:032x}", rand::random::<u128>()))?;
-                TicketSource::Keytab { keytab: keytab(key, &path)?, cache }
+                KerberosTicketSource::Keytab { keytab: keytab(key, &path)?, cache }
             }
             None => {
                 check_cache_is_meant(module)?;
                 let cache = option(module, "ticketCache");
-                TicketSource::Cache(cache.map(|path| for_library("ticketCache in sasl.jaas.config", path)).transpose()?)
+                KerberosTicketSource::Cache(
+                    cache.map(|path| for_library("ticketCache in sasl.jaas.config", path)).transpose()?,
+                )
             }
         };
         let service = keys.get(key::SASL_KERBEROS_SERVICE_NAME).or_else(|| option(module, "serviceName"));
         let service = service.unwrap_or_else(|| SERVICE.to_owned());
         if service.is_empty() || service.contains(['/', '@']) {
-            return Err(SetupError(format!(
+            return Err(SecurityConfigError(format!(
                 "sasl.kerberos.service.name is {service:?}: it must be the first part of the brokers' principal, such as \
                  kafka for kafka/HOST@REALM"
             )));
         }
         let principal = keys.client_only(key::SASL_KERBEROS_PRINCIPAL).or_else(|| option(module, "principal"));
         let host = keys.client_only(key::SASL_KERBEROS_DOMAIN_NAME);
-        Ok(Initiator { service, host, principal, tickets, outcomes: Mutex::default() })
+        Ok(KerberosInitiator { service, host, principal, tickets, outcomes: Mutex::default() })
     }
 
     /// Returns the client's principal, if it is configured.
@@ -85,59 +90,69 @@ impl Initiator {
     }
 
     /// Begins a login at the broker on `host`, and returns its first message.
-    pub(crate) async fn begin(self: &Arc<Self>, host: &str) -> Result<(Client, Vec<u8>), TokenError> {
+    pub(crate) async fn begin(self: &Arc<Self>, host: &str) -> Result<(KerberosSaslClient, Vec<u8>), OAuthTokenError> {
         let (initiator, host) = (self.clone(), self.host.as_deref().unwrap_or(host).to_owned());
         // The library waits for DNS and the KDC.
         let beginning = tokio::task::spawn_blocking(move || {
             let mut outcomes = initiator.outcomes.lock();
             let _login = super::exit::login();
             let was_refused = outcomes.get(&host).is_some_and(|outcome| outcome.was_refused.load(Ordering::Relaxed));
-            if let (true, TicketSource::Keytab { cache, .. }) = (was_refused, &initiator.tickets) {
+            if let (true, KerberosTicketSource::Keytab { cache, .. }) = (was_refused, &initiator.tickets) {
                 Library::destroy_cache(cache);
                 outcomes.clear();
             }
             let outcome = outcomes.entry(host.clone()).or_default();
             let begun = match (initiator.first(&host, outcome), &initiator.tickets) {
                 // The library tries to replace tickets only every half minute.
-                (Err(KerberosError { reason: KerberosErrorKind::Expired, .. }), TicketSource::Keytab { cache, .. }) => {
+                (
+                    Err(KerberosError { reason: KerberosErrorKind::Expired, .. }),
+                    KerberosTicketSource::Keytab { cache, .. },
+                ) => {
                     Library::destroy_cache(cache);
                     initiator.first(&host, outcome)
                 }
                 (begun, _) => begun,
             };
-            begun.map_err(|problem| TokenError {
+            begun.map_err(|problem| OAuthTokenError {
                 sentence: initiator.explain(&problem, &host),
                 retriable: problem.reason == KerberosErrorKind::Unreachable,
             })
         });
-        beginning.await.unwrap_or_else(|error| Err(TokenError { sentence: error.to_string(), retriable: true }))
+        beginning.await.unwrap_or_else(|error| Err(OAuthTokenError { sentence: error.to_string(), retriable: true }))
     }
 
-    fn first(&self, host: &str, outcome: &Arc<TicketStatus>) -> Result<(Client, Vec<u8>), KerberosError> {
+    fn first(
+        &self,
+        host: &str,
+        outcome: &Arc<KerberosTicketStatus>,
+    ) -> Result<(KerberosSaslClient, Vec<u8>), KerberosError> {
         let library = Library::get()?;
         let store: Vec<(&CStr, &CStr)> = match &self.tickets {
-            TicketSource::Cache(cache) => cache.iter().map(|cache| (c"ccache", cache.as_c_str())).collect(),
-            TicketSource::Keytab { keytab, cache } => vec![(c"client_keytab", keytab), (c"ccache", cache)],
+            KerberosTicketSource::Cache(cache) => cache.iter().map(|cache| (c"ccache", cache.as_c_str())).collect(),
+            KerberosTicketSource::Keytab { keytab, cache } => vec![(c"client_keytab", keytab), (c"ccache", cache)],
         };
         let name = self.principal.as_deref().map(|principal| library.principal(principal)).transpose()?;
-        let own = library.credential(name.as_ref(), CredentialUsage::Initiate, &store)?;
+        let own = library.credential(name.as_ref(), GssCredentialUsage::Initiate, &store)?;
         let (mut context, service) = (Context::new(library), library.service(&self.service, host)?);
         let (token, is_proved) = context.initiate(&own, &service, &[])?;
-        let stage = if is_proved { HandshakeStage::Offer } else { HandshakeStage::Proof };
+        let stage = if is_proved { KerberosClientStage::Offer } else { KerberosClientStage::Proof };
         let (target, has_keytab) =
-            (format!("{}/{host}", self.service), matches!(self.tickets, TicketSource::Keytab { .. }));
-        Ok((Client { context, own, service, target, stage, has_keytab, outcome: outcome.clone() }, token))
+            (format!("{}/{host}", self.service), matches!(self.tickets, KerberosTicketSource::Keytab { .. }));
+        Ok((KerberosSaslClient { context, own, service, target, stage, has_keytab, outcome: outcome.clone() }, token))
     }
 
     /// Returns a sentence that names a problem, and what to change.
     fn explain(&self, KerberosError { reason, text }: &KerberosError, host: &str) -> String {
         let principal = self.principal.as_deref().unwrap_or("the client's principal");
         let (what, advice) = match (reason, &self.tickets) {
-            (KerberosErrorKind::NoCredential | KerberosErrorKind::WrongKey, TicketSource::Keytab { keytab, .. }) => (
+            (
+                KerberosErrorKind::NoCredential | KerberosErrorKind::WrongKey,
+                KerberosTicketSource::Keytab { keytab, .. },
+            ) => (
                 format!("the keytab {} has no valid key for {principal}", keytab.to_string_lossy()),
                 "compare it with `klist -k`, or export the keytab again",
             ),
-            (KerberosErrorKind::NoCredential, TicketSource::Cache(_)) => (
+            (KerberosErrorKind::NoCredential, KerberosTicketSource::Cache(_)) => (
                 format!("there is no Kerberos ticket for {principal}"),
                 "run kinit, or set sasl.kerberos.keytab. For a login without Kerberos, set sasl.mechanism",
             ),
@@ -175,8 +190,8 @@ impl Initiator {
 }
 
 /// Refuses options that request a keytab or exclude the ticket cache, because the cache may have another user's ticket.
-fn check_cache_is_meant(module: Option<&LoginModule>) -> Result<(), SetupError> {
-    let refuse = |problem: &str| Err(SetupError(format!("sasl.jaas.config has {problem}")));
+fn check_cache_is_meant(module: Option<&JaasLoginModule>) -> Result<(), SecurityConfigError> {
+    let refuse = |problem: &str| Err(SecurityConfigError(format!("sasl.jaas.config has {problem}")));
     for (name, _) in module.into_iter().flat_map(|module| module.options("")) {
         let letters = name.replace(['_', '-', '.'], "");
         let known = ["keyTab", "useKeyTab", "ticketCache", "useTicketCache", "principal"];
@@ -194,9 +209,9 @@ fn check_cache_is_meant(module: Option<&LoginModule>) -> Result<(), SetupError> 
     }
 }
 
-impl Drop for Initiator {
+impl Drop for KerberosInitiator {
     fn drop(&mut self) {
-        if let TicketSource::Keytab { cache, .. } = &self.tickets {
+        if let KerberosTicketSource::Keytab { cache, .. } = &self.tickets {
             Library::destroy_cache(cache);
         }
     }
@@ -204,7 +219,7 @@ impl Drop for Initiator {
 
 /// The message that a client expects next.
 #[derive(Debug, Clone, Copy)]
-enum HandshakeStage {
+enum KerberosClientStage {
     Proof,
     Offer,
     End,
@@ -212,18 +227,18 @@ enum HandshakeStage {
 
 /// The client's side of one login.
 #[derive(Debug)]
-pub struct Client {
+pub struct KerberosSaslClient {
     context: Context,
     own: Credential,
     service: Name,
     /// `SERVICE/HOST`
     target: String,
-    stage: HandshakeStage,
+    stage: KerberosClientStage,
     has_keytab: bool,
-    outcome: Arc<TicketStatus>,
+    outcome: Arc<KerberosTicketStatus>,
 }
 
-impl Client {
+impl KerberosSaslClient {
     /// Returns the answer to the broker's message; `None` if the login is complete.
     pub(crate) fn next(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, SaslError> {
         let answer = self.answer(message);
@@ -232,29 +247,29 @@ impl Client {
 
     fn answer(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, KerberosError> {
         match self.stage {
-            HandshakeStage::Proof => {
+            KerberosClientStage::Proof => {
                 let (token, is_proved) = self.context.initiate(&self.own, &self.service, message)?;
                 if is_proved {
-                    self.stage = HandshakeStage::Offer;
+                    self.stage = KerberosClientStage::Offer;
                 }
                 Ok(Some(token))
             }
-            HandshakeStage::Offer => {
+            KerberosClientStage::Offer => {
                 if !has_no_layer(&self.context.open(message)?) {
                     return Err(KerberosError::other("it requires a security layer, which Kafka's protocol lacks"));
                 }
-                self.stage = HandshakeStage::End;
+                self.stage = KerberosClientStage::End;
                 self.outcome.was_accepted.store(true, Ordering::Relaxed);
                 self.context.wrap(&[NO_LAYER, 0, 0, 0]).map(Some)
             }
-            HandshakeStage::End => Ok(None),
+            KerberosClientStage::End => Ok(None),
         }
     }
 
     /// Records that the broker has refused the login. Returns whether the next login may succeed: the ticket was valid
     /// before, and will be replaced.
     pub(crate) fn note_refusal(&self) -> bool {
-        if !self.has_keytab || !matches!(self.stage, HandshakeStage::Proof) {
+        if !self.has_keytab || !matches!(self.stage, KerberosClientStage::Proof) {
             return false;
         }
         self.outcome.was_refused.store(true, Ordering::Relaxed);
@@ -263,7 +278,7 @@ impl Client {
 
     /// Returns the broker's reason for a refusal, with the usual causes if it concerns the ticket. Apache Kafka sends none.
     pub(crate) fn explain(&self, reason: &str) -> String {
-        if reason.contains(NO_RULE) || !matches!(self.stage, HandshakeStage::Proof) {
+        if reason.contains(NO_RULE) || !matches!(self.stage, KerberosClientStage::Proof) {
             return reason.to_owned();
         }
         let kinit = if self.has_keytab { "" } else { "; if that key has changed, run kinit again" };

@@ -30,49 +30,49 @@ const CONTINUE: u32 = 1;
 type Handle = *mut c_void;
 
 #[repr(C)]
-struct Buffer {
+struct GssBuffer {
     length: usize,
     value: *const u8,
 }
 
-impl Buffer {
-    fn of(bytes: &[u8]) -> Buffer {
-        Buffer { length: bytes.len(), value: bytes.as_ptr() }
+impl GssBuffer {
+    fn of(bytes: &[u8]) -> GssBuffer {
+        GssBuffer { length: bytes.len(), value: bytes.as_ptr() }
     }
 
-    fn empty() -> Buffer {
-        Buffer { length: 0, value: null() }
+    fn empty() -> GssBuffer {
+        GssBuffer { length: 0, value: null() }
     }
 }
 
 #[repr(C)]
-struct Oid {
+struct GssOid {
     length: u32,
     elements: *const u8,
 }
 
-impl Oid {
-    fn of(bytes: &'static [u8]) -> Oid {
-        Oid { length: bytes.len() as u32, elements: bytes.as_ptr() }
+impl GssOid {
+    fn of(bytes: &'static [u8]) -> GssOid {
+        GssOid { length: bytes.len() as u32, elements: bytes.as_ptr() }
     }
 }
 
 #[repr(C)]
-struct OidSet {
+struct GssOidSet {
     count: usize,
-    elements: *const Oid,
+    elements: *const GssOid,
 }
 
 #[repr(C)]
-struct KeyValuePair {
+struct GssKeyValuePair {
     key: *const c_char,
     value: *const c_char,
 }
 
 #[repr(C)]
-struct KeyValueSet {
+struct GssKeyValueSet {
     count: u32,
-    elements: *const KeyValuePair,
+    elements: *const GssKeyValuePair,
 }
 
 /// Declares the functions of the library, with the signatures in `gssapi.h`, `gssapi_ext.h` and `krb5.h`.
@@ -100,24 +100,24 @@ macro_rules! functions {
 }
 
 functions! {
-    gss_import_name(*mut u32, *const Buffer, *const Oid, *mut Handle) -> u32;
-    gss_display_name(*mut u32, Handle, *mut Buffer, *mut Handle) -> u32;
-    gss_acquire_cred_from(*mut u32, Handle, u32, *const OidSet, c_int, *const KeyValueSet, *mut Handle, *mut Handle, *mut u32) -> u32;
+    gss_import_name(*mut u32, *const GssBuffer, *const GssOid, *mut Handle) -> u32;
+    gss_display_name(*mut u32, Handle, *mut GssBuffer, *mut Handle) -> u32;
+    gss_acquire_cred_from(*mut u32, Handle, u32, *const GssOidSet, c_int, *const GssKeyValueSet, *mut Handle, *mut Handle, *mut u32) -> u32;
     gss_init_sec_context(
-        *mut u32, Handle, *mut Handle, Handle, *const Oid, u32, u32, Handle, *const Buffer, *mut Handle, *mut Buffer,
+        *mut u32, Handle, *mut Handle, Handle, *const GssOid, u32, u32, Handle, *const GssBuffer, *mut Handle, *mut GssBuffer,
         *mut u32, *mut u32
     ) -> u32;
     gss_accept_sec_context(
-        *mut u32, *mut Handle, Handle, *const Buffer, Handle, *mut Handle, *mut Handle, *mut Buffer, *mut u32, *mut u32,
+        *mut u32, *mut Handle, Handle, *const GssBuffer, Handle, *mut Handle, *mut Handle, *mut GssBuffer, *mut u32, *mut u32,
         *mut Handle
     ) -> u32;
-    gss_wrap(*mut u32, Handle, c_int, u32, *const Buffer, *mut c_int, *mut Buffer) -> u32;
-    gss_unwrap(*mut u32, Handle, *const Buffer, *mut Buffer, *mut c_int, *mut u32) -> u32;
-    gss_display_status(*mut u32, u32, c_int, *const Oid, *mut u32, *mut Buffer) -> u32;
-    gss_release_buffer(*mut u32, *mut Buffer) -> u32;
+    gss_wrap(*mut u32, Handle, c_int, u32, *const GssBuffer, *mut c_int, *mut GssBuffer) -> u32;
+    gss_unwrap(*mut u32, Handle, *const GssBuffer, *mut GssBuffer, *mut c_int, *mut u32) -> u32;
+    gss_display_status(*mut u32, u32, c_int, *const GssOid, *mut u32, *mut GssBuffer) -> u32;
+    gss_release_buffer(*mut u32, *mut GssBuffer) -> u32;
     gss_release_name(*mut u32, *mut Handle) -> u32;
     gss_release_cred(*mut u32, *mut Handle) -> u32;
-    gss_delete_sec_context(*mut u32, *mut Handle, *mut Buffer) -> u32;
+    gss_delete_sec_context(*mut u32, *mut Handle, *mut GssBuffer) -> u32;
     krb5_init_context(*mut Handle) -> i32;
     krb5_free_context(Handle);
     krb5_get_default_realm(Handle, *mut *mut c_char) -> i32;
@@ -134,7 +134,7 @@ static LOADED: OnceLock<Library> = OnceLock::new();
 
 /// The side of a login.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum CredentialUsage {
+pub(super) enum GssCredentialUsage {
     Initiate = 1,
     Accept = 2,
 }
@@ -164,7 +164,7 @@ impl Library {
     }
 
     /// Returns the bytes of a buffer that the library has filled, and releases it.
-    fn take(&self, mut buffer: Buffer) -> Vec<u8> {
+    fn take(&self, mut buffer: GssBuffer) -> Vec<u8> {
         if buffer.value.is_null() {
             return Vec::new();
         }
@@ -182,7 +182,7 @@ impl Library {
             return Ok(major & CONTINUE != 0);
         }
         let text = |status: u32, kind: c_int| {
-            let mut buffer = Buffer::empty();
+            let mut buffer = GssBuffer::empty();
             // SAFETY: all pointers are valid during the call, and null selects the default mechanism.
             unsafe { (self.gss_display_status)(&mut 0, status, kind, null(), &mut 0, &mut buffer) };
             String::from_utf8_lossy(&self.take(buffer)).trim_end_matches('\0').to_owned()
@@ -205,7 +205,7 @@ impl Library {
 
     fn name(&'static self, text: &str, form: &'static [u8]) -> Result<Name, KerberosError> {
         let (mut minor, mut name) = (0, Name(self, null_mut()));
-        let (text, form) = (Buffer::of(text.as_bytes()), Oid::of(form));
+        let (text, form) = (GssBuffer::of(text.as_bytes()), GssOid::of(form));
         // SAFETY: all pointers are valid during the call, and the library copies the text and the form.
         let major = unsafe { (self.gss_import_name)(&mut minor, &text, &form, &mut name.1) };
         self.check(major, minor).map(|_| name)
@@ -216,15 +216,15 @@ impl Library {
     pub(super) fn credential(
         &'static self,
         name: Option<&Name>,
-        usage: CredentialUsage,
+        usage: GssCredentialUsage,
         store: &[(&CStr, &CStr)],
     ) -> Result<Credential, KerberosError> {
-        let pairs: Vec<KeyValuePair> =
-            store.iter().map(|(key, value)| KeyValuePair { key: key.as_ptr(), value: value.as_ptr() }).collect();
-        let pairs = KeyValueSet { count: pairs.len() as u32, elements: pairs.as_ptr() };
+        let pairs: Vec<GssKeyValuePair> =
+            store.iter().map(|(key, value)| GssKeyValuePair { key: key.as_ptr(), value: value.as_ptr() }).collect();
+        let pairs = GssKeyValueSet { count: pairs.len() as u32, elements: pairs.as_ptr() };
         let store = if store.is_empty() { null() } else { &raw const pairs };
-        let (mechanism, name) = (Oid::of(KERBEROS), name.map_or(null_mut(), |name| name.1));
-        let only = OidSet { count: 1, elements: &mechanism };
+        let (mechanism, name) = (GssOid::of(KERBEROS), name.map_or(null_mut(), |name| name.1));
+        let only = GssOidSet { count: 1, elements: &mechanism };
         let (mut minor, mut found, usage) = (0, Credential(self, null_mut()), usage as c_int);
         let acquire = self.gss_acquire_cred_from;
         // SAFETY: all pointers are valid during the call. The name, the store and the last two results may be null.
@@ -322,8 +322,8 @@ impl Context {
         service: &Name,
         token: &[u8],
     ) -> Result<(Vec<u8>, bool), KerberosError> {
-        let (library, mechanism, input) = (self.0, Oid::of(KERBEROS), Buffer::of(token));
-        let (mut minor, mut flags, mut output) = (0, 0, Buffer::empty());
+        let (library, mechanism, input) = (self.0, GssOid::of(KERBEROS), GssBuffer::of(token));
+        let (mut minor, mut flags, mut output) = (0, 0, GssBuffer::empty());
         // SAFETY: the handles have owners, all pointers are valid during the call, and the null ones are optional.
         let major = unsafe {
             (library.gss_init_sec_context)(
@@ -356,8 +356,8 @@ impl Context {
         own: &Credential,
         token: &[u8],
     ) -> Result<(Vec<u8>, Option<String>), KerberosError> {
-        let (library, input) = (self.0, Buffer::of(token));
-        let (mut minor, mut client, mut output) = (0, Name(library, null_mut()), Buffer::empty());
+        let (library, input) = (self.0, GssBuffer::of(token));
+        let (mut minor, mut client, mut output) = (0, Name(library, null_mut()), GssBuffer::empty());
         // SAFETY: the handles have owners, all pointers are valid during the call, and the null ones are optional.
         let major = unsafe {
             (library.gss_accept_sec_context)(
@@ -378,7 +378,7 @@ impl Context {
         if library.check(major, minor)? {
             return Ok((output, None));
         }
-        let mut text = Buffer::empty();
+        let mut text = GssBuffer::empty();
         // SAFETY: the name has an owner, all pointers are valid during the call, and the null one is optional.
         let major = unsafe { (library.gss_display_name)(&mut minor, client.1, &mut text, null_mut()) };
         let text = library.take(text);
@@ -390,7 +390,7 @@ impl Context {
 
     /// Returns a message with a checksum, not encrypted.
     pub(super) fn wrap(&mut self, message: &[u8]) -> Result<Vec<u8>, KerberosError> {
-        let (mut minor, input, mut output) = (0, Buffer::of(message), Buffer::empty());
+        let (mut minor, input, mut output) = (0, GssBuffer::of(message), GssBuffer::empty());
         // SAFETY: the library checks the handle, all pointers are valid during the call, and the null one is optional.
         let major = unsafe { (self.0.gss_wrap)(&mut minor, self.1, 0, 0, &input, null_mut(), &mut output) };
         let output = self.0.take(output);
@@ -399,7 +399,7 @@ impl Context {
 
     /// Checks a wrapped message, and returns its content.
     pub(super) fn open(&mut self, wrapped: &[u8]) -> Result<Vec<u8>, KerberosError> {
-        let (mut minor, input, mut output) = (0, Buffer::of(wrapped), Buffer::empty());
+        let (mut minor, input, mut output) = (0, GssBuffer::of(wrapped), GssBuffer::empty());
         // SAFETY: the library checks the handle, all pointers are valid during the call, and the null ones are optional.
         let major = unsafe { (self.0.gss_unwrap)(&mut minor, self.1, &input, &mut output, null_mut(), null_mut()) };
         let output = self.0.take(output);

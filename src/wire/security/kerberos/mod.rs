@@ -30,11 +30,11 @@ mod server;
 
 use std::ffi::CString;
 
-pub(crate) use client::{Client, Initiator};
-pub(crate) use server::{Acceptor, Server};
+pub(crate) use client::{KerberosInitiator, KerberosSaslClient};
+pub(crate) use server::{KerberosAcceptor, KerberosSaslServer};
 
-use crate::jaas::LoginModule;
-use crate::{SetupError, files};
+use crate::jaas::JaasLoginModule;
+use crate::{SecurityConfigError, files};
 
 /// The bit for "no security layer" in the first byte of the offer and of the choice.
 const NO_LAYER: u8 = 1;
@@ -48,27 +48,29 @@ fn has_no_layer(message: &[u8]) -> bool {
 }
 
 /// Returns an option of `Krb5LoginModule`.
-fn option(module: Option<&LoginModule>, name: &str) -> Option<String> {
+fn option(module: Option<&JaasLoginModule>, name: &str) -> Option<String> {
     Some(module?.option(name)?.reveal().to_owned())
 }
 
 /// Returns the keytab of `Krb5LoginModule`, unless it is switched off.
-fn keytab_of(module: Option<&LoginModule>) -> Option<String> {
+fn keytab_of(module: Option<&JaasLoginModule>) -> Option<String> {
     let is_off = option(module, "useKeyTab").is_some_and(|value| value.eq_ignore_ascii_case("false"));
     option(module, "keyTab").filter(|_| !is_off)
 }
 
 /// Checks that the keytab in the config `key` can be read, and returns its name for the library.
-fn keytab(key: &str, path: &str) -> Result<CString, SetupError> {
+fn keytab(key: &str, path: &str) -> Result<CString, SecurityConfigError> {
     let path = path.strip_prefix("FILE:").or_else(|| path.strip_prefix("file:")).unwrap_or(path);
     if files::read(key, path)?.first() != Some(&5) {
-        return Err(SetupError(format!("{key} is {path}: the file is not a keytab, as kadmin and ktutil write them")));
+        return Err(SecurityConfigError(format!(
+            "{key} is {path}: the file is not a keytab, as kadmin and ktutil write them"
+        )));
     }
     // The library opens the file at each login, and the working directory may change until then.
-    let path = std::path::absolute(path).map_err(|error| SetupError(format!("{key} is {path}: {error}")))?;
+    let path = std::path::absolute(path).map_err(|error| SecurityConfigError(format!("{key} is {path}: {error}")))?;
     for_library(key, format!("FILE:{}", path.display()))
 }
 
-fn for_library(key: &str, text: String) -> Result<CString, SetupError> {
-    CString::new(text).map_err(|_| SetupError(format!("{key} has a zero byte: it must be a path")))
+fn for_library(key: &str, text: String) -> Result<CString, SecurityConfigError> {
+    CString::new(text).map_err(|_| SecurityConfigError(format!("{key} has a zero byte: it must be a path")))
 }

@@ -8,36 +8,36 @@
 
 use regex::{Captures, Regex};
 
-use crate::SetupError;
+use crate::SecurityConfigError;
 
 const RULE: &str = r"^RULE:\[(\d+):([^\]]*)\](?:\(([^)]*)\))?(?:s/([^/]*)/([^/]*)/(g)?)?/?([LU])?$";
 
 /// The parts of `name@REALM` or `name/host@REALM`: the realm, then the components.
 #[derive(Debug)]
-pub(super) struct Principal<'a>(Vec<&'a str>);
+pub(super) struct KerberosPrincipal<'a>(Vec<&'a str>);
 
-impl<'a> Principal<'a> {
+impl<'a> KerberosPrincipal<'a> {
     /// Splits a principal. Returns `None` for an anonymous one, and for forms that Kafka refuses too.
-    pub(super) fn parse(text: &'a str) -> Option<Principal<'a>> {
+    pub(super) fn parse(text: &'a str) -> Option<KerberosPrincipal<'a>> {
         let (name, realm) = text.split_once('@')?;
         let parts: Vec<&str> = std::iter::once(realm).chain(name.split('/')).collect();
         // A backslash would hide a separator.
         let is_plain = parts.iter().all(|part| !part.is_empty() && !part.contains(['@', '/', '\\']));
-        (is_plain && parts.len() <= 3 && name != "WELLKNOWN/ANONYMOUS").then_some(Principal(parts))
+        (is_plain && parts.len() <= 3 && name != "WELLKNOWN/ANONYMOUS").then_some(KerberosPrincipal(parts))
     }
 }
 
 /// The rules of a listener.
 #[derive(Debug)]
-pub(super) struct PrincipalRules {
+pub(super) struct KerberosPrincipalRules {
     /// `None` is `DEFAULT`.
-    rules: Vec<Option<PrincipalRule>>,
+    rules: Vec<Option<KerberosPrincipalRule>>,
     /// Finds `$1` and the like.
     numbers: Regex,
 }
 
 #[derive(Debug)]
-struct PrincipalRule {
+struct KerberosPrincipalRule {
     components: usize,
     format: String,
     filter: Option<Regex>,
@@ -46,28 +46,34 @@ struct PrincipalRule {
     case: Option<char>,
 }
 
-impl PrincipalRules {
+impl KerberosPrincipalRules {
     /// Parses the rules.
-    pub(super) fn parse(texts: &[String]) -> Result<PrincipalRules, SetupError> {
-        let compiled = |pattern| Regex::new(pattern).map_err(|cause| SetupError(cause.to_string()));
+    pub(super) fn parse(texts: &[String]) -> Result<KerberosPrincipalRules, SecurityConfigError> {
+        let compiled = |pattern| Regex::new(pattern).map_err(|cause| SecurityConfigError(cause.to_string()));
         let (form, numbers) = (compiled(RULE)?, compiled(r"\$(\d+)")?);
         let rule = |text: &String| match text.trim() {
             "DEFAULT" => Ok(None),
             text => {
-                form.captures(text).and_then(|parts| PrincipalRule::of(&parts, &numbers)).map(Some).ok_or_else(|| {
-                    SetupError(format!(
-                        "sasl.kerberos.principal.to.local.rules has {text}: a rule must be DEFAULT, or like \
+                form.captures(text).and_then(|parts| KerberosPrincipalRule::of(&parts, &numbers)).map(Some).ok_or_else(
+                    || {
+                        SecurityConfigError(format!(
+                            "sasl.kerberos.principal.to.local.rules has {text}: a rule must be DEFAULT, or like \
                      RULE:[2:$1@$0](.*@REALM)s/@.*//, with valid patterns and no $N beyond its number of components"
-                    ))
-                })
+                        ))
+                    },
+                )
             }
         };
         let rules = texts.iter().map(rule).collect::<Result<_, _>>()?;
-        Ok(PrincipalRules { rules, numbers })
+        Ok(KerberosPrincipalRules { rules, numbers })
     }
 
     /// Returns the user of a principal; `None` if no rule matches, or if the result is not a simple name.
-    pub(super) fn apply(&self, Principal(parts): &Principal<'_>, default_realm: Option<&str>) -> Option<String> {
+    pub(super) fn apply(
+        &self,
+        KerberosPrincipal(parts): &KerberosPrincipal<'_>,
+        default_realm: Option<&str>,
+    ) -> Option<String> {
         let user = self.rules.iter().find_map(|rule| match (rule, parts.as_slice()) {
             (Some(rule), _) => rule.apply(parts, &self.numbers),
             (None, [realm, name, ..]) if Some(*realm) == default_realm => Some((*name).to_owned()),
@@ -87,8 +93,8 @@ fn of_java(replacement: &str) -> Option<String> {
     Some(converted.into_owned())
 }
 
-impl PrincipalRule {
-    fn of(parts: &Captures<'_>, numbers: &Regex) -> Option<PrincipalRule> {
+impl KerberosPrincipalRule {
+    fn of(parts: &Captures<'_>, numbers: &Regex) -> Option<KerberosPrincipalRule> {
         let part = |index| parts.get(index).map(|found| found.as_str());
         let (components, format): (usize, _) = (part(1)?.parse().ok()?, part(2)?);
         if !numbers.captures_iter(format).all(|found| found[1].parse().is_ok_and(|index: usize| index <= components)) {
@@ -102,7 +108,7 @@ impl PrincipalRule {
             None => None,
         };
         let case = part(7).and_then(|case| case.chars().next());
-        Some(PrincipalRule { components, format: format.to_owned(), filter, substitution, case })
+        Some(KerberosPrincipalRule { components, format: format.to_owned(), filter, substitution, case })
     }
 
     fn apply(&self, parts: &[&str], numbers: &Regex) -> Option<String> {
@@ -132,7 +138,7 @@ mod tests {
 
     fn user(rules: &str, principal: &str) -> Option<String> {
         let rules: Vec<String> = rules.split(',').map(str::to_owned).collect();
-        PrincipalRules::parse(&rules).unwrap().apply(&Principal::parse(principal)?, Some("HOME"))
+        KerberosPrincipalRules::parse(&rules).unwrap().apply(&KerberosPrincipal::parse(principal)?, Some("HOME"))
     }
 
     #[test]
@@ -167,7 +173,7 @@ mod tests {
     #[test]
     fn an_invalid_rule_is_named() {
         for rule in ["default", "RULE:[x:$1]", "RULE:[1:$2]", "RULE:[1:$1]([)", "RULE:[1:$1]s/a/b/X"] {
-            let error = PrincipalRules::parse(&[rule.to_owned()]).unwrap_err();
+            let error = KerberosPrincipalRules::parse(&[rule.to_owned()]).unwrap_err();
             assert!(error.0.contains(&format!("has {rule}: a rule must be")), "{error}");
         }
     }

@@ -4,44 +4,44 @@
 
 use std::ffi::CString;
 
-use strandline_config::security::{self as key, SecurityKeys};
+use strandline_config::security::{self as key, SecurityConfigReader};
 
 use super::error::{KerberosError, KerberosErrorKind};
-use super::library::{Context, Credential, CredentialUsage, Library};
-use super::rules::{Principal, PrincipalRules};
+use super::library::{Context, Credential, GssCredentialUsage, Library};
+use super::rules::{KerberosPrincipal, KerberosPrincipalRules};
 use super::{NO_LAYER, NO_RULE, has_no_layer, keytab, keytab_of, option};
 use crate::sasl::server::SaslResponse;
-use crate::{SetupError, jaas};
+use crate::{SecurityConfigError, jaas};
 
 /// The offer: no security layer, and Kafka's size of 64 KiB.
 const OFFER: [u8; 4] = [NO_LAYER, 1, 0, 0];
 
 /// The Kerberos settings of a listener.
 #[derive(Debug)]
-pub struct Acceptor {
+pub struct KerberosAcceptor {
     keytab: CString,
     /// `None` for every principal in the keytab.
     principal: Option<String>,
-    rules: PrincipalRules,
+    rules: KerberosPrincipalRules,
 }
 
-impl Acceptor {
+impl KerberosAcceptor {
     /// Reads the options of `Krb5LoginModule` in the listener's JAAS text.
-    pub(crate) fn of(keys: &SecurityKeys<'_>) -> Result<Acceptor, SetupError> {
+    pub(crate) fn of(keys: &SecurityConfigReader<'_>) -> Result<KerberosAcceptor, SecurityConfigError> {
         let name = keys.name_of(key::SASL_JAAS_CONFIG);
         let module = keys.own(key::SASL_JAAS_CONFIG).flatten().map(|text| jaas::parse(&text)).transpose();
-        let module = module.map_err(|problem| SetupError(format!("{name}: {problem}")))?;
+        let module = module.map_err(|problem| SecurityConfigError(format!("{name}: {problem}")))?;
         let path = keytab_of(module.as_ref()).ok_or_else(|| {
-            SetupError(format!(
+            SecurityConfigError(format!(
                 "sasl.enabled.mechanisms has GSSAPI, which is Kafka's default, and {name} names no keytab: set it to \
                  com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true keyTab=\"FILE\" \
                  principal=\"kafka/HOST@REALM\"; or enable other mechanisms"
             ))
         })?;
-        let acceptor = Acceptor {
+        let acceptor = KerberosAcceptor {
             keytab: keytab(&format!("keyTab in {name}"), &path)?,
             principal: option(module.as_ref(), "principal").filter(|principal| principal != "*"),
-            rules: PrincipalRules::parse(&keys.get(key::SASL_KERBEROS_PRINCIPAL_TO_LOCAL_RULES))?,
+            rules: KerberosPrincipalRules::parse(&keys.get(key::SASL_KERBEROS_PRINCIPAL_TO_LOCAL_RULES))?,
         };
         // The keytab may get the key later, and the listener's other mechanisms work without it.
         if let Err(KerberosError { text, .. }) = acceptor.begin() {
@@ -54,13 +54,15 @@ impl Acceptor {
     fn begin(&self) -> Result<(Context, Credential), KerberosError> {
         let library = Library::get()?;
         let name = self.principal.as_deref().map(|principal| library.principal(principal)).transpose()?;
-        let own = library.credential(name.as_ref(), CredentialUsage::Accept, &[(c"keytab", self.keytab.as_c_str())])?;
+        let own =
+            library.credential(name.as_ref(), GssCredentialUsage::Accept, &[(c"keytab", self.keytab.as_c_str())])?;
         Ok((Context::new(library), own))
     }
 
     fn user(&self, principal: &str) -> Result<String, SaslResponse> {
         let realm = Library::get().ok().and_then(Library::default_realm);
-        let user = Principal::parse(principal).and_then(|principal| self.rules.apply(&principal, realm.as_deref()));
+        let user =
+            KerberosPrincipal::parse(principal).and_then(|principal| self.rules.apply(&principal, realm.as_deref()));
         user.ok_or_else(|| {
             let cause = format!("{NO_RULE} has a user for {principal}");
             SaslResponse::Refused { sentence: format!("Authentication failed: {cause}"), cause }
@@ -70,11 +72,11 @@ impl Acceptor {
 
 /// The broker's side of one login.
 #[derive(Debug, Default)]
-pub(crate) struct Server(HandshakeStage);
+pub(crate) struct KerberosSaslServer(KerberosServerStage);
 
 /// The message that a broker expects next. The later stages have the user.
 #[derive(Debug, Default)]
-enum HandshakeStage {
+enum KerberosServerStage {
     #[default]
     First,
     Ticket(Context, Credential),
@@ -82,21 +84,21 @@ enum HandshakeStage {
     Choice(Context, String),
 }
 
-impl Server {
+impl KerberosSaslServer {
     /// Returns the answer to a client's message.
-    pub(crate) fn respond(&mut self, message: &[u8], acceptor: &Acceptor) -> SaslResponse {
+    pub(crate) fn respond(&mut self, message: &[u8], acceptor: &KerberosAcceptor) -> SaslResponse {
         self.answer(message, acceptor).unwrap_or_else(|refusal| refusal)
     }
 
-    fn answer(&mut self, message: &[u8], acceptor: &Acceptor) -> Result<SaslResponse, SaslResponse> {
+    fn answer(&mut self, message: &[u8], acceptor: &KerberosAcceptor) -> Result<SaslResponse, SaslResponse> {
         let (mut context, own) = match std::mem::take(&mut self.0) {
-            HandshakeStage::First => acceptor.begin().map_err(|problem| SaslResponse::Refused {
+            KerberosServerStage::First => acceptor.begin().map_err(|problem| SaslResponse::Refused {
                 sentence: "Authentication failed: the broker cannot use its Kerberos library or its keytab".to_owned(),
                 cause: problem.text,
             })?,
-            HandshakeStage::Ticket(context, own) => (context, own),
-            HandshakeStage::Nothing(context, user) => return self.offer(context, user),
-            HandshakeStage::Choice(mut context, user) => {
+            KerberosServerStage::Ticket(context, own) => (context, own),
+            KerberosServerStage::Nothing(context, user) => return self.offer(context, user),
+            KerberosServerStage::Choice(mut context, user) => {
                 // The choice may end with a name. As in Kafka, only the ticket decides who the client is.
                 if !has_no_layer(&context.open(message).map_err(refused)?) {
                     return Err(refused(KerberosError::other(
@@ -111,16 +113,16 @@ impl Server {
         }
         let (token, principal) = context.accept(&own, message).map_err(refused)?;
         self.0 = match principal {
-            None => HandshakeStage::Ticket(context, own),
+            None => KerberosServerStage::Ticket(context, own),
             Some(principal) if token.is_empty() => return self.offer(context, acceptor.user(&principal)?),
-            Some(principal) => HandshakeStage::Nothing(context, acceptor.user(&principal)?),
+            Some(principal) => KerberosServerStage::Nothing(context, acceptor.user(&principal)?),
         };
         Ok(SaslResponse::Continue(token))
     }
 
     fn offer(&mut self, mut context: Context, user: String) -> Result<SaslResponse, SaslResponse> {
         let offer = context.wrap(&OFFER).map_err(refused)?;
-        self.0 = HandshakeStage::Choice(context, user);
+        self.0 = KerberosServerStage::Choice(context, user);
         Ok(SaslResponse::Continue(offer))
     }
 }

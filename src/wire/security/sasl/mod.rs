@@ -19,7 +19,7 @@ use crate::kerberos;
 
 /// A mechanism that clients and brokers support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Mechanism {
+pub enum SaslMechanism {
     /// User and password as they are (RFC 4616).
     Plain,
     /// A password that neither side sends (RFC 7677).
@@ -32,29 +32,34 @@ pub enum Mechanism {
     Gssapi,
 }
 
-impl Mechanism {
+impl SaslMechanism {
     /// All mechanisms.
-    pub const ALL: [Mechanism; 5] =
-        [Mechanism::Plain, Mechanism::ScramSha256, Mechanism::ScramSha512, Mechanism::OauthBearer, Mechanism::Gssapi];
+    pub const ALL: [SaslMechanism; 5] = [
+        SaslMechanism::Plain,
+        SaslMechanism::ScramSha256,
+        SaslMechanism::ScramSha512,
+        SaslMechanism::OauthBearer,
+        SaslMechanism::Gssapi,
+    ];
 
     /// Returns its registered name.
     pub fn name(self) -> &'static str {
         match self {
-            Mechanism::Plain => "PLAIN",
-            Mechanism::ScramSha256 => "SCRAM-SHA-256",
-            Mechanism::ScramSha512 => "SCRAM-SHA-512",
-            Mechanism::OauthBearer => "OAUTHBEARER",
-            Mechanism::Gssapi => "GSSAPI",
+            SaslMechanism::Plain => "PLAIN",
+            SaslMechanism::ScramSha256 => "SCRAM-SHA-256",
+            SaslMechanism::ScramSha512 => "SCRAM-SHA-512",
+            SaslMechanism::OauthBearer => "OAUTHBEARER",
+            SaslMechanism::Gssapi => "GSSAPI",
         }
     }
 
     /// Returns the mechanism with this name.
-    pub fn named(name: &str) -> Option<Mechanism> {
-        Mechanism::ALL.into_iter().find(|mechanism| mechanism.name().eq_ignore_ascii_case(name))
+    pub fn named(name: &str) -> Option<SaslMechanism> {
+        SaslMechanism::ALL.into_iter().find(|mechanism| mechanism.name().eq_ignore_ascii_case(name))
     }
 }
 
-impl fmt::Display for Mechanism {
+impl fmt::Display for SaslMechanism {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -73,40 +78,40 @@ impl From<&str> for SaslError {
 
 /// The client's side of one login.
 #[derive(Debug)]
-pub enum ClientExchange {
+pub enum SaslClientExchange {
     /// PLAIN has no second message.
     Plain,
     /// SCRAM.
-    Scram(Box<scram::Client>),
+    Scram(Box<scram::ScramClient>),
     /// OAUTHBEARER.
-    OauthBearer(oauthbearer::Client),
+    OauthBearer(oauthbearer::OAuthBearerClient),
     /// GSSAPI.
-    Kerberos(Box<kerberos::Client>),
+    Kerberos(Box<kerberos::KerberosSaslClient>),
 }
 
-impl ClientExchange {
+impl SaslClientExchange {
     /// Returns the answer to the server's message; `None` if the exchange is complete.
     ///
     /// # Errors
     /// The message is invalid, or does not prove that the server knows the password.
     pub fn next(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, SaslError> {
         match self {
-            ClientExchange::Plain => Ok(None),
-            ClientExchange::Scram(client) => client.next(message),
-            ClientExchange::OauthBearer(client) => Ok(client.next(message)),
-            ClientExchange::Kerberos(client) => client.next(message),
+            SaslClientExchange::Plain => Ok(None),
+            SaslClientExchange::Scram(client) => client.next(message),
+            SaslClientExchange::OauthBearer(client) => Ok(client.next(message)),
+            SaslClientExchange::Kerberos(client) => client.next(message),
         }
     }
 
     /// Records that the server has refused the login. Returns whether the next login has new credentials that may succeed.
     pub fn note_refusal(&self) -> bool {
-        matches!(self, ClientExchange::Kerberos(client) if client.note_refusal())
+        matches!(self, SaslClientExchange::Kerberos(client) if client.note_refusal())
     }
 
     /// Returns the server's reason for a refusal, with what to check if the mechanism has usual causes.
     pub fn explain(&self, reason: Option<&str>) -> Option<String> {
         match (self, reason) {
-            (ClientExchange::Kerberos(client), Some(reason)) => Some(client.explain(reason)),
+            (SaslClientExchange::Kerberos(client), Some(reason)) => Some(client.explain(reason)),
             _ => reason.map(str::to_owned),
         }
     }

@@ -14,9 +14,9 @@ const SEPARATOR: &str = "\u{1}";
 
 /// The client's side.
 #[derive(Debug, Default)]
-pub struct Client {}
+pub struct OAuthBearerClient {}
 
-impl Client {
+impl OAuthBearerClient {
     /// Returns the client's message.
     pub fn first(token: &Secret, extensions: &[(String, String)]) -> Vec<u8> {
         let mut message = format!("n,,{SEPARATOR}auth=Bearer {}{SEPARATOR}", token.reveal());
@@ -35,7 +35,7 @@ impl Client {
 
 /// A client's message.
 #[derive(Debug, PartialEq, Eq)]
-pub struct ClientInitialResponse {
+pub struct OAuthInitialResponse {
     /// The token.
     pub token: Secret,
     /// The extensions.
@@ -46,7 +46,7 @@ pub struct ClientInitialResponse {
 ///
 /// # Errors
 /// The message is malformed.
-pub fn read(message: &[u8]) -> Result<ClientInitialResponse, SaslError> {
+pub fn read(message: &[u8]) -> Result<OAuthInitialResponse, SaslError> {
     let must = "the OAUTHBEARER message must be n,, and auth=Bearer TOKEN";
     let text = std::str::from_utf8(message).map_err(|_| must)?;
     let (header, rest) = text.split_once(SEPARATOR).ok_or(must)?;
@@ -67,7 +67,7 @@ pub fn read(message: &[u8]) -> Result<ClientInitialResponse, SaslError> {
         }
     }
     let token = token.filter(|token| !token.reveal().is_empty()).ok_or(must)?;
-    Ok(ClientInitialResponse { token, extensions })
+    Ok(OAuthInitialResponse { token, extensions })
 }
 
 /// Returns the server's first answer to a token that it refuses.
@@ -82,9 +82,9 @@ mod tests {
     #[test]
     fn a_token_is_sent_with_extensions() {
         let (token, extensions) = (Secret::new("vF9dft4qmT"), vec![("host".to_owned(), "a=b".to_owned())]);
-        let message = Client::first(&token, &extensions);
+        let message = OAuthBearerClient::first(&token, &extensions);
         assert_eq!(message, b"n,,\x01auth=Bearer vF9dft4qmT\x01host=a=b\x01\x01");
-        assert_eq!(read(&message), Ok(ClientInitialResponse { token, extensions }));
+        assert_eq!(read(&message), Ok(OAuthInitialResponse { token, extensions }));
         // The example of RFC 7628, section 4.1, has an authorization id and further pairs.
         let example = b"n,a=user@example.com,\x01host=server.example.com\x01port=143\x01auth=Bearer vF9dft4qmTc2Nvb3RlckBhbHRhdmlzdGEuY29tCg==\x01\x01";
         assert_eq!(read(example).unwrap().extensions.len(), 2);
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn a_refusal_is_answered_with_one_byte() {
-        assert_eq!(Client::default().next(b""), None);
-        assert_eq!(Client::default().next(&refusal()), Some(vec![1]));
+        assert_eq!(OAuthBearerClient::default().next(b""), None);
+        assert_eq!(OAuthBearerClient::default().next(&refusal()), Some(vec![1]));
     }
 }

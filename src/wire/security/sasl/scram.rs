@@ -7,7 +7,7 @@
 //! c=biws,r=NONCE..,p=PROOF      ----------> checks the proof
 //! checks the signature          <---------- v=SIGNATURE
 //! ```
-//! The server stores neither the password nor what would replace it at a login ([`Credential`]).
+//! The server stores neither the password nor what would replace it at a login ([`StoredScramCredential`]).
 
 use std::num::NonZeroU32;
 
@@ -25,18 +25,18 @@ const MAX_ITERATIONS: u32 = 1_000_000;
 
 /// The hash function of a mechanism.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Hash {
+pub enum ScramHashAlgorithm {
     /// SCRAM-SHA-256
     Sha256,
     /// SCRAM-SHA-512
     Sha512,
 }
 
-impl Hash {
+impl ScramHashAlgorithm {
     fn hmac(self) -> hmac::Algorithm {
         match self {
-            Hash::Sha256 => hmac::HMAC_SHA256,
-            Hash::Sha512 => hmac::HMAC_SHA512,
+            ScramHashAlgorithm::Sha256 => hmac::HMAC_SHA256,
+            ScramHashAlgorithm::Sha512 => hmac::HMAC_SHA512,
         }
     }
 
@@ -46,8 +46,8 @@ impl Hash {
 
     fn digest(self, bytes: &[u8]) -> Vec<u8> {
         let algorithm = match self {
-            Hash::Sha256 => &digest::SHA256,
-            Hash::Sha512 => &digest::SHA512,
+            ScramHashAlgorithm::Sha256 => &digest::SHA256,
+            ScramHashAlgorithm::Sha512 => &digest::SHA512,
         };
         digest::digest(algorithm, bytes).as_ref().to_vec()
     }
@@ -55,8 +55,8 @@ impl Hash {
     /// Returns the salted password.
     pub fn salted(self, password: &Secret, salt: &[u8], iterations: NonZeroU32) -> Vec<u8> {
         let (algorithm, length) = match self {
-            Hash::Sha256 => (pbkdf2::PBKDF2_HMAC_SHA256, digest::SHA256_OUTPUT_LEN),
-            Hash::Sha512 => (pbkdf2::PBKDF2_HMAC_SHA512, digest::SHA512_OUTPUT_LEN),
+            ScramHashAlgorithm::Sha256 => (pbkdf2::PBKDF2_HMAC_SHA256, digest::SHA256_OUTPUT_LEN),
+            ScramHashAlgorithm::Sha512 => (pbkdf2::PBKDF2_HMAC_SHA512, digest::SHA512_OUTPUT_LEN),
         };
         let mut salted = vec![0; length];
         pbkdf2::derive(algorithm, iterations, salt, password.reveal().as_bytes(), &mut salted);
@@ -66,7 +66,7 @@ impl Hash {
 
 /// What a server stores of a user's password.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Credential {
+pub struct StoredScramCredential {
     /// The salt.
     pub salt: Vec<u8>,
     /// The number of iterations.
@@ -77,18 +77,18 @@ pub struct Credential {
     pub server_key: Vec<u8>,
 }
 
-impl Credential {
+impl StoredScramCredential {
     /// Creates a credential from the salted password.
-    pub fn of_salted(hash: Hash, salted: &[u8], salt: Vec<u8>, iterations: u32) -> Credential {
+    pub fn of_salted(hash: ScramHashAlgorithm, salted: &[u8], salt: Vec<u8>, iterations: u32) -> StoredScramCredential {
         let stored_key = hash.digest(&hash.sign(salted, b"Client Key"));
-        Credential { salt, iterations, stored_key, server_key: hash.sign(salted, b"Server Key") }
+        StoredScramCredential { salt, iterations, stored_key, server_key: hash.sign(salted, b"Server Key") }
     }
 }
 
 /// The client's side.
 #[derive(Debug)]
-pub struct Client {
-    hash: Hash,
+pub struct ScramClient {
+    hash: ScramHashAlgorithm,
     password: Secret,
     nonce: String,
     first_bare: String,
@@ -96,21 +96,21 @@ pub struct Client {
     signature: Option<Vec<u8>>,
 }
 
-impl Client {
+impl ScramClient {
     /// Returns the client's side and its first message. `nonce` must be random, printable and without commas.
     /// `extensions` are those of Kafka, such as `tokenauth=true`.
     pub fn first(
-        hash: Hash,
+        hash: ScramHashAlgorithm,
         user: &str,
         password: Secret,
         nonce: String,
         extensions: &[(&str, &str)],
-    ) -> (Client, Vec<u8>) {
+    ) -> (ScramClient, Vec<u8>) {
         let user = user.replace('=', "=3D").replace(',', "=2C");
         let mut first_bare = format!("n={user},r={nonce}");
         extensions.iter().for_each(|(key, value)| first_bare.push_str(&format!(",{key}={value}")));
         let message = format!("n,,{first_bare}").into_bytes();
-        (Client { hash, password, nonce, first_bare, signature: None }, message)
+        (ScramClient { hash, password, nonce, first_bare, signature: None }, message)
     }
 
     /// Returns the answer to the server's message; `None` after its last one.
@@ -156,7 +156,7 @@ impl Client {
 
 /// A client's first message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClientFirstMessage {
+pub struct ScramClientFirstMessage {
     /// The user.
     pub user: String,
     /// Whether the user is the id of a delegation token.
@@ -166,12 +166,12 @@ pub struct ClientFirstMessage {
     bare: String,
 }
 
-impl ClientFirstMessage {
+impl ScramClientFirstMessage {
     /// Reads a client's first message.
     ///
     /// # Errors
     /// The message is malformed.
-    pub fn read(message: &[u8]) -> Result<ClientFirstMessage, SaslError> {
+    pub fn read(message: &[u8]) -> Result<ScramClientFirstMessage, SaslError> {
         let must = "the first SCRAM message must be n,,n=USER,r=NONCE";
         let text = std::str::from_utf8(message).map_err(|_| must)?;
         let end = text.match_indices(',').nth(1).ok_or(must)?.0 + 1;
@@ -185,7 +185,7 @@ impl ClientFirstMessage {
         if !acts_as.is_empty() && acts_as != user {
             return Err("the authorization id must be empty or the user".into());
         }
-        Ok(ClientFirstMessage {
+        Ok(ScramClientFirstMessage {
             user: unescape(user).ok_or("the SCRAM user has an invalid escape: only =2C and =3D exist")?,
             is_token: field(bare, "tokenauth").is_some_and(|value| value.eq_ignore_ascii_case("true")),
             nonce: nonce.to_owned(),
@@ -197,22 +197,27 @@ impl ClientFirstMessage {
 
 /// The server's side, after the client's first message.
 #[derive(Debug)]
-pub struct Server {
-    hash: Hash,
-    credential: Credential,
+pub struct ScramServer {
+    hash: ScramHashAlgorithm,
+    credential: StoredScramCredential,
     nonce: String,
     header: String,
     /// The two messages so far.
     authenticated: String,
 }
 
-impl Server {
+impl ScramServer {
     /// Returns the server's side and its first message. `nonce` must be random, printable and without commas.
-    pub fn challenge(hash: Hash, hello: &ClientFirstMessage, credential: Credential, nonce: &str) -> (Server, Vec<u8>) {
+    pub fn challenge(
+        hash: ScramHashAlgorithm,
+        hello: &ScramClientFirstMessage,
+        credential: StoredScramCredential,
+        nonce: &str,
+    ) -> (ScramServer, Vec<u8>) {
         let nonce = format!("{}{nonce}", hello.nonce);
         let message = format!("r={nonce},s={},i={}", BASE64.encode(&credential.salt), credential.iterations);
         let authenticated = format!("{},{message}", hello.bare);
-        (Server { hash, credential, nonce, header: hello.header.clone(), authenticated }, message.into_bytes())
+        (ScramServer { hash, credential, nonce, header: hello.header.clone(), authenticated }, message.into_bytes())
     }
 
     /// Checks the client's proof, and returns the server's last message; `None` if the password is wrong.
@@ -278,21 +283,25 @@ mod tests {
     const SERVER_NONCE: &str = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
     const SALT: &str = "W22ZaJ0SNY7soEsUEjb6gQ==";
 
-    fn credential(hash: Hash, password: &str) -> Credential {
+    fn credential(hash: ScramHashAlgorithm, password: &str) -> StoredScramCredential {
         let salt = BASE64.decode(SALT).unwrap();
         let salted = hash.salted(&Secret::new(password), &salt, NonZeroU32::new(4096).unwrap());
-        Credential::of_salted(hash, &salted, salt, 4096)
+        StoredScramCredential::of_salted(hash, &salted, salt, 4096)
     }
 
     #[test]
     fn the_exchange_is_that_of_rfc_7677() {
         let (mut client, first) =
-            Client::first(Hash::Sha256, "user", Secret::new("pencil"), CLIENT_NONCE.to_owned(), &[]);
+            ScramClient::first(ScramHashAlgorithm::Sha256, "user", Secret::new("pencil"), CLIENT_NONCE.to_owned(), &[]);
         assert_eq!(first, b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO");
-        let hello = ClientFirstMessage::read(&first).unwrap();
+        let hello = ScramClientFirstMessage::read(&first).unwrap();
         assert_eq!((hello.user.as_str(), hello.is_token), ("user", false));
-        let (server, challenge) =
-            Server::challenge(Hash::Sha256, &hello, credential(Hash::Sha256, "pencil"), SERVER_NONCE);
+        let (server, challenge) = ScramServer::challenge(
+            ScramHashAlgorithm::Sha256,
+            &hello,
+            credential(ScramHashAlgorithm::Sha256, "pencil"),
+            SERVER_NONCE,
+        );
         let expected = "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096";
         assert_eq!(challenge, expected.as_bytes());
         let proof = client.next(&challenge).unwrap().unwrap();
@@ -306,15 +315,15 @@ mod tests {
 
     #[test]
     fn wrong_passwords_fail_on_both_sides() {
-        for hash in [Hash::Sha256, Hash::Sha512] {
+        for hash in [ScramHashAlgorithm::Sha256, ScramHashAlgorithm::Sha512] {
             let extensions = [("tokenauth", "true")];
-            let (mut client, first) = Client::first(hash, "a,b=c", Secret::new("x"), "n".to_owned(), &extensions);
-            let hello = ClientFirstMessage::read(&first).unwrap();
+            let (mut client, first) = ScramClient::first(hash, "a,b=c", Secret::new("x"), "n".to_owned(), &extensions);
+            let hello = ScramClientFirstMessage::read(&first).unwrap();
             assert_eq!((hello.user.as_str(), hello.is_token), ("a,b=c", true));
-            let (server, challenge) = Server::challenge(hash, &hello, credential(hash, "y"), "m");
+            let (server, challenge) = ScramServer::challenge(hash, &hello, credential(hash, "y"), "m");
             let proof = client.next(&challenge).unwrap().unwrap();
             assert_eq!(server.verify(&proof), Ok(None));
-            let (right, _) = Server::challenge(hash, &hello, credential(hash, "x"), "m");
+            let (right, _) = ScramServer::challenge(hash, &hello, credential(hash, "x"), "m");
             assert!(right.verify(&proof).unwrap().is_some());
             assert!(client.next(b"v=AAAA").unwrap_err().0.contains("does not know the password"));
         }
@@ -322,8 +331,13 @@ mod tests {
 
     #[test]
     fn an_old_librdkafka_repeats_its_nonce() {
-        let hello = ClientFirstMessage::read(b"n,,n=u,r=ab").unwrap();
-        let (server, _) = Server::challenge(Hash::Sha256, &hello, credential(Hash::Sha256, "x"), "cd");
+        let hello = ScramClientFirstMessage::read(b"n,,n=u,r=ab").unwrap();
+        let (server, _) = ScramServer::challenge(
+            ScramHashAlgorithm::Sha256,
+            &hello,
+            credential(ScramHashAlgorithm::Sha256, "x"),
+            "cd",
+        );
         assert_eq!(server.verify(b"c=biws,r=ababcd,p=AAAA"), Ok(None));
         assert!(server.verify(b"c=biws,r=abcde,p=AAAA").is_err());
     }
@@ -331,7 +345,8 @@ mod tests {
     #[test]
     fn a_server_cannot_make_the_client_work_for_ever() {
         for iterations in ["1", "4095", "4294967295", "x"] {
-            let (mut client, _) = Client::first(Hash::Sha256, "u", Secret::new("p"), "n".to_owned(), &[]);
+            let (mut client, _) =
+                ScramClient::first(ScramHashAlgorithm::Sha256, "u", Secret::new("p"), "n".to_owned(), &[]);
             assert!(client.next(format!("r=nm,s=AAAA,i={iterations}").as_bytes()).is_err());
         }
     }
@@ -339,12 +354,12 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn any_message_is_read_or_refused(message in proptest::collection::vec(0..=255u8, 0..80), text in "[a-z=,0-9]{0,40}") {
-            let hello = ClientFirstMessage::read(b"n,,n=u,r=ab").unwrap();
-            let (server, _) = Server::challenge(Hash::Sha256, &hello, credential(Hash::Sha256, "x"), "cd");
+            let hello = ScramClientFirstMessage::read(b"n,,n=u,r=ab").unwrap();
+            let (server, _) = ScramServer::challenge(ScramHashAlgorithm::Sha256, &hello, credential(ScramHashAlgorithm::Sha256, "x"), "cd");
             for message in [&message[..], text.as_bytes()] {
-                let _ = ClientFirstMessage::read(message);
+                let _ = ScramClientFirstMessage::read(message);
                 let _ = server.verify(message);
-                let _ = Client::first(Hash::Sha256, "u", Secret::new("p"), "n".to_owned(), &[]).0.next(message);
+                let _ = ScramClient::first(ScramHashAlgorithm::Sha256, "u", Secret::new("p"), "n".to_owned(), &[]).0.next(message);
             }
         }
     }

@@ -7,21 +7,26 @@ use std::num::NonZeroU32;
 use ring::hmac;
 use strandline_common::ids::Timestamp;
 
-use super::{Mechanism, oauthbearer, plain, scram};
+use super::{SaslMechanism, oauthbearer, plain, scram};
 use crate::Secret;
-use crate::delegation::TokenCredential;
-use crate::kerberos::{self, Acceptor};
+use crate::delegation::DelegationTokenCredential;
+use crate::kerberos::{self, KerberosAcceptor};
 
 /// The users that a listener knows.
-pub trait Accounts {
+pub trait SaslAccounts {
     /// Returns whether this is the user's password, for PLAIN.
     fn is_password(&self, user: &str, password: &str) -> bool;
 
     /// Returns the user's credential for SCRAM.
-    fn credential(&self, hash: scram::Hash, user: &str) -> Option<scram::Credential>;
+    fn credential(&self, hash: scram::ScramHashAlgorithm, user: &str) -> Option<scram::StoredScramCredential>;
 
     /// Returns a delegation token by its id, unless it is unknown or expired.
-    fn delegation_token(&self, hash: scram::Hash, id: &str, now: Timestamp) -> Option<TokenCredential>;
+    fn delegation_token(
+        &self,
+        hash: scram::ScramHashAlgorithm,
+        id: &str,
+        now: Timestamp,
+    ) -> Option<DelegationTokenCredential>;
 
     /// Returns the user of a token and when it expires.
     ///
@@ -30,7 +35,7 @@ pub trait Accounts {
     fn token(&self, token: &str, now: Timestamp) -> Result<(String, Timestamp), String>;
 
     /// Returns the keytab and the rules for GSSAPI.
-    fn kerberos(&self) -> Option<&Acceptor> {
+    fn kerberos(&self) -> Option<&KerberosAcceptor> {
         None
     }
 }
@@ -67,9 +72,9 @@ pub enum SaslResponse {
 }
 
 impl SaslResponse {
-    fn refused(mechanism: Mechanism, cause: impl Into<String>) -> SaslResponse {
+    fn refused(mechanism: SaslMechanism, cause: impl Into<String>) -> SaslResponse {
         let sentence = match mechanism {
-            Mechanism::Plain => "Authentication failed: Invalid username or password".to_owned(),
+            SaslMechanism::Plain => "Authentication failed: Invalid username or password".to_owned(),
             other => format!(
                 "Authentication failed during authentication due to invalid credentials with SASL mechanism {other}"
             ),
@@ -80,49 +85,55 @@ impl SaslResponse {
 
 /// The state of a login.
 #[derive(Debug)]
-pub struct ServerExchange {
-    mechanism: Mechanism,
-    state: LoginState,
+pub struct SaslServerExchange {
+    mechanism: SaslMechanism,
+    state: SaslExchangeState,
 }
 
 #[derive(Debug)]
-enum LoginState {
+enum SaslExchangeState {
     Start,
     /// SCRAM: the name that the client sent, the user, unless it does not exist, and the challenge.
-    Challenged(String, Option<ClaimedIdentity>, Box<scram::Server>),
+    Challenged(String, Option<ClaimedScramIdentity>, Box<scram::ScramServer>),
     /// OAUTHBEARER: why the token was refused; the client must confirm that it has read the refusal.
     TokenRefused(String),
     /// GSSAPI, after the first message.
-    Kerberos(kerberos::Server),
+    Kerberos(kerberos::KerberosSaslServer),
 }
 
 /// The user that a client of SCRAM claims to be.
 #[derive(Debug)]
-struct ClaimedIdentity {
+struct ClaimedScramIdentity {
     user: String,
     expires: Option<Timestamp>,
     is_delegated: bool,
 }
 
-impl ServerExchange {
+impl SaslServerExchange {
     /// Begins a login.
-    pub fn new(mechanism: Mechanism) -> ServerExchange {
-        ServerExchange { mechanism, state: LoginState::Start }
+    pub fn new(mechanism: SaslMechanism) -> SaslServerExchange {
+        SaslServerExchange { mechanism, state: SaslExchangeState::Start }
     }
 
     /// Returns the answer to a client's message. `nonce` is random text without commas.
-    pub fn respond(&mut self, message: &[u8], accounts: &dyn Accounts, nonce: &str, now: Timestamp) -> SaslResponse {
+    pub fn respond(
+        &mut self,
+        message: &[u8],
+        accounts: &dyn SaslAccounts,
+        nonce: &str,
+        now: Timestamp,
+    ) -> SaslResponse {
         let mechanism = self.mechanism;
         let hash = match mechanism {
-            Mechanism::Plain => return answer_plain(message, accounts),
-            Mechanism::OauthBearer => return self.answer_token(message, accounts, now),
-            Mechanism::Gssapi => return self.answer_ticket(message, accounts),
-            Mechanism::ScramSha256 => scram::Hash::Sha256,
-            Mechanism::ScramSha512 => scram::Hash::Sha512,
+            SaslMechanism::Plain => return answer_plain(message, accounts),
+            SaslMechanism::OauthBearer => return self.answer_token(message, accounts, now),
+            SaslMechanism::Gssapi => return self.answer_ticket(message, accounts),
+            SaslMechanism::ScramSha256 => scram::ScramHashAlgorithm::Sha256,
+            SaslMechanism::ScramSha512 => scram::ScramHashAlgorithm::Sha512,
         };
-        match std::mem::replace(&mut self.state, LoginState::Start) {
-            LoginState::Challenged(name, user, server) => match (server.verify(message), user) {
-                (Ok(Some(message)), Some(ClaimedIdentity { user, expires, is_delegated })) => {
+        match std::mem::replace(&mut self.state, SaslExchangeState::Start) {
+            SaslExchangeState::Challenged(name, user, server) => match (server.verify(message), user) {
+                (Ok(Some(message)), Some(ClaimedScramIdentity { user, expires, is_delegated })) => {
                     SaslResponse::Accepted { message, user, expires, is_delegated }
                 }
                 (Err(error), _) => SaslResponse::refused(mechanism, error.to_string()),
@@ -131,47 +142,47 @@ impl ServerExchange {
                     SaslResponse::refused(mechanism, format!("the password of {} is wrong", quoted(&name)))
                 }
             },
-            _ => match scram::ClientFirstMessage::read(message) {
+            _ => match scram::ScramClientFirstMessage::read(message) {
                 Err(error) => SaslResponse::refused(mechanism, error.to_string()),
                 Ok(hello) => {
                     let known = if hello.is_token {
                         accounts.delegation_token(hash, &hello.user, now).map(|token| {
                             let (user, expires) = (token.owner, Some(token.expires));
-                            (ClaimedIdentity { user, expires, is_delegated: true }, token.credential)
+                            (ClaimedScramIdentity { user, expires, is_delegated: true }, token.credential)
                         })
                     } else {
                         accounts.credential(hash, &hello.user).map(|credential| {
                             (
-                                ClaimedIdentity { user: hello.user.clone(), expires: None, is_delegated: false },
+                                ClaimedScramIdentity { user: hello.user.clone(), expires: None, is_delegated: false },
                                 credential,
                             )
                         })
                     };
                     let (claimed, credential) = known.unzip();
                     let credential = credential.unwrap_or_else(|| no_credential(&hello.user));
-                    let (server, challenge) = scram::Server::challenge(hash, &hello, credential, nonce);
-                    self.state = LoginState::Challenged(hello.user, claimed, Box::new(server));
+                    let (server, challenge) = scram::ScramServer::challenge(hash, &hello, credential, nonce);
+                    self.state = SaslExchangeState::Challenged(hello.user, claimed, Box::new(server));
                     SaslResponse::Continue(challenge)
                 }
             },
         }
     }
 
-    fn answer_ticket(&mut self, message: &[u8], accounts: &dyn Accounts) -> SaslResponse {
+    fn answer_ticket(&mut self, message: &[u8], accounts: &dyn SaslAccounts) -> SaslResponse {
         let Some(acceptor) = accounts.kerberos() else {
             return SaslResponse::refused(self.mechanism, "the listener has no keytab");
         };
-        let mut server = match std::mem::replace(&mut self.state, LoginState::Start) {
-            LoginState::Kerberos(server) => server,
-            _ => kerberos::Server::default(),
+        let mut server = match std::mem::replace(&mut self.state, SaslExchangeState::Start) {
+            SaslExchangeState::Kerberos(server) => server,
+            _ => kerberos::KerberosSaslServer::default(),
         };
         let answer = server.respond(message, acceptor);
-        self.state = LoginState::Kerberos(server);
+        self.state = SaslExchangeState::Kerberos(server);
         answer
     }
 
-    fn answer_token(&mut self, message: &[u8], accounts: &dyn Accounts, now: Timestamp) -> SaslResponse {
-        if let LoginState::TokenRefused(cause) = &self.state {
+    fn answer_token(&mut self, message: &[u8], accounts: &dyn SaslAccounts, now: Timestamp) -> SaslResponse {
+        if let SaslExchangeState::TokenRefused(cause) = &self.state {
             let sentence = String::from_utf8_lossy(&oauthbearer::refusal()).into_owned();
             return SaslResponse::Refused { sentence, cause: cause.clone() };
         }
@@ -184,7 +195,7 @@ impl ServerExchange {
                 SaslResponse::Accepted { message: Vec::new(), user, expires: Some(expires), is_delegated: false }
             }
             Err(cause) => {
-                self.state = LoginState::TokenRefused(cause);
+                self.state = SaslExchangeState::TokenRefused(cause);
                 SaslResponse::Continue(oauthbearer::refusal())
             }
         }
@@ -196,16 +207,16 @@ fn quoted(name: &str) -> String {
     format!("user {:?}", name.chars().take(64).collect::<String>())
 }
 
-fn answer_plain(message: &[u8], accounts: &dyn Accounts) -> SaslResponse {
+fn answer_plain(message: &[u8], accounts: &dyn SaslAccounts) -> SaslResponse {
     match plain::read(message) {
         Ok((user, password)) if accounts.is_password(user, password) => {
             SaslResponse::Accepted { message: Vec::new(), user: user.to_owned(), expires: None, is_delegated: false }
         }
         Ok((user, _)) => {
             let cause = format!("{} does not exist, or its password is wrong", quoted(user));
-            SaslResponse::refused(Mechanism::Plain, cause)
+            SaslResponse::refused(SaslMechanism::Plain, cause)
         }
-        Err(error) => SaslResponse::refused(Mechanism::Plain, error.to_string()),
+        Err(error) => SaslResponse::refused(SaslMechanism::Plain, error.to_string()),
     }
 }
 
@@ -217,30 +228,36 @@ fn salt(user: &str) -> Vec<u8> {
 }
 
 /// Returns the credential for a password that the broker knows.
-pub fn credential(hash: scram::Hash, user: &str, password: &Secret) -> Option<scram::Credential> {
+pub fn credential(
+    hash: scram::ScramHashAlgorithm,
+    user: &str,
+    password: &Secret,
+) -> Option<scram::StoredScramCredential> {
     let (salt, iterations) = (salt(user), NonZeroU32::new(scram::LEAST_ITERATIONS)?);
     let salted = hash.salted(password, &salt, iterations);
-    Some(scram::Credential::of_salted(hash, &salted, salt, iterations.get()))
+    Some(scram::StoredScramCredential::of_salted(hash, &salted, salt, iterations.get()))
 }
 
 /// Returns a credential for a user that does not exist.
-fn no_credential(user: &str) -> scram::Credential {
+fn no_credential(user: &str) -> scram::StoredScramCredential {
     let (iterations, no_key) = (scram::LEAST_ITERATIONS, vec![0; 32]);
-    scram::Credential { salt: salt(user), iterations, stored_key: no_key.clone(), server_key: no_key }
+    scram::StoredScramCredential { salt: salt(user), iterations, stored_key: no_key.clone(), server_key: no_key }
 }
 
 /// The users of a listener for PLAIN: `user_NAME="PASSWORD"` in its JAAS text.
 #[derive(Debug, Clone, Default)]
-pub struct Passwords(Vec<(String, Secret)>);
+pub struct SaslPlainPasswords(Vec<(String, Secret)>);
 
-impl Passwords {
+impl SaslPlainPasswords {
     /// Reads the users from a login module.
-    pub fn of(module: &crate::jaas::LoginModule) -> Passwords {
-        Passwords(module.options("user_").map(|(user, password)| (user.to_owned(), password.clone())).collect())
+    pub fn of(module: &crate::jaas::JaasLoginModule) -> SaslPlainPasswords {
+        SaslPlainPasswords(
+            module.options("user_").map(|(user, password)| (user.to_owned(), password.clone())).collect(),
+        )
     }
 
     /// Returns the credential of a user for SCRAM.
-    pub fn credential(&self, hash: scram::Hash, user: &str) -> Option<scram::Credential> {
+    pub fn credential(&self, hash: scram::ScramHashAlgorithm, user: &str) -> Option<scram::StoredScramCredential> {
         let (_, password) = self.0.iter().find(|(known, _)| known == user)?;
         credential(hash, user, password)
     }
@@ -263,19 +280,28 @@ mod tests {
     /// password `secret` until 9.
     struct App;
 
-    impl Accounts for App {
+    impl SaslAccounts for App {
         fn is_password(&self, user: &str, password: &str) -> bool {
             user == "app" && is_same(password, "secret")
         }
 
-        fn credential(&self, hash: scram::Hash, user: &str) -> Option<scram::Credential> {
+        fn credential(&self, hash: scram::ScramHashAlgorithm, user: &str) -> Option<scram::StoredScramCredential> {
             let salted = hash.salted(&Secret::new("secret"), b"salt", NonZeroU32::new(4096)?);
-            (user == "app").then(|| scram::Credential::of_salted(hash, &salted, b"salt".to_vec(), 4096))
+            (user == "app").then(|| scram::StoredScramCredential::of_salted(hash, &salted, b"salt".to_vec(), 4096))
         }
 
-        fn delegation_token(&self, hash: scram::Hash, id: &str, now: Timestamp) -> Option<TokenCredential> {
+        fn delegation_token(
+            &self,
+            hash: scram::ScramHashAlgorithm,
+            id: &str,
+            now: Timestamp,
+        ) -> Option<DelegationTokenCredential> {
             let credential = self.credential(hash, "app")?;
-            (id == "id" && now <= 9).then(|| TokenCredential { owner: "app".to_owned(), credential, expires: 9 })
+            (id == "id" && now <= 9).then(|| DelegationTokenCredential {
+                owner: "app".to_owned(),
+                credential,
+                expires: 9,
+            })
         }
 
         fn token(&self, token: &str, _: Timestamp) -> Result<(String, Timestamp), String> {
@@ -284,31 +310,35 @@ mod tests {
     }
 
     /// Plays a whole login, and returns the last answer, or the client's error.
-    fn log_in(mechanism: Mechanism, user: &str, secret: &str) -> Result<SaslResponse, SaslError> {
+    fn log_in(mechanism: SaslMechanism, user: &str, secret: &str) -> Result<SaslResponse, SaslError> {
         log_in_at(0, mechanism, user, secret, &[])
     }
 
     fn log_in_at(
         now: Timestamp,
-        mechanism: Mechanism,
+        mechanism: SaslMechanism,
         user: &str,
         secret: &str,
         extensions: &[(&str, &str)],
     ) -> Result<SaslResponse, SaslError> {
         let secret = Secret::new(secret);
         let (mut client, mut message) = match mechanism {
-            Mechanism::Plain => (sasl::ClientExchange::Plain, plain::first(user, &secret)),
-            Mechanism::OauthBearer => {
-                let first = oauthbearer::Client::first(&secret, &[]);
-                (sasl::ClientExchange::OauthBearer(oauthbearer::Client::default()), first)
+            SaslMechanism::Plain => (sasl::SaslClientExchange::Plain, plain::first(user, &secret)),
+            SaslMechanism::OauthBearer => {
+                let first = oauthbearer::OAuthBearerClient::first(&secret, &[]);
+                (sasl::SaslClientExchange::OauthBearer(oauthbearer::OAuthBearerClient::default()), first)
             }
             _ => {
-                let hash = if mechanism == Mechanism::ScramSha256 { scram::Hash::Sha256 } else { scram::Hash::Sha512 };
-                let (client, first) = scram::Client::first(hash, user, secret, "nonce".to_owned(), extensions);
-                (sasl::ClientExchange::Scram(Box::new(client)), first)
+                let hash = if mechanism == SaslMechanism::ScramSha256 {
+                    scram::ScramHashAlgorithm::Sha256
+                } else {
+                    scram::ScramHashAlgorithm::Sha512
+                };
+                let (client, first) = scram::ScramClient::first(hash, user, secret, "nonce".to_owned(), extensions);
+                (sasl::SaslClientExchange::Scram(Box::new(client)), first)
             }
         };
-        let mut server = ServerExchange::new(mechanism);
+        let mut server = SaslServerExchange::new(mechanism);
         loop {
             match server.respond(&message, &App, "more", now) {
                 SaslResponse::Continue(challenge) => message = client.next(&challenge)?.unwrap_or_default(),
@@ -324,9 +354,9 @@ mod tests {
     #[test]
     fn the_right_secret_is_accepted_and_others_are_refused() {
         // Kerberos needs a realm, which the tests in Python have.
-        for mechanism in Mechanism::ALL.into_iter().filter(|mechanism| *mechanism != Mechanism::Gssapi) {
+        for mechanism in SaslMechanism::ALL.into_iter().filter(|mechanism| *mechanism != SaslMechanism::Gssapi) {
             let (right, expires) =
-                if mechanism == Mechanism::OauthBearer { ("good", Some(7)) } else { ("secret", None) };
+                if mechanism == SaslMechanism::OauthBearer { ("good", Some(7)) } else { ("secret", None) };
             let accepted =
                 SaslResponse::Accepted { message: Vec::new(), user: "app".to_owned(), expires, is_delegated: false };
             assert_eq!(log_in(mechanism, "app", right), Ok(accepted), "{mechanism}");
@@ -338,7 +368,7 @@ mod tests {
     #[test]
     fn a_delegation_token_logs_in_as_its_owner_until_it_expires() {
         let token = [("tokenauth", "true")];
-        for mechanism in [Mechanism::ScramSha256, Mechanism::ScramSha512] {
+        for mechanism in [SaslMechanism::ScramSha256, SaslMechanism::ScramSha512] {
             let log_in = |now, id, secret, extensions| log_in_at(now, mechanism, id, secret, extensions).unwrap();
             let (message, user) = (Vec::new(), "app".to_owned());
             let accepted = SaslResponse::Accepted { message, user, expires: Some(9), is_delegated: true };
@@ -355,7 +385,7 @@ mod tests {
 
     #[test]
     fn a_refusal_does_not_reveal_whether_the_user_exists() {
-        for mechanism in [Mechanism::Plain, Mechanism::ScramSha256, Mechanism::ScramSha512] {
+        for mechanism in [SaslMechanism::Plain, SaslMechanism::ScramSha256, SaslMechanism::ScramSha512] {
             let sentence = |user: &str| match log_in(mechanism, user, "wrong").unwrap() {
                 SaslResponse::Refused { sentence, .. } => sentence,
                 other => panic!("{other:?}"),
@@ -367,7 +397,7 @@ mod tests {
     #[test]
     fn an_empty_password_is_no_password_of_an_unknown_user() {
         let module = crate::jaas::parse("P required user_app=\"secret\";").unwrap();
-        let users = Passwords::of(&module);
+        let users = SaslPlainPasswords::of(&module);
         assert!(users.is("app", "secret") && !users.is("app", "") && !users.is("other", ""));
     }
 }

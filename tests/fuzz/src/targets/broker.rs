@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use strandline_broker::{Broker, BrokerOptions, Listener, Reply};
 use strandline_common::clock::ManualClock;
-use strandline_common::transport::Tcp;
+use strandline_common::transport::TcpTransport;
 use strandline_config::ConfigValues;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_metadata::records::BrokerEndpoint;
@@ -76,7 +76,7 @@ async fn open(fs: &MemoryFs, clock: &Arc<ManualClock>) -> Arc<Broker> {
         properties: properties.clone(),
         clock: clock.clone(),
         socket_clock: clock.clone(),
-        transport: Tcp::shared(),
+        transport: TcpTransport::shared(),
         metrics: Metrics::default(),
         file_system: Arc::new(fs.clone()),
         durable: false,

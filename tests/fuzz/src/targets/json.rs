@@ -14,9 +14,9 @@ use strandline_common::ids::TopicPartition;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_log::{FileCache, Log, LogConfig, LogOptions};
 use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression};
-use strandline_scan::schema::OnError;
+use strandline_scan::schema::DecodeErrorPolicy;
 use strandline_scan::source::LocalPartition;
-use strandline_scan::{Binary, Decoding, LogSource, Scan, ScanError, ScanOptions, ScanSchema};
+use strandline_scan::{Binary, LocalLogSource, PayloadDecoding, Scan, ScanError, ScanOptions, ScanSchema};
 
 use crate::arrays::Bytes;
 use crate::within;
@@ -31,15 +31,16 @@ pub fn run(bytes: &[u8]) {
         let log = log_of(&values, *layout);
         let reader = log.reader();
         let end = reader.log_end_offset();
-        let source = Arc::new(LogSource::new("t", BTreeMap::from([(0, LocalPartition { reader, end })])));
+        let source = Arc::new(LocalLogSource::new("t", BTreeMap::from([(0, LocalPartition { reader, end })])));
         let scan =
             |shape, batch_rows| Scan::new(source.clone(), ScanOptions { shape, batch_rows, ..ScanOptions::default() });
         let Some(json) = schema_of(*schema, || scan(ScanSchema::default(), 100)?.infer_json(100)) else { return };
         let shape = ScanSchema {
             json: Some(json),
-            key: [Decoding::Binary, Decoding::Utf8, Decoding::Int32, Decoding::Float64][usize::from(key % 4)],
+            key: [PayloadDecoding::Binary, PayloadDecoding::Utf8, PayloadDecoding::Int32, PayloadDecoding::Float64]
+                [usize::from(key % 4)],
             binary: [Binary::View, Binary::Large, Binary::Small][usize::from(layout >> 4) % 3],
-            on_error: OnError::Column,
+            on_error: DecodeErrorPolicy::Column,
             ..ScanSchema::default()
         };
         let Ok(shape) = shape.choose(None) else { return };
@@ -53,11 +54,12 @@ pub fn run(bytes: &[u8]) {
         let bad = bad.len() - bad.null_count();
         match policy % 2 {
             0 => {
-                let raised = read(&ScanSchema { on_error: OnError::Raise, ..shape }, 1000);
+                let raised = read(&ScanSchema { on_error: DecodeErrorPolicy::Raise, ..shape }, 1000);
                 assert_eq!(matches!(raised, Err(ScanError::Decode { .. } | ScanError::Field { .. })), bad > 0);
             }
             _ => {
-                let nulls = read(&ScanSchema { on_error: OnError::Null, ..shape }, 1000).expect("nulls are no errors");
+                let nulls = read(&ScanSchema { on_error: DecodeErrorPolicy::Null, ..shape }, 1000)
+                    .expect("nulls are no errors");
                 assert_eq!(nulls.columns(), &all.columns()[..nulls.num_columns()]);
             }
         }

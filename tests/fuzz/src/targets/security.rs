@@ -1,7 +1,7 @@
 //! What `security` parses by hand: certificates, which arrive before the authentication, keys, keystores and tokens.
 
-use strandline_security::jwt::{self, ExpectedClaims};
-use strandline_security::rewritten::{RewrittenCertificate, in_version_3};
+use strandline_security::jwt::{self, ExpectedJwtClaims};
+use strandline_security::rewritten::{NormalizedCertificate, in_version_3};
 use strandline_security::{der, encrypted_key, jaas, jks, names, pem};
 
 use crate::within;
@@ -11,7 +11,7 @@ pub fn certificate(bytes: &[u8]) {
     within((1 << 20) + 256 * bytes.len(), || {
         let certificate = bytes.into();
         names::subject(&certificate);
-        let is_rewritten = RewrittenCertificate::of(&certificate).is_some();
+        let is_rewritten = NormalizedCertificate::of(&certificate).is_some();
         if let Some(newer) = in_version_3(&certificate) {
             assert!(is_rewritten, "an older version is always rewritten");
             assert!(in_version_3(&newer).is_none(), "a rewritten certificate is of version 3");
@@ -42,7 +42,7 @@ pub fn token(bytes: &[u8]) {
     let (set, token) = text.split_once('\n').unwrap_or(("", &text));
     within((1 << 20) + 256 * bytes.len(), || {
         let _ = jaas::parse(token);
-        let expected = ExpectedClaims { subject_claim: "sub".to_owned(), skew: 30, ..ExpectedClaims::default() };
+        let expected = ExpectedJwtClaims { subject_claim: "sub".to_owned(), skew: 30, ..ExpectedJwtClaims::default() };
         let (keys, now) = (jwt::keys(set.as_bytes()).unwrap_or_default(), 1_700_000_000_000);
         let unsigned = jwt::check_claims(token, &expected, now);
         if let Ok(accepted) = jwt::check(token, &keys, &expected, now) {

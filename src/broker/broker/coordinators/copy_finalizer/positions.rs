@@ -7,44 +7,44 @@ use std::path::Path;
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_config::ConfigValues;
 use strandline_coordinator::groups::offsets::CommittedOffset;
-use strandline_coordinator::groups::share::records::{ShareRecord, StateTopics};
+use strandline_coordinator::groups::share::records::{ShareGroupRecord, ShareStatePartitionMetadata};
 use strandline_coordinator::records::GroupRecord;
 use strandline_coordinator::share::ShareKey;
-use strandline_coordinator::share::records::{self as share, ShareSnapshot, ShareUpdate, StateRecord};
-use strandline_coordinator::share::shard::ShareShard;
-use strandline_coordinator::{Coordinator, GroupShard, partition_for};
+use strandline_coordinator::share::records::{self as share, ShareSnapshot, ShareStateRecordValue, ShareUpdate};
+use strandline_coordinator::share::shard::ShareCoordinatorShard;
+use strandline_coordinator::{Coordinator, GroupCoordinatorShard, partition_for};
 use strandline_log::StorageError;
 use strandline_log::checkpoint::CheckpointOffsets;
 use strandline_log::fs::SharedFs;
-use strandline_metadata::image::ImageError;
+use strandline_metadata::image::MetadataImageError;
 use strandline_metadata::records::{PartitionRecord, TopicRecord};
 use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType};
 use strandline_protocol::Str;
 
-use super::super::loading::{LoadError, replay_log};
+use super::super::loading::{CoordinatorLoadError, replay_log};
 use super::super::topics::{InternalTopic, OFFSETS, SHARE_STATE};
-use super::{ClusterCopyFinalizer, FinalizeCopyError, UnfinalizedCopy};
+use super::{ClusterSnapshotRecovery, SnapshotRecoveryError, UnrecoveredSnapshot};
 
 /// How many records are written in one batch.
 const BATCH: usize = 1_000;
 
 /// The positions of the groups of a cluster.
 #[derive(Debug, Default)]
-pub struct GroupPositions {
+pub struct ClusterGroupOffsets {
     /// The committed offsets of each consumer group and streams group, with their metadata.
     pub committed: BTreeMap<String, Vec<(TopicPartition, Offset, String)>>,
     /// The start offsets of each share group.
     pub share_starts: BTreeMap<String, BTreeMap<TopicPartition, Offset>>,
 }
 
-impl ClusterCopyFinalizer<'_> {
+impl ClusterSnapshotRecovery<'_> {
     /// Returns the number of partitions of an internal topic.
     fn count(&self, topic: &InternalTopic) -> i32 {
         self.image.topic(topic.name).map_or(0, |topic| i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX))
     }
 
     /// Returns the end of a partition with its new markers.
-    fn end(&self, copy: &UnfinalizedCopy<'_>, id: &TopicPartition) -> Offset {
+    fn end(&self, copy: &UnrecoveredSnapshot<'_>, id: &TopicPartition) -> Offset {
         let known = copy.ends.get(id).copied().unwrap_or(0);
         self.logs.get(id).map_or(known, |log| log.log_end_offset().max(known))
     }
@@ -55,11 +55,13 @@ impl ClusterCopyFinalizer<'_> {
         partition: &TopicPartition,
         end: Offset,
         values: &ConfigValues,
-    ) -> Result<Option<C>, FinalizeCopyError> {
+    ) -> Result<Option<C>, SnapshotRecoveryError> {
         let Some(log) = self.log(partition)? else { return Ok(None) };
         let mut machine = C::configured(values);
-        let load =
-            |error: LoadError| FinalizeCopyError::Load { partition: partition.clone(), problem: error.to_string() };
+        let load = |error: CoordinatorLoadError| SnapshotRecoveryError::Load {
+            partition: partition.clone(),
+            problem: error.to_string(),
+        };
         replay_log(partition, &log.reader(), end.min(log.log_end_offset()), &mut machine).map_err(load)?;
         Ok(Some(machine))
     }
@@ -68,7 +70,7 @@ impl ClusterCopyFinalizer<'_> {
         &mut self,
         id: &TopicPartition,
         records: &[C::Record],
-    ) -> Result<(), FinalizeCopyError> {
+    ) -> Result<(), SnapshotRecoveryError> {
         records.chunks(BATCH).try_for_each(|records| self.append::<C>(id, records, None))
     }
 
@@ -76,13 +78,15 @@ impl ClusterCopyFinalizer<'_> {
     /// that had committed none get their later ones, with the same limit.
     pub(super) fn limit_offsets(
         &mut self,
-        copy: &UnfinalizedCopy<'_>,
+        copy: &UnrecoveredSnapshot<'_>,
         values: &ConfigValues,
-    ) -> Result<(), FinalizeCopyError> {
+    ) -> Result<(), SnapshotRecoveryError> {
         let count = self.count(&OFFSETS);
         for index in 0..count {
             let partition = TopicPartition::new(OFFSETS.name, index);
-            let Some(groups) = self.replayed::<GroupShard>(&partition, Offset::MAX, values)? else { continue };
+            let Some(groups) = self.replayed::<GroupCoordinatorShard>(&partition, Offset::MAX, values)? else {
+                continue;
+            };
             let mut known = BTreeMap::new();
             for group in groups.progress() {
                 known.extend(group.offsets.into_iter().map(|(id, offset)| ((group.group_id.clone(), id), offset)));
@@ -103,7 +107,7 @@ impl ClusterCopyFinalizer<'_> {
                 offset_record(group, (id.clone(), offset.min(end(id)), String::new()), self.now)
             };
             let changed: Vec<GroupRecord> = ahead.chain(later).map(limited).collect();
-            self.append_all::<GroupShard>(&partition, &changed)?;
+            self.append_all::<GroupCoordinatorShard>(&partition, &changed)?;
             self.notes.extend(lost.into_iter().map(|(group, ids)| {
                 format!(
                     "group {group} may skip records of {}, because compaction of {} may have removed its offsets of that \
@@ -120,16 +124,18 @@ impl ClusterCopyFinalizer<'_> {
     /// the states are those of that moment, as far as their log still has them.
     pub(super) fn limit_share_states(
         &mut self,
-        copy: &UnfinalizedCopy<'_>,
+        copy: &UnrecoveredSnapshot<'_>,
         values: &ConfigValues,
-    ) -> Result<(), FinalizeCopyError> {
+    ) -> Result<(), SnapshotRecoveryError> {
         for index in 0..self.count(&SHARE_STATE) {
             let partition = TopicPartition::new(SHARE_STATE.name, index);
-            let Some(latest) = self.replayed::<ShareShard>(&partition, Offset::MAX, values)? else { continue };
+            let Some(latest) = self.replayed::<ShareCoordinatorShard>(&partition, Offset::MAX, values)? else {
+                continue;
+            };
             let cut = copy.as_of.and_then(|as_of| as_of.cuts.get(&partition));
             let has_history = self.logs.get(&partition).is_some_and(|log| log.log_start_offset() == 0);
             let earlier = match cut.filter(|_| has_history) {
-                Some(cut) => self.replayed::<ShareShard>(&partition, *cut, values)?,
+                Some(cut) => self.replayed::<ShareCoordinatorShard>(&partition, *cut, values)?,
                 None => None,
             };
             let mut changed = Vec::new();
@@ -150,10 +156,13 @@ impl ClusterCopyFinalizer<'_> {
                         // The group is back at an earlier epoch.
                         snapshot.state_epoch = 0;
                     }
-                    changed.push(share::ShareStateRecord { key: key.clone(), value: StateRecord::Snapshot(snapshot) });
+                    changed.push(share::ShareStateRecord {
+                        key: key.clone(),
+                        value: ShareStateRecordValue::Snapshot(snapshot),
+                    });
                 }
             }
-            self.append_all::<ShareShard>(&partition, &changed)?;
+            self.append_all::<ShareCoordinatorShard>(&partition, &changed)?;
         }
         Ok(())
     }
@@ -164,7 +173,7 @@ impl ClusterCopyFinalizer<'_> {
         topic: &InternalTopic,
         key: &str,
         records: &[C::Record],
-    ) -> Result<(), FinalizeCopyError> {
+    ) -> Result<(), SnapshotRecoveryError> {
         let partition = TopicPartition::new(topic.name, partition_for(key, self.count(topic)));
         let (dir, image) = (self.root.join(partition.to_string()), self.image);
         self.handles.fs().create_dir_all(&dir).map_err(StorageError::io("making", &dir))?;
@@ -179,21 +188,24 @@ impl ClusterCopyFinalizer<'_> {
         &mut self,
         group: &str,
         starts: &BTreeMap<TopicPartition, Offset>,
-    ) -> Result<(), FinalizeCopyError> {
-        let (mut topics, now) = (StateTopics::default(), self.now);
+    ) -> Result<(), SnapshotRecoveryError> {
+        let (mut topics, now) = (ShareStatePartitionMetadata::default(), self.now);
         for (id, start) in starts {
             let Some(topic_id) = self.image.topic(&id.topic).map(|topic| topic.id) else { continue };
             topics.initialized.entry(topic_id).or_insert_with(|| (id.topic.clone(), [].into())).1.insert(id.partition);
             let key = ShareKey { group_id: group.to_owned(), topic_id, partition: id.partition };
             let update = ShareUpdate { leader_epoch: -1, start: *start, done: 0, batches: Vec::new() };
             let snapshot = ShareSnapshot { epoch: 0, state_epoch: 0, created_at: now, written_at: now, update };
-            let (text, value) = (key.text(), StateRecord::Snapshot(snapshot));
-            self.append_for::<ShareShard>(&SHARE_STATE, &text, &[share::ShareStateRecord { key, value }])?;
+            let (text, value) = (key.text(), ShareStateRecordValue::Snapshot(snapshot));
+            self.append_for::<ShareCoordinatorShard>(&SHARE_STATE, &text, &[share::ShareStateRecord { key, value }])?;
         }
-        let records =
-            [ShareRecord::Group(Some((1, 0))), ShareRecord::Target(Some((1, 0))), ShareRecord::States(Some(topics))];
+        let records = [
+            ShareGroupRecord::Group(Some((1, 0))),
+            ShareGroupRecord::Target(Some((1, 0))),
+            ShareGroupRecord::States(Some(topics)),
+        ];
         let records = records.map(|record| GroupRecord::Share { group_id: group.to_owned(), record });
-        self.append_for::<GroupShard>(&OFFSETS, group, &records)
+        self.append_for::<GroupCoordinatorShard>(&OFFSETS, group, &records)
     }
 }
 
@@ -215,7 +227,7 @@ fn create(
     topic: &InternalTopic,
     node: NodeId,
     values: &ConfigValues,
-) -> Result<(), ImageError> {
+) -> Result<(), MetadataImageError> {
     let topic_id = Uuid::random();
     image.apply(&MetadataRecord::Topic(TopicRecord { name: Str::from(topic.name), topic_id }))?;
     for partition_id in 0..(topic.partitions)(values) {
@@ -243,10 +255,14 @@ pub fn expiring_groups(
     image: &MetadataImage,
     values: &ConfigValues,
     now: Timestamp,
-) -> Result<Vec<String>, FinalizeCopyError> {
-    let (mut settling, mut groups) = (ClusterCopyFinalizer::new(fs.clone(), root, image, now), Vec::new());
+) -> Result<Vec<String>, SnapshotRecoveryError> {
+    let (mut settling, mut groups) = (ClusterSnapshotRecovery::new(fs.clone(), root, image, now), Vec::new());
     for index in 0..settling.count(&OFFSETS) {
-        let shard = settling.replayed::<GroupShard>(&TopicPartition::new(OFFSETS.name, index), Offset::MAX, values)?;
+        let shard = settling.replayed::<GroupCoordinatorShard>(
+            &TopicPartition::new(OFFSETS.name, index),
+            Offset::MAX,
+            values,
+        )?;
         groups.extend(shard.into_iter().flat_map(|shard| shard.expiring(now)));
     }
     groups.sort_unstable();
@@ -263,24 +279,24 @@ pub fn write_positions(
     root: &Path,
     image: &mut MetadataImage,
     node: NodeId,
-    positions: &GroupPositions,
+    positions: &ClusterGroupOffsets,
     values: &ConfigValues,
     now: Timestamp,
-) -> Result<CheckpointOffsets, FinalizeCopyError> {
+) -> Result<CheckpointOffsets, SnapshotRecoveryError> {
     let has_share_groups = !positions.share_starts.is_empty();
     for (topic, is_needed) in
         [(&OFFSETS, has_share_groups || !positions.committed.is_empty()), (&SHARE_STATE, has_share_groups)]
     {
         let fail =
-            |problem: String| FinalizeCopyError::Append { partition: TopicPartition::new(topic.name, 0), problem };
+            |problem: String| SnapshotRecoveryError::Append { partition: TopicPartition::new(topic.name, 0), problem };
         if is_needed && image.topic(topic.name).is_none() {
             create(image, topic, node, values).map_err(|error| fail(error.to_string()))?;
         }
     }
-    let mut settling = ClusterCopyFinalizer::new(fs.clone(), root, image, now);
+    let mut settling = ClusterSnapshotRecovery::new(fs.clone(), root, image, now);
     for (group, offsets) in &positions.committed {
         let records: Vec<_> = offsets.iter().map(|offset| offset_record(group, offset.clone(), now)).collect();
-        settling.append_for::<GroupShard>(&OFFSETS, group, &records)?;
+        settling.append_for::<GroupCoordinatorShard>(&OFFSETS, group, &records)?;
     }
     for (group, starts) in &positions.share_starts {
         settling.add_share_group(group, starts)?;

@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use strandline_protocol::error_response::{self, NamedTopic};
+use strandline_protocol::error_response::{self, TopicNameAndId};
 use strandline_protocol::{ApiKey, ErrorCode, Frame, RequestHeader, decode_any_response, decode_request_header};
 
 use super::super::parts::{frame_of, merged, without_size};
@@ -43,9 +43,9 @@ pub(super) fn refused(
     }
     let due = due.into_iter().map(|(fault, name, code)| {
         let id = broker.controller().read(|image| image.topic(&name).map(|topic| topic.id));
-        TopicFault { fault, code, topic: NamedTopic { name, id } }
+        InjectedTopicFault { fault, code, topic: TopicNameAndId { name, id } }
     });
-    let due: Vec<TopicFault> = due.collect();
+    let due: Vec<InjectedTopicFault> = due.collect();
     if ALTERED.contains(&header.api_key) {
         let (_, body) = decode_request_header(frame.clone()).ok()?;
         if decode_any(header, body).is_ok_and(|mut request| is_of_a_replica(&mut *request, header.api_version)) {
@@ -57,14 +57,19 @@ pub(super) fn refused(
 }
 
 /// A fault that applies to a topic.
-struct TopicFault {
+struct InjectedTopicFault {
     fault: u64,
     code: ErrorCode,
-    topic: NamedTopic,
+    topic: TopicNameAndId,
 }
 
 /// Answers a request in two parts; `None` if it does not contain the topic.
-fn divided(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes, due: &TopicFault) -> Option<ReplyFuture> {
+fn divided(
+    broker: &Arc<Broker>,
+    connection: &Arc<Connection>,
+    frame: &Bytes,
+    due: &InjectedTopicFault,
+) -> Option<ReplyFuture> {
     let (header, body) = decode_request_header(frame.clone()).ok()?;
     let request = decode_any(&header, body).ok()?;
     let (mut part, rest) = error_response::split(&*request, header.api_version, &due.topic)?;
@@ -92,7 +97,7 @@ async fn altered(
     connection: Arc<Connection>,
     header: RequestHeader,
     frame: Bytes,
-    due: Vec<TopicFault>,
+    due: Vec<InjectedTopicFault>,
 ) -> Reply {
     let mut reply = route(&broker, &connection, frame).await;
     for due in due {
@@ -107,7 +112,7 @@ async fn altered(
 }
 
 /// Returns the response with the topic's error; `None` if it does not contain the topic.
-fn alter(header: &RequestHeader, answer: Frame, due: &TopicFault) -> Option<Reply> {
+fn alter(header: &RequestHeader, answer: Frame, due: &InjectedTopicFault) -> Option<Reply> {
     let (_, mut answer) = decode_any_response(header.api_key, without_size(answer), header.api_version).ok()?;
     let is_refused = error_response::refuse_topics(&mut *answer, header.api_version, Some(&due.topic), due.code);
     is_refused.then(|| encode_reply(header, &*answer))

@@ -23,21 +23,21 @@ const PREFIX: &str = "object-store-cache.";
 const MAX_SPARE: usize = 4;
 
 /// The files in one folder.
-pub(super) struct ChunkFiles {
+pub(super) struct SegmentChunkFiles {
     fs: SharedFs,
     dir: PathBuf,
     next_number: AtomicU64,
     /// Files of full chunks without readers.
-    spare: Arc<Mutex<Vec<ChunkFile>>>,
+    spare: Arc<Mutex<Vec<SegmentChunkFile>>>,
 }
 
 /// A file that is deleted when this is dropped.
-struct ChunkFile {
+struct SegmentChunkFile {
     fs: SharedFs,
     path: PathBuf,
 }
 
-impl Drop for ChunkFile {
+impl Drop for SegmentChunkFile {
     fn drop(&mut self) {
         // A file that remains only takes space until the next start.
         let _ = self.fs.remove_file(&self.path);
@@ -45,13 +45,13 @@ impl Drop for ChunkFile {
 }
 
 /// A file with a chunk.
-pub(super) struct StoredChunk {
+pub(super) struct OnDiskSegmentChunk {
     map: Arc<dyn MappedFile>,
-    file: Option<ChunkFile>,
-    spare: Weak<Mutex<Vec<ChunkFile>>>,
+    file: Option<SegmentChunkFile>,
+    spare: Weak<Mutex<Vec<SegmentChunkFile>>>,
 }
 
-impl StoredChunk {
+impl OnDiskSegmentChunk {
     /// Returns the bytes in a range, or those up to the end of the chunk. Each reader gets a slice of its own from the
     /// map, because pages count as this process's memory until their slice is dropped.
     #[allow(unsafe_code)]
@@ -59,11 +59,11 @@ impl StoredChunk {
         let len = range.end.min(self.map.len()).saturating_sub(range.start);
         // SAFETY: the map covers exactly the written chunk. The result keeps `self` alive, so the file is not reused.
         let bytes = unsafe { self.map.slice(range.start, len as usize) }?;
-        Ok(Bytes::from_owner(ChunkSlice { bytes, _chunk: self }))
+        Ok(Bytes::from_owner(SegmentChunkSlice { bytes, _chunk: self }))
     }
 }
 
-impl Drop for StoredChunk {
+impl Drop for OnDiskSegmentChunk {
     fn drop(&mut self) {
         if let Some(spare) = self.spare.upgrade().filter(|_| self.map.len() == CHUNK) {
             let mut spare = spare.lock();
@@ -75,38 +75,38 @@ impl Drop for StoredChunk {
 }
 
 /// Bytes that keep their file from being overwritten.
-struct ChunkSlice {
+struct SegmentChunkSlice {
     bytes: Bytes,
-    _chunk: Arc<StoredChunk>,
+    _chunk: Arc<OnDiskSegmentChunk>,
 }
 
-impl AsRef<[u8]> for ChunkSlice {
+impl AsRef<[u8]> for SegmentChunkSlice {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl ChunkFiles {
+impl SegmentChunkFiles {
     /// Creates the access to a folder, and deletes the files that a crash left there.
-    pub(super) fn new(fs: SharedFs, dir: PathBuf) -> ChunkFiles {
+    pub(super) fn new(fs: SharedFs, dir: PathBuf) -> SegmentChunkFiles {
         for entry in fs.list(&dir).unwrap_or_default().iter().filter(|entry| entry.name.starts_with(PREFIX)) {
-            drop(ChunkFile { fs: fs.clone(), path: dir.join(&entry.name) });
+            drop(SegmentChunkFile { fs: fs.clone(), path: dir.join(&entry.name) });
         }
-        ChunkFiles { fs, dir, next_number: AtomicU64::new(0), spare: Arc::default() }
+        SegmentChunkFiles { fs, dir, next_number: AtomicU64::new(0), spare: Arc::default() }
     }
 
     /// Writes bytes to a file. Blocks on the disk.
-    pub(super) fn store(&self, bytes: &[u8]) -> io::Result<Arc<StoredChunk>> {
+    pub(super) fn store(&self, bytes: &[u8]) -> io::Result<Arc<OnDiskSegmentChunk>> {
         let spare = if bytes.len() as u64 == CHUNK { self.spare.lock().pop() } else { None };
         let mode = if spare.is_some() { OpenMode::Create } else { OpenMode::Fresh };
         let file = spare.unwrap_or_else(|| {
             let name = format!("{PREFIX}{}", self.next_number.fetch_add(1, Ordering::Relaxed));
-            ChunkFile { fs: self.fs.clone(), path: self.dir.join(name) }
+            SegmentChunkFile { fs: self.fs.clone(), path: self.dir.join(name) }
         });
         let opened = self.fs.open(&file.path, mode)?;
         opened.write_at(0, &mut [IoSlice::new(bytes)])?;
         let map = opened.map(bytes.len() as u64)?;
-        Ok(Arc::new(StoredChunk { map, file: Some(file), spare: Arc::downgrade(&self.spare) }))
+        Ok(Arc::new(OnDiskSegmentChunk { map, file: Some(file), spare: Arc::downgrade(&self.spare) }))
     }
 }
 
@@ -121,7 +121,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let count = || std::fs::read_dir(dir.path()).unwrap().count();
         std::fs::write(dir.path().join(format!("{PREFIX}0")), "left by a crash").unwrap();
-        let files = ChunkFiles::new(Arc::new(RealFs), dir.path().to_owned());
+        let files = SegmentChunkFiles::new(Arc::new(RealFs), dir.path().to_owned());
         let full = |byte| files.store(&vec![byte; CHUNK as usize]).unwrap();
         let first = full(1).read(0..2).unwrap();
         drop(full(2));
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn concurrently_released_files_beyond_the_spare_limit_are_deleted() {
         let dir = tempfile::tempdir().unwrap();
-        let files = ChunkFiles::new(Arc::new(RealFs), dir.path().to_owned());
+        let files = SegmentChunkFiles::new(Arc::new(RealFs), dir.path().to_owned());
         let bytes = vec![0; CHUNK as usize];
         let chunks = [(); MAX_SPARE + 1].map(|()| files.store(&bytes).unwrap());
         std::thread::scope(|scope| {

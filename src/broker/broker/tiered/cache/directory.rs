@@ -8,10 +8,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use strandline_tiered::{RemoteSegment, StoreError};
+use strandline_tiered::{RemoteSegment, RemoteStorageError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::{CHUNK, SegmentCache, SegmentCacheInner};
+use super::{CHUNK, RemoteSegmentCache, RemoteSegmentCacheInner};
 
 /// How many bytes are in memory at most.
 const MOST: usize = 64 << 20;
@@ -20,17 +20,17 @@ const AT_ONCE: u64 = 8 << 20;
 
 /// The memory for records from a folder.
 #[derive(Debug)]
-pub(super) struct ReadMemoryBudget {
+pub(super) struct RemoteReadMemoryBudget {
     free: Arc<Semaphore>,
 }
 
-impl Default for ReadMemoryBudget {
-    fn default() -> ReadMemoryBudget {
-        ReadMemoryBudget { free: Arc::new(Semaphore::new(MOST)) }
+impl Default for RemoteReadMemoryBudget {
+    fn default() -> RemoteReadMemoryBudget {
+        RemoteReadMemoryBudget { free: Arc::new(Semaphore::new(MOST)) }
     }
 }
 
-impl ReadMemoryBudget {
+impl RemoteReadMemoryBudget {
     /// Takes room for this many bytes, if there is any.
     fn take(&self, len: u64) -> Option<OwnedSemaphorePermit> {
         self.free.clone().try_acquire_many_owned(u32::try_from(len).ok()?).ok()
@@ -38,26 +38,26 @@ impl ReadMemoryBudget {
 }
 
 /// Bytes with their room in the memory.
-struct BudgetedBytes {
+struct BytesWithMemoryPermit {
     bytes: Bytes,
     _room: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for BudgetedBytes {
+impl AsRef<[u8]> for BytesWithMemoryPermit {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
 /// A read that the cache continues if it is dropped before its end.
-struct ResumableRead<'a> {
-    cache: &'a SegmentCache,
+struct ResumableRemoteRead<'a> {
+    cache: &'a RemoteSegmentCache,
     segment: &'a RemoteSegment,
     position: u64,
     is_done: bool,
 }
 
-impl Drop for ResumableRead<'_> {
+impl Drop for ResumableRemoteRead<'_> {
     fn drop(&mut self) {
         if !self.is_done {
             self.cache.load_around(self.segment, self.position);
@@ -65,15 +65,15 @@ impl Drop for ResumableRead<'_> {
     }
 }
 
-impl SegmentCache {
+impl RemoteSegmentCache {
     /// Returns the first bytes of a range, or `None` if they must be read through the cache.
     pub(super) async fn read_folder(
         &self,
         segment: &RemoteSegment,
         range: Range<u64>,
-    ) -> Result<Option<Bytes>, StoreError> {
+    ) -> Result<Option<Bytes>, RemoteStorageError> {
         let len = AT_ONCE.min(range.end - range.start);
-        let mut begun = ResumableRead { cache: self, segment, position: range.start, is_done: false };
+        let mut begun = ResumableRemoteRead { cache: self, segment, position: range.start, is_done: false };
         let ahead = match self.shared.ahead.take(&segment.object, range.start) {
             // If it has failed, it is repeated.
             Some(result) => result.await.ok(),
@@ -112,12 +112,12 @@ impl SegmentCache {
     }
 }
 
-impl SegmentCacheInner {
+impl RemoteSegmentCacheInner {
     /// Reads bytes of an object; `None` if there is no room for them.
-    async fn read_to_memory(&self, object: &str, position: u64, len: u64) -> Result<Option<Bytes>, StoreError> {
+    async fn read_to_memory(&self, object: &str, position: u64, len: u64) -> Result<Option<Bytes>, RemoteStorageError> {
         let Some(room) = self.memory.take(len) else { return Ok(None) };
         let bytes = self.request(object, position..position + len).await?;
-        Ok(Some(Bytes::from_owner(BudgetedBytes { bytes, _room: room })))
+        Ok(Some(Bytes::from_owner(BytesWithMemoryPermit { bytes, _room: room })))
     }
 }
 
@@ -127,9 +127,9 @@ mod tests {
 
     #[test]
     fn room_is_free_again_when_the_last_slice_is_dropped() {
-        let memory = ReadMemoryBudget::default();
+        let memory = RemoteReadMemoryBudget::default();
         let bytes = Bytes::from_static(b"records");
-        let held = Bytes::from_owner(BudgetedBytes { bytes, _room: memory.take(MOST as u64).unwrap() });
+        let held = Bytes::from_owner(BytesWithMemoryPermit { bytes, _room: memory.take(MOST as u64).unwrap() });
         let slice = held.slice(3..);
         drop(held);
         assert!(memory.take(1).is_none());
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn concurrent_readers_cannot_exceed_the_memory_budget() {
-        let memory = ReadMemoryBudget::default();
+        let memory = RemoteReadMemoryBudget::default();
         let permits = std::thread::scope(|scope| {
             let readers = [(); 4].map(|()| scope.spawn(|| memory.take(MOST as u64 / 2)));
             readers.map(|reader| reader.join().unwrap())

@@ -13,27 +13,27 @@ const KEPT: usize = 256;
 
 /// The newest positions.
 #[derive(Debug, Default)]
-pub(super) struct ReadPositions {
+pub(super) struct RemoteReadPositionCache {
     /// The oldest first.
-    known: Mutex<VecDeque<ReadPosition>>,
+    known: Mutex<VecDeque<RemoteSegmentPosition>>,
 }
 
 #[derive(Debug)]
-struct ReadPosition {
+struct RemoteSegmentPosition {
     object: String,
     /// The first offset at or after the position.
     offset: Offset,
     position: u64,
 }
 
-impl ReadPositions {
+impl RemoteReadPositionCache {
     /// Records that the batch with `offset` begins at a position in an object.
     pub(super) fn add(&self, object: &str, offset: Offset, position: u64) {
         let mut known = self.known.lock();
         if known.len() == KEPT {
             known.pop_front();
         }
-        known.push_back(ReadPosition { object: object.to_owned(), offset, position });
+        known.push_back(RemoteSegmentPosition { object: object.to_owned(), offset, position });
     }
 
     /// Returns the position of the batch with `offset`, if a reader stopped there.
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn the_newest_positions_are_kept() {
-        let positions = ReadPositions::default();
+        let positions = RemoteReadPositionCache::default();
         (0..300).for_each(|n| positions.add("a", n, n as u64 * 10));
         assert_eq!((positions.find("a", 299), positions.find("a", 44)), (Some(2990), Some(440)));
         assert_eq!((positions.find("a", 43), positions.find("b", 299)), (None, None));
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn concurrent_readers_beyond_the_limit_find_only_their_own_positions() {
-        let positions = &ReadPositions::default();
+        let positions = &RemoteReadPositionCache::default();
         std::thread::scope(|scope| {
             for reader in 0..4_u64 {
                 scope.spawn(move || {

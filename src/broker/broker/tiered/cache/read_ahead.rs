@@ -13,26 +13,26 @@ const MOST: u64 = 32 << 20;
 
 /// The reads that no reader has requested yet.
 #[derive(Debug, Default)]
-pub(super) struct Prefetcher {
+pub(super) struct RemoteSegmentPrefetcher {
     begun: Mutex<PrefetchQueue>,
 }
 
 #[derive(Debug, Default)]
 struct PrefetchQueue {
     /// The oldest first.
-    reads: VecDeque<ReadAhead>,
+    reads: VecDeque<PendingSegmentPrefetch>,
     bytes: u64,
 }
 
 #[derive(Debug)]
-struct ReadAhead {
+struct PendingSegmentPrefetch {
     object: String,
     position: u64,
     len: u64,
     result: oneshot::Receiver<Bytes>,
 }
 
-impl Prefetcher {
+impl RemoteSegmentPrefetcher {
     /// Adds a read. Returns the sender for its result, or `None` if there is the same read already.
     pub(super) fn begin(&self, object: &str, position: u64, len: u64) -> Option<oneshot::Sender<Bytes>> {
         let mut begun = self.begun.lock();
@@ -40,7 +40,7 @@ impl Prefetcher {
             return None;
         }
         let (sender, result) = oneshot::channel();
-        begun.reads.push_back(ReadAhead { object: object.to_owned(), position, len, result });
+        begun.reads.push_back(PendingSegmentPrefetch { object: object.to_owned(), position, len, result });
         begun.bytes += len;
         while begun.bytes > MOST
             && let Some(oldest) = begun.reads.pop_front()
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn a_read_is_taken_once() {
-        let ahead = Prefetcher::default();
+        let ahead = RemoteSegmentPrefetcher::default();
         let sender = ahead.begin("a", 8, 4).unwrap();
         assert!(ahead.begin("a", 8, 4).is_none());
         assert!(ahead.take("b", 8).is_none() && ahead.take("a", 0).is_none());
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn the_oldest_reads_are_dropped() {
-        let ahead = Prefetcher::default();
+        let ahead = RemoteSegmentPrefetcher::default();
         let senders: Vec<_> = (0..5).map(|n| ahead.begin("a", n * MOST / 4, MOST / 4).unwrap()).collect();
         assert!(senders[0].is_closed() && !senders[1].is_closed());
         assert!(ahead.take("a", 0).is_none() && ahead.take("a", MOST).is_some());
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn concurrent_prefetches_beyond_the_limit_leak_no_capacity() {
-        let ahead = &Prefetcher::default();
+        let ahead = &RemoteSegmentPrefetcher::default();
         std::thread::scope(|scope| {
             for reader in 0..4_u64 {
                 scope.spawn(move || {

@@ -6,7 +6,7 @@ use strandline_common::clock::SystemClock;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use strandline_record::batches;
-use strandline_store::faulty::InjectedFault;
+use strandline_store::faulty::InjectedStoreFault;
 use tokio::sync::mpsc;
 
 use super::{IMPATIENT, NOW, World};
@@ -65,7 +65,7 @@ const RECORDS: (ErrorCode, bool) = (ErrorCode::NONE, true);
 async fn new_records_in_the_same_fetch_do_not_wait_for_old_ones() {
     let world = with_old_records(&[]).await;
     world.append("live", NOW).await;
-    world.store.set(|_, _| InjectedFault::Hangs);
+    world.store.set(|_, _| InjectedStoreFault::Hangs);
     // With the smaller limit, the remote records could fill the response.
     for max_bytes in [1 << 20, 50 << 20] {
         assert_eq!(fetch(&world, &["flights", "live"], max_bytes).await, [EMPTY, RECORDS]);
@@ -79,7 +79,7 @@ async fn a_new_record_ends_the_wait_for_old_ones() {
     let (requested, mut requests) = mpsc::unbounded_channel();
     world.store.set(move |_, _| {
         requested.send(()).unwrap();
-        InjectedFault::Hangs
+        InjectedStoreFault::Hangs
     });
     let append = async {
         requests.recv().await;
@@ -91,7 +91,7 @@ async fn a_new_record_ends_the_wait_for_old_ones() {
 #[tokio::test]
 async fn a_fetch_without_other_records_waits_for_old_ones() {
     let world = with_old_records(&[]).await;
-    world.store.set(|_, _| InjectedFault::Waits);
+    world.store.set(|_, _| InjectedStoreFault::Waits);
     let mut fetching = std::pin::pin!(fetch(&world, &["flights", "live"], 50 << 20));
     assert_eq!(within(4 * WAIT_WITH_OTHERS, &mut fetching).await, None);
     world.store.release();
@@ -106,9 +106,9 @@ async fn old_records_that_were_read_do_not_wait_for_others() {
         world.append("trains", NOW).await;
     }
     world.work().await;
-    world
-        .store
-        .set(|_, path| if path.as_ref().contains("/flights-") { InjectedFault::Hangs } else { InjectedFault::Works });
+    world.store.set(|_, path| {
+        if path.as_ref().contains("/flights-") { InjectedStoreFault::Hangs } else { InjectedStoreFault::Works }
+    });
     assert_eq!(fetch(&world, &["flights", "trains"], 50 << 20).await, [EMPTY, RECORDS]);
 }
 
@@ -116,10 +116,10 @@ async fn old_records_that_were_read_do_not_wait_for_others() {
 async fn the_state_of_a_partition_is_read_although_no_fetch_waits_for_it() {
     let mut world = with_old_records(&[IMPATIENT]).await;
     world.restart().await;
-    let mut lists = [InjectedFault::Waits].into_iter();
-    world.store.set(
-        move |what, _| if what == "list" { lists.next().unwrap_or(InjectedFault::Hangs) } else { InjectedFault::Works },
-    );
+    let mut lists = [InjectedStoreFault::Waits].into_iter();
+    world.store.set(move |what, _| {
+        if what == "list" { lists.next().unwrap_or(InjectedStoreFault::Hangs) } else { InjectedStoreFault::Works }
+    });
     assert_eq!(fetch(&world, &["flights"], 1 << 20).await, [EMPTY]);
     world.store.release();
     fetch_until(&world, RECORDS).await;
@@ -131,7 +131,7 @@ async fn a_leader_without_records_waits_for_the_store_alone() {
     world.create_with("live", &[]).await;
     world.append("live", NOW).await;
     // After a restart, only the store shows whether `flights` is new or has lost its records.
-    world.store.set(|_, _| InjectedFault::Waits);
+    world.store.set(|_, _| InjectedStoreFault::Waits);
     world.restart().await;
     let unknown = (ErrorCode::KAFKA_STORAGE_ERROR, false);
     assert_eq!(fetch(&world, &["flights", "live"], 1 << 20).await, [unknown, RECORDS]);
@@ -144,7 +144,7 @@ async fn a_leader_without_records_waits_for_the_store_alone() {
 async fn a_search_by_time_waits_once_for_all_its_partitions() {
     let world = with_old_records(&[]).await;
     world.append("live", NOW).await;
-    world.store.set(|_, _| InjectedFault::Hangs);
+    world.store.set(|_, _| InjectedStoreFault::Hangs);
     let topics = [&["flights"; 1_000][..], &["live"]].concat();
     let found = soon(world.list_offsets(&topics, NOW, 100)).await;
     assert_eq!(found[999..], [(ErrorCode::REQUEST_TIMED_OUT, -1), (ErrorCode::NONE, 0)]);
@@ -167,9 +167,9 @@ async fn an_upload_beyond_the_pool_size_waits_and_then_completes() {
         match PREFIXES.into_iter().find(|prefix| path.contains(*prefix)) {
             Some(prefix) if is_upload => {
                 started.send(prefix).unwrap();
-                InjectedFault::Waits
+                InjectedStoreFault::Waits
             }
-            _ => InjectedFault::Works,
+            _ => InjectedStoreFault::Works,
         }
     });
     let release = async {

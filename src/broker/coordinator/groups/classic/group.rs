@@ -7,15 +7,15 @@ use bytes::{Buf, Bytes};
 use strandline_common::ids::Timestamp;
 use strandline_protocol::ErrorCode;
 
-use super::member::{Member, Protocol};
-use crate::records::{GroupSnapshot, MemberSnapshot};
+use super::member::{ClassicGroupMember, ClassicMemberProtocol};
+use crate::records::{ClassicGroupSnapshot, ClassicMemberSnapshot};
 
 /// The protocol type of consumers, whose subscriptions the coordinator can read.
 pub const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
 
 /// The state of a classic group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum GroupState {
+pub enum ClassicGroupState {
     /// No members. The group may still have offsets.
     Empty,
     /// Members are joining.
@@ -28,20 +28,20 @@ pub enum GroupState {
     Dead,
 }
 
-impl GroupState {
+impl ClassicGroupState {
     /// Returns Kafka's name for the state.
     pub fn name(self) -> &'static str {
         match self {
-            GroupState::Empty => "Empty",
-            GroupState::PreparingRebalance => "PreparingRebalance",
-            GroupState::CompletingRebalance => "CompletingRebalance",
-            GroupState::Stable => "Stable",
-            GroupState::Dead => "Dead",
+            ClassicGroupState::Empty => "Empty",
+            ClassicGroupState::PreparingRebalance => "PreparingRebalance",
+            ClassicGroupState::CompletingRebalance => "CompletingRebalance",
+            ClassicGroupState::Stable => "Stable",
+            ClassicGroupState::Dead => "Dead",
         }
     }
 }
 
-impl fmt::Display for GroupState {
+impl fmt::Display for ClassicGroupState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -49,7 +49,7 @@ impl fmt::Display for GroupState {
 
 /// The first rebalance of an empty group, which waits for more members.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct InitialWait {
+pub(super) struct InitialRebalanceDelay {
     pub(super) delay_ms: i64,
     pub(super) remaining_ms: i64,
     pub(super) member_added: bool,
@@ -60,14 +60,14 @@ pub(super) struct InitialWait {
 pub struct ClassicGroup {
     /// Its id.
     pub group_id: String,
-    pub(super) state: GroupState,
+    pub(super) state: ClassicGroupState,
     /// When the state was reached; `None` if an old record does not contain it.
     pub(super) state_since: Option<Timestamp>,
     pub(super) generation_id: i32,
     pub(super) protocol_type: Option<String>,
     pub(super) protocol_name: Option<String>,
     pub(super) leader_id: Option<String>,
-    pub(super) members: BTreeMap<String, Member>,
+    pub(super) members: BTreeMap<String, ClassicGroupMember>,
     /// Members by `group.instance.id`.
     pub(super) static_members: BTreeMap<String, String>,
     /// Member ids that were sent to clients (KIP-394) and not used yet.
@@ -76,7 +76,7 @@ pub struct ClassicGroup {
     pub(super) pending_sync: BTreeSet<String>,
     /// The topics that its consumers subscribe to; `None` if they cannot be determined.
     pub(super) subscribed_topics: Option<BTreeSet<String>>,
-    pub(super) initial_wait: Option<InitialWait>,
+    pub(super) initial_wait: Option<InitialRebalanceDelay>,
     /// Whether the group was empty, and no member has received an assignment since.
     pub(super) is_forming: bool,
 }
@@ -86,7 +86,7 @@ impl ClassicGroup {
     pub(crate) fn new(group_id: &str, now: Timestamp) -> ClassicGroup {
         ClassicGroup {
             group_id: group_id.to_owned(),
-            state: GroupState::Empty,
+            state: ClassicGroupState::Empty,
             state_since: Some(now),
             generation_id: 0,
             protocol_type: None,
@@ -103,9 +103,9 @@ impl ClassicGroup {
     }
 
     /// Restores a group from its record.
-    pub(crate) fn from_snapshot(group_id: &str, snapshot: &GroupSnapshot) -> ClassicGroup {
+    pub(crate) fn from_snapshot(group_id: &str, snapshot: &ClassicGroupSnapshot) -> ClassicGroup {
         let mut group = ClassicGroup::new(group_id, 0);
-        group.state = if snapshot.members.is_empty() { GroupState::Empty } else { GroupState::Stable };
+        group.state = if snapshot.members.is_empty() { ClassicGroupState::Empty } else { ClassicGroupState::Stable };
         group.state_since = (snapshot.state_since != -1).then_some(snapshot.state_since);
         group.generation_id = snapshot.generation_id;
         group.protocol_type = Some(snapshot.protocol_type.clone()).filter(|kind| !kind.is_empty());
@@ -113,7 +113,7 @@ impl ClassicGroup {
         group.leader_id.clone_from(&snapshot.leader_id);
         for member in &snapshot.members {
             let name = snapshot.protocol_name.clone().unwrap_or_default();
-            group.add(Member {
+            group.add(ClassicGroupMember {
                 member_id: member.member_id.clone(),
                 group_instance_id: member.group_instance_id.clone(),
                 client_id: member.client_id.clone(),
@@ -124,7 +124,7 @@ impl ClassicGroup {
                     timeout => timeout,
                 },
                 session_timeout_ms: member.session_timeout_ms,
-                protocols: vec![Protocol { name, metadata: member.subscription.clone() }],
+                protocols: vec![ClassicMemberProtocol { name, metadata: member.subscription.clone() }],
                 assignment: member.assignment.clone(),
                 awaiting_join: None,
                 awaiting_sync: None,
@@ -137,9 +137,9 @@ impl ClassicGroup {
 
     /// Returns the group for a record. Where `assignments` contains a member, it replaces that member's current
     /// assignment.
-    pub(crate) fn snapshot(&self, assignments: Option<&BTreeMap<String, Bytes>>) -> GroupSnapshot {
+    pub(crate) fn snapshot(&self, assignments: Option<&BTreeMap<String, Bytes>>) -> ClassicGroupSnapshot {
         let protocol = self.protocol_name.as_deref().unwrap_or_default();
-        let member = |member: &Member| MemberSnapshot {
+        let member = |member: &ClassicGroupMember| ClassicMemberSnapshot {
             member_id: member.member_id.clone(),
             group_instance_id: member.group_instance_id.clone(),
             client_id: member.client_id.clone(),
@@ -152,7 +152,7 @@ impl ClassicGroup {
                 None => member.assignment.clone(),
             },
         };
-        GroupSnapshot {
+        ClassicGroupSnapshot {
             protocol_type: self.protocol_type.clone().unwrap_or_default(),
             generation_id: self.generation_id,
             protocol_name: self.protocol_name.clone(),
@@ -163,12 +163,12 @@ impl ClassicGroup {
     }
 
     /// Returns the record content of a newly created group.
-    pub(crate) fn empty_snapshot(&self) -> GroupSnapshot {
-        GroupSnapshot { state_since: self.state_since.unwrap_or(-1), ..GroupSnapshot::default() }
+    pub(crate) fn empty_snapshot(&self) -> ClassicGroupSnapshot {
+        ClassicGroupSnapshot { state_since: self.state_since.unwrap_or(-1), ..ClassicGroupSnapshot::default() }
     }
 
     /// Returns the state of the group.
-    pub fn state(&self) -> GroupState {
+    pub fn state(&self) -> ClassicGroupState {
         self.state
     }
 
@@ -189,7 +189,7 @@ impl ClassicGroup {
     }
 
     /// Returns the members by id.
-    pub fn members(&self) -> &BTreeMap<String, Member> {
+    pub fn members(&self) -> &BTreeMap<String, ClassicGroupMember> {
         &self.members
     }
 
@@ -221,23 +221,26 @@ impl ClassicGroup {
 
     /// Returns whether the leader is computing the first assignment since the group was empty.
     pub fn is_forming(&self) -> bool {
-        self.is_forming && self.state == GroupState::CompletingRebalance
+        self.is_forming && self.state == ClassicGroupState::CompletingRebalance
     }
 
     pub(super) fn is_leader(&self, member_id: &str) -> bool {
         self.leader_id.as_deref() == Some(member_id)
     }
 
-    pub(super) fn transition(&mut self, state: GroupState, now: Timestamp) {
+    pub(super) fn transition(&mut self, state: ClassicGroupState, now: Timestamp) {
         self.state = state;
         self.state_since = Some(now);
     }
 
     pub(super) fn can_rebalance(&self) -> bool {
-        matches!(self.state, GroupState::Empty | GroupState::CompletingRebalance | GroupState::Stable)
+        matches!(
+            self.state,
+            ClassicGroupState::Empty | ClassicGroupState::CompletingRebalance | ClassicGroupState::Stable
+        )
     }
 
-    pub(super) fn add(&mut self, member: Member) {
+    pub(super) fn add(&mut self, member: ClassicGroupMember) {
         if let Some(instance) = &member.group_instance_id {
             self.static_members.insert(instance.clone(), member.member_id.clone());
         }
@@ -249,7 +252,7 @@ impl ClassicGroup {
     }
 
     /// Removes a member or a pending id. Requests that wait for the member must have been answered before.
-    pub(super) fn remove(&mut self, member_id: &str) -> Option<Member> {
+    pub(super) fn remove(&mut self, member_id: &str) -> Option<ClassicGroupMember> {
         let removed = self.members.remove(member_id);
         if let Some(instance) = removed.as_ref().and_then(|member| member.group_instance_id.as_ref())
             && self.static_members.get(instance).is_some_and(|holder| holder == member_id)
@@ -279,7 +282,7 @@ impl ClassicGroup {
     /// Elects a leader among the members that have joined: the current leader if it has, otherwise the first member
     /// that has. Returns whether there is one.
     pub(super) fn elect_joined_leader(&mut self) -> bool {
-        let joined = |member: &Member| member.awaiting_join.is_some();
+        let joined = |member: &ClassicGroupMember| member.awaiting_join.is_some();
         let present = self.leader_id.as_ref().and_then(|leader| self.members.get(leader));
         if present.is_some_and(joined) {
             return true;
@@ -306,8 +309,8 @@ impl ClassicGroup {
     }
 
     /// Returns whether a member with these protocols has one in common with all others.
-    pub(super) fn supports(&self, protocol_type: &str, protocols: &[Protocol]) -> bool {
-        if self.state == GroupState::Empty {
+    pub(super) fn supports(&self, protocol_type: &str, protocols: &[ClassicMemberProtocol]) -> bool {
+        if self.state == ClassicGroupState::Empty {
             return !protocol_type.is_empty() && !protocols.is_empty();
         }
         let spoken_by_all =
@@ -322,7 +325,7 @@ impl ClassicGroup {
             let mut members = self.members.values();
             (members.next()?, members)
         };
-        let others: Vec<&Member> = rest.collect();
+        let others: Vec<&ClassicGroupMember> = rest.collect();
         let candidates: Vec<&str> = first
             .protocols
             .iter()

@@ -2,8 +2,8 @@
 
 use strandline_protocol::ErrorCode;
 
-use super::TransitionContext;
-use super::group::{ClassicGroup, GroupState};
+use super::GroupTransitionContext;
+use super::group::{ClassicGroup, ClassicGroupState};
 
 /// A Heartbeat request.
 #[derive(Debug, Clone)]
@@ -19,8 +19,12 @@ pub struct HeartbeatRequest {
 }
 
 /// Returns the error code for the member.
-pub(crate) fn heartbeat(group: &ClassicGroup, cx: &mut TransitionContext<'_>, request: &HeartbeatRequest) -> ErrorCode {
-    if group.state == GroupState::Dead {
+pub(crate) fn heartbeat(
+    group: &ClassicGroup,
+    cx: &mut GroupTransitionContext<'_>,
+    request: &HeartbeatRequest,
+) -> ErrorCode {
+    if group.state == ClassicGroupState::Dead {
         return ErrorCode::COORDINATOR_NOT_AVAILABLE;
     }
     if let Err(error) = group.check_member(&request.member_id, request.group_instance_id.as_deref()) {
@@ -30,12 +34,12 @@ pub(crate) fn heartbeat(group: &ClassicGroup, cx: &mut TransitionContext<'_>, re
         return ErrorCode::ILLEGAL_GENERATION;
     }
     match group.state {
-        GroupState::Empty | GroupState::Dead => ErrorCode::UNKNOWN_MEMBER_ID,
-        GroupState::PreparingRebalance => {
+        ClassicGroupState::Empty | ClassicGroupState::Dead => ErrorCode::UNKNOWN_MEMBER_ID,
+        ClassicGroupState::PreparingRebalance => {
             cx.expect_heartbeat(group, &request.member_id);
             ErrorCode::REBALANCE_IN_PROGRESS
         }
-        GroupState::CompletingRebalance | GroupState::Stable => {
+        ClassicGroupState::CompletingRebalance | ClassicGroupState::Stable => {
             cx.expect_heartbeat(group, &request.member_id);
             ErrorCode::NONE
         }

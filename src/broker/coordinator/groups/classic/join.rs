@@ -18,17 +18,17 @@ use bytes::Bytes;
 use strandline_common::ids::Uuid;
 use strandline_protocol::ErrorCode;
 
-use super::group::{ClassicGroup, GroupState, InitialWait};
-use super::member::{Member, Protocol};
-use super::sync::SyncReply;
-use super::{NEW_MEMBER_JOIN_TIMEOUT_MS, TransitionContext};
+use super::group::{ClassicGroup, ClassicGroupState, InitialRebalanceDelay};
+use super::member::{ClassicGroupMember, ClassicMemberProtocol};
+use super::sync::SyncGroupReply;
+use super::{GroupTransitionContext, NEW_MEMBER_JOIN_TIMEOUT_MS};
 use crate::machine::TypedReplyToken;
 use crate::records::GroupRecord;
-use crate::result::{DeferredActions, StaticMemberReplacement};
+use crate::result::{GroupPostWriteActions, StaticMemberReplacement};
 
 /// A JoinGroup request.
 #[derive(Debug, Clone)]
-pub struct JoinRequest {
+pub struct ClassicJoinRequest {
     /// The group.
     pub group_id: String,
     /// The member's id; empty if it has none yet.
@@ -46,7 +46,7 @@ pub struct JoinRequest {
     /// `consumer`, `connect`, ...
     pub protocol_type: String,
     /// The protocols that it supports, in order of preference.
-    pub protocols: Vec<Protocol>,
+    pub protocols: Vec<ClassicMemberProtocol>,
     /// Why it joins, for the log. The state machine ignores it.
     pub reason: Option<String>,
     /// A random id for the name of a new member, because the state machine itself is deterministic.
@@ -59,7 +59,7 @@ pub struct JoinRequest {
 
 /// The response to JoinGroup.
 #[derive(Debug, Clone, PartialEq)]
-pub struct JoinReply {
+pub struct JoinGroupReply {
     /// The error, if any.
     pub error: ErrorCode,
     /// The generation; -1 with an error.
@@ -75,12 +75,12 @@ pub struct JoinReply {
     /// The member's id.
     pub member_id: String,
     /// All members with their metadata, for the leader only.
-    pub members: Vec<JoinedMember>,
+    pub members: Vec<JoinGroupReplyMember>,
 }
 
 /// One member in the list for the leader.
 #[derive(Debug, Clone, PartialEq)]
-pub struct JoinedMember {
+pub struct JoinGroupReplyMember {
     /// Its id.
     pub member_id: String,
     /// Its `group.instance.id`, if it is a static member.
@@ -89,10 +89,10 @@ pub struct JoinedMember {
     pub metadata: Bytes,
 }
 
-impl JoinReply {
+impl JoinGroupReply {
     /// Creates a response with an error.
-    pub fn error(member_id: &str, error: ErrorCode) -> JoinReply {
-        JoinReply {
+    pub fn error(member_id: &str, error: ErrorCode) -> JoinGroupReply {
+        JoinGroupReply {
             error,
             generation_id: -1,
             protocol_type: None,
@@ -108,13 +108,13 @@ impl JoinReply {
 /// Returns whether the group may accept this member.
 fn has_room(group: &ClassicGroup, member_id: &str, max_size: usize) -> bool {
     match group.state {
-        GroupState::Empty | GroupState::Dead => true,
+        ClassicGroupState::Empty | ClassicGroupState::Dead => true,
         // Members that have already joined count first, so that a group that is too large rejects the last ones.
-        GroupState::PreparingRebalance => {
+        ClassicGroupState::PreparingRebalance => {
             group.members.get(member_id).is_some_and(|member| member.awaiting_join.is_some())
                 || group.awaiting_join() < max_size
         }
-        GroupState::CompletingRebalance | GroupState::Stable => {
+        ClassicGroupState::CompletingRebalance | ClassicGroupState::Stable => {
             group.members.contains_key(member_id) || group.members.len() < max_size
         }
     }
@@ -123,22 +123,22 @@ fn has_room(group: &ClassicGroup, member_id: &str, max_size: usize) -> bool {
 /// Handles JoinGroup for a group, which may have been created for it.
 pub(crate) fn join(
     group: &mut ClassicGroup,
-    cx: &mut TransitionContext<'_>,
-    token: TypedReplyToken<JoinReply>,
-    request: JoinRequest,
+    cx: &mut GroupTransitionContext<'_>,
+    token: TypedReplyToken<JoinGroupReply>,
+    request: ClassicJoinRequest,
 ) {
     let is_new = request.member_id.is_empty();
     if !has_room(group, &request.member_id, cx.config.max_size) {
         super::rebalance::remove_member(group, cx, &request.member_id);
-        cx.reply(token, JoinReply::error("", ErrorCode::GROUP_MAX_SIZE_REACHED));
+        cx.reply(token, JoinGroupReply::error("", ErrorCode::GROUP_MAX_SIZE_REACHED));
         return super::rebalance::complete_if_all_joined(group, cx);
     }
-    if group.state == GroupState::Dead {
-        let reply = JoinReply::error(&request.member_id, ErrorCode::COORDINATOR_NOT_AVAILABLE);
+    if group.state == ClassicGroupState::Dead {
+        let reply = JoinGroupReply::error(&request.member_id, ErrorCode::COORDINATOR_NOT_AVAILABLE);
         return cx.reply(token, reply);
     }
     if !group.supports(&request.protocol_type, &request.protocols) {
-        let reply = JoinReply::error(&request.member_id, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+        let reply = JoinGroupReply::error(&request.member_id, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         return cx.reply(token, reply);
     }
     if is_new { join_new(group, cx, token, request) } else { join_known(group, cx, token, request) }
@@ -146,9 +146,9 @@ pub(crate) fn join(
 
 fn join_new(
     group: &mut ClassicGroup,
-    cx: &mut TransitionContext<'_>,
-    token: TypedReplyToken<JoinReply>,
-    request: JoinRequest,
+    cx: &mut GroupTransitionContext<'_>,
+    token: TypedReplyToken<JoinGroupReply>,
+    request: ClassicJoinRequest,
 ) {
     let name = request.group_instance_id.as_deref().unwrap_or(&request.client_id);
     let member_id = member_id(name, request.fresh_id);
@@ -160,7 +160,7 @@ fn join_new(
     if request.group_instance_id.is_none() && request.requires_known_member_id {
         group.pending_join.insert(member_id.clone());
         cx.expect_within(group, &member_id, i64::from(request.session_timeout_ms));
-        let reply = JoinReply::error(&member_id, ErrorCode::MEMBER_ID_REQUIRED);
+        let reply = JoinGroupReply::error(&member_id, ErrorCode::MEMBER_ID_REQUIRED);
         return cx.reply(token, reply);
     }
     add_member(group, cx, token, request, member_id);
@@ -168,61 +168,61 @@ fn join_new(
 
 fn join_known(
     group: &mut ClassicGroup,
-    cx: &mut TransitionContext<'_>,
-    token: TypedReplyToken<JoinReply>,
-    request: JoinRequest,
+    cx: &mut GroupTransitionContext<'_>,
+    token: TypedReplyToken<JoinGroupReply>,
+    request: ClassicJoinRequest,
 ) {
     let member_id = request.member_id.clone();
     if group.pending_join.contains(&member_id) {
         // Only dynamic members get an id in advance.
         if request.group_instance_id.is_some() {
-            return cx.reply(token, JoinReply::error(&member_id, ErrorCode::UNKNOWN_MEMBER_ID));
+            return cx.reply(token, JoinGroupReply::error(&member_id, ErrorCode::UNKNOWN_MEMBER_ID));
         }
         return add_member(group, cx, token, request, member_id);
     }
     if let Err(error) = group.check_member(&member_id, request.group_instance_id.as_deref()) {
-        return cx.reply(token, JoinReply::error(&member_id, error));
+        return cx.reply(token, JoinGroupReply::error(&member_id, error));
     }
     let same_protocols = group.members.get(&member_id).is_some_and(|member| member.protocols == request.protocols);
     match group.state {
-        GroupState::PreparingRebalance => rejoin(group, cx, token, request),
+        ClassicGroupState::PreparingRebalance => rejoin(group, cx, token, request),
         // The response to its last request may have been lost.
-        GroupState::CompletingRebalance if same_protocols => {
+        ClassicGroupState::CompletingRebalance if same_protocols => {
             let reply = joined(group, &member_id);
             cx.reply(token, reply);
         }
         // The leader may need a new assignment for a reason that is not in any member's metadata, such as new
         // partitions.
-        GroupState::Stable if same_protocols && !group.is_leader(&member_id) => {
-            let reply = JoinReply { members: Vec::new(), ..joined(group, &member_id) };
+        ClassicGroupState::Stable if same_protocols && !group.is_leader(&member_id) => {
+            let reply = JoinGroupReply { members: Vec::new(), ..joined(group, &member_id) };
             cx.reply(token, reply);
         }
-        GroupState::CompletingRebalance | GroupState::Stable => rejoin(group, cx, token, request),
-        GroupState::Empty | GroupState::Dead => {
-            cx.reply(token, JoinReply::error(&member_id, ErrorCode::UNKNOWN_MEMBER_ID));
+        ClassicGroupState::CompletingRebalance | ClassicGroupState::Stable => rejoin(group, cx, token, request),
+        ClassicGroupState::Empty | ClassicGroupState::Dead => {
+            cx.reply(token, JoinGroupReply::error(&member_id, ErrorCode::UNKNOWN_MEMBER_ID));
         }
     }
 }
 
 fn rejoin(
     group: &mut ClassicGroup,
-    cx: &mut TransitionContext<'_>,
-    token: TypedReplyToken<JoinReply>,
-    request: JoinRequest,
+    cx: &mut GroupTransitionContext<'_>,
+    token: TypedReplyToken<JoinGroupReply>,
+    request: ClassicJoinRequest,
 ) {
     update_member(group, cx, token, &request.member_id.clone(), request);
     super::rebalance::prepare_or_complete(group, cx);
 }
 
 /// Returns the response for a member at the end of the join phase.
-pub(super) fn joined(group: &ClassicGroup, member_id: &str) -> JoinReply {
+pub(super) fn joined(group: &ClassicGroup, member_id: &str) -> JoinGroupReply {
     let protocol = group.protocol_name.as_deref().unwrap_or_default();
-    let member = |member: &Member| JoinedMember {
+    let member = |member: &ClassicGroupMember| JoinGroupReplyMember {
         member_id: member.member_id.clone(),
         group_instance_id: member.group_instance_id.clone(),
         metadata: member.metadata(protocol),
     };
-    JoinReply {
+    JoinGroupReply {
         error: ErrorCode::NONE,
         generation_id: group.generation_id,
         protocol_type: group.protocol_type.clone(),
@@ -236,9 +236,9 @@ pub(super) fn joined(group: &ClassicGroup, member_id: &str) -> JoinReply {
 
 fn add_member(
     group: &mut ClassicGroup,
-    cx: &mut TransitionContext<'_>,
-    token: TypedReplyToken<JoinReply>,
-    request: JoinRequest,
+    cx: &mut GroupTransitionContext<'_>,
+    token: TypedReplyToken<JoinGroupReply>,
+    request: ClassicJoinRequest,
     member_id: String,
 ) {
     if let Some(wait) = &mut group.initial_wait {
@@ -247,7 +247,7 @@ fn add_member(
     if group.members.is_empty() {
         group.protocol_type = Some(request.protocol_type.clone());
     }
-    group.add(Member {
+    group.add(ClassicGroupMember {
         member_id: member_id.clone(),
         group_instance_id: request.group_instance_id,
         client_id: request.client_id,
@@ -273,13 +273,13 @@ pub(crate) fn rebalance_timeout(requested: i32, session_timeout_ms: i32) -> i32 
 
 fn update_member(
     group: &mut ClassicGroup,
-    cx: &mut TransitionContext<'_>,
-    token: TypedReplyToken<JoinReply>,
+    cx: &mut GroupTransitionContext<'_>,
+    token: TypedReplyToken<JoinGroupReply>,
     member_id: &str,
-    request: JoinRequest,
+    request: ClassicJoinRequest,
 ) {
     let Some(member) = group.members.get_mut(member_id) else {
-        return cx.reply(token, JoinReply::error(member_id, ErrorCode::UNKNOWN_MEMBER_ID));
+        return cx.reply(token, JoinGroupReply::error(member_id, ErrorCode::UNKNOWN_MEMBER_ID));
     };
     member.protocols = request.protocols;
     member.rebalance_timeout_ms = rebalance_timeout(request.rebalance_timeout_ms, request.session_timeout_ms);
@@ -288,34 +288,34 @@ fn update_member(
     // Kafka leaves the earlier request without a response, because its client is gone. This coordinator answers it, so
     // that nothing is stored for it.
     if let Some(earlier) = earlier {
-        cx.reply(earlier, JoinReply::error(member_id, ErrorCode::REBALANCE_IN_PROGRESS));
+        cx.reply(earlier, JoinGroupReply::error(member_id, ErrorCode::REBALANCE_IN_PROGRESS));
     }
 }
 
 /// Handles a static member that came back without its id, because it restarted. It replaces its predecessor.
 fn replace_static(
     group: &mut ClassicGroup,
-    cx: &mut TransitionContext<'_>,
-    token: TypedReplyToken<JoinReply>,
-    request: JoinRequest,
+    cx: &mut GroupTransitionContext<'_>,
+    token: TypedReplyToken<JoinGroupReply>,
+    request: ClassicJoinRequest,
     old_id: &str,
     new_id: String,
 ) {
     let previous_leader = group.leader_id.clone();
     let Some(predecessor) = group.members.remove(old_id) else {
-        return cx.reply(token, JoinReply::error("", ErrorCode::UNKNOWN_MEMBER_ID));
+        return cx.reply(token, JoinGroupReply::error("", ErrorCode::UNKNOWN_MEMBER_ID));
     };
     // Another client with the same name must not continue as if it were the member.
     if let Some(waiting) = predecessor.awaiting_join {
-        cx.reply(waiting, JoinReply::error(old_id, ErrorCode::FENCED_INSTANCE_ID));
+        cx.reply(waiting, JoinGroupReply::error(old_id, ErrorCode::FENCED_INSTANCE_ID));
     }
     if let Some(waiting) = predecessor.awaiting_sync {
-        cx.reply(waiting, SyncReply::error(ErrorCode::FENCED_INSTANCE_ID));
+        cx.reply(waiting, SyncGroupReply::error(ErrorCode::FENCED_INSTANCE_ID));
     }
     cx.forget_session(group, old_id);
     group.pending_sync.remove(old_id);
-    let predecessor = Member { awaiting_join: None, awaiting_sync: None, ..predecessor };
-    let successor = Member { member_id: new_id.clone(), is_new: false, ..predecessor.clone() };
+    let predecessor = ClassicGroupMember { awaiting_join: None, awaiting_sync: None, ..predecessor };
+    let successor = ClassicGroupMember { member_id: new_id.clone(), is_new: false, ..predecessor.clone() };
     group.members.insert(new_id.clone(), successor);
     if let Some(instance) = &request.group_instance_id {
         group.static_members.insert(instance.clone(), new_id.clone());
@@ -327,7 +327,7 @@ fn replace_static(
     update_member(group, cx, token, &new_id, request);
     cx.expect_heartbeat(group, &new_id);
     match group.state {
-        GroupState::Stable if group.protocol_name == group.select_protocol() => {
+        ClassicGroupState::Stable if group.protocol_name == group.select_protocol() => {
             let record = GroupRecord::group(&group.group_id, group.snapshot(None));
             if let Some(member) = group.members.get_mut(&new_id) {
                 member.awaiting_join = None;
@@ -348,12 +348,12 @@ fn replace_static(
                 previous_leader,
                 success,
             };
-            cx.write(vec![record], DeferredActions::StaticMemberReplaced(token, Box::new(replaced)));
+            cx.write(vec![record], GroupPostWriteActions::StaticMemberReplaced(token, Box::new(replaced)));
         }
-        GroupState::Stable => super::rebalance::prepare_or_complete(group, cx),
+        ClassicGroupState::Stable => super::rebalance::prepare_or_complete(group, cx),
         // The leader may be computing an assignment for the old id.
-        GroupState::CompletingRebalance => super::rebalance::prepare(group, cx),
-        GroupState::PreparingRebalance | GroupState::Empty | GroupState::Dead => {
+        ClassicGroupState::CompletingRebalance => super::rebalance::prepare(group, cx),
+        ClassicGroupState::PreparingRebalance | ClassicGroupState::Empty | ClassicGroupState::Dead => {
             super::rebalance::complete_if_all_joined(group, cx)
         }
     }
@@ -362,8 +362,8 @@ fn replace_static(
 /// Handles the result of the write that replaces a static member.
 pub(crate) fn replaced(
     group: Option<&mut ClassicGroup>,
-    cx: &mut TransitionContext<'_>,
-    token: TypedReplyToken<JoinReply>,
+    cx: &mut GroupTransitionContext<'_>,
+    token: TypedReplyToken<JoinGroupReply>,
     replaced: StaticMemberReplacement,
     result: Result<(), ErrorCode>,
 ) {
@@ -384,7 +384,7 @@ pub(crate) fn replaced(
         group.members.insert(old_id.clone(), replaced.predecessor);
         cx.expect_heartbeat(group, &old_id);
     }
-    let mut reply = JoinReply::error("", crate::result::write_error(error));
+    let mut reply = JoinGroupReply::error("", crate::result::write_error(error));
     reply.generation_id = replaced.success.generation_id;
     reply.protocol_type = replaced.success.protocol_type;
     reply.protocol_name = replaced.success.protocol_name;
@@ -393,11 +393,11 @@ pub(crate) fn replaced(
 }
 
 /// Starts the first rebalance, which waits for more members.
-pub(super) fn begin_initial_wait(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>) {
+pub(super) fn begin_initial_wait(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
     let delay_ms = cx.config.initial_rebalance_delay_ms;
     let remaining_ms = (group.rebalance_timeout_ms() - delay_ms).max(0);
     group.is_forming = true;
-    group.initial_wait = Some(InitialWait { delay_ms, remaining_ms, member_added: false });
+    group.initial_wait = Some(InitialRebalanceDelay { delay_ms, remaining_ms, member_added: false });
     cx.timers.set(super::join_key(group), cx.now.saturating_add(delay_ms));
 }
 

@@ -2,14 +2,14 @@
 
 use strandline_protocol::ErrorCode;
 
-use super::TransitionContext;
-use super::group::{ClassicGroup, GroupState};
+use super::GroupTransitionContext;
+use super::group::{ClassicGroup, ClassicGroupState};
 use super::rebalance::{complete_if_all_joined, prepare, remove_member};
 use crate::machine::TypedReplyToken;
 
 /// A LeaveGroup request.
 #[derive(Debug, Clone)]
-pub struct LeaveRequest {
+pub struct ClassicLeaveRequest {
     /// The group.
     pub group_id: String,
     /// The members that leave; only one before version 3.
@@ -29,16 +29,16 @@ pub struct LeavingMember {
 
 /// The response to LeaveGroup.
 #[derive(Debug, Clone, PartialEq)]
-pub struct LeaveReply {
+pub struct LeaveGroupReply {
     /// The error of the whole request, if any.
     pub error: ErrorCode,
     /// The result for each member, in the order of the request.
-    pub members: Vec<LeftMember>,
+    pub members: Vec<LeaveGroupMemberResult>,
 }
 
 /// The result for one member.
 #[derive(Debug, Clone, PartialEq)]
-pub struct LeftMember {
+pub struct LeaveGroupMemberResult {
     /// Its id, as in the request.
     pub member_id: String,
     /// Its `group.instance.id`, as in the request.
@@ -47,27 +47,27 @@ pub struct LeftMember {
     pub error: ErrorCode,
 }
 
-impl LeaveReply {
+impl LeaveGroupReply {
     /// Creates a response with the same result for all members.
-    pub(crate) fn all(members: Vec<LeavingMember>, error: ErrorCode) -> LeaveReply {
-        let left = |member: LeavingMember| LeftMember {
+    pub(crate) fn all(members: Vec<LeavingMember>, error: ErrorCode) -> LeaveGroupReply {
+        let left = |member: LeavingMember| LeaveGroupMemberResult {
             member_id: member.member_id,
             group_instance_id: member.group_instance_id,
             error,
         };
-        LeaveReply { error: ErrorCode::NONE, members: members.into_iter().map(left).collect() }
+        LeaveGroupReply { error: ErrorCode::NONE, members: members.into_iter().map(left).collect() }
     }
 }
 
 /// Handles a LeaveGroup request.
 pub(crate) fn leave(
     group: &mut ClassicGroup,
-    cx: &mut TransitionContext<'_>,
-    token: TypedReplyToken<LeaveReply>,
-    request: LeaveRequest,
+    cx: &mut GroupTransitionContext<'_>,
+    token: TypedReplyToken<LeaveGroupReply>,
+    request: ClassicLeaveRequest,
 ) {
-    if group.state == GroupState::Dead {
-        let reply = LeaveReply { error: ErrorCode::COORDINATOR_NOT_AVAILABLE, members: Vec::new() };
+    if group.state == ClassicGroupState::Dead {
+        let reply = LeaveGroupReply { error: ErrorCode::COORDINATOR_NOT_AVAILABLE, members: Vec::new() };
         return cx.reply(token, reply);
     }
     let mut members = Vec::with_capacity(request.members.len());
@@ -76,22 +76,26 @@ pub(crate) fn leave(
             Ok(()) => ErrorCode::NONE,
             Err(error) => error,
         };
-        members.push(LeftMember { member_id: member.member_id, group_instance_id: member.group_instance_id, error });
+        members.push(LeaveGroupMemberResult {
+            member_id: member.member_id,
+            group_instance_id: member.group_instance_id,
+            error,
+        });
     }
     let somebody_left = members.iter().any(|member| member.error == ErrorCode::NONE);
-    cx.reply(token, LeaveReply { error: ErrorCode::NONE, members });
+    cx.reply(token, LeaveGroupReply { error: ErrorCode::NONE, members });
     if somebody_left {
         match group.state {
-            GroupState::Stable | GroupState::CompletingRebalance => prepare(group, cx),
-            GroupState::PreparingRebalance => complete_if_all_joined(group, cx),
-            GroupState::Empty | GroupState::Dead => {}
+            ClassicGroupState::Stable | ClassicGroupState::CompletingRebalance => prepare(group, cx),
+            ClassicGroupState::PreparingRebalance => complete_if_all_joined(group, cx),
+            ClassicGroupState::Empty | ClassicGroupState::Dead => {}
         }
     }
 }
 
 fn leave_one(
     group: &mut ClassicGroup,
-    cx: &mut TransitionContext<'_>,
+    cx: &mut GroupTransitionContext<'_>,
     member: &LeavingMember,
 ) -> Result<(), ErrorCode> {
     let instance = member.group_instance_id.as_deref();

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use super::join::JoinReply;
-use super::sync::SyncReply;
+use super::join::JoinGroupReply;
+use super::sync::SyncGroupReply;
 use crate::machine::TypedReplyToken;
 
 /// A protocol that a member supports, with its metadata for the leader (for a consumer: its subscription).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Protocol {
+pub struct ClassicMemberProtocol {
     /// Its name (`range`).
     pub name: String,
     /// The member's metadata for it.
@@ -17,7 +17,7 @@ pub struct Protocol {
 
 /// One member.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Member {
+pub struct ClassicGroupMember {
     /// Its id, given by the coordinator.
     pub member_id: String,
     /// The `group.instance.id` of a static member.
@@ -31,18 +31,18 @@ pub struct Member {
     /// The session timeout, in milliseconds.
     pub session_timeout_ms: i32,
     /// The protocols that it supports, in order of preference.
-    pub protocols: Vec<Protocol>,
+    pub protocols: Vec<ClassicMemberProtocol>,
     /// What the leader assigned; empty until then.
     pub assignment: Bytes,
     /// The JoinGroup that waits for the join phase to end.
-    pub(super) awaiting_join: Option<TypedReplyToken<JoinReply>>,
+    pub(super) awaiting_join: Option<TypedReplyToken<JoinGroupReply>>,
     /// The SyncGroup that waits for the leader's assignment.
-    pub(super) awaiting_sync: Option<TypedReplyToken<SyncReply>>,
+    pub(super) awaiting_sync: Option<TypedReplyToken<SyncGroupReply>>,
     /// Whether it has never received a JoinGroup response, and so cannot send heartbeats.
     pub(super) is_new: bool,
 }
 
-impl Member {
+impl ClassicGroupMember {
     /// Returns its metadata for a protocol; empty if it does not support the protocol.
     pub fn metadata(&self, protocol: &str) -> Bytes {
         self.protocols

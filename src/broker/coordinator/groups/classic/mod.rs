@@ -35,9 +35,9 @@ pub mod sync;
 use strandline_common::ids::Timestamp;
 
 use super::super::machine::TypedReplyToken;
-use super::super::result::{DeferredActions, GroupResult, PendingWrites, Reply};
-use super::super::shard::GroupConfig;
-use super::super::timers::{TimerKey, Timers};
+use super::super::result::{GroupCoordinatorResult, GroupPostWriteActions, PendingGroupWrites, Reply};
+use super::super::shard::GroupCoordinatorConfig;
+use super::super::timers::{CoordinatorTimerKey, CoordinatorTimers};
 use crate::records::GroupRecord;
 use group::ClassicGroup;
 
@@ -45,20 +45,20 @@ use group::ClassicGroup;
 const NEW_MEMBER_JOIN_TIMEOUT_MS: i64 = 5 * 60 * 1000;
 
 /// The state that a transition may use besides the group itself.
-pub(crate) struct TransitionContext<'a> {
-    pub(crate) config: &'a GroupConfig,
-    pub(crate) timers: &'a mut Timers,
-    pub(crate) writes: &'a mut PendingWrites,
-    pub(crate) step: &'a mut GroupResult,
+pub(crate) struct GroupTransitionContext<'a> {
+    pub(crate) config: &'a GroupCoordinatorConfig,
+    pub(crate) timers: &'a mut CoordinatorTimers,
+    pub(crate) writes: &'a mut PendingGroupWrites,
+    pub(crate) step: &'a mut GroupCoordinatorResult,
     pub(crate) now: Timestamp,
 }
 
-impl TransitionContext<'_> {
+impl GroupTransitionContext<'_> {
     fn reply<T: Into<Reply>>(&mut self, token: TypedReplyToken<T>, reply: T) {
         self.step.reply(token, reply);
     }
 
-    fn write(&mut self, records: Vec<GroupRecord>, after: DeferredActions) {
+    fn write(&mut self, records: Vec<GroupRecord>, after: GroupPostWriteActions) {
         self.writes.begin(self.step, records, after);
     }
 
@@ -78,14 +78,14 @@ impl TransitionContext<'_> {
     }
 }
 
-fn session_key(group: &ClassicGroup, member_id: &str) -> TimerKey {
-    TimerKey::Session { group_id: group.group_id.clone(), member_id: member_id.to_owned() }
+fn session_key(group: &ClassicGroup, member_id: &str) -> CoordinatorTimerKey {
+    CoordinatorTimerKey::Session { group_id: group.group_id.clone(), member_id: member_id.to_owned() }
 }
 
-fn join_key(group: &ClassicGroup) -> TimerKey {
-    TimerKey::Join { group_id: group.group_id.clone() }
+fn join_key(group: &ClassicGroup) -> CoordinatorTimerKey {
+    CoordinatorTimerKey::Join { group_id: group.group_id.clone() }
 }
 
-fn sync_key(group: &ClassicGroup) -> TimerKey {
-    TimerKey::Sync { group_id: group.group_id.clone() }
+fn sync_key(group: &ClassicGroup) -> CoordinatorTimerKey {
+    CoordinatorTimerKey::Sync { group_id: group.group_id.clone() }
 }

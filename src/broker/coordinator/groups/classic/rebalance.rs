@@ -4,29 +4,29 @@ use std::collections::BTreeMap;
 
 use strandline_protocol::ErrorCode;
 
-use super::group::{ClassicGroup, GroupState};
-use super::join::{JoinReply, begin_initial_wait, joined};
-use super::member::Member;
-use super::sync::{SyncReply, hand_out};
-use super::{TransitionContext, join_key, sync_key};
+use super::group::{ClassicGroup, ClassicGroupState};
+use super::join::{JoinGroupReply, begin_initial_wait, joined};
+use super::member::ClassicGroupMember;
+use super::sync::{SyncGroupReply, hand_out};
+use super::{GroupTransitionContext, join_key, sync_key};
 use crate::records::GroupRecord;
-use crate::result::DeferredActions;
+use crate::result::GroupPostWriteActions;
 
 /// Starts a rebalance if there is none. Otherwise ends the join phase if all members have joined.
-pub(super) fn prepare_or_complete(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>) {
+pub(super) fn prepare_or_complete(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
     if group.can_rebalance() { prepare(group, cx) } else { complete_if_all_joined(group, cx) }
 }
 
 /// Starts a rebalance.
-pub(crate) fn prepare(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>) {
-    if group.state == GroupState::CompletingRebalance {
+pub(crate) fn prepare(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
+    if group.state == ClassicGroupState::CompletingRebalance {
         // Members that wait for the assignment will not get it.
         hand_out(group, cx, &BTreeMap::new(), ErrorCode::REBALANCE_IN_PROGRESS);
     }
     group.pending_sync.clear();
     cx.timers.cancel(&sync_key(group));
-    let is_first = group.state == GroupState::Empty;
-    group.transition(GroupState::PreparingRebalance, cx.now);
+    let is_first = group.state == ClassicGroupState::Empty;
+    group.transition(ClassicGroupState::PreparingRebalance, cx.now);
     if is_first {
         begin_initial_wait(group, cx);
     } else if group.has_all_joined() {
@@ -36,21 +36,21 @@ pub(crate) fn prepare(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>) 
     }
 }
 
-fn await_joins(group: &ClassicGroup, cx: &mut TransitionContext<'_>) {
+fn await_joins(group: &ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
     cx.timers.set(join_key(group), cx.now.saturating_add(group.rebalance_timeout_ms()));
 }
 
 /// Ends the join phase if all members have joined. The first rebalance of an empty group always lasts for its full
 /// delay.
-pub(super) fn complete_if_all_joined(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>) {
-    if group.state == GroupState::PreparingRebalance && group.initial_wait.is_none() && group.has_all_joined() {
+pub(super) fn complete_if_all_joined(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
+    if group.state == ClassicGroupState::PreparingRebalance && group.initial_wait.is_none() && group.has_all_joined() {
         complete(group, cx);
     }
 }
 
 /// Handles the timeout of the join phase.
-pub(crate) fn join_time_is_up(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>) {
-    if group.state != GroupState::PreparingRebalance {
+pub(crate) fn join_time_is_up(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
+    if group.state != ClassicGroupState::PreparingRebalance {
         return;
     }
     if let Some(wait) = &mut group.initial_wait
@@ -68,7 +68,7 @@ pub(crate) fn join_time_is_up(group: &mut ClassicGroup, cx: &mut TransitionConte
 }
 
 /// Ends the join phase. Dynamic members that did not join are removed, and the others form the next generation.
-fn complete(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>) {
+fn complete(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
     cx.timers.cancel(&join_key(group));
     let missing: Vec<String> = group
         .members
@@ -91,13 +91,13 @@ fn complete(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>) {
     if group.members.is_empty() {
         group.protocol_name = None;
         group.subscribed_topics = group.compute_subscribed_topics();
-        group.transition(GroupState::Empty, cx.now);
+        group.transition(ClassicGroupState::Empty, cx.now);
         let record = GroupRecord::group(&group.group_id, group.snapshot(None));
-        return cx.write(vec![record], DeferredActions::GroupEmptied);
+        return cx.write(vec![record], GroupPostWriteActions::GroupEmptied);
     }
     group.protocol_name = group.select_protocol();
     group.subscribed_topics = group.compute_subscribed_topics();
-    group.transition(GroupState::CompletingRebalance, cx.now);
+    group.transition(ClassicGroupState::CompletingRebalance, cx.now);
     let ids: Vec<String> = group.members.keys().cloned().collect();
     for member_id in ids {
         let reply = joined(group, &member_id);
@@ -114,8 +114,8 @@ fn complete(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>) {
 }
 
 /// Removes members that did not send SyncGroup in time.
-pub(crate) fn sync_time_is_up(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>) {
-    let waits = matches!(group.state, GroupState::CompletingRebalance | GroupState::Stable);
+pub(crate) fn sync_time_is_up(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
+    let waits = matches!(group.state, ClassicGroupState::CompletingRebalance | ClassicGroupState::Stable);
     if !waits || group.pending_sync.is_empty() {
         return;
     }
@@ -127,49 +127,49 @@ pub(crate) fn sync_time_is_up(group: &mut ClassicGroup, cx: &mut TransitionConte
 }
 
 /// Handles the end of a member's session timeout, or of the time to use a pending id.
-pub(crate) fn session_is_over(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>, member_id: &str) {
+pub(crate) fn session_is_over(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>, member_id: &str) {
     if group.pending_join.contains(member_id) {
         group.remove(member_id);
         return complete_if_all_joined(group, cx);
     }
-    if group.members.get(member_id).is_none_or(Member::is_excused) {
+    if group.members.get(member_id).is_none_or(ClassicGroupMember::is_excused) {
         return;
     }
     remove_member(group, cx, member_id);
     match group.state {
-        GroupState::Stable | GroupState::CompletingRebalance => prepare(group, cx),
-        GroupState::PreparingRebalance if group.has_all_joined() => complete(group, cx),
+        ClassicGroupState::Stable | ClassicGroupState::CompletingRebalance => prepare(group, cx),
+        ClassicGroupState::PreparingRebalance if group.has_all_joined() => complete(group, cx),
         _ => {}
     }
 }
 
 /// Removes a member, and answers its waiting requests.
-pub(super) fn remove_member(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>, member_id: &str) {
+pub(super) fn remove_member(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>, member_id: &str) {
     cx.forget_session(group, member_id);
     let Some(member) = group.remove(member_id) else { return };
     if let Some(token) = member.awaiting_join {
-        cx.reply(token, JoinReply::error("", ErrorCode::UNKNOWN_MEMBER_ID));
+        cx.reply(token, JoinGroupReply::error("", ErrorCode::UNKNOWN_MEMBER_ID));
     }
     if let Some(token) = member.awaiting_sync {
-        cx.reply(token, SyncReply::error(ErrorCode::UNKNOWN_MEMBER_ID));
+        cx.reply(token, SyncGroupReply::error(ErrorCode::UNKNOWN_MEMBER_ID));
     }
 }
 
 /// Answers all waiting requests because the coordinator moves. The clients then look for the new one.
-pub(crate) fn unload(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>) {
-    group.transition(GroupState::Dead, cx.now);
+pub(crate) fn unload(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
+    group.transition(ClassicGroupState::Dead, cx.now);
     refuse_waiting(group, cx, ErrorCode::NOT_COORDINATOR);
 }
 
 /// Answers all waiting requests with an error.
-pub(crate) fn refuse_waiting(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>, error: ErrorCode) {
+pub(crate) fn refuse_waiting(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>, error: ErrorCode) {
     for member in group.members.values_mut() {
         if let Some(token) = member.awaiting_join.take() {
-            let reply = JoinReply::error(&member.member_id, error);
+            let reply = JoinGroupReply::error(&member.member_id, error);
             cx.step.reply(token, reply);
         }
         if let Some(token) = member.awaiting_sync.take() {
-            cx.step.reply(token, SyncReply::error(error));
+            cx.step.reply(token, SyncGroupReply::error(error));
         }
     }
 }

@@ -15,15 +15,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use strandline_protocol::ErrorCode;
 
-use super::group::{ClassicGroup, GroupState};
-use super::{TransitionContext, sync_key};
+use super::group::{ClassicGroup, ClassicGroupState};
+use super::{GroupTransitionContext, sync_key};
 use crate::machine::TypedReplyToken;
 use crate::records::GroupRecord;
-use crate::result::{DeferredActions, write_error};
+use crate::result::{GroupPostWriteActions, write_error};
 
 /// A SyncGroup request.
 #[derive(Debug, Clone)]
-pub struct SyncRequest {
+pub struct ClassicSyncRequest {
     /// The group.
     pub group_id: String,
     /// The generation that the member joined.
@@ -42,7 +42,7 @@ pub struct SyncRequest {
 
 /// The response to SyncGroup.
 #[derive(Debug, Clone, PartialEq)]
-pub struct SyncReply {
+pub struct SyncGroupReply {
     /// The error, if any.
     pub error: ErrorCode,
     /// The group's protocol type.
@@ -53,15 +53,15 @@ pub struct SyncReply {
     pub assignment: Bytes,
 }
 
-impl SyncReply {
+impl SyncGroupReply {
     /// Creates a response with an error.
-    pub fn error(error: ErrorCode) -> SyncReply {
-        SyncReply { error, protocol_type: None, protocol_name: None, assignment: Bytes::new() }
+    pub fn error(error: ErrorCode) -> SyncGroupReply {
+        SyncGroupReply { error, protocol_type: None, protocol_name: None, assignment: Bytes::new() }
     }
 }
 
-fn check(group: &ClassicGroup, request: &SyncRequest) -> Result<(), ErrorCode> {
-    if group.state == GroupState::Dead {
+fn check(group: &ClassicGroup, request: &ClassicSyncRequest) -> Result<(), ErrorCode> {
+    if group.state == ClassicGroupState::Dead {
         return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
     }
     group.check_member(&request.member_id, request.group_instance_id.as_deref())?;
@@ -79,54 +79,57 @@ fn check(group: &ClassicGroup, request: &SyncRequest) -> Result<(), ErrorCode> {
 /// Handles a SyncGroup request.
 pub(crate) fn sync(
     group: &mut ClassicGroup,
-    cx: &mut TransitionContext<'_>,
-    token: TypedReplyToken<SyncReply>,
-    request: SyncRequest,
+    cx: &mut GroupTransitionContext<'_>,
+    token: TypedReplyToken<SyncGroupReply>,
+    request: ClassicSyncRequest,
 ) {
     let checked = match group.state {
-        GroupState::Empty => Err(ErrorCode::UNKNOWN_MEMBER_ID),
+        ClassicGroupState::Empty => Err(ErrorCode::UNKNOWN_MEMBER_ID),
         _ => check(group, &request),
     };
     if let Err(error) = checked {
-        return cx.reply(token, SyncReply::error(error));
+        return cx.reply(token, SyncGroupReply::error(error));
     }
     match group.state {
-        GroupState::CompletingRebalance => {
+        ClassicGroupState::CompletingRebalance => {
             forget_pending_sync(group, cx, &request.member_id);
             let earlier =
                 group.members.get_mut(&request.member_id).and_then(|member| member.awaiting_sync.replace(token));
             // As with JoinGroup, the client of the earlier request is gone, but it gets an answer so that nothing is
             // stored for it.
             if let Some(earlier) = earlier {
-                cx.reply(earlier, SyncReply::error(ErrorCode::REBALANCE_IN_PROGRESS));
+                cx.reply(earlier, SyncGroupReply::error(ErrorCode::REBALANCE_IN_PROGRESS));
             }
             if group.is_leader(&request.member_id) {
                 let assignments: BTreeMap<String, Bytes> = request.assignments.into_iter().collect();
                 let record = GroupRecord::group(&group.group_id, group.snapshot(Some(&assignments)));
                 let (group_id, generation_id) = (group.group_id.clone(), group.generation_id);
-                cx.write(vec![record], DeferredActions::AssignmentReceived { group_id, generation_id, assignments });
+                cx.write(
+                    vec![record],
+                    GroupPostWriteActions::AssignmentReceived { group_id, generation_id, assignments },
+                );
             }
         }
-        GroupState::Stable => {
+        ClassicGroupState::Stable => {
             forget_pending_sync(group, cx, &request.member_id);
             let assignment = group.members.get(&request.member_id).map(|member| member.assignment.clone());
             cx.reply(token, assigned(group, assignment.unwrap_or_default()));
         }
-        GroupState::PreparingRebalance | GroupState::Empty | GroupState::Dead => {
-            cx.reply(token, SyncReply::error(ErrorCode::REBALANCE_IN_PROGRESS));
+        ClassicGroupState::PreparingRebalance | ClassicGroupState::Empty | ClassicGroupState::Dead => {
+            cx.reply(token, SyncGroupReply::error(ErrorCode::REBALANCE_IN_PROGRESS));
         }
     }
 }
 
-fn forget_pending_sync(group: &mut ClassicGroup, cx: &mut TransitionContext<'_>, member_id: &str) {
+fn forget_pending_sync(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>, member_id: &str) {
     group.pending_sync.remove(member_id);
     if group.pending_sync.is_empty() {
         cx.timers.cancel(&sync_key(group));
     }
 }
 
-fn assigned(group: &ClassicGroup, assignment: Bytes) -> SyncReply {
-    SyncReply {
+fn assigned(group: &ClassicGroup, assignment: Bytes) -> SyncGroupReply {
+    SyncGroupReply {
         error: ErrorCode::NONE,
         protocol_type: group.protocol_type.clone(),
         protocol_name: group.protocol_name.clone(),
@@ -137,19 +140,19 @@ fn assigned(group: &ClassicGroup, assignment: Bytes) -> SyncReply {
 /// Handles the result of writing an assignment. It has no effect if the group has begun another rebalance meanwhile.
 pub(crate) fn written(
     group: &mut ClassicGroup,
-    cx: &mut TransitionContext<'_>,
+    cx: &mut GroupTransitionContext<'_>,
     generation_id: i32,
     assignments: &BTreeMap<String, Bytes>,
     result: Result<(), ErrorCode>,
 ) {
-    if group.state != GroupState::CompletingRebalance || group.generation_id != generation_id {
+    if group.state != ClassicGroupState::CompletingRebalance || group.generation_id != generation_id {
         return;
     }
     match result {
         Ok(()) => {
             hand_out(group, cx, assignments, ErrorCode::NONE);
             group.is_forming = false;
-            group.transition(GroupState::Stable, cx.now);
+            group.transition(ClassicGroupState::Stable, cx.now);
         }
         Err(error) => {
             hand_out(group, cx, &BTreeMap::new(), write_error(error));
@@ -161,7 +164,7 @@ pub(crate) fn written(
 /// Sets each member's assignment, if any, and answers the waiting requests.
 pub(super) fn hand_out(
     group: &mut ClassicGroup,
-    cx: &mut TransitionContext<'_>,
+    cx: &mut GroupTransitionContext<'_>,
     assignments: &BTreeMap<String, Bytes>,
     error: ErrorCode,
 ) {
@@ -170,7 +173,7 @@ pub(super) fn hand_out(
         let assignment = assignments.get(&member_id).cloned().unwrap_or_default();
         let reply = match error {
             ErrorCode::NONE => assigned(group, assignment.clone()),
-            error => SyncReply::error(error),
+            error => SyncGroupReply::error(error),
         };
         let Some(member) = group.members.get_mut(&member_id) else { continue };
         member.assignment = assignment;

@@ -18,7 +18,7 @@ const ROUNDS: usize = 16;
 
 /// An assignor of the broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Assignor {
+pub enum ServerSideAssignor {
     /// `uniform`
     Uniform,
     /// `range`
@@ -27,7 +27,7 @@ pub enum Assignor {
 
 /// A member for an assignor.
 #[derive(Debug, Clone, Default)]
-pub struct Subscriber {
+pub struct ConsumerAssignorMember {
     /// Its `group.instance.id`, if it is a static member.
     pub instance_id: Option<String>,
     /// The topics that it subscribes to.
@@ -36,12 +36,12 @@ pub struct Subscriber {
     pub owned: PartitionsByTopic,
 }
 
-impl Assignor {
+impl ServerSideAssignor {
     /// Returns the assignor with this name.
-    pub fn named(name: &str) -> Option<Assignor> {
+    pub fn named(name: &str) -> Option<ServerSideAssignor> {
         match name {
-            "uniform" => Some(Assignor::Uniform),
-            "range" => Some(Assignor::Range),
+            "uniform" => Some(ServerSideAssignor::Uniform),
+            "range" => Some(ServerSideAssignor::Range),
             _ => None,
         }
     }
@@ -49,28 +49,31 @@ impl Assignor {
     /// Returns its name.
     pub fn name(self) -> &'static str {
         match self {
-            Assignor::Uniform => "uniform",
-            Assignor::Range => "range",
+            ServerSideAssignor::Uniform => "uniform",
+            ServerSideAssignor::Range => "range",
         }
     }
 
     /// Assigns the partitions of all topics, which are given with their number of partitions.
     pub fn assign(
         self,
-        members: &BTreeMap<String, Subscriber>,
+        members: &BTreeMap<String, ConsumerAssignorMember>,
         topics: &BTreeMap<Uuid, i32>,
     ) -> BTreeMap<String, PartitionsByTopic> {
         match self {
-            Assignor::Range => range(members, topics),
-            Assignor::Uniform => uniform(members, topics),
+            ServerSideAssignor::Range => range(members, topics),
+            ServerSideAssignor::Uniform => uniform(members, topics),
         }
     }
 }
 
-fn range(members: &BTreeMap<String, Subscriber>, topics: &BTreeMap<Uuid, i32>) -> BTreeMap<String, PartitionsByTopic> {
+fn range(
+    members: &BTreeMap<String, ConsumerAssignorMember>,
+    topics: &BTreeMap<Uuid, i32>,
+) -> BTreeMap<String, PartitionsByTopic> {
     let mut assigned: BTreeMap<String, PartitionsByTopic> =
         members.keys().map(|id| (id.clone(), PartitionsByTopic::new())).collect();
-    let mut order: Vec<(&String, &Subscriber)> = members.iter().collect();
+    let mut order: Vec<(&String, &ConsumerAssignorMember)> = members.iter().collect();
     // Static members come first, so that their partitions do not depend on member ids, which change with each restart.
     order.sort_by_key(|(id, member)| (member.instance_id.is_none(), member.instance_id.clone(), (*id).clone()));
     for (topic, count) in topics {
@@ -123,7 +126,7 @@ impl<'a> MembersByLoad<'a> {
 }
 
 fn uniform(
-    members: &BTreeMap<String, Subscriber>,
+    members: &BTreeMap<String, ConsumerAssignorMember>,
     topics: &BTreeMap<Uuid, i32>,
 ) -> BTreeMap<String, PartitionsByTopic> {
     let mut loads = MembersByLoad {
@@ -191,11 +194,11 @@ mod tests {
     const A: Uuid = Uuid([1; 16]);
     const B: Uuid = Uuid([2; 16]);
 
-    fn member(topics: &[Uuid]) -> Subscriber {
-        Subscriber { topics: topics.iter().copied().collect(), ..Subscriber::default() }
+    fn member(topics: &[Uuid]) -> ConsumerAssignorMember {
+        ConsumerAssignorMember { topics: topics.iter().copied().collect(), ..ConsumerAssignorMember::default() }
     }
 
-    fn named(members: &[(&str, Subscriber)]) -> BTreeMap<String, Subscriber> {
+    fn named(members: &[(&str, ConsumerAssignorMember)]) -> BTreeMap<String, ConsumerAssignorMember> {
         members.iter().map(|(id, member)| ((*id).to_owned(), member.clone())).collect()
     }
 
@@ -205,9 +208,9 @@ mod tests {
 
     #[test]
     fn range_assigns_runs_of_neighbours_and_static_members_come_first() {
-        let fixed = Subscriber { instance_id: Some("i".to_owned()), ..member(&[A, B]) };
+        let fixed = ConsumerAssignorMember { instance_id: Some("i".to_owned()), ..member(&[A, B]) };
         let members = named(&[("a", member(&[A, B])), ("z", fixed)]);
-        let assigned = Assignor::Range.assign(&members, &BTreeMap::from([(A, 3), (B, 3)]));
+        let assigned = ServerSideAssignor::Range.assign(&members, &BTreeMap::from([(A, 3), (B, 3)]));
         let expected = |run: &[i32]| BTreeMap::from([A, B].map(|topic| (topic, run.iter().copied().collect())));
         assert_eq!(assigned["z"], expected(&[0, 1]));
         assert_eq!(assigned["a"], expected(&[2]));
@@ -217,12 +220,12 @@ mod tests {
     fn uniform_moves_only_what_a_new_member_needs() {
         let mut members = named(&[("a", member(&[A])), ("b", member(&[A]))]);
         let topics = BTreeMap::from([(A, 6)]);
-        let before = Assignor::Uniform.assign(&members, &topics);
+        let before = ServerSideAssignor::Uniform.assign(&members, &topics);
         for (id, owned) in &before {
             members.get_mut(id).unwrap().owned = owned.clone();
         }
         members.insert("c".to_owned(), member(&[A]));
-        let after = Assignor::Uniform.assign(&members, &topics);
+        let after = ServerSideAssignor::Uniform.assign(&members, &topics);
         assert!(after.values().all(|partitions| count(partitions) == 2));
         for id in ["a", "b"] {
             assert!(after[id][&A].is_subset(&before[id][&A]), "{id} got a partition that it did not have");
@@ -238,11 +241,11 @@ mod tests {
             alike in any::<bool>(),
         ) {
             let topics: BTreeMap<Uuid, i32> = (1..).map(|id| Uuid([id; 16])).zip(sizes).collect();
-            let members: BTreeMap<String, Subscriber> = subscriptions.iter().enumerate().map(|(index, bits)| {
+            let members: BTreeMap<String, ConsumerAssignorMember> = subscriptions.iter().enumerate().map(|(index, bits)| {
                 let chosen = topics.keys().enumerate().filter(|(at, _)| alike || bits >> at & 1 == 1);
                 (index.to_string(), member(&chosen.map(|(_, id)| *id).collect::<Vec<_>>()))
             }).collect();
-            let assignor = if uniform { Assignor::Uniform } else { Assignor::Range };
+            let assignor = if uniform { ServerSideAssignor::Uniform } else { ServerSideAssignor::Range };
             let assigned = assignor.assign(&members, &topics);
             for (topic, size) in &topics {
                 let owners = assigned.iter().filter_map(|(id, partitions)| Some((id, partitions.get(topic)?)));

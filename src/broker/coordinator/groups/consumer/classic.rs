@@ -17,17 +17,19 @@ use strandline_metadata::MetadataImage;
 use strandline_protocol::embedded::{self, Assignment, Subscription, TopicIndexes};
 use strandline_protocol::{DecodeError, ErrorCode, Str};
 
-use super::group::{ConsumerGroup, GroupChange, Member};
-use super::heartbeat::{ConsumerConfig, ConsumerHeartbeat, TopicSnapshot, advance, by_topic, check_size, take_over};
+use super::group::{ConsumerGroup, ConsumerGroupChange, ConsumerGroupMember};
+use super::heartbeat::{
+    ConsumerGroupConfig, ConsumerHeartbeat, TopicMetadataSnapshot, advance, by_topic, check_size, take_over,
+};
 use super::reconcile::{self, OwnedPartitions};
-use super::records::{ClassicMember, MemberState};
+use super::records::{ClassicProtocolMetadata, MemberReconciliationState};
 use super::target;
 use crate::groups::classic::group::CONSUMER_PROTOCOL_TYPE;
 use crate::groups::classic::heartbeat::HeartbeatRequest;
-use crate::groups::classic::join::{self, JoinReply, JoinRequest};
-use crate::groups::classic::leave::{LeavingMember, LeftMember};
-use crate::groups::classic::member::Protocol;
-use crate::groups::classic::sync::{SyncReply, SyncRequest};
+use crate::groups::classic::join::{self, ClassicJoinRequest, JoinGroupReply};
+use crate::groups::classic::leave::{LeaveGroupMemberResult, LeavingMember};
+use crate::groups::classic::member::ClassicMemberProtocol;
+use crate::groups::classic::sync::{ClassicSyncRequest, SyncGroupReply};
 
 /// Returns the ids of partitions that a classic member names. Deleted topics are left out.
 pub(super) fn by_id(topics: &[TopicIndexes], image: &MetadataImage) -> OwnedPartitions {
@@ -39,7 +41,7 @@ pub(super) fn by_id(topics: &[TopicIndexes], image: &MetadataImage) -> OwnedPart
 ///
 /// # Errors
 /// The subscription cannot be decoded.
-pub fn as_heartbeat(request: &JoinRequest, image: &MetadataImage) -> Result<ConsumerHeartbeat, DecodeError> {
+pub fn as_heartbeat(request: &ClassicJoinRequest, image: &MetadataImage) -> Result<ConsumerHeartbeat, DecodeError> {
     // All protocols have the same topics and partitions.
     let metadata = request.protocols.first().map(|protocol| protocol.metadata.clone()).unwrap_or_default();
     let (_, subscription): (_, Subscription) = embedded::read(metadata)?;
@@ -60,7 +62,7 @@ pub fn as_heartbeat(request: &JoinRequest, image: &MetadataImage) -> Result<Cons
         owned: Some(by_id(&subscription.owned_partitions, image)),
         client_id: request.client_id.clone(),
         client_host: request.client_host.clone(),
-        classic: Some(ClassicMember {
+        classic: Some(ClassicProtocolMetadata {
             session_timeout_ms: request.session_timeout_ms,
             protocols: request.protocols.clone(),
         }),
@@ -72,13 +74,13 @@ pub fn as_heartbeat(request: &JoinRequest, image: &MetadataImage) -> Result<Cons
 /// # Errors
 /// The error code of a refused request, and the member id for its response.
 pub fn join(
-    change: &mut GroupChange,
-    request: &JoinRequest,
+    change: &mut ConsumerGroupChange,
+    request: &ClassicJoinRequest,
     heartbeat: &ConsumerHeartbeat,
-    view: &TopicSnapshot,
-    config: &ConsumerConfig,
+    view: &TopicMetadataSnapshot,
+    config: &ConsumerGroupConfig,
     now: Timestamp,
-) -> Result<JoinReply, (ErrorCode, String)> {
+) -> Result<JoinGroupReply, (ErrorCode, String)> {
     let id = &heartbeat.member_id;
     let refused = |code| Err((code, request.member_id.clone()));
     let is_allowed = config.may_upgrade || config.may_downgrade;
@@ -90,7 +92,7 @@ pub fn join(
         return Err((ErrorCode::MEMBER_ID_REQUIRED, id.clone()));
     }
     let predecessor = request.group_instance_id.as_deref().and_then(|instance| change.group.static_member(instance));
-    let predecessor = predecessor.map(|(id, member)| (id.clone(), Member::clone(member)));
+    let predecessor = predecessor.map(|(id, member)| (id.clone(), ConsumerGroupMember::clone(member)));
     let before = match predecessor {
         Some((holder, member)) if holder != *id => match has_no_id {
             true => take_over(change, &holder, member, id),
@@ -98,15 +100,15 @@ pub fn join(
         },
         None if request.group_instance_id.is_some() && !has_no_id => return refused(ErrorCode::UNKNOWN_MEMBER_ID),
         _ => match change.group.members.get(id) {
-            Some(member) => Member::clone(member),
+            Some(member) => ConsumerGroupMember::clone(member),
             None => {
                 check_size(&change.group, config).map_err(|full| (full.code, request.member_id.clone()))?;
-                Member::default()
+                ConsumerGroupMember::default()
             }
         },
     };
     let current = advance(change, heartbeat, &before, view, config, now);
-    Ok(JoinReply {
+    Ok(JoinGroupReply {
         error: ErrorCode::NONE,
         generation_id: current.epoch,
         protocol_type: Some(CONSUMER_PROTOCOL_TYPE.to_owned()),
@@ -120,10 +122,12 @@ pub fn join(
 
 /// Returns whether a member with these protocols has one in common with all other classic members. They need it if the
 /// group becomes a classic group.
-fn supports(group: &ConsumerGroup, member_id: &str, protocol_type: &str, protocols: &[Protocol]) -> bool {
+fn supports(group: &ConsumerGroup, member_id: &str, protocol_type: &str, protocols: &[ClassicMemberProtocol]) -> bool {
     let others = group.members.iter().filter(|(id, _)| *id != member_id);
-    let others: Vec<&ClassicMember> = others.filter_map(|(_, member)| member.subscription.classic.as_ref()).collect();
-    let is_known = |name: &str, other: &&ClassicMember| other.protocols.iter().any(|protocol| protocol.name == name);
+    let others: Vec<&ClassicProtocolMetadata> =
+        others.filter_map(|(_, member)| member.subscription.classic.as_ref()).collect();
+    let is_known =
+        |name: &str, other: &&ClassicProtocolMetadata| other.protocols.iter().any(|protocol| protocol.name == name);
     protocol_type == CONSUMER_PROTOCOL_TYPE
         && protocols.iter().any(|protocol| others.iter().all(|other| is_known(&protocol.name, other)))
 }
@@ -134,7 +138,7 @@ fn find<'a>(
     member_id: &str,
     instance_id: Option<&str>,
     generation_id: i32,
-) -> Result<(&'a Member, &'a ClassicMember), ErrorCode> {
+) -> Result<(&'a ConsumerGroupMember, &'a ClassicProtocolMetadata), ErrorCode> {
     if let Some(instance) = instance_id {
         match group.static_member(instance) {
             None => return Err(ErrorCode::UNKNOWN_MEMBER_ID),
@@ -151,25 +155,25 @@ fn find<'a>(
 }
 
 /// Handles SyncGroup.
-pub fn sync(group: &ConsumerGroup, request: &SyncRequest, image: &MetadataImage) -> SyncReply {
+pub fn sync(group: &ConsumerGroup, request: &ClassicSyncRequest, image: &MetadataImage) -> SyncGroupReply {
     let found = find(group, &request.member_id, request.group_instance_id.as_deref(), request.generation_id);
     let (member, classic) = match found {
         Ok(found) => found,
-        Err(error) => return SyncReply::error(error),
+        Err(error) => return SyncGroupReply::error(error),
     };
     let protocol = classic.protocols.first();
     let name = protocol.map(|protocol| protocol.name.clone());
     let differs = |requested: &Option<String>, is: Option<&str>| requested.is_some() && requested.as_deref() != is;
     if differs(&request.protocol_type, Some(CONSUMER_PROTOCOL_TYPE)) || differs(&request.protocol_name, name.as_deref())
     {
-        return SyncReply::error(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+        return SyncGroupReply::error(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     }
     // A member that must give partitions up learns of them here.
-    if member.current.epoch < group.assignment_epoch && member.current.state != MemberState::Unrevoked {
-        return SyncReply::error(ErrorCode::REBALANCE_IN_PROGRESS);
+    if member.current.epoch < group.assignment_epoch && member.current.state != MemberReconciliationState::Unrevoked {
+        return SyncGroupReply::error(ErrorCode::REBALANCE_IN_PROGRESS);
     }
     let name_of = |id| image.topic_by_id(id).map(|topic| topic.name.clone());
-    SyncReply {
+    SyncGroupReply {
         error: ErrorCode::NONE,
         protocol_type: Some(CONSUMER_PROTOCOL_TYPE.to_owned()),
         protocol_name: name,
@@ -179,8 +183,8 @@ pub fn sync(group: &ConsumerGroup, request: &SyncRequest, image: &MetadataImage)
 
 /// Returns a member's assignment in the version of its own subscription.
 pub(super) fn assignment(
-    member: &Member,
-    protocol: Option<&Protocol>,
+    member: &ConsumerGroupMember,
+    protocol: Option<&ClassicMemberProtocol>,
     name_of: impl Fn(strandline_common::ids::Uuid) -> Option<String>,
 ) -> Bytes {
     let version = protocol.and_then(|protocol| protocol.metadata.first_chunk()).map_or(0, |at| i16::from_be_bytes(*at));
@@ -202,21 +206,25 @@ pub fn heartbeat(group: &ConsumerGroup, request: &HeartbeatRequest) -> ErrorCode
 }
 
 /// Returns whether a classic member must join again to get on with its assignment.
-pub fn must_rejoin(group: &ConsumerGroup, member_id: &str, member: &Member) -> bool {
-    let are_free = || reconcile::next(group, member_id, member, None).state == MemberState::Stable;
+pub fn must_rejoin(group: &ConsumerGroup, member_id: &str, member: &ConsumerGroupMember) -> bool {
+    let are_free = || reconcile::next(group, member_id, member, None).state == MemberReconciliationState::Stable;
     // The next assignment needs the topics, which a request brings.
     let awaits_topics = || group.assignment_epoch < group.epoch && !target::knows_topics(group);
     member.current.epoch < group.assignment_epoch
         || awaits_topics()
         || match member.current.state {
-            MemberState::Unrevoked => true,
-            MemberState::Unreleased => are_free(),
-            MemberState::Stable | MemberState::Unknown => false,
+            MemberReconciliationState::Unrevoked => true,
+            MemberReconciliationState::Unreleased => are_free(),
+            MemberReconciliationState::Stable | MemberReconciliationState::Unknown => false,
         }
 }
 
 /// Handles LeaveGroup. Administrators also use it to remove members of the consumer protocol.
-pub fn leave(change: &mut GroupChange, members: Vec<LeavingMember>, now: Timestamp) -> Vec<LeftMember> {
+pub fn leave(
+    change: &mut ConsumerGroupChange,
+    members: Vec<LeavingMember>,
+    now: Timestamp,
+) -> Vec<LeaveGroupMemberResult> {
     let mut left = Vec::with_capacity(members.len());
     for LeavingMember { member_id, group_instance_id, .. } in members {
         let holder = group_instance_id.as_deref().map(|instance| change.group.static_member(instance));
@@ -231,7 +239,11 @@ pub fn leave(change: &mut GroupChange, members: Vec<LeavingMember>, now: Timesta
         if let Ok(id) = &found {
             change.remove(id, now);
         }
-        left.push(LeftMember { member_id, group_instance_id, error: found.err().unwrap_or(ErrorCode::NONE) });
+        left.push(LeaveGroupMemberResult {
+            member_id,
+            group_instance_id,
+            error: found.err().unwrap_or(ErrorCode::NONE),
+        });
     }
     left
 }

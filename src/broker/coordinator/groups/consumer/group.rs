@@ -6,19 +6,22 @@ use std::sync::Arc;
 use strandline_common::ids::{Timestamp, Uuid};
 
 use super::PartitionsByTopic;
-use super::records::{ConsumerRecord, CurrentAssignment, MemberState, ResolvedRegex, Subscription};
-use crate::WriteId;
+use super::records::{
+    ConsumerGroupRecord, ConsumerMemberAssignment, ConsumerMemberMetadata, MemberReconciliationState,
+    ResolvedTopicRegex,
+};
+use crate::CoordinatorWriteId;
 
 /// The epoch with which a static member leaves for a while.
 pub const LEFT_FOR_A_WHILE: i32 = -2;
 
 /// A member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Member {
+pub struct ConsumerGroupMember {
     /// Its client and its subscription.
-    pub subscription: Subscription,
+    pub subscription: ConsumerMemberMetadata,
     /// Its current assignment.
-    pub current: CurrentAssignment,
+    pub current: ConsumerMemberAssignment,
 }
 
 /// A topic that the group reads.
@@ -44,11 +47,11 @@ pub struct ConsumerGroup {
     /// When the target assignment was computed.
     pub assigned_at: Timestamp,
     /// The members by id.
-    pub members: BTreeMap<String, Arc<Member>>,
+    pub members: BTreeMap<String, Arc<ConsumerGroupMember>>,
     /// The target assignment by member.
     pub target: BTreeMap<String, Arc<PartitionsByTopic>>,
     /// The subscribed regular expressions, with the topics that match.
-    pub expressions: BTreeMap<String, Arc<ResolvedRegex>>,
+    pub expressions: BTreeMap<String, Arc<ResolvedTopicRegex>>,
     /// The members that hold each partition: they may use it, or have not given it up yet.
     holders: BTreeMap<(Uuid, i32), String>,
     /// The subscribed topics as of the last heartbeat. They are not in the log.
@@ -56,7 +59,7 @@ pub struct ConsumerGroup {
     /// When the epoch last changed on this broker.
     pub changed_at: Timestamp,
     /// The last write that changed the group and had to wait for replicas.
-    pub changed_by: Option<WriteId>,
+    pub changed_by: Option<CoordinatorWriteId>,
 }
 
 impl ConsumerGroup {
@@ -67,24 +70,24 @@ impl ConsumerGroup {
     }
 
     /// Applies a record. After compaction, any record may be the first of its member.
-    pub fn apply(&mut self, record: &ConsumerRecord) {
+    pub fn apply(&mut self, record: &ConsumerGroupRecord) {
         match record {
-            ConsumerRecord::Group(value) => (self.epoch, self.metadata_hash) = value.unwrap_or_default(),
-            ConsumerRecord::Target(value) => (self.assignment_epoch, self.assigned_at) = value.unwrap_or_default(),
-            ConsumerRecord::Member(id, Some(subscription)) => {
+            ConsumerGroupRecord::Group(value) => (self.epoch, self.metadata_hash) = value.unwrap_or_default(),
+            ConsumerGroupRecord::Target(value) => (self.assignment_epoch, self.assigned_at) = value.unwrap_or_default(),
+            ConsumerGroupRecord::Member(id, Some(subscription)) => {
                 Arc::make_mut(self.members.entry(id.clone()).or_default()).subscription = subscription.clone();
             }
-            ConsumerRecord::Member(id, None) => {
+            ConsumerGroupRecord::Member(id, None) => {
                 self.release(id);
                 self.members.remove(id);
             }
-            ConsumerRecord::TargetMember(id, Some(partitions)) => {
+            ConsumerGroupRecord::TargetMember(id, Some(partitions)) => {
                 self.target.insert(id.clone(), Arc::new(partitions.clone()));
             }
-            ConsumerRecord::TargetMember(id, None) => {
+            ConsumerGroupRecord::TargetMember(id, None) => {
                 self.target.remove(id);
             }
-            ConsumerRecord::Current(id, value) => {
+            ConsumerGroupRecord::Current(id, value) => {
                 self.release(id);
                 if let Some(current) = value {
                     for partition in current.assigned.keys().chain(current.revoked.keys()) {
@@ -92,13 +95,13 @@ impl ConsumerGroup {
                     }
                     Arc::make_mut(self.members.entry(id.clone()).or_default()).current = current.clone();
                 } else if let Some(member) = self.members.get_mut(id) {
-                    Arc::make_mut(member).current = CurrentAssignment::default();
+                    Arc::make_mut(member).current = ConsumerMemberAssignment::default();
                 }
             }
-            ConsumerRecord::Expression(expression, Some(matches)) => {
+            ConsumerGroupRecord::Expression(expression, Some(matches)) => {
                 self.expressions.insert(expression.clone(), Arc::new(matches.clone()));
             }
-            ConsumerRecord::Expression(expression, None) => {
+            ConsumerGroupRecord::Expression(expression, None) => {
                 self.expressions.remove(expression);
             }
         }
@@ -121,7 +124,7 @@ impl ConsumerGroup {
     }
 
     /// Returns the static member with this `group.instance.id`, with its member id.
-    pub fn static_member(&self, instance_id: &str) -> Option<(&String, &Arc<Member>)> {
+    pub fn static_member(&self, instance_id: &str) -> Option<(&String, &Arc<ConsumerGroupMember>)> {
         self.members.iter().find(|(_, member)| member.subscription.instance_id.as_deref() == Some(instance_id))
     }
 
@@ -139,13 +142,13 @@ impl ConsumerGroup {
     }
 
     /// Returns whether a member has its whole target assignment.
-    pub fn is_settled(&self, member: &Member) -> bool {
-        let CurrentAssignment { epoch, state, .. } = &member.current;
-        *epoch == LEFT_FOR_A_WHILE || (*epoch == self.assignment_epoch && *state == MemberState::Stable)
+    pub fn is_settled(&self, member: &ConsumerGroupMember) -> bool {
+        let ConsumerMemberAssignment { epoch, state, .. } = &member.current;
+        *epoch == LEFT_FOR_A_WHILE || (*epoch == self.assignment_epoch && *state == MemberReconciliationState::Stable)
     }
 
     /// Returns the topics that a member subscribes to, by name or by a regular expression.
-    pub fn subscribed<'a>(&'a self, subscription: &'a Subscription) -> impl Iterator<Item = &'a str> {
+    pub fn subscribed<'a>(&'a self, subscription: &'a ConsumerMemberMetadata) -> impl Iterator<Item = &'a str> {
         let matches = subscription.expression.as_ref().and_then(|expression| self.expressions.get(expression));
         let matches = matches.into_iter().flat_map(|matches| &matches.topics);
         subscription.topics.iter().chain(matches).map(String::as_str)
@@ -157,50 +160,52 @@ impl ConsumerGroup {
     }
 
     /// Returns the records that delete the group. Apache Kafka requires this order.
-    pub fn tombstones(&self) -> Vec<ConsumerRecord> {
+    pub fn tombstones(&self) -> Vec<ConsumerGroupRecord> {
         let mut records = Vec::new();
-        records.extend(self.members.keys().map(|id| ConsumerRecord::Current(id.clone(), None)));
-        records.extend(self.target.keys().map(|id| ConsumerRecord::TargetMember(id.clone(), None)));
-        records.push(ConsumerRecord::Target(None));
-        records.extend(self.members.keys().map(|id| ConsumerRecord::Member(id.clone(), None)));
-        records.extend(self.expressions.keys().map(|expression| ConsumerRecord::Expression(expression.clone(), None)));
-        records.push(ConsumerRecord::Group(None));
+        records.extend(self.members.keys().map(|id| ConsumerGroupRecord::Current(id.clone(), None)));
+        records.extend(self.target.keys().map(|id| ConsumerGroupRecord::TargetMember(id.clone(), None)));
+        records.push(ConsumerGroupRecord::Target(None));
+        records.extend(self.members.keys().map(|id| ConsumerGroupRecord::Member(id.clone(), None)));
+        records.extend(
+            self.expressions.keys().map(|expression| ConsumerGroupRecord::Expression(expression.clone(), None)),
+        );
+        records.push(ConsumerGroupRecord::Group(None));
         records
     }
 }
 
 /// A changed copy of a group, and the records of the changes.
 #[derive(Debug)]
-pub struct GroupChange {
+pub struct ConsumerGroupChange {
     /// The group with all changes.
     pub group: ConsumerGroup,
     /// The records to write.
-    pub records: Vec<ConsumerRecord>,
+    pub records: Vec<ConsumerGroupRecord>,
 }
 
-impl GroupChange {
+impl ConsumerGroupChange {
     /// Begins with a group as it is in the log.
-    pub fn of(group: &ConsumerGroup) -> GroupChange {
-        GroupChange { group: group.clone(), records: Vec::new() }
+    pub fn of(group: &ConsumerGroup) -> ConsumerGroupChange {
+        ConsumerGroupChange { group: group.clone(), records: Vec::new() }
     }
 
     /// Changes the group by a record.
-    pub fn write(&mut self, record: ConsumerRecord) {
+    pub fn write(&mut self, record: ConsumerGroupRecord) {
         self.group.apply(&record);
         self.records.push(record);
     }
 
     /// Begins a new epoch of the group.
     pub fn begin_epoch(&mut self, metadata_hash: i64, now: Timestamp) {
-        self.write(ConsumerRecord::Group(Some((self.group.epoch + 1, metadata_hash))));
+        self.write(ConsumerGroupRecord::Group(Some((self.group.epoch + 1, metadata_hash))));
         self.group.changed_at = now;
     }
 
     /// Deletes the records of a member, which frees its partitions at once.
     pub fn delete(&mut self, member_id: &str) {
-        self.write(ConsumerRecord::Current(member_id.to_owned(), None));
-        self.write(ConsumerRecord::TargetMember(member_id.to_owned(), None));
-        self.write(ConsumerRecord::Member(member_id.to_owned(), None));
+        self.write(ConsumerGroupRecord::Current(member_id.to_owned(), None));
+        self.write(ConsumerGroupRecord::TargetMember(member_id.to_owned(), None));
+        self.write(ConsumerGroupRecord::Member(member_id.to_owned(), None));
     }
 
     /// Deletes the regular expressions that no member uses any more.
@@ -210,7 +215,7 @@ impl GroupChange {
         };
         let unused: Vec<String> = self.group.expressions.keys().filter(|known| !is_used(known)).cloned().collect();
         for expression in unused {
-            self.write(ConsumerRecord::Expression(expression, None));
+            self.write(ConsumerGroupRecord::Expression(expression, None));
         }
     }
 
@@ -220,7 +225,7 @@ impl GroupChange {
         self.delete_unused_expressions();
         self.begin_epoch(self.group.metadata_hash, now);
         if self.group.members.is_empty() {
-            self.write(ConsumerRecord::Target(Some((self.group.epoch, 0))));
+            self.write(ConsumerGroupRecord::Target(Some((self.group.epoch, 0))));
         }
     }
 }

@@ -18,13 +18,15 @@ use strandline_common::ids::Timestamp;
 use strandline_config::IntMs;
 use strandline_config::{ConfigValues, Key, broker as key, group};
 use strandline_metadata::MetadataImage;
-use strandline_metadata::image::Configs;
+use strandline_metadata::image::ResourceConfigMap;
 use strandline_protocol::ErrorCode;
 
-use super::assignor::Assignor;
-use super::group::{ConsumerGroup, GroupChange, LEFT_FOR_A_WHILE, Member, SubscribedTopic};
+use super::assignor::ServerSideAssignor;
+use super::group::{ConsumerGroup, ConsumerGroupChange, ConsumerGroupMember, LEFT_FOR_A_WHILE, SubscribedTopic};
 use super::reconcile::{self, OwnedPartitions};
-use super::records::{ClassicMember, ConsumerRecord, CurrentAssignment, ResolvedRegex, Subscription};
+use super::records::{
+    ClassicProtocolMetadata, ConsumerGroupRecord, ConsumerMemberAssignment, ConsumerMemberMetadata, ResolvedTopicRegex,
+};
 use super::{PartitionsByTopic, target};
 use crate::groups::timeouts::next_heartbeat_ms;
 use crate::result::write_error;
@@ -36,7 +38,7 @@ const EXPRESSION_AGE_MS: i64 = 10_000;
 
 /// The part of the broker's configuration that consumer groups use.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConsumerConfig {
+pub struct ConsumerGroupConfig {
     /// group.consumer.session.timeout.ms
     pub session_timeout_ms: i64,
     /// group.consumer.heartbeat.interval.ms
@@ -46,7 +48,7 @@ pub struct ConsumerConfig {
     /// group.consumer.max.size
     pub max_size: usize,
     /// group.consumer.assignors
-    pub assignors: Vec<Assignor>,
+    pub assignors: Vec<ServerSideAssignor>,
     /// Whether a classic group with members may become a consumer group, by group.consumer.migration.policy.
     pub may_upgrade: bool,
     /// Whether a consumer group may become a classic group when only classic members are left.
@@ -55,14 +57,14 @@ pub struct ConsumerConfig {
     limits: [(i64, i64); 3],
 }
 
-impl ConsumerConfig {
+impl ConsumerGroupConfig {
     /// Reads a broker's configuration. Values outside their limits are moved to the limit.
-    pub fn new(values: &ConfigValues) -> ConsumerConfig {
+    pub fn new(values: &ConfigValues) -> ConsumerGroupConfig {
         let limits = group::LIMITS.map(|(_, least, most)| (values.get(least), values.get(most)));
         let [session, heartbeat, assignment] = limits;
         let policy = values.get(key::GROUP_CONSUMER_MIGRATION_POLICY);
         let allows = |way: &str| ["bidirectional", way].iter().any(|name| policy.eq_ignore_ascii_case(name));
-        ConsumerConfig {
+        ConsumerGroupConfig {
             session_timeout_ms: within(values.get(key::GROUP_CONSUMER_SESSION_TIMEOUT_MS), session),
             heartbeat_interval_ms: within(values.get(key::GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS), heartbeat),
             assignment_interval_ms: within(values.get(key::GROUP_CONSUMER_ASSIGNMENT_INTERVAL_MS), assignment),
@@ -70,7 +72,7 @@ impl ConsumerConfig {
             assignors: values
                 .get(key::GROUP_CONSUMER_ASSIGNORS)
                 .iter()
-                .filter_map(|name| Assignor::named(name))
+                .filter_map(|name| ServerSideAssignor::named(name))
                 .collect(),
             may_upgrade: allows("upgrade"),
             may_downgrade: allows("downgrade"),
@@ -80,13 +82,13 @@ impl ConsumerConfig {
 
     /// Returns the configuration of a group that has these configs of its own. Values outside their limits are moved to
     /// the limit.
-    pub fn with(&self, own: &Configs) -> ConsumerConfig {
+    pub fn with(&self, own: &ResourceConfigMap) -> ConsumerGroupConfig {
         let [session, heartbeat, assignment] = self.limits;
         let value = |key: Key<IntMs>, limits: (i64, i64), of_broker: i64| {
             let set = own.get(key.name()).and_then(|text| text.trim().parse().ok());
             set.map_or(of_broker, |value| within(value, limits))
         };
-        ConsumerConfig {
+        ConsumerGroupConfig {
             session_timeout_ms: value(group::CONSUMER_SESSION_TIMEOUT_MS, session, self.session_timeout_ms),
             heartbeat_interval_ms: value(group::CONSUMER_HEARTBEAT_INTERVAL_MS, heartbeat, self.heartbeat_interval_ms),
             assignment_interval_ms: value(
@@ -131,7 +133,7 @@ pub struct ConsumerHeartbeat {
     /// The address of the client.
     pub client_host: String,
     /// What a member that uses the classic protocol adds; `None` for the others.
-    pub classic: Option<ClassicMember>,
+    pub classic: Option<ClassicProtocolMetadata>,
 }
 
 /// The response to a heartbeat.
@@ -167,7 +169,7 @@ pub fn not_written(error: ErrorCode) -> HeartbeatError {
 }
 
 /// The result of a heartbeat.
-pub type HeartbeatResult = Result<ConsumerHeartbeatReply, HeartbeatError>;
+pub type ConsumerHeartbeatResult = Result<ConsumerHeartbeatReply, HeartbeatError>;
 
 /// The topics of the cluster, for the client of a heartbeat.
 #[derive(Clone, Copy)]
@@ -180,14 +182,14 @@ pub struct TopicResolver<'a> {
 
 /// The topics that a heartbeat may need.
 #[derive(Debug, Clone, Default)]
-pub struct TopicSnapshot {
+pub struct TopicMetadataSnapshot {
     /// The topics by name; `None` if there is no such topic.
     topics: BTreeMap<String, Option<SubscribedTopic>>,
     /// The topics that match a regular expression.
     matches: BTreeMap<String, BTreeSet<String>>,
 }
 
-impl TopicSnapshot {
+impl TopicMetadataSnapshot {
     /// Looks up the topics of a request and of its group.
     ///
     /// # Errors
@@ -197,8 +199,8 @@ impl TopicSnapshot {
         group: &ConsumerGroup,
         request: &ConsumerHeartbeat,
         now: Timestamp,
-    ) -> Result<TopicSnapshot, HeartbeatError> {
-        let mut view = TopicSnapshot::default();
+    ) -> Result<TopicMetadataSnapshot, HeartbeatError> {
+        let mut view = TopicMetadataSnapshot::default();
         let is_fresh = |expression: &&String| {
             let matches = group.expressions.get(*expression);
             matches.is_some_and(|matches| now - matches.since < EXPRESSION_AGE_MS)
@@ -233,12 +235,12 @@ impl TopicSnapshot {
 /// # Errors
 /// The refusal for the client. The change must not be written then.
 pub fn heartbeat(
-    change: &mut GroupChange,
+    change: &mut ConsumerGroupChange,
     request: &ConsumerHeartbeat,
-    view: &TopicSnapshot,
-    config: &ConsumerConfig,
+    view: &TopicMetadataSnapshot,
+    config: &ConsumerGroupConfig,
     now: Timestamp,
-) -> HeartbeatResult {
+) -> ConsumerHeartbeatResult {
     if request.epoch < 0 {
         return leave(change, request, config, now);
     }
@@ -254,13 +256,13 @@ pub fn heartbeat(
 
 /// Applies the changes that a member reports, and returns its next assignment.
 pub(super) fn advance(
-    change: &mut GroupChange,
+    change: &mut ConsumerGroupChange,
     request: &ConsumerHeartbeat,
-    before: &Member,
-    view: &TopicSnapshot,
-    config: &ConsumerConfig,
+    before: &ConsumerGroupMember,
+    view: &TopicMetadataSnapshot,
+    config: &ConsumerGroupConfig,
     now: Timestamp,
-) -> CurrentAssignment {
+) -> ConsumerMemberAssignment {
     let is_new_epoch = subscribe(change, request, before, view, now);
     refresh_topics(change, view, is_new_epoch, now);
     if target::due_at(&change.group, config.assignment_interval_ms).is_some_and(|due| due <= now) {
@@ -273,7 +275,7 @@ pub(super) fn advance(
     let member = change.group.members.get(id).cloned().unwrap_or_default();
     let current = reconcile::next(&change.group, id, &member, request.owned.as_ref());
     if current != member.current {
-        change.write(ConsumerRecord::Current(id.clone(), Some(current.clone())));
+        change.write(ConsumerGroupRecord::Current(id.clone(), Some(current.clone())));
     }
     current
 }
@@ -281,7 +283,7 @@ pub(super) fn advance(
 /// Returns whether a member has only changed its subscription. Its partitions follow with the next heartbeat, which is due
 /// soon: programs may change it several times in a row. librdkafka never joins again if it unsubscribes while it gives
 /// partitions up.
-fn is_second_thought(request: &ConsumerHeartbeat, before: &Member) -> bool {
+fn is_second_thought(request: &ConsumerHeartbeat, before: &ConsumerGroupMember) -> bool {
     let old = &before.subscription;
     let has_other_topics = request.topics.as_ref().is_some_and(|topics| *topics != old.topics);
     let old_expression = old.expression.as_deref().unwrap_or_default();
@@ -291,7 +293,7 @@ fn is_second_thought(request: &ConsumerHeartbeat, before: &Member) -> bool {
 }
 
 /// Returns the assigned partitions by topic.
-pub(super) fn by_topic(current: &CurrentAssignment) -> PartitionsByTopic {
+pub(super) fn by_topic(current: &ConsumerMemberAssignment) -> PartitionsByTopic {
     let mut topics = PartitionsByTopic::new();
     for (topic, partition) in current.assigned.keys() {
         topics.entry(*topic).or_default().insert(*partition);
@@ -300,14 +302,14 @@ pub(super) fn by_topic(current: &CurrentAssignment) -> PartitionsByTopic {
 }
 
 /// Returns when members send their next heartbeat.
-fn interval(group: &ConsumerGroup, config: &ConsumerConfig, now: Timestamp) -> i64 {
+fn interval(group: &ConsumerGroup, config: &ConsumerGroupConfig, now: Timestamp) -> i64 {
     let is_settled =
         group.epoch == group.assignment_epoch && group.members.values().all(|member| group.is_settled(member));
     next_heartbeat_ms(group.members.len(), is_settled, now - group.changed_at, config.heartbeat_interval_ms)
 }
 
 /// Checks the fields of a request.
-pub(crate) fn check(request: &ConsumerHeartbeat, config: &ConsumerConfig) -> Result<(), HeartbeatError> {
+pub(crate) fn check(request: &ConsumerHeartbeat, config: &ConsumerGroupConfig) -> Result<(), HeartbeatError> {
     let invalid = |reason: &str| Err(HeartbeatError::new(ErrorCode::INVALID_REQUEST, reason));
     let is_blank = |text: &Option<String>| text.as_ref().is_some_and(|text| text.trim().is_empty());
     if request.group_id.trim().is_empty() {
@@ -340,7 +342,7 @@ pub(crate) fn check(request: &ConsumerHeartbeat, config: &ConsumerConfig) -> Res
         return invalid("InstanceId can't be null.");
     }
     if let Some(name) = &request.assignor
-        && Assignor::named(name).is_none_or(|assignor| !config.assignors.contains(&assignor))
+        && ServerSideAssignor::named(name).is_none_or(|assignor| !config.assignors.contains(&assignor))
     {
         let names: Vec<&str> = config.assignors.iter().map(|assignor| assignor.name()).collect();
         let reason = format!("ServerAssignor {name} is not supported. Supported assignors: {}.", names.join(", "));
@@ -350,7 +352,7 @@ pub(crate) fn check(request: &ConsumerHeartbeat, config: &ConsumerConfig) -> Res
 }
 
 /// Checks whether the group may accept one more member.
-pub(super) fn check_size(group: &ConsumerGroup, config: &ConsumerConfig) -> Result<(), HeartbeatError> {
+pub(super) fn check_size(group: &ConsumerGroup, config: &ConsumerGroupConfig) -> Result<(), HeartbeatError> {
     if group.members.len() < config.max_size {
         return Ok(());
     }
@@ -361,10 +363,10 @@ pub(super) fn check_size(group: &ConsumerGroup, config: &ConsumerConfig) -> Resu
 /// Returns the member that sends the request; a new one if it joins. A static member that returns takes over the
 /// records of its predecessor.
 fn find(
-    change: &mut GroupChange,
+    change: &mut ConsumerGroupChange,
     request: &ConsumerHeartbeat,
-    config: &ConsumerConfig,
-) -> Result<Member, HeartbeatError> {
+    config: &ConsumerGroupConfig,
+) -> Result<ConsumerGroupMember, HeartbeatError> {
     let (id, joins) = (&request.member_id, request.epoch == 0);
     let unknown = || {
         HeartbeatError::new(
@@ -373,7 +375,7 @@ fn find(
         )
     };
     let predecessor = request.instance_id.as_deref().and_then(|instance| change.group.static_member(instance));
-    let predecessor = predecessor.map(|(id, member)| (id.clone(), Member::clone(member)));
+    let predecessor = predecessor.map(|(id, member)| (id.clone(), ConsumerGroupMember::clone(member)));
     match (predecessor, &request.instance_id) {
         (Some((holder, member)), Some(instance)) if holder != *id => {
             if !joins {
@@ -398,7 +400,7 @@ fn find(
             return Err(unknown());
         }
         check_size(&change.group, config)?;
-        return Ok(Member::default());
+        return Ok(ConsumerGroupMember::default());
     };
     let (epoch, previous) = (member.current.epoch, member.current.previous_epoch);
     let has_lost_response = request.epoch == previous
@@ -407,7 +409,7 @@ fn find(
             .as_ref()
             .is_some_and(|owned| owned.iter().all(|partition| member.current.assigned.contains_key(partition)));
     if joins || request.epoch == epoch || has_lost_response {
-        return Ok(Member::clone(member));
+        return Ok(ConsumerGroupMember::clone(member));
     }
     let reason = format!(
         "The consumer group member has epoch {} and the one known by the group coordinator is {epoch}. The member must \
@@ -418,27 +420,32 @@ fn find(
 }
 
 /// Moves the records of a static member to its successor, which keeps the partitions.
-pub(super) fn take_over(change: &mut GroupChange, holder: &str, member: Member, successor: &str) -> Member {
+pub(super) fn take_over(
+    change: &mut ConsumerGroupChange,
+    holder: &str,
+    member: ConsumerGroupMember,
+    successor: &str,
+) -> ConsumerGroupMember {
     let target = change.group.target.get(holder).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default();
     change.delete(holder);
-    let current = CurrentAssignment { epoch: 0, previous_epoch: 0, ..member.current };
-    change.write(ConsumerRecord::Member(successor.to_owned(), Some(member.subscription.clone())));
-    change.write(ConsumerRecord::TargetMember(successor.to_owned(), Some(target)));
-    change.write(ConsumerRecord::Current(successor.to_owned(), Some(current.clone())));
-    Member { subscription: member.subscription, current }
+    let current = ConsumerMemberAssignment { epoch: 0, previous_epoch: 0, ..member.current };
+    change.write(ConsumerGroupRecord::Member(successor.to_owned(), Some(member.subscription.clone())));
+    change.write(ConsumerGroupRecord::TargetMember(successor.to_owned(), Some(target)));
+    change.write(ConsumerGroupRecord::Current(successor.to_owned(), Some(current.clone())));
+    ConsumerGroupMember { subscription: member.subscription, current }
 }
 
 /// Updates the member's subscription. Returns whether the group needs a new epoch.
 fn subscribe(
-    change: &mut GroupChange,
+    change: &mut ConsumerGroupChange,
     request: &ConsumerHeartbeat,
-    before: &Member,
-    view: &TopicSnapshot,
+    before: &ConsumerGroupMember,
+    view: &TopicMetadataSnapshot,
     now: Timestamp,
 ) -> bool {
     let old = &before.subscription;
     let preferred = target::preferred(&change.group);
-    let new = Subscription {
+    let new = ConsumerMemberMetadata {
         instance_id: request.instance_id.clone().or_else(|| old.instance_id.clone()),
         rack_id: request.rack_id.clone().or_else(|| old.rack_id.clone()),
         client_id: request.client_id.clone(),
@@ -458,29 +465,29 @@ fn subscribe(
     let is_new = !change.group.members.contains_key(&request.member_id);
     let mut matters = is_new || new.topics != old.topics || new.expression != old.expression;
     if is_new || new != *old {
-        change.write(ConsumerRecord::Member(request.member_id.clone(), Some(new)));
+        change.write(ConsumerGroupRecord::Member(request.member_id.clone(), Some(new)));
         change.delete_unused_expressions();
     }
     for (expression, topics) in &view.matches {
-        let is_used = |member: &Arc<Member>| member.subscription.expression.as_ref() == Some(expression);
+        let is_used = |member: &Arc<ConsumerGroupMember>| member.subscription.expression.as_ref() == Some(expression);
         if !change.group.members.values().any(is_used) {
             continue;
         }
-        let matches = ResolvedRegex { topics: topics.clone(), since: now };
+        let matches = ResolvedTopicRegex { topics: topics.clone(), since: now };
         let known = change.group.expressions.get(expression).map(|known| &known.topics);
         if known == Some(topics) {
             // Only the time has changed, which is not worth a record.
             change.group.expressions.insert(expression.clone(), Arc::new(matches));
         } else {
             matters = true;
-            change.write(ConsumerRecord::Expression(expression.clone(), Some(matches)));
+            change.write(ConsumerGroupRecord::Expression(expression.clone(), Some(matches)));
         }
     }
     matters || preferred != target::preferred(&change.group)
 }
 
 /// Updates the group's topics, and begins a new epoch if they have changed or `is_new_epoch` is set.
-fn refresh_topics(change: &mut GroupChange, view: &TopicSnapshot, is_new_epoch: bool, now: Timestamp) {
+fn refresh_topics(change: &mut ConsumerGroupChange, view: &TopicMetadataSnapshot, is_new_epoch: bool, now: Timestamp) {
     let names = change.group.all_subscribed().into_iter();
     let topics = names.filter_map(|name| Some((name.to_owned(), view.topics.get(name).copied()??)));
     change.group.topics = Arc::new(topics.collect());
@@ -492,11 +499,11 @@ fn refresh_topics(change: &mut GroupChange, view: &TopicSnapshot, is_new_epoch: 
 
 /// Handles the last heartbeat of a member.
 fn leave(
-    change: &mut GroupChange,
+    change: &mut ConsumerGroupChange,
     request: &ConsumerHeartbeat,
-    config: &ConsumerConfig,
+    config: &ConsumerGroupConfig,
     now: Timestamp,
-) -> HeartbeatResult {
+) -> ConsumerHeartbeatResult {
     let member = find(change, request, config);
     let member = match member {
         // The member may leave with any epoch.
@@ -506,12 +513,12 @@ fn leave(
     if request.epoch == LEAVES {
         change.remove(&request.member_id, now);
     } else {
-        let current = CurrentAssignment {
+        let current = ConsumerMemberAssignment {
             epoch: LEFT_FOR_A_WHILE,
             previous_epoch: member.current.epoch,
             ..member.current.clone()
         };
-        change.write(ConsumerRecord::Current(request.member_id.clone(), Some(current)));
+        change.write(ConsumerGroupRecord::Current(request.member_id.clone(), Some(current)));
     }
     let interval_ms = config.heartbeat_interval_ms;
     Ok(ConsumerHeartbeatReply { epoch: request.epoch, interval_ms, assignment: None })

@@ -14,13 +14,16 @@ use strandline_metadata::MetadataImage;
 use strandline_protocol::embedded;
 
 use super::classic::{assignment, by_id};
-use super::group::{ConsumerGroup, GroupChange, Member, SubscribedTopic};
-use super::heartbeat::{ConsumerConfig, by_topic};
-use super::records::{ClassicMember, ConsumerRecord, CurrentAssignment, MemberState, Subscription};
+use super::group::{ConsumerGroup, ConsumerGroupChange, ConsumerGroupMember, SubscribedTopic};
+use super::heartbeat::{ConsumerGroupConfig, by_topic};
+use super::records::{
+    ClassicProtocolMetadata, ConsumerGroupRecord, ConsumerMemberAssignment, ConsumerMemberMetadata,
+    MemberReconciliationState,
+};
 use super::target::{knows_topics, metadata_hash};
 use crate::groups::classic::group::ClassicGroup;
 use crate::groups::classic::member;
-use crate::records::{GroupSnapshot, MemberSnapshot};
+use crate::records::{ClassicGroupSnapshot, ClassicMemberSnapshot};
 
 /// Returns the consumer group that continues a classic group.
 ///
@@ -29,9 +32,9 @@ use crate::records::{GroupSnapshot, MemberSnapshot};
 pub fn upgrade(
     classic: &ClassicGroup,
     image: &MetadataImage,
-    config: &ConsumerConfig,
+    config: &ConsumerGroupConfig,
     now: Timestamp,
-) -> Result<GroupChange, String> {
+) -> Result<ConsumerGroupChange, String> {
     let id = &classic.group_id;
     let refused = |reason: &str| Err(format!("Group {id} has members with group.protocol=classic. {reason}"));
     if !config.may_upgrade {
@@ -53,7 +56,7 @@ pub fn upgrade(
             }
         };
     }
-    let mut change = GroupChange::of(&ConsumerGroup::new(id));
+    let mut change = ConsumerGroupChange::of(&ConsumerGroup::new(id));
     let epoch = classic.generation_id().max(1);
     let names: BTreeSet<&String> = members.values().flat_map(|member| &member.subscription.topics).collect();
     let topics = names.into_iter().filter_map(|name| {
@@ -62,21 +65,25 @@ pub fn upgrade(
         Some((name.clone(), SubscribedTopic { id: topic.id, partitions }))
     });
     let topics: BTreeMap<String, SubscribedTopic> = topics.collect();
-    change.write(ConsumerRecord::Group(Some((epoch, metadata_hash(&topics)))));
+    change.write(ConsumerGroupRecord::Group(Some((epoch, metadata_hash(&topics)))));
     change.group.topics = topics.into();
     change.group.changed_at = now;
     for (id, member) in members {
-        change.write(ConsumerRecord::Member(id.clone(), Some(member.subscription)));
-        change.write(ConsumerRecord::TargetMember(id.clone(), Some(by_topic(&member.current))));
-        change.write(ConsumerRecord::Current(id, Some(member.current)));
+        change.write(ConsumerGroupRecord::Member(id.clone(), Some(member.subscription)));
+        change.write(ConsumerGroupRecord::TargetMember(id.clone(), Some(by_topic(&member.current))));
+        change.write(ConsumerGroupRecord::Current(id, Some(member.current)));
     }
     // The time is 0, so that the new member does not wait for its assignment.
-    change.write(ConsumerRecord::Target(Some((epoch, 0))));
+    change.write(ConsumerGroupRecord::Target(Some((epoch, 0))));
     Ok(change)
 }
 
 /// Returns a classic member as a member of a consumer group; `None` if its metadata cannot be converted.
-fn converted(group: &ClassicGroup, member: &member::Member, image: &MetadataImage) -> Option<Member> {
+fn converted(
+    group: &ClassicGroup,
+    member: &member::ClassicGroupMember,
+    image: &MetadataImage,
+) -> Option<ConsumerGroupMember> {
     let protocol = match group.protocol_name() {
         Some(name) => member.protocols.iter().find(|protocol| protocol.name == name)?,
         None => member.protocols.first()?,
@@ -94,8 +101,8 @@ fn converted(group: &ClassicGroup, member: &member::Member, image: &MetadataImag
         }
     };
     let epoch = group.generation_id().max(1);
-    Some(Member {
-        subscription: Subscription {
+    Some(ConsumerGroupMember {
+        subscription: ConsumerMemberMetadata {
             instance_id: member.group_instance_id.clone(),
             rack_id: subscription.rack_id.map(String::from),
             client_id: member.client_id.clone(),
@@ -104,15 +111,15 @@ fn converted(group: &ClassicGroup, member: &member::Member, image: &MetadataImag
             expression: None,
             rebalance_timeout_ms: member.rebalance_timeout_ms,
             assignor: None,
-            classic: Some(ClassicMember {
+            classic: Some(ClassicProtocolMetadata {
                 session_timeout_ms: member.session_timeout_ms,
                 protocols: member.protocols.clone(),
             }),
         },
-        current: CurrentAssignment {
+        current: ConsumerMemberAssignment {
             epoch,
             previous_epoch: epoch,
-            state: MemberState::Stable,
+            state: MemberReconciliationState::Stable,
             assigned: by_id(&assigned, image).into_iter().map(|partition| (partition, epoch)).collect(),
             revoked: BTreeMap::new(),
         },
@@ -123,11 +130,11 @@ fn converted(group: &ClassicGroup, member: &member::Member, image: &MetadataImag
 /// topics are known.
 pub fn downgrade(
     group: &ConsumerGroup,
-    config: &ConsumerConfig,
+    config: &ConsumerGroupConfig,
     max_size: usize,
     now: Timestamp,
 ) -> Option<ClassicGroup> {
-    let members: Vec<(&String, &Member, &ClassicMember)> = group
+    let members: Vec<(&String, &ConsumerGroupMember, &ClassicProtocolMetadata)> = group
         .members
         .iter()
         .map(|(id, member)| Some((id, &**member, member.subscription.classic.as_ref()?)))
@@ -139,10 +146,11 @@ pub fn downgrade(
         |name: &str| members.iter().all(|(.., other)| other.protocols.iter().any(|known| known.name == name));
     let protocol = members.first()?.2.protocols.iter().map(|protocol| &protocol.name).find(|name| is_common(name))?;
     let name_of = |id: Uuid| group.topics.iter().find(|(_, topic)| topic.id == id).map(|(name, _)| name.clone());
-    let member = |(id, member, classic): &(&String, &Member, &ClassicMember)| {
-        let Subscription { instance_id, client_id, client_host, rebalance_timeout_ms, .. } = &member.subscription;
+    let member = |(id, member, classic): &(&String, &ConsumerGroupMember, &ClassicProtocolMetadata)| {
+        let ConsumerMemberMetadata { instance_id, client_id, client_host, rebalance_timeout_ms, .. } =
+            &member.subscription;
         let protocol = classic.protocols.iter().find(|known| known.name == *protocol);
-        MemberSnapshot {
+        ClassicMemberSnapshot {
             member_id: (*id).clone(),
             group_instance_id: instance_id.clone(),
             client_id: client_id.clone(),
@@ -153,7 +161,7 @@ pub fn downgrade(
             assignment: assignment(member, protocol, name_of),
         }
     };
-    let snapshot = GroupSnapshot {
+    let snapshot = ClassicGroupSnapshot {
         protocol_type: "consumer".to_owned(),
         generation_id: group.epoch,
         protocol_name: Some(protocol.clone()),
@@ -166,7 +174,7 @@ pub fn downgrade(
 
 /// Returns whether the members of a group that becomes `classic` can keep their generation and their assignment.
 pub fn is_settled(group: &ConsumerGroup, classic: &ClassicGroup) -> bool {
-    let has_protocol = |member: &Member| {
+    let has_protocol = |member: &ConsumerGroupMember| {
         let protocols = member.subscription.classic.as_ref().map(|classic| &classic.protocols);
         let first = protocols.and_then(|protocols| protocols.first());
         first.map(|protocol| protocol.name.as_str()) == classic.protocol_name()

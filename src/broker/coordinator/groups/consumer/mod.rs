@@ -19,7 +19,7 @@
 //! | [`migration`] | a group with members changes from one protocol to the other |
 //! | [`offsets`] | which commits a member may make; the group for the code that all group types share |
 //!
-//! A request works on a copy of the group ([`GroupChange`]) and produces records. The copy replaces the group when the
+//! A request works on a copy of the group ([`ConsumerGroupChange`]) and produces records. The copy replaces the group when the
 //! records are in the log.
 
 pub mod assignor;
@@ -36,7 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use strandline_common::ids::Uuid;
 
-pub use group::{ConsumerGroup, GroupChange};
+pub use group::{ConsumerGroup, ConsumerGroupChange};
 
 /// Partitions by topic id.
 pub type PartitionsByTopic = BTreeMap<Uuid, BTreeSet<i32>>;

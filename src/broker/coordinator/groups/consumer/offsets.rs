@@ -3,11 +3,11 @@
 use strandline_protocol::ErrorCode;
 
 use super::group::ConsumerGroup;
-use crate::groups::kind::{GroupKind, OffsetExpiry};
-use crate::groups::offsets::CommitRequest;
+use crate::groups::kind::{GroupOperations, OffsetExpiry};
+use crate::groups::offsets::CommitOffsetsRequest;
 use crate::records::GroupRecord;
 
-impl GroupKind for ConsumerGroup {
+impl GroupOperations for ConsumerGroup {
     fn id(&self) -> &str {
         &self.group_id
     }
@@ -26,7 +26,7 @@ impl GroupKind for ConsumerGroup {
 
     /// A member commits with its epoch. With an older one it may commit partitions that it has held since then, so that
     /// the last commit before it gives partitions up succeeds.
-    fn check_commit(&self, request: &CommitRequest, is_transactional: bool) -> Result<(), ErrorCode> {
+    fn check_commit(&self, request: &CommitOffsetsRequest, is_transactional: bool) -> Result<(), ErrorCode> {
         let is_anonymous = request.member_id.is_empty() && request.group_instance_id.is_none();
         if request.generation_id < 0 && (self.members.is_empty() || (is_transactional && is_anonymous)) {
             return Ok(());

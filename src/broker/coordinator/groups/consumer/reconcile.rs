@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use strandline_common::ids::Uuid;
 
-use super::group::{ConsumerGroup, Member};
-use super::records::{CurrentAssignment, MemberState};
+use super::group::{ConsumerGroup, ConsumerGroupMember};
+use super::records::{ConsumerMemberAssignment, MemberReconciliationState};
 
 /// Partitions that a member owns.
 pub type OwnedPartitions = BTreeSet<(Uuid, i32)>;
@@ -22,17 +22,19 @@ pub type OwnedPartitions = BTreeSet<(Uuid, i32)>;
 pub fn next(
     group: &ConsumerGroup,
     member_id: &str,
-    member: &Member,
+    member: &ConsumerGroupMember,
     owned: Option<&OwnedPartitions>,
-) -> CurrentAssignment {
+) -> ConsumerMemberAssignment {
     let current = &member.current;
     let is_behind = current.epoch != group.assignment_epoch;
     match current.state {
         // A later version of Kafka may require more than this one knows: everything must go first.
-        MemberState::Stable | MemberState::Unknown if !is_behind && has_only_subscribed(group, member) => {
+        MemberReconciliationState::Stable | MemberReconciliationState::Unknown
+            if !is_behind && has_only_subscribed(group, member) =>
+        {
             current.clone()
         }
-        MemberState::Unrevoked => {
+        MemberReconciliationState::Unrevoked => {
             let has_revoked = owned.is_some_and(|owned| current.revoked.keys().all(|lost| !owned.contains(lost)));
             if has_revoked { towards_target(group, member_id, member, owned) } else { current.clone() }
         }
@@ -40,11 +42,11 @@ pub fn next(
     }
 }
 
-fn topics_of(group: &ConsumerGroup, member: &Member) -> BTreeSet<Uuid> {
+fn topics_of(group: &ConsumerGroup, member: &ConsumerGroupMember) -> BTreeSet<Uuid> {
     group.subscribed(&member.subscription).filter_map(|name| group.topics.get(name)).map(|topic| topic.id).collect()
 }
 
-fn has_only_subscribed(group: &ConsumerGroup, member: &Member) -> bool {
+fn has_only_subscribed(group: &ConsumerGroup, member: &ConsumerGroupMember) -> bool {
     let topics = topics_of(group, member);
     member.current.assigned.keys().all(|(topic, _)| topics.contains(topic))
 }
@@ -52,9 +54,9 @@ fn has_only_subscribed(group: &ConsumerGroup, member: &Member) -> bool {
 fn towards_target(
     group: &ConsumerGroup,
     member_id: &str,
-    member: &Member,
+    member: &ConsumerGroupMember,
     owned: Option<&OwnedPartitions>,
-) -> CurrentAssignment {
+) -> ConsumerMemberAssignment {
     let current = &member.current;
     let topics = topics_of(group, member);
     let target: BTreeSet<(Uuid, i32)> = group
@@ -71,12 +73,18 @@ fn towards_target(
     let must_revoke = revoked.keys().any(|lost| owned.is_none_or(|owned| owned.contains(lost)));
     if must_revoke {
         let (epoch, previous_epoch) = (current.epoch, current.epoch);
-        return CurrentAssignment { epoch, previous_epoch, state: MemberState::Unrevoked, assigned, revoked };
+        return ConsumerMemberAssignment {
+            epoch,
+            previous_epoch,
+            state: MemberReconciliationState::Unrevoked,
+            assigned,
+            revoked,
+        };
     }
-    let mut state = MemberState::Stable;
+    let mut state = MemberReconciliationState::Stable;
     for partition in target {
         match group.holder(partition) {
-            Some(holder) if holder != member_id => state = MemberState::Unreleased,
+            Some(holder) if holder != member_id => state = MemberReconciliationState::Unreleased,
             _ => {
                 assigned.entry(partition).or_insert(group.assignment_epoch);
             }
@@ -86,5 +94,11 @@ fn towards_target(
         true => current.previous_epoch,
         false => current.epoch,
     };
-    CurrentAssignment { epoch: group.assignment_epoch, previous_epoch, state, assigned, revoked: BTreeMap::new() }
+    ConsumerMemberAssignment {
+        epoch: group.assignment_epoch,
+        previous_epoch,
+        state,
+        assigned,
+        revoked: BTreeMap::new(),
+    }
 }

@@ -17,7 +17,7 @@ use strandline_common::ids::{Timestamp, Uuid};
 use strandline_protocol::{DecodeError, EncodeError, Str, message};
 
 use super::PartitionsByTopic;
-use crate::groups::classic::member::Protocol;
+use crate::groups::classic::member::ClassicMemberProtocol;
 use crate::groups::encoding::{bytes_of, group_key, ids_of, member_key, target_bytes, target_of, value_of};
 
 message! {
@@ -96,39 +96,39 @@ const EXPRESSION: i16 = 16;
 
 /// A change of a consumer group. A missing value deletes the key.
 #[derive(Debug, Clone, PartialEq)]
-pub enum ConsumerRecord {
+pub enum ConsumerGroupRecord {
     /// The group's epoch and the hash of its topics.
     Group(Option<(i32, i64)>),
     /// A member.
-    Member(String, Option<Subscription>),
+    Member(String, Option<ConsumerMemberMetadata>),
     /// The epoch of the target assignment, and when it was computed.
     Target(Option<(i32, Timestamp)>),
     /// A member's target assignment.
     TargetMember(String, Option<PartitionsByTopic>),
     /// A member's current assignment.
-    Current(String, Option<CurrentAssignment>),
+    Current(String, Option<ConsumerMemberAssignment>),
     /// A regular expression.
-    Expression(String, Option<ResolvedRegex>),
+    Expression(String, Option<ResolvedTopicRegex>),
 }
 
-impl ConsumerRecord {
+impl ConsumerGroupRecord {
     /// Returns whether the record deletes its key.
     pub fn is_tombstone(&self) -> bool {
         matches!(
             self,
-            ConsumerRecord::Group(None)
-                | ConsumerRecord::Member(_, None)
-                | ConsumerRecord::Target(None)
-                | ConsumerRecord::TargetMember(_, None)
-                | ConsumerRecord::Current(_, None)
-                | ConsumerRecord::Expression(_, None)
+            ConsumerGroupRecord::Group(None)
+                | ConsumerGroupRecord::Member(_, None)
+                | ConsumerGroupRecord::Target(None)
+                | ConsumerGroupRecord::TargetMember(_, None)
+                | ConsumerGroupRecord::Current(_, None)
+                | ConsumerGroupRecord::Expression(_, None)
         )
     }
 }
 
 /// A member's client and subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Subscription {
+pub struct ConsumerMemberMetadata {
     /// Its `group.instance.id`, if it is a static member.
     pub instance_id: Option<String>,
     /// Its `client.rack`.
@@ -146,27 +146,27 @@ pub struct Subscription {
     /// The assignor that it prefers.
     pub assignor: Option<String>,
     /// What a member that uses the classic protocol adds; `None` for the others.
-    pub classic: Option<ClassicMember>,
+    pub classic: Option<ClassicProtocolMetadata>,
 }
 
 /// What a member that uses the classic protocol adds to its subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ClassicMember {
+pub struct ClassicProtocolMetadata {
     /// Its session timeout.
     pub session_timeout_ms: i32,
     /// The protocols that it supports, in order of preference.
-    pub protocols: Vec<Protocol>,
+    pub protocols: Vec<ClassicMemberProtocol>,
 }
 
 /// A member's current assignment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct CurrentAssignment {
+pub struct ConsumerMemberAssignment {
     /// The assignment epoch that it has reached.
     pub epoch: i32,
     /// The epoch before.
     pub previous_epoch: i32,
     /// What it waits for.
-    pub state: MemberState,
+    pub state: MemberReconciliationState,
     /// The partitions that it may use, each with the epoch at which it got them.
     pub assigned: BTreeMap<(Uuid, i32), i32>,
     /// The partitions that it must give up.
@@ -175,7 +175,7 @@ pub struct CurrentAssignment {
 
 /// What a member waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum MemberState {
+pub enum MemberReconciliationState {
     /// Nothing: it has its whole target assignment.
     #[default]
     Stable,
@@ -189,7 +189,7 @@ pub enum MemberState {
 
 /// The topics that match a regular expression.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ResolvedRegex {
+pub struct ResolvedTopicRegex {
     /// Their names.
     pub topics: BTreeSet<String>,
     /// When they were looked up.
@@ -198,30 +198,30 @@ pub struct ResolvedRegex {
 
 /// How the state of a member is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StateCodes {
+pub(crate) enum MemberStateCodes {
     Kafka = 0,
     /// As the first releases did. They would take Kafka's code for a member that must give partitions up as stable.
     FromOne = 1,
 }
 
-impl MemberState {
-    fn code(self, codes: StateCodes) -> i8 {
+impl MemberReconciliationState {
+    fn code(self, codes: MemberStateCodes) -> i8 {
         match self {
-            MemberState::Stable => codes as i8,
-            MemberState::Unrevoked => codes as i8 + 1,
-            MemberState::Unreleased => codes as i8 + 2,
-            MemberState::Unknown => 127,
+            MemberReconciliationState::Stable => codes as i8,
+            MemberReconciliationState::Unrevoked => codes as i8 + 1,
+            MemberReconciliationState::Unreleased => codes as i8 + 2,
+            MemberReconciliationState::Unknown => 127,
         }
     }
 
     /// Returns the state in a record. The first releases counted from 1, so a code may have two meanings. But only
     /// a member that must give partitions up has partitions that are revoked.
-    fn from_code(code: i8, has_revoked: bool) -> MemberState {
+    fn from_code(code: i8, has_revoked: bool) -> MemberReconciliationState {
         match code {
-            0..=3 if has_revoked => MemberState::Unrevoked,
-            0 | 1 => MemberState::Stable,
-            2 | 3 => MemberState::Unreleased,
-            _ => MemberState::Unknown,
+            0..=3 if has_revoked => MemberReconciliationState::Unrevoked,
+            0 | 1 => MemberReconciliationState::Stable,
+            2 | 3 => MemberReconciliationState::Unreleased,
+            _ => MemberReconciliationState::Unknown,
         }
     }
 }
@@ -234,18 +234,20 @@ pub(crate) fn is_consumer_key(kind: i16) -> bool {
 /// Returns the type and the bytes of a record's key, and its value.
 pub(crate) fn encode(
     group_id: &str,
-    record: &ConsumerRecord,
-    codes: StateCodes,
+    record: &ConsumerGroupRecord,
+    codes: MemberStateCodes,
 ) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
     let (group, part) = (|| group_key(group_id), |id: &str| member_key(group_id, id));
     Ok(match record {
-        ConsumerRecord::Group(value) => {
+        ConsumerGroupRecord::Group(value) => {
             let value = value.map(|(epoch, metadata_hash)| GroupValue { epoch, metadata_hash });
             (GROUP, group()?, bytes_of(value)?)
         }
-        ConsumerRecord::Member(member, value) => (MEMBER, part(member)?, bytes_of(value.as_ref().map(member_value))?),
-        ConsumerRecord::Target(value) => (TARGET, group()?, target_bytes(*value)?),
-        ConsumerRecord::TargetMember(member, value) => {
+        ConsumerGroupRecord::Member(member, value) => {
+            (MEMBER, part(member)?, bytes_of(value.as_ref().map(member_value))?)
+        }
+        ConsumerGroupRecord::Target(value) => (TARGET, group()?, target_bytes(*value)?),
+        ConsumerGroupRecord::TargetMember(member, value) => {
             let topic = |(id, partitions): (&Uuid, &BTreeSet<i32>)| TargetPartitions {
                 topic_id: *id,
                 partitions: partitions.iter().copied().collect(),
@@ -254,7 +256,7 @@ pub(crate) fn encode(
                 value.as_ref().map(|value| TargetMemberValue { topic_partitions: value.iter().map(topic).collect() });
             (TARGET_MEMBER, part(member)?, bytes_of(value)?)
         }
-        ConsumerRecord::Current(member, value) => {
+        ConsumerGroupRecord::Current(member, value) => {
             let value = value.as_ref().map(|value| CurrentValue {
                 member_epoch: value.epoch,
                 previous_member_epoch: value.previous_epoch,
@@ -264,7 +266,7 @@ pub(crate) fn encode(
             });
             (CURRENT, part(member)?, bytes_of(value)?)
         }
-        ConsumerRecord::Expression(expression, value) => {
+        ConsumerGroupRecord::Expression(expression, value) => {
             let value = value.as_ref().map(|value| ExpressionValue {
                 topics: value.topics.iter().map(|topic| Str::from(topic.as_str())).collect(),
                 version: 0,
@@ -280,44 +282,49 @@ pub(crate) fn decode(
     kind: i16,
     key: Bytes,
     value: Option<Bytes>,
-) -> Result<Option<(String, ConsumerRecord)>, DecodeError> {
+) -> Result<Option<(String, ConsumerGroupRecord)>, DecodeError> {
     if !is_consumer_key(kind) {
         return Ok(None);
     }
     let (group_id, part) = ids_of(key, !matches!(kind, GROUP | TARGET))?;
     let record = match kind {
-        GROUP => ConsumerRecord::Group(value_of::<GroupValue>(value)?.map(|value| (value.epoch, value.metadata_hash))),
-        TARGET => ConsumerRecord::Target(target_of(value)?),
-        MEMBER => ConsumerRecord::Member(part, value_of::<MemberValue>(value)?.map(subscription)),
+        GROUP => {
+            ConsumerGroupRecord::Group(value_of::<GroupValue>(value)?.map(|value| (value.epoch, value.metadata_hash)))
+        }
+        TARGET => ConsumerGroupRecord::Target(target_of(value)?),
+        MEMBER => ConsumerGroupRecord::Member(part, value_of::<MemberValue>(value)?.map(subscription)),
         TARGET_MEMBER => {
             let topics = value_of::<TargetMemberValue>(value)?.map(|value| {
                 let topics = value.topic_partitions.into_iter();
                 topics.map(|topic| (topic.topic_id, topic.partitions.into_iter().collect())).collect()
             });
-            ConsumerRecord::TargetMember(part, topics)
+            ConsumerGroupRecord::TargetMember(part, topics)
         }
         CURRENT => {
-            let current = value_of::<CurrentValue>(value)?.map(|value| CurrentAssignment {
+            let current = value_of::<CurrentValue>(value)?.map(|value| ConsumerMemberAssignment {
                 epoch: value.member_epoch,
                 previous_epoch: value.previous_member_epoch,
-                state: MemberState::from_code(value.state, !value.partitions_pending_revocation.is_empty()),
+                state: MemberReconciliationState::from_code(
+                    value.state,
+                    !value.partitions_pending_revocation.is_empty(),
+                ),
                 assigned: with_epochs(&value.assigned_partitions, value.member_epoch),
                 revoked: with_epochs(&value.partitions_pending_revocation, value.member_epoch),
             });
-            ConsumerRecord::Current(part, current)
+            ConsumerGroupRecord::Current(part, current)
         }
         _ => {
-            let matches = value_of::<ExpressionValue>(value)?.map(|value| ResolvedRegex {
+            let matches = value_of::<ExpressionValue>(value)?.map(|value| ResolvedTopicRegex {
                 topics: value.topics.into_iter().map(String::from).collect(),
                 since: value.timestamp,
             });
-            ConsumerRecord::Expression(part, matches)
+            ConsumerGroupRecord::Expression(part, matches)
         }
     };
     Ok(Some((group_id, record)))
 }
 
-fn member_value(value: &Subscription) -> MemberValue {
+fn member_value(value: &ConsumerMemberMetadata) -> MemberValue {
     let text = |text: &Option<String>| text.as_deref().map(Str::from);
     MemberValue {
         instance_id: text(&value.instance_id),
@@ -342,8 +349,8 @@ fn member_value(value: &Subscription) -> MemberValue {
     }
 }
 
-fn subscription(value: MemberValue) -> Subscription {
-    Subscription {
+fn subscription(value: MemberValue) -> ConsumerMemberMetadata {
+    ConsumerMemberMetadata {
         instance_id: value.instance_id.map(String::from),
         rack_id: value.rack_id.map(String::from),
         client_id: value.client_id.into(),
@@ -352,12 +359,12 @@ fn subscription(value: MemberValue) -> Subscription {
         expression: value.subscribed_topic_regex.map(String::from),
         rebalance_timeout_ms: value.rebalance_timeout_ms,
         assignor: value.server_assignor.map(String::from),
-        classic: value.classic_member_metadata.map(|member| ClassicMember {
+        classic: value.classic_member_metadata.map(|member| ClassicProtocolMetadata {
             session_timeout_ms: member.session_timeout_ms,
             protocols: member
                 .supported_protocols
                 .into_iter()
-                .map(|protocol| Protocol { name: protocol.name.into(), metadata: protocol.metadata })
+                .map(|protocol| ClassicMemberProtocol { name: protocol.name.into(), metadata: protocol.metadata })
                 .collect(),
         }),
     }
@@ -400,13 +407,18 @@ mod tests {
     #[test]
     fn a_members_state_is_stored_with_kafkas_code_or_the_earlier_one() {
         let partitions = BTreeMap::from([((Uuid::random(), 0), 3)]);
-        let earlier = [(MemberState::Stable, 1), (MemberState::Unrevoked, 2), (MemberState::Unreleased, 3)];
+        let earlier = [
+            (MemberReconciliationState::Stable, 1),
+            (MemberReconciliationState::Unrevoked, 2),
+            (MemberReconciliationState::Unreleased, 3),
+        ];
         for (kafkas, (state, earlier)) in (0..).zip(earlier) {
-            let revoked = if state == MemberState::Unrevoked { partitions.clone() } else { BTreeMap::new() };
+            let revoked =
+                if state == MemberReconciliationState::Unrevoked { partitions.clone() } else { BTreeMap::new() };
             let current =
-                CurrentAssignment { epoch: 3, previous_epoch: 2, state, assigned: partitions.clone(), revoked };
-            let record = ConsumerRecord::Current("m".to_owned(), Some(current));
-            for (codes, code) in [(StateCodes::Kafka, kafkas), (StateCodes::FromOne, earlier)] {
+                ConsumerMemberAssignment { epoch: 3, previous_epoch: 2, state, assigned: partitions.clone(), revoked };
+            let record = ConsumerGroupRecord::Current("m".to_owned(), Some(current));
+            for (codes, code) in [(MemberStateCodes::Kafka, kafkas), (MemberStateCodes::FromOne, earlier)] {
                 let (kind, key, value) = encode("g", &record, codes).unwrap();
                 assert_eq!(CurrentValue::from_bytes_with_version(value.clone().unwrap()).unwrap().1.state, code);
                 assert_eq!(decode(kind, key, value).unwrap(), Some(("g".to_owned(), record.clone())));

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use strandline_common::ids::Timestamp;
 
 use super::PartitionsByTopic;
-use super::assignor::{Assignor, Subscriber};
-use super::group::{ConsumerGroup, GroupChange, SubscribedTopic};
-use super::records::ConsumerRecord;
+use super::assignor::{ConsumerAssignorMember, ServerSideAssignor};
+use super::group::{ConsumerGroup, ConsumerGroupChange, SubscribedTopic};
+use super::records::ConsumerGroupRecord;
 
 /// Returns whether the sizes of the subscribed topics are known. After a restart they are not until a request brings the
 /// cluster's metadata.
@@ -47,41 +47,41 @@ pub fn due_at(group: &ConsumerGroup, interval_ms: i64) -> Option<Timestamp> {
 }
 
 /// Returns the assignor that most members prefer; `None` without a preference.
-pub fn preferred(group: &ConsumerGroup) -> Option<Assignor> {
+pub fn preferred(group: &ConsumerGroup) -> Option<ServerSideAssignor> {
     let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
     for name in group.members.values().filter_map(|member| member.subscription.assignor.as_deref()) {
         *votes.entry(name).or_default() += 1;
     }
     let most = votes.into_iter().max_by_key(|(_, votes)| *votes);
-    most.and_then(|(name, _)| Assignor::named(name))
+    most.and_then(|(name, _)| ServerSideAssignor::named(name))
 }
 
 /// Returns the assignor of the group: without a preference of its members, the first of the broker's.
-pub fn assignor(group: &ConsumerGroup, known: &[Assignor]) -> Assignor {
+pub fn assignor(group: &ConsumerGroup, known: &[ServerSideAssignor]) -> ServerSideAssignor {
     let preferred = preferred(group).filter(|assignor| known.contains(assignor));
-    preferred.or_else(|| known.first().copied()).unwrap_or(Assignor::Uniform)
+    preferred.or_else(|| known.first().copied()).unwrap_or(ServerSideAssignor::Uniform)
 }
 
 /// Computes the target assignment for the group's epoch.
-pub fn assign(change: &mut GroupChange, known: &[Assignor], now: Timestamp) {
+pub fn assign(change: &mut ConsumerGroupChange, known: &[ServerSideAssignor], now: Timestamp) {
     let group = &change.group;
     let ids = |names: &mut dyn Iterator<Item = &str>| -> BTreeSet<_> {
         names.filter_map(|name| group.topics.get(name)).map(|topic| topic.id).collect()
     };
-    let subscriber = |(id, member): (&String, &Arc<super::group::Member>)| {
-        let member = Subscriber {
+    let subscriber = |(id, member): (&String, &Arc<super::group::ConsumerGroupMember>)| {
+        let member = ConsumerAssignorMember {
             instance_id: member.subscription.instance_id.clone(),
             topics: ids(&mut group.subscribed(&member.subscription)),
             owned: group.target.get(id).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default(),
         };
         (id.clone(), member)
     };
-    let members: BTreeMap<String, Subscriber> = group.members.iter().map(subscriber).collect();
+    let members: BTreeMap<String, ConsumerAssignorMember> = group.members.iter().map(subscriber).collect();
     let topics = group.topics.values().map(|topic| (topic.id, topic.partitions)).collect();
     for (id, partitions) in assignor(group, known).assign(&members, &topics) {
         if change.group.target.get(&id).is_none_or(|target| **target != partitions) {
-            change.write(ConsumerRecord::TargetMember(id, Some(partitions)));
+            change.write(ConsumerGroupRecord::TargetMember(id, Some(partitions)));
         }
     }
-    change.write(ConsumerRecord::Target(Some((change.group.epoch, now))));
+    change.write(ConsumerGroupRecord::Target(Some((change.group.epoch, now))));
 }

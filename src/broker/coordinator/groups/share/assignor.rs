@@ -18,7 +18,7 @@ const MOST: usize = 100;
 
 /// A member for the assignor.
 #[derive(Debug, Clone, Default)]
-pub struct MemberSpec {
+pub struct ShareAssignorMember {
     /// The topics that it subscribes to.
     pub topics: BTreeSet<Uuid>,
     /// Its target assignment so far.
@@ -27,7 +27,7 @@ pub struct MemberSpec {
 
 /// Assigns the given partitions to the members that subscribe to their topics.
 pub fn assign(
-    members: &BTreeMap<String, MemberSpec>,
+    members: &BTreeMap<String, ShareAssignorMember>,
     partitions: &PartitionsByTopic,
 ) -> BTreeMap<String, PartitionsByTopic> {
     assign_up_to(MOST, members, partitions)
@@ -35,7 +35,7 @@ pub fn assign(
 
 fn assign_up_to(
     most: usize,
-    members: &BTreeMap<String, MemberSpec>,
+    members: &BTreeMap<String, ShareAssignorMember>,
     partitions: &PartitionsByTopic,
 ) -> BTreeMap<String, PartitionsByTopic> {
     let mut assigned: BTreeMap<String, PartitionsByTopic> =
@@ -50,7 +50,7 @@ fn assign_up_to(
         pool.retain(|(topic, _)| members.values().any(|member| member.topics.contains(topic)));
         let Some((topic, _)) = pool.first() else { continue };
         // All topics of a pool have the same subscribers.
-        let readers: Vec<(&String, &MemberSpec)> =
+        let readers: Vec<(&String, &ShareAssignorMember)> =
             members.iter().filter(|(_, member)| member.topics.contains(topic)).collect();
         for (id, (topic, partition)) in share_out(most, &readers, &pool) {
             assigned.entry(id.clone()).or_default().entry(topic).or_default().insert(partition);
@@ -65,7 +65,7 @@ fn flat<'a>(topics: impl Iterator<Item = (&'a Uuid, &'a BTreeSet<i32>)>) -> Vec<
 
 fn share_out<'a>(
     most: usize,
-    readers: &[(&'a String, &MemberSpec)],
+    readers: &[(&'a String, &ShareAssignorMember)],
     pool: &[(Uuid, i32)],
 ) -> Vec<(&'a String, (Uuid, i32))> {
     if readers.is_empty() || pool.is_empty() {
@@ -110,7 +110,7 @@ fn share_out<'a>(
         held[from].remove(&partition);
         held[to].insert(partition);
     }
-    let of_member = |((id, _), held): (&(&'a String, &MemberSpec), BTreeSet<(Uuid, i32)>)| {
+    let of_member = |((id, _), held): (&(&'a String, &ShareAssignorMember), BTreeSet<(Uuid, i32)>)| {
         let id = *id;
         held.into_iter().map(move |partition| (id, partition)).collect::<Vec<_>>()
     };
@@ -125,11 +125,11 @@ mod tests {
 
     const TOPIC: Uuid = Uuid([1; 16]);
 
-    fn readers(count: usize, owned: &BTreeMap<String, PartitionsByTopic>) -> BTreeMap<String, MemberSpec> {
+    fn readers(count: usize, owned: &BTreeMap<String, PartitionsByTopic>) -> BTreeMap<String, ShareAssignorMember> {
         let reader = |index: usize| {
             let id = format!("m{index:03}");
             let owned = owned.get(&id).cloned().unwrap_or_default();
-            (id, MemberSpec { topics: BTreeSet::from([TOPIC]), owned })
+            (id, ShareAssignorMember { topics: BTreeSet::from([TOPIC]), owned })
         };
         (0..count).map(reader).collect()
     }
@@ -167,8 +167,10 @@ mod tests {
         for (id, member) in &mut members {
             member.owned = before[id].clone();
         }
-        members
-            .insert("m002".to_owned(), MemberSpec { topics: BTreeSet::from([other]), owned: PartitionsByTopic::new() });
+        members.insert(
+            "m002".to_owned(),
+            ShareAssignorMember { topics: BTreeSet::from([other]), owned: PartitionsByTopic::new() },
+        );
         let after = assign_up_to(2, &members, &pool);
         assert_eq!((&after["m000"], &after["m001"]), (&before["m000"], &before["m001"]));
         assert_eq!(after["m002"], BTreeMap::from([(other, BTreeSet::from([0]))]));

@@ -6,23 +6,23 @@ use std::sync::Arc;
 use strandline_common::ids::{Timestamp, Uuid};
 use strandline_protocol::ErrorCode;
 
-use super::assignor::{self, MemberSpec};
-use super::records::{CurrentAssignment, ShareRecord, StateTopics, Subscriber};
-use crate::WriteId;
+use super::assignor::{self, ShareAssignorMember};
+use super::records::{ShareGroupRecord, ShareMemberAssignment, ShareMemberMetadata, ShareStatePartitionMetadata};
+use crate::CoordinatorWriteId;
 use crate::groups::consumer::PartitionsByTopic;
 use crate::groups::consumer::group::SubscribedTopic;
 use crate::groups::consumer::target::metadata_hash;
-use crate::groups::kind::{GroupKind, OffsetExpiry};
-use crate::groups::offsets::CommitRequest;
+use crate::groups::kind::{GroupOperations, OffsetExpiry};
+use crate::groups::offsets::CommitOffsetsRequest;
 use crate::records::GroupRecord;
 
 /// A member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ShareMember {
     /// Its client and its topics.
-    pub subscriber: Subscriber,
+    pub subscriber: ShareMemberMetadata,
     /// Its current assignment.
-    pub current: CurrentAssignment,
+    pub current: ShareMemberAssignment,
 }
 
 /// A share group.
@@ -43,11 +43,11 @@ pub struct ShareGroup {
     /// The target assignment by member.
     pub target: BTreeMap<String, Arc<PartitionsByTopic>>,
     /// The partitions with a state at the share coordinator.
-    pub states: Arc<StateTopics>,
+    pub states: Arc<ShareStatePartitionMetadata>,
     /// The subscribed topics as of the last heartbeat. They are not in the log.
     pub topics: Arc<BTreeMap<String, SubscribedTopic>>,
     /// The last write that waited for replicas.
-    pub changed_by: Option<WriteId>,
+    pub changed_by: Option<CoordinatorWriteId>,
 }
 
 impl ShareGroup {
@@ -57,27 +57,27 @@ impl ShareGroup {
     }
 
     /// Applies a record. After compaction, any record may be the first of its member.
-    pub fn apply(&mut self, record: &ShareRecord) {
+    pub fn apply(&mut self, record: &ShareGroupRecord) {
         match record {
-            ShareRecord::Group(value) => (self.epoch, self.metadata_hash) = value.unwrap_or_default(),
-            ShareRecord::Target(value) => (self.assignment_epoch, self.assigned_at) = value.unwrap_or_default(),
-            ShareRecord::Member(id, Some(subscriber)) => {
+            ShareGroupRecord::Group(value) => (self.epoch, self.metadata_hash) = value.unwrap_or_default(),
+            ShareGroupRecord::Target(value) => (self.assignment_epoch, self.assigned_at) = value.unwrap_or_default(),
+            ShareGroupRecord::Member(id, Some(subscriber)) => {
                 Arc::make_mut(self.members.entry(id.clone()).or_default()).subscriber = subscriber.clone();
             }
-            ShareRecord::Member(id, None) => drop(self.members.remove(id)),
-            ShareRecord::TargetMember(id, Some(partitions)) => {
+            ShareGroupRecord::Member(id, None) => drop(self.members.remove(id)),
+            ShareGroupRecord::TargetMember(id, Some(partitions)) => {
                 self.target.insert(id.clone(), Arc::new(partitions.clone()));
             }
-            ShareRecord::TargetMember(id, None) => drop(self.target.remove(id)),
-            ShareRecord::Current(id, Some(current)) => {
+            ShareGroupRecord::TargetMember(id, None) => drop(self.target.remove(id)),
+            ShareGroupRecord::Current(id, Some(current)) => {
                 Arc::make_mut(self.members.entry(id.clone()).or_default()).current = current.clone();
             }
-            ShareRecord::Current(id, None) => {
+            ShareGroupRecord::Current(id, None) => {
                 if let Some(member) = self.members.get_mut(id) {
-                    Arc::make_mut(member).current = CurrentAssignment::default();
+                    Arc::make_mut(member).current = ShareMemberAssignment::default();
                 }
             }
-            ShareRecord::States(value) => self.states = Arc::new(value.clone().unwrap_or_default()),
+            ShareGroupRecord::States(value) => self.states = Arc::new(value.clone().unwrap_or_default()),
         }
     }
 
@@ -111,7 +111,7 @@ impl ShareGroup {
     }
 }
 
-impl GroupKind for ShareGroup {
+impl GroupOperations for ShareGroup {
     fn id(&self) -> &str {
         &self.group_id
     }
@@ -129,7 +129,7 @@ impl GroupKind for ShareGroup {
     }
 
     /// A share group has no committed offsets.
-    fn check_commit(&self, _: &CommitRequest, _: bool) -> Result<(), ErrorCode> {
+    fn check_commit(&self, _: &CommitOffsetsRequest, _: bool) -> Result<(), ErrorCode> {
         Err(ErrorCode::GROUP_ID_NOT_FOUND)
     }
 
@@ -164,33 +164,33 @@ impl GroupKind for ShareGroup {
 
     fn tombstones(&self) -> Vec<GroupRecord> {
         let mut records = Vec::new();
-        records.extend(self.members.keys().map(|id| ShareRecord::Current(id.clone(), None)));
-        records.extend(self.target.keys().map(|id| ShareRecord::TargetMember(id.clone(), None)));
-        records.push(ShareRecord::Target(None));
-        records.extend(self.members.keys().map(|id| ShareRecord::Member(id.clone(), None)));
-        records.push(ShareRecord::States(None));
-        records.push(ShareRecord::Group(None));
+        records.extend(self.members.keys().map(|id| ShareGroupRecord::Current(id.clone(), None)));
+        records.extend(self.target.keys().map(|id| ShareGroupRecord::TargetMember(id.clone(), None)));
+        records.push(ShareGroupRecord::Target(None));
+        records.extend(self.members.keys().map(|id| ShareGroupRecord::Member(id.clone(), None)));
+        records.push(ShareGroupRecord::States(None));
+        records.push(ShareGroupRecord::Group(None));
         records.into_iter().map(|record| GroupRecord::Share { group_id: self.group_id.clone(), record }).collect()
     }
 }
 
 /// A changed copy of a group, and the records of the changes.
 #[derive(Debug)]
-pub struct ShareChange {
+pub struct ShareGroupChange {
     /// The group with all changes.
     pub group: ShareGroup,
     /// The records to write.
-    pub records: Vec<ShareRecord>,
+    pub records: Vec<ShareGroupRecord>,
 }
 
-impl ShareChange {
+impl ShareGroupChange {
     /// Begins with a group as it is in the log.
-    pub fn of(group: &ShareGroup) -> ShareChange {
-        ShareChange { group: group.clone(), records: Vec::new() }
+    pub fn of(group: &ShareGroup) -> ShareGroupChange {
+        ShareGroupChange { group: group.clone(), records: Vec::new() }
     }
 
     /// Changes the group by a record.
-    pub fn write(&mut self, record: ShareRecord) {
+    pub fn write(&mut self, record: ShareGroupRecord) {
         self.group.apply(&record);
         self.records.push(record);
     }
@@ -198,17 +198,17 @@ impl ShareChange {
     /// Begins a new epoch of the group.
     pub fn begin_epoch(&mut self) {
         let hash = metadata_hash(&self.group.topics);
-        self.write(ShareRecord::Group(Some((self.group.epoch + 1, hash))));
+        self.write(ShareGroupRecord::Group(Some((self.group.epoch + 1, hash))));
     }
 
     /// Removes a member.
     pub fn remove(&mut self, member_id: &str) {
-        self.write(ShareRecord::Current(member_id.to_owned(), None));
-        self.write(ShareRecord::TargetMember(member_id.to_owned(), None));
-        self.write(ShareRecord::Member(member_id.to_owned(), None));
+        self.write(ShareGroupRecord::Current(member_id.to_owned(), None));
+        self.write(ShareGroupRecord::TargetMember(member_id.to_owned(), None));
+        self.write(ShareGroupRecord::Member(member_id.to_owned(), None));
         self.begin_epoch();
         if self.group.members.is_empty() {
-            self.write(ShareRecord::Target(Some((self.group.epoch, 0))));
+            self.write(ShareGroupRecord::Target(Some((self.group.epoch, 0))));
         }
     }
 
@@ -219,18 +219,18 @@ impl ShareChange {
         }
         let reader = |(id, member): (&String, &Arc<ShareMember>)| {
             let owned = self.group.target.get(id).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default();
-            (id.clone(), MemberSpec { topics: self.group.topics_of(member), owned })
+            (id.clone(), ShareAssignorMember { topics: self.group.topics_of(member), owned })
         };
-        let readers: BTreeMap<String, MemberSpec> = self.group.members.iter().map(reader).collect();
+        let readers: BTreeMap<String, ShareAssignorMember> = self.group.members.iter().map(reader).collect();
         let states = &self.group.states;
         let with_state = states.initialized.iter().filter(|(topic, _)| !states.deleting.contains_key(topic));
         let partitions = with_state.map(|(topic, (_, partitions))| (*topic, partitions.clone())).collect();
         for (id, partitions) in assignor::assign(&readers, &partitions) {
             if self.group.target.get(&id).is_none_or(|target| **target != partitions) {
-                self.write(ShareRecord::TargetMember(id, Some(partitions)));
+                self.write(ShareGroupRecord::TargetMember(id, Some(partitions)));
             }
         }
-        self.write(ShareRecord::Target(Some((self.group.epoch, now))));
+        self.write(ShareGroupRecord::Target(Some((self.group.epoch, now))));
     }
 
     /// Gives a member its target assignment. The others keep theirs.
@@ -248,8 +248,8 @@ impl ShareChange {
         }
         if known.epoch != epoch || known.assigned != assigned {
             let previous_epoch = if known.epoch == epoch { known.previous_epoch } else { known.epoch };
-            let current = CurrentAssignment { epoch, previous_epoch, assigned };
-            self.write(ShareRecord::Current(member_id.to_owned(), Some(current)));
+            let current = ShareMemberAssignment { epoch, previous_epoch, assigned };
+            self.write(ShareGroupRecord::Current(member_id.to_owned(), Some(current)));
         }
     }
 }

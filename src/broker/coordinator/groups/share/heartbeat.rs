@@ -14,11 +14,11 @@ use std::sync::Arc;
 use strandline_common::ids::Timestamp;
 use strandline_config::{ConfigValues, share};
 use strandline_metadata::MetadataImage;
-use strandline_metadata::image::Configs;
+use strandline_metadata::image::ResourceConfigMap;
 use strandline_protocol::ErrorCode;
 
-use super::group::{ShareChange, ShareGroup};
-use super::records::{ShareRecord, Subscriber};
+use super::group::{ShareGroup, ShareGroupChange};
+use super::records::{ShareGroupRecord, ShareMemberMetadata};
 use crate::groups::consumer::PartitionsByTopic;
 use crate::groups::consumer::group::SubscribedTopic;
 use crate::groups::consumer::heartbeat::HeartbeatError;
@@ -30,23 +30,23 @@ const LEAVES: i32 = -1;
 
 /// The configs of a share group that its coordinator follows.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ShareConfig {
+pub struct ShareGroupConfig {
     /// How often members send heartbeats.
     pub times: GroupTimeouts,
     /// group.share.max.size
     pub max_size: usize,
 }
 
-impl ShareConfig {
+impl ShareGroupConfig {
     /// Reads the configs of a broker.
-    pub fn new(values: &ConfigValues) -> ShareConfig {
+    pub fn new(values: &ConfigValues) -> ShareGroupConfig {
         let max_size = usize::try_from(values.get(share::MAX_SIZE)).unwrap_or(usize::MAX);
-        ShareConfig { times: GroupTimeouts::new(values, share::GROUP_TIMES), max_size }
+        ShareGroupConfig { times: GroupTimeouts::new(values, share::GROUP_TIMES), max_size }
     }
 
     /// Returns the configs of a group with these of its own.
-    pub fn with(&self, own: &Configs) -> ShareConfig {
-        ShareConfig { times: self.times.with(own), max_size: self.max_size }
+    pub fn with(&self, own: &ResourceConfigMap) -> ShareGroupConfig {
+        ShareGroupConfig { times: self.times.with(own), max_size: self.max_size }
     }
 }
 
@@ -85,10 +85,10 @@ pub struct ShareHeartbeatReply {
 pub struct ShareHeartbeatResult(pub Result<ShareHeartbeatReply, HeartbeatError>);
 
 /// The topics that a heartbeat may need, as of its arrival; `None` if there is no such topic.
-pub type PartitionCounts = BTreeMap<String, Option<SubscribedTopic>>;
+pub type TopicPartitionCounts = BTreeMap<String, Option<SubscribedTopic>>;
 
 /// Looks up topics.
-pub fn sizes<'a>(image: &MetadataImage, names: impl Iterator<Item = &'a str>) -> PartitionCounts {
+pub fn sizes<'a>(image: &MetadataImage, names: impl Iterator<Item = &'a str>) -> TopicPartitionCounts {
     let topic = |name: &str| {
         let topic = image.topic(name)?;
         Some(SubscribedTopic { id: topic.id, partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX) })
@@ -101,10 +101,10 @@ pub fn sizes<'a>(image: &MetadataImage, names: impl Iterator<Item = &'a str>) ->
 /// # Errors
 /// The refusal for the client. The change must not be written then.
 pub fn heartbeat(
-    change: &mut ShareChange,
+    change: &mut ShareGroupChange,
     request: &ShareHeartbeat,
-    sizes: &PartitionCounts,
-    config: &ShareConfig,
+    sizes: &TopicPartitionCounts,
+    config: &ShareGroupConfig,
     now: Timestamp,
 ) -> Result<ShareHeartbeatReply, HeartbeatError> {
     check(request)?;
@@ -137,7 +137,7 @@ pub fn heartbeat(
     }
     let before = before.map(|member| (*member).clone()).unwrap_or_default();
     let old = &before.subscriber;
-    let new = Subscriber {
+    let new = ShareMemberMetadata {
         rack_id: request.rack_id.clone().or_else(|| old.rack_id.clone()),
         client_id: request.client_id.clone(),
         client_host: request.client_host.clone(),
@@ -146,7 +146,7 @@ pub fn heartbeat(
     let is_new = !change.group.members.contains_key(id);
     let matters = is_new || new.topics != old.topics;
     if is_new || new != *old {
-        change.write(ShareRecord::Member(id.clone(), Some(new)));
+        change.write(ShareGroupRecord::Member(id.clone(), Some(new)));
     }
     refresh_topics(change, sizes, matters);
     change.assign(config.times.assignment_ms, now);
@@ -157,7 +157,7 @@ pub fn heartbeat(
 }
 
 /// Returns the reply to a member that has waited for the states of its partitions.
-pub fn late_reply(group: &ShareGroup, member_id: &str, config: &ShareConfig) -> ShareHeartbeatReply {
+pub fn late_reply(group: &ShareGroup, member_id: &str, config: &ShareGroupConfig) -> ShareHeartbeatReply {
     let current = group.members.get(member_id).map(|member| member.current.clone()).unwrap_or_default();
     let interval_ms = config.times.heartbeat_ms;
     ShareHeartbeatReply { epoch: current.epoch, interval_ms, assignment: Some(current.assigned) }
@@ -165,7 +165,7 @@ pub fn late_reply(group: &ShareGroup, member_id: &str, config: &ShareConfig) -> 
 
 /// Updates the group's topics, and begins a new epoch if they have changed or `matters` is set. Partitions without a state
 /// are marked, so that the share coordinator creates it.
-fn refresh_topics(change: &mut ShareChange, sizes: &PartitionCounts, matters: bool) {
+fn refresh_topics(change: &mut ShareGroupChange, sizes: &TopicPartitionCounts, matters: bool) {
     let names = change.group.subscribed();
     // A subscription may have changed after the topics were looked up. The next heartbeat looks again.
     if names.iter().all(|name| sizes.contains_key(*name)) {

@@ -19,5 +19,5 @@ pub mod heartbeat;
 pub mod records;
 pub mod states;
 
-pub use group::{ShareChange, ShareGroup};
-pub use states::{ShareCall, ShareCallResult};
+pub use group::{ShareGroup, ShareGroupChange};
+pub use states::{ShareCoordinatorRpc, ShareCoordinatorRpcResult};

@@ -86,24 +86,24 @@ const STABLE: i8 = 0;
 
 /// A change of a share group. A missing value deletes the key.
 #[derive(Debug, Clone, PartialEq)]
-pub enum ShareRecord {
+pub enum ShareGroupRecord {
     /// The group's epoch and the hash of its topics.
     Group(Option<(i32, i64)>),
     /// A member.
-    Member(String, Option<Subscriber>),
+    Member(String, Option<ShareMemberMetadata>),
     /// The epoch of the target assignment, and when it was computed.
     Target(Option<(i32, Timestamp)>),
     /// A member's target assignment.
     TargetMember(String, Option<PartitionsByTopic>),
     /// A member's current assignment.
-    Current(String, Option<CurrentAssignment>),
+    Current(String, Option<ShareMemberAssignment>),
     /// The partitions with a state.
-    States(Option<StateTopics>),
+    States(Option<ShareStatePartitionMetadata>),
 }
 
 /// A member's client and its topics.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Subscriber {
+pub struct ShareMemberMetadata {
     /// Its `client.rack`.
     pub rack_id: Option<String>,
     /// Its `client.id`.
@@ -116,7 +116,7 @@ pub struct Subscriber {
 
 /// A member's current assignment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct CurrentAssignment {
+pub struct ShareMemberAssignment {
     /// The assignment epoch that it has reached.
     pub epoch: i32,
     /// The epoch before.
@@ -130,7 +130,7 @@ pub type NamedTopicPartitions = BTreeMap<Uuid, (String, BTreeSet<i32>)>;
 
 /// The partitions with a state at the share coordinator.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct StateTopics {
+pub struct ShareStatePartitionMetadata {
     /// Their states are being created.
     pub initializing: NamedTopicPartitions,
     /// They have a state.
@@ -139,30 +139,30 @@ pub struct StateTopics {
     pub deleting: BTreeMap<Uuid, String>,
 }
 
-impl ShareRecord {
+impl ShareGroupRecord {
     /// Returns whether the record deletes its key.
     pub fn is_tombstone(&self) -> bool {
         matches!(
             self,
-            ShareRecord::Group(None)
-                | ShareRecord::Member(_, None)
-                | ShareRecord::Target(None)
-                | ShareRecord::TargetMember(_, None)
-                | ShareRecord::Current(_, None)
-                | ShareRecord::States(None)
+            ShareGroupRecord::Group(None)
+                | ShareGroupRecord::Member(_, None)
+                | ShareGroupRecord::Target(None)
+                | ShareGroupRecord::TargetMember(_, None)
+                | ShareGroupRecord::Current(_, None)
+                | ShareGroupRecord::States(None)
         )
     }
 }
 
 /// Returns the type and the bytes of a record's key, and its value.
-pub(crate) fn encode(group_id: &str, record: &ShareRecord) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
+pub(crate) fn encode(group_id: &str, record: &ShareGroupRecord) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
     let (group, member) = (|| group_key(group_id), |id: &str| member_key(group_id, id));
     Ok(match record {
-        ShareRecord::Group(value) => {
+        ShareGroupRecord::Group(value) => {
             let value = value.map(|(epoch, metadata_hash)| GroupValue { epoch, metadata_hash });
             (GROUP, group()?, bytes_of(value)?)
         }
-        ShareRecord::Member(id, value) => {
+        ShareGroupRecord::Member(id, value) => {
             let value = value.as_ref().map(|value| MemberValue {
                 rack_id: value.rack_id.as_deref().map(Str::from),
                 client_id: value.client_id.as_str().into(),
@@ -171,12 +171,12 @@ pub(crate) fn encode(group_id: &str, record: &ShareRecord) -> Result<(i16, Bytes
             });
             (MEMBER, member(id)?, bytes_of(value)?)
         }
-        ShareRecord::Target(value) => (TARGET, group()?, target_bytes(*value)?),
-        ShareRecord::TargetMember(id, value) => {
+        ShareGroupRecord::Target(value) => (TARGET, group()?, target_bytes(*value)?),
+        ShareGroupRecord::TargetMember(id, value) => {
             let value = value.as_ref().map(|value| TargetMemberValue { topic_partitions: by_topic(value) });
             (TARGET_MEMBER, member(id)?, bytes_of(value)?)
         }
-        ShareRecord::Current(id, value) => {
+        ShareGroupRecord::Current(id, value) => {
             let value = value.as_ref().map(|value| CurrentValue {
                 member_epoch: value.epoch,
                 previous_member_epoch: value.previous_epoch,
@@ -185,7 +185,7 @@ pub(crate) fn encode(group_id: &str, record: &ShareRecord) -> Result<(i16, Bytes
             });
             (CURRENT, member(id)?, bytes_of(value)?)
         }
-        ShareRecord::States(value) => {
+        ShareGroupRecord::States(value) => {
             let value = value.as_ref().map(|value| StatesValue {
                 initializing_topics: named(&value.initializing),
                 initialized_topics: named(&value.initialized),
@@ -210,38 +210,40 @@ pub(crate) fn decode(
     kind: i16,
     key: Bytes,
     value: Option<Bytes>,
-) -> Result<Option<(String, ShareRecord)>, DecodeError> {
+) -> Result<Option<(String, ShareGroupRecord)>, DecodeError> {
     let of_member = matches!(kind, MEMBER | TARGET_MEMBER | CURRENT);
     if !of_member && !matches!(kind, GROUP | TARGET | STATES) {
         return Ok(None);
     }
     let (group_id, id) = ids_of(key, of_member)?;
     let record = match kind {
-        GROUP => ShareRecord::Group(value_of::<GroupValue>(value)?.map(|value| (value.epoch, value.metadata_hash))),
-        TARGET => ShareRecord::Target(target_of(value)?),
+        GROUP => {
+            ShareGroupRecord::Group(value_of::<GroupValue>(value)?.map(|value| (value.epoch, value.metadata_hash)))
+        }
+        TARGET => ShareGroupRecord::Target(target_of(value)?),
         MEMBER => {
-            let member = value_of::<MemberValue>(value)?.map(|value| Subscriber {
+            let member = value_of::<MemberValue>(value)?.map(|value| ShareMemberMetadata {
                 rack_id: value.rack_id.map(String::from),
                 client_id: value.client_id.into(),
                 client_host: value.client_host.into(),
                 topics: value.subscribed_topic_names.into_iter().map(String::from).collect(),
             });
-            ShareRecord::Member(id, member)
+            ShareGroupRecord::Member(id, member)
         }
         TARGET_MEMBER => {
             let target = value_of::<TargetMemberValue>(value)?.map(|value| partitions(value.topic_partitions));
-            ShareRecord::TargetMember(id, target)
+            ShareGroupRecord::TargetMember(id, target)
         }
         CURRENT => {
-            let current = value_of::<CurrentValue>(value)?.map(|value| CurrentAssignment {
+            let current = value_of::<CurrentValue>(value)?.map(|value| ShareMemberAssignment {
                 epoch: value.member_epoch,
                 previous_epoch: value.previous_member_epoch,
                 assigned: partitions(value.assigned_partitions),
             });
-            ShareRecord::Current(id, current)
+            ShareGroupRecord::Current(id, current)
         }
         _ => {
-            let states = value_of::<StatesValue>(value)?.map(|value| StateTopics {
+            let states = value_of::<StatesValue>(value)?.map(|value| ShareStatePartitionMetadata {
                 initializing: unnamed(value.initializing_topics),
                 initialized: unnamed(value.initialized_topics),
                 deleting: value
@@ -250,7 +252,7 @@ pub(crate) fn decode(
                     .map(|topic| (topic.topic_id, topic.topic_name.into()))
                     .collect(),
             });
-            ShareRecord::States(states)
+            ShareGroupRecord::States(states)
         }
     };
     Ok(Some((group_id, record)))

@@ -11,12 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use strandline_common::ids::{Offset, Uuid};
 
-use super::group::ShareChange;
-use super::records::{NamedTopicPartitions, ShareRecord, StateTopics};
+use super::group::ShareGroupChange;
+use super::records::{NamedTopicPartitions, ShareGroupRecord, ShareStatePartitionMetadata};
 
 /// What the coordinator asks of the share coordinator.
 #[derive(Debug, Clone, PartialEq)]
-pub enum ShareCall {
+pub enum ShareCoordinatorRpc {
     /// Create the states of these partitions.
     Create {
         /// The group.
@@ -24,7 +24,7 @@ pub enum ShareCall {
         /// Its epoch.
         epoch: i32,
         /// The partitions, each with its first offset.
-        partitions: BTreeMap<(Uuid, i32), StartPosition>,
+        partitions: BTreeMap<(Uuid, i32), ShareStartPosition>,
     },
     /// Delete the states of these partitions.
     Delete {
@@ -37,7 +37,7 @@ pub enum ShareCall {
 
 /// Where a share group begins to read a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StartPosition {
+pub enum ShareStartPosition {
     /// As `share.auto.offset.reset` says, unless there is a state from an earlier attempt.
     Reset,
     /// At this offset, unless there is a state from an earlier attempt.
@@ -48,7 +48,7 @@ pub enum StartPosition {
 
 /// The answer to a call.
 #[derive(Debug, Clone, PartialEq)]
-pub enum ShareCallResult {
+pub enum ShareCoordinatorRpcResult {
     /// These partitions have a state.
     Created {
         /// The group.
@@ -65,21 +65,22 @@ pub enum ShareCallResult {
     },
 }
 
-impl ShareCallResult {
+impl ShareCoordinatorRpcResult {
     /// Returns the group of the call.
     pub fn group_id(&self) -> &str {
         match self {
-            ShareCallResult::Created { group_id, .. } | ShareCallResult::Deleted { group_id, .. } => group_id,
+            ShareCoordinatorRpcResult::Created { group_id, .. }
+            | ShareCoordinatorRpcResult::Deleted { group_id, .. } => group_id,
         }
     }
 }
 
 /// Partitions whose offset an admin client sets. If the coordinator moves, they keep their old state.
-pub type OffsetResets = BTreeMap<(Uuid, i32), Offset>;
+pub type ShareOffsetResets = BTreeMap<(Uuid, i32), Offset>;
 
-impl StateTopics {
+impl ShareStatePartitionMetadata {
     /// Returns the next call for the group; `None` if all states are as they should be.
-    pub fn next_call(&self, group_id: &str, epoch: i32, moves: &OffsetResets) -> Option<ShareCall> {
+    pub fn next_call(&self, group_id: &str, epoch: i32, moves: &ShareOffsetResets) -> Option<ShareCoordinatorRpc> {
         let group_id = group_id.to_owned();
         if !self.deleting.is_empty() {
             // The partitions of a topic that is being deleted stay in the other lists until then.
@@ -87,27 +88,27 @@ impl StateTopics {
                 let known = [&self.initialized, &self.initializing].into_iter().filter_map(|named| named.get(topic));
                 known.flat_map(|(_, partitions)| partitions.iter().map(|partition| (*topic, *partition)))
             });
-            return Some(ShareCall::Delete { partitions: partitions.collect(), group_id });
+            return Some(ShareCoordinatorRpc::Delete { partitions: partitions.collect(), group_id });
         }
         let begins = |topic: &Uuid, partition: i32| match moves.get(&(*topic, partition)) {
-            Some(offset) => StartPosition::Moved(*offset),
+            Some(offset) => ShareStartPosition::Moved(*offset),
             // The topic has grown. Its new partitions are read from their first record on, so nothing is left out.
-            None if self.initialized.contains_key(topic) => StartPosition::Offset(0),
-            None => StartPosition::Reset,
+            None if self.initialized.contains_key(topic) => ShareStartPosition::Offset(0),
+            None => ShareStartPosition::Reset,
         };
         let topic = |(topic, (_, partitions)): (&Uuid, &(String, BTreeSet<i32>))| {
             let topic = *topic;
             partitions.iter().map(|index| ((topic, *index), begins(&topic, *index))).collect::<Vec<_>>()
         };
-        let partitions: BTreeMap<(Uuid, i32), StartPosition> = self.initializing.iter().flat_map(topic).collect();
-        (!partitions.is_empty()).then_some(ShareCall::Create { group_id, epoch, partitions })
+        let partitions: BTreeMap<(Uuid, i32), ShareStartPosition> = self.initializing.iter().flat_map(topic).collect();
+        (!partitions.is_empty()).then_some(ShareCoordinatorRpc::Create { group_id, epoch, partitions })
     }
 }
 
-impl ShareChange {
+impl ShareGroupChange {
     /// Marks the subscribed partitions without a state, so that it is created.
     pub(super) fn create_missing_states(&mut self) {
-        let mut states = StateTopics::clone(&self.group.states);
+        let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
         for (name, topic) in self.group.topics.iter() {
             let has = |named: &NamedTopicPartitions, index: &i32| {
                 named.get(&topic.id).is_some_and(|(_, partitions)| partitions.contains(index))
@@ -124,10 +125,10 @@ impl ShareChange {
     }
 
     /// Applies the answer of the share coordinator.
-    pub fn answered(&mut self, answer: &ShareCallResult) {
-        let mut states = StateTopics::clone(&self.group.states);
+    pub fn answered(&mut self, answer: &ShareCoordinatorRpcResult) {
+        let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
         match answer {
-            ShareCallResult::Created { partitions, .. } => {
+            ShareCoordinatorRpcResult::Created { partitions, .. } => {
                 for (topic, index) in partitions {
                     let Some((name, waiting)) = states.initializing.get_mut(topic) else { continue };
                     if waiting.remove(index) {
@@ -137,7 +138,7 @@ impl ShareChange {
                 }
                 states.initializing.retain(|_, (_, partitions)| !partitions.is_empty());
             }
-            ShareCallResult::Deleted { topics, .. } => {
+            ShareCoordinatorRpcResult::Deleted { topics, .. } => {
                 for topic in topics {
                     states.deleting.remove(topic);
                     states.initializing.remove(topic);
@@ -152,7 +153,7 @@ impl ShareChange {
 
     /// Marks topics whose states are to be deleted.
     pub fn delete_states(&mut self, topics: impl IntoIterator<Item = Uuid>) {
-        let mut states = StateTopics::clone(&self.group.states);
+        let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
         for topic in topics {
             let known = states.initialized.get(&topic).or(states.initializing.get(&topic));
             if let Some((name, _)) = known {
@@ -164,7 +165,7 @@ impl ShareChange {
 
     /// Marks partitions whose state begins again at another offset.
     pub fn move_states(&mut self, partitions: impl IntoIterator<Item = (Uuid, String, i32)>) {
-        let mut states = StateTopics::clone(&self.group.states);
+        let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
         for (topic, name, index) in partitions {
             states.initializing.entry(topic).or_insert_with(|| (name, BTreeSet::new())).1.insert(index);
             if let Some((_, known)) = states.initialized.get_mut(&topic) {
@@ -180,17 +181,17 @@ impl ShareChange {
 
     /// Forgets deleted topics. The share coordinator deletes their states by itself.
     pub fn forget_topics(&mut self, is_gone: impl Fn(&Uuid) -> bool) {
-        let mut states = StateTopics::clone(&self.group.states);
+        let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
         states.initializing.retain(|topic, _| !is_gone(topic));
         states.initialized.retain(|topic, _| !is_gone(topic));
         states.deleting.retain(|topic, _| !is_gone(topic));
         self.set_states(states);
     }
 
-    fn set_states(&mut self, states: StateTopics) -> bool {
+    fn set_states(&mut self, states: ShareStatePartitionMetadata) -> bool {
         let has_changed = states != *self.group.states;
         if has_changed {
-            self.write(ShareRecord::States(Some(states)));
+            self.write(ShareGroupRecord::States(Some(states)));
         }
         has_changed
     }

@@ -12,47 +12,47 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::tasks::{TaskId, TaskSets};
+use super::tasks::{StreamsTaskAssignment, StreamsTaskId};
 
 /// A member, as the assignor sees it.
 #[derive(Debug, Clone, Default)]
-pub struct MemberSpec {
+pub struct StreamsAssignorMember {
     /// Its process.
     pub process: String,
     /// The tasks that it should have had before.
-    pub owned: TaskSets,
+    pub owned: StreamsTaskAssignment,
     /// The state that it has, also of tasks that it does not run: a sum of offsets.
-    pub restored: BTreeMap<TaskId, i64>,
+    pub restored: BTreeMap<StreamsTaskId, i64>,
 }
 
 /// Distributes the tasks of each subtopology. Only `stateful` ones get standby tasks.
 pub fn assign(
-    members: &BTreeMap<String, MemberSpec>,
+    members: &BTreeMap<String, StreamsAssignorMember>,
     subtopologies: &BTreeMap<Arc<str>, i32>,
     stateful: &BTreeSet<Arc<str>>,
     standbys: usize,
-) -> BTreeMap<String, TaskSets> {
+) -> BTreeMap<String, StreamsTaskAssignment> {
     let of_one = |(subtopology, count): (&Arc<str>, &i32)| {
         let subtopology = subtopology.clone();
-        (0..*count).map(move |partition| TaskId { subtopology: subtopology.clone(), partition })
+        (0..*count).map(move |partition| StreamsTaskId { subtopology: subtopology.clone(), partition })
     };
-    let mut tasks: Vec<TaskId> = subtopologies.iter().flat_map(of_one).collect();
+    let mut tasks: Vec<StreamsTaskId> = subtopologies.iter().flat_map(of_one).collect();
     tasks.sort_by(|one, other| (one.partition, &one.subtopology).cmp(&(other.partition, &other.subtopology)));
     if members.is_empty() {
         return BTreeMap::new();
     }
-    let mut work = AssignmentBuilder::new(members);
+    let mut work = TaskAssignmentBuilder::new(members);
 
-    work.share = TaskQuota::new(tasks.len(), members.len());
+    work.share = StreamsTaskQuota::new(tasks.len(), members.len());
     let left = tasks.iter().filter(|task| !work.keep(task)).collect::<Vec<_>>();
-    let mut left: Vec<&TaskId> = left.into_iter().filter(|task| !work.give_by_state(task, true)).collect();
+    let mut left: Vec<&StreamsTaskId> = left.into_iter().filter(|task| !work.give_by_state(task, true)).collect();
     left.sort();
     left.into_iter().for_each(|task| work.give_idlest(task, true));
 
     let copied = tasks.iter().rev().filter(|task| stateful.contains(&task.subtopology));
-    let copied: Vec<&TaskId> = copied.collect();
+    let copied: Vec<&StreamsTaskId> = copied.collect();
     // Active tasks count too.
-    work.share = TaskQuota::new(tasks.len() + copied.len() * standbys, members.len());
+    work.share = StreamsTaskQuota::new(tasks.len() + copied.len() * standbys, members.len());
     work.share.fill(work.members.values().map(|member| member.count()));
     for task in copied {
         for _ in 0..standbys {
@@ -66,15 +66,15 @@ pub fn assign(
 
 /// How many tasks each member gets.
 #[derive(Debug, Default)]
-struct TaskQuota {
+struct StreamsTaskQuota {
     tasks: usize,
     members: usize,
     each: usize,
 }
 
-impl TaskQuota {
-    fn new(tasks: usize, members: usize) -> TaskQuota {
-        TaskQuota { tasks, members, each: tasks.div_ceil(members.max(1)) }
+impl StreamsTaskQuota {
+    fn new(tasks: usize, members: usize) -> StreamsTaskQuota {
+        StreamsTaskQuota { tasks, members, each: tasks.div_ceil(members.max(1)) }
     }
 
     /// Notes that a member has `count` tasks.
@@ -93,34 +93,34 @@ impl TaskQuota {
 }
 
 #[derive(Debug)]
-struct MemberTasks<'a> {
+struct StreamsMemberTasks<'a> {
     process: &'a str,
-    tasks: TaskSets,
+    tasks: StreamsTaskAssignment,
 }
 
-impl MemberTasks<'_> {
+impl StreamsMemberTasks<'_> {
     fn count(&self) -> usize {
         self.tasks.active.len() + self.tasks.standby.len()
     }
 
-    fn has(&self, task: &TaskId) -> bool {
+    fn has(&self, task: &StreamsTaskId) -> bool {
         self.tasks.active.contains(task) || self.tasks.standby.contains(task)
     }
 }
 
 #[derive(Debug)]
-struct AssignmentBuilder<'a> {
-    members: BTreeMap<&'a str, MemberTasks<'a>>,
+struct TaskAssignmentBuilder<'a> {
+    members: BTreeMap<&'a str, StreamsMemberTasks<'a>>,
     /// The former owner of each active task.
-    owners: BTreeMap<&'a TaskId, &'a str>,
+    owners: BTreeMap<&'a StreamsTaskId, &'a str>,
     /// The members with the state of a task, those with a standby task first, then by the amount of it.
-    states: BTreeMap<&'a TaskId, Vec<(bool, i64, &'a str)>>,
-    share: TaskQuota,
+    states: BTreeMap<&'a StreamsTaskId, Vec<(bool, i64, &'a str)>>,
+    share: StreamsTaskQuota,
 }
 
-impl<'a> AssignmentBuilder<'a> {
-    fn new(members: &'a BTreeMap<String, MemberSpec>) -> AssignmentBuilder<'a> {
-        let (mut owners, mut states) = (BTreeMap::new(), BTreeMap::<&TaskId, Vec<(bool, i64, &str)>>::new());
+impl<'a> TaskAssignmentBuilder<'a> {
+    fn new(members: &'a BTreeMap<String, StreamsAssignorMember>) -> TaskAssignmentBuilder<'a> {
+        let (mut owners, mut states) = (BTreeMap::new(), BTreeMap::<&StreamsTaskId, Vec<(bool, i64, &str)>>::new());
         for (id, member) in members {
             owners.extend(member.owned.active.iter().map(|task| (task, id.as_str())));
             for task in member.owned.standby.iter() {
@@ -134,10 +134,18 @@ impl<'a> AssignmentBuilder<'a> {
         states
             .values_mut()
             .for_each(|with| with.sort_by_key(|(has_standby, offset, _)| Reverse((*has_standby, *offset))));
-        let given = |(id, member): (&'a String, &'a MemberSpec)| {
-            (id.as_str(), MemberTasks { process: member.process.as_str(), tasks: TaskSets::default() })
+        let given = |(id, member): (&'a String, &'a StreamsAssignorMember)| {
+            (
+                id.as_str(),
+                StreamsMemberTasks { process: member.process.as_str(), tasks: StreamsTaskAssignment::default() },
+            )
         };
-        AssignmentBuilder { members: members.iter().map(given).collect(), owners, states, share: TaskQuota::default() }
+        TaskAssignmentBuilder {
+            members: members.iter().map(given).collect(),
+            owners,
+            states,
+            share: StreamsTaskQuota::default(),
+        }
     }
 
     /// Returns how many tasks a process has for each of its threads, as a fraction.
@@ -146,11 +154,11 @@ impl<'a> AssignmentBuilder<'a> {
         threads.fold((0, 0), |(tasks, count), member| (tasks + member.count(), count + 1))
     }
 
-    fn process_has(&self, process: &str, task: &TaskId) -> bool {
+    fn process_has(&self, process: &str, task: &StreamsTaskId) -> bool {
         self.members.values().any(|member| member.process == process && member.has(task))
     }
 
-    fn give(&mut self, id: &str, task: &TaskId, is_active: bool) {
+    fn give(&mut self, id: &str, task: &StreamsTaskId, is_active: bool) {
         let Some(member) = self.members.get_mut(id) else { return };
         let tasks = if is_active { &mut member.tasks.active } else { &mut member.tasks.standby };
         tasks.insert(task.clone());
@@ -163,13 +171,13 @@ impl<'a> AssignmentBuilder<'a> {
     }
 
     /// Leaves an active task where it was.
-    fn keep(&mut self, task: &TaskId) -> bool {
+    fn keep(&mut self, task: &StreamsTaskId) -> bool {
         let owner = self.owners.get(task).copied().filter(|owner| self.has_room(owner));
         owner.map(|owner| self.give(owner, task, true)).is_some()
     }
 
     /// Gives the standby task to the member that ran the active one.
-    fn back_to_owner(&mut self, task: &TaskId) -> bool {
+    fn back_to_owner(&mut self, task: &StreamsTaskId) -> bool {
         let owner = self.owners.get(task).copied().filter(|owner| self.has_room(owner));
         let owner = owner.filter(|owner| {
             let process = self.members.get(owner).map_or("", |member| member.process);
@@ -179,7 +187,7 @@ impl<'a> AssignmentBuilder<'a> {
     }
 
     /// Gives a task to the least loaded member that has its state.
-    fn give_by_state(&mut self, task: &TaskId, is_active: bool) -> bool {
+    fn give_by_state(&mut self, task: &StreamsTaskId, is_active: bool) -> bool {
         let mut best: Option<((usize, usize), usize, &str)> = None;
         for (_, _, id) in self.states.get(task).into_iter().flatten() {
             let Some(member) = self.members.get(id) else { continue };
@@ -197,7 +205,7 @@ impl<'a> AssignmentBuilder<'a> {
     }
 
     /// Gives a task to the least loaded member. A standby task may find no place.
-    fn give_idlest(&mut self, task: &TaskId, is_active: bool) {
+    fn give_idlest(&mut self, task: &StreamsTaskId, is_active: bool) {
         let processes: BTreeSet<&str> = self.members.values().map(|member| member.process).collect();
         let mut least: Option<((usize, usize), &str)> = None;
         for process in processes.into_iter().filter(|process| is_active || !self.process_has(process, task)) {
@@ -228,33 +236,33 @@ fn is_less((tasks, threads): (usize, usize), (others, other_threads): (usize, us
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::groups::streams::tasks::Tasks;
+    use crate::groups::streams::tasks::StreamsTaskSet;
 
-    fn task(partition: i32) -> TaskId {
-        TaskId { subtopology: "0".into(), partition }
+    fn task(partition: i32) -> StreamsTaskId {
+        StreamsTaskId { subtopology: "0".into(), partition }
     }
 
-    fn member(process: &str, active: &[i32]) -> MemberSpec {
-        let active: Tasks = active.iter().map(|partition| task(*partition)).collect();
-        MemberSpec {
+    fn member(process: &str, active: &[i32]) -> StreamsAssignorMember {
+        let active: StreamsTaskSet = active.iter().map(|partition| task(*partition)).collect();
+        StreamsAssignorMember {
             process: process.to_owned(),
-            owned: TaskSets { active, ..TaskSets::default() },
-            ..MemberSpec::default()
+            owned: StreamsTaskAssignment { active, ..StreamsTaskAssignment::default() },
+            ..StreamsAssignorMember::default()
         }
     }
 
-    fn members(all: &[(&str, MemberSpec)]) -> BTreeMap<String, MemberSpec> {
+    fn members(all: &[(&str, StreamsAssignorMember)]) -> BTreeMap<String, StreamsAssignorMember> {
         all.iter().map(|(id, member)| ((*id).to_owned(), member.clone())).collect()
     }
 
     fn run(
-        members: &BTreeMap<String, MemberSpec>,
+        members: &BTreeMap<String, StreamsAssignorMember>,
         tasks: i32,
         standbys: usize,
     ) -> BTreeMap<String, (Vec<i32>, Vec<i32>)> {
         let stateful = BTreeSet::from(["0".into()]);
         let assigned = assign(members, &BTreeMap::from([("0".into(), tasks)]), &stateful, standbys);
-        let numbers = |tasks: &Tasks| tasks.iter().map(|task| task.partition).collect::<Vec<_>>();
+        let numbers = |tasks: &StreamsTaskSet| tasks.iter().map(|task| task.partition).collect::<Vec<_>>();
         assigned.into_iter().map(|(id, tasks)| (id, (numbers(&tasks.active), numbers(&tasks.standby)))).collect()
     }
 

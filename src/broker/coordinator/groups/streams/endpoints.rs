@@ -6,12 +6,12 @@ use strandline_protocol::messages::streams_group_heartbeat::{EndpointToPartition
 
 use super::group::StreamsGroup;
 use super::records;
-use super::tasks::TaskId;
+use super::tasks::StreamsTaskId;
 use super::topology::sources;
-use crate::groups::share::heartbeat::PartitionCounts;
+use crate::groups::share::heartbeat::TopicPartitionCounts;
 
 /// Returns one entry for each member with an endpoint. Threads of one process have the same endpoint, and an entry each.
-pub fn by_endpoint(group: &StreamsGroup, sizes: &PartitionCounts) -> Vec<EndpointToPartitions> {
+pub fn by_endpoint(group: &StreamsGroup, sizes: &TopicPartitionCounts) -> Vec<EndpointToPartitions> {
     let entry = |member: &super::group::StreamsMember| {
         let held = &member.current.assigned;
         Some(EndpointToPartitions {
@@ -26,8 +26,8 @@ pub fn by_endpoint(group: &StreamsGroup, sizes: &PartitionCounts) -> Vec<Endpoin
 /// Returns the partitions that these tasks read.
 fn partitions<'a>(
     group: &StreamsGroup,
-    sizes: &PartitionCounts,
-    tasks: impl Iterator<Item = &'a TaskId>,
+    sizes: &TopicPartitionCounts,
+    tasks: impl Iterator<Item = &'a StreamsTaskId>,
 ) -> Vec<TopicPartition> {
     let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
     let parts = || group.topology.iter().flat_map(|topology| &topology.subtopologies);

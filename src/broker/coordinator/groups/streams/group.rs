@@ -7,31 +7,33 @@ use strandline_common::ids::Timestamp;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::streams_group_heartbeat::Topology;
 
-use super::records::{CurrentAssignment, GroupEpochMetadata, StreamThread, StreamsRecord, ThreadState};
-use super::tasks::{TaskId, TaskSets};
+use super::records::{
+    GroupEpochMetadata, StreamsGroupRecord, StreamsMemberAssignment, StreamsMemberMetadata, StreamsMemberState,
+};
+use super::tasks::{StreamsTaskAssignment, StreamsTaskId};
 use super::topology::{self, ConfiguredTopology, TopologyStatus};
-use crate::WriteId;
+use crate::CoordinatorWriteId;
 use crate::groups::consumer::group::LEFT_FOR_A_WHILE;
-use crate::groups::kind::{GroupKind, OffsetExpiry};
-use crate::groups::offsets::CommitRequest;
+use crate::groups::kind::{GroupOperations, OffsetExpiry};
+use crate::groups::offsets::CommitOffsetsRequest;
 use crate::records::GroupRecord;
 
 /// A member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StreamsMember {
     /// Its client and its process.
-    pub thread: StreamThread,
+    pub thread: StreamsMemberMetadata,
     /// Its current assignment.
-    pub current: CurrentAssignment,
+    pub current: StreamsMemberAssignment,
 }
 
 /// How much of the state of its tasks a member has restored, and how much there is: sums of offsets.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct RestoreProgress {
+pub struct TaskRestoreProgress {
     /// How far it is.
-    pub offsets: BTreeMap<TaskId, i64>,
+    pub offsets: BTreeMap<StreamsTaskId, i64>,
     /// The ends of the changelogs.
-    pub ends: BTreeMap<TaskId, i64>,
+    pub ends: BTreeMap<StreamsTaskId, i64>,
 }
 
 /// A streams group.
@@ -48,20 +50,20 @@ pub struct StreamsGroup {
     /// The members by id.
     pub members: BTreeMap<String, Arc<StreamsMember>>,
     /// The target assignment by member.
-    pub target: BTreeMap<String, Arc<TaskSets>>,
+    pub target: BTreeMap<String, Arc<StreamsTaskAssignment>>,
     /// The program. It stays when all members have left.
     pub topology: Option<Arc<Topology>>,
     /// What is not in the log.
-    pub soft: TransientState,
+    pub soft: TransientStreamsState,
 }
 
 /// The part of a group's state that is not in the log. After a change of the coordinator, the next heartbeats bring it back.
 #[derive(Debug, Clone, Default)]
-pub struct TransientState {
+pub struct TransientStreamsState {
     /// The tasks of the program, or why it cannot run. `None` until the topics are known.
     pub layout: Option<Arc<Result<ConfiguredTopology, TopologyStatus>>>,
     /// The reports of members about their state.
-    pub restored: BTreeMap<String, Arc<RestoreProgress>>,
+    pub restored: BTreeMap<String, Arc<TaskRestoreProgress>>,
     /// Increases when a member's tasks or its endpoint change.
     pub endpoint_epoch: i32,
     /// The member that has asked all to stop.
@@ -71,7 +73,7 @@ pub struct TransientState {
     /// When the epoch last changed on this broker.
     pub changed_at: Timestamp,
     /// The last write that waited for replicas.
-    pub changed_by: Option<WriteId>,
+    pub changed_by: Option<CoordinatorWriteId>,
 }
 
 impl StreamsGroup {
@@ -83,30 +85,30 @@ impl StreamsGroup {
     }
 
     /// Applies a record. After compaction, any record may be the first of its member.
-    pub fn apply(&mut self, record: &StreamsRecord) {
+    pub fn apply(&mut self, record: &StreamsGroupRecord) {
         match record {
-            StreamsRecord::Group(value) => self.epoch = value.clone().unwrap_or_default(),
-            StreamsRecord::Target(value) => (self.assignment_epoch, self.assigned_at) = value.unwrap_or_default(),
-            StreamsRecord::Member(id, Some(thread)) => {
+            StreamsGroupRecord::Group(value) => self.epoch = value.clone().unwrap_or_default(),
+            StreamsGroupRecord::Target(value) => (self.assignment_epoch, self.assigned_at) = value.unwrap_or_default(),
+            StreamsGroupRecord::Member(id, Some(thread)) => {
                 Arc::make_mut(self.members.entry(id.clone()).or_default()).thread = thread.clone();
             }
-            StreamsRecord::Member(id, None) => {
+            StreamsGroupRecord::Member(id, None) => {
                 self.members.remove(id);
                 self.soft.restored.remove(id);
             }
-            StreamsRecord::TargetMember(id, Some(tasks)) => {
+            StreamsGroupRecord::TargetMember(id, Some(tasks)) => {
                 self.target.insert(id.clone(), Arc::new(tasks.clone()));
             }
-            StreamsRecord::TargetMember(id, None) => drop(self.target.remove(id)),
-            StreamsRecord::Current(id, Some(current)) => {
+            StreamsGroupRecord::TargetMember(id, None) => drop(self.target.remove(id)),
+            StreamsGroupRecord::Current(id, Some(current)) => {
                 Arc::make_mut(self.members.entry(id.clone()).or_default()).current = current.clone();
             }
-            StreamsRecord::Current(id, None) => {
+            StreamsGroupRecord::Current(id, None) => {
                 if let Some(member) = self.members.get_mut(id) {
-                    Arc::make_mut(member).current = CurrentAssignment::default();
+                    Arc::make_mut(member).current = StreamsMemberAssignment::default();
                 }
             }
-            StreamsRecord::Topology(value) => self.topology = value.clone().map(Arc::new),
+            StreamsGroupRecord::Topology(value) => self.topology = value.clone().map(Arc::new),
         }
     }
 
@@ -117,8 +119,8 @@ impl StreamsGroup {
 
     /// Returns whether a member has its whole target assignment.
     pub fn is_settled(&self, member: &StreamsMember) -> bool {
-        let CurrentAssignment { epoch, state, .. } = &member.current;
-        *epoch == LEFT_FOR_A_WHILE || (*epoch == self.assignment_epoch && *state == ThreadState::Stable)
+        let StreamsMemberAssignment { epoch, state, .. } = &member.current;
+        *epoch == LEFT_FOR_A_WHILE || (*epoch == self.assignment_epoch && *state == StreamsMemberState::Stable)
     }
 
     /// Returns Kafka's name for the group's state.
@@ -155,14 +157,14 @@ impl StreamsGroup {
         let parts = self.topology.iter().flat_map(|topology| &topology.subtopologies);
         let mut readers = parts.filter(|part| topology::sources(part).any(|source| source == topic));
         let Some(part) = readers.next() else { return false };
-        let task = TaskId { subtopology: (*part.subtopology_id).into(), partition };
+        let task = StreamsTaskId { subtopology: (*part.subtopology_id).into(), partition };
         let current = &member.current;
         let since = current.assigned.active.get(&task).or(current.revoked.active.get(&task));
         since.is_some_and(|since| *since <= epoch)
     }
 }
 
-impl GroupKind for StreamsGroup {
+impl GroupOperations for StreamsGroup {
     fn id(&self) -> &str {
         &self.group_id
     }
@@ -180,7 +182,7 @@ impl GroupKind for StreamsGroup {
     }
 
     /// A member commits with its epoch. With an older one it may commit partitions whose tasks it has run since then.
-    fn check_commit(&self, request: &CommitRequest, is_transactional: bool) -> Result<(), ErrorCode> {
+    fn check_commit(&self, request: &CommitOffsetsRequest, is_transactional: bool) -> Result<(), ErrorCode> {
         let is_anonymous = request.member_id.is_empty() && request.group_instance_id.is_none();
         if request.generation_id < 0 && (self.members.is_empty() || (is_transactional && is_anonymous)) {
             return Ok(());
@@ -236,33 +238,33 @@ impl GroupKind for StreamsGroup {
 
     fn tombstones(&self) -> Vec<GroupRecord> {
         let mut records = Vec::new();
-        records.extend(self.members.keys().map(|id| StreamsRecord::Current(id.clone(), None)));
-        records.extend(self.target.keys().map(|id| StreamsRecord::TargetMember(id.clone(), None)));
-        records.push(StreamsRecord::Target(None));
-        records.extend(self.members.keys().map(|id| StreamsRecord::Member(id.clone(), None)));
-        records.push(StreamsRecord::Group(None));
-        records.push(StreamsRecord::Topology(None));
+        records.extend(self.members.keys().map(|id| StreamsGroupRecord::Current(id.clone(), None)));
+        records.extend(self.target.keys().map(|id| StreamsGroupRecord::TargetMember(id.clone(), None)));
+        records.push(StreamsGroupRecord::Target(None));
+        records.extend(self.members.keys().map(|id| StreamsGroupRecord::Member(id.clone(), None)));
+        records.push(StreamsGroupRecord::Group(None));
+        records.push(StreamsGroupRecord::Topology(None));
         records.into_iter().map(|record| GroupRecord::Streams { group_id: self.group_id.clone(), record }).collect()
     }
 }
 
 /// A changed copy of a group, and the records of the changes.
 #[derive(Debug)]
-pub struct StreamsChange {
+pub struct StreamsGroupChange {
     /// The group with all changes.
     pub group: StreamsGroup,
     /// The records to write.
-    pub records: Vec<StreamsRecord>,
+    pub records: Vec<StreamsGroupRecord>,
 }
 
-impl StreamsChange {
+impl StreamsGroupChange {
     /// Begins with a group as it is in the log.
-    pub fn of(group: &StreamsGroup) -> StreamsChange {
-        StreamsChange { group: group.clone(), records: Vec::new() }
+    pub fn of(group: &StreamsGroup) -> StreamsGroupChange {
+        StreamsGroupChange { group: group.clone(), records: Vec::new() }
     }
 
     /// Changes the group by a record.
-    pub fn write(&mut self, record: StreamsRecord) {
+    pub fn write(&mut self, record: StreamsGroupRecord) {
         self.group.apply(&record);
         self.records.push(record);
     }
@@ -272,15 +274,15 @@ impl StreamsChange {
         let mut epoch = self.group.epoch.clone();
         epoch.number += 1;
         change(&mut epoch);
-        self.write(StreamsRecord::Group(Some(epoch)));
+        self.write(StreamsGroupRecord::Group(Some(epoch)));
         self.group.soft.changed_at = now;
     }
 
     /// Deletes the records of a member.
     pub fn delete(&mut self, member_id: &str) {
-        self.write(StreamsRecord::Current(member_id.to_owned(), None));
-        self.write(StreamsRecord::TargetMember(member_id.to_owned(), None));
-        self.write(StreamsRecord::Member(member_id.to_owned(), None));
+        self.write(StreamsGroupRecord::Current(member_id.to_owned(), None));
+        self.write(StreamsGroupRecord::TargetMember(member_id.to_owned(), None));
+        self.write(StreamsGroupRecord::Member(member_id.to_owned(), None));
     }
 
     /// Removes a member that left or was fenced.
@@ -291,28 +293,32 @@ impl StreamsChange {
         if self.group.members.is_empty() {
             self.group.soft.first_assignment_at = None;
             self.group.soft.shutdown_by = None;
-            self.write(StreamsRecord::Target(Some((self.group.epoch.number, 0))));
+            self.write(StreamsGroupRecord::Target(Some((self.group.epoch.number, 0))));
         }
     }
 
     /// Computes the target assignment for the group's epoch. A program that cannot run has no tasks.
     pub fn assign(&mut self, standbys: usize, now: Timestamp) {
         let members = self.group.members.iter().map(|(id, member)| {
-            let owned = self.group.target.get(id).map(|target| TaskSets::clone(target)).unwrap_or_default();
+            let owned =
+                self.group.target.get(id).map(|target| StreamsTaskAssignment::clone(target)).unwrap_or_default();
             let restored =
                 self.group.soft.restored.get(id).map(|restored| restored.offsets.clone()).unwrap_or_default();
-            (id.clone(), super::assignor::MemberSpec { process: member.thread.process_id.clone(), owned, restored })
+            (
+                id.clone(),
+                super::assignor::StreamsAssignorMember { process: member.thread.process_id.clone(), owned, restored },
+            )
         });
-        let members: BTreeMap<String, super::assignor::MemberSpec> = members.collect();
+        let members: BTreeMap<String, super::assignor::StreamsAssignorMember> = members.collect();
         let none = ConfiguredTopology::default();
         let layout = self.group.layout().unwrap_or(&none);
         for (id, tasks) in super::assignor::assign(&members, &layout.tasks, &layout.stateful, standbys) {
             if self.group.target.get(&id).is_none_or(|target| **target != tasks) {
-                self.write(StreamsRecord::TargetMember(id, Some(tasks)));
+                self.write(StreamsGroupRecord::TargetMember(id, Some(tasks)));
             }
         }
         self.group.soft.first_assignment_at = None;
-        self.write(StreamsRecord::Target(Some((self.group.epoch.number, now))));
+        self.write(StreamsGroupRecord::Target(Some((self.group.epoch.number, now))));
     }
 
     /// Returns the names of all topics of the program.

@@ -16,20 +16,20 @@ use std::sync::Arc;
 
 use strandline_common::ids::Timestamp;
 use strandline_config::{ConfigValues, split_list, streams as key};
-use strandline_metadata::image::Configs;
+use strandline_metadata::image::ResourceConfigMap;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::streams_group_heartbeat::{EndpointToPartitions, TopicInfo, Topology};
 
 use super::endpoints::by_endpoint;
-use super::group::{StreamsChange, StreamsGroup, StreamsMember};
+use super::group::{StreamsGroup, StreamsGroupChange, StreamsMember};
 use super::reconcile;
-use super::records::{CurrentAssignment, StreamThread, StreamsRecord};
-use super::tasks::{TaskId, TaskSets, Tasks};
+use super::records::{StreamsGroupRecord, StreamsMemberAssignment, StreamsMemberMetadata};
+use super::tasks::{StreamsTaskAssignment, StreamsTaskId, StreamsTaskSet};
 use super::topology::{self, TopologyStatus};
 use crate::groups::consumer::group::{LEFT_FOR_A_WHILE, SubscribedTopic};
 use crate::groups::consumer::heartbeat::HeartbeatError;
 use crate::groups::consumer::target::metadata_hash;
-use crate::groups::share::heartbeat::PartitionCounts;
+use crate::groups::share::heartbeat::TopicPartitionCounts;
 use crate::groups::timeouts::{GroupTimeouts, next_heartbeat_ms};
 
 /// The epoch with which a member leaves.
@@ -37,7 +37,7 @@ const LEAVES: i32 = -1;
 
 /// The configs of a streams group that its coordinator follows.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StreamsConfig {
+pub struct StreamsGroupConfig {
     /// How often members send heartbeats.
     pub times: GroupTimeouts,
     /// group.streams.max.size
@@ -56,10 +56,10 @@ pub struct StreamsConfig {
     pub tags: Vec<String>,
 }
 
-impl StreamsConfig {
+impl StreamsGroupConfig {
     /// Reads the configs of a broker.
-    pub fn new(values: &ConfigValues) -> StreamsConfig {
-        StreamsConfig {
+    pub fn new(values: &ConfigValues) -> StreamsGroupConfig {
+        StreamsGroupConfig {
             times: GroupTimeouts::new(values, key::GROUP_TIMES),
             max_size: usize::try_from(values.get(key::MAX_SIZE)).unwrap_or(usize::MAX),
             standbys: usize::try_from(values.get(key::NUM_STANDBY_REPLICAS)).unwrap_or(0),
@@ -72,10 +72,10 @@ impl StreamsConfig {
     }
 
     /// Returns the configs of a group with these of its own.
-    pub fn with(&self, own: &Configs) -> StreamsConfig {
+    pub fn with(&self, own: &ResourceConfigMap) -> StreamsGroupConfig {
         let number = |name: &str| own.get(name).and_then(|text| text.trim().parse::<i64>().ok());
         let standbys = number(key::GROUP_NUM_STANDBY_REPLICAS.name()).and_then(|count| usize::try_from(count).ok());
-        StreamsConfig {
+        StreamsGroupConfig {
             times: self.times.with(own),
             standbys: standbys.map_or(self.standbys, |count| count.min(self.most_standbys)),
             initial_delay_ms: number(key::GROUP_INITIAL_REBALANCE_DELAY_MS.name()).unwrap_or(self.initial_delay_ms),
@@ -117,7 +117,7 @@ pub struct StreamsHeartbeat {
     /// Its program.
     pub topology: Option<Topology>,
     /// The tasks that it has.
-    pub owned: Option<TaskSets>,
+    pub owned: Option<StreamsTaskAssignment>,
     /// The id of its process.
     pub process_id: Option<String>,
     /// Where it answers queries.
@@ -125,9 +125,9 @@ pub struct StreamsHeartbeat {
     /// Its tags.
     pub tags: Option<BTreeMap<String, String>>,
     /// How much of its state it has restored.
-    pub offsets: Option<BTreeMap<TaskId, i64>>,
+    pub offsets: Option<BTreeMap<StreamsTaskId, i64>>,
     /// The ends of the changelogs.
-    pub ends: Option<BTreeMap<TaskId, i64>>,
+    pub ends: Option<BTreeMap<StreamsTaskId, i64>>,
     /// Whether all members must stop.
     pub shuts_down: bool,
     /// Whether it knows the condition of missing tags.
@@ -140,7 +140,7 @@ pub struct StreamsHeartbeat {
 
 /// The response to a heartbeat.
 #[derive(Debug, Clone, PartialEq)]
-pub struct StreamsReply {
+pub struct StreamsHeartbeatReply {
     /// The member's epoch; the request's if it leaves.
     pub epoch: i32,
     /// When the next heartbeat is due.
@@ -152,7 +152,7 @@ pub struct StreamsReply {
     /// What keeps the program from running, and what the member should know.
     pub conditions: Vec<TopologyStatus>,
     /// All tasks that the member may run, if they have changed.
-    pub tasks: Option<TaskSets>,
+    pub tasks: Option<StreamsTaskAssignment>,
     /// Increases when an endpoint or its tasks change.
     pub endpoint_epoch: i32,
     /// The partitions by endpoint, if the member does not know them.
@@ -163,19 +163,19 @@ pub struct StreamsReply {
 
 /// The result of a heartbeat.
 #[derive(Debug, Clone, PartialEq)]
-pub struct StreamsHeartbeatResult(pub Result<StreamsReply, HeartbeatError>);
+pub struct StreamsHeartbeatResult(pub Result<StreamsHeartbeatReply, HeartbeatError>);
 
 /// Handles a heartbeat.
 ///
 /// # Errors
 /// The refusal for the client. The change must not be written then.
 pub fn heartbeat(
-    change: &mut StreamsChange,
+    change: &mut StreamsGroupChange,
     request: &StreamsHeartbeat,
-    sizes: &PartitionCounts,
-    config: &StreamsConfig,
+    sizes: &TopicPartitionCounts,
+    config: &StreamsGroupConfig,
     now: Timestamp,
-) -> Result<StreamsReply, HeartbeatError> {
+) -> Result<StreamsHeartbeatReply, HeartbeatError> {
     check(request)?;
     if request.epoch < 0 {
         return leave(change, request, config, now);
@@ -212,7 +212,7 @@ pub fn heartbeat(
     let member = change.group.members.get(id).cloned().unwrap_or_default();
     let current = reconcile::next(&change.group, id, &member, request.owned.as_ref());
     if current != member.current {
-        change.write(StreamsRecord::Current(id.clone(), Some(current.clone())));
+        change.write(StreamsGroupRecord::Current(id.clone(), Some(current.clone())));
     }
     let has_changed = !current.assigned.has_same_tasks(&before.current.assigned);
     if member.thread.endpoint != before.thread.endpoint || (has_changed && member.thread.endpoint.is_some()) {
@@ -226,7 +226,7 @@ pub fn heartbeat(
         _ => Vec::new(),
     };
     let endpoint_epoch = group.soft.endpoint_epoch;
-    Ok(StreamsReply {
+    Ok(StreamsHeartbeatReply {
         epoch: current.epoch,
         interval_ms: interval(group, config, now),
         offset_interval_ms: config.offset_interval_ms,
@@ -239,14 +239,14 @@ pub fn heartbeat(
     })
 }
 
-fn tasks_of(current: &CurrentAssignment) -> TaskSets {
+fn tasks_of(current: &StreamsMemberAssignment) -> StreamsTaskAssignment {
     let held = &current.assigned;
-    let active: Tasks = held.active.keys().cloned().collect();
-    TaskSets { active, standby: held.standby.clone(), warmup: held.warmup.clone() }
+    let active: StreamsTaskSet = held.active.keys().cloned().collect();
+    StreamsTaskAssignment { active, standby: held.standby.clone(), warmup: held.warmup.clone() }
 }
 
 /// Returns when members send their next heartbeat.
-fn interval(group: &StreamsGroup, config: &StreamsConfig, now: Timestamp) -> i64 {
+fn interval(group: &StreamsGroup, config: &StreamsGroupConfig, now: Timestamp) -> i64 {
     let normal = config.times.heartbeat_ms;
     if matches!(group.soft.layout.as_deref(), Some(Err(_))) {
         // Somebody must create or change a topic. Clients give up after two intervals.
@@ -277,7 +277,7 @@ fn check(request: &StreamsHeartbeat) -> Result<(), HeartbeatError> {
         if request.rebalance_timeout_ms == -1 {
             return invalid("RebalanceTimeoutMs must be provided in first request.");
         }
-        if request.owned.as_ref().is_none_or(|owned| *owned != TaskSets::default()) {
+        if request.owned.as_ref().is_none_or(|owned| *owned != StreamsTaskAssignment::default()) {
             return invalid("ActiveTasks, StandbyTasks and WarmupTasks must be empty when (re-)joining.");
         }
         let Some(topology) = &request.topology else {
@@ -309,9 +309,9 @@ fn check(request: &StreamsHeartbeat) -> Result<(), HeartbeatError> {
 /// Returns the member that sends the request; a new one if it joins. A static member that returns takes over the records of
 /// its predecessor.
 fn find(
-    change: &mut StreamsChange,
+    change: &mut StreamsGroupChange,
     request: &StreamsHeartbeat,
-    config: &StreamsConfig,
+    config: &StreamsGroupConfig,
 ) -> Result<StreamsMember, HeartbeatError> {
     let (id, joins) = (&request.member_id, request.epoch == 0);
     let predecessor = request.instance_id.as_deref().and_then(|instance| change.group.static_member(instance));
@@ -343,7 +343,7 @@ fn find(
         }
         return Ok(StreamsMember::default());
     };
-    let CurrentAssignment { epoch, previous_epoch, assigned, .. } = &member.current;
+    let StreamsMemberAssignment { epoch, previous_epoch, assigned, .. } = &member.current;
     let has_lost_response = request.epoch == *previous_epoch
         && request.owned.as_ref().is_some_and(|owned| {
             owned.active.iter().all(|task| assigned.active.contains_key(task))
@@ -362,22 +362,22 @@ fn find(
 }
 
 /// Moves the records of a static member to its successor, which keeps the tasks.
-fn take_over(change: &mut StreamsChange, holder: &str, member: StreamsMember, successor: &str) -> StreamsMember {
-    let target = change.group.target.get(holder).map(|target| TaskSets::clone(target)).unwrap_or_default();
+fn take_over(change: &mut StreamsGroupChange, holder: &str, member: StreamsMember, successor: &str) -> StreamsMember {
+    let target = change.group.target.get(holder).map(|target| StreamsTaskAssignment::clone(target)).unwrap_or_default();
     let restored = change.group.soft.restored.get(holder).cloned();
     change.delete(holder);
-    let current = CurrentAssignment { epoch: 0, previous_epoch: 0, ..member.current };
-    change.write(StreamsRecord::Member(successor.to_owned(), Some(member.thread.clone())));
-    change.write(StreamsRecord::TargetMember(successor.to_owned(), Some(target)));
-    change.write(StreamsRecord::Current(successor.to_owned(), Some(current.clone())));
+    let current = StreamsMemberAssignment { epoch: 0, previous_epoch: 0, ..member.current };
+    change.write(StreamsGroupRecord::Member(successor.to_owned(), Some(member.thread.clone())));
+    change.write(StreamsGroupRecord::TargetMember(successor.to_owned(), Some(target)));
+    change.write(StreamsGroupRecord::Current(successor.to_owned(), Some(current.clone())));
     change.group.soft.restored.extend(restored.map(|restored| (successor.to_owned(), restored)));
     StreamsMember { thread: member.thread, current }
 }
 
 /// Updates the description of the member. Returns whether the group needs a new epoch.
-fn describe(change: &mut StreamsChange, request: &StreamsHeartbeat, before: &StreamsMember) -> bool {
+fn describe(change: &mut StreamsGroupChange, request: &StreamsHeartbeat, before: &StreamsMember) -> bool {
     let old = &before.thread;
-    let new = StreamThread {
+    let new = StreamsMemberMetadata {
         instance_id: request.instance_id.clone().or_else(|| old.instance_id.clone()),
         rack_id: request.rack_id.clone().or_else(|| old.rack_id.clone()),
         client_id: request.client_id.clone(),
@@ -397,22 +397,22 @@ fn describe(change: &mut StreamsChange, request: &StreamsHeartbeat, before: &Str
         tags: request.tags.clone().unwrap_or_else(|| old.tags.clone()),
     };
     let is_new = !change.group.members.contains_key(&request.member_id);
-    let matters = |thread: &StreamThread| {
-        let StreamThread { rack_id, tags, process_id, topology_epoch, .. } = thread.clone();
+    let matters = |thread: &StreamsMemberMetadata| {
+        let StreamsMemberMetadata { rack_id, tags, process_id, topology_epoch, .. } = thread.clone();
         (rack_id, tags, process_id, topology_epoch)
     };
     let needs_epoch = is_new || if new.instance_id.is_some() { matters(&new) != matters(old) } else { new != *old };
     if is_new || new != *old {
-        change.write(StreamsRecord::Member(request.member_id.clone(), Some(new)));
+        change.write(StreamsGroupRecord::Member(request.member_id.clone(), Some(new)));
     }
     needs_epoch
 }
 
 /// Compares the program of a member with that of the group. The first one is stored.
-fn program(change: &mut StreamsChange, topology: &Topology) -> Result<Option<TopologyStatus>, HeartbeatError> {
+fn program(change: &mut StreamsGroupChange, topology: &Topology) -> Result<Option<TopologyStatus>, HeartbeatError> {
     let own = topology::sorted(topology.clone());
     match change.group.topology.as_deref() {
-        None => change.write(StreamsRecord::Topology(Some(own))),
+        None => change.write(StreamsGroupRecord::Topology(Some(own))),
         Some(known) if known.epoch > own.epoch => {
             let text = format!(
                 "The member's topology epoch {} is behind the group's topology epoch {}.",
@@ -431,7 +431,7 @@ fn program(change: &mut StreamsChange, topology: &Topology) -> Result<Option<Top
 }
 
 /// Finds out which tasks the program has now. Returns whether that has changed.
-fn lay_out(change: &mut StreamsChange, sizes: &PartitionCounts) -> Result<bool, HeartbeatError> {
+fn lay_out(change: &mut StreamsGroupChange, sizes: &TopicPartitionCounts) -> Result<bool, HeartbeatError> {
     let Some(topology) = change.group.topology.clone() else { return Ok(false) };
     // A program may have come after the topics were looked up. The next heartbeat looks again.
     if !topology::topics(&topology).into_iter().all(|topic| sizes.contains_key(topic)) {
@@ -455,7 +455,7 @@ fn validated_topology(group: &StreamsGroup) -> i32 {
     }
 }
 
-fn topics_hash(change: &StreamsChange, sizes: &PartitionCounts) -> i64 {
+fn topics_hash(change: &StreamsGroupChange, sizes: &TopicPartitionCounts) -> i64 {
     let names = change.topics();
     if !names.iter().all(|name| sizes.contains_key(name)) {
         return change.group.epoch.metadata_hash;
@@ -467,10 +467,11 @@ fn topics_hash(change: &StreamsChange, sizes: &PartitionCounts) -> i64 {
     metadata_hash(&topics.collect::<BTreeMap<String, SubscribedTopic>>())
 }
 
-fn check_tasks(group: &StreamsGroup, owned: Option<&TaskSets>) -> Result<(), HeartbeatError> {
+fn check_tasks(group: &StreamsGroup, owned: Option<&StreamsTaskAssignment>) -> Result<(), HeartbeatError> {
     let (Some(layout), Some(owned)) = (group.layout(), owned) else { return Ok(()) };
-    let exists =
-        |task: &&TaskId| layout.tasks.get(&task.subtopology).is_some_and(|count| (0..*count).contains(&task.partition));
+    let exists = |task: &&StreamsTaskId| {
+        layout.tasks.get(&task.subtopology).is_some_and(|count| (0..*count).contains(&task.partition))
+    };
     let mut tasks = owned.active.iter().chain(owned.standby.iter()).chain(owned.warmup.iter());
     match tasks.find(|task| !exists(task)) {
         Some(task) => {
@@ -482,7 +483,7 @@ fn check_tasks(group: &StreamsGroup, owned: Option<&TaskSets>) -> Result<(), Hea
 }
 
 /// Stores what a member reports about its state and about the application.
-fn report(change: &mut StreamsChange, request: &StreamsHeartbeat) {
+fn report(change: &mut StreamsGroupChange, request: &StreamsHeartbeat) {
     let (id, soft) = (&request.member_id, &mut change.group.soft);
     if request.offsets.is_some() || request.ends.is_some() {
         let restored = Arc::make_mut(soft.restored.entry(id.clone()).or_default());
@@ -508,9 +509,9 @@ fn delayed(group: &StreamsGroup) -> TopologyStatus {
 /// Returns what keeps the program from running, and what the member should know.
 fn obstacles(
     group: &StreamsGroup,
-    thread: &StreamThread,
+    thread: &StreamsMemberMetadata,
     request: &StreamsHeartbeat,
-    config: &StreamsConfig,
+    config: &StreamsGroupConfig,
 ) -> Vec<TopologyStatus> {
     let mut conditions = Vec::new();
     match group.soft.layout.as_deref() {
@@ -543,11 +544,11 @@ fn obstacles(
 
 /// Handles the last heartbeat of a member.
 fn leave(
-    change: &mut StreamsChange,
+    change: &mut StreamsGroupChange,
     request: &StreamsHeartbeat,
-    config: &StreamsConfig,
+    config: &StreamsGroupConfig,
     now: Timestamp,
-) -> Result<StreamsReply, HeartbeatError> {
+) -> Result<StreamsHeartbeatReply, HeartbeatError> {
     match find(change, request, config) {
         // The member may leave with any epoch.
         Err(refused) if refused.code != ErrorCode::FENCED_MEMBER_EPOCH => return Err(refused),
@@ -561,10 +562,10 @@ fn leave(
         change.remove(id, now);
     } else if let Some(member) = change.group.members.get(id) {
         let (epoch, previous_epoch) = (LEFT_FOR_A_WHILE, member.current.epoch);
-        let current = CurrentAssignment { epoch, previous_epoch, ..member.current.clone() };
-        change.write(StreamsRecord::Current(id.clone(), Some(current)));
+        let current = StreamsMemberAssignment { epoch, previous_epoch, ..member.current.clone() };
+        change.write(StreamsGroupRecord::Current(id.clone(), Some(current)));
     }
-    Ok(StreamsReply {
+    Ok(StreamsHeartbeatReply {
         epoch: request.epoch,
         interval_ms: config.times.heartbeat_ms,
         offset_interval_ms: config.offset_interval_ms,

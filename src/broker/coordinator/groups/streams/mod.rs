@@ -26,4 +26,4 @@ pub mod records;
 pub mod tasks;
 pub mod topology;
 
-pub use group::{StreamsChange, StreamsGroup};
+pub use group::{StreamsGroup, StreamsGroupChange};

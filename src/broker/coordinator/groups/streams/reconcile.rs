@@ -11,20 +11,20 @@
 //! the state.
 
 use super::group::{StreamsGroup, StreamsMember};
-use super::records::{CurrentAssignment, ThreadState};
-use super::tasks::{OwnedTasks, TaskId, TaskSets};
+use super::records::{StreamsMemberAssignment, StreamsMemberState};
+use super::tasks::{OwnedStreamsTasks, StreamsTaskAssignment, StreamsTaskId};
 
 /// Returns the next assignment of a member. `owned` are the tasks that it reports; `None` proves nothing.
 pub fn next(
     group: &StreamsGroup,
     member_id: &str,
     member: &StreamsMember,
-    owned: Option<&TaskSets>,
-) -> CurrentAssignment {
+    owned: Option<&StreamsTaskAssignment>,
+) -> StreamsMemberAssignment {
     let current = &member.current;
     let is_waiting =
-        current.state == ThreadState::Unrevoked && owned.is_none_or(|owned| current.revoked.overlaps(owned));
-    let is_done = current.state == ThreadState::Stable && current.epoch == group.assignment_epoch;
+        current.state == StreamsMemberState::Unrevoked && owned.is_none_or(|owned| current.revoked.overlaps(owned));
+    let is_done = current.state == StreamsMemberState::Stable && current.epoch == group.assignment_epoch;
     if is_waiting || is_done { current.clone() } else { towards_target(group, member_id, member, owned) }
 }
 
@@ -32,19 +32,19 @@ fn towards_target(
     group: &StreamsGroup,
     member_id: &str,
     member: &StreamsMember,
-    owned: Option<&TaskSets>,
-) -> CurrentAssignment {
+    owned: Option<&StreamsTaskAssignment>,
+) -> StreamsMemberAssignment {
     let (current, held) = (&member.current, &member.current.assigned);
-    let none = TaskSets::default();
+    let none = StreamsTaskAssignment::default();
     let target = group.target.get(member_id).map_or(&none, |target| &**target);
-    let is_kept = |task: &&TaskId| target.standby.contains(*task) || target.active.contains(*task);
-    let mut assigned = OwnedTasks {
+    let is_kept = |task: &&StreamsTaskId| target.standby.contains(*task) || target.active.contains(*task);
+    let mut assigned = OwnedStreamsTasks {
         active: held.active.iter().filter(|(task, _)| target.active.contains(*task)).map(copied).collect(),
         // A standby task that becomes the active one stays until then.
         standby: held.standby.iter().filter(is_kept).cloned().collect(),
         warmup: held.warmup.iter().filter(|task| target.warmup.contains(*task)).cloned().collect(),
     };
-    let revoked = OwnedTasks {
+    let revoked = OwnedStreamsTasks {
         active: held.active.iter().filter(|(task, _)| !target.active.contains(*task)).map(copied).collect(),
         standby: held.standby.iter().filter(|task| !is_kept(task)).cloned().collect(),
         warmup: held.warmup.iter().filter(|task| !target.warmup.contains(*task)).cloned().collect(),
@@ -53,22 +53,28 @@ fn towards_target(
     assigned.standby.extend(revoked.active.keys().filter(|task| target.standby.contains(*task)).cloned());
     if !revoked.is_empty() && owned.is_none_or(|owned| revoked.overlaps(owned)) {
         let (epoch, previous_epoch) = (current.epoch, current.epoch);
-        return CurrentAssignment { epoch, previous_epoch, state: ThreadState::Unrevoked, assigned, revoked };
+        return StreamsMemberAssignment {
+            epoch,
+            previous_epoch,
+            state: StreamsMemberState::Unrevoked,
+            assigned,
+            revoked,
+        };
     }
     let others = || group.members.iter().filter(|(id, _)| *id != member_id).map(|(_, other)| other);
-    let has_active = |other: &StreamsMember, task: &TaskId| {
+    let has_active = |other: &StreamsMember, task: &StreamsTaskId| {
         other.current.assigned.active.contains_key(task) || other.current.revoked.active.contains_key(task)
     };
-    let has_copy = |other: &StreamsMember, task: &TaskId| {
+    let has_copy = |other: &StreamsMember, task: &StreamsTaskId| {
         [&other.current.assigned, &other.current.revoked]
             .iter()
             .any(|held| held.standby.contains(task) || held.warmup.contains(task))
     };
     let shares_disk = |other: &StreamsMember| other.thread.process_id == member.thread.process_id;
-    let mut state = ThreadState::Stable;
+    let mut state = StreamsMemberState::Stable;
     for task in target.active.iter().filter(|task| !held.active.contains_key(*task)) {
         match others().any(|other| has_active(other, task) || (shares_disk(other) && has_copy(other, task))) {
-            true => state = ThreadState::Unreleased,
+            true => state = StreamsMemberState::Unreleased,
             false => {
                 assigned.active.insert(task.clone(), group.assignment_epoch);
                 if !target.standby.contains(task) {
@@ -79,15 +85,21 @@ fn towards_target(
     }
     for task in target.standby.iter().filter(|task| !held.standby.contains(*task)) {
         match others().any(|other| shares_disk(other) && (has_active(other, task) || has_copy(other, task))) {
-            true => state = ThreadState::Unreleased,
+            true => state = StreamsMemberState::Unreleased,
             false => drop(assigned.standby.insert(task.clone())),
         }
     }
     let previous_epoch = if current.epoch == group.assignment_epoch { current.previous_epoch } else { current.epoch };
-    CurrentAssignment { epoch: group.assignment_epoch, previous_epoch, state, assigned, revoked: OwnedTasks::default() }
+    StreamsMemberAssignment {
+        epoch: group.assignment_epoch,
+        previous_epoch,
+        state,
+        assigned,
+        revoked: OwnedStreamsTasks::default(),
+    }
 }
 
-fn copied((task, epoch): (&TaskId, &i32)) -> (TaskId, i32) {
+fn copied((task, epoch): (&StreamsTaskId, &i32)) -> (StreamsTaskId, i32) {
     (task.clone(), *epoch)
 }
 
@@ -96,18 +108,18 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::groups::streams::records::StreamsRecord;
-    use crate::groups::streams::tasks::Tasks;
+    use crate::groups::streams::records::StreamsGroupRecord;
+    use crate::groups::streams::tasks::StreamsTaskSet;
 
-    fn tasks(partitions: &[i32]) -> Tasks {
-        partitions.iter().map(|partition| TaskId { subtopology: "0".into(), partition: *partition }).collect()
+    fn tasks(partitions: &[i32]) -> StreamsTaskSet {
+        partitions.iter().map(|partition| StreamsTaskId { subtopology: "0".into(), partition: *partition }).collect()
     }
 
-    fn sets(active: &[i32], standby: &[i32]) -> TaskSets {
-        TaskSets { active: tasks(active), standby: tasks(standby), ..TaskSets::default() }
+    fn sets(active: &[i32], standby: &[i32]) -> StreamsTaskAssignment {
+        StreamsTaskAssignment { active: tasks(active), standby: tasks(standby), ..StreamsTaskAssignment::default() }
     }
 
-    fn numbers<'a>(tasks: impl Iterator<Item = &'a TaskId>) -> Vec<i32> {
+    fn numbers<'a>(tasks: impl Iterator<Item = &'a StreamsTaskId>) -> Vec<i32> {
         tasks.map(|task| task.partition).collect()
     }
 
@@ -122,17 +134,21 @@ mod tests {
         group
     }
 
-    fn aim(group: &mut StreamsGroup, targets: [TaskSets; 2]) {
+    fn aim(group: &mut StreamsGroup, targets: [StreamsTaskAssignment; 2]) {
         group.assignment_epoch += 1;
         for (id, target) in ["a", "b"].iter().zip(targets) {
             group.target.insert((*id).to_owned(), Arc::new(target));
         }
     }
 
-    fn beat(group: &mut StreamsGroup, id: &str, owned: Option<TaskSets>) -> (Vec<i32>, Vec<i32>, ThreadState) {
+    fn beat(
+        group: &mut StreamsGroup,
+        id: &str,
+        owned: Option<StreamsTaskAssignment>,
+    ) -> (Vec<i32>, Vec<i32>, StreamsMemberState) {
         let member = group.members[id].clone();
         let next = next(group, id, &member, owned.as_ref());
-        group.apply(&StreamsRecord::Current(id.to_owned(), Some(next.clone())));
+        group.apply(&StreamsGroupRecord::Current(id.to_owned(), Some(next.clone())));
         (numbers(next.assigned.active.keys()), numbers(next.assigned.standby.iter()), next.state)
     }
 
@@ -140,14 +156,14 @@ mod tests {
     fn an_active_task_moves_when_its_member_has_given_it_up() {
         let mut group = group(["p", "q"]);
         aim(&mut group, [sets(&[0, 1], &[]), sets(&[], &[])]);
-        assert_eq!(beat(&mut group, "a", None), (vec![0, 1], vec![], ThreadState::Stable));
+        assert_eq!(beat(&mut group, "a", None), (vec![0, 1], vec![], StreamsMemberState::Stable));
         aim(&mut group, [sets(&[0], &[]), sets(&[1], &[])]);
-        assert_eq!(beat(&mut group, "b", None), (vec![], vec![], ThreadState::Unreleased));
-        assert_eq!(beat(&mut group, "a", None), (vec![0], vec![], ThreadState::Unrevoked));
-        assert_eq!(beat(&mut group, "a", Some(sets(&[0, 1], &[]))).2, ThreadState::Unrevoked);
-        assert_eq!(beat(&mut group, "b", None).2, ThreadState::Unreleased);
-        assert_eq!(beat(&mut group, "a", Some(sets(&[0], &[]))), (vec![0], vec![], ThreadState::Stable));
-        assert_eq!(beat(&mut group, "b", None), (vec![1], vec![], ThreadState::Stable));
+        assert_eq!(beat(&mut group, "b", None), (vec![], vec![], StreamsMemberState::Unreleased));
+        assert_eq!(beat(&mut group, "a", None), (vec![0], vec![], StreamsMemberState::Unrevoked));
+        assert_eq!(beat(&mut group, "a", Some(sets(&[0, 1], &[]))).2, StreamsMemberState::Unrevoked);
+        assert_eq!(beat(&mut group, "b", None).2, StreamsMemberState::Unreleased);
+        assert_eq!(beat(&mut group, "a", Some(sets(&[0], &[]))), (vec![0], vec![], StreamsMemberState::Stable));
+        assert_eq!(beat(&mut group, "b", None), (vec![1], vec![], StreamsMemberState::Stable));
     }
 
     #[test]
@@ -156,10 +172,14 @@ mod tests {
         aim(&mut group, [sets(&[0], &[]), sets(&[], &[])]);
         beat(&mut group, "a", None);
         aim(&mut group, [sets(&[], &[]), sets(&[], &[0])]);
-        assert_eq!(beat(&mut group, "b", None).2, ThreadState::Unreleased, "the other thread has its directory open");
+        assert_eq!(
+            beat(&mut group, "b", None).2,
+            StreamsMemberState::Unreleased,
+            "the other thread has its directory open"
+        );
         beat(&mut group, "a", None);
         beat(&mut group, "a", Some(sets(&[], &[])));
-        assert_eq!(beat(&mut group, "b", None), (vec![], vec![0], ThreadState::Stable));
+        assert_eq!(beat(&mut group, "b", None), (vec![], vec![0], StreamsMemberState::Stable));
     }
 
     #[test]
@@ -169,9 +189,9 @@ mod tests {
         beat(&mut group, "a", None);
         beat(&mut group, "b", None);
         aim(&mut group, [sets(&[], &[0]), sets(&[0], &[])]);
-        assert_eq!(beat(&mut group, "b", None), (vec![], vec![0], ThreadState::Unreleased));
-        assert_eq!(beat(&mut group, "a", None), (vec![], vec![0], ThreadState::Unrevoked));
-        assert_eq!(beat(&mut group, "a", Some(sets(&[], &[0]))), (vec![], vec![0], ThreadState::Stable));
-        assert_eq!(beat(&mut group, "b", None), (vec![0], vec![], ThreadState::Stable));
+        assert_eq!(beat(&mut group, "b", None), (vec![], vec![0], StreamsMemberState::Unreleased));
+        assert_eq!(beat(&mut group, "a", None), (vec![], vec![0], StreamsMemberState::Unrevoked));
+        assert_eq!(beat(&mut group, "a", Some(sets(&[], &[0]))), (vec![], vec![0], StreamsMemberState::Stable));
+        assert_eq!(beat(&mut group, "b", None), (vec![0], vec![], StreamsMemberState::Stable));
     }
 }

@@ -17,7 +17,7 @@ use strandline_common::ids::Timestamp;
 use strandline_protocol::messages::streams_group_heartbeat::{Endpoint, KeyValue, Subtopology, TaskIds, Topology};
 use strandline_protocol::{DecodeError, EncodeError, Str, message};
 
-use super::tasks::{ActiveTasks, OwnedTasks, TaskId, TaskSets, Tasks};
+use super::tasks::{ActiveStreamsTasks, OwnedStreamsTasks, StreamsTaskAssignment, StreamsTaskId, StreamsTaskSet};
 use crate::groups::encoding::{bytes_of, group_key, ids_of, member_key, target_bytes, target_of, value_of};
 
 message! {
@@ -90,17 +90,17 @@ const TOPOLOGY: i16 = 23;
 
 /// A change of a streams group. A missing value deletes the key.
 #[derive(Debug, Clone, PartialEq)]
-pub enum StreamsRecord {
+pub enum StreamsGroupRecord {
     /// The group's epoch and its topics.
     Group(Option<GroupEpochMetadata>),
     /// A member.
-    Member(String, Option<StreamThread>),
+    Member(String, Option<StreamsMemberMetadata>),
     /// The epoch of the target assignment, and when it was computed.
     Target(Option<(i32, Timestamp)>),
     /// A member's target assignment.
-    TargetMember(String, Option<TaskSets>),
+    TargetMember(String, Option<StreamsTaskAssignment>),
     /// A member's current assignment.
-    Current(String, Option<CurrentAssignment>),
+    Current(String, Option<StreamsMemberAssignment>),
     /// The program.
     Topology(Option<Topology>),
 }
@@ -126,7 +126,7 @@ impl Default for GroupEpochMetadata {
 
 /// A member: a thread of an application.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct StreamThread {
+pub struct StreamsMemberMetadata {
     /// Its `group.instance.id`, if it is a static member.
     pub instance_id: Option<String>,
     /// Its `client.rack`.
@@ -149,7 +149,7 @@ pub struct StreamThread {
 
 /// How far a member is on its way to the target assignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum ThreadState {
+pub enum StreamsMemberState {
     /// It has what it can get.
     #[default]
     Stable = 0,
@@ -161,52 +161,52 @@ pub enum ThreadState {
     Unknown = 127,
 }
 
-impl ThreadState {
-    fn of(code: i8) -> ThreadState {
+impl StreamsMemberState {
+    fn of(code: i8) -> StreamsMemberState {
         match code {
-            0 => ThreadState::Stable,
-            1 => ThreadState::Unrevoked,
-            2 => ThreadState::Unreleased,
-            _ => ThreadState::Unknown,
+            0 => StreamsMemberState::Stable,
+            1 => StreamsMemberState::Unrevoked,
+            2 => StreamsMemberState::Unreleased,
+            _ => StreamsMemberState::Unknown,
         }
     }
 }
 
 /// A member's current assignment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct CurrentAssignment {
+pub struct StreamsMemberAssignment {
     /// The assignment epoch that it has reached.
     pub epoch: i32,
     /// The epoch before.
     pub previous_epoch: i32,
     /// How far it is.
-    pub state: ThreadState,
+    pub state: StreamsMemberState,
     /// The tasks that it runs.
-    pub assigned: OwnedTasks,
+    pub assigned: OwnedStreamsTasks,
     /// The tasks that it must give up.
-    pub revoked: OwnedTasks,
+    pub revoked: OwnedStreamsTasks,
 }
 
-impl StreamsRecord {
+impl StreamsGroupRecord {
     /// Returns whether the record deletes its key.
     pub fn is_tombstone(&self) -> bool {
         matches!(
             self,
-            StreamsRecord::Group(None)
-                | StreamsRecord::Member(_, None)
-                | StreamsRecord::Target(None)
-                | StreamsRecord::TargetMember(_, None)
-                | StreamsRecord::Current(_, None)
-                | StreamsRecord::Topology(None)
+            StreamsGroupRecord::Group(None)
+                | StreamsGroupRecord::Member(_, None)
+                | StreamsGroupRecord::Target(None)
+                | StreamsGroupRecord::TargetMember(_, None)
+                | StreamsGroupRecord::Current(_, None)
+                | StreamsGroupRecord::Topology(None)
         )
     }
 }
 
 /// Returns the type and the bytes of a record's key, and its value.
-pub(crate) fn encode(group_id: &str, record: &StreamsRecord) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
+pub(crate) fn encode(group_id: &str, record: &StreamsGroupRecord) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
     let (group, member) = (|| group_key(group_id), |id: &str| member_key(group_id, id));
     Ok(match record {
-        StreamsRecord::Group(value) => {
+        StreamsGroupRecord::Group(value) => {
             let value = value.as_ref().map(|value| GroupValue {
                 epoch: value.number,
                 metadata_hash: value.metadata_hash,
@@ -216,7 +216,7 @@ pub(crate) fn encode(group_id: &str, record: &StreamsRecord) -> Result<(i16, Byt
             });
             (GROUP, group()?, bytes_of(value)?)
         }
-        StreamsRecord::Member(id, value) => {
+        StreamsGroupRecord::Member(id, value) => {
             let value = value.as_ref().map(|value| MemberValue {
                 instance_id: value.instance_id.as_deref().map(Str::from),
                 rack_id: value.rack_id.as_deref().map(Str::from),
@@ -230,8 +230,8 @@ pub(crate) fn encode(group_id: &str, record: &StreamsRecord) -> Result<(i16, Byt
             });
             (MEMBER, member(id)?, bytes_of(value)?)
         }
-        StreamsRecord::Target(value) => (TARGET, group()?, target_bytes(*value)?),
-        StreamsRecord::TargetMember(id, value) => {
+        StreamsGroupRecord::Target(value) => (TARGET, group()?, target_bytes(*value)?),
+        StreamsGroupRecord::TargetMember(id, value) => {
             let value = value.as_ref().map(|value| TargetMemberValue {
                 active_tasks: value.active.ids(),
                 standby_tasks: value.standby.ids(),
@@ -239,7 +239,7 @@ pub(crate) fn encode(group_id: &str, record: &StreamsRecord) -> Result<(i16, Byt
             });
             (TARGET_MEMBER, member(id)?, bytes_of(value)?)
         }
-        StreamsRecord::Current(id, value) => {
+        StreamsGroupRecord::Current(id, value) => {
             let value = value.as_ref().map(|value| CurrentValue {
                 member_epoch: value.epoch,
                 previous_member_epoch: value.previous_epoch,
@@ -253,7 +253,7 @@ pub(crate) fn encode(group_id: &str, record: &StreamsRecord) -> Result<(i16, Byt
             });
             (CURRENT, member(id)?, bytes_of(value)?)
         }
-        StreamsRecord::Topology(value) => {
+        StreamsGroupRecord::Topology(value) => {
             let value = value
                 .as_ref()
                 .map(|value| TopologyValue { epoch: value.epoch, subtopologies: value.subtopologies.clone() });
@@ -267,22 +267,22 @@ pub(crate) fn decode(
     kind: i16,
     key: Bytes,
     value: Option<Bytes>,
-) -> Result<Option<(String, StreamsRecord)>, DecodeError> {
+) -> Result<Option<(String, StreamsGroupRecord)>, DecodeError> {
     let of_member = matches!(kind, MEMBER | TARGET_MEMBER | CURRENT);
     if !of_member && !matches!(kind, GROUP | TARGET | TOPOLOGY) {
         return Ok(None);
     }
     let (group_id, id) = ids_of(key, of_member)?;
     let record = match kind {
-        GROUP => StreamsRecord::Group(value_of::<GroupValue>(value)?.map(|value| GroupEpochMetadata {
+        GROUP => StreamsGroupRecord::Group(value_of::<GroupValue>(value)?.map(|value| GroupEpochMetadata {
             number: value.epoch,
             metadata_hash: value.metadata_hash,
             validated_topology: value.validated_topology_epoch,
             configs: map(value.last_assignment_configs.unwrap_or_default()),
         })),
-        TARGET => StreamsRecord::Target(target_of(value)?),
+        TARGET => StreamsGroupRecord::Target(target_of(value)?),
         MEMBER => {
-            let thread = value_of::<MemberValue>(value)?.map(|value| StreamThread {
+            let thread = value_of::<MemberValue>(value)?.map(|value| StreamsMemberMetadata {
                 instance_id: value.instance_id.map(String::from),
                 rack_id: value.rack_id.map(String::from),
                 client_id: value.client_id.into(),
@@ -293,21 +293,21 @@ pub(crate) fn decode(
                 endpoint: value.user_endpoint.map(|endpoint| (endpoint.host.into(), endpoint.port)),
                 tags: map(value.client_tags),
             });
-            StreamsRecord::Member(id, thread)
+            StreamsGroupRecord::Member(id, thread)
         }
         TARGET_MEMBER => {
-            let target = value_of::<TargetMemberValue>(value)?.map(|value| TaskSets {
-                active: Tasks::of(&value.active_tasks),
-                standby: Tasks::of(&value.standby_tasks),
-                warmup: Tasks::of(&value.warmup_tasks),
+            let target = value_of::<TargetMemberValue>(value)?.map(|value| StreamsTaskAssignment {
+                active: StreamsTaskSet::of(&value.active_tasks),
+                standby: StreamsTaskSet::of(&value.standby_tasks),
+                warmup: StreamsTaskSet::of(&value.warmup_tasks),
             });
-            StreamsRecord::TargetMember(id, target)
+            StreamsGroupRecord::TargetMember(id, target)
         }
         CURRENT => {
-            let current = value_of::<CurrentValue>(value)?.map(|value| CurrentAssignment {
+            let current = value_of::<CurrentValue>(value)?.map(|value| StreamsMemberAssignment {
                 epoch: value.member_epoch,
                 previous_epoch: value.previous_member_epoch,
-                state: ThreadState::of(value.state),
+                state: StreamsMemberState::of(value.state),
                 assigned: held(value.active_tasks, value.standby_tasks, value.warmup_tasks),
                 revoked: held(
                     value.active_tasks_pending_revocation,
@@ -315,12 +315,12 @@ pub(crate) fn decode(
                     value.warmup_tasks_pending_revocation,
                 ),
             });
-            StreamsRecord::Current(id, current)
+            StreamsGroupRecord::Current(id, current)
         }
         _ => {
             let topology = value_of::<TopologyValue>(value)?
                 .map(|value| Topology { epoch: value.epoch, subtopologies: value.subtopologies });
-            StreamsRecord::Topology(topology)
+            StreamsGroupRecord::Topology(topology)
         }
     };
     Ok(Some((group_id, record)))
@@ -341,7 +341,7 @@ pub fn map(pairs: Vec<KeyValue>) -> BTreeMap<String, String> {
     pairs.into_iter().map(|pair| (pair.key.into(), pair.value.into())).collect()
 }
 
-fn given(tasks: &Tasks) -> Vec<GivenTasks> {
+fn given(tasks: &StreamsTaskSet) -> Vec<GivenTasks> {
     let tasks = tasks.ids().into_iter();
     tasks
         .map(|TaskIds { subtopology_id, partitions }| GivenTasks {
@@ -352,7 +352,7 @@ fn given(tasks: &Tasks) -> Vec<GivenTasks> {
         .collect()
 }
 
-fn given_with_epochs(tasks: &ActiveTasks) -> Vec<GivenTasks> {
+fn given_with_epochs(tasks: &ActiveStreamsTasks) -> Vec<GivenTasks> {
     let mut given: BTreeMap<&str, (Vec<i32>, Vec<i32>)> = BTreeMap::new();
     for (task, epoch) in tasks {
         let (partitions, epochs) = given.entry(&task.subtopology).or_default();
@@ -369,20 +369,20 @@ fn given_with_epochs(tasks: &ActiveTasks) -> Vec<GivenTasks> {
         .collect()
 }
 
-fn held(active: Vec<GivenTasks>, standby: Vec<GivenTasks>, warmup: Vec<GivenTasks>) -> OwnedTasks {
+fn held(active: Vec<GivenTasks>, standby: Vec<GivenTasks>, warmup: Vec<GivenTasks>) -> OwnedStreamsTasks {
     let with_epochs = |tasks: GivenTasks| {
         let subtopology: std::sync::Arc<str> = (*tasks.subtopology_id).into();
         let epochs = tasks.assignment_epochs.unwrap_or_default().into_iter().chain(std::iter::repeat(0));
-        let tasks: Vec<(TaskId, i32)> = tasks
+        let tasks: Vec<(StreamsTaskId, i32)> = tasks
             .partitions
             .into_iter()
             .zip(epochs)
-            .map(|(partition, epoch)| (TaskId { subtopology: subtopology.clone(), partition }, epoch))
+            .map(|(partition, epoch)| (StreamsTaskId { subtopology: subtopology.clone(), partition }, epoch))
             .collect();
         tasks
     };
     let without = |tasks: Vec<GivenTasks>| tasks.into_iter().flat_map(with_epochs).map(|(task, _)| task).collect();
-    OwnedTasks {
+    OwnedStreamsTasks {
         active: active.into_iter().flat_map(with_epochs).collect(),
         standby: without(standby),
         warmup: without(warmup),

@@ -16,7 +16,7 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::streams_group_heartbeat::{Subtopology, TopicInfo, Topology};
 
 use crate::groups::consumer::heartbeat::HeartbeatError;
-use crate::groups::share::heartbeat::PartitionCounts;
+use crate::groups::share::heartbeat::TopicPartitionCounts;
 
 /// Why a program cannot run now. Members receive it, and stay in the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,7 +91,7 @@ fn invalid(reason: impl Into<String>) -> HeartbeatError {
 /// STREAMS_INVALID_TOPOLOGY.
 pub fn lay_out(
     topology: &Topology,
-    sizes: &PartitionCounts,
+    sizes: &TopicPartitionCounts,
 ) -> Result<Result<ConfiguredTopology, TopologyStatus>, HeartbeatError> {
     let existing = |name: &str| sizes.get(name).copied().flatten().map(|topic| topic.partitions);
     let parts = &topology.subtopologies;
@@ -263,7 +263,7 @@ mod tests {
         TopicInfo { name: name.into(), partitions, ..TopicInfo::default() }
     }
 
-    fn sizes(topics: &[(&str, i32)]) -> PartitionCounts {
+    fn sizes(topics: &[(&str, i32)]) -> TopicPartitionCounts {
         let topic = |(name, partitions): &(&str, i32)| {
             ((*name).to_owned(), Some(SubscribedTopic { id: Uuid([1; 16]), partitions: *partitions }))
         };
@@ -306,7 +306,7 @@ mod tests {
 
     #[test]
     fn a_program_waits_for_its_topics() {
-        let none = lay_out(&word_count(), &PartitionCounts::new()).unwrap().unwrap_err();
+        let none = lay_out(&word_count(), &TopicPartitionCounts::new()).unwrap().unwrap_err();
         assert_eq!((none.code, &*none.text), (MISSING_SOURCE_TOPICS, "Source topics lines are missing."));
         let wrong = lay_out(&word_count(), &sizes(&[("lines", 3), ("counts", 2)])).unwrap().unwrap_err();
         assert_eq!(wrong.code, INCORRECTLY_PARTITIONED_TOPICS);

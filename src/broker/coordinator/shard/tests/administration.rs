@@ -7,7 +7,7 @@ fn a_group_is_described_with_its_members_once_it_is_stable() {
     let mut world = World::new();
     let ids = world.stable("g", 2);
     let described = world.shard.describe("g");
-    assert_eq!((described.state, described.protocol_type.as_str()), (GroupState::Stable, "consumer"));
+    assert_eq!((described.state, described.protocol_type.as_str()), (ClassicGroupState::Stable, "consumer"));
     assert_eq!((described.protocol_name.as_str(), described.members.len()), ("range", 2));
     assert!(described.members.iter().all(|member| !member.metadata.is_empty() && member.client_host == "/127.0.0.1"));
     world.rejoin("g", &ids[0]);
@@ -15,7 +15,7 @@ fn a_group_is_described_with_its_members_once_it_is_stable() {
     assert_eq!((described.state.name(), described.protocol_name.as_str()), ("PreparingRebalance", ""));
     assert!(described.members.iter().all(|member| member.metadata.is_empty()));
     let none = world.shard.describe("none");
-    assert_eq!((none.error, none.state), (ErrorCode::GROUP_ID_NOT_FOUND, GroupState::Dead));
+    assert_eq!((none.error, none.state), (ErrorCode::GROUP_ID_NOT_FOUND, ClassicGroupState::Dead));
 }
 
 #[test]

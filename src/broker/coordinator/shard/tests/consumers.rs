@@ -7,7 +7,7 @@ use strandline_metadata::records::{ConfigRecord, PartitionRecord, TopicRecord};
 use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType};
 
 use super::*;
-use crate::groups::consumer::heartbeat::{ConsumerHeartbeat, HeartbeatError, HeartbeatResult, TopicResolver};
+use crate::groups::consumer::heartbeat::{ConsumerHeartbeat, ConsumerHeartbeatResult, HeartbeatError, TopicResolver};
 use crate::groups::consumer::reconcile::OwnedPartitions;
 
 const TOPIC: Uuid = Uuid([1; 16]);
@@ -61,7 +61,7 @@ impl Reader {
     }
 
     /// Sends a heartbeat and follows the response.
-    pub(super) fn beat(&mut self, world: &mut World, image: &MetadataImage) -> HeartbeatResult {
+    pub(super) fn beat(&mut self, world: &mut World, image: &MetadataImage) -> ConsumerHeartbeatResult {
         let result = world.consumer_heartbeat(self.request(), image);
         match &result {
             Ok(reply) => {
@@ -86,7 +86,11 @@ impl Reader {
 }
 
 impl World {
-    pub(super) fn consumer_heartbeat(&mut self, request: ConsumerHeartbeat, image: &MetadataImage) -> HeartbeatResult {
+    pub(super) fn consumer_heartbeat(
+        &mut self,
+        request: ConsumerHeartbeat,
+        image: &MetadataImage,
+    ) -> ConsumerHeartbeatResult {
         let token = self.token();
         let topics = TopicResolver { image, may_describe: &|_| true };
         let step = self.shard.consumer_heartbeat(token.into(), &request, topics, self.now);
@@ -305,7 +309,7 @@ fn an_empty_group_changes_its_type_and_keeps_its_offsets() {
     world.restart();
     world.stable("g", 1);
     world.restart();
-    assert_eq!((world.offset("g", "t"), world.state("g")), (Some(7), GroupState::Stable));
+    assert_eq!((world.offset("g", "t"), world.state("g")), (Some(7), ClassicGroupState::Stable));
 }
 
 #[derive(Debug, Clone)]
@@ -407,7 +411,7 @@ proptest! {
         let owned: usize = readers.iter().map(|reader| reader.owned.len()).sum();
         prop_assert_eq!(owned, usize::try_from(sizes.0 + sizes.1).unwrap());
         let restarted = world.restarted();
-        let members = |shard: &GroupShard| shard.consumer_group("g").unwrap().members.clone();
+        let members = |shard: &GroupCoordinatorShard| shard.consumer_group("g").unwrap().members.clone();
         prop_assert_eq!(members(&restarted), members(&world.shard));
     }
 }

@@ -18,7 +18,7 @@ fn a_new_member_gets_an_id_and_joins_with_it() {
 #[test]
 fn an_old_client_joins_at_once() {
     let mut world = World::new();
-    let request = JoinRequest { requires_known_member_id: false, ..world.request("g", "") };
+    let request = ClassicJoinRequest { requires_known_member_id: false, ..world.request("g", "") };
     let token = world.send_join(request);
     world.wait(DELAY);
     assert_eq!(world.joined(token).error, ErrorCode::NONE);
@@ -68,7 +68,7 @@ fn the_leaders_assignment_reaches_everybody_once_it_is_in_the_log() {
     assert_eq!(world.log.len(), written + 1);
     assert_eq!(world.synced(leading).assignment, "mine");
     assert_eq!(world.synced(follower).assignment, "yours");
-    assert_eq!(world.state("g"), GroupState::Stable);
+    assert_eq!(world.state("g"), ClassicGroupState::Stable);
     // A repeated request gets the same response.
     let again = world.send_sync("g", follows[0], 1, &[]);
     assert_eq!(world.synced(again).assignment, "yours");
@@ -82,7 +82,7 @@ fn an_assignment_that_could_not_be_written_is_taken_back_and_the_group_rebalance
     world.write_error = Some(ErrorCode::NOT_ENOUGH_REPLICAS);
     let token = world.send_sync("g", &id, 1, &[(&id, "mine")]);
     assert_eq!(world.synced(token).error, ErrorCode::COORDINATOR_NOT_AVAILABLE);
-    assert_eq!(world.state("g"), GroupState::PreparingRebalance);
+    assert_eq!(world.state("g"), ClassicGroupState::PreparingRebalance);
     assert!(world.shard.group("g").unwrap().members()[&id].assignment.is_empty());
 }
 
@@ -91,7 +91,7 @@ fn a_group_that_could_not_be_written_is_forgotten() {
     let mut world = World::new();
     for requires_known_member_id in [true, false] {
         world.write_error = Some(ErrorCode::KAFKA_STORAGE_ERROR);
-        let request = JoinRequest { requires_known_member_id, ..world.request("g", "") };
+        let request = ClassicJoinRequest { requires_known_member_id, ..world.request("g", "") };
         let token = world.send_join(request);
         assert_eq!(world.joined(token).error, ErrorCode::NOT_COORDINATOR);
         assert!(world.shard.group("g").is_none());
@@ -105,7 +105,7 @@ fn a_member_that_misses_its_session_is_removed_and_the_rest_rebalance() {
     world.wait(i64::from(SESSION) - 1);
     assert_eq!(world.heartbeat("g", &ids[0], 1), ErrorCode::NONE);
     world.wait(1);
-    assert_eq!(world.state("g"), GroupState::PreparingRebalance);
+    assert_eq!(world.state("g"), ClassicGroupState::PreparingRebalance);
     assert_eq!(world.heartbeat("g", &ids[0], 1), ErrorCode::REBALANCE_IN_PROGRESS);
     assert_eq!(world.heartbeat("g", &ids[1], 1), ErrorCode::UNKNOWN_MEMBER_ID);
     let token = world.rejoin("g", &ids[0]);
@@ -134,11 +134,11 @@ fn a_rejoining_follower_with_the_same_protocols_gets_the_current_generation() {
     let ids = world.stable("g", 2);
     let follower = world.rejoin("g", &ids[1]);
     assert_eq!((world.joined(follower).error, world.joined(follower).generation_id), (ErrorCode::NONE, 1));
-    assert_eq!(world.state("g"), GroupState::Stable);
-    let request = JoinRequest { protocols: vec![protocol("range", "other")], ..world.request("g", &ids[1]) };
+    assert_eq!(world.state("g"), ClassicGroupState::Stable);
+    let request = ClassicJoinRequest { protocols: vec![protocol("range", "other")], ..world.request("g", &ids[1]) };
     let changed = world.send_join(request);
     assert!(world.waits(changed));
-    assert_eq!(world.state("g"), GroupState::PreparingRebalance);
+    assert_eq!(world.state("g"), ClassicGroupState::PreparingRebalance);
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn a_member_that_lost_its_join_response_gets_it_again() {
     let mut world = World::new();
     let (id, _) = world.join("g");
     world.wait(DELAY * 2);
-    assert_eq!(world.state("g"), GroupState::CompletingRebalance);
+    assert_eq!(world.state("g"), ClassicGroupState::CompletingRebalance);
     let again = world.rejoin("g", &id);
     assert_eq!((world.joined(again).generation_id, world.joined(again).members.len()), (1, 1));
 }
@@ -158,8 +158,8 @@ fn members_that_never_sync_are_removed() {
     world.wait(DELAY * 2);
     let leader = world.joined(joining[0].1).leader;
     world.send_sync("g", &leader, 1, &[]);
-    assert_eq!(world.state("g"), GroupState::Stable);
-    while world.state("g") == GroupState::Stable {
+    assert_eq!(world.state("g"), ClassicGroupState::Stable);
+    while world.state("g") == ClassicGroupState::Stable {
         for (id, _) in &joining {
             world.heartbeat("g", id, 1);
         }
@@ -175,7 +175,7 @@ fn the_protocol_that_all_speak_and_most_like_is_chosen() {
     let mut tokens = Vec::new();
     for likes in [["a", "b"], ["b", "a"], ["b", "a"]] {
         let protocols = likes.map(|name| protocol(name, "t")).to_vec();
-        let request = JoinRequest { protocols, requires_known_member_id: false, ..world.request("g", "") };
+        let request = ClassicJoinRequest { protocols, requires_known_member_id: false, ..world.request("g", "") };
         tokens.push(world.send_join(request));
     }
     world.wait(DELAY * 2);
@@ -186,9 +186,9 @@ fn the_protocol_that_all_speak_and_most_like_is_chosen() {
 fn a_member_that_shares_no_protocol_is_refused() {
     let mut world = World::new();
     world.stable("g", 1);
-    let other_name = JoinRequest { protocols: vec![protocol("sticky", "t")], ..world.request("g", "") };
-    let other_type = JoinRequest { protocol_type: "connect".to_owned(), ..world.request("g", "") };
-    let none = JoinRequest { protocols: Vec::new(), ..world.request("h", "") };
+    let other_name = ClassicJoinRequest { protocols: vec![protocol("sticky", "t")], ..world.request("g", "") };
+    let other_type = ClassicJoinRequest { protocol_type: "connect".to_owned(), ..world.request("g", "") };
+    let none = ClassicJoinRequest { protocols: Vec::new(), ..world.request("h", "") };
     for request in [other_name, other_type, none] {
         let token = world.send_join(request);
         assert_eq!(world.joined(token).error, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
@@ -202,7 +202,7 @@ fn a_request_that_cannot_be_right_is_refused() {
     let token = world.send_join(request);
     assert_eq!(world.joined(token).error, ErrorCode::INVALID_GROUP_ID);
     for session_timeout_ms in [5_999, 1_800_001, -1] {
-        let request = JoinRequest { session_timeout_ms, ..world.request("g", "") };
+        let request = ClassicJoinRequest { session_timeout_ms, ..world.request("g", "") };
         let token = world.send_join(request);
         assert_eq!(world.joined(token).error, ErrorCode::INVALID_SESSION_TIMEOUT);
     }
@@ -222,7 +222,7 @@ fn a_request_that_cannot_be_right_is_refused() {
 fn a_sync_that_takes_the_group_for_another_is_refused() {
     let mut world = World::new();
     let ids = world.stable("g", 1);
-    let request = SyncRequest {
+    let request = ClassicSyncRequest {
         group_id: "g".to_owned(),
         generation_id: 1,
         member_id: ids[0].clone(),
@@ -256,17 +256,17 @@ fn a_rebalance_during_the_sync_phase_makes_waiting_members_rejoin() {
     let token = world.send_sync("g", &follower, 1, &[]);
     world.join("g");
     assert_eq!(world.synced(token).error, ErrorCode::REBALANCE_IN_PROGRESS);
-    assert_eq!(world.state("g"), GroupState::PreparingRebalance);
+    assert_eq!(world.state("g"), ClassicGroupState::PreparingRebalance);
 }
 
 #[test]
 fn a_full_group_takes_no_more() {
-    let mut world = World::with(GroupConfig { max_size: 2, ..config() });
+    let mut world = World::with(GroupCoordinatorConfig { max_size: 2, ..config() });
     let ids = world.stable("g", 2);
     let request = world.request("g", "");
     let token = world.send_join(request);
     assert_eq!(world.joined(token).error, ErrorCode::GROUP_MAX_SIZE_REACHED);
-    assert_eq!(world.state("g"), GroupState::Stable);
+    assert_eq!(world.state("g"), ClassicGroupState::Stable);
     let token = world.rejoin("g", &ids[1]);
     assert_eq!(world.joined(token).error, ErrorCode::NONE);
 }
@@ -329,9 +329,9 @@ fn the_last_to_leave_empties_the_group() {
     let ids = world.stable("g", 2);
     let left = world.leave("g", &[(&ids[0], None), ("stranger", None)]);
     assert_eq!(left, [ErrorCode::NONE, ErrorCode::UNKNOWN_MEMBER_ID]);
-    assert_eq!(world.state("g"), GroupState::PreparingRebalance);
+    assert_eq!(world.state("g"), ClassicGroupState::PreparingRebalance);
     assert_eq!(world.leave("g", &[(&ids[1], None)]), [ErrorCode::NONE]);
-    assert_eq!(world.state("g"), GroupState::Empty);
+    assert_eq!(world.state("g"), ClassicGroupState::Empty);
     let group = world.shard.group("g").unwrap();
     assert_eq!((group.generation_id(), group.protocol_type()), (2, Some("consumer")));
     assert_eq!(world.leave("none", &[("a", None)]), [ErrorCode::UNKNOWN_MEMBER_ID]);

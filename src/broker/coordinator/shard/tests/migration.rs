@@ -7,7 +7,7 @@ use strandline_protocol::embedded::{self, Assignment, Subscription, TopicIndexes
 
 use super::consumers::{Reader, image_of_size};
 use super::*;
-use crate::groups::classic::join::JoinedMember;
+use crate::groups::classic::join::JoinGroupReplyMember;
 use crate::groups::consumer::heartbeat::ConsumerHeartbeat;
 
 /// A consumer of the classic protocol that gives all partitions up before it joins again.
@@ -26,8 +26,8 @@ impl Classic {
         self.owned.clear();
         let subscription = Subscription { topics: vec!["t".into()], ..Subscription::default() };
         let metadata = embedded::write(&subscription, 1);
-        let request = JoinRequest {
-            protocols: vec![Protocol { name: "range".to_owned(), metadata }],
+        let request = ClassicJoinRequest {
+            protocols: vec![ClassicMemberProtocol { name: "range".to_owned(), metadata }],
             group_instance_id: self.instance.clone(),
             ..world.request("g", &self.id)
         };
@@ -95,9 +95,9 @@ impl Classic {
 }
 
 /// Returns what the leader assigns to each member, as text of the bytes.
-fn share_out(image: &MetadataImage, members: &[JoinedMember]) -> Vec<(String, String)> {
+fn share_out(image: &MetadataImage, members: &[JoinGroupReplyMember]) -> Vec<(String, String)> {
     let partitions = image.topic("t").map_or(0, |topic| topic.partitions.len() as i32);
-    let share = |(at, member): (usize, &JoinedMember)| {
+    let share = |(at, member): (usize, &JoinGroupReplyMember)| {
         let partitions = (0..partitions).filter(|index| *index as usize % members.len() == at).collect();
         let assigned_partitions = vec![TopicIndexes { topic: "t".into(), partitions }];
         let bytes = embedded::write(&Assignment { assigned_partitions, user_data: Some(Bytes::new()) }, 1);
@@ -146,7 +146,7 @@ fn a_group_changes_its_protocol_member_by_member_and_back() {
     let mut world = world(6);
     let mut classic = vec![Classic::default(); 3];
     settle(&mut world, &mut classic, &mut []);
-    assert_eq!((owned(&classic, &[]), world.state("g")), (6, GroupState::Stable));
+    assert_eq!((owned(&classic, &[]), world.state("g")), (6, ClassicGroupState::Stable));
     world.commit("g", &classic[0].id, classic[0].generation, "t", 7);
 
     let mut readers = vec![Reader::new("new", &["t"])];
@@ -172,7 +172,7 @@ fn a_group_changes_its_protocol_member_by_member_and_back() {
         world.consumer_heartbeat(ConsumerHeartbeat { epoch: -1, ..reader.request() }, &image).unwrap();
     }
     settle(&mut world, &mut classic, &mut []);
-    assert_eq!((owned(&classic, &[]), world.state("g")), (6, GroupState::Stable));
+    assert_eq!((owned(&classic, &[]), world.state("g")), (6, ClassicGroupState::Stable));
     assert_eq!(world.offset("g", "t"), Some(7));
 }
 
@@ -203,10 +203,10 @@ fn a_static_member_that_returns_with_the_classic_protocol_starts_no_rebalance() 
     world.consumer_heartbeat(ConsumerHeartbeat { epoch: -2, ..reader.request() }, &image).unwrap();
     classic.push(Classic { instance: Some("a".to_owned()), ..Classic::default() });
     classic[1].act(&mut world);
-    assert_eq!(world.state("g"), GroupState::Stable);
+    assert_eq!(world.state("g"), ClassicGroupState::Stable);
     assert_eq!(classic[1].owned.iter().copied().collect::<Vec<_>>(), before.0);
     assert_eq!(world.heartbeat("g", &before.1.id, before.1.generation), ErrorCode::NONE);
-    assert_eq!(world.restarted().group("g").unwrap().state(), GroupState::Stable);
+    assert_eq!(world.restarted().group("g").unwrap().state(), ClassicGroupState::Stable);
 }
 
 #[test]

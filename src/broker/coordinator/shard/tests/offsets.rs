@@ -14,7 +14,7 @@ fn a_commit_without_a_group_makes_a_simple_one() {
     let mut world = World::new();
     assert_eq!(world.commit("g", "", -1, "t", 5), ErrorCode::NONE);
     assert_eq!((world.offset("g", "t"), world.offset("g", "u"), world.offset("h", "t")), (Some(5), None, None));
-    assert_eq!((world.state("g"), world.shard.group("g").unwrap().protocol_type()), (GroupState::Empty, None));
+    assert_eq!((world.state("g"), world.shard.group("g").unwrap().protocol_type()), (ClassicGroupState::Empty, None));
     assert_eq!(world.commit("h", "m", 3, "t", 5), ErrorCode::GROUP_ID_NOT_FOUND);
 }
 
@@ -42,7 +42,7 @@ fn a_member_commits_in_its_own_generation_only() {
     world.rejoin("g", &ids[0]);
     assert_eq!(world.commit("g", &ids[1], 1, "t", 7), ErrorCode::NONE);
     world.rejoin("g", &ids[1]);
-    assert_eq!(world.state("g"), GroupState::CompletingRebalance);
+    assert_eq!(world.state("g"), ClassicGroupState::CompletingRebalance);
     assert_eq!(world.commit("g", &ids[1], 2, "t", 8), ErrorCode::REBALANCE_IN_PROGRESS);
     assert_eq!(world.offset("g", "t"), Some(7));
 }
@@ -63,14 +63,14 @@ fn a_metadata_text_that_is_too_long_is_refused_alone() {
     let mut request = world.commit_of("g", "", -1, "t", 5);
     let fits = "\u{20ac}".repeat(4_096);
     let partition =
-        |partition, text: String| CommitPartition { partition, offset: 1, leader_epoch: 3, metadata: Some(text) };
+        |partition, text: String| PartitionOffsetCommit { partition, offset: 1, leader_epoch: 3, metadata: Some(text) };
     request.topics[0].partitions = vec![partition(0, "x".repeat(4_097)), partition(1, fits.clone())];
     let token = world.token();
     let step = world.shard.commit(token.into(), request, world.now);
     world.take(step);
     let Reply::Commit(reply) = &world.replies[&token] else { panic!("another reply") };
     assert_eq!(reply.topics[0].1, [(0, ErrorCode::OFFSET_METADATA_TOO_LARGE), (1, ErrorCode::NONE)]);
-    let all = world.shard.fetch_offsets("g", &FetchTopics::All);
+    let all = world.shard.fetch_offsets("g", &OffsetFetchSelection::All);
     let committed = all[0].1[0].1.clone().unwrap();
     assert_eq!((all.len(), all[0].1.len(), committed.metadata, committed.leader_epoch), (1, 1, fits, 3));
 }
@@ -82,13 +82,13 @@ fn a_recreated_topic_does_not_inherit_committed_offsets() {
     request.topics[0].topic_id = Uuid([1; 16]);
     world.send_commit(request);
     let fetch = |id| {
-        let topics = FetchTopics::Named(vec![("t".to_owned(), id, vec![0])]);
+        let topics = OffsetFetchSelection::Named(vec![("t".to_owned(), id, vec![0])]);
         world.shard.fetch_offsets("g", &topics)[0].1[0].1.is_some()
     };
     assert!(fetch(Uuid::ZERO) && fetch(Uuid([1; 16])) && !fetch(Uuid([2; 16])));
     assert_eq!(
-        world.restarted().fetch_offsets("g", &FetchTopics::All),
-        world.shard.fetch_offsets("g", &FetchTopics::All)
+        world.restarted().fetch_offsets("g", &OffsetFetchSelection::All),
+        world.shard.fetch_offsets("g", &OffsetFetchSelection::All)
     );
 }
 
@@ -125,7 +125,11 @@ fn the_offsets_of_a_simple_group_expire_after_their_commit() {
 
 #[test]
 fn a_consumer_keeps_the_offsets_of_what_it_subscribes_to() {
-    let quick = GroupConfig { offsets_retention_ms: 60_000, offsets_retention_check_interval_ms: 10_000, ..config() };
+    let quick = GroupCoordinatorConfig {
+        offsets_retention_ms: 60_000,
+        offsets_retention_check_interval_ms: 10_000,
+        ..config()
+    };
     let mut world = World::with(quick);
     let ids = world.stable("g", 1);
     world.commit("g", &ids[0], 1, "t", 5);
@@ -135,17 +139,17 @@ fn a_consumer_keeps_the_offsets_of_what_it_subscribes_to() {
         assert_eq!(world.heartbeat("g", &ids[0], 1), ErrorCode::NONE);
     }
     assert_eq!((world.offset("g", "t"), world.offset("g", "unloved")), (Some(5), None));
-    assert_eq!(world.state("g"), GroupState::Stable);
+    assert_eq!(world.state("g"), ClassicGroupState::Stable);
 }
 
 #[test]
 fn a_commit_that_names_its_own_expiry_has_it() {
     let mut world = World::new();
-    let request = CommitRequest { retention_time_ms: 1_000, ..world.commit_of("g", "", -1, "t", 5) };
+    let request = CommitOffsetsRequest { retention_time_ms: 1_000, ..world.commit_of("g", "", -1, "t", 5) };
     assert_eq!(world.send_commit(request), ErrorCode::NONE);
     assert_eq!(
-        world.restarted().fetch_offsets("g", &FetchTopics::All),
-        world.shard.fetch_offsets("g", &FetchTopics::All)
+        world.restarted().fetch_offsets("g", &OffsetFetchSelection::All),
+        world.shard.fetch_offsets("g", &OffsetFetchSelection::All)
     );
     world.wait(CHECK + 1_000);
     assert_eq!(world.offset("g", "t"), None);
@@ -182,7 +186,7 @@ fn offsets_are_deleted_unless_a_consumer_subscribes_to_the_topic() {
 fn the_offsets_of_a_busy_group_of_another_type_are_not_deleted() {
     let mut world = World::new();
     let protocol_type = "connect".to_owned();
-    let request = JoinRequest { protocol_type, requires_known_member_id: false, ..world.request("g", "") };
+    let request = ClassicJoinRequest { protocol_type, requires_known_member_id: false, ..world.request("g", "") };
     world.send_join(request);
     assert_eq!(world.delete_offsets("g", &[]).error, ErrorCode::NON_EMPTY_GROUP);
 }
@@ -232,10 +236,10 @@ fn offsets_of_a_transaction_hold_once_it_is_committed() {
     world.commit("g", "", -1, "t", 5);
     world.commit("g", "", -1, "t", 6);
     let (first, second) = (world.log[0].clone(), world.log[1].clone());
-    let mut shard = GroupShard::new(config());
+    let mut shard = GroupCoordinatorShard::new(config());
     let [one, other] = [1, 2].map(|id| ProducerIdAndEpoch { id, epoch: 0 });
-    let offset = |shard: &GroupShard| {
-        let fetched = shard.fetch_offsets("g", &FetchTopics::All);
+    let offset = |shard: &GroupCoordinatorShard| {
+        let fetched = shard.fetch_offsets("g", &OffsetFetchSelection::All);
         fetched.first().and_then(|(_, partitions)| partitions[0].1.clone()).map(|committed| committed.offset)
     };
     shard.replay(first.0, first.1, Some(one)).unwrap();
@@ -253,7 +257,7 @@ impl World {
         let request = self.commit_of("g", "", -1, "t", offset);
         let producer = ProducerIdAndEpoch { id: producer, epoch: 0 };
         let step =
-            self.shard.commit_in_transaction(token.into(), request, (producer, VerificationGuard::Open), self.now);
+            self.shard.commit_in_transaction(token.into(), request, (producer, TxnVerificationGuard::Open), self.now);
         self.take(step);
         match &self.replies[&token] {
             Reply::Commit(reply) => reply.topics[0].1[0].1,
@@ -266,7 +270,7 @@ impl World {
         let end = TransactionEnd { producer, committed, coordinator_epoch: 0, version: 0 };
         let step = self.shard.end_transaction(token.into(), end);
         self.take(step);
-        assert_eq!(self.replies[&token], Reply::EndTransaction(TransactionEnded(ErrorCode::NONE)));
+        assert_eq!(self.replies[&token], Reply::EndTransaction(TxnMarkerWriteResult(ErrorCode::NONE)));
     }
 }
 
@@ -301,7 +305,7 @@ fn a_rebalance_does_not_matter_to_a_transaction() {
     for id in &ids {
         world.rejoin("g", id);
     }
-    assert_eq!(world.state("g"), GroupState::CompletingRebalance);
+    assert_eq!(world.state("g"), ClassicGroupState::CompletingRebalance);
     assert_eq!(world.commit_in(1, 5), ErrorCode::NONE);
     world.end(1, true);
     assert_eq!(world.offset("g", "t"), Some(5));

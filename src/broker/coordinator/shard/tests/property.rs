@@ -49,14 +49,14 @@ fn happen(world: &mut World, known: &mut Vec<Known>, event: Event) {
         Event::Ask { group, instance } => {
             let group = format!("g{group}");
             let instance = instance.map(|instance| format!("i{instance}"));
-            let request = JoinRequest { group_instance_id: instance.clone(), ..world.request(&group, "") };
+            let request = ClassicJoinRequest { group_instance_id: instance.clone(), ..world.request(&group, "") };
             let id = groups::classic::join::member_id(instance.as_deref().unwrap_or("client"), request.fresh_id);
             world.send_join(request);
             known.push((group, id, instance));
         }
         Event::Join { pick, other_protocols } => {
             let Some((group, id, instance)) = chosen(known, pick) else { return };
-            let mut request = JoinRequest { group_instance_id: instance, ..world.request(&group, &id) };
+            let mut request = ClassicJoinRequest { group_instance_id: instance, ..world.request(&group, &id) };
             if other_protocols {
                 request.protocols.reverse();
             }
@@ -65,7 +65,7 @@ fn happen(world: &mut World, known: &mut Vec<Known>, event: Event) {
         Event::Sync { pick } => {
             let Some((group_id, member_id, _)) = chosen(known, pick) else { return };
             let token = world.token();
-            let request = SyncRequest {
+            let request = ClassicSyncRequest {
                 generation_id: generation(world, &group_id),
                 group_id,
                 member_id,
@@ -112,7 +112,7 @@ fn happen(world: &mut World, known: &mut Vec<Known>, event: Event) {
 
 /// Returns the stored state of a group that is not rebalancing.
 fn lasting(group: &ClassicGroup) -> impl PartialEq + std::fmt::Debug + use<> {
-    let member = |m: &groups::classic::member::Member| {
+    let member = |m: &groups::classic::member::ClassicGroupMember| {
         (m.member_id.clone(), m.group_instance_id.clone(), m.assignment.clone(), m.session_timeout_ms)
     };
     let members: Vec<_> = group.members().values().map(member).collect();
@@ -141,11 +141,11 @@ proptest! {
             if failed {
                 continue;
             }
-            let ids = |shard: &GroupShard| shard.groups.keys().cloned().collect::<Vec<_>>();
+            let ids = |shard: &GroupCoordinatorShard| shard.groups.keys().cloned().collect::<Vec<_>>();
             prop_assert_eq!(ids(&restarted), ids(&world.shard));
             for (id, group) in classic_groups(&world.shard) {
                 // Before its first generation a group has no stored state.
-                if matches!(group.state(), GroupState::Empty | GroupState::Stable) && group.generation_id() > 0 {
+                if matches!(group.state(), ClassicGroupState::Empty | ClassicGroupState::Stable) && group.generation_id() > 0 {
                     prop_assert_eq!(Some(lasting(group)), restarted.group(id).map(lasting), "{}", id);
                 }
             }

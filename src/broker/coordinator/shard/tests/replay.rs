@@ -8,7 +8,7 @@ fn members_live_on_after_a_restart() {
     let ids = world.stable("g", 2);
     world.commit("g", &ids[0], 1, "t", 5);
     world.restart();
-    assert_eq!((world.state("g"), world.offset("g", "t")), (GroupState::Stable, Some(5)));
+    assert_eq!((world.state("g"), world.offset("g", "t")), (ClassicGroupState::Stable, Some(5)));
     assert_eq!(world.heartbeat("g", &ids[0], 1), ErrorCode::NONE);
     let token = world.send_sync("g", &ids[1], 1, &[]);
     assert_eq!(world.synced(token).assignment, ids[1].as_bytes());
@@ -25,7 +25,7 @@ fn a_group_that_is_too_large_after_a_restart_sheds_members() {
     let ids = world.stable("g", 3);
     world.shard.config.max_size = 2;
     world.restart();
-    assert_eq!(world.state("g"), GroupState::PreparingRebalance);
+    assert_eq!(world.state("g"), ClassicGroupState::PreparingRebalance);
     let tokens: Vec<_> = ids.iter().map(|id| world.rejoin("g", id)).collect();
     let errors: Vec<_> = tokens.iter().map(|token| world.joined(*token).error).collect();
     assert_eq!(errors, [ErrorCode::NONE, ErrorCode::NONE, ErrorCode::GROUP_MAX_SIZE_REACHED]);
@@ -33,14 +33,14 @@ fn a_group_that_is_too_large_after_a_restart_sheds_members() {
 
 #[test]
 fn records_of_other_kinds_are_skipped_and_damaged_ones_reported() {
-    let mut shard = GroupShard::new(config());
+    let mut shard = GroupCoordinatorShard::new(config());
     // A kind of record that later versions may have.
     shard.replay(Bytes::from_static(b"\0\x63\0\x01g"), Some(Bytes::from_static(b"\0\0\0\0\0\x01")), None).unwrap();
     let short = shard.replay(Bytes::from_static(b"\0"), None, None).unwrap_err();
     assert_eq!(short.to_string(), "a record's key has 1 bytes: it must begin with a two-byte type");
     assert!(shard.replay(Bytes::from_static(b"\0\x02\0\x09g"), None, None).is_err());
     assert!(shard.replay(Bytes::from_static(b"\0\x02\0\x01g"), Some(Bytes::from_static(b"\0\x63")), None).is_err());
-    assert_eq!(shard.replay_count(), ReplayCount { applied: 0, skipped: 1, damaged: 3 });
+    assert_eq!(shard.replay_count(), ReplayedRecordCounts { applied: 0, skipped: 1, damaged: 3 });
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn records_have_the_bytes_that_kafka_writes() {
 
 #[test]
 fn records_of_old_versions_are_read() {
-    let mut shard = GroupShard::new(config());
+    let mut shard = GroupCoordinatorShard::new(config());
     // An offset of version 0 under the legacy key, and a group of version 0 whose member has one timeout.
     let key = Bytes::from_static(b"\0\0\0\x01g\0\x01t\0\0\0\0");
     shard.replay(key, Some(Bytes::from_static(b"\0\0\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\0\0\x01")), None).unwrap();
@@ -77,7 +77,7 @@ fn records_of_old_versions_are_read() {
         b"\0\0\0\x08consumer\0\0\0\x04\0\x05range\0\x01m\0\0\0\x01\0\x01m\0\x01c\0\x01h\0\0\x27\x10\0\0\0\0\0\0\0\0";
     shard.replay(Bytes::from_static(b"\0\x02\0\x01g"), Some(Bytes::from_static(group)), None).unwrap();
     let group = shard.group("g").unwrap();
-    assert_eq!((group.generation_id(), group.state(), group.state_since()), (4, GroupState::Stable, None));
+    assert_eq!((group.generation_id(), group.state(), group.state_since()), (4, ClassicGroupState::Stable, None));
     assert_eq!(group.members()["m"].rebalance_timeout_ms, 10_000);
     assert_eq!(shard.size(), (1, 1));
 }
@@ -120,7 +120,7 @@ fn bytes_of(hex: &str) -> Bytes {
 
 #[test]
 fn groups_that_kafka_wrote_are_read_and_written_again_byte_for_byte() {
-    let mut shard = GroupShard::new(config());
+    let mut shard = GroupCoordinatorShard::new(config());
     for (key, value) in WRITTEN_BY_KAFKA {
         let (key, value) = (bytes_of(key), Some(bytes_of(value)));
         let record = GroupRecord::decode(key.clone(), value.clone()).unwrap().unwrap();
@@ -128,12 +128,18 @@ fn groups_that_kafka_wrote_are_read_and_written_again_byte_for_byte() {
         shard.replay(key, value, None).unwrap();
     }
     let (left, there) = (shard.group("h").unwrap(), shard.group("g").unwrap());
-    assert_eq!((left.state(), left.generation_id(), left.protocol_type()), (GroupState::Empty, 2, Some("consumer")));
-    assert_eq!((there.state(), there.generation_id(), there.protocol_name()), (GroupState::Stable, 1, Some("range")));
+    assert_eq!(
+        (left.state(), left.generation_id(), left.protocol_type()),
+        (ClassicGroupState::Empty, 2, Some("consumer"))
+    );
+    assert_eq!(
+        (there.state(), there.generation_id(), there.protocol_name()),
+        (ClassicGroupState::Stable, 1, Some("range"))
+    );
     let member = there.members().values().next().unwrap();
     assert_eq!((member.group_instance_id.as_deref(), member.session_timeout_ms), (Some("one"), 45_000));
     assert!(there.is_subscribed_to("t") && !there.is_subscribed_to("u"));
-    let topics = FetchTopics::Named(vec![("t".to_owned(), Uuid::ZERO, vec![0])]);
+    let topics = OffsetFetchSelection::Named(vec![("t".to_owned(), Uuid::ZERO, vec![0])]);
     let offset = |group: &str| shard.fetch_offsets(group, &topics)[0].1[0].1.clone().map(|committed| committed.offset);
     assert_eq!((offset("h"), offset("g")), (Some(5), Some(10)));
 }

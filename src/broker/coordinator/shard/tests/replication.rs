@@ -47,7 +47,7 @@ fn readers_see_an_offset_once_all_replicas_have_it() {
     let mut world = lagging();
     let tokens = [(6, "t"), (7, "t"), (8, "u")].map(|(offset, topic)| world.begin_commit("g", topic, offset));
     let all = |world: &World| -> Vec<(String, i64)> {
-        let all = world.shard.fetch_offsets("g", &FetchTopics::All).into_iter();
+        let all = world.shard.fetch_offsets("g", &OffsetFetchSelection::All).into_iter();
         all.map(|(topic, partitions)| (topic, partitions[0].1.as_ref().unwrap().offset)).collect()
     };
     assert_eq!((world.offset("g", "t"), world.offset("g", "u"), all(&world)), (Some(5), None, vec![("t".into(), 5)]));
@@ -77,7 +77,8 @@ fn an_offset_of_a_transaction_that_is_being_written_does_not_expire() {
     world.wait(RETENTION - CHECK / 2);
     let (token, request) = (world.token(), world.commit_of("g", "", -1, "t", 10));
     let producer = ProducerIdAndEpoch { id: 1, epoch: 0 };
-    let step = world.shard.commit_in_transaction(token.into(), request, (producer, VerificationGuard::Open), world.now);
+    let step =
+        world.shard.commit_in_transaction(token.into(), request, (producer, TxnVerificationGuard::Open), world.now);
     world.take(step);
     world.wait(2 * CHECK);
     world.replicate();
@@ -132,9 +133,9 @@ fn an_assignment_that_is_replicated_too_late_begins_another_rebalance() {
     let sync = world.send_sync("g", &id, generation, &[(&id, "all")]);
     world.be_late();
     assert_eq!(world.synced(sync).error, ErrorCode::COORDINATOR_NOT_AVAILABLE);
-    assert_eq!(world.state("g"), GroupState::PreparingRebalance);
+    assert_eq!(world.state("g"), ClassicGroupState::PreparingRebalance);
     world.replicate();
-    assert_eq!(world.state("g"), GroupState::PreparingRebalance);
+    assert_eq!(world.state("g"), ClassicGroupState::PreparingRebalance);
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use super::consumers::image_of_size;
 use super::*;
 use crate::groups::share::heartbeat::{ShareHeartbeat, ShareHeartbeatReply, ShareHeartbeatResult};
-use crate::groups::share::states::StartPosition;
-use crate::groups::share::{ShareCall, ShareCallResult};
+use crate::groups::share::states::ShareStartPosition;
+use crate::groups::share::{ShareCoordinatorRpc, ShareCoordinatorRpcResult};
 
 impl World {
     fn send_share(&mut self, member: &str, epoch: i32, image: &MetadataImage) -> ReplyToken {
@@ -30,12 +30,12 @@ impl World {
     }
 
     /// Answers the call for new states.
-    fn create_states(&mut self) -> Vec<(i32, StartPosition)> {
-        let Some(ShareCall::Create { group_id, partitions, .. }) = self.calls.pop() else {
+    fn create_states(&mut self) -> Vec<(i32, ShareStartPosition)> {
+        let Some(ShareCoordinatorRpc::Create { group_id, partitions, .. }) = self.calls.pop() else {
             panic!("no state is to be created")
         };
         let created = partitions.iter().map(|((_, index), beginning)| (*index, *beginning)).collect();
-        let answer = ShareCallResult::Created { group_id, partitions: partitions.into_keys().collect() };
+        let answer = ShareCoordinatorRpcResult::Created { group_id, partitions: partitions.into_keys().collect() };
         let step = self.shard.on_answer(answer, self.now);
         self.take(step);
         created
@@ -51,7 +51,7 @@ fn the_first_heartbeat_brings_the_partitions() {
     let (mut world, image) = (World::new(), image_of_size(2, 0));
     let a = world.send_share("a", 0, &image);
     assert!(world.waits(a));
-    assert_eq!(world.create_states(), [(0, StartPosition::Reset), (1, StartPosition::Reset)]);
+    assert_eq!(world.create_states(), [(0, ShareStartPosition::Reset), (1, ShareStartPosition::Reset)]);
     let joined = world.shared(a).unwrap();
     assert_eq!(count(&joined), Some(2));
     let b = world.send_share("b", 0, &image);
@@ -107,7 +107,7 @@ fn a_new_coordinator_continues_and_new_partitions_begin_at_their_start() {
     world.restart();
     let more = image_of_size(3, 0);
     world.send_share("a", epoch, &more);
-    let zero = StartPosition::Offset(0);
+    let zero = ShareStartPosition::Offset(0);
     assert_eq!(world.create_states(), [(1, zero), (2, zero)]);
     world.wait(1_000);
     let next = world.send_share("a", epoch, &more);

@@ -3,8 +3,8 @@
 use super::*;
 
 impl World {
-    fn static_request(&mut self, group: &str, instance: &str) -> JoinRequest {
-        JoinRequest { group_instance_id: Some(instance.to_owned()), ..self.request(group, "") }
+    fn static_request(&mut self, group: &str, instance: &str) -> ClassicJoinRequest {
+        ClassicJoinRequest { group_instance_id: Some(instance.to_owned()), ..self.request(group, "") }
     }
 
     fn static_join(&mut self, group: &str, instance: &str) -> ReplyToken {
@@ -22,7 +22,7 @@ impl World {
             let all: Vec<(&str, &str)> = ids.iter().map(|id| (id.as_str(), "part")).collect();
             self.send_sync(group, id, 1, if *id == leader { &all } else { &[] });
         }
-        assert_eq!(self.state(group), GroupState::Stable);
+        assert_eq!(self.state(group), ClassicGroupState::Stable);
         ids
     }
 }
@@ -34,7 +34,7 @@ fn a_static_member_that_restarts_gets_its_place_back_without_a_rebalance() {
     let written = world.log.len();
     let token = world.static_join("g", "b");
     let reply = world.joined(token);
-    assert_eq!((reply.error, reply.generation_id, world.state("g")), (ErrorCode::NONE, 1, GroupState::Stable));
+    assert_eq!((reply.error, reply.generation_id, world.state("g")), (ErrorCode::NONE, 1, ClassicGroupState::Stable));
     assert!(reply.member_id.starts_with("b-") && reply.member_id != ids[1]);
     assert_eq!(world.log.len(), written + 1);
     let sync = world.send_sync("g", &reply.member_id, 1, &[]);
@@ -49,7 +49,7 @@ fn a_restarted_static_leader_skips_the_assignment_or_follows() {
         let ids = world.stable_static("g", &["a", "b"]);
         let leader = world.shard.group("g").unwrap().leader().to_owned();
         let instance = if leader == ids[0] { "a" } else { "b" };
-        let request = JoinRequest { supports_skipping_assignment, ..world.static_request("g", instance) };
+        let request = ClassicJoinRequest { supports_skipping_assignment, ..world.static_request("g", instance) };
         let token = world.send_join(request);
         let reply = world.joined(token);
         if supports_skipping_assignment {
@@ -66,7 +66,7 @@ fn a_twin_is_fenced() {
     let ids = world.stable_static("g", &["a"]);
     let token = world.static_join("g", "a");
     assert_eq!(world.joined(token).error, ErrorCode::NONE);
-    let request = JoinRequest { group_instance_id: Some("a".to_owned()), ..world.request("g", &ids[0]) };
+    let request = ClassicJoinRequest { group_instance_id: Some("a".to_owned()), ..world.request("g", &ids[0]) };
     let twin = world.send_join(request);
     assert_eq!(world.joined(twin).error, ErrorCode::FENCED_INSTANCE_ID);
     let token = world.token();
@@ -106,7 +106,7 @@ fn a_replacement_that_could_not_be_written_is_taken_back() {
 fn a_restart_with_other_protocols_rebalances() {
     let mut world = World::new();
     world.stable_static("g", &["a"]);
-    let request = JoinRequest { protocols: vec![protocol("roundrobin", "t")], ..world.static_request("g", "a") };
+    let request = ClassicJoinRequest { protocols: vec![protocol("roundrobin", "t")], ..world.static_request("g", "a") };
     let token = world.send_join(request);
     let reply = world.joined(token);
     assert_eq!((reply.generation_id, reply.protocol_name.as_deref()), (2, Some("roundrobin")));
@@ -117,7 +117,7 @@ fn a_restart_while_the_assignment_is_awaited_rebalances() {
     let mut world = World::new();
     world.static_join("g", "a");
     world.wait(DELAY * 2);
-    assert_eq!(world.state("g"), GroupState::CompletingRebalance);
+    assert_eq!(world.state("g"), ClassicGroupState::CompletingRebalance);
     let token = world.static_join("g", "a");
     assert_eq!(world.joined(token).generation_id, 2);
 }
@@ -128,7 +128,7 @@ fn a_static_member_that_is_late_keeps_its_place_until_its_session_ends() {
     let ids = world.stable_static("g", &["a", "b"]);
     let leader = world.shard.group("g").unwrap().leader().to_owned();
     let (instance, id) = if leader == ids[0] { ("a", &ids[0]) } else { ("b", &ids[1]) };
-    let request = JoinRequest { group_instance_id: Some(instance.to_owned()), ..world.request("g", id) };
+    let request = ClassicJoinRequest { group_instance_id: Some(instance.to_owned()), ..world.request("g", id) };
     let token = world.send_join(request);
     assert!(world.waits(token));
     world.wait(i64::from(SESSION));
@@ -142,5 +142,5 @@ fn an_administrator_removes_static_members_by_name() {
     let errors = world.leave("g", &[("", Some("a")), ("", Some("b")), ("", Some("c")), ("", None)]);
     let unknown = ErrorCode::UNKNOWN_MEMBER_ID;
     assert_eq!(errors, [ErrorCode::NONE, ErrorCode::NONE, unknown, unknown]);
-    assert_eq!(world.state("g"), GroupState::Empty);
+    assert_eq!(world.state("g"), ClassicGroupState::Empty);
 }

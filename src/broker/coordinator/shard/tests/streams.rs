@@ -5,8 +5,8 @@ use strandline_metadata::records::{PartitionRecord, TopicRecord};
 use strandline_protocol::messages::streams_group_heartbeat::{Subtopology, TopicInfo, Topology};
 
 use super::*;
-use crate::groups::streams::heartbeat::{StreamsHeartbeat, StreamsHeartbeatResult, StreamsReply};
-use crate::groups::streams::tasks::TaskSets;
+use crate::groups::streams::heartbeat::{StreamsHeartbeat, StreamsHeartbeatReply, StreamsHeartbeatResult};
+use crate::groups::streams::tasks::StreamsTaskAssignment;
 use crate::groups::streams::topology;
 
 /// Returns metadata with these topics, of two partitions each.
@@ -45,7 +45,7 @@ fn program() -> Topology {
 struct Thread {
     id: &'static str,
     epoch: i32,
-    tasks: TaskSets,
+    tasks: StreamsTaskAssignment,
     /// Whether the next heartbeat lists its tasks.
     reports: bool,
     program: Topology,
@@ -53,11 +53,11 @@ struct Thread {
 
 impl Thread {
     fn new(id: &'static str) -> Thread {
-        Thread { id, epoch: 0, tasks: TaskSets::default(), reports: true, program: program() }
+        Thread { id, epoch: 0, tasks: StreamsTaskAssignment::default(), reports: true, program: program() }
     }
 
     /// Sends a heartbeat and follows the response.
-    fn beat(&mut self, world: &mut World, image: &MetadataImage) -> Result<StreamsReply, ErrorCode> {
+    fn beat(&mut self, world: &mut World, image: &MetadataImage) -> Result<StreamsHeartbeatReply, ErrorCode> {
         let joins = self.epoch == 0;
         let request = StreamsHeartbeat {
             group_id: "g".to_owned(),
@@ -89,7 +89,7 @@ impl Thread {
     }
 }
 
-fn codes(reply: &StreamsReply) -> Vec<i8> {
+fn codes(reply: &StreamsHeartbeatReply) -> Vec<i8> {
     reply.conditions.iter().map(|condition| condition.code).collect()
 }
 
@@ -109,7 +109,10 @@ fn a_program_gets_its_topics_and_then_its_tasks() {
     let mut world = World::new();
     let mut a = Thread::new("a");
     let waits = a.beat(&mut world, &image(&[])).unwrap();
-    assert_eq!((codes(&waits), waits.tasks), (vec![topology::ASSIGNMENT_DELAYED, 1], Some(TaskSets::default())));
+    assert_eq!(
+        (codes(&waits), waits.tasks),
+        (vec![topology::ASSIGNMENT_DELAYED, 1], Some(StreamsTaskAssignment::default()))
+    );
     let missing = a.beat(&mut world, &image(&["lines"])).unwrap();
     assert!(codes(&missing).contains(&topology::MISSING_INTERNAL_TOPICS), "{:?}", missing.conditions);
     let named: Vec<_> = missing.missing.iter().map(|topic| (&*topic.name, topic.partitions)).collect();

@@ -6,9 +6,9 @@
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_protocol::ErrorCode;
 
-use super::{AcquisitionLock, InFlightState, SharePartition, SharePartitionEffects};
+use super::{AcquisitionLock, InFlightRecordState, SharePartition, SharePartitionEffects};
 use crate::machine::ReplyToken;
-use crate::share::states::RecordState;
+use crate::share::states::ShareRecordState;
 
 /// What became of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl AcknowledgeType {
 
 /// Neighbouring records, and what became of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Acknowledgement {
+pub struct ShareAcknowledgement {
     /// The first offset.
     pub first: Offset,
     /// The last offset.
@@ -54,7 +54,7 @@ pub struct Acknowledgement {
     pub decisions: Vec<AcknowledgeType>,
 }
 
-impl Acknowledgement {
+impl ShareAcknowledgement {
     /// Returns ranges with the same decision.
     fn ranges(&self) -> Vec<(Offset, Offset, AcknowledgeType)> {
         let mut ranges: Vec<(Offset, Offset, AcknowledgeType)> = Vec::new();
@@ -73,8 +73,8 @@ impl Acknowledgement {
 
 /// Returns whether the acknowledgements of a request are well formed: in the order of their offsets, without overlap, and
 /// with one decision or as many as there are records.
-pub fn is_well_formed(acknowledgements: &[Acknowledgement]) -> bool {
-    let has_all = |one: &Acknowledgement| {
+pub fn is_well_formed(acknowledgements: &[ShareAcknowledgement]) -> bool {
+    let has_all = |one: &ShareAcknowledgement| {
         one.first >= 0
             && one.first <= one.last
             && (one.decisions.len() == 1
@@ -93,7 +93,7 @@ impl SharePartition {
         &mut self,
         token: ReplyToken,
         member: &str,
-        acknowledgements: &[Acknowledgement],
+        acknowledgements: &[ShareAcknowledgement],
         now: Timestamp,
     ) -> SharePartitionEffects {
         let mut step = SharePartitionEffects::default();
@@ -104,7 +104,7 @@ impl SharePartition {
             return step;
         }
         let mut has_changes = false;
-        for (first, last, decision) in acknowledgements.iter().flat_map(Acknowledgement::ranges) {
+        for (first, last, decision) in acknowledgements.iter().flat_map(ShareAcknowledgement::ranges) {
             let first = first.max(self.start);
             if first > last {
                 // Retention has deleted these records.
@@ -130,13 +130,13 @@ impl SharePartition {
                     has_changes = true;
                     continue;
                 }
-                AcknowledgeType::Accept | AcknowledgeType::DeadLetter => RecordState::Acknowledged,
-                AcknowledgeType::Reject if self.rules.has_dead_letters => RecordState::Archiving,
-                AcknowledgeType::Reject | AcknowledgeType::Gap => RecordState::Archived,
+                AcknowledgeType::Accept | AcknowledgeType::DeadLetter => ShareRecordState::Acknowledged,
+                AcknowledgeType::Reject if self.rules.has_dead_letters => ShareRecordState::Archiving,
+                AcknowledgeType::Reject | AcknowledgeType::Gap => ShareRecordState::Archived,
             };
             self.records.change(first, last, |run| {
-                if let InFlightState::Acquired(lock) = &run.value.state {
-                    run.value.state = InFlightState::Deciding(lock.clone(), state);
+                if let InFlightRecordState::Acquired(lock) = &run.value.state {
+                    run.value.state = InFlightRecordState::Deciding(lock.clone(), state);
                 }
             });
             self.writes.add(first, last);
@@ -152,7 +152,8 @@ impl SharePartition {
 
     /// Returns how many records members have locked.
     pub fn locked(&self) -> i64 {
-        let locked = self.records.from(self.start).filter(|run| matches!(run.value.state, InFlightState::Acquired(_)));
+        let locked =
+            self.records.from(self.start).filter(|run| matches!(run.value.state, InFlightRecordState::Acquired(_)));
         locked.map(|run| run.last - run.first + 1).sum()
     }
 
@@ -162,13 +163,12 @@ impl SharePartition {
     }
 
     /// Checks that a member has locked all records that it acknowledges. Records before the start offset do not matter.
-    fn check(&self, member: &str, acknowledgements: &[Acknowledgement]) -> Result<(), ErrorCode> {
+    fn check(&self, member: &str, acknowledgements: &[ShareAcknowledgement]) -> Result<(), ErrorCode> {
         for one in acknowledgements.iter().filter(|one| one.last >= self.start) {
             if one.last >= self.end {
                 return Err(ErrorCode::INVALID_REQUEST);
             }
-            let is_locked =
-                |state: &InFlightState| matches!(state, InFlightState::Acquired(lock) if &*lock.member == member);
+            let is_locked = |state: &InFlightRecordState| matches!(state, InFlightRecordState::Acquired(lock) if &*lock.member == member);
             if !self.records.within(one.first.max(self.start), one.last).all(|run| is_locked(&run.value.state)) {
                 return Err(ErrorCode::INVALID_RECORD_STATE);
             }
@@ -182,7 +182,7 @@ impl SharePartition {
     fn renew(&mut self, first: Offset, last: Offset, now: Timestamp) {
         let until = now.saturating_add(self.rules.lock_ms);
         self.records.change(first, last, |run| {
-            if let InFlightState::Acquired(AcquisitionLock { until: known, .. }) = &mut run.value.state {
+            if let InFlightRecordState::Acquired(AcquisitionLock { until: known, .. }) = &mut run.value.state {
                 *known = until;
             }
         });

@@ -14,8 +14,8 @@
 
 use strandline_common::ids::{Offset, Timestamp};
 
-use super::{AcquisitionLock, InFlightRecord, InFlightState, MemberId, SharePartition};
-use crate::share::states::RecordState;
+use super::{AcquisitionLock, InFlightRecord, InFlightRecordState, MemberId, SharePartition};
+use crate::share::states::ShareRecordState;
 
 /// A batch of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,7 @@ const MAX_UNUSED: usize = 16 << 10;
 
 /// How many records a member wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AcquireLimit {
+pub struct ShareAcquireLimit {
     /// The number of records.
     pub records: i64,
     /// Whether it must not get more. Otherwise it gets whole batches.
@@ -48,7 +48,7 @@ pub struct AcquireLimit {
 
 /// Neighbouring records that are locked for a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AcquiredRange {
+pub struct AcquiredOffsetRange {
     /// The first offset.
     pub first: Offset,
     /// The last offset.
@@ -59,8 +59,8 @@ pub struct AcquiredRange {
 
 /// The records that a member gets.
 #[derive(Debug, Default)]
-struct Acquisition {
-    ranges: Vec<AcquiredRange>,
+struct ShareAcquiredRecords {
+    ranges: Vec<AcquiredOffsetRange>,
     records: i64,
     /// Whether nothing may be added.
     is_closed: bool,
@@ -74,7 +74,7 @@ impl SharePartition {
             return None;
         }
         let mut available =
-            self.records.from(self.first_available).filter(|run| run.value.state == InFlightState::Available);
+            self.records.from(self.first_available).filter(|run| run.value.state == InFlightRecordState::Available);
         let found = available.next().map(|run| run.first.max(self.first_available));
         self.first_available = found.unwrap_or(self.end);
         found.or_else(|| (self.end - self.start < self.rules.max_locks).then_some(self.end))
@@ -84,12 +84,12 @@ impl SharePartition {
     pub fn acquire(
         &mut self,
         member: &MemberId,
-        wanted: AcquireLimit,
+        wanted: ShareAcquireLimit,
         offset: Offset,
         batches: impl IntoIterator<Item = LogBatch>,
         now: Timestamp,
-    ) -> Vec<AcquiredRange> {
-        let mut haul = Acquisition::default();
+    ) -> Vec<AcquiredOffsetRange> {
+        let mut haul = ShareAcquiredRecords::default();
         let mut next = offset.max(self.start);
         if !self.is_decided {
             return haul.ranges;
@@ -127,8 +127,8 @@ impl SharePartition {
         let mut done = 0;
         if first < self.end {
             self.records.change(first, last.min(self.end - 1), |run| {
-                if run.value.state == InFlightState::Available {
-                    run.value.state = InFlightState::Done(RecordState::Archived);
+                if run.value.state == InFlightRecordState::Available {
+                    run.value.state = InFlightRecordState::Done(ShareRecordState::Archived);
                     done += run.last - run.first + 1;
                 }
             });
@@ -138,7 +138,7 @@ impl SharePartition {
             self.records.set(
                 first,
                 last,
-                InFlightRecord { count: 0, state: InFlightState::Done(RecordState::Archived) },
+                InFlightRecord { count: 0, state: InFlightRecordState::Done(ShareRecordState::Archived) },
             );
             self.end = last + 1;
             done += last - first + 1;
@@ -153,9 +153,9 @@ impl SharePartition {
     /// Locks the available records of a batch.
     fn take(
         &mut self,
-        haul: &mut Acquisition,
+        haul: &mut ShareAcquiredRecords,
         member: &MemberId,
-        wanted: AcquireLimit,
+        wanted: ShareAcquireLimit,
         (first, last): (Offset, Offset),
         now: Timestamp,
     ) {
@@ -167,7 +167,7 @@ impl SharePartition {
         let available: Vec<(Offset, Offset, i16)> = self
             .records
             .within(first, last.min(self.end - 1))
-            .filter(|run| run.value.state == InFlightState::Available)
+            .filter(|run| run.value.state == InFlightRecordState::Available)
             .map(|run| (run.first, run.last, run.value.count))
             .collect();
         for (first, mut last, count) in available {
@@ -190,10 +190,10 @@ impl SharePartition {
             self.records.set(
                 first,
                 last,
-                InFlightRecord { count: count + 1, state: InFlightState::Acquired(lock.clone()) },
+                InFlightRecord { count: count + 1, state: InFlightRecordState::Acquired(lock.clone()) },
             );
             self.next_timeout = self.next_timeout.min(until);
-            haul.add(AcquiredRange { first, last, count: count + 1 }, std::mem::take(&mut begins_range));
+            haul.add(AcquiredOffsetRange { first, last, count: count + 1 }, std::mem::take(&mut begins_range));
         }
         if last >= self.end && !haul.is_closed && self.has_room() {
             let (first, mut last) = (first.max(self.end), last);
@@ -202,18 +202,18 @@ impl SharePartition {
                 last = last.min(first + (wanted.records - haul.records).min(room) - 1);
             }
             if first <= last {
-                self.records.set(first, last, InFlightRecord { count: 1, state: InFlightState::Acquired(lock) });
+                self.records.set(first, last, InFlightRecord { count: 1, state: InFlightRecordState::Acquired(lock) });
                 self.next_timeout = self.next_timeout.min(until);
                 self.end = last + 1;
-                haul.add(AcquiredRange { first, last, count: 1 }, begins_range);
+                haul.add(AcquiredOffsetRange { first, last, count: 1 }, begins_range);
             }
         }
     }
 }
 
-impl Acquisition {
+impl ShareAcquiredRecords {
     /// Adds records, to the last range if they follow it and `begins` is not set.
-    fn add(&mut self, more: AcquiredRange, begins: bool) {
+    fn add(&mut self, more: AcquiredOffsetRange, begins: bool) {
         self.records += more.last - more.first + 1;
         match self.ranges.last_mut() {
             Some(range) if !begins && range.last + 1 == more.first && range.count == more.count => {

@@ -42,9 +42,9 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_common::runs::{OffsetRangeMap, OffsetRun};
 use strandline_protocol::ErrorCode;
 
-use super::states::{RecordState, StateBatch};
+use super::states::{ShareRecordState, ShareStateBatch};
 use crate::machine::ReplyToken;
-use writes::StateWriteQueue;
+use writes::ShareStateWriteQueue;
 
 /// The configs of a share group that its share partitions follow.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,25 +69,25 @@ pub type MemberId = Arc<str>;
 struct InFlightRecord {
     /// How often it was delivered.
     count: i16,
-    state: InFlightState,
+    state: InFlightRecordState,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum InFlightState {
+enum InFlightRecordState {
     Available,
     /// Locked by a member.
     Acquired(AcquisitionLock),
     /// Locked by a member, which has decided about it. The new state is being written.
-    Deciding(AcquisitionLock, RecordState),
+    Deciding(AcquisitionLock, ShareRecordState),
     /// The new state is in the log.
-    Done(RecordState),
+    Done(ShareRecordState),
 }
 
 #[derive(Debug, Clone, PartialEq)]
 struct AcquisitionLock {
     member: MemberId,
     until: Timestamp,
-    /// See [`acquire::AcquireLimit::dead_letter_delivery`].
+    /// See [`acquire::ShareAcquireLimit::dead_letter_delivery`].
     dead_letter_delivery: i16,
 }
 
@@ -96,27 +96,27 @@ struct AcquisitionLock {
 #[must_use]
 pub struct SharePartitionEffects {
     /// The change to write; [`SharePartition::on_written`] gets the result.
-    pub write: Option<StateChange>,
+    pub write: Option<ShareStateChange>,
     /// Replies to acknowledgements.
     pub replies: Vec<(ReplyToken, Result<(), ErrorCode>)>,
     /// Records to write to the dead-letter topic; [`SharePartition::on_buried`] gets the result.
-    pub dead_letters: Vec<DeadLetters>,
+    pub dead_letters: Vec<DeadLetterRange>,
 }
 
 /// A change of the stored state.
 #[derive(Debug, Clone, PartialEq)]
-pub struct StateChange {
+pub struct ShareStateChange {
     /// The new start offset.
     pub start: Offset,
     /// The number of records from the start offset on that are done.
     pub done: i32,
     /// The records with a new progress.
-    pub batches: Vec<StateBatch>,
+    pub batches: Vec<ShareStateBatch>,
 }
 
 /// Neighbouring records for the dead-letter topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DeadLetters {
+pub struct DeadLetterRange {
     /// The first offset.
     pub first: Offset,
     /// The last offset.
@@ -145,7 +145,7 @@ pub struct SharePartition {
     first_available: Offset,
     /// No lock ends before this time.
     next_timeout: Timestamp,
-    writes: StateWriteQueue,
+    writes: ShareStateWriteQueue,
     /// Whether the start offset is in the log. Before that nothing is delivered, because another leader might decide
     /// differently.
     is_decided: bool,
@@ -158,7 +158,7 @@ impl SharePartition {
         rules: SharePartitionConfig,
         start: Offset,
         is_decided: bool,
-        batches: impl IntoIterator<Item = StateBatch>,
+        batches: impl IntoIterator<Item = ShareStateBatch>,
     ) -> (SharePartition, SharePartitionEffects) {
         let mut partition = SharePartition {
             rules,
@@ -169,7 +169,7 @@ impl SharePartition {
             given_up: 0,
             first_available: start,
             next_timeout: Timestamp::MAX,
-            writes: StateWriteQueue::stored(start),
+            writes: ShareStateWriteQueue::stored(start),
             is_decided,
         };
         let mut step = SharePartitionEffects::default();
@@ -180,21 +180,21 @@ impl SharePartition {
                 partition.records.set(
                     partition.end,
                     first - 1,
-                    InFlightRecord { count: 0, state: InFlightState::Available },
+                    InFlightRecord { count: 0, state: InFlightRecordState::Available },
                 );
             }
             let state = match value.state {
-                RecordState::Available => InFlightState::Available,
-                state => InFlightState::Done(state),
+                ShareRecordState::Available => InFlightRecordState::Available,
+                state => InFlightRecordState::Done(state),
             };
             partition.records.set(first, last, InFlightRecord { count: value.count, state });
             partition.end = partition.end.max(last + 1);
             if value.state.is_done() {
                 partition.done += last - first + 1;
             }
-            if value.state == RecordState::Archiving {
+            if value.state == ShareRecordState::Archiving {
                 let is_rejected = value.count < partition.rules.delivery_limit;
-                step.dead_letters.push(DeadLetters { first, last, count: value.count, is_rejected });
+                step.dead_letters.push(DeadLetterRange { first, last, count: value.count, is_rejected });
             }
         }
         if !is_decided {
@@ -223,8 +223,8 @@ impl SharePartition {
     /// Returns whether the stored state has everything: nothing is being written, no record is on its way to the dead-letter
     /// topic, and none is locked.
     pub fn is_idle(&self) -> bool {
-        let is_open = |state: &InFlightState| {
-            matches!(state, InFlightState::Acquired(_) | InFlightState::Done(RecordState::Archiving))
+        let is_open = |state: &InFlightRecordState| {
+            matches!(state, InFlightRecordState::Acquired(_) | InFlightRecordState::Done(ShareRecordState::Archiving))
         };
         self.writes.is_idle() && !self.records.from(self.start).any(|run| is_open(&run.value.state))
     }
@@ -269,7 +269,7 @@ impl SharePartition {
         if self.next_timeout <= now {
             self.release_if(|lock| lock.until <= now);
             let locks = self.records.from(self.start).filter_map(|run| match &run.value.state {
-                InFlightState::Acquired(lock) => Some(lock.until),
+                InFlightRecordState::Acquired(lock) => Some(lock.until),
                 _ => None,
             });
             self.next_timeout = locks.min().unwrap_or(Timestamp::MAX);
@@ -277,13 +277,13 @@ impl SharePartition {
     }
 
     fn release_if(&mut self, is_over: impl Fn(&AcquisitionLock) -> bool) {
-        let over = |run: &OffsetRun<&InFlightRecord>| matches!(&run.value.state, InFlightState::Acquired(lock) if is_over(lock));
+        let over = |run: &OffsetRun<&InFlightRecord>| matches!(&run.value.state, InFlightRecordState::Acquired(lock) if is_over(lock));
         let runs: Vec<(Offset, Offset)> =
             self.records.from(self.start).filter(over).map(|run| (run.first, run.last)).collect();
         let limit = self.rules.delivery_limit;
         for (first, last) in runs {
             self.records.change(first, last, |run| {
-                if let InFlightState::Acquired(lock) = &run.value.state
+                if let InFlightRecordState::Acquired(lock) = &run.value.state
                     && run.value.count >= limit
                     && (1..=run.value.count).contains(&lock.dead_letter_delivery)
                 {
@@ -297,15 +297,16 @@ impl SharePartition {
 
     /// Makes locked records available again, or gives them up if they were delivered too often.
     fn make_available(&mut self, first: Offset, last: Offset) {
-        let given_up = if self.rules.has_dead_letters { RecordState::Archiving } else { RecordState::Archived };
+        let given_up =
+            if self.rules.has_dead_letters { ShareRecordState::Archiving } else { ShareRecordState::Archived };
         let limit = self.rules.delivery_limit;
         self.records.change(first, last, |run| {
             run.value.state = match &run.value.state {
-                InFlightState::Acquired(lock) if run.value.count >= limit => {
+                InFlightRecordState::Acquired(lock) if run.value.count >= limit => {
                     self.given_up += run.last - run.first + 1;
-                    InFlightState::Deciding(lock.clone(), given_up)
+                    InFlightRecordState::Deciding(lock.clone(), given_up)
                 }
-                _ => InFlightState::Available,
+                _ => InFlightRecordState::Available,
             };
         });
         self.first_available = self.first_available.min(first);
@@ -328,6 +329,6 @@ impl SharePartition {
 
 impl InFlightRecord {
     fn is_done(&self) -> bool {
-        matches!(self.state, InFlightState::Done(state) if state.is_done())
+        matches!(self.state, InFlightRecordState::Done(state) if state.is_done())
     }
 }

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
-use super::acknowledge::{AcknowledgeType, Acknowledgement, is_well_formed};
-use super::acquire::{AcquireLimit, AcquiredRange, LogBatch};
+use super::acknowledge::{AcknowledgeType, ShareAcknowledgement, is_well_formed};
+use super::acquire::{AcquiredOffsetRange, LogBatch, ShareAcquireLimit};
 use super::*;
 use crate::share::states::{DeliveryState, DeliveryStates};
 
 const LOCK_MS: i64 = 30_000;
-const ANY: AcquireLimit = AcquireLimit { records: 500, is_strict: false, range: 500, dead_letter_delivery: 0 };
+const ANY: ShareAcquireLimit =
+    ShareAcquireLimit { records: 500, is_strict: false, range: 500, dead_letter_delivery: 0 };
 
 fn rules() -> SharePartitionConfig {
     SharePartitionConfig {
@@ -22,17 +23,17 @@ fn rules() -> SharePartitionConfig {
     }
 }
 
-fn one(first: Offset, last: Offset, decision: AcknowledgeType) -> Acknowledgement {
-    Acknowledgement { first, last, decisions: vec![decision] }
+fn one(first: Offset, last: Offset, decision: AcknowledgeType) -> ShareAcknowledgement {
+    ShareAcknowledgement { first, last, decisions: vec![decision] }
 }
 
 /// A share partition with its log and its stored state.
 struct Story {
     partition: SharePartition,
     batches: Vec<LogBatch>,
-    writes: Vec<StateChange>,
+    writes: Vec<ShareStateChange>,
     replies: Vec<(u64, Result<(), ErrorCode>)>,
-    letters: Vec<DeadLetters>,
+    letters: Vec<DeadLetterRange>,
     now: Timestamp,
     /// Whether writes wait for [`Story::written`].
     holds_writes: bool,
@@ -71,14 +72,14 @@ impl Story {
         self.follow(step);
     }
 
-    fn acquire(&mut self, member: &str, wanted: AcquireLimit) -> Vec<(Offset, Offset, i16)> {
+    fn acquire(&mut self, member: &str, wanted: ShareAcquireLimit) -> Vec<(Offset, Offset, i16)> {
         let Some(offset) = self.partition.next_offset() else { return Vec::new() };
         let batches = self.batches.iter().filter(|batch| batch.last >= offset).copied();
         let acquired = self.partition.acquire(&Arc::from(member), wanted, offset, batches, self.now);
-        acquired.into_iter().map(|AcquiredRange { first, last, count }| (first, last, count)).collect()
+        acquired.into_iter().map(|AcquiredOffsetRange { first, last, count }| (first, last, count)).collect()
     }
 
-    fn acknowledge(&mut self, token: u64, member: &str, acknowledgements: &[Acknowledgement]) {
+    fn acknowledge(&mut self, token: u64, member: &str, acknowledgements: &[ShareAcknowledgement]) {
         let step = self.partition.acknowledge(ReplyToken(token), member, acknowledgements, self.now);
         self.follow(step);
     }
@@ -95,9 +96,9 @@ fn accepted_records_move_the_start_offset() {
     assert_eq!((story.partition.start(), story.partition.is_idle()), (20, true));
     assert_eq!(story.replies, [(1, Ok(())), (2, Ok(()))]);
     let accepted =
-        OffsetRun { first: 5, last: 19, value: DeliveryState { count: 1, state: RecordState::Acknowledged } };
-    let first = StateChange { start: 0, done: 15, batches: vec![accepted] };
-    assert_eq!(story.writes, [first, StateChange { start: 20, done: 0, batches: Vec::new() }]);
+        OffsetRun { first: 5, last: 19, value: DeliveryState { count: 1, state: ShareRecordState::Acknowledged } };
+    let first = ShareStateChange { start: 0, done: 15, batches: vec![accepted] };
+    assert_eq!(story.writes, [first, ShareStateChange { start: 20, done: 0, batches: Vec::new() }]);
 }
 
 #[test]
@@ -105,11 +106,11 @@ fn whole_batches_are_locked_unless_the_limit_is_strict() {
     let batches = [(0, 9), (10, 19), (20, 29)];
     let mut story = Story::new(rules(), &batches);
     assert_eq!(
-        story.acquire("a", AcquireLimit { records: 12, is_strict: false, range: 5, dead_letter_delivery: 0 }),
+        story.acquire("a", ShareAcquireLimit { records: 12, is_strict: false, range: 5, dead_letter_delivery: 0 }),
         [(0, 9, 1), (10, 19, 1)]
     );
     let mut story = Story::new(rules(), &batches);
-    let strict = AcquireLimit { records: 12, is_strict: true, range: 500, dead_letter_delivery: 0 };
+    let strict = ShareAcquireLimit { records: 12, is_strict: true, range: 500, dead_letter_delivery: 0 };
     assert_eq!(story.acquire("a", strict), [(0, 11, 1)]);
     assert_eq!(story.acquire("b", strict), [(12, 23, 1)]);
     assert_eq!(story.acquire("c", strict), [(24, 29, 1)]);
@@ -119,7 +120,7 @@ fn whole_batches_are_locked_unless_the_limit_is_strict() {
 fn a_released_record_keeps_its_count_until_it_is_given_up() {
     let mut story = Story::new(rules(), &[(0, 0), (1, 1)]);
     for count in 1..=5 {
-        assert_eq!(story.acquire("a", AcquireLimit { records: 1, ..ANY }), [(0, 0, count)]);
+        assert_eq!(story.acquire("a", ShareAcquireLimit { records: 1, ..ANY }), [(0, 0, count)]);
         story.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::Release)]);
     }
     assert_eq!(story.partition.start(), 1, "it was given up");
@@ -174,7 +175,7 @@ fn the_lock_of_a_record_that_comes_alone_expires() {
     story.acknowledge(0, "a", &[one(0, 1, AcknowledgeType::Release)]);
     for count in 2..=3 {
         assert_eq!(
-            story.acquire("a", AcquireLimit { records: 1, is_strict: true, range: 500, dead_letter_delivery: 0 }),
+            story.acquire("a", ShareAcquireLimit { records: 1, is_strict: true, range: 500, dead_letter_delivery: 0 }),
             [(0, 0, count)]
         );
         story.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::Release)]);
@@ -193,7 +194,9 @@ fn a_last_delivery_is_repeated_for_a_member_with_dead_letters() {
         let mut story = Story::new(rules(), &[(0, 0)]);
         let mut counts = Vec::new();
         for _ in 0..7 {
-            counts.extend(story.acquire("a", AcquireLimit { dead_letter_delivery, ..ANY }).iter().map(|range| range.2));
+            counts.extend(
+                story.acquire("a", ShareAcquireLimit { dead_letter_delivery, ..ANY }).iter().map(|range| range.2),
+            );
             let step = story.partition.release("a");
             story.follow(step);
         }
@@ -291,8 +294,8 @@ fn given_up_records_wait_for_the_dead_letter_topic() {
     story.acquire("a", ANY);
     story.acknowledge(2, "a", &[one(1, 1, AcknowledgeType::Release)]);
     let letters = [
-        DeadLetters { first: 0, last: 0, count: 1, is_rejected: true },
-        DeadLetters { first: 1, last: 1, count: 2, is_rejected: false },
+        DeadLetterRange { first: 0, last: 0, count: 1, is_rejected: true },
+        DeadLetterRange { first: 1, last: 1, count: 2, is_rejected: false },
     ];
     assert_eq!((&*story.letters, story.partition.start()), (&letters[..], 0));
 
@@ -310,7 +313,7 @@ fn given_up_records_wait_for_the_dead_letter_topic() {
 #[test]
 fn nothing_is_delivered_before_the_start_offset_is_in_the_log() {
     let (mut partition, step) = SharePartition::load(rules(), 7, false, []);
-    assert_eq!(step.write, Some(StateChange { start: 7, done: 0, batches: Vec::new() }));
+    assert_eq!(step.write, Some(ShareStateChange { start: 7, done: 0, batches: Vec::new() }));
     assert_eq!(partition.next_offset(), None);
     assert!(partition.on_written(Err(ErrorCode::NOT_COORDINATOR), 0).write.is_some());
     let _ = partition.on_written(Ok(()), 0);
@@ -319,7 +322,8 @@ fn nothing_is_delivered_before_the_start_offset_is_in_the_log() {
 
 #[test]
 fn malformed_acknowledgements_are_noticed() {
-    let each = |first, last, count| Acknowledgement { first, last, decisions: vec![AcknowledgeType::Accept; count] };
+    let each =
+        |first, last, count| ShareAcknowledgement { first, last, decisions: vec![AcknowledgeType::Accept; count] };
     assert!(is_well_formed(&[each(0, 3, 1), each(4, 6, 3)]));
     for wrong in [vec![each(3, 2, 1)], vec![each(0, 3, 3)], vec![each(0, 3, 0)], vec![each(0, 3, 1), each(3, 4, 1)]] {
         assert!(!is_well_formed(&wrong), "{wrong:?}");
@@ -367,7 +371,7 @@ proptest! {
         for event in events {
             match event {
                 Event::Acquire { member, records, is_strict } => {
-                    let wanted = AcquireLimit { records, is_strict, range: 10, dead_letter_delivery: 0 };
+                    let wanted = ShareAcquireLimit { records, is_strict, range: 10, dead_letter_delivery: 0 };
                     let ranges = story.acquire(MEMBERS[member], wanted);
                     let got: Vec<(Offset, i16)> =
                         ranges.iter().flat_map(|(first, last, count)| (*first..=*last).map(|at| (at, *count))).collect();

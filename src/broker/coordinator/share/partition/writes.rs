@@ -4,13 +4,13 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_common::runs::OffsetRun;
 use strandline_protocol::ErrorCode;
 
-use super::{DeadLetters, InFlightState, SharePartition, SharePartitionEffects, StateChange};
+use super::{DeadLetterRange, InFlightRecordState, SharePartition, SharePartitionEffects, ShareStateChange};
 use crate::machine::ReplyToken;
-use crate::share::states::{DeliveryState, RecordState};
+use crate::share::states::{DeliveryState, ShareRecordState};
 
 /// Changes of a share partition.
 #[derive(Debug, Default)]
-struct StateChanges {
+struct PendingShareStateChanges {
     /// The ranges of records that have changed.
     ranges: Vec<(Offset, Offset)>,
     /// Those of them whose members have decided. The decisions become final with the write.
@@ -21,21 +21,26 @@ struct StateChanges {
 
 /// The changes that are being written, and those that come next.
 #[derive(Debug)]
-pub(super) struct StateWriteQueue {
-    current: Option<StateChanges>,
-    next: StateChanges,
+pub(super) struct ShareStateWriteQueue {
+    current: Option<PendingShareStateChanges>,
+    next: PendingShareStateChanges,
     /// The start offset in the log.
     stored_start: Offset,
     is_forced: bool,
 }
 
 /// The result of a write.
-pub type WriteOutcome = Result<(), ErrorCode>;
+pub type ShareStateWriteOutcome = Result<(), ErrorCode>;
 
-impl StateWriteQueue {
+impl ShareStateWriteQueue {
     /// Begins with a state whose start offset is in the log.
-    pub(super) fn stored(start: Offset) -> StateWriteQueue {
-        StateWriteQueue { current: None, next: StateChanges::default(), stored_start: start, is_forced: false }
+    pub(super) fn stored(start: Offset) -> ShareStateWriteQueue {
+        ShareStateWriteQueue {
+            current: None,
+            next: PendingShareStateChanges::default(),
+            stored_start: start,
+            is_forced: false,
+        }
     }
 
     pub(super) fn add(&mut self, first: Offset, last: Offset) {
@@ -72,14 +77,14 @@ impl SharePartition {
             for run in self.records.within((*first).max(self.start), *last) {
                 let mut count = run.value.count;
                 let state = match &run.value.state {
-                    InFlightState::Available => RecordState::Available,
-                    InFlightState::Acquired(_) => {
+                    InFlightRecordState::Available => ShareRecordState::Available,
+                    InFlightRecordState::Acquired(_) => {
                         // If this leader fails, its members may lose the record through no fault of their own.
                         count -= 1;
-                        RecordState::Available
+                        ShareRecordState::Available
                     }
-                    InFlightState::Done(state) => *state,
-                    InFlightState::Deciding(_, state) => {
+                    InFlightRecordState::Done(state) => *state,
+                    InFlightRecordState::Deciding(_, state) => {
                         changes.decided.push((run.first, run.last));
                         if state.is_done() {
                             newly_done += run.last - run.first + 1;
@@ -93,7 +98,7 @@ impl SharePartition {
         }
         // The start offset after this write. Only one write is under way, so all that is decided is in it.
         let is_done = |run: &OffsetRun<&super::InFlightRecord>| match &run.value.state {
-            InFlightState::Deciding(_, state) | InFlightState::Done(state) => state.is_done(),
+            InFlightRecordState::Deciding(_, state) | InFlightRecordState::Done(state) => state.is_done(),
             _ => false,
         };
         let start = self.records.from(self.start).take_while(is_done).last().map_or(self.start, |run| run.last + 1);
@@ -101,11 +106,11 @@ impl SharePartition {
         let done = i32::try_from(self.done + newly_done - (start - self.start)).unwrap_or(i32::MAX);
         self.writes.current = Some(changes);
         self.writes.stored_start = start;
-        step.write = Some(StateChange { start, done, batches });
+        step.write = Some(ShareStateChange { start, done, batches });
     }
 
     /// Handles the result of a write. After a failure the records are locked as before.
-    pub fn on_written(&mut self, result: WriteOutcome, now: Timestamp) -> SharePartitionEffects {
+    pub fn on_written(&mut self, result: ShareStateWriteOutcome, now: Timestamp) -> SharePartitionEffects {
         let mut step = SharePartitionEffects::default();
         let Some(changes) = self.writes.current.take() else { return step };
         match result {
@@ -132,12 +137,12 @@ impl SharePartition {
     fn settle(&mut self, first: Offset, last: Offset, step: &mut SharePartitionEffects) {
         let (mut done, limit) = (0, self.rules.delivery_limit);
         self.records.change(first.max(self.start), last, |run| {
-            let InFlightState::Deciding(_, state) = run.value.state else { return };
+            let InFlightRecordState::Deciding(_, state) = run.value.state else { return };
             let (first, last, count) = (run.first, run.last, run.value.count);
-            run.value.state = InFlightState::Done(state);
+            run.value.state = InFlightRecordState::Done(state);
             match state {
-                RecordState::Archiving => {
-                    step.dead_letters.push(DeadLetters { first, last, count, is_rejected: count < limit });
+                ShareRecordState::Archiving => {
+                    step.dead_letters.push(DeadLetterRange { first, last, count, is_rejected: count < limit });
                 }
                 _ => done += last - first + 1,
             }
@@ -147,21 +152,21 @@ impl SharePartition {
 
     fn take_back(&mut self, first: Offset, last: Offset) {
         self.records.change(first.max(self.start), last, |run| {
-            if let InFlightState::Deciding(lock, _) = &run.value.state {
-                run.value.state = InFlightState::Acquired(lock.clone());
+            if let InFlightRecordState::Deciding(lock, _) = &run.value.state {
+                run.value.state = InFlightRecordState::Acquired(lock.clone());
             }
         });
     }
 
     /// Handles records that are in the dead-letter topic, or that cannot get there any more.
-    pub fn on_buried(&mut self, letters: DeadLetters) -> SharePartitionEffects {
+    pub fn on_buried(&mut self, letters: DeadLetterRange) -> SharePartitionEffects {
         let mut step = SharePartitionEffects::default();
         let first = letters.first.max(self.start);
         let mut done = 0;
         if first <= letters.last {
             self.records.change(first, letters.last, |run| {
-                if run.value.state == InFlightState::Done(RecordState::Archiving) {
-                    run.value.state = InFlightState::Done(RecordState::Archived);
+                if run.value.state == InFlightRecordState::Done(ShareRecordState::Archiving) {
+                    run.value.state = InFlightRecordState::Done(ShareRecordState::Archived);
                     done += run.last - run.first + 1;
                 }
             });

@@ -7,12 +7,13 @@ use strandline_metadata::MetadataImage;
 use strandline_protocol::{EncodeError, ErrorCode};
 
 use super::{
-    ChangeResult, DeferredActions, LogCall, LogCallResult, LogPruning, ReadState, Reply, ShareResult, ShareShard,
+    Reply, ShareCoordinatorResult, ShareCoordinatorShard, ShareStateChangeResult, ShareStateLogPruning,
+    ShareStateLogRequest, ShareStateLogResponse, ShareStatePostWriteActions, ShareStateReadResult,
 };
-use crate::machine::{Coordinator, ProducerIdAndEpoch, WriteId};
-use crate::records::RecordError;
+use crate::machine::{Coordinator, CoordinatorWriteId, ProducerIdAndEpoch};
+use crate::records::CoordinatorRecordError;
 use crate::share::ShareKey;
-use crate::share::records::{ShareStateRecord, StateRecord};
+use crate::share::records::{ShareStateRecord, ShareStateRecordValue};
 
 /// The log is shortened when it has this many records, and [`LONG`] times as many as there are states.
 const SHORT: usize = 1_000;
@@ -20,21 +21,26 @@ const LONG: usize = 8;
 /// The maximum number of whole states in one write.
 const MOST: usize = 100;
 
-impl Coordinator for ShareShard {
+impl Coordinator for ShareCoordinatorShard {
     type Record = ShareStateRecord;
     type Reply = Reply;
-    type Call = LogCall;
-    type Answer = LogCallResult;
+    type Call = ShareStateLogRequest;
+    type Answer = ShareStateLogResponse;
 
-    fn configured(values: &ConfigValues) -> ShareShard {
-        ShareShard::new(values.get(share::UPDATES_PER_SNAPSHOT))
+    fn configured(values: &ConfigValues) -> ShareCoordinatorShard {
+        ShareCoordinatorShard::new(values.get(share::UPDATES_PER_SNAPSHOT))
     }
 
     fn encode(record: &ShareStateRecord) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         record.encode()
     }
 
-    fn replay(&mut self, key: Bytes, value: Option<Bytes>, _: Option<ProducerIdAndEpoch>) -> Result<(), RecordError> {
+    fn replay(
+        &mut self,
+        key: Bytes,
+        value: Option<Bytes>,
+        _: Option<ProducerIdAndEpoch>,
+    ) -> Result<(), CoordinatorRecordError> {
         self.records += 1;
         if let Some(record) = ShareStateRecord::decode(key, value)? {
             self.apply(&record);
@@ -44,48 +50,54 @@ impl Coordinator for ShareShard {
 
     fn replay_marker(&mut self, _: ProducerIdAndEpoch, _: bool) {}
 
-    fn on_loaded(&mut self, _: LeaderEpoch, _: Timestamp) -> ShareResult {
-        let fence =
-            |(key, state): (&ShareKey, &super::StoredState)| (key.clone(), (state.leader_epoch, state.state_epoch));
+    fn on_loaded(&mut self, _: LeaderEpoch, _: Timestamp) -> ShareCoordinatorResult {
+        let fence = |(key, state): (&ShareKey, &super::StoredShareState)| {
+            (key.clone(), (state.leader_epoch, state.state_epoch))
+        };
         self.fences = self.states.iter().map(fence).collect();
-        ShareResult::default()
+        ShareCoordinatorResult::default()
     }
 
     /// Deletes the states of deleted topics.
-    fn on_metadata(&mut self, image: &MetadataImage, _: &[&str], _: Timestamp) -> ShareResult {
-        let mut step = ShareResult::default();
+    fn on_metadata(&mut self, image: &MetadataImage, _: &[&str], _: Timestamp) -> ShareCoordinatorResult {
+        let mut step = ShareCoordinatorResult::default();
         let gone = self.states.keys().filter(|key| image.topic_by_id(key.topic_id).is_none());
         let records: Vec<ShareStateRecord> =
-            gone.map(|key| ShareStateRecord { key: key.clone(), value: StateRecord::Deleted }).collect();
+            gone.map(|key| ShareStateRecord { key: key.clone(), value: ShareStateRecordValue::Deleted }).collect();
         for part in records.chunks(MOST) {
-            self.write(&mut step, part.to_vec(), DeferredActions::Change(None, part.to_vec()));
+            self.write(&mut step, part.to_vec(), ShareStatePostWriteActions::Change(None, part.to_vec()));
         }
         step
     }
 
-    fn on_late(&mut self, id: WriteId, error: ErrorCode, _: Timestamp) -> ShareResult {
-        let mut step = ShareResult::default();
+    fn on_late(&mut self, id: CoordinatorWriteId, error: ErrorCode, _: Timestamp) -> ShareCoordinatorResult {
+        let mut step = ShareCoordinatorResult::default();
         let Some(after) = self.writes.get_mut(&id) else { return step };
         // The change may still take effect, but no request waits for it.
-        match std::mem::replace(after, DeferredActions::Change(None, Vec::new())) {
-            DeferredActions::Change(token, records) => {
-                step.replies.extend(token.map(|token| (token, ChangeResult(Err(retriable(error))).into())));
-                *after = DeferredActions::Change(None, records);
+        match std::mem::replace(after, ShareStatePostWriteActions::Change(None, Vec::new())) {
+            ShareStatePostWriteActions::Change(token, records) => {
+                step.replies.extend(token.map(|token| (token, ShareStateChangeResult(Err(retriable(error))).into())));
+                *after = ShareStatePostWriteActions::Change(None, records);
             }
-            DeferredActions::Read(token, record) => {
-                step.reply(token, ReadState(Err(retriable(error))));
-                *after = DeferredActions::Change(None, vec![record]);
+            ShareStatePostWriteActions::Read(token, record) => {
+                step.reply(token, ShareStateReadResult(Err(retriable(error))));
+                *after = ShareStatePostWriteActions::Change(None, vec![record]);
             }
         }
         step
     }
 
-    fn on_written(&mut self, id: WriteId, result: Result<(), ErrorCode>, now: Timestamp) -> ShareResult {
-        let mut step = ShareResult::default();
+    fn on_written(
+        &mut self,
+        id: CoordinatorWriteId,
+        result: Result<(), ErrorCode>,
+        now: Timestamp,
+    ) -> ShareCoordinatorResult {
+        let mut step = ShareCoordinatorResult::default();
         let Some(after) = self.writes.remove(&id) else { return step };
         let records = match &after {
-            DeferredActions::Change(_, records) => records.as_slice(),
-            DeferredActions::Read(_, record) => std::slice::from_ref(record),
+            ShareStatePostWriteActions::Change(_, records) => records.as_slice(),
+            ShareStatePostWriteActions::Read(_, record) => std::slice::from_ref(record),
         };
         for record in records {
             if let Some(count) = self.pending.get_mut(&record.key) {
@@ -98,34 +110,34 @@ impl Coordinator for ShareShard {
                 self.apply(record);
             }
         }
-        if result.is_err() && matches!(self.cleaning, LogPruning::Writing { .. }) {
+        if result.is_err() && matches!(self.cleaning, ShareStateLogPruning::Writing { .. }) {
             // The log is shortened when it has grown further.
-            self.cleaning = LogPruning::Idle;
+            self.cleaning = ShareStateLogPruning::Idle;
         }
         match after {
-            DeferredActions::Change(None, _) => {}
-            DeferredActions::Change(Some(token), _) => {
-                step.replies.push((token, ChangeResult(result.map_err(retriable)).into()))
+            ShareStatePostWriteActions::Change(None, _) => {}
+            ShareStatePostWriteActions::Change(Some(token), _) => {
+                step.replies.push((token, ShareStateChangeResult(result.map_err(retriable)).into()))
             }
-            DeferredActions::Read(token, record) => {
+            ShareStatePostWriteActions::Read(token, record) => {
                 // The state may have been deleted meanwhile.
                 let state = self.states.get(&record.key).cloned().ok_or(ErrorCode::INVALID_REQUEST);
-                step.reply(token, ReadState(result.map_err(retriable).and(state)));
+                step.reply(token, ShareStateReadResult(result.map_err(retriable).and(state)));
             }
         }
         self.clean(&mut step, now);
         step
     }
 
-    fn on_answer(&mut self, answer: LogCallResult, now: Timestamp) -> ShareResult {
-        let mut step = ShareResult::default();
+    fn on_answer(&mut self, answer: ShareStateLogResponse, now: Timestamp) -> ShareCoordinatorResult {
+        let mut step = ShareCoordinatorResult::default();
         // A new attempt follows when the log has grown further.
         self.records = 0;
         self.cleaning = match (answer, &self.cleaning) {
-            (LogCallResult::End(Some(end)), LogPruning::Requested) => {
-                LogPruning::Writing { end, missing: self.states.keys().cloned().collect() }
+            (ShareStateLogResponse::End(Some(end)), ShareStateLogPruning::Requested) => {
+                ShareStateLogPruning::Writing { end, missing: self.states.keys().cloned().collect() }
             }
-            _ => LogPruning::Idle,
+            _ => ShareStateLogPruning::Idle,
         };
         self.clean(&mut step, now);
         step
@@ -135,56 +147,58 @@ impl Coordinator for ShareShard {
         None
     }
 
-    fn on_time(&mut self, _: Timestamp) -> ShareResult {
-        ShareResult::default()
+    fn on_time(&mut self, _: Timestamp) -> ShareCoordinatorResult {
+        ShareCoordinatorResult::default()
     }
 
-    fn unload(&mut self, _: Timestamp) -> ShareResult {
-        let mut step = ShareResult::default();
+    fn unload(&mut self, _: Timestamp) -> ShareCoordinatorResult {
+        let mut step = ShareCoordinatorResult::default();
         for after in std::mem::take(&mut self.writes).into_values() {
             match after {
-                DeferredActions::Change(None, _) => {}
-                DeferredActions::Change(Some(token), _) => {
-                    step.replies.push((token, ChangeResult(Err(ErrorCode::NOT_COORDINATOR)).into()));
+                ShareStatePostWriteActions::Change(None, _) => {}
+                ShareStatePostWriteActions::Change(Some(token), _) => {
+                    step.replies.push((token, ShareStateChangeResult(Err(ErrorCode::NOT_COORDINATOR)).into()));
                 }
-                DeferredActions::Read(token, _) => step.reply(token, ReadState(Err(ErrorCode::NOT_COORDINATOR))),
+                ShareStatePostWriteActions::Read(token, _) => {
+                    step.reply(token, ShareStateReadResult(Err(ErrorCode::NOT_COORDINATOR)))
+                }
             }
         }
-        *self = ShareShard::new(self.updates_per_snapshot);
+        *self = ShareCoordinatorShard::new(self.updates_per_snapshot);
         step
     }
 }
 
-impl ShareShard {
+impl ShareCoordinatorShard {
     /// Does the next step of shortening the log.
-    fn clean(&mut self, step: &mut ShareResult, now: Timestamp) {
+    fn clean(&mut self, step: &mut ShareCoordinatorResult, now: Timestamp) {
         let Some(any) = self.states.keys().next().cloned() else { return };
         match &self.cleaning {
-            LogPruning::Idle if self.records > SHORT.max(LONG * self.states.len()) => {
-                self.cleaning = LogPruning::Requested;
-                step.calls.push(LogCall::End(any));
+            ShareStateLogPruning::Idle if self.records > SHORT.max(LONG * self.states.len()) => {
+                self.cleaning = ShareStateLogPruning::Requested;
+                step.calls.push(ShareStateLogRequest::End(any));
             }
-            LogPruning::Writing { end, missing } if missing.is_empty() => {
-                step.calls.push(LogCall::Cut(any, *end));
-                self.cleaning = LogPruning::Cutting;
+            ShareStateLogPruning::Writing { end, missing } if missing.is_empty() => {
+                step.calls.push(ShareStateLogRequest::Cut(any, *end));
+                self.cleaning = ShareStateLogPruning::Cutting;
             }
-            LogPruning::Writing { .. } => self.write_states(step, now),
+            ShareStateLogPruning::Writing { .. } => self.write_states(step, now),
             _ => {}
         }
     }
 
     /// Writes the whole states that are missing. One with a change under way follows when that is in the log.
-    fn write_states(&mut self, step: &mut ShareResult, now: Timestamp) {
-        let LogPruning::Writing { missing, .. } = &self.cleaning else { return };
+    fn write_states(&mut self, step: &mut ShareCoordinatorResult, now: Timestamp) {
+        let ShareStateLogPruning::Writing { missing, .. } = &self.cleaning else { return };
         let is_settled = |key: &&ShareKey| !self.pending.contains_key(*key);
         let snapshot = |key: &ShareKey| {
-            let value = StateRecord::Snapshot(self.states.get(key)?.snapshot(now));
+            let value = ShareStateRecordValue::Snapshot(self.states.get(key)?.snapshot(now));
             Some(ShareStateRecord { key: key.clone(), value })
         };
         let records: Vec<ShareStateRecord> =
             missing.iter().filter(is_settled).take(MOST).filter_map(snapshot).collect();
         if !records.is_empty() {
-            self.write(step, records.clone(), DeferredActions::Change(None, records));
+            self.write(step, records.clone(), ShareStatePostWriteActions::Change(None, records));
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::share::states::DeliveryStates;
 
 /// The stored state of a share partition.
 #[derive(Debug, Clone, PartialEq)]
-pub struct StoredState {
+pub struct StoredShareState {
     /// The epoch of the group at which it was created.
     pub state_epoch: i32,
     /// The epoch of the last leader that read or wrote it.
@@ -26,9 +26,9 @@ pub struct StoredState {
     created_at: Timestamp,
 }
 
-impl Default for StoredState {
-    fn default() -> StoredState {
-        StoredState {
+impl Default for StoredShareState {
+    fn default() -> StoredShareState {
+        StoredShareState {
             state_epoch: 0,
             leader_epoch: -1,
             start: -1,
@@ -42,14 +42,14 @@ impl Default for StoredState {
     }
 }
 
-impl StoredState {
+impl StoredShareState {
     /// Returns the state that a record contains.
-    pub(super) fn of(snapshot: &ShareSnapshot) -> StoredState {
-        let mut state = StoredState {
+    pub(super) fn of(snapshot: &ShareSnapshot) -> StoredShareState {
+        let mut state = StoredShareState {
             state_epoch: snapshot.state_epoch,
             snapshot_epoch: snapshot.epoch,
             created_at: snapshot.created_at,
-            ..StoredState::default()
+            ..StoredShareState::default()
         };
         state.apply(&snapshot.update);
         state.updates = 0;
@@ -79,7 +79,7 @@ impl StoredState {
     }
 
     /// Returns the record that replaces this state by what `other` has of the records before `end`.
-    pub fn replaced_by(&self, other: &StoredState, end: Offset, now: Timestamp) -> ShareSnapshot {
+    pub fn replaced_by(&self, other: &StoredShareState, end: Offset, now: Timestamp) -> ShareSnapshot {
         let mut batches = other.states.batches();
         batches.retain(|batch| batch.first < end);
         batches.iter_mut().for_each(|batch| batch.last = batch.last.min(end - 1));

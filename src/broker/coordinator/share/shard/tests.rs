@@ -5,26 +5,26 @@ use strandline_common::runs::OffsetRun;
 
 use super::*;
 use crate::machine::Coordinator;
-use crate::share::states::{DeliveryState, RecordState};
+use crate::share::states::{DeliveryState, ShareRecordState};
 
 /// A shard with its log.
 struct World {
-    shard: ShareShard,
+    shard: ShareCoordinatorShard,
     log: Vec<ShareStateRecord>,
     start: usize,
     replies: Vec<Reply>,
     /// Writes that are not replicated yet.
-    held: Vec<WriteId>,
+    held: Vec<CoordinatorWriteId>,
     holds: bool,
 }
 
 impl World {
     fn new(updates_per_snapshot: i32) -> World {
-        let shard = ShareShard::new(updates_per_snapshot);
+        let shard = ShareCoordinatorShard::new(updates_per_snapshot);
         World { shard, log: Vec::new(), start: 0, replies: Vec::new(), held: Vec::new(), holds: false }
     }
 
-    fn follow(&mut self, step: ShareResult) {
+    fn follow(&mut self, step: ShareCoordinatorResult) {
         self.replies.extend(step.replies.into_iter().map(|(_, reply)| reply));
         for write in step.writes {
             self.log.extend(write.records);
@@ -32,10 +32,10 @@ impl World {
         }
         for call in step.calls {
             let answer = match call {
-                LogCall::End(_) => LogCallResult::End(Some(self.log.len() as Offset)),
-                LogCall::Cut(_, offset) => {
+                ShareStateLogRequest::End(_) => ShareStateLogResponse::End(Some(self.log.len() as Offset)),
+                ShareStateLogRequest::Cut(_, offset) => {
                     self.start = offset as usize;
-                    LogCallResult::Cut
+                    ShareStateLogResponse::Cut
                 }
             };
             let step = self.shard.on_answer(answer, 0);
@@ -68,23 +68,23 @@ impl World {
 
     fn changed(&mut self) -> Result<(), ErrorCode> {
         match self.replies.pop() {
-            Some(Reply::Change(ChangeResult(result))) => result,
+            Some(Reply::Change(ShareStateChangeResult(result))) => result,
             other => panic!("{other:?}"),
         }
     }
 
-    fn read(&mut self, partition: i32, leader_epoch: i32) -> Result<StoredState, ErrorCode> {
+    fn read(&mut self, partition: i32, leader_epoch: i32) -> Result<StoredShareState, ErrorCode> {
         let step = self.shard.read(ReplyToken(0).into(), key(partition), leader_epoch);
         self.follow(step);
         match self.replies.pop() {
-            Some(Reply::Read(ReadState(result))) => result,
+            Some(Reply::Read(ShareStateReadResult(result))) => result,
             other => panic!("{other:?}"),
         }
     }
 
     /// Loads the log from its start, as the next coordinator does.
-    fn reloaded(&self) -> ShareShard {
-        let mut next = ShareShard::new(500);
+    fn reloaded(&self) -> ShareCoordinatorShard {
+        let mut next = ShareCoordinatorShard::new(500);
         for record in &self.log[self.start..] {
             let (key, value) = record.encode().unwrap();
             next.replay(key, value, None).unwrap();
@@ -99,7 +99,7 @@ fn key(partition: i32) -> ShareKey {
 }
 
 fn accepted(offset: Offset) -> OffsetRun<DeliveryState> {
-    OffsetRun { first: offset, last: offset, value: DeliveryState { count: 1, state: RecordState::Acknowledged } }
+    OffsetRun { first: offset, last: offset, value: DeliveryState { count: 1, state: ShareRecordState::Acknowledged } }
 }
 
 #[test]
@@ -119,7 +119,11 @@ fn a_new_leader_locks_out_the_old_one_and_sees_its_last_write() {
     world.follow(step);
     assert_eq!(world.changed(), Err(ErrorCode::FENCED_LEADER_EPOCH), "the new leader is about to read");
     world.release();
-    assert!(matches!(&world.replies[1], Reply::Read(ReadState(Ok(state))) if state.start == 6), "{:?}", world.replies);
+    assert!(
+        matches!(&world.replies[1], Reply::Read(ShareStateReadResult(Ok(state))) if state.start == 6),
+        "{:?}",
+        world.replies
+    );
     world.holds = false;
     assert_eq!(world.read(0, 1), Err(ErrorCode::FENCED_LEADER_EPOCH));
 }

@@ -7,12 +7,13 @@ use strandline_metadata::MetadataImage;
 use strandline_protocol::{EncodeError, ErrorCode};
 
 use super::{
-    ClusterCall, ClusterCallResult, ProducerIdRequest, Reply, TransactionConfig, TransactionResult, TransactionShard,
+    ProducerIdRequest, Reply, TransactionConfig, TxnCoordinatorResult, TxnCoordinatorRpc, TxnCoordinatorRpcResult,
+    TxnCoordinatorShard,
 };
-use crate::machine::{Coordinator, ProducerIdAndEpoch, WriteId};
-use crate::records::RecordError;
+use crate::machine::{Coordinator, CoordinatorWriteId, ProducerIdAndEpoch};
+use crate::records::CoordinatorRecordError;
 use crate::result::write_error;
-use crate::transactions::partitions::AddPartitionsReply;
+use crate::transactions::partitions::AddTxnPartitionsReply;
 use crate::transactions::records::TransactionRecord;
 
 /// The feature that sets the protocol of transactions.
@@ -20,21 +21,26 @@ const FEATURE: &str = "transaction.version";
 /// How many ids one write forgets at most.
 const MAX_RECORDS_A_WRITE: usize = 1_000;
 
-impl Coordinator for TransactionShard {
+impl Coordinator for TxnCoordinatorShard {
     type Record = TransactionRecord;
     type Reply = Reply;
-    type Call = ClusterCall;
-    type Answer = ClusterCallResult;
+    type Call = TxnCoordinatorRpc;
+    type Answer = TxnCoordinatorRpcResult;
 
-    fn configured(values: &ConfigValues) -> TransactionShard {
-        TransactionShard::new(TransactionConfig::new(values))
+    fn configured(values: &ConfigValues) -> TxnCoordinatorShard {
+        TxnCoordinatorShard::new(TransactionConfig::new(values))
     }
 
     fn encode(record: &TransactionRecord) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         record.encode()
     }
 
-    fn replay(&mut self, key: Bytes, value: Option<Bytes>, _: Option<ProducerIdAndEpoch>) -> Result<(), RecordError> {
+    fn replay(
+        &mut self,
+        key: Bytes,
+        value: Option<Bytes>,
+        _: Option<ProducerIdAndEpoch>,
+    ) -> Result<(), CoordinatorRecordError> {
         match TransactionRecord::decode(key, value)? {
             Some((id, value)) => self.apply(&id, value),
             None => tracing::warn!("skipped a record of a later version in __transaction_state"),
@@ -44,31 +50,36 @@ impl Coordinator for TransactionShard {
 
     fn replay_marker(&mut self, _: ProducerIdAndEpoch, _: bool) {}
 
-    fn on_loaded(&mut self, epoch: LeaderEpoch, now: Timestamp) -> TransactionResult {
+    fn on_loaded(&mut self, epoch: LeaderEpoch, now: Timestamp) -> TxnCoordinatorResult {
         self.epoch = epoch;
         self.next_expiry = Some(now.saturating_add(self.config.expiration_check_interval_ms));
-        let mut step = TransactionResult::default();
+        let mut step = TxnCoordinatorResult::default();
         // Each partition gets its marker again, because it is not known which have one.
         let ids: Vec<String> = self.entries.keys().cloned().collect();
         ids.iter().for_each(|id| self.send_markers(&mut step, id, now));
         step
     }
 
-    fn on_metadata(&mut self, image: &MetadataImage, _deleted: &[&str], _now: Timestamp) -> TransactionResult {
+    fn on_metadata(&mut self, image: &MetadataImage, _deleted: &[&str], _now: Timestamp) -> TxnCoordinatorResult {
         self.level = image.features().get(FEATURE).copied().unwrap_or(0);
-        TransactionResult::default()
+        TxnCoordinatorResult::default()
     }
 
-    fn on_late(&mut self, id: WriteId, error: ErrorCode, _now: Timestamp) -> TransactionResult {
-        let mut step = TransactionResult::default();
+    fn on_late(&mut self, id: CoordinatorWriteId, error: ErrorCode, _now: Timestamp) -> TxnCoordinatorResult {
+        let mut step = TxnCoordinatorResult::default();
         // Until the change is replicated, the repeated request gets CONCURRENT_TRANSACTIONS.
         let reply = self.writes.get_mut(&id).and_then(|after| after.reply.take());
         step.replies.extend(reply.map(|(token, reply)| (token, reply.failed(error))));
         step
     }
 
-    fn on_written(&mut self, id: WriteId, result: Result<(), ErrorCode>, now: Timestamp) -> TransactionResult {
-        let mut step = TransactionResult::default();
+    fn on_written(
+        &mut self,
+        id: CoordinatorWriteId,
+        result: Result<(), ErrorCode>,
+        now: Timestamp,
+    ) -> TxnCoordinatorResult {
+        let mut step = TxnCoordinatorResult::default();
         let Some(after) = self.writes.remove(&id) else { return step };
         for (id, value) in after.changes {
             if result.is_ok() {
@@ -86,10 +97,10 @@ impl Coordinator for TransactionShard {
         step
     }
 
-    fn on_answer(&mut self, answer: ClusterCallResult, now: Timestamp) -> TransactionResult {
-        let mut step = TransactionResult::default();
+    fn on_answer(&mut self, answer: TxnCoordinatorRpcResult, now: Timestamp) -> TxnCoordinatorResult {
+        let mut step = TxnCoordinatorResult::default();
         match answer {
-            ClusterCallResult::ProducerId(allocated) => {
+            TxnCoordinatorRpcResult::ProducerId(allocated) => {
                 self.spare_ids.extend(allocated.ok());
                 let Some(request) = self.waiting.pop_front() else { return step };
                 match allocated {
@@ -97,14 +108,14 @@ impl Coordinator for TransactionShard {
                     Err(code) => self.refuse(&mut step, request, code, now),
                 }
             }
-            ClusterCallResult::Marked(marker) => {
+            TxnCoordinatorRpcResult::Marked(marker) => {
                 let id = &marker.transactional_id;
                 let Some(entry) = self.entries.get_mut(id) else { return step };
                 if entry.unmarked.remove(&marker.partition) && entry.unmarked.is_empty() {
                     self.send_markers(&mut step, id, now);
                 }
             }
-            ClusterCallResult::Rested(id) => self.send_markers(&mut step, &id, now),
+            TxnCoordinatorRpcResult::Rested(id) => self.send_markers(&mut step, &id, now),
         }
         step
     }
@@ -114,8 +125,8 @@ impl Coordinator for TransactionShard {
         [open, self.next_expiry].into_iter().flatten().min()
     }
 
-    fn on_time(&mut self, now: Timestamp) -> TransactionResult {
-        let mut step = TransactionResult::default();
+    fn on_time(&mut self, now: Timestamp) -> TxnCoordinatorResult {
+        let mut step = TxnCoordinatorResult::default();
         while let Some((_, id)) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now).cloned() {
             // If the transaction is still open by then, it is aborted once more.
             self.set_deadline(&id, Some(now.saturating_add(self.config.abort_retry_ms.max(1))));
@@ -134,33 +145,35 @@ impl Coordinator for TransactionShard {
         !open.is_empty()
     }
 
-    fn unload(&mut self, _: Timestamp) -> TransactionResult {
-        let mut step = TransactionResult::default();
+    fn unload(&mut self, _: Timestamp) -> TxnCoordinatorResult {
+        let mut step = TxnCoordinatorResult::default();
         for after in std::mem::take(&mut self.writes).into_values() {
             step.replies.extend(after.reply.map(|(token, reply)| (token, reply.failed(ErrorCode::NOT_COORDINATOR))));
         }
         for request in std::mem::take(&mut self.waiting) {
             request.fail(&mut step, ErrorCode::NOT_COORDINATOR);
         }
-        *self = TransactionShard::new(self.config.clone());
+        *self = TxnCoordinatorShard::new(self.config.clone());
         step
     }
 }
 
-impl TransactionShard {
+impl TxnCoordinatorShard {
     /// Allows other changes of an id after a write failed. The end of a transaction is written again, because the client
     /// has its answer already.
-    fn take_back(&mut self, step: &mut TransactionResult, id: &str, _now: Timestamp) {
+    fn take_back(&mut self, step: &mut TxnCoordinatorResult, id: &str, _now: Timestamp) {
         let Some(entry) = self.entries.get_mut(id) else { return };
         match &entry.stored {
             None => drop(self.entries.remove(id)),
-            Some(transaction) if transaction.state.is_prepared() => step.calls.push(ClusterCall::Rest(id.to_owned())),
+            Some(transaction) if transaction.state.is_prepared() => {
+                step.calls.push(TxnCoordinatorRpc::Rest(id.to_owned()))
+            }
             Some(_) => entry.is_changing = false,
         }
     }
 
     /// Answers a request for which there is no producer id.
-    fn refuse(&mut self, step: &mut TransactionResult, request: ProducerIdRequest, code: ErrorCode, now: Timestamp) {
+    fn refuse(&mut self, step: &mut TxnCoordinatorResult, request: ProducerIdRequest, code: ErrorCode, now: Timestamp) {
         tracing::warn!(%code, "could not allocate a producer id for a transaction");
         if let ProducerIdRequest::TimeOut(id) = &request {
             self.set_deadline(id, Some(now.saturating_add(self.config.abort_retry_ms.max(1))));
@@ -169,11 +182,11 @@ impl TransactionShard {
     }
 
     /// Forgets the ids that were not used for `transactional.id.expiration.ms`.
-    fn expire(&mut self, step: &mut TransactionResult, now: Timestamp) {
+    fn expire(&mut self, step: &mut TxnCoordinatorResult, now: Timestamp) {
         let limit = now.saturating_sub(self.config.expiration_ms);
         let expired = self.entries.iter().filter(|(_, entry)| {
             let is_unused =
-                |transaction: &super::Transaction| transaction.state.is_idle() && transaction.updated <= limit;
+                |transaction: &super::TransactionMetadata| transaction.state.is_idle() && transaction.updated <= limit;
             !entry.is_changing && entry.stored.as_ref().is_some_and(is_unused)
         });
         let expired: Vec<(String, Option<_>)> = expired.map(|(id, _)| (id.clone(), None)).collect();
@@ -185,7 +198,7 @@ impl TransactionShard {
 
 impl ProducerIdRequest {
     /// Answers the client, if there is one, with an error.
-    fn fail(self, step: &mut TransactionResult, code: ErrorCode) {
+    fn fail(self, step: &mut TxnCoordinatorResult, code: ErrorCode) {
         match self {
             ProducerIdRequest::Init(token, _) => step.reply(token, Err(code)),
             ProducerIdRequest::End(token, _) => step.reply(token, Err(code)),
@@ -200,7 +213,7 @@ impl Reply {
         let code = write_error(error);
         match self {
             Reply::Init(_) => Reply::Init(Err(code)),
-            Reply::Join(_) => Reply::Join(AddPartitionsReply(code)),
+            Reply::Join(_) => Reply::Join(AddTxnPartitionsReply(code)),
             Reply::End(_) => Reply::End(Err(code)),
             Reply::Settle(settled) => Reply::Settle(settled),
         }

@@ -3,8 +3,8 @@
 use super::*;
 use crate::transactions::transaction::LAST_EPOCH;
 
-const INVALID: EndReply = Err(ErrorCode::INVALID_TXN_STATE);
-const FENCED: EndReply = Err(ErrorCode::PRODUCER_FENCED);
+const INVALID: EndTransactionReply = Err(ErrorCode::INVALID_TXN_STATE);
+const FENCED: EndTransactionReply = Err(ErrorCode::PRODUCER_FENCED);
 
 #[test]
 fn the_client_is_answered_before_the_markers_are_written() {
@@ -15,7 +15,7 @@ fn the_client_is_answered_before_the_markers_are_written() {
     assert_eq!((world.state("a"), world.markers.len()), (TransactionState::PrepareCommit, 2));
     assert_eq!(world.join("a", epoch(producer, 1), &[5], 2), ErrorCode::CONCURRENT_TRANSACTIONS);
     let marker = world.markers.pop_front().unwrap();
-    let step = world.shard.on_answer(ClusterCallResult::Marked(marker.clone()), world.now);
+    let step = world.shard.on_answer(TxnCoordinatorRpcResult::Marked(marker.clone()), world.now);
     world.take(step);
     let described = world.shard.describe("a").unwrap();
     assert_eq!(described.partitions.into_iter().collect::<Vec<_>>(), [TopicPartition::new("t", 1)]);
@@ -35,13 +35,13 @@ fn a_transaction_is_settled_after_its_last_marker() {
     world.end("a", producer, true, 2).unwrap();
     let (first, second) = (world.settle("a"), world.settle("a"));
     let marker = world.markers.pop_front().unwrap();
-    let step = world.shard.on_answer(ClusterCallResult::Marked(marker), world.now);
+    let step = world.shard.on_answer(TxnCoordinatorRpcResult::Marked(marker), world.now);
     world.take(step);
     assert!(!world.replies.contains_key(&first), "one partition lacks its marker");
     // The write that completes the transaction fails once.
     world.write_error = Some(ErrorCode::NOT_ENOUGH_REPLICAS);
     world.deliver();
-    assert_eq!([&world.replies[&first], &world.replies[&second]], [&Reply::Settle(TransactionSettled); 2]);
+    assert_eq!([&world.replies[&first], &world.replies[&second]], [&Reply::Settle(TxnCompletedReply); 2]);
     assert!(world.settles("a"));
 }
 
@@ -145,7 +145,7 @@ fn the_next_coordinator_sends_all_markers_again() {
     world.holds_markers = true;
     world.end("a", producer, true, 2).unwrap();
     let marker = world.markers.pop_front().unwrap();
-    let step = world.shard.on_answer(ClusterCallResult::Marked(marker), world.now);
+    let step = world.shard.on_answer(TxnCoordinatorRpcResult::Marked(marker), world.now);
     world.take(step);
     world.restart();
     assert_eq!(world.markers.len(), 2);

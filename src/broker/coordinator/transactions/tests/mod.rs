@@ -22,7 +22,7 @@ fn config() -> TransactionConfig {
 
 /// A shard with its log and its clock. Writes and markers succeed at once, unless a test holds them back.
 struct World {
-    shard: TransactionShard,
+    shard: TxnCoordinatorShard,
     log: Vec<(Bytes, Option<Bytes>)>,
     now: Timestamp,
     next_token: u64,
@@ -42,8 +42,8 @@ struct World {
 impl World {
     /// Returns a world at a level of `transaction.version`.
     fn at(level: i16) -> World {
-        let mut shard = TransactionShard::new(config());
-        assert_eq!(shard.on_loaded(COORDINATOR_EPOCH, 1_000), TransactionResult::default());
+        let mut shard = TxnCoordinatorShard::new(config());
+        assert_eq!(shard.on_loaded(COORDINATOR_EPOCH, 1_000), TxnCoordinatorResult::default());
         shard.level = level;
         World {
             shard,
@@ -65,7 +65,7 @@ impl World {
         ReplyToken(self.next_token)
     }
 
-    fn take(&mut self, step: TransactionResult) {
+    fn take(&mut self, step: TxnCoordinatorResult) {
         for (token, reply) in step.replies {
             assert!(self.replies.insert(token, reply).is_none(), "{token:?} is answered twice");
         }
@@ -80,19 +80,19 @@ impl World {
         }
         for call in step.calls {
             let answer = match call {
-                ClusterCall::AllocateProducerId => {
+                TxnCoordinatorRpc::AllocateProducerId => {
                     self.next_id += 1;
-                    ClusterCallResult::ProducerId(Ok(self.next_id))
+                    TxnCoordinatorRpcResult::ProducerId(Ok(self.next_id))
                 }
-                ClusterCall::WriteMarker(marker) if self.holds_markers => {
+                TxnCoordinatorRpc::WriteMarker(marker) if self.holds_markers => {
                     self.markers.push_back(marker);
                     continue;
                 }
-                ClusterCall::WriteMarker(marker) => {
+                TxnCoordinatorRpc::WriteMarker(marker) => {
                     self.written.push(marker.clone());
-                    ClusterCallResult::Marked(marker)
+                    TxnCoordinatorRpcResult::Marked(marker)
                 }
-                ClusterCall::Rest(id) => {
+                TxnCoordinatorRpc::Rest(id) => {
                     self.resting.push(id);
                     continue;
                 }
@@ -106,11 +106,11 @@ impl World {
     fn deliver(&mut self) {
         while let Some(marker) = self.markers.pop_front() {
             self.written.push(marker.clone());
-            let step = self.shard.on_answer(ClusterCallResult::Marked(marker), self.now);
+            let step = self.shard.on_answer(TxnCoordinatorRpcResult::Marked(marker), self.now);
             self.take(step);
         }
         for id in std::mem::take(&mut self.resting) {
-            let step = self.shard.on_answer(ClusterCallResult::Rested(id), self.now);
+            let step = self.shard.on_answer(TxnCoordinatorRpcResult::Rested(id), self.now);
             self.take(step);
         }
     }
@@ -126,9 +126,9 @@ impl World {
         self.now = end;
     }
 
-    fn init(&mut self, id: &str, current: Option<ProducerIdAndEpoch>) -> InitReply {
+    fn init(&mut self, id: &str, current: Option<ProducerIdAndEpoch>) -> InitTxnProducerReply {
         let token = self.token();
-        let request = InitRequest { transactional_id: id.to_owned(), timeout_ms: TIMEOUT, current };
+        let request = InitTxnProducerRequest { transactional_id: id.to_owned(), timeout_ms: TIMEOUT, current };
         let step = self.shard.init(token.into(), request, self.now);
         self.take(step);
         match &self.replies[&token] {
@@ -143,14 +143,14 @@ impl World {
         let step = self.shard.join(token.into(), &request, self.now);
         self.take(step);
         match &self.replies[&token] {
-            Reply::Join(AddPartitionsReply(code)) => *code,
+            Reply::Join(AddTxnPartitionsReply(code)) => *code,
             other => panic!("{other:?} is no answer to AddPartitionsToTxn"),
         }
     }
 
-    fn end(&mut self, id: &str, producer: ProducerIdAndEpoch, committed: bool, version: i16) -> EndReply {
+    fn end(&mut self, id: &str, producer: ProducerIdAndEpoch, committed: bool, version: i16) -> EndTransactionReply {
         let token = self.token();
-        let request = EndRequest { transactional_id: id.to_owned(), producer, committed, version };
+        let request = EndTransactionRequest { transactional_id: id.to_owned(), producer, committed, version };
         let step = self.shard.end(token.into(), request, self.now);
         self.take(step);
         match &self.replies[&token] {
@@ -186,8 +186,8 @@ impl World {
     }
 
     /// Returns the shard of the next coordinator, before it sends any marker.
-    fn restarted(&self) -> TransactionShard {
-        let mut shard = TransactionShard::new(self.shard.config.clone());
+    fn restarted(&self) -> TxnCoordinatorShard {
+        let mut shard = TxnCoordinatorShard::new(self.shard.config.clone());
         for (key, value) in &self.log {
             shard.replay(key.clone(), value.clone(), None).unwrap();
         }
@@ -206,9 +206,9 @@ impl World {
     }
 }
 
-fn join(id: &str, producer: ProducerIdAndEpoch, partitions: &[i32], version: i16) -> AddPartitionsRequest {
+fn join(id: &str, producer: ProducerIdAndEpoch, partitions: &[i32], version: i16) -> AddTxnPartitionsRequest {
     let partitions = partitions.iter().map(|partition| TopicPartition::new("t", *partition)).collect();
-    AddPartitionsRequest { transactional_id: id.to_owned(), producer, partitions, version }
+    AddTxnPartitionsRequest { transactional_id: id.to_owned(), producer, partitions, version }
 }
 
 fn epoch(producer: ProducerIdAndEpoch, epoch: i16) -> ProducerIdAndEpoch {

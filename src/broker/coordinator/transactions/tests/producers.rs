@@ -24,7 +24,7 @@ fn invalid_requests_are_refused_before_anything_is_written() {
     assert_eq!(world.end("a", unknown, true, 2), Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING));
     for (timeout_ms, expected) in [(0, false), (-1, false), (900_000, true), (900_001, false)] {
         let token = world.token();
-        let request = InitRequest { transactional_id: "a".to_owned(), timeout_ms, current: None };
+        let request = InitTxnProducerRequest { transactional_id: "a".to_owned(), timeout_ms, current: None };
         let step = world.shard.init(token.into(), request, world.now);
         world.take(step);
         let accepted = matches!(world.replies[&token], Reply::Init(Ok(_)));
@@ -81,10 +81,10 @@ fn after_the_last_epoch_there_is_a_new_producer_id() {
 #[test]
 fn without_a_producer_id_at_hand_the_client_asks_again() {
     let mut world = World::at(2);
-    let request = InitRequest { transactional_id: "a".to_owned(), timeout_ms: TIMEOUT, current: None };
+    let request = InitTxnProducerRequest { transactional_id: "a".to_owned(), timeout_ms: TIMEOUT, current: None };
     let step = world.shard.init(ReplyToken(1).into(), request, world.now);
-    assert_eq!((step.calls, step.replies.len()), (vec![ClusterCall::AllocateProducerId], 0));
-    let step = world.shard.on_answer(ClusterCallResult::ProducerId(Err(ErrorCode::REQUEST_TIMED_OUT)), world.now);
+    assert_eq!((step.calls, step.replies.len()), (vec![TxnCoordinatorRpc::AllocateProducerId], 0));
+    let step = world.shard.on_answer(TxnCoordinatorRpcResult::ProducerId(Err(ErrorCode::REQUEST_TIMED_OUT)), world.now);
     assert_eq!(step.replies, [(ReplyToken(1), Reply::Init(Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)))]);
     assert!(world.shard.stored("a").is_none());
 }

@@ -72,10 +72,10 @@ fn happen(world: &mut World, clients: &mut [Option<Client>; 2], version: i16, ev
     }
 }
 
-fn stored(shard: &TransactionShard) -> Vec<(String, Transaction)> {
+fn stored(shard: &TxnCoordinatorShard) -> Vec<(String, TransactionMetadata)> {
     let entries = shard.entries.iter().filter_map(|(id, entry)| Some((id.clone(), entry.stored.clone()?)));
     // The last epoch is not in the log.
-    entries.map(|(id, transaction)| (id, Transaction { last_epoch: -1, ..transaction })).collect()
+    entries.map(|(id, transaction)| (id, TransactionMetadata { last_epoch: -1, ..transaction })).collect()
 }
 
 proptest! {

@@ -12,7 +12,7 @@ use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 use rustix::process::{Flock, FlockType};
 
-use crate::fs::map::FileMap;
+use crate::fs::map::ReadOnlyMmap;
 use crate::fs::{FileStat, MappedFile, VolumeSpace};
 
 /// The maximum number of parts in one vectored write (Linux's `IOV_MAX`).
@@ -161,5 +161,5 @@ pub(super) fn write_at(file: &fs::File, mut position: u64, mut parts: &mut [IoSl
 }
 
 pub(super) fn map(file: &fs::File, len: u64) -> io::Result<Arc<dyn MappedFile>> {
-    Ok(Arc::new(FileMap::new(file, len)?))
+    Ok(Arc::new(ReadOnlyMmap::new(file, len)?))
 }

@@ -6,7 +6,7 @@ use strandline_protocol::{ErrorCode, Str};
 
 use super::super::failover::tests::{apply, cluster, fence, isr_request, unfence};
 use super::*;
-use crate::plan::{self, Registration};
+use crate::plan::{self, NewBrokerRegistration};
 use crate::records::{FeatureLevelRecord, MetadataRecord};
 
 /// A partition on brokers 1, 2 and 3 with a minimum of two in-sync replicas. Replicas stay eligible.
@@ -28,7 +28,8 @@ pub(in crate::plan) fn restart(image: &mut MetadataImage, id: NodeId, clean: boo
     let known = image.broker(id).unwrap();
     let previous_epoch = if clean { known.epoch } else { -1 };
     let log_dir = known.log_dirs[0];
-    let start = Registration { previous_epoch, ..Registration::new(id, ("localhost", 9092), log_dir) };
+    let start =
+        NewBrokerRegistration { previous_epoch, ..NewBrokerRegistration::new(id, ("localhost", 9092), log_dir) };
     let records = plan::register_broker(image, &start, false).unwrap();
     apply(image, records);
 }

@@ -7,8 +7,12 @@ use super::*;
 const HOUR: i64 = 3_600_000;
 const DAY: i64 = 24 * HOUR;
 
-fn rules() -> TokenRules {
-    TokenRules { key: TokenKey::new(&Secret::new("hush")).unwrap(), max_lifetime: 7 * DAY, period: DAY }
+fn rules() -> DelegationTokenConfig {
+    DelegationTokenConfig {
+        key: DelegationTokenSecretKey::new(&Secret::new("hush")).unwrap(),
+        max_lifetime: 7 * DAY,
+        period: DAY,
+    }
 }
 
 fn user(name: &str) -> Principal {
@@ -31,8 +35,12 @@ struct Story {
 
 impl Story {
     fn begin(max_lifetime: i64) -> Story {
-        let new_token =
-            NewToken { owner: user("owner"), requester: user("owner"), renewers: vec![user("renewer")], max_lifetime };
+        let new_token = NewDelegationToken {
+            owner: user("owner"),
+            requester: user("owner"),
+            renewers: vec![user("renewer")],
+            max_lifetime,
+        };
         let (token, records) = create_token(&rules(), new_token, 0);
         let mut image = MetadataImage::default();
         apply(&mut image, records);

@@ -5,14 +5,14 @@ use strandline_common::ids::Uuid;
 use super::super::configs::config_record;
 use super::super::failover::tests::apply;
 use super::*;
-use crate::plan::{Registration, register_broker, unfence_broker};
+use crate::plan::{NewBrokerRegistration, register_broker, unfence_broker};
 
 /// Creates a cluster of this version with brokers 1 and 2, with or without eligible replicas.
 fn cluster(eligible: bool) -> MetadataImage {
     let mut image = MetadataImage::default();
     apply(&mut image, bootstrap(1).into_iter().take(if eligible { 3 } else { 1 }));
     for id in [1, 2] {
-        let registration = Registration::new(id, ("localhost", 9092), Uuid::random());
+        let registration = NewBrokerRegistration::new(id, ("localhost", 9092), Uuid::random());
         let records = register_broker(&image, &registration, false).unwrap();
         apply(&mut image, records);
         let records = unfence_broker(&image, id);
@@ -68,7 +68,7 @@ fn upgrading_enables_eligible_leader_replicas() {
 fn an_old_broker_blocks_the_feature_until_it_registers_again() {
     let mut image = MetadataImage::default();
     apply(&mut image, bootstrap(1).into_iter().take(1));
-    let mut registration = Registration::new(1, ("localhost", 9092), Uuid::random());
+    let mut registration = NewBrokerRegistration::new(1, ("localhost", 9092), Uuid::random());
     let features = std::mem::take(&mut registration.features);
     let records = register_broker(&image, &registration, false).unwrap();
     apply(&mut image, records);
@@ -77,7 +77,7 @@ fn an_old_broker_blocks_the_feature_until_it_registers_again() {
         "Invalid update version 1 for feature eligible.leader.replicas.version. Broker 1 does not support this feature."
     );
     // It is the only broker, and nothing else has changed.
-    let started = Registration { features, incarnation_id: Uuid::random(), ..registration };
+    let started = NewBrokerRegistration { features, incarnation_id: Uuid::random(), ..registration };
     let records = register_broker(&image, &started, false).unwrap();
     apply(&mut image, records);
     assert!(update_features(&image, 1, &[up(1)], 1).is_ok());
@@ -149,7 +149,7 @@ fn an_upgraded_cluster_serves_share_groups_after_its_last_broker_unless_they_are
     let mut image = MetadataImage::default();
     apply(&mut image, bootstrap(1).into_iter().take(3));
     let register = |image: &mut MetadataImage, id: NodeId, features: usize| {
-        let mut registration = Registration::new(id, ("localhost", 9092), Uuid([id as u8; 16]));
+        let mut registration = NewBrokerRegistration::new(id, ("localhost", 9092), Uuid([id as u8; 16]));
         registration.features.truncate(features);
         let records = register_broker(image, &registration, false).unwrap();
         apply(image, records);

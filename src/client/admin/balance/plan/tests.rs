@@ -9,18 +9,21 @@ use strandline_common::clock::SystemClock;
 use super::*;
 
 /// Returns open brokers from id 0, with these racks.
-fn brokers(racks: impl IntoIterator<Item = usize>) -> Vec<Broker> {
-    (0..).zip(racks).map(|(id, rack)| Broker { id, rack: Some(rack.to_string()), role: BrokerRole::Open }).collect()
+fn brokers(racks: impl IntoIterator<Item = usize>) -> Vec<BalancerBroker> {
+    (0..)
+        .zip(racks)
+        .map(|(id, rack)| BalancerBroker { id, rack: Some(rack.to_string()), role: BrokerPlacementRole::Open })
+        .collect()
 }
 
 /// Returns partitions of these sizes, with consecutive replicas on the first `used` brokers.
-fn striped(sizes: impl IntoIterator<Item = u64>, factor: NodeId, used: NodeId) -> Vec<Partition> {
+fn striped(sizes: impl IntoIterator<Item = u64>, factor: NodeId, used: NodeId) -> Vec<BalancerPartition> {
     let partition =
-        |(first, bytes)| Partition { replicas: (first..first + factor).map(|id| id % used).collect(), bytes };
+        |(first, bytes)| BalancerPartition { replicas: (first..first + factor).map(|id| id % used).collect(), bytes };
     (0..).zip(sizes).map(partition).collect()
 }
 
-fn applied(partitions: &[Partition], plan: &BalancePlan) -> Vec<Partition> {
+fn applied(partitions: &[BalancerPartition], plan: &BalancePlan) -> Vec<BalancerPartition> {
     let mut after = partitions.to_vec();
     for (index, target) in &plan.moves {
         after[*index].replicas.clone_from(target);
@@ -28,19 +31,23 @@ fn applied(partitions: &[Partition], plan: &BalancePlan) -> Vec<Partition> {
     after
 }
 
-fn sums(brokers: &[Broker], partitions: &[Partition], of: impl Fn(&Partition, NodeId) -> u64) -> Vec<u64> {
+fn sums(
+    brokers: &[BalancerBroker],
+    partitions: &[BalancerPartition],
+    of: impl Fn(&BalancerPartition, NodeId) -> u64,
+) -> Vec<u64> {
     brokers.iter().map(|broker| partitions.iter().map(|partition| of(partition, broker.id)).sum()).collect()
 }
 
-fn bytes(partition: &Partition, id: NodeId) -> u64 {
+fn bytes(partition: &BalancerPartition, id: NodeId) -> u64 {
     partition.bytes * replicas(partition, id)
 }
 
-fn replicas(partition: &Partition, id: NodeId) -> u64 {
+fn replicas(partition: &BalancerPartition, id: NodeId) -> u64 {
     partition.replicas.contains(&id).into()
 }
 
-fn leaders(partition: &Partition, id: NodeId) -> u64 {
+fn leaders(partition: &BalancerPartition, id: NodeId) -> u64 {
     (partition.replicas[0] == id).into()
 }
 
@@ -50,12 +57,12 @@ fn spread(values: &[u64]) -> (f64, f64) {
     (mean, values.iter().map(|value| (*value as f64 - mean).abs()).fold(0.0, f64::max))
 }
 
-fn racks(brokers: &[Broker], replicas: &[NodeId]) -> usize {
+fn racks(brokers: &[BalancerBroker], replicas: &[NodeId]) -> usize {
     replicas.iter().map(|id| &brokers[*id as usize].rack).collect::<BTreeSet<_>>().len()
 }
 
 /// Returns the sum of `of` over all new replicas.
-fn copied(before: &[Partition], plan: &BalancePlan, of: impl Fn(&Partition) -> u64) -> u64 {
+fn copied(before: &[BalancerPartition], plan: &BalancePlan, of: impl Fn(&BalancerPartition) -> u64) -> u64 {
     let new = |(index, target): &(usize, Vec<NodeId>)| {
         of(&before[*index]) * target.iter().filter(|id| !before[*index].replicas.contains(id)).count() as u64
     };
@@ -63,7 +70,7 @@ fn copied(before: &[Partition], plan: &BalancePlan, of: impl Fn(&Partition) -> u
 }
 
 /// Any cluster with at most this many racks, whose last brokers may be empty.
-fn clusters(racks: usize) -> impl Strategy<Value = (Vec<Broker>, Vec<Partition>)> {
+fn clusters(racks: usize) -> impl Strategy<Value = (Vec<BalancerBroker>, Vec<BalancerPartition>)> {
     let size = prop_oneof![Just(0), 1..1_000_u64, 900..1_000_u64, 1..20_000_u64];
     let partitions = prop::collection::vec((size, 1..4_usize), 0..120);
     (prop::collection::vec(0..racks, 1..9), 1..9_usize, partitions, any::<u64>()).prop_map(
@@ -72,7 +79,7 @@ fn clusters(racks: usize) -> impl Strategy<Value = (Vec<Broker>, Vec<Partition>)
             let mut random = StdRng::seed_from_u64(seed);
             let partition = |(bytes, factor)| {
                 ids.shuffle(&mut random);
-                Partition { replicas: ids.iter().copied().take(factor).collect(), bytes }
+                BalancerPartition { replicas: ids.iter().copied().take(factor).collect(), bytes }
             };
             (brokers(racks), sizes.into_iter().map(partition).collect())
         },
@@ -83,7 +90,7 @@ proptest! {
     #[test]
     fn a_balance_keeps_factors_and_racks_and_is_final((mut brokers, before) in clusters(4), closed in 0..20_usize) {
         if let Some(broker) = brokers.get_mut(closed) {
-            broker.role = BrokerRole::Closed;
+            broker.role = BrokerPlacementRole::Closed;
         }
         let plan = balance(&brokers, &before);
         for (index, target) in &plan.moves {
@@ -121,9 +128,9 @@ proptest! {
 
     #[test]
     fn a_drain_moves_exactly_the_replicas_of_its_brokers((mut brokers, before) in clusters(4), count in 1..3_usize) {
-        brokers.iter_mut().take(count).for_each(|broker| broker.role = BrokerRole::Leaving);
+        brokers.iter_mut().take(count).for_each(|broker| broker.role = BrokerPlacementRole::Leaving);
         let remaining: Vec<NodeId> = brokers.iter().skip(count).map(|broker| broker.id).collect();
-        let going = |partition: &Partition| partition.replicas.iter().filter(|id| !remaining.contains(id)).count();
+        let going = |partition: &BalancerPartition| partition.replicas.iter().filter(|id| !remaining.contains(id)).count();
         let plan = match drain(&brokers, &before) {
             Ok(plan) => plan,
             Err(TooFewBrokers { partition }) => {
@@ -148,7 +155,7 @@ proptest! {
 #[test]
 fn a_drain_of_an_even_cluster_leaves_it_even() {
     let (mut brokers, before) = (brokers([0; 6]), striped((0..300).map(|index| 500 + index * 7 % 1_000), 3, 6));
-    brokers[5].role = BrokerRole::Leaving;
+    brokers[5].role = BrokerPlacementRole::Leaving;
     let after = applied(&before, &drain(&brokers, &before).unwrap());
     for quantity in [bytes, replicas, leaders] {
         let (mean, distance) = spread(&sums(&brokers[..5], &after, quantity));
@@ -158,14 +165,14 @@ fn a_drain_of_an_even_cluster_leaves_it_even() {
 
 #[test]
 fn two_replicas_are_exchanged_if_no_single_one_fits() {
-    let on = |id, bytes| Partition { replicas: vec![id], bytes };
+    let on = |id, bytes| BalancerPartition { replicas: vec![id], bytes };
     let (brokers, before) = (brokers([0, 0]), [on(0, 600), on(0, 600), on(1, 400), on(1, 400)]);
     assert_eq!(sums(&brokers, &applied(&before, &balance(&brokers, &before)), bytes), [1_000, 1_000]);
 }
 
 #[test]
 fn the_lead_passes_along_a_chain_of_brokers() {
-    let on = |replicas: [NodeId; 2]| Partition { replicas: replicas.to_vec(), bytes: 0 };
+    let on = |replicas: [NodeId; 2]| BalancerPartition { replicas: replicas.to_vec(), bytes: 0 };
     let (brokers, before) = (brokers([0; 3]), [on([0, 1]), on([0, 1]), on([1, 2])]);
     let mut layout = ReplicaLayout::new(&brokers, &before);
     layout.even_leaders(&[true; 3]);

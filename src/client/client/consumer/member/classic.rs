@@ -23,20 +23,21 @@ use std::time::Duration;
 
 use strandline_common::ids::TopicPartition;
 use strandline_network::metadata::ClusterView;
-use strandline_network::offsets::{self, CommitIdentity};
+use strandline_network::offsets::{self, OffsetCommitIdentity};
 use strandline_protocol::embedded::read_assignment;
 use strandline_protocol::messages::heartbeat::HeartbeatRequest;
 use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
 use strandline_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::plan::{AssignmentInput, AssignmentResult};
+use super::plan::{GroupAssignmentInput, GroupAssignmentResult};
 use super::{
-    CommitErrorAction, CommonMemberState, LEAVE_ATTEMPTS, LeaveRequest, MemberConfig, MemberEffects, MemberRequest,
-    MemberResponse, Membership, PollTimer, RemovalReason, earliest, is_unauthorized,
+    CommitErrorAction, CommonMemberState, GroupMemberConfig, GroupMemberEffects, GroupMemberRequest,
+    GroupMemberResponse, GroupMembership, LEAVE_ATTEMPTS, LeaveGroupParams, MemberRemovalReason, PollTimer, earliest,
+    is_unauthorized,
 };
 use crate::consumer::RebalanceEvent;
-use crate::consumer::assignor::{Assignor, Member};
+use crate::consumer::assignor::{AssignorMember, PartitionAssignor};
 use crate::consumer::protocol::write_subscription;
 use crate::{ClientError, Result};
 
@@ -45,7 +46,7 @@ const PROTOCOL_TYPE: &str = "consumer";
 
 /// How far the current rebalance has come.
 #[derive(Debug)]
-enum Rebalance {
+enum RebalanceProgress {
     /// None is necessary.
     Settled,
     /// The next poll begins one.
@@ -61,13 +62,13 @@ enum Rebalance {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RebalanceStage {
     Join,
-    Assign(Assignor),
+    Assign(PartitionAssignor),
     Sync,
 }
 
 /// A LeaveGroup in progress.
 #[derive(Debug)]
-struct PendingLeave {
+struct PendingLeaveGroup {
     /// The member's id, or the ticket of the JoinGroup whose response has it.
     member_id: std::result::Result<String, u64>,
     reason: &'static str,
@@ -87,7 +88,7 @@ pub struct ClassicMember {
     generation: i32,
     /// The id and the generation for commits.
     committer: (String, i32),
-    rebalance: Rebalance,
+    rebalance: RebalanceProgress,
     /// The number of consecutive attempts to join that failed.
     failures: u32,
     /// The topics of the last JoinGroup.
@@ -108,18 +109,18 @@ pub struct ClassicMember {
     heartbeat_failures: u32,
     /// Whether a heartbeat reported a newer generation while JoinGroup has no answer.
     is_behind: bool,
-    farewells: Vec<PendingLeave>,
+    farewells: Vec<PendingLeaveGroup>,
 }
 
 impl ClassicMember {
     /// Creates a member that joins with the first poll.
-    pub fn new(settings: MemberConfig) -> ClassicMember {
+    pub fn new(settings: GroupMemberConfig) -> ClassicMember {
         ClassicMember {
             common: CommonMemberState::new(settings),
             member_id: String::new(),
             generation: -1,
             committer: (String::new(), -1),
-            rebalance: Rebalance::Due,
+            rebalance: RebalanceProgress::Due,
             failures: 0,
             topics: BTreeSet::new(),
             counts: None,
@@ -142,7 +143,7 @@ impl ClassicMember {
 
     /// Returns whether the member is in the group, or about to join it.
     fn is_active(&self) -> bool {
-        self.generation >= 0 || !matches!(self.rebalance, Rebalance::Settled | Rebalance::Due)
+        self.generation >= 0 || !matches!(self.rebalance, RebalanceProgress::Settled | RebalanceProgress::Due)
     }
 
     fn instance_id(&self) -> Option<Str> {
@@ -150,12 +151,12 @@ impl ClassicMember {
     }
 
     /// Does what is due, and ends the step.
-    fn advance(&mut self, now: Duration) -> MemberEffects {
+    fn advance(&mut self, now: Duration) -> GroupMemberEffects {
         if self.is_active() && self.common.is_forgotten(now) {
             self.begin_leaving("no poll for max.poll.interval.ms", now);
-            self.remove(RemovalReason::NotPolled);
+            self.remove(MemberRemovalReason::NotPolled);
         }
-        if matches!(self.rebalance, Rebalance::Again(at) if at <= now) {
+        if matches!(self.rebalance, RebalanceProgress::Again(at) if at <= now) {
             self.join();
         }
         if self.generation >= 0 && self.heartbeat.is_none() && self.heartbeat_at <= now {
@@ -163,7 +164,7 @@ impl ClassicMember {
         }
         self.send_farewells(now);
         let heartbeat_at = (self.generation >= 0 && self.heartbeat.is_none()).then_some(self.heartbeat_at);
-        let join_at = if let Rebalance::Again(at) = self.rebalance { Some(at) } else { None };
+        let join_at = if let RebalanceProgress::Again(at) = self.rebalance { Some(at) } else { None };
         let deadline = self.common.poll_deadline(now).filter(|_| self.is_active());
         let waiting = self.farewells.iter().filter(|farewell| farewell.ticket.is_none() && farewell.member_id.is_ok());
         let farewell_at = waiting.map(|farewell| farewell.at).min();
@@ -188,7 +189,7 @@ impl ClassicMember {
     /// Returns partitions to the caller as revoked. The next poll begins a rebalance.
     fn revoke(&mut self, partitions: Vec<TopicPartition>) {
         self.revoked = partitions.iter().cloned().collect();
-        self.rebalance = Rebalance::Due;
+        self.rebalance = RebalanceProgress::Due;
         self.common.events.push(RebalanceEvent::Revoked(partitions));
     }
 
@@ -196,7 +197,7 @@ impl ClassicMember {
         let settings = &self.common.settings;
         // For the group, a member without an id owns nothing.
         let is_known = !self.member_id.is_empty();
-        let member = Member {
+        let member = AssignorMember {
             id: self.member_id.clone(),
             instance_id: settings.instance_id.clone(),
             topics: self.topics.clone(),
@@ -219,12 +220,12 @@ impl ClassicMember {
             reason: None,
         };
         self.is_behind = false;
-        self.ask(RebalanceStage::Join, MemberRequest::Join(request));
+        self.ask(RebalanceStage::Join, GroupMemberRequest::Join(request));
     }
 
-    fn ask(&mut self, stage: RebalanceStage, request: MemberRequest) {
+    fn ask(&mut self, stage: RebalanceStage, request: GroupMemberRequest) {
         let ticket = self.common.ask(request);
-        self.rebalance = Rebalance::Requested { stage, ticket, is_sent: false };
+        self.rebalance = RebalanceProgress::Requested { stage, ticket, is_sent: false };
     }
 
     fn joined(&mut self, response: &JoinGroupResponse, now: Duration) {
@@ -237,14 +238,14 @@ impl ClassicMember {
             code => return self.not_joined(code, "joining", now),
         }
         let group = &self.common.settings.group;
-        let assignor = response.protocol_name.as_deref().and_then(Assignor::from_name);
+        let assignor = response.protocol_name.as_deref().and_then(PartitionAssignor::from_name);
         let Some(assignor) = assignor.filter(|assignor| self.common.settings.assignors.contains(assignor)) else {
             let name = response.protocol_name.as_deref().unwrap_or_default();
             let text = format!("group {group} uses the assignor {name:?}, which this consumer does not support");
             return self.fail(ClientError::invalid(text));
         };
         let leads = response.leader == response.member_id;
-        let plan = if leads { AssignmentInput::read(group, assignor, response).map(Some) } else { Ok(None) };
+        let plan = if leads { GroupAssignmentInput::read(group, assignor, response).map(Some) } else { Ok(None) };
         self.member_id = response.member_id.to_string();
         self.generation = response.generation_id;
         self.committer = (self.member_id.clone(), self.generation);
@@ -255,13 +256,13 @@ impl ClassicMember {
         self.heartbeat_at = now + self.common.settings.heartbeat_interval;
         self.counts = None;
         match plan {
-            Ok(Some(plan)) => self.ask(RebalanceStage::Assign(assignor), MemberRequest::Assign(plan)),
+            Ok(Some(plan)) => self.ask(RebalanceStage::Assign(assignor), GroupMemberRequest::Assign(plan)),
             Ok(None) => self.sync(assignor, Vec::new()),
             Err(error) => self.fail(error),
         }
     }
 
-    fn sync(&mut self, assignor: Assignor, assignments: Vec<SyncGroupRequestAssignment>) {
+    fn sync(&mut self, assignor: PartitionAssignor, assignments: Vec<SyncGroupRequestAssignment>) {
         let request = SyncGroupRequest {
             group_id: self.common.settings.group.as_str().into(),
             generation_id: self.generation,
@@ -271,7 +272,7 @@ impl ClassicMember {
             protocol_name: Some(Str::from_static(assignor.name())),
             assignments,
         };
-        self.ask(RebalanceStage::Sync, MemberRequest::Sync(request));
+        self.ask(RebalanceStage::Sync, GroupMemberRequest::Sync(request));
     }
 
     fn synced(&mut self, response: SyncGroupResponse, now: Duration) {
@@ -281,7 +282,7 @@ impl ClassicMember {
         self.accepted(now);
         self.failures = 0;
         match read_assignment(response.assignment) {
-            Ok(assignment) => self.rebalance = Rebalance::Assigned(assignment),
+            Ok(assignment) => self.rebalance = RebalanceProgress::Assigned(assignment),
             Err(cause) => {
                 let group = &self.common.settings.group;
                 self.fail(ClientError::invalid(format!("could not decode the assignment from group {group}: {cause}")));
@@ -294,13 +295,13 @@ impl ClassicMember {
         let error = ClientError::kafka(code, format!("{action} group {}", self.common.settings.group));
         match code {
             ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION => {
-                self.remove(RemovalReason::ByCoordinator(code));
+                self.remove(MemberRemovalReason::ByCoordinator(code));
                 if !self.is_lost {
                     self.join_again(now);
                 }
             }
             ErrorCode::FENCED_INSTANCE_ID => {
-                self.remove(RemovalReason::ByCoordinator(code));
+                self.remove(MemberRemovalReason::ByCoordinator(code));
                 self.common.error = Some(error);
             }
             ErrorCode::REBALANCE_IN_PROGRESS => self.join_again(now),
@@ -315,17 +316,17 @@ impl ClassicMember {
     /// Sends JoinGroup again: at once after the first failure, otherwise after a delay.
     fn join_again(&mut self, now: Duration) {
         self.failures += 1;
-        self.rebalance = Rebalance::Again(now + self.common.settings.backoff(self.failures - 1));
+        self.rebalance = RebalanceProgress::Again(now + self.common.settings.backoff(self.failures - 1));
     }
 
     fn join_later(&mut self, now: Duration) {
         self.failures += 1;
-        self.rebalance = Rebalance::Again(now + self.common.settings.backoff(self.failures));
+        self.rebalance = RebalanceProgress::Again(now + self.common.settings.backoff(self.failures));
     }
 
     /// Returns an error to the caller. The poll after it joins again.
     fn fail(&mut self, error: ClientError) {
-        self.rebalance = Rebalance::Due;
+        self.rebalance = RebalanceProgress::Due;
         self.common.error = Some(error);
     }
 
@@ -337,7 +338,7 @@ impl ClassicMember {
     /// Handles a request that the coordinator did not permit. It removes a member whose heartbeats are all refused.
     fn refused(&mut self, code: ErrorCode, now: Duration) {
         if is_unauthorized(code) && self.generation >= 0 && self.common.is_refused_for_long(now) {
-            self.remove(RemovalReason::ByCoordinator(code));
+            self.remove(MemberRemovalReason::ByCoordinator(code));
         }
     }
 
@@ -348,30 +349,30 @@ impl ClassicMember {
             member_id: self.member_id.as_str().into(),
             group_instance_id: self.instance_id(),
         };
-        self.heartbeat = Some(self.common.ask(MemberRequest::Heartbeat(request)));
+        self.heartbeat = Some(self.common.ask(GroupMemberRequest::Heartbeat(request)));
         self.heartbeat_at = now + self.common.settings.heartbeat_interval;
     }
 
     /// Handles the answer to the heartbeat of the current generation; `None` if there was none.
     fn heartbeat_answered(&mut self, code: Option<ErrorCode>, now: Duration) {
         self.heartbeat = None;
-        let joins = matches!(self.rebalance, Rebalance::Requested { stage: RebalanceStage::Join, .. });
+        let joins = matches!(self.rebalance, RebalanceProgress::Requested { stage: RebalanceStage::Join, .. });
         match code {
             Some(ErrorCode::NONE) => self.accepted(now),
             Some(ErrorCode::REBALANCE_IN_PROGRESS) => {
                 self.accepted(now);
-                if matches!(self.rebalance, Rebalance::Settled) {
-                    self.rebalance = Rebalance::Due;
+                if matches!(self.rebalance, RebalanceProgress::Settled) {
+                    self.rebalance = RebalanceProgress::Due;
                 }
             }
             // The response to JoinGroup has the new generation. It may be late, or lost.
             Some(ErrorCode::ILLEGAL_GENERATION) if joins && !self.is_behind => self.is_behind = true,
             Some(ErrorCode::ILLEGAL_GENERATION) if joins => self.join(),
             Some(code @ (ErrorCode::ILLEGAL_GENERATION | ErrorCode::UNKNOWN_MEMBER_ID)) => {
-                self.remove(RemovalReason::ByCoordinator(code));
+                self.remove(MemberRemovalReason::ByCoordinator(code));
             }
             Some(code @ ErrorCode::FENCED_INSTANCE_ID) => {
-                self.remove(RemovalReason::ByCoordinator(code));
+                self.remove(MemberRemovalReason::ByCoordinator(code));
                 let context = format!("heartbeat to group {}", self.common.settings.group);
                 self.common.error = Some(ClientError::kafka(code, context));
             }
@@ -387,26 +388,26 @@ impl ClassicMember {
     }
 
     /// Handles the end of the membership: the partitions are lost, and commits fail until the member has joined again.
-    fn remove(&mut self, removal: RemovalReason) {
+    fn remove(&mut self, removal: MemberRemovalReason) {
         self.common.removal = Some(removal);
         self.is_lost = !self.owned.is_empty();
         self.generation = -1;
         // Only the generation was wrong: the coordinator may still know the member, and wait for it.
-        if removal != RemovalReason::ByCoordinator(ErrorCode::ILLEGAL_GENERATION) {
+        if removal != MemberRemovalReason::ByCoordinator(ErrorCode::ILLEGAL_GENERATION) {
             self.member_id.clear();
         }
         self.previous = (Vec::new(), -1);
-        (self.rebalance, self.counts, self.heartbeat) = (Rebalance::Due, None, None);
+        (self.rebalance, self.counts, self.heartbeat) = (RebalanceProgress::Due, None, None);
     }
 
     /// Returns the new assignment to the caller.
     fn take(&mut self, assignment: Vec<TopicPartition>, topics: &BTreeSet<String>) {
         if assignment.iter().any(|name| !topics.contains(&name.topic)) {
             // The subscription has changed since the member joined.
-            self.rebalance = Rebalance::Due;
+            self.rebalance = RebalanceProgress::Due;
             return;
         }
-        self.rebalance = Rebalance::Settled;
+        self.rebalance = RebalanceProgress::Settled;
         let assignment: BTreeSet<_> = assignment.into_iter().collect();
         let revoked: Vec<_> = self.owned.keys().filter(|name| !assignment.contains(name)).cloned().collect();
         let added: Vec<_> = assignment.into_iter().filter(|name| !self.owned.contains_key(name)).collect();
@@ -434,10 +435,10 @@ impl ClassicMember {
         }
         let member_id = match self.rebalance {
             _ if !self.member_id.is_empty() => Ok(self.member_id.clone()),
-            Rebalance::Requested { stage: RebalanceStage::Join, ticket, is_sent: true } => Err(ticket),
+            RebalanceProgress::Requested { stage: RebalanceStage::Join, ticket, is_sent: true } => Err(ticket),
             _ => return,
         };
-        self.farewells.push(PendingLeave { member_id, reason, ticket: None, attempts: 0, at: now });
+        self.farewells.push(PendingLeaveGroup { member_id, reason, ticket: None, attempts: 0, at: now });
     }
 
     fn send_farewells(&mut self, now: Duration) {
@@ -447,20 +448,21 @@ impl ClassicMember {
                 && farewell.at <= now
             {
                 let group = self.common.settings.group.clone();
-                let leave = LeaveRequest { group, member_id: member_id.clone(), reason: farewell.reason };
-                farewell.ticket = Some(self.common.ask(MemberRequest::Leave(leave)));
+                let leave = LeaveGroupParams { group, member_id: member_id.clone(), reason: farewell.reason };
+                farewell.ticket = Some(self.common.ask(GroupMemberRequest::Leave(leave)));
                 farewell.attempts += 1;
             }
         }
     }
 
     /// Handles an answer that a farewell waits for. Returns whether there is one.
-    fn farewell_answered(&mut self, ticket: u64, answer: &Result<MemberResponse>, now: Duration) -> bool {
-        let is_awaited = |farewell: &PendingLeave| farewell.ticket == Some(ticket) || farewell.member_id == Err(ticket);
+    fn farewell_answered(&mut self, ticket: u64, answer: &Result<GroupMemberResponse>, now: Duration) -> bool {
+        let is_awaited =
+            |farewell: &PendingLeaveGroup| farewell.ticket == Some(ticket) || farewell.member_id == Err(ticket);
         let Some(at) = self.farewells.iter().position(is_awaited) else { return false };
         let farewell = &mut self.farewells[at];
         let is_over = match answer {
-            Ok(MemberResponse::Join(response)) => {
+            Ok(GroupMemberResponse::Join(response)) => {
                 farewell.member_id = Ok(response.member_id.to_string());
                 response.member_id.is_empty()
             }
@@ -478,14 +480,14 @@ impl ClassicMember {
     }
 }
 
-impl Membership for ClassicMember {
-    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> MemberEffects {
+impl GroupMembership for ClassicMember {
+    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> GroupMemberEffects {
         self.common.polls = PollTimer::Now;
         for name in std::mem::take(&mut self.revoked) {
             self.owned.remove(&name);
         }
         if let Some(error) = self.common.error.take() {
-            return MemberEffects { error: Some(error), ..self.advance(now) };
+            return GroupMemberEffects { error: Some(error), ..self.advance(now) };
         }
         if std::mem::take(&mut self.is_lost) {
             let lost: Vec<_> = std::mem::take(&mut self.owned).into_keys().collect();
@@ -495,12 +497,12 @@ impl Membership for ClassicMember {
             }
         }
         let Some(topics) = topics else { return self.advance(now) };
-        if matches!(self.rebalance, Rebalance::Settled) && (*topics != self.topics || self.is_outdated(view)) {
-            self.rebalance = Rebalance::Due;
+        if matches!(self.rebalance, RebalanceProgress::Settled) && (*topics != self.topics || self.is_outdated(view)) {
+            self.rebalance = RebalanceProgress::Due;
         }
-        match std::mem::replace(&mut self.rebalance, Rebalance::Due) {
-            Rebalance::Due => self.begin(topics),
-            Rebalance::Assigned(assignment) => self.take(assignment, topics),
+        match std::mem::replace(&mut self.rebalance, RebalanceProgress::Due) {
+            RebalanceProgress::Due => self.begin(topics),
+            RebalanceProgress::Assigned(assignment) => self.take(assignment, topics),
             other => self.rebalance = other,
         }
         self.advance(now)
@@ -510,12 +512,12 @@ impl Membership for ClassicMember {
         self.common.polls = PollTimer::until(end);
     }
 
-    fn wake(&mut self, now: Duration) -> MemberEffects {
+    fn wake(&mut self, now: Duration) -> GroupMemberEffects {
         self.advance(now)
     }
 
     fn send(&mut self, ticket: u64) -> bool {
-        if let Rebalance::Requested { ticket: current, is_sent, .. } = &mut self.rebalance
+        if let RebalanceProgress::Requested { ticket: current, is_sent, .. } = &mut self.rebalance
             && *current == ticket
         {
             *is_sent = true;
@@ -524,7 +526,7 @@ impl Membership for ClassicMember {
         self.heartbeat == Some(ticket) || self.farewells.iter().any(|farewell| farewell.ticket == Some(ticket))
     }
 
-    fn answered(&mut self, ticket: u64, answer: Result<MemberResponse>, now: Duration) -> MemberEffects {
+    fn answered(&mut self, ticket: u64, answer: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects {
         if self.farewell_answered(ticket, &answer, now) {
             return self.advance(now);
         }
@@ -532,27 +534,29 @@ impl Membership for ClassicMember {
             self.heartbeat_answered(answer.ok().map(|answer| answer.code()), now);
             return self.advance(now);
         }
-        let Rebalance::Requested { stage, ticket: current, .. } = self.rebalance else { return self.advance(now) };
+        let RebalanceProgress::Requested { stage, ticket: current, .. } = self.rebalance else {
+            return self.advance(now);
+        };
         if current != ticket {
             return self.advance(now);
         }
         match (stage, answer) {
-            (RebalanceStage::Join, Ok(MemberResponse::Join(response))) => self.joined(&response, now),
+            (RebalanceStage::Join, Ok(GroupMemberResponse::Join(response))) => self.joined(&response, now),
             (
                 RebalanceStage::Assign(assignor),
-                Ok(MemberResponse::Assigned(AssignmentResult { assignments, counts })),
+                Ok(GroupMemberResponse::Assigned(GroupAssignmentResult { assignments, counts })),
             ) => {
                 self.counts = Some(counts);
                 self.sync(assignor, assignments);
             }
-            (RebalanceStage::Sync, Ok(MemberResponse::Sync(response))) => self.synced(response, now),
+            (RebalanceStage::Sync, Ok(GroupMemberResponse::Sync(response))) => self.synced(response, now),
             (_, Err(error)) if !error.retriable() => self.fail(error),
             _ => self.join_later(now),
         }
         self.advance(now)
     }
 
-    fn leave(&mut self, reason: &'static str, now: Duration) -> MemberEffects {
+    fn leave(&mut self, reason: &'static str, now: Duration) -> GroupMemberEffects {
         self.begin_leaving(reason, now);
         let (settings, tickets) = (self.common.settings.clone(), self.common.tickets);
         let farewells = std::mem::take(&mut self.farewells);
@@ -565,10 +569,10 @@ impl Membership for ClassicMember {
         self.farewells.is_empty()
     }
 
-    fn committer(&self) -> CommitIdentity {
+    fn committer(&self) -> OffsetCommitIdentity {
         let (member_id, generation) = self.committer.clone();
-        let MemberConfig { group, instance_id, .. } = &self.common.settings;
-        CommitIdentity { group: group.clone(), generation, member_id, instance_id: instance_id.clone() }
+        let GroupMemberConfig { group, instance_id, .. } = &self.common.settings;
+        OffsetCommitIdentity { group: group.clone(), generation, member_id, instance_id: instance_id.clone() }
     }
 
     fn removal(&self) -> Option<ClientError> {
@@ -577,15 +581,15 @@ impl Membership for ClassicMember {
 
     fn commit_refused(
         &mut self,
-        committer: &CommitIdentity,
+        committer: &OffsetCommitIdentity,
         partitions: &[&TopicPartition],
         error: ClientError,
         now: Duration,
-    ) -> (CommitErrorAction, MemberEffects) {
+    ) -> (CommitErrorAction, GroupMemberEffects) {
         let is_kept = |name: &&TopicPartition| self.owned.get(name).is_some_and(|since| *since <= committer.generation);
         let keeps_all = !self.is_lost && partitions.iter().all(is_kept);
         let is_current = (committer.member_id.as_str(), committer.generation) == (&*self.committer.0, self.committer.1);
-        let stage = if let Rebalance::Requested { stage, .. } = self.rebalance { Some(stage) } else { None };
+        let stage = if let RebalanceProgress::Requested { stage, .. } = self.rebalance { Some(stage) } else { None };
         let verdict = match error.code() {
             Some(
                 code @ (ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION | ErrorCode::GROUP_ID_NOT_FOUND),
@@ -600,14 +604,14 @@ impl Membership for ClassicMember {
                     CommitErrorAction::RepeatLater
                 }
                 None => {
-                    self.remove(RemovalReason::ByCoordinator(code));
+                    self.remove(MemberRemovalReason::ByCoordinator(code));
                     CommitErrorAction::Refused(offsets::explained(error))
                 }
             },
             Some(ErrorCode::REBALANCE_IN_PROGRESS) if keeps_all && stage.is_some() => CommitErrorAction::RepeatLater,
             Some(ErrorCode::REBALANCE_IN_PROGRESS) => {
-                if matches!(self.rebalance, Rebalance::Settled) {
-                    self.rebalance = Rebalance::Due;
+                if matches!(self.rebalance, RebalanceProgress::Settled) {
+                    self.rebalance = RebalanceProgress::Due;
                 }
                 CommitErrorAction::Refused(offsets::explained(error))
             }

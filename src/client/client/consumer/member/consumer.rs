@@ -25,15 +25,15 @@ use std::time::Duration;
 
 use strandline_common::ids::{TopicPartition, Uuid};
 use strandline_network::metadata::ClusterView;
-use strandline_network::offsets::{self, CommitIdentity};
+use strandline_network::offsets::{self, OffsetCommitIdentity};
 use strandline_protocol::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{
-    CommitErrorAction, CommonMemberState, LEAVE_ATTEMPTS, MemberConfig, MemberEffects, MemberRequest, MemberResponse,
-    Membership, PollTimer, RemovalReason, earliest, is_unauthorized,
+    CommitErrorAction, CommonMemberState, GroupMemberConfig, GroupMemberEffects, GroupMemberRequest,
+    GroupMemberResponse, GroupMembership, LEAVE_ATTEMPTS, MemberRemovalReason, PollTimer, earliest, is_unauthorized,
 };
 use crate::consumer::RebalanceEvent;
 use crate::{ClientError, Result};
@@ -46,11 +46,11 @@ const LEAVES: i32 = -1;
 const LEAVES_FOR_A_WHILE: i32 = -2;
 
 /// A partition by the id of its topic.
-type Partition = (Uuid, i32);
+type TopicIdPartition = (Uuid, i32);
 
 /// The state of the membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum MemberPhase {
+enum GroupMemberPhase {
     /// Outside the group.
     Out,
     /// Its heartbeats have epoch 0.
@@ -81,9 +81,9 @@ struct OwnedPartition {
 
 /// What the coordinator knows of the member.
 #[derive(Debug, PartialEq, Eq)]
-struct ReportedState {
+struct SentHeartbeatFields {
     topics: BTreeSet<String>,
-    owned: BTreeSet<Partition>,
+    owned: BTreeSet<TopicIdPartition>,
 }
 
 /// A member of a consumer group; see the module.
@@ -91,7 +91,7 @@ struct ReportedState {
 pub struct ConsumerMember {
     common: CommonMemberState,
     member_id: String,
-    phase: MemberPhase,
+    phase: GroupMemberPhase,
     /// The epoch of the last response, also for commits; -1 if the member was never in the group, or has left.
     epoch: i32,
     /// Whether the caller has polled since the member left or was removed.
@@ -100,13 +100,13 @@ pub struct ConsumerMember {
     may_be_listed: bool,
     topics: BTreeSet<String>,
     /// `None` if the next heartbeat reports everything.
-    reported: Option<ReportedState>,
-    assigned: BTreeSet<Partition>,
+    reported: Option<SentHeartbeatFields>,
+    assigned: BTreeSet<TopicIdPartition>,
     /// Whether the assignment has changed since the owned partitions were last reported.
     is_unconfirmed: bool,
-    owned: BTreeMap<Partition, OwnedPartition>,
+    owned: BTreeMap<TopicIdPartition, OwnedPartition>,
     /// Owned partitions that were returned as revoked.
-    revoked: BTreeSet<Partition>,
+    revoked: BTreeSet<TopicIdPartition>,
     /// Whether the owned partitions are lost.
     is_lost: bool,
     heartbeat: Option<InFlightHeartbeat>,
@@ -117,11 +117,11 @@ pub struct ConsumerMember {
 
 impl ConsumerMember {
     /// Creates a member that joins with the first poll. Its id must be unique.
-    pub fn new(settings: MemberConfig, member_id: String) -> ConsumerMember {
+    pub fn new(settings: GroupMemberConfig, member_id: String) -> ConsumerMember {
         ConsumerMember {
             common: CommonMemberState::new(settings),
             member_id,
-            phase: MemberPhase::Out,
+            phase: GroupMemberPhase::Out,
             epoch: -1,
             is_wanted: false,
             may_be_listed: false,
@@ -139,11 +139,11 @@ impl ConsumerMember {
     }
 
     fn is_active(&self) -> bool {
-        matches!(self.phase, MemberPhase::Joining | MemberPhase::Member)
+        matches!(self.phase, GroupMemberPhase::Joining | GroupMemberPhase::Member)
     }
 
-    fn report(&self) -> ReportedState {
-        ReportedState { topics: self.topics.clone(), owned: self.owned.keys().copied().collect() }
+    fn report(&self) -> SentHeartbeatFields {
+        SentHeartbeatFields { topics: self.topics.clone(), owned: self.owned.keys().copied().collect() }
     }
 
     /// Returns whether the next heartbeat must report the owned partitions, because they are those of a new assignment.
@@ -152,12 +152,12 @@ impl ConsumerMember {
     }
 
     /// Does what is due, and ends the step.
-    fn advance(&mut self, now: Duration) -> MemberEffects {
-        if self.phase == MemberPhase::Out && self.is_wanted && !self.is_lost {
-            (self.phase, self.reported) = (MemberPhase::Joining, None);
+    fn advance(&mut self, now: Duration) -> GroupMemberEffects {
+        if self.phase == GroupMemberPhase::Out && self.is_wanted && !self.is_lost {
+            (self.phase, self.reported) = (GroupMemberPhase::Joining, None);
         }
         if self.is_active() && self.common.is_forgotten(now) {
-            self.remove(RemovalReason::NotPolled);
+            self.remove(MemberRemovalReason::NotPolled);
             self.begin_leaving(now);
         }
         if self.is_active() && self.heartbeat.is_none() {
@@ -174,14 +174,14 @@ impl ConsumerMember {
         let heartbeat_at = (self.is_active() && self.heartbeat.is_none()).then_some(self.heartbeat_at);
         let deadline = self.common.poll_deadline(now).filter(|_| self.is_active());
         let leave_at = match self.phase {
-            MemberPhase::Leaving { ticket: None, at, .. } if self.heartbeat.is_none() => Some(at),
+            GroupMemberPhase::Leaving { ticket: None, at, .. } if self.heartbeat.is_none() => Some(at),
             _ => None,
         };
         self.common.step(earliest([heartbeat_at, deadline, leave_at]))
     }
 
     fn send_heartbeat(&mut self) {
-        let (joins, settings) = (self.phase == MemberPhase::Joining, &self.common.settings);
+        let (joins, settings) = (self.phase == GroupMemberPhase::Joining, &self.common.settings);
         let report = self.report();
         let is_complete = self.reported.is_none();
         let last = self.reported.as_ref();
@@ -200,14 +200,14 @@ impl ConsumerMember {
             server_assignor: settings.remote_assignor.as_deref().filter(|_| is_complete).map(Str::from),
             topic_partitions: owned.map(by_topic),
         };
-        let ticket = self.common.ask(MemberRequest::ConsumerHeartbeat(request));
+        let ticket = self.common.ask(GroupMemberRequest::ConsumerHeartbeat(request));
         self.heartbeat = Some(InFlightHeartbeat { ticket, joins, is_sent: false, was_listed: self.may_be_listed });
         self.reported = Some(report);
         self.is_unconfirmed &= !confirms;
     }
 
     fn heartbeat_answered(&mut self, response: &ConsumerGroupHeartbeatResponse, now: Duration) {
-        (self.phase, self.epoch, self.failures) = (MemberPhase::Member, response.member_epoch, 0);
+        (self.phase, self.epoch, self.failures) = (GroupMemberPhase::Member, response.member_epoch, 0);
         (self.common.accepted_at, self.common.removal, self.common.error) = (now, None, None);
         let interval_ms = u64::try_from(response.heartbeat_interval_ms).unwrap_or_default().max(1);
         self.heartbeat_at = now + Duration::from_millis(interval_ms);
@@ -235,7 +235,7 @@ impl ConsumerMember {
             ErrorCode::FENCED_MEMBER_EPOCH | ErrorCode::UNKNOWN_MEMBER_ID => {
                 tracing::info!(group = self.common.settings.group, %code, "the group has removed this member");
                 self.may_be_listed &= code == ErrorCode::FENCED_MEMBER_EPOCH;
-                self.remove(RemovalReason::ByCoordinator(code));
+                self.remove(MemberRemovalReason::ByCoordinator(code));
                 // The first attempt to join again needs no delay.
                 if self.failures == 1 {
                     self.heartbeat_at = now;
@@ -247,8 +247,8 @@ impl ConsumerMember {
             }
             _ if is_unauthorized(code) => {
                 self.common.error = Some(error);
-                if self.phase == MemberPhase::Member && self.common.is_refused_for_long(now) {
-                    self.remove(RemovalReason::ByCoordinator(code));
+                if self.phase == GroupMemberPhase::Member && self.common.is_refused_for_long(now) {
+                    self.remove(MemberRemovalReason::ByCoordinator(code));
                 }
             }
             _ if error.retriable() => self.may_be_listed = true,
@@ -269,25 +269,25 @@ impl ConsumerMember {
 
     /// Ends the membership after an error that the caller gets. The poll after it joins again.
     fn end(&mut self, code: ErrorCode, now: Duration) {
-        if self.phase == MemberPhase::Member {
-            self.remove(RemovalReason::ByCoordinator(code));
+        if self.phase == GroupMemberPhase::Member {
+            self.remove(MemberRemovalReason::ByCoordinator(code));
             self.begin_leaving(now);
         }
-        if self.phase == MemberPhase::Joining {
-            self.phase = MemberPhase::Out;
+        if self.phase == GroupMemberPhase::Joining {
+            self.phase = GroupMemberPhase::Out;
         }
         self.is_wanted = false;
     }
 
     /// Handles the end of the membership: the partitions are lost, and commits fail until the member has joined again.
-    fn remove(&mut self, removal: RemovalReason) {
+    fn remove(&mut self, removal: MemberRemovalReason) {
         self.common.removal = Some(removal);
         self.is_lost = !self.owned.is_empty();
         self.assigned.clear();
-        if removal != RemovalReason::NotPolled {
-            (self.phase, self.heartbeat) = (MemberPhase::Out, None);
+        if removal != MemberRemovalReason::NotPolled {
+            (self.phase, self.heartbeat) = (GroupMemberPhase::Out, None);
         }
-        self.is_wanted = removal != RemovalReason::NotPolled;
+        self.is_wanted = removal != MemberRemovalReason::NotPolled;
     }
 
     /// Leaves the group if the coordinator may count it as a member.
@@ -299,13 +299,13 @@ impl ConsumerMember {
         }
         self.is_wanted = false;
         self.phase = match joins || self.may_be_listed {
-            true => MemberPhase::Leaving { ticket: None, attempts: 0, at: now },
-            false => MemberPhase::Out,
+            true => GroupMemberPhase::Leaving { ticket: None, attempts: 0, at: now },
+            false => GroupMemberPhase::Out,
         };
     }
 
     fn send_leave(&mut self, now: Duration) {
-        let MemberPhase::Leaving { ticket: None, attempts, at } = self.phase else { return };
+        let GroupMemberPhase::Leaving { ticket: None, attempts, at } = self.phase else { return };
         if self.heartbeat.is_some() || at > now {
             return;
         }
@@ -317,21 +317,21 @@ impl ConsumerMember {
             instance_id: settings.instance_id.as_deref().map(Str::from),
             ..Default::default()
         };
-        let ticket = Some(self.common.ask(MemberRequest::ConsumerHeartbeat(request)));
-        self.phase = MemberPhase::Leaving { ticket, attempts: attempts + 1, at };
+        let ticket = Some(self.common.ask(GroupMemberRequest::ConsumerHeartbeat(request)));
+        self.phase = GroupMemberPhase::Leaving { ticket, attempts: attempts + 1, at };
     }
 
-    fn leave_answered(&mut self, answer: &Result<MemberResponse>, attempts: u32, now: Duration) {
+    fn leave_answered(&mut self, answer: &Result<GroupMemberResponse>, attempts: u32, now: Duration) {
         let is_temporary = match answer {
             Ok(answer) => answer.code().retriable(),
             Err(error) => error.retriable(),
         };
         if is_temporary && attempts < LEAVE_ATTEMPTS {
             let at = now + self.common.settings.backoff(attempts);
-            self.phase = MemberPhase::Leaving { ticket: None, attempts, at };
+            self.phase = GroupMemberPhase::Leaving { ticket: None, attempts, at };
         } else {
             // If it was not reached, the coordinator will remove the member after its session timeout.
-            (self.phase, self.may_be_listed) = (MemberPhase::Out, false);
+            (self.phase, self.may_be_listed) = (GroupMemberPhase::Out, false);
         }
     }
 
@@ -364,14 +364,14 @@ impl ConsumerMember {
     }
 }
 
-impl Membership for ConsumerMember {
-    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> MemberEffects {
+impl GroupMembership for ConsumerMember {
+    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> GroupMemberEffects {
         self.common.polls = PollTimer::Now;
         for id in std::mem::take(&mut self.revoked) {
             self.owned.remove(&id);
         }
         if let Some(error) = self.common.error.take() {
-            return MemberEffects { error: Some(error), ..self.advance(now) };
+            return GroupMemberEffects { error: Some(error), ..self.advance(now) };
         }
         if std::mem::take(&mut self.is_lost) {
             let lost: Vec<_> = std::mem::take(&mut self.owned).into_values().map(|owned| owned.name).collect();
@@ -385,15 +385,15 @@ impl Membership for ConsumerMember {
             self.topics.clone_from(topics);
         }
         self.is_wanted = true;
-        let wants_metadata = self.phase == MemberPhase::Member && self.reconcile(view);
-        MemberEffects { wants_metadata, ..self.advance(now) }
+        let wants_metadata = self.phase == GroupMemberPhase::Member && self.reconcile(view);
+        GroupMemberEffects { wants_metadata, ..self.advance(now) }
     }
 
     fn idle_since(&mut self, end: Option<Duration>) {
         self.common.polls = PollTimer::until(end);
     }
 
-    fn wake(&mut self, now: Duration) -> MemberEffects {
+    fn wake(&mut self, now: Duration) -> GroupMemberEffects {
         self.advance(now)
     }
 
@@ -403,11 +403,11 @@ impl Membership for ConsumerMember {
             self.may_be_listed = true;
             return true;
         }
-        matches!(self.phase, MemberPhase::Leaving { ticket: Some(current), .. } if current == ticket)
+        matches!(self.phase, GroupMemberPhase::Leaving { ticket: Some(current), .. } if current == ticket)
     }
 
-    fn answered(&mut self, ticket: u64, answer: Result<MemberResponse>, now: Duration) -> MemberEffects {
-        if let MemberPhase::Leaving { ticket: Some(current), attempts, .. } = self.phase
+    fn answered(&mut self, ticket: u64, answer: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects {
+        if let GroupMemberPhase::Leaving { ticket: Some(current), attempts, .. } = self.phase
             && current == ticket
         {
             self.leave_answered(&answer, attempts, now);
@@ -418,11 +418,11 @@ impl Membership for ConsumerMember {
         };
         match answer {
             // It joined while it was leaving: whatever the answer, it leaves.
-            _ if matches!(self.phase, MemberPhase::Leaving { .. }) => {}
-            Ok(MemberResponse::ConsumerHeartbeat(response)) if response.error_code == ErrorCode::NONE => {
+            _ if matches!(self.phase, GroupMemberPhase::Leaving { .. }) => {}
+            Ok(GroupMemberResponse::ConsumerHeartbeat(response)) if response.error_code == ErrorCode::NONE => {
                 self.heartbeat_answered(&response, now);
             }
-            Ok(MemberResponse::ConsumerHeartbeat(response)) => self.heartbeat_refused(&response, heartbeat, now),
+            Ok(GroupMemberResponse::ConsumerHeartbeat(response)) => self.heartbeat_refused(&response, heartbeat, now),
             Err(error) if !error.retriable() => {
                 self.common.error = Some(error);
                 self.end(ErrorCode::UNKNOWN_SERVER_ERROR, now);
@@ -433,7 +433,7 @@ impl Membership for ConsumerMember {
         self.advance(now)
     }
 
-    fn leave(&mut self, _reason: &'static str, now: Duration) -> MemberEffects {
+    fn leave(&mut self, _reason: &'static str, now: Duration) -> GroupMemberEffects {
         if self.is_active() {
             self.begin_leaving(now);
         }
@@ -447,13 +447,18 @@ impl Membership for ConsumerMember {
     }
 
     fn has_left(&self) -> bool {
-        self.phase == MemberPhase::Out
+        self.phase == GroupMemberPhase::Out
     }
 
-    fn committer(&self) -> CommitIdentity {
-        let MemberConfig { group, instance_id, .. } = &self.common.settings;
+    fn committer(&self) -> OffsetCommitIdentity {
+        let GroupMemberConfig { group, instance_id, .. } = &self.common.settings;
         let member_id = if self.epoch > 0 { self.member_id.clone() } else { String::new() };
-        CommitIdentity { group: group.clone(), generation: self.epoch, member_id, instance_id: instance_id.clone() }
+        OffsetCommitIdentity {
+            group: group.clone(),
+            generation: self.epoch,
+            member_id,
+            instance_id: instance_id.clone(),
+        }
     }
 
     fn removal(&self) -> Option<ClientError> {
@@ -462,11 +467,11 @@ impl Membership for ConsumerMember {
 
     fn commit_refused(
         &mut self,
-        committer: &CommitIdentity,
+        committer: &OffsetCommitIdentity,
         partitions: &[&TopicPartition],
         error: ClientError,
         now: Duration,
-    ) -> (CommitErrorAction, MemberEffects) {
+    ) -> (CommitErrorAction, GroupMemberEffects) {
         let kept = self.owned.values().filter(|owned| owned.since <= committer.generation);
         let kept: BTreeSet<&TopicPartition> = kept.map(|owned| &owned.name).collect();
         let keeps_all = !self.is_lost && partitions.iter().all(|name| kept.contains(name));
@@ -481,10 +486,10 @@ impl Membership for ConsumerMember {
                 }
             }
             Some(code @ (ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::GROUP_ID_NOT_FOUND))
-                if self.phase == MemberPhase::Member && committer.generation == self.epoch =>
+                if self.phase == GroupMemberPhase::Member && committer.generation == self.epoch =>
             {
                 self.may_be_listed = false;
-                self.remove(RemovalReason::ByCoordinator(code));
+                self.remove(MemberRemovalReason::ByCoordinator(code));
                 CommitErrorAction::Refused(offsets::explained(error))
             }
             _ if committer.generation < 0 => CommitErrorAction::Refused(error),
@@ -494,7 +499,7 @@ impl Membership for ConsumerMember {
     }
 }
 
-fn by_topic(partitions: &BTreeSet<Partition>) -> Vec<TopicPartitions> {
+fn by_topic(partitions: &BTreeSet<TopicIdPartition>) -> Vec<TopicPartitions> {
     let mut topics: Vec<TopicPartitions> = Vec::new();
     for (topic_id, partition) in partitions {
         match topics.last_mut() {

@@ -36,7 +36,7 @@ use std::time::Duration;
 use strandline_common::ids::TopicPartition;
 use strandline_network::config::{Backoff, ConsumerConfig};
 use strandline_network::metadata::ClusterView;
-use strandline_network::offsets::{self, CommitIdentity};
+use strandline_network::offsets::{self, OffsetCommitIdentity};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
@@ -47,9 +47,9 @@ use strandline_protocol::messages::leave_group::{LeaveGroupRequest, LeaveGroupRe
 use strandline_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 
 use super::RebalanceEvent;
-use super::assignor::Assignor;
+use super::assignor::PartitionAssignor;
 use crate::{ClientError, Result};
-use plan::{AssignmentInput, AssignmentResult};
+use plan::{GroupAssignmentInput, GroupAssignmentResult};
 
 /// How often a request to leave the group is sent, if the coordinator moves or cannot be reached.
 const LEAVE_ATTEMPTS: u32 = 4;
@@ -57,31 +57,31 @@ const LEAVE_ATTEMPTS: u32 = 4;
 const LEAVE_MANY: i16 = 3;
 
 /// The membership of a consumer in its group; see the module.
-pub trait Membership: fmt::Debug + Send {
+pub trait GroupMembership: fmt::Debug + Send {
     /// Handles a poll of the caller. `topics` are those that it subscribes to, or `None` if they are not known yet. From
     /// here on, the caller no longer reads the partitions that an earlier poll returned as revoked or lost.
-    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> MemberEffects;
+    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> GroupMemberEffects;
 
     /// Notes that the caller is within a poll (`None`), or when its last poll ended.
     fn idle_since(&mut self, end: Option<Duration>);
 
-    /// Handles the passing of time, at [`MemberEffects::wake_at`] or at any other moment.
-    fn wake(&mut self, now: Duration) -> MemberEffects;
+    /// Handles the passing of time, at [`GroupMemberEffects::wake_at`] or at any other moment.
+    fn wake(&mut self, now: Duration) -> GroupMemberEffects;
 
     /// Marks a request as sent. Returns `false` if it is obsolete and must not be sent.
     fn send(&mut self, ticket: u64) -> bool;
 
     /// Handles the answer to a request, or the error if there was none.
-    fn answered(&mut self, ticket: u64, answer: Result<MemberResponse>, now: Duration) -> MemberEffects;
+    fn answered(&mut self, ticket: u64, answer: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects;
 
-    /// Leaves the group, and gives up all partitions. [`Membership::has_left`] returns when this is done.
-    fn leave(&mut self, reason: &'static str, now: Duration) -> MemberEffects;
+    /// Leaves the group, and gives up all partitions. [`GroupMembership::has_left`] returns when this is done.
+    fn leave(&mut self, reason: &'static str, now: Duration) -> GroupMemberEffects;
 
     /// Returns whether no request to leave the group is in progress.
     fn has_left(&self) -> bool;
 
     /// Returns the identity for commits.
-    fn committer(&self) -> CommitIdentity;
+    fn committer(&self) -> OffsetCommitIdentity;
 
     /// Returns the error for commits of a member that knows that it was removed from its group.
     fn removal(&self) -> Option<ClientError>;
@@ -89,11 +89,11 @@ pub trait Membership: fmt::Debug + Send {
     /// Handles a commit that `committer` sent and the coordinator refused. Returns how to continue.
     fn commit_refused(
         &mut self,
-        committer: &CommitIdentity,
+        committer: &OffsetCommitIdentity,
         partitions: &[&TopicPartition],
         error: ClientError,
         now: Duration,
-    ) -> (CommitErrorAction, MemberEffects);
+    ) -> (CommitErrorAction, GroupMemberEffects);
 
     /// Returns topics of other members whose partitions this member must watch.
     fn watched_topics(&self) -> Vec<String> {
@@ -103,10 +103,10 @@ pub trait Membership: fmt::Debug + Send {
 
 /// The result of an event.
 #[derive(Debug, Default)]
-pub struct MemberEffects {
+pub struct GroupMemberEffects {
     /// The requests to send, each on its own.
-    pub requests: Vec<OutgoingRequest>,
-    /// When to call [`Membership::wake`], at the latest.
+    pub requests: Vec<OutgoingMemberRequest>,
+    /// When to call [`GroupMembership::wake`], at the latest.
     pub wake_at: Option<Duration>,
     /// Changes of the assignment. Only a poll returns them.
     pub events: Vec<RebalanceEvent>,
@@ -118,59 +118,59 @@ pub struct MemberEffects {
 
 /// A request with its ticket.
 #[derive(Debug)]
-pub struct OutgoingRequest {
+pub struct OutgoingMemberRequest {
     pub ticket: u64,
-    pub request: MemberRequest,
+    pub request: GroupMemberRequest,
 }
 
-/// A request of a member. All but [`MemberRequest::Assign`] are for the coordinator of its group.
+/// A request of a member. All but [`GroupMemberRequest::Assign`] are for the coordinator of its group.
 #[derive(Debug)]
-pub enum MemberRequest {
+pub enum GroupMemberRequest {
     /// The coordinator may hold it back until all members have joined.
     Join(JoinGroupRequest),
-    /// Look up the numbers of partitions in the metadata, and call [`AssignmentInput::assign`].
-    Assign(AssignmentInput),
+    /// Look up the numbers of partitions in the metadata, and call [`GroupAssignmentInput::assign`].
+    Assign(GroupAssignmentInput),
     /// The coordinator may hold it back until the leader has sent the assignment.
     Sync(SyncGroupRequest),
     Heartbeat(HeartbeatRequest),
-    Leave(LeaveRequest),
+    Leave(LeaveGroupParams),
     ConsumerHeartbeat(ConsumerGroupHeartbeatRequest),
 }
 
 /// The answer to a request of the same name.
 #[derive(Debug)]
-pub enum MemberResponse {
+pub enum GroupMemberResponse {
     Join(JoinGroupResponse),
-    Assigned(AssignmentResult),
+    Assigned(GroupAssignmentResult),
     Sync(SyncGroupResponse),
     Heartbeat(HeartbeatResponse),
     Leave(LeaveGroupResponse),
     ConsumerHeartbeat(ConsumerGroupHeartbeatResponse),
 }
 
-impl MemberResponse {
+impl GroupMemberResponse {
     /// Returns the error code.
     pub fn code(&self) -> ErrorCode {
         match self {
-            MemberResponse::Join(response) => response.error_code,
-            MemberResponse::Assigned(_) => ErrorCode::NONE,
-            MemberResponse::Sync(response) => response.error_code,
-            MemberResponse::Heartbeat(response) => response.error_code,
-            MemberResponse::Leave(response) => response.error_code,
-            MemberResponse::ConsumerHeartbeat(response) => response.error_code,
+            GroupMemberResponse::Join(response) => response.error_code,
+            GroupMemberResponse::Assigned(_) => ErrorCode::NONE,
+            GroupMemberResponse::Sync(response) => response.error_code,
+            GroupMemberResponse::Heartbeat(response) => response.error_code,
+            GroupMemberResponse::Leave(response) => response.error_code,
+            GroupMemberResponse::ConsumerHeartbeat(response) => response.error_code,
         }
     }
 }
 
 /// A request to leave a classic group, whose form depends on its version.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LeaveRequest {
+pub struct LeaveGroupParams {
     pub(crate) group: String,
     pub(crate) member_id: String,
     pub(crate) reason: &'static str,
 }
 
-impl LeaveRequest {
+impl LeaveGroupParams {
     /// Returns the request in a version of the API.
     pub fn request(&self, version: i16) -> LeaveGroupRequest {
         let (group_id, member_id) = (self.group.as_str().into(), self.member_id.as_str().into());
@@ -186,7 +186,7 @@ impl LeaveRequest {
 #[derive(Debug)]
 pub enum CommitErrorAction {
     /// Commit again, with this identity: the member has a newer generation, and kept these partitions.
-    Repeat(CommitIdentity),
+    Repeat(OffsetCommitIdentity),
     /// Commit again after a moment, because the group is about to begin a generation.
     RepeatLater,
     /// Give up.
@@ -195,13 +195,13 @@ pub enum CommitErrorAction {
 
 /// The configuration of a member.
 #[derive(Debug, Clone)]
-pub struct MemberConfig {
+pub struct GroupMemberConfig {
     /// `group.id`
     pub(crate) group: String,
     /// `group.instance.id`
     pub(crate) instance_id: Option<String>,
     /// `partition.assignment.strategy`, for the classic protocol.
-    pub(crate) assignors: Vec<Assignor>,
+    pub(crate) assignors: Vec<PartitionAssignor>,
     /// `group.remote.assignor`, for the consumer protocol.
     pub(crate) remote_assignor: Option<String>,
     /// `client.rack`
@@ -219,16 +219,16 @@ pub struct MemberConfig {
     pub(crate) jitter: f64,
 }
 
-impl MemberConfig {
+impl GroupMemberConfig {
     /// Reads the configuration of a consumer in this group.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for an assignor that is unknown or listed twice.
-    pub fn new(config: &ConsumerConfig, group: &str, jitter: f64) -> Result<MemberConfig> {
-        Ok(MemberConfig {
+    pub fn new(config: &ConsumerConfig, group: &str, jitter: f64) -> Result<GroupMemberConfig> {
+        Ok(GroupMemberConfig {
             group: group.to_owned(),
             instance_id: config.group_instance_id.clone(),
-            assignors: Assignor::from_names(&config.assignors)?,
+            assignors: PartitionAssignor::from_names(&config.assignors)?,
             remote_assignor: config.remote_assignor.clone(),
             rack: config.rack.clone(),
             session_timeout: config.session_timeout,
@@ -251,7 +251,7 @@ impl MemberConfig {
 
 /// Why a member is no longer in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum RemovalReason {
+enum MemberRemovalReason {
     /// It has left, because it was not polled for `max.poll.interval.ms`.
     NotPolled,
     /// The coordinator no longer knows the member or its generation.
@@ -269,17 +269,17 @@ enum PollTimer {
 /// The part of the state that both protocols have.
 #[derive(Debug)]
 struct CommonMemberState {
-    settings: MemberConfig,
+    settings: GroupMemberConfig,
     polls: PollTimer,
     tickets: u64,
     /// The requests of the current step.
-    requests: Vec<OutgoingRequest>,
+    requests: Vec<OutgoingMemberRequest>,
     /// The events of the current step.
     events: Vec<RebalanceEvent>,
     /// For the next poll.
     error: Option<ClientError>,
     /// Set from a removal until the member has joined again.
-    removal: Option<RemovalReason>,
+    removal: Option<MemberRemovalReason>,
     /// When the coordinator last accepted a request of the member.
     accepted_at: Duration,
 }
@@ -291,7 +291,7 @@ impl PollTimer {
 }
 
 impl CommonMemberState {
-    fn new(settings: MemberConfig) -> CommonMemberState {
+    fn new(settings: GroupMemberConfig) -> CommonMemberState {
         CommonMemberState {
             settings,
             polls: PollTimer::Never,
@@ -305,9 +305,9 @@ impl CommonMemberState {
     }
 
     /// Adds a request to the step. Returns its ticket.
-    fn ask(&mut self, request: MemberRequest) -> u64 {
+    fn ask(&mut self, request: GroupMemberRequest) -> u64 {
         self.tickets += 1;
-        self.requests.push(OutgoingRequest { ticket: self.tickets, request });
+        self.requests.push(OutgoingMemberRequest { ticket: self.tickets, request });
         self.tickets
     }
 
@@ -341,10 +341,10 @@ impl CommonMemberState {
 
     /// Returns the error for commits after a removal.
     fn removal_error(&self) -> Option<ClientError> {
-        let MemberConfig { group, max_poll_interval, .. } = &self.settings;
+        let GroupMemberConfig { group, max_poll_interval, .. } = &self.settings;
         let context = format!("commit of group {group}");
         Some(match self.removal? {
-            RemovalReason::NotPolled => {
+            MemberRemovalReason::NotPolled => {
                 let advice = format!(
                     "this consumer was not polled for max.poll.interval.ms ({} ms), so it has left the group, and other \
                      members may read its records again. Poll more often, with a lower max.poll.records, or raise \
@@ -353,13 +353,13 @@ impl CommonMemberState {
                 );
                 ClientError::with_message(ErrorCode::UNKNOWN_MEMBER_ID, context, Some(&advice))
             }
-            RemovalReason::ByCoordinator(code) => offsets::explained(ClientError::kafka(code, context)),
+            MemberRemovalReason::ByCoordinator(code) => offsets::explained(ClientError::kafka(code, context)),
         })
     }
 
     /// Ends the step.
-    fn step(&mut self, wake_at: Option<Duration>) -> MemberEffects {
-        MemberEffects {
+    fn step(&mut self, wake_at: Option<Duration>) -> GroupMemberEffects {
+        GroupMemberEffects {
             requests: std::mem::take(&mut self.requests),
             wake_at,
             events: std::mem::take(&mut self.events),

@@ -5,34 +5,38 @@ use std::collections::{BTreeMap, BTreeSet};
 use strandline_protocol::messages::join_group::JoinGroupResponse;
 use strandline_protocol::messages::sync_group::SyncGroupRequestAssignment;
 
-use crate::consumer::assignor::{Assignor, Member};
+use crate::consumer::assignor::{AssignorMember, PartitionAssignor};
 use crate::consumer::protocol::{read_subscription, write_assignment};
 use crate::{ClientError, Result};
 
 /// The members of a new generation, to which the leader assigns the partitions.
 #[derive(Debug)]
-pub struct AssignmentInput {
-    assignor: Assignor,
-    members: Vec<Member>,
+pub struct GroupAssignmentInput {
+    assignor: PartitionAssignor,
+    members: Vec<AssignorMember>,
     /// Whether the group keeps its assignment: its leader is a static member that has returned.
     is_settled: bool,
 }
 
-/// The result of a [`AssignmentInput`].
+/// The result of a [`GroupAssignmentInput`].
 #[derive(Debug)]
-pub struct AssignmentResult {
+pub struct GroupAssignmentResult {
     /// The assignment of each member; none if the group keeps its assignment.
     pub(super) assignments: Vec<SyncGroupRequestAssignment>,
     /// The number of partitions of each topic.
     pub(super) counts: BTreeMap<String, usize>,
 }
 
-impl AssignmentInput {
+impl GroupAssignmentInput {
     /// Reads the members from the response to the leader's JoinGroup.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] if the subscription of a member cannot be decoded.
-    pub(super) fn read(group: &str, assignor: Assignor, response: &JoinGroupResponse) -> Result<AssignmentInput> {
+    pub(super) fn read(
+        group: &str,
+        assignor: PartitionAssignor,
+        response: &JoinGroupResponse,
+    ) -> Result<GroupAssignmentInput> {
         let members = response.members.iter().map(|member| {
             let instance_id = member.group_instance_id.as_deref();
             read_subscription(assignor, &member.member_id, instance_id, member.metadata.clone()).map_err(|cause| {
@@ -42,7 +46,11 @@ impl AssignmentInput {
                 ))
             })
         });
-        Ok(AssignmentInput { assignor, members: members.collect::<Result<_>>()?, is_settled: response.skip_assignment })
+        Ok(GroupAssignmentInput {
+            assignor,
+            members: members.collect::<Result<_>>()?,
+            is_settled: response.skip_assignment,
+        })
     }
 
     /// Returns the topics to which the members subscribe.
@@ -51,15 +59,15 @@ impl AssignmentInput {
     }
 
     /// Assigns the partitions. `counts` has the number of partitions of each topic that exists.
-    pub fn assign(&self, counts: BTreeMap<String, usize>) -> AssignmentResult {
+    pub fn assign(&self, counts: BTreeMap<String, usize>) -> GroupAssignmentResult {
         if self.is_settled {
-            return AssignmentResult { assignments: Vec::new(), counts };
+            return GroupAssignmentResult { assignments: Vec::new(), counts };
         }
         let mut shares = self.assignor.assign(&self.members, &counts);
         let assignments = self.members.iter().map(|member| {
             let share = shares.remove(&member.id).unwrap_or_default();
             SyncGroupRequestAssignment { member_id: member.id.as_str().into(), assignment: write_assignment(&share) }
         });
-        AssignmentResult { assignments: assignments.collect(), counts }
+        GroupAssignmentResult { assignments: assignments.collect(), counts }
     }
 }

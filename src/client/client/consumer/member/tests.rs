@@ -21,14 +21,14 @@ struct Story<M> {
     topics: BTreeSet<String>,
     view: ClusterView,
     /// The requests that have not been looked at.
-    requests: VecDeque<OutgoingRequest>,
+    requests: VecDeque<OutgoingMemberRequest>,
     wake_at: Option<Duration>,
 }
 
-fn settings(pairs: &[(&str, &str)]) -> MemberConfig {
+fn settings(pairs: &[(&str, &str)]) -> GroupMemberConfig {
     let fixed = [("bootstrap.servers", "a:1"), ("group.id", "g")];
     let values = ConfigValues::client(ConfigScope::Consumer, fixed.iter().chain(pairs).copied()).unwrap().0;
-    MemberConfig::new(&ConsumerConfig::new(&values).unwrap(), "g", 0.5).unwrap()
+    GroupMemberConfig::new(&ConsumerConfig::new(&values).unwrap(), "g", 0.5).unwrap()
 }
 
 /// Returns the id of a topic: its first letter.
@@ -44,7 +44,7 @@ fn names(topic: &str, partitions: &[i32]) -> Vec<TopicPartition> {
     partitions.iter().map(|index| name(topic, *index)).collect()
 }
 
-impl<M: Membership> Story<M> {
+impl<M: GroupMembership> Story<M> {
     /// Begins a story with the topic `t`, to which the member subscribes.
     fn of(member: M) -> Story<M> {
         let mut story = Story {
@@ -67,7 +67,7 @@ impl<M: Membership> Story<M> {
         self.view.topics.insert(topic.into(), Arc::new(view));
     }
 
-    fn take(&mut self, step: MemberEffects) -> (Vec<RebalanceEvent>, Option<ClientError>) {
+    fn take(&mut self, step: GroupMemberEffects) -> (Vec<RebalanceEvent>, Option<ClientError>) {
         self.requests.extend(step.requests);
         self.wake_at = step.wake_at;
         assert!(self.wake_at.is_none_or(|at| at > self.now), "it would wake at once, for ever");
@@ -87,13 +87,13 @@ impl<M: Membership> Story<M> {
     }
 
     /// Returns the next request. The client sends it.
-    fn sent(&mut self) -> OutgoingRequest {
+    fn sent(&mut self) -> OutgoingMemberRequest {
         let outgoing = self.requests.pop_front().expect("the member sends a request");
         assert!(self.member.send(outgoing.ticket), "{outgoing:?} is obsolete");
         outgoing
     }
 
-    fn answer(&mut self, ticket: u64, answer: Result<MemberResponse>) {
+    fn answer(&mut self, ticket: u64, answer: Result<GroupMemberResponse>) {
         let step = self.member.answered(ticket, answer, self.now);
         let (events, error) = self.take(step);
         assert!(events.is_empty() && error.is_none(), "only polls return events and errors");
@@ -112,7 +112,12 @@ impl<M: Membership> Story<M> {
     }
 
     /// Handles the refusal of a commit of partitions of `t`.
-    fn refuse_commit(&mut self, committer: &CommitIdentity, partitions: &[i32], code: ErrorCode) -> CommitErrorAction {
+    fn refuse_commit(
+        &mut self,
+        committer: &OffsetCommitIdentity,
+        partitions: &[i32],
+        code: ErrorCode,
+    ) -> CommitErrorAction {
         let names = names("t", partitions);
         let error = ClientError::kafka(code, "commit");
         let (verdict, step) = self.member.commit_refused(committer, &names.iter().collect::<Vec<_>>(), error, self.now);
@@ -133,7 +138,7 @@ fn lost_connection() -> ClientError {
 
 #[test]
 fn a_request_to_leave_has_the_form_of_its_version() {
-    let leave = LeaveRequest { group: "g".to_owned(), member_id: "m".to_owned(), reason: "closed" };
+    let leave = LeaveGroupParams { group: "g".to_owned(), member_id: "m".to_owned(), reason: "closed" };
     let (old, new) = (leave.request(2), leave.request(5));
     assert_eq!((&*old.member_id, old.members.len()), ("m", 0));
     assert_eq!((&*new.member_id, &*new.members[0].member_id), ("", "m"));

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use strandline_connection::testing::metadata;
-use strandline_network::MetadataScope;
+use strandline_network::MetadataRequestScope;
 use strandline_protocol::messages::metadata::MetadataRequest;
 use strandline_protocol::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
@@ -59,7 +59,7 @@ async fn after_an_unclean_election_reading_continues_where_the_logs_diverge() {
     consumer.assign([name(0)]).unwrap();
     assert_eq!(read(&clock, &mut consumer, 8).await.len(), 8);
     epoch.store(2, Ordering::SeqCst);
-    while_time_passes(&clock, consumer.network().refresh(MetadataScope::All, false)).await.unwrap();
+    while_time_passes(&clock, consumer.network().refresh(MetadataRequestScope::All, false)).await.unwrap();
     state.lock().logs.insert(0, (0, 12));
     assert_eq!(read(&clock, &mut consumer, 8).await, (4..12).collect::<Vec<_>>());
 }
@@ -75,7 +75,7 @@ async fn without_a_reset_policy_the_error_has_the_lost_offsets() {
     consumer.seek(&name(0), 0).unwrap();
     assert_eq!(read(&clock, &mut consumer, 8).await.len(), 8);
     epoch.store(2, Ordering::SeqCst);
-    while_time_passes(&clock, consumer.network().refresh(MetadataScope::All, false)).await.unwrap();
+    while_time_passes(&clock, consumer.network().refresh(MetadataRequestScope::All, false)).await.unwrap();
     let error = while_time_passes(&clock, consumer.poll(None, Duration::from_secs(5))).await.unwrap_err();
     assert!(error.to_string().contains("t-0 lost records that this consumer has read, from offset 4 to 7"), "{error}");
 }

@@ -27,7 +27,7 @@ const LARGEST_BUSY: usize = 120_000;
 
 /// How large the joined batches of one partition may be.
 #[derive(Debug, Default)]
-pub(super) struct CoalescingLimit {
+pub(super) struct BatchCoalescingLimit {
     /// The size that the answers suggest,
     wanted: usize,
     /// and the largest one that the topic takes. It is 0 while it is requested, and `None` before.
@@ -38,7 +38,7 @@ pub(super) struct CoalescingLimit {
     full_batches: usize,
 }
 
-impl CoalescingLimit {
+impl BatchCoalescingLimit {
     /// Returns the size up to which batches are joined.
     pub(super) fn size(&self) -> usize {
         self.wanted.min(self.limit.unwrap_or(0))

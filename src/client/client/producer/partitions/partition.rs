@@ -40,11 +40,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use strandline_common::ids::{NodeId, Offset, ProducerEpoch, ProducerId};
 use strandline_record::batch::increment_sequence;
-use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, ProducerState};
+use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, BatchProducerFields};
 
-use super::coalescing::CoalescingLimit;
+use super::coalescing::BatchCoalescingLimit;
 use crate::ClientError;
-use crate::producer::delivery::{BatchDelivery, SplitPoint};
+use crate::producer::delivery::{BatchDelivery, BatchSplitPoint};
 use crate::producer::partition_queue::{PartitionQueue, UnsentBatch};
 
 /// The id and epoch of a producer.
@@ -56,7 +56,7 @@ pub(crate) struct ProducerIdAndEpoch {
 
 /// The position of a batch among those of its partition. For a part of a batch that was split, the second number is the
 /// index of its first record.
-type BatchOrder = (u64, u32);
+type BatchOrderKey = (u64, u32);
 
 /// A batch with its final bytes.
 pub(crate) struct SealedBatch {
@@ -71,7 +71,7 @@ pub(crate) struct SealedBatch {
     pub(super) attempts: u32,
     /// Whether the log may have it: an attempt had no answer, or one that leaves this open.
     pub(super) may_be_written: bool,
-    order: BatchOrder,
+    order: BatchOrderKey,
     /// The identity that its sequence number belongs to.
     identity: Option<ProducerIdAndEpoch>,
     base_sequence: i32,
@@ -96,14 +96,14 @@ pub(crate) struct PartitionBatches {
     pub(super) not_before: Duration,
     /// Why its last batch was not written.
     pub(super) trouble: Option<ClientError>,
-    pub(super) joining: CoalescingLimit,
+    pub(super) joining: BatchCoalescingLimit,
     /// The batches that were joined to others since they were last taken from here.
     pub(super) joined: Vec<Arc<BatchDelivery>>,
     /// Batches to repeat, in order.
     again: VecDeque<SealedBatch>,
     /// Batches that are out of sequence, in order. All others are newer.
     refused: Vec<RejectedBatch>,
-    in_flight: BTreeSet<BatchOrder>,
+    in_flight: BTreeSet<BatchOrderKey>,
     /// The broker of the batches in flight.
     leader: NodeId,
     next_order: u64,
@@ -112,18 +112,18 @@ pub(crate) struct PartitionBatches {
     /// Whether a batch was written under the identity, and no attempt has failed since.
     is_known: bool,
     /// The newest batch that is written, and the offset after it.
-    newest: Option<(BatchOrder, Option<Offset>)>,
+    newest: Option<(BatchOrderKey, Option<Offset>)>,
     /// The newest numbered batch that has failed, unless a newer one is written.
-    gap: Option<BatchOrder>,
+    gap: Option<BatchOrderKey>,
     /// The oldest batch of this epoch from which invalid records were removed, and the error for records that fail as a result.
-    hole: Option<(BatchOrder, ClientError)>,
+    hole: Option<(BatchOrderKey, ClientError)>,
     /// The newest batch that was ever sent.
-    last_sent: BatchOrder,
+    last_sent: BatchOrderKey,
 }
 
 /// What the next batch depends on, beside the partition.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct DrainContext {
+pub(super) struct BatchDrainContext {
     /// The time on the monotonic clock.
     pub(super) now: Duration,
     /// `linger.ms`
@@ -139,7 +139,7 @@ pub(super) struct DrainContext {
 }
 
 /// The next action for a partition.
-pub(super) enum NextAction {
+pub(super) enum PartitionSendAction {
     /// Send this batch.
     Batch(SealedBatch),
     /// Wait, until this time if it is known.
@@ -157,7 +157,7 @@ impl PartitionBatches {
             active: false,
             not_before: Duration::ZERO,
             trouble: None,
-            joining: CoalescingLimit::default(),
+            joining: BatchCoalescingLimit::default(),
             joined: Vec::new(),
             again: VecDeque::new(),
             refused: Vec::new(),
@@ -200,50 +200,50 @@ impl PartitionBatches {
     }
 
     /// Returns the next batch to send.
-    pub(super) fn next(&mut self, moment: &DrainContext) -> NextAction {
+    pub(super) fn next(&mut self, moment: &BatchDrainContext) -> PartitionSendAction {
         if moment.now < self.not_before {
-            return NextAction::Later(Some(self.not_before));
+            return PartitionSendAction::Later(Some(self.not_before));
         }
         // Another broker may lack the batches in flight.
         if moment.idempotent && !self.in_flight.is_empty() && self.leader != moment.leader {
-            return NextAction::Later(None);
+            return PartitionSendAction::Later(None);
         }
         self.leader = moment.leader;
         if let Some(first) = self.again.front() {
             if self.in_flight.first().is_some_and(|oldest| *oldest < first.order) {
-                return NextAction::Later(None);
+                return PartitionSendAction::Later(None);
             }
             if let Some(mut ready) = self.again.pop_front() {
                 ready.attempts += 1;
                 self.last_sent = self.last_sent.max(ready.order);
                 self.in_flight.insert(ready.order);
-                return NextAction::Batch(ready);
+                return PartitionSendAction::Batch(ready);
             }
         }
         if self.has_gap() {
-            return NextAction::Later(None);
+            return PartitionSendAction::Later(None);
         }
         if moment.idempotent {
             match moment.identity {
                 None => {
                     return match self.queue.due(moment.linger, moment.hurry) {
-                        Some(due) if due <= moment.now => NextAction::NeedsIdentity,
-                        due => NextAction::Later(due),
+                        Some(due) if due <= moment.now => PartitionSendAction::NeedsIdentity,
+                        due => PartitionSendAction::Later(due),
                     };
                 }
                 // Batches under another identity are completed first.
                 Some(identity) if self.identity != Some(identity) => {
                     if !self.in_flight.is_empty() {
-                        return NextAction::Later(None);
+                        return PartitionSendAction::Later(None);
                     }
                     (self.identity, self.next_sequence, self.is_known) = (Some(identity), 0, false);
                 }
-                Some(_) if !self.is_known && !self.in_flight.is_empty() => return NextAction::Later(None),
+                Some(_) if !self.is_known && !self.in_flight.is_empty() => return PartitionSendAction::Later(None),
                 Some(_) => {}
             }
         }
         let Some(mut waiting) = self.queue.take(moment.now, moment.linger, moment.hurry) else {
-            return NextAction::Later(self.queue.due(moment.linger, moment.hurry));
+            return PartitionSendAction::Later(self.queue.due(moment.linger, moment.hurry));
         };
         if self.joining.size() > 0 {
             self.joined = self.queue.join(&mut waiting, self.joining.size());
@@ -251,16 +251,16 @@ impl PartitionBatches {
         self.build(waiting)
     }
 
-    fn build(&mut self, waiting: UnsentBatch) -> NextAction {
+    fn build(&mut self, waiting: UnsentBatch) -> PartitionSendAction {
         let UnsentBatch { mut builder, delivery, created, reserved, .. } = waiting;
         let (count, uncompressed) = (builder.record_count(), builder.uncompressed_size());
         let (identity, base_sequence) = (self.identity, self.next_sequence);
         if let Some(ProducerIdAndEpoch { id, epoch }) = identity {
-            builder.set_producer(ProducerState { id, epoch, base_sequence });
+            builder.set_producer(BatchProducerFields { id, epoch, base_sequence });
         }
         let bytes = match builder.build() {
             Ok(bytes) => bytes,
-            Err(error) => return NextAction::Failed(delivery, reserved, error),
+            Err(error) => return PartitionSendAction::Failed(delivery, reserved, error),
         };
         self.queue.note_ratio(uncompressed, bytes.len());
         let order = (self.next_order, 0);
@@ -269,7 +269,7 @@ impl PartitionBatches {
         self.next_sequence = increment_sequence(base_sequence, count);
         self.in_flight.insert(order);
         let (attempts, may_be_written) = (1, false);
-        NextAction::Batch(SealedBatch {
+        PartitionSendAction::Batch(SealedBatch {
             delivery,
             bytes,
             count,
@@ -312,7 +312,7 @@ impl PartitionBatches {
 
     /// Returns whether a batch is the oldest one that is still sent.
     pub(super) fn is_oldest(&self, ready: &SealedBatch) -> bool {
-        let is_newer = |order: Option<&BatchOrder>| order.is_none_or(|order| *order > ready.order);
+        let is_newer = |order: Option<&BatchOrderKey>| order.is_none_or(|order| *order > ready.order);
         is_newer(self.in_flight.first()) && is_newer(self.again.front().map(|first| &first.order))
     }
 
@@ -411,14 +411,14 @@ impl PartitionBatches {
 impl SealedBatch {
     /// Splits the batch into two that share its position and its sequence numbers. Neither part may be empty. The second part
     /// takes over the reserved memory.
-    pub(super) fn split(&self, cut: SplitPoint, options: BatchOptions) -> Result<[SealedBatch; 2], BatchError> {
+    pub(super) fn split(&self, cut: BatchSplitPoint, options: BatchOptions) -> Result<[SealedBatch; 2], BatchError> {
         let first_count = cut.count() as i32;
         let counts = [first_count, self.count - first_count];
         let sequences = [self.base_sequence, increment_sequence(self.base_sequence, first_count)];
         let mut builders = sequences.map(|base_sequence| {
             let producer = match self.identity {
-                Some(ProducerIdAndEpoch { id, epoch }) => ProducerState { id, epoch, base_sequence },
-                None => ProducerState::NONE,
+                Some(ProducerIdAndEpoch { id, epoch }) => BatchProducerFields { id, epoch, base_sequence },
+                None => BatchProducerFields::NONE,
             };
             BatchBuilder::new(BatchOptions { producer, ..options })
         });

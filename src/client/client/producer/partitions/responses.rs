@@ -21,7 +21,7 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::produce::{PartitionProduceResponse, ProduceResponse};
 use strandline_record::{BatchOptions, Codec};
 
-use super::super::delivery::{BatchOutcome, InvalidRecords, SplitPoint};
+use super::super::delivery::{BatchDeliveryOutcome, BatchSplitPoint, InvalidRecords};
 use super::partition::SealedBatch;
 use super::{CompletedBatch, InFlightBatch, ProducerPartitions};
 use crate::{ClientError, Result};
@@ -95,7 +95,7 @@ impl ProducerPartitions {
             return self.written(slot, ready, base_offset, append_time);
         }
         if code == ErrorCode::MESSAGE_TOO_LARGE && ready.count > 1 {
-            let half = SplitPoint::Before(ready.count.unsigned_abs() / 2);
+            let half = BatchSplitPoint::Before(ready.count.unsigned_abs() / 2);
             for part in self.split(slot, ready, half).into_iter().flatten() {
                 self.all[slot].repeat(part);
             }
@@ -140,7 +140,7 @@ impl ProducerPartitions {
             return self.give_up(slot, ready, collateral, culprits);
         }
         let (indexes, errors): (Vec<_>, Vec<_>) = culprits.iter().cloned().unzip();
-        if let Some([invalid, valid]) = self.split(slot, ready, SplitPoint::Indexes(indexes)) {
+        if let Some([invalid, valid]) = self.split(slot, ready, BatchSplitPoint::Indexes(indexes)) {
             self.give_up(slot, invalid, collateral, (0..).zip(errors).collect());
             self.resend(slot, valid);
         }
@@ -167,7 +167,7 @@ impl ProducerPartitions {
     }
 
     /// Splits a batch in two, or fails it if the parts cannot be built.
-    fn split(&mut self, slot: usize, ready: SealedBatch, cut: SplitPoint) -> Option<[SealedBatch; 2]> {
+    fn split(&mut self, slot: usize, ready: SealedBatch, cut: BatchSplitPoint) -> Option<[SealedBatch; 2]> {
         let options = BatchOptions {
             compression: self.config.compression,
             transactional: self.config.transactional.is_some(),
@@ -227,7 +227,7 @@ impl ProducerPartitions {
     fn give_up(&mut self, slot: usize, ready: SealedBatch, error: ClientError, culprits: InvalidRecords) {
         self.all[slot].failed(&ready);
         self.has_gaps = true;
-        let outcome = BatchOutcome::Failed { error, culprits };
+        let outcome = BatchDeliveryOutcome::Failed { error, culprits };
         self.results.done.push(CompletedBatch {
             delivery: ready.delivery,
             reserved: ready.reserved,
@@ -259,7 +259,7 @@ fn uncertain(error: &ClientError) -> ClientError {
 
 impl super::SendResults {
     fn written(&mut self, ready: SealedBatch, base_offset: Option<i64>, append_time: Option<Timestamp>) {
-        let outcome = BatchOutcome::Written { base_offset, append_time };
+        let outcome = BatchDeliveryOutcome::Written { base_offset, append_time };
         self.done.push(CompletedBatch { delivery: ready.delivery, reserved: ready.reserved, outcome, was_sent: true });
     }
 }

@@ -14,13 +14,13 @@ use strandline_protocol::messages::produce::{
 use strandline_record::Batch;
 
 use super::*;
-use crate::producer::accumulator::Accumulator;
-use crate::producer::{DeliveredRecord, Delivery, Record};
+use crate::producer::accumulator::RecordAccumulator;
+use crate::producer::{DeliveredRecord, Delivery, ProducerRecord};
 
 /// A producer for the partition `t-0`, whose leader is broker 1.
 struct Bench {
     clock: Arc<ManualClock>,
-    accumulator: Accumulator,
+    accumulator: RecordAccumulator,
     partitions: ProducerPartitions,
     view: ClusterView,
 }
@@ -35,7 +35,7 @@ impl Bench {
         let pairs = [&pairs[..], &[("request.timeout.ms", "1000")]].concat();
         let config = ProducerConfig::new(&values(ConfigScope::Producer, &pairs)).unwrap();
         let clock = ManualClock::new(1_000_000);
-        let accumulator = Accumulator::new(config.clone(), clock.clone(), 1);
+        let accumulator = RecordAccumulator::new(config.clone(), clock.clone(), 1);
         accumulator.set_partitions(&"t".into(), Uuid::ZERO, 1);
         let view = ClusterView::default().merged(&metadata(&MetadataRequest::default(), 1), true);
         let mut bench = Bench { clock, accumulator, partitions: ProducerPartitions::new(config, 1), view };
@@ -54,14 +54,19 @@ impl Bench {
     }
 
     fn send(&mut self, value: &str) -> Delivery {
-        let record = Record { topic: "t", partition: Some(0), value: Some(value.as_bytes()), ..Record::default() };
+        let record = ProducerRecord {
+            topic: "t",
+            partition: Some(0),
+            value: Some(value.as_bytes()),
+            ..ProducerRecord::default()
+        };
         self.accumulator.append(&record, || None).unwrap()
     }
 
     /// Returns the next request to any broker.
     fn next(&mut self) -> Option<(NodeId, Vec<InFlightBatch>)> {
         self.partitions.collect(self.accumulator.take_listed());
-        let turn = SendContext { now: self.now(), view: &self.view, hurry: false };
+        let turn = ProducerSendContext { now: self.now(), view: &self.view, hurry: false };
         let next = self.partitions.requests(&turn, |_| true, |_, _| true).pop();
         self.deliver();
         next
@@ -343,7 +348,7 @@ fn topics_without_ids_get_their_own_answers() {
     response.topics.push(MetadataResponseTopic { name: Some("u".into()), ..response.topics[0].clone() });
     bench.view = ClusterView::default().merged(&response, true);
     let deliveries = ["t", "u"].map(|topic| {
-        let record = Record { topic, partition: Some(0), value: Some(b"v"), ..Record::default() };
+        let record = ProducerRecord { topic, partition: Some(0), value: Some(b"v"), ..ProducerRecord::default() };
         bench.accumulator.append(&record, || None).unwrap()
     });
     let sent = bench.all().remove(0);

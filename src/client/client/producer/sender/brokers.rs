@@ -13,7 +13,7 @@ use crate::ClientError;
 const SILENCE: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-struct BrokerState {
+struct BrokerSendState {
     in_flight: usize,
     is_connecting: bool,
     /// Whether its connection was open when it was last looked up in this turn.
@@ -29,18 +29,18 @@ struct BrokerState {
     is_failing: bool,
 }
 
-pub(super) struct BrokerStates {
-    all: HashMap<NodeId, BrokerState>,
+pub(super) struct BrokerSendStates {
+    all: HashMap<NodeId, BrokerSendState>,
     max_in_flight: usize,
     /// Brokers to connect to.
     unconnected: Vec<NodeId>,
     wake_at: Option<Duration>,
 }
 
-impl BrokerStates {
-    pub(super) fn new(config: &ProducerConfig) -> BrokerStates {
+impl BrokerSendStates {
+    pub(super) fn new(config: &ProducerConfig) -> BrokerSendStates {
         let (all, unconnected) = (HashMap::new(), Vec::new());
-        BrokerStates { all, max_in_flight: config.max_in_flight, unconnected, wake_at: None }
+        BrokerSendStates { all, max_in_flight: config.max_in_flight, unconnected, wake_at: None }
     }
 
     /// Begins a turn, in which each connection is looked up once.
@@ -68,7 +68,7 @@ impl BrokerStates {
         false
     }
 
-    /// Returns the brokers to connect to. Each must be passed to [`BrokerStates::connected`].
+    /// Returns the brokers to connect to. Each must be passed to [`BrokerSendStates::connected`].
     pub(super) fn take_unconnected(&mut self) -> Vec<NodeId> {
         std::mem::take(&mut self.unconnected)
     }

@@ -1,13 +1,18 @@
 //! Many records at once: each is counted for its partition, or reported with its error.
 
 use super::*;
-use crate::producer::bulk::{BulkReport, WrittenRecords};
+use crate::producer::bulk::{BulkSendReport, PartitionWriteSummary};
 
 /// A step that never waits.
 const NOW: Duration = Duration::ZERO;
 
-fn record(value: &str, partition: i32) -> Record<'_> {
-    Record { topic: "t", partition: Some(partition), value: Some(value.as_bytes()), ..Record::default() }
+fn record(value: &str, partition: i32) -> ProducerRecord<'_> {
+    ProducerRecord {
+        topic: "t",
+        partition: Some(partition),
+        value: Some(value.as_bytes()),
+        ..ProducerRecord::default()
+    }
 }
 
 async fn bulk<'a>(clock: &ManualClock, producer: &'a Producer) -> BulkSender<'a> {
@@ -26,14 +31,14 @@ async fn send_all(clock: &ManualClock, bulk: &mut BulkSender<'_>, values: &[Stri
     }
 }
 
-async fn finish(clock: &ManualClock, mut bulk: BulkSender<'_>) -> BulkReport {
+async fn finish(clock: &ManualClock, mut bulk: BulkSender<'_>) -> BulkSendReport {
     while !bulk.finish(NOW) {
         while_time_passes(clock, clock.sleep(Duration::from_millis(1))).await;
     }
     bulk.into_report()
 }
 
-fn failed(report: &BulkReport) -> Vec<String> {
+fn failed(report: &BulkSendReport) -> Vec<String> {
     report.failed.iter().map(|(number, _)| number.to_string()).collect()
 }
 
@@ -58,7 +63,7 @@ async fn written_rows_are_counted_and_failed_rows_are_listed() {
     let log = log.lock();
     let even: Vec<String> = numbers(100).into_iter().step_by(2).collect();
     assert_eq!(log.values[&0], even);
-    let whole = WrittenRecords { count: 50, first_offset: Some(0), last_offset: Some(49) };
+    let whole = PartitionWriteSummary { count: 50, first_offset: Some(0), last_offset: Some(49) };
     assert_eq!(report.written[&0], whole);
     let lost = failed(&report);
     assert!(!lost.is_empty() && lost.len() < 30, "{lost:?}");
@@ -66,7 +71,7 @@ async fn written_rows_are_counted_and_failed_rows_are_listed() {
     let left: Vec<String> = numbers(100).into_iter().skip(1).step_by(2).filter(|n| !lost.contains(n)).collect();
     assert_eq!(log.values[&1], left);
     let count = left.len() as u64;
-    let rest = WrittenRecords { count, first_offset: Some(0), last_offset: Some(count as i64 - 1) };
+    let rest = PartitionWriteSummary { count, first_offset: Some(0), last_offset: Some(count as i64 - 1) };
     assert_eq!((report.written[&1], report.written.len()), (rest, 2));
 }
 
@@ -85,7 +90,7 @@ async fn each_record_of_a_split_batch_has_its_own_result() {
     let report = finish(&clock, bulk).await;
     assert_eq!(failed(&report), ["13"]);
     assert_eq!(report.failed[0].1.code(), Some(ErrorCode::MESSAGE_TOO_LARGE));
-    assert_eq!(report.written[&0], WrittenRecords { count: 59, first_offset: Some(0), last_offset: Some(58) });
+    assert_eq!(report.written[&0], PartitionWriteSummary { count: 59, first_offset: Some(0), last_offset: Some(58) });
     assert_eq!(log.lock().values[&0].len(), 59);
 }
 
@@ -103,8 +108,8 @@ async fn bulk_sends_that_share_batches_report_only_their_own_records() {
         }
     }
     let (one, two) = (finish(&clock, one).await, finish(&clock, two).await);
-    assert_eq!(one.written[&0], WrittenRecords { count: 10, first_offset: Some(0), last_offset: Some(13) });
-    assert_eq!(two.written[&0], WrittenRecords { count: 5, first_offset: Some(2), last_offset: Some(14) });
+    assert_eq!(one.written[&0], PartitionWriteSummary { count: 10, first_offset: Some(0), last_offset: Some(13) });
+    assert_eq!(two.written[&0], PartitionWriteSummary { count: 5, first_offset: Some(2), last_offset: Some(14) });
     assert_eq!(log.lock().values[&0].len(), 15);
 }
 
@@ -118,7 +123,7 @@ async fn an_invalid_record_does_not_stop_the_others() {
     let large = "x".repeat(2000);
     assert!(bulk.send(0, &record(&large, 0), NOW).unwrap());
     assert!(bulk.send(1, &record("fine", 0), NOW).unwrap());
-    assert!(bulk.send(2, &Record { timestamp: Some(-5), ..record("too old", 0) }, NOW).unwrap());
+    assert!(bulk.send(2, &ProducerRecord { timestamp: Some(-5), ..record("too old", 0) }, NOW).unwrap());
     let report = finish(&clock, bulk).await;
     let failed: Vec<_> = report.failed.iter().map(|(number, error)| (*number, error.to_string())).collect();
     assert!(failed[0].1.contains("max.request.size allows 1000"), "{failed:?}");

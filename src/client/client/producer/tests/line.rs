@@ -8,7 +8,8 @@ type Reports = Arc<Mutex<Vec<(usize, Delivery)>>>;
 
 fn hand(line: &Arc<RecordQueue>, reports: &Reports, number: usize, topic: &str) -> Result<Option<Delivery>> {
     let value = number.to_string();
-    let record = Record { topic, partition: Some(0), value: Some(value.as_bytes()), ..Record::default() };
+    let record =
+        ProducerRecord { topic, partition: Some(0), value: Some(value.as_bytes()), ..ProducerRecord::default() };
     let reports = reports.clone();
     line.send(&record, || Box::new(move |delivery| reports.lock().push((number, delivery))))
 }
@@ -65,7 +66,7 @@ async fn the_queue_is_bounded() {
     let line = RecordQueue::new(producer(&connector, &[("buffer.memory", "100000"), ("batch.size", "1000")]));
     let reports = Reports::default();
     let large = "x".repeat(10_000);
-    let record = Record { topic: "t", value: Some(large.as_bytes()), ..Record::default() };
+    let record = ProducerRecord { topic: "t", value: Some(large.as_bytes()), ..ProducerRecord::default() };
     let send = || {
         let reports = reports.clone();
         line.send(&record, || Box::new(move |delivery| reports.lock().push((0, delivery))))

@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use strandline_common::ids::TopicPartition;
-use strandline_network::offsets::{CommitIdentity, CommittedOffset};
+use strandline_network::offsets::{CommittedOffset, OffsetCommitIdentity};
 use strandline_protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use strandline_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnTopic,
@@ -65,7 +65,7 @@ pub enum TxnResponse {
 
 /// A request, and the highest version in which it can be sent.
 #[derive(Debug, Clone, PartialEq)]
-pub struct VersionedRequest {
+pub struct VersionedTxnRequest {
     pub request: TxnRequest,
     pub most: i16,
 }
@@ -124,38 +124,38 @@ pub type TxnOffsets = HashMap<TopicPartition, CommittedOffset>;
 
 /// Creates the calls of one producer.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct RequestFactory<'a> {
+pub(super) struct TxnRequestFactory<'a> {
     pub(super) transactional_id: &'a Str,
     pub(super) identity: ProducerIdAndEpoch,
     /// Whether the protocol is that of `transaction.version` 2.
     pub(super) raises_epoch: bool,
 }
 
-impl RequestFactory<'_> {
-    pub(super) fn features() -> VersionedRequest {
+impl TxnRequestFactory<'_> {
+    pub(super) fn features() -> VersionedTxnRequest {
         let request = ApiVersionsRequest {
             client_software_name: Str::from_static("strandline"),
             client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
             ..Default::default()
         };
-        VersionedRequest { request: TxnRequest::Features(request), most: i16::MAX }
+        VersionedTxnRequest { request: TxnRequest::Features(request), most: i16::MAX }
     }
 
     pub(super) fn init(
         transactional_id: &Str,
         transaction_timeout_ms: i32,
         current: Option<ProducerIdAndEpoch>,
-    ) -> VersionedRequest {
+    ) -> VersionedTxnRequest {
         let request = InitProducerIdRequest {
             transactional_id: Some(transactional_id.clone()),
             transaction_timeout_ms,
             producer_id: current.map_or(-1, |current| current.id),
             producer_epoch: current.map_or(-1, |current| current.epoch),
         };
-        VersionedRequest { request: TxnRequest::Init(request), most: i16::MAX }
+        VersionedTxnRequest { request: TxnRequest::Init(request), most: i16::MAX }
     }
 
-    pub(super) fn add_partitions(&self, partitions: &BTreeSet<TopicPartition>) -> VersionedRequest {
+    pub(super) fn add_partitions(&self, partitions: &BTreeSet<TopicPartition>) -> VersionedTxnRequest {
         let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
         for partition in partitions {
             topics.entry(&partition.topic).or_default().push(partition.partition);
@@ -168,20 +168,20 @@ impl RequestFactory<'_> {
             v3_and_below_topics: topics.into_iter().map(topic).collect(),
             ..Default::default()
         };
-        VersionedRequest { request: TxnRequest::AddPartitions(request), most: OLD_ADD }
+        VersionedTxnRequest { request: TxnRequest::AddPartitions(request), most: OLD_ADD }
     }
 
-    pub(super) fn add_offsets(&self, group: &str) -> VersionedRequest {
+    pub(super) fn add_offsets(&self, group: &str) -> VersionedTxnRequest {
         let request = AddOffsetsToTxnRequest {
             transactional_id: self.transactional_id.clone(),
             producer_id: self.identity.id,
             producer_epoch: self.identity.epoch,
             group_id: group.into(),
         };
-        VersionedRequest { request: TxnRequest::AddOffsets(request), most: i16::MAX }
+        VersionedTxnRequest { request: TxnRequest::AddOffsets(request), most: i16::MAX }
     }
 
-    pub(super) fn commit_offsets(&self, committer: &CommitIdentity, offsets: &TxnOffsets) -> VersionedRequest {
+    pub(super) fn commit_offsets(&self, committer: &OffsetCommitIdentity, offsets: &TxnOffsets) -> VersionedTxnRequest {
         let mut topics: BTreeMap<&str, Vec<TxnOffsetCommitRequestPartition>> = BTreeMap::new();
         for (partition, committed) in offsets {
             topics.entry(&partition.topic).or_default().push(TxnOffsetCommitRequestPartition {
@@ -206,17 +206,20 @@ impl RequestFactory<'_> {
             topics: topics.into_iter().map(topic).collect(),
         };
         let most = if self.raises_epoch { COMMIT_BY_NAME } else { OLD_COMMIT };
-        VersionedRequest { request: TxnRequest::CommitOffsets(request), most }
+        VersionedTxnRequest { request: TxnRequest::CommitOffsets(request), most }
     }
 
-    pub(super) fn end(&self, committed: bool) -> VersionedRequest {
+    pub(super) fn end(&self, committed: bool) -> VersionedTxnRequest {
         let request = EndTxnRequest {
             transactional_id: self.transactional_id.clone(),
             producer_id: self.identity.id,
             producer_epoch: self.identity.epoch,
             committed,
         };
-        VersionedRequest { request: TxnRequest::End(request), most: if self.raises_epoch { i16::MAX } else { OLD_END } }
+        VersionedTxnRequest {
+            request: TxnRequest::End(request),
+            most: if self.raises_epoch { i16::MAX } else { OLD_END },
+        }
     }
 }
 

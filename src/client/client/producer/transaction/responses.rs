@@ -17,15 +17,15 @@ use strandline_network::offsets;
 use strandline_protocol::ErrorCode;
 
 use super::requests::raises_epoch;
-use super::{InFlightRequest, ProducerIdAndEpoch, SOON, SOONER, Transaction, TransactionPhase, TxnResponse};
+use super::{InFlightTxnRequest, ProducerIdAndEpoch, SOON, SOONER, TransactionPhase, TxnResponse, TxnStateMachine};
 use crate::{ClientError, Result};
 
 /// The errors after an old epoch, and after the coordinator has ended the transaction.
 const OLD_EPOCH: [ErrorCode; 3] =
     [ErrorCode::INVALID_PRODUCER_EPOCH, ErrorCode::PRODUCER_FENCED, ErrorCode::INVALID_TXN_STATE];
 
-impl Transaction {
-    /// Handles the answer to the request of [`Transaction::next_call`], or the reason why there is none.
+impl TxnStateMachine {
+    /// Handles the answer to the request of [`TxnStateMachine::next_call`], or the reason why there is none.
     pub(crate) fn answered(&mut self, now: Duration, answer: Result<TxnResponse>) {
         let Some((step, sent_at)) = self.sent.take() else { return };
         let is_answer = answer.is_ok();
@@ -54,14 +54,14 @@ impl Transaction {
         self.advance();
     }
 
-    fn context(&self, step: &InFlightRequest) -> String {
+    fn context(&self, step: &InFlightTxnRequest) -> String {
         let request = match step {
-            InFlightRequest::Features => "ApiVersions",
-            InFlightRequest::Init => "InitProducerId",
-            InFlightRequest::AddPartitions(_) => "AddPartitionsToTxn",
-            InFlightRequest::AddOffsets => "AddOffsetsToTxn",
-            InFlightRequest::CommitOffsets => "TxnOffsetCommit",
-            InFlightRequest::End { .. } => "EndTxn",
+            InFlightTxnRequest::Features => "ApiVersions",
+            InFlightTxnRequest::Init => "InitProducerId",
+            InFlightTxnRequest::AddPartitions(_) => "AddPartitionsToTxn",
+            InFlightTxnRequest::AddOffsets => "AddOffsetsToTxn",
+            InFlightTxnRequest::CommitOffsets => "TxnOffsetCommit",
+            InFlightTxnRequest::End { .. } => "EndTxn",
         };
         format!("{request} of transactional.id {}", self.id)
     }
@@ -70,9 +70,11 @@ impl Transaction {
         (self.failures, self.last_error, self.not_before) = (0, None, Duration::ZERO);
     }
 
-    fn back_off(&mut self, step: &InFlightRequest, now: Duration, error: ClientError) {
+    fn back_off(&mut self, step: &InFlightTxnRequest, now: Duration, error: ClientError) {
         let first = match (error.code(), step) {
-            (Some(ErrorCode::CONCURRENT_TRANSACTIONS), InFlightRequest::CommitOffsets) => SOONER.min(self.retry.first),
+            (Some(ErrorCode::CONCURRENT_TRANSACTIONS), InFlightTxnRequest::CommitOffsets) => {
+                SOONER.min(self.retry.first)
+            }
             (Some(ErrorCode::CONCURRENT_TRANSACTIONS), _) => SOON.min(self.retry.first),
             _ => self.retry.first,
         };
@@ -82,42 +84,44 @@ impl Transaction {
     }
 
     /// Notes that the coordinator may handle a request later.
-    fn note_stray(&mut self, step: &InFlightRequest, sent_at: Duration) {
+    fn note_stray(&mut self, step: &InFlightTxnRequest, sent_at: Duration) {
         match step {
-            InFlightRequest::Features | InFlightRequest::Init => return,
-            InFlightRequest::AddPartitions(_) | InFlightRequest::AddOffsets | InFlightRequest::CommitOffsets => {
+            InFlightTxnRequest::Features | InFlightTxnRequest::Init => return,
+            InFlightTxnRequest::AddPartitions(_)
+            | InFlightTxnRequest::AddOffsets
+            | InFlightTxnRequest::CommitOffsets => {
                 self.current.since.get_or_insert(sent_at);
             }
-            InFlightRequest::End { .. } => self.current.is_unclear = true,
+            InFlightTxnRequest::End { .. } => self.current.is_unclear = true,
         }
         self.current.has_strays = true;
     }
 
-    fn succeeded(&mut self, step: InFlightRequest, sent_at: Duration, response: TxnResponse) {
+    fn succeeded(&mut self, step: InFlightTxnRequest, sent_at: Duration, response: TxnResponse) {
         match (step, response) {
-            (InFlightRequest::Features, TxnResponse::Features(response)) => {
+            (InFlightTxnRequest::Features, TxnResponse::Features(response)) => {
                 (self.raises_epoch, self.knows_protocol) = (raises_epoch(&response), true);
             }
-            (InFlightRequest::Init, TxnResponse::Init(response)) => {
+            (InFlightTxnRequest::Init, TxnResponse::Init(response)) => {
                 self.identity = Some(ProducerIdAndEpoch { id: response.producer_id, epoch: response.producer_epoch });
                 (self.is_stale, self.knows_protocol) = (false, false);
             }
-            (InFlightRequest::AddPartitions(partitions), _) => {
+            (InFlightTxnRequest::AddPartitions(partitions), _) => {
                 self.current.since.get_or_insert(sent_at);
                 self.current.to_add.retain(|partition| !partitions.contains(partition));
                 self.current.added.extend(partitions);
             }
-            (InFlightRequest::AddOffsets, _) => {
+            (InFlightTxnRequest::AddOffsets, _) => {
                 self.current.since.get_or_insert(sent_at);
                 self.current.offsets.front_mut().into_iter().for_each(|first| first.is_added = true);
             }
-            (InFlightRequest::CommitOffsets, _) => {
+            (InFlightTxnRequest::CommitOffsets, _) => {
                 self.current.since.get_or_insert(sent_at);
                 if let Some(first) = self.current.offsets.pop_front() {
                     self.done(first.waiting, Ok(()));
                 }
             }
-            (InFlightRequest::End { .. }, TxnResponse::End(response)) => {
+            (InFlightTxnRequest::End { .. }, TxnResponse::End(response)) => {
                 if response.producer_id >= 0 {
                     self.identity =
                         Some(ProducerIdAndEpoch { id: response.producer_id, epoch: response.producer_epoch });
@@ -133,13 +137,13 @@ impl Transaction {
     }
 
     /// Handles a lasting error. `is_answer` says whether it is the coordinator's.
-    fn refused(&mut self, step: InFlightRequest, error: ClientError, is_answer: bool) {
+    fn refused(&mut self, step: InFlightTxnRequest, error: ClientError, is_answer: bool) {
         let is_fenced = matches!(error.code(), Some(ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH));
         match step {
             // A transaction that has written nothing cannot have timed out.
-            InFlightRequest::CommitOffsets if is_fenced && self.current.since.is_none() => self.fence(),
-            InFlightRequest::CommitOffsets => self.fail(error),
-            InFlightRequest::End { committed: true }
+            InFlightTxnRequest::CommitOffsets if is_fenced && self.current.since.is_none() => self.fence(),
+            InFlightTxnRequest::CommitOffsets => self.fail(error),
+            InFlightTxnRequest::End { committed: true }
                 if self.raises_epoch
                     && matches!(self.phase, TransactionPhase::Ending { .. })
                     && is_old_epoch(&error) =>
@@ -148,12 +152,12 @@ impl Transaction {
                 self.examine();
             }
             _ if is_fenced => self.fence(),
-            InFlightRequest::AddPartitions(_) | InFlightRequest::AddOffsets => {
+            InFlightTxnRequest::AddPartitions(_) | InFlightTxnRequest::AddOffsets => {
                 self.is_stale |= is_forgotten(&error);
                 self.fail(error);
             }
-            InFlightRequest::Features | InFlightRequest::Init => self.call_failed(error),
-            InFlightRequest::End { committed } => self.end_refused(committed, error, is_answer),
+            InFlightTxnRequest::Features | InFlightTxnRequest::Init => self.call_failed(error),
+            InFlightTxnRequest::End { committed } => self.end_refused(committed, error, is_answer),
         }
     }
 

@@ -18,7 +18,7 @@ use super::*;
 
 /// A program with a transactional producer, whose id is 42.
 struct Program {
-    transaction: Transaction,
+    transaction: TxnStateMachine,
     now: Duration,
     /// The level of `transaction.version`.
     level: i16,
@@ -28,12 +28,12 @@ struct Program {
 impl Program {
     fn new(level: i16) -> Program {
         let config = ProducerConfig::new(&values(ConfigScope::Producer, &[("max.block.ms", "5000")])).unwrap();
-        let transaction = Transaction::new("shop", 60_000, &config, 1);
+        let transaction = TxnStateMachine::new("shop", 60_000, &config, 1);
         Program { transaction, now: Duration::from_secs(100), level, epoch: -1 }
     }
 
     /// Returns the result of a call, if it has ended.
-    fn result(&mut self, ticket: CallId) -> Option<Result<()>> {
+    fn result(&mut self, ticket: TxnOperationId) -> Option<Result<()>> {
         let results = self.transaction.take_results();
         results.into_iter().find(|(ended, _)| *ended == ticket).map(|(_, result)| result)
     }
@@ -59,17 +59,19 @@ impl Program {
 
     fn refuse(&mut self, code: ErrorCode) {
         let response = match self.transaction.sent.as_ref().unwrap().0 {
-            InFlightRequest::Features => {
+            InFlightTxnRequest::Features => {
                 TxnResponse::Features(ApiVersionsResponse { error_code: code, ..Default::default() })
             }
-            InFlightRequest::Init => {
+            InFlightTxnRequest::Init => {
                 TxnResponse::Init(InitProducerIdResponse { error_code: code, ..Default::default() })
             }
-            InFlightRequest::AddOffsets => {
+            InFlightTxnRequest::AddOffsets => {
                 TxnResponse::AddOffsets(AddOffsetsToTxnResponse { error_code: code, ..Default::default() })
             }
-            InFlightRequest::End { .. } => TxnResponse::End(EndTxnResponse { error_code: code, ..Default::default() }),
-            InFlightRequest::AddPartitions(_) => {
+            InFlightTxnRequest::End { .. } => {
+                TxnResponse::End(EndTxnResponse { error_code: code, ..Default::default() })
+            }
+            InFlightTxnRequest::AddPartitions(_) => {
                 let result = AddPartitionsToTxnPartitionResult { partition_error_code: code, ..Default::default() };
                 let topic = AddPartitionsToTxnTopicResult { results_by_partition: vec![result], ..Default::default() };
                 let results_by_topic_v3_and_below = vec![topic];
@@ -78,7 +80,7 @@ impl Program {
                     ..Default::default()
                 })
             }
-            InFlightRequest::CommitOffsets => {
+            InFlightTxnRequest::CommitOffsets => {
                 let result = TxnOffsetCommitResponsePartition { error_code: code, ..Default::default() };
                 let topic = TxnOffsetCommitResponseTopic { partitions: vec![result], ..Default::default() };
                 TxnResponse::CommitOffsets(TxnOffsetCommitResponse { topics: vec![topic], ..Default::default() })
@@ -359,14 +361,14 @@ fn a_commit_includes_all_offsets_or_fails() {
         let mut program = Program::new(level);
         let offsets = TxnOffsets::from([(partition(0), strandline_network::offsets::CommittedOffset::new(7))]);
         program.begin();
-        program.transaction.send_offsets(&CommitIdentity::anyone("g"), &offsets, program.now);
+        program.transaction.send_offsets(&OffsetCommitIdentity::anyone("g"), &offsets, program.now);
         let committed = program.transaction.end(true, program.now);
         let expected = [ApiKey::AddOffsetsToTxn, ApiKey::TxnOffsetCommit, ApiKey::EndTxn];
         assert_eq!(program.serve(), expected[usize::from(level == 2)..]);
         program.result(committed).unwrap().unwrap();
 
         program.write();
-        let sent = program.transaction.send_offsets(&CommitIdentity::anyone("g"), &offsets, program.now);
+        let sent = program.transaction.send_offsets(&OffsetCommitIdentity::anyone("g"), &offsets, program.now);
         while !matches!(program.next(), Some(TxnRequest::CommitOffsets(_))) {
             program.accept(&TxnRequest::AddOffsets(Default::default()));
         }
@@ -384,8 +386,12 @@ const BROKERS: [[i16; 6]; 3] = [[1, 1, 1, 1, 1, 2], [4, 3, 3, 3, 3, 3], [4, 3, 3
 fn older_brokers_can_read_all_requests() {
     for versions in BROKERS {
         let mut program = Program::new(0);
-        let committer =
-            CommitIdentity { group: "g".into(), generation: 3, member_id: "m".into(), instance_id: Some("i".into()) };
+        let committer = OffsetCommitIdentity {
+            group: "g".into(),
+            generation: 3,
+            member_id: "m".into(),
+            instance_id: Some("i".into()),
+        };
         let offset = strandline_network::offsets::CommittedOffset {
             leader_epoch: 5,
             ..strandline_network::offsets::CommittedOffset::new(7)

@@ -2,38 +2,39 @@
 
 use std::time::Duration;
 
-use super::requests::{RequestFactory, VersionedRequest};
+use super::requests::{TxnRequestFactory, VersionedTxnRequest};
 use super::{
-    CurrentTransaction, GroupOffsets, InFlightRequest, PendingCall, ProducerIdAndEpoch, Transaction, TransactionPhase,
+    CurrentTransaction, InFlightTxnRequest, PendingTxnOffsetCommit, PendingTxnOperation, ProducerIdAndEpoch,
+    TransactionPhase, TxnStateMachine,
 };
 use crate::ClientError;
 
-impl Transaction {
-    /// Returns the request to send now, if there is one. Its answer must be passed to [`Transaction::answered`].
-    pub(crate) fn next_call(&mut self, now: Duration) -> Option<VersionedRequest> {
+impl TxnStateMachine {
+    /// Returns the request to send now, if there is one. Its answer must be passed to [`TxnStateMachine::answered`].
+    pub(crate) fn next_call(&mut self, now: Duration) -> Option<VersionedTxnRequest> {
         self.expire(now);
         if self.sent.is_some() || now < self.not_before {
             return None;
         }
         let step = self.due()?;
         let identity = self.identity.unwrap_or(ProducerIdAndEpoch { id: -1, epoch: -1 });
-        let calls = RequestFactory { transactional_id: &self.id, identity, raises_epoch: self.raises_epoch };
+        let calls = TxnRequestFactory { transactional_id: &self.id, identity, raises_epoch: self.raises_epoch };
         let call = match &step {
-            InFlightRequest::Features => RequestFactory::features(),
-            InFlightRequest::Init => RequestFactory::init(&self.id, self.timeout_ms, self.identity),
-            InFlightRequest::AddPartitions(partitions) => calls.add_partitions(partitions),
-            InFlightRequest::AddOffsets => calls.add_offsets(&self.current.offsets.front()?.committer.group),
-            InFlightRequest::CommitOffsets => {
-                let GroupOffsets { committer, offsets, .. } = self.current.offsets.front()?;
+            InFlightTxnRequest::Features => TxnRequestFactory::features(),
+            InFlightTxnRequest::Init => TxnRequestFactory::init(&self.id, self.timeout_ms, self.identity),
+            InFlightTxnRequest::AddPartitions(partitions) => calls.add_partitions(partitions),
+            InFlightTxnRequest::AddOffsets => calls.add_offsets(&self.current.offsets.front()?.committer.group),
+            InFlightTxnRequest::CommitOffsets => {
+                let PendingTxnOffsetCommit { committer, offsets, .. } = self.current.offsets.front()?;
                 calls.commit_offsets(committer, offsets)
             }
-            InFlightRequest::End { committed } => calls.end(*committed),
+            InFlightTxnRequest::End { committed } => calls.end(*committed),
         };
         self.sent = Some((step, now));
         Some(call)
     }
 
-    /// Returns when [`Transaction::next_call`] has more to do, unless there is another event before.
+    /// Returns when [`TxnStateMachine::next_call`] has more to do, unless there is another event before.
     pub(crate) fn wake_at(&self) -> Option<Duration> {
         let next = (self.sent.is_none() && self.due().is_some()).then_some(self.not_before);
         let offsets = self.current.offsets.iter().map(|offsets| offsets.waiting.deadline);
@@ -41,32 +42,32 @@ impl Transaction {
     }
 
     /// Returns the next request.
-    pub(super) fn due(&self) -> Option<InFlightRequest> {
+    pub(super) fn due(&self) -> Option<InFlightTxnRequest> {
         match self.phase {
             TransactionPhase::Beginning(_) => self.preparation(),
             TransactionPhase::Open if !self.current.to_add.is_empty() => {
-                Some(InFlightRequest::AddPartitions(self.current.to_add.clone()))
+                Some(InFlightTxnRequest::AddPartitions(self.current.to_add.clone()))
             }
             TransactionPhase::Open | TransactionPhase::Ending { waiting: Some(_), .. }
                 if !self.current.offsets.is_empty() =>
             {
                 let is_added = self.raises_epoch || self.current.offsets.front().is_some_and(|first| first.is_added);
-                Some(if is_added { InFlightRequest::CommitOffsets } else { InFlightRequest::AddOffsets })
+                Some(if is_added { InFlightTxnRequest::CommitOffsets } else { InFlightTxnRequest::AddOffsets })
             }
             TransactionPhase::Ending { committed, waiting: Some(_) } => {
-                Some(InFlightRequest::End { committed: committed && !self.current.is_examined })
+                Some(InFlightTxnRequest::End { committed: committed && !self.current.is_examined })
             }
             _ => None,
         }
     }
 
     /// Returns the next request before a transaction can begin; `None` if it can.
-    fn preparation(&self) -> Option<InFlightRequest> {
+    fn preparation(&self) -> Option<InFlightTxnRequest> {
         match self.to_settle {
-            Some(committed) => Some(InFlightRequest::End { committed }),
+            Some(committed) => Some(InFlightTxnRequest::End { committed }),
             None if self.identity.is_some() && !self.is_stale => None,
-            None if !self.knows_protocol => Some(InFlightRequest::Features),
-            None => Some(InFlightRequest::Init),
+            None if !self.knows_protocol => Some(InFlightTxnRequest::Features),
+            None => Some(InFlightTxnRequest::Init),
         }
     }
 
@@ -113,7 +114,7 @@ impl Transaction {
 
     /// Ends the calls whose time is over.
     fn expire(&mut self, now: Duration) {
-        let late = |waiting: &PendingCall| waiting.deadline <= now;
+        let late = |waiting: &PendingTxnOperation| waiting.deadline <= now;
         if self.current.offsets.front().is_some_and(|first| late(&first.waiting)) {
             let error = self.out_of_time();
             self.fail(error);

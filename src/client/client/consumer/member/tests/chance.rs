@@ -39,11 +39,11 @@ impl Chance {
 
 /// The coordinator of a group with one member.
 trait Coordinator {
-    fn handle(&mut self, request: MemberRequest, chance: &mut Chance) -> MemberResponse;
+    fn handle(&mut self, request: GroupMemberRequest, chance: &mut Chance) -> GroupMemberResponse;
     /// Removes the member. Others may get its partitions.
     fn remove(&mut self);
     fn rebalance(&mut self);
-    fn commit(&self, committer: &CommitIdentity) -> ErrorCode;
+    fn commit(&self, committer: &OffsetCommitIdentity) -> ErrorCode;
     /// Returns the partitions that no other member has.
     fn held(&self) -> &BTreeSet<TopicPartition>;
     fn lists_members(&self) -> bool;
@@ -61,9 +61,9 @@ struct Classic {
 }
 
 impl Coordinator for Classic {
-    fn handle(&mut self, request: MemberRequest, chance: &mut Chance) -> MemberResponse {
+    fn handle(&mut self, request: GroupMemberRequest, chance: &mut Chance) -> GroupMemberResponse {
         match request {
-            MemberRequest::Join(request) => {
+            GroupMemberRequest::Join(request) => {
                 let id = request.member_id.to_string();
                 if id.is_empty() {
                     self.ids += 1;
@@ -71,19 +71,23 @@ impl Coordinator for Classic {
                     self.chosen.insert(member_id.clone());
                     let error_code = ErrorCode::MEMBER_ID_REQUIRED;
                     let member_id = member_id.into();
-                    return MemberResponse::Join(JoinGroupResponse { error_code, member_id, ..Default::default() });
+                    return GroupMemberResponse::Join(JoinGroupResponse {
+                        error_code,
+                        member_id,
+                        ..Default::default()
+                    });
                 }
                 if !self.chosen.remove(&id) && !self.members.contains(&id) {
                     let error_code = ErrorCode::UNKNOWN_MEMBER_ID;
-                    return MemberResponse::Join(JoinGroupResponse { error_code, ..Default::default() });
+                    return GroupMemberResponse::Join(JoinGroupResponse { error_code, ..Default::default() });
                 }
                 let (protocol, instance) = (&request.protocols[0], None);
-                let assignor = Assignor::from_name(&protocol.name).unwrap();
+                let assignor = PartitionAssignor::from_name(&protocol.name).unwrap();
                 let member = read_subscription(assignor, &id, instance, protocol.metadata.clone()).unwrap();
                 self.members = BTreeSet::from([id.clone()]);
                 (self.generation, self.is_rebalancing) = (self.generation + 1, false);
                 self.held = member.owned.into_iter().filter(|name| self.held.contains(name)).collect();
-                MemberResponse::Join(JoinGroupResponse {
+                GroupMemberResponse::Join(JoinGroupResponse {
                     generation_id: self.generation,
                     protocol_name: Some(protocol.name.clone()),
                     leader: "boss".into(),
@@ -91,25 +95,25 @@ impl Coordinator for Classic {
                     ..Default::default()
                 })
             }
-            MemberRequest::Sync(request) => {
+            GroupMemberRequest::Sync(request) => {
                 let error_code = self.check(&request.member_id, request.generation_id);
                 let partitions = if chance.is(70) { names("t", &[0, 1]) } else { names("t", &[1]) };
                 if error_code == ErrorCode::NONE {
                     self.held.extend(partitions.iter().cloned());
                 }
                 let assignment = write_assignment(&partitions);
-                MemberResponse::Sync(SyncGroupResponse { error_code, assignment, ..Default::default() })
+                GroupMemberResponse::Sync(SyncGroupResponse { error_code, assignment, ..Default::default() })
             }
-            MemberRequest::Heartbeat(request) => {
+            GroupMemberRequest::Heartbeat(request) => {
                 let error_code = self.check(&request.member_id, request.generation_id);
-                MemberResponse::Heartbeat(HeartbeatResponse { error_code, ..Default::default() })
+                GroupMemberResponse::Heartbeat(HeartbeatResponse { error_code, ..Default::default() })
             }
-            MemberRequest::Leave(leave) => {
+            GroupMemberRequest::Leave(leave) => {
                 self.chosen.remove(&leave.member_id);
                 if self.members.remove(&leave.member_id) {
                     self.held.clear();
                 }
-                MemberResponse::Leave(LeaveGroupResponse::default())
+                GroupMemberResponse::Leave(LeaveGroupResponse::default())
             }
             other => panic!("{other:?}"),
         }
@@ -124,7 +128,7 @@ impl Coordinator for Classic {
         self.is_rebalancing = true;
     }
 
-    fn commit(&self, committer: &CommitIdentity) -> ErrorCode {
+    fn commit(&self, committer: &OffsetCommitIdentity) -> ErrorCode {
         match self.check(&committer.member_id, committer.generation) {
             // A group without members accepts commits from outside.
             _ if committer.generation < 0 && self.members.is_empty() => ErrorCode::NONE,
@@ -164,10 +168,10 @@ struct Consumer {
 }
 
 impl Coordinator for Consumer {
-    fn handle(&mut self, request: MemberRequest, chance: &mut Chance) -> MemberResponse {
-        let MemberRequest::ConsumerHeartbeat(request) = request else { panic!("{request:?}") };
+    fn handle(&mut self, request: GroupMemberRequest, chance: &mut Chance) -> GroupMemberResponse {
+        let GroupMemberRequest::ConsumerHeartbeat(request) = request else { panic!("{request:?}") };
         let refused = |error_code| {
-            MemberResponse::ConsumerHeartbeat(ConsumerGroupHeartbeatResponse { error_code, ..Default::default() })
+            GroupMemberResponse::ConsumerHeartbeat(ConsumerGroupHeartbeatResponse { error_code, ..Default::default() })
         };
         let owned = request
             .topic_partitions
@@ -176,7 +180,7 @@ impl Coordinator for Consumer {
         match (request.member_epoch, self.epoch) {
             (-1, _) => {
                 self.remove();
-                return MemberResponse::ConsumerHeartbeat(ConsumerGroupHeartbeatResponse::default());
+                return GroupMemberResponse::ConsumerHeartbeat(ConsumerGroupHeartbeatResponse::default());
             }
             (0, _) => {
                 assert_eq!(owned, Some(BTreeSet::new()), "a member joins without partitions");
@@ -202,7 +206,7 @@ impl Coordinator for Consumer {
         let partitions = self.assigned.iter().map(|name| name.partition).collect();
         let assignment = (is_complete || before != self.assigned)
             .then(|| Assignment { topic_partitions: vec![TopicPartitions { topic_id: id("t"), partitions }] });
-        MemberResponse::ConsumerHeartbeat(ConsumerGroupHeartbeatResponse {
+        GroupMemberResponse::ConsumerHeartbeat(ConsumerGroupHeartbeatResponse {
             member_epoch: self.group_epoch,
             heartbeat_interval_ms: 5_000,
             assignment,
@@ -220,7 +224,7 @@ impl Coordinator for Consumer {
         self.group_epoch += 1;
     }
 
-    fn commit(&self, committer: &CommitIdentity) -> ErrorCode {
+    fn commit(&self, committer: &OffsetCommitIdentity) -> ErrorCode {
         match self.epoch {
             None if committer.generation < 0 => ErrorCode::NONE,
             None => ErrorCode::UNKNOWN_MEMBER_ID,
@@ -248,8 +252,8 @@ struct World<M, C> {
     view: ClusterView,
     wake_at: Option<Duration>,
     /// Answers that are on their way, and when they arrive.
-    answers: Vec<(Duration, u64, Result<MemberResponse>)>,
-    requests: Vec<OutgoingRequest>,
+    answers: Vec<(Duration, u64, Result<GroupMemberResponse>)>,
+    requests: Vec<OutgoingMemberRequest>,
     /// The partitions that the caller reads, and those of them that it will give up with the next poll.
     owned: BTreeSet<TopicPartition>,
     revoked: Vec<TopicPartition>,
@@ -258,7 +262,7 @@ struct World<M, C> {
     fails: bool,
 }
 
-impl<M: Membership, C: Coordinator> World<M, C> {
+impl<M: GroupMembership, C: Coordinator> World<M, C> {
     fn new(seed: u64, member: M, coordinator: C, is_eager: bool) -> World<M, C> {
         let Story { member, now, topics, view, .. } = Story::of(member);
         World {
@@ -278,7 +282,7 @@ impl<M: Membership, C: Coordinator> World<M, C> {
         }
     }
 
-    fn take(&mut self, step: MemberEffects) {
+    fn take(&mut self, step: GroupMemberEffects) {
         assert!(step.wake_at.is_none_or(|at| at > self.now), "it would wake at once, for ever");
         self.wake_at = step.wake_at;
         for event in step.events {
@@ -298,8 +302,8 @@ impl<M: Membership, C: Coordinator> World<M, C> {
         }
         for outgoing in &step.requests {
             let joins = match &outgoing.request {
-                MemberRequest::Join(_) => self.is_eager,
-                MemberRequest::ConsumerHeartbeat(request) => request.member_epoch == 0,
+                GroupMemberRequest::Join(_) => self.is_eager,
+                GroupMemberRequest::ConsumerHeartbeat(request) => request.member_epoch == 0,
                 _ => false,
             };
             assert!(!joins || self.owned.is_empty(), "joins while the caller reads {:?}", self.owned);
@@ -309,9 +313,9 @@ impl<M: Membership, C: Coordinator> World<M, C> {
 
     /// Sends the member's unsent requests, or some of them.
     fn send(&mut self) {
-        for OutgoingRequest { ticket, request } in std::mem::take(&mut self.requests) {
+        for OutgoingMemberRequest { ticket, request } in std::mem::take(&mut self.requests) {
             if self.fails && self.chance.is(20) {
-                self.requests.push(OutgoingRequest { ticket, request });
+                self.requests.push(OutgoingMemberRequest { ticket, request });
                 continue;
             }
             if !self.member.send(ticket) {
@@ -438,8 +442,8 @@ enum Wrong {
 #[derive(Debug)]
 struct Odd<M>(M, Wrong);
 
-impl<M: Membership> Membership for Odd<M> {
-    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> MemberEffects {
+impl<M: GroupMembership> GroupMembership for Odd<M> {
+    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> GroupMemberEffects {
         self.0.poll(topics, view, now)
     }
 
@@ -447,7 +451,7 @@ impl<M: Membership> Membership for Odd<M> {
         self.0.idle_since(end);
     }
 
-    fn wake(&mut self, now: Duration) -> MemberEffects {
+    fn wake(&mut self, now: Duration) -> GroupMemberEffects {
         self.0.wake(now)
     }
 
@@ -455,11 +459,11 @@ impl<M: Membership> Membership for Odd<M> {
         self.0.send(ticket)
     }
 
-    fn answered(&mut self, ticket: u64, answer: Result<MemberResponse>, now: Duration) -> MemberEffects {
+    fn answered(&mut self, ticket: u64, answer: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects {
         self.0.answered(ticket, answer, now)
     }
 
-    fn leave(&mut self, reason: &'static str, now: Duration) -> MemberEffects {
+    fn leave(&mut self, reason: &'static str, now: Duration) -> GroupMemberEffects {
         self.0.leave(reason, now)
     }
 
@@ -467,9 +471,9 @@ impl<M: Membership> Membership for Odd<M> {
         self.1 == Wrong::DoesNotWait || self.0.has_left()
     }
 
-    fn committer(&self) -> CommitIdentity {
+    fn committer(&self) -> OffsetCommitIdentity {
         match self.1 == Wrong::ForgetsItself && self.0.removal().is_some() {
-            true => CommitIdentity::anyone("g"),
+            true => OffsetCommitIdentity::anyone("g"),
             false => self.0.committer(),
         }
     }
@@ -480,11 +484,11 @@ impl<M: Membership> Membership for Odd<M> {
 
     fn commit_refused(
         &mut self,
-        committer: &CommitIdentity,
+        committer: &OffsetCommitIdentity,
         partitions: &[&TopicPartition],
         error: ClientError,
         now: Duration,
-    ) -> (CommitErrorAction, MemberEffects) {
+    ) -> (CommitErrorAction, GroupMemberEffects) {
         self.0.commit_refused(committer, partitions, error, now)
     }
 }

@@ -8,7 +8,7 @@ use crate::consumer::protocol::{read_subscription, write_assignment};
 
 type Member = Story<ClassicMember>;
 
-const COOPERATIVE_STICKY: Assignor = Assignor::CooperativeSticky;
+const COOPERATIVE_STICKY: PartitionAssignor = PartitionAssignor::CooperativeSticky;
 const COOPERATIVE: (&str, &str) = ("partition.assignment.strategy", "cooperative-sticky");
 
 fn member(pairs: &[(&str, &str)]) -> Member {
@@ -29,7 +29,7 @@ impl Member {
     /// Returns the next request, which is a JoinGroup.
     fn join(&mut self) -> (u64, JoinGroupRequest) {
         match self.sent() {
-            OutgoingRequest { ticket, request: MemberRequest::Join(request) } => (ticket, request),
+            OutgoingMemberRequest { ticket, request: GroupMemberRequest::Join(request) } => (ticket, request),
             other => panic!("{other:?}"),
         }
     }
@@ -37,13 +37,16 @@ impl Member {
     /// Answers the JoinGroup that is sent next: the member follows another one.
     fn joins(&mut self, id: &str, generation: i32) -> JoinGroupRequest {
         let (ticket, request) = self.join();
-        self.answer(ticket, Ok(MemberResponse::Join(joined(id, generation))));
+        self.answer(ticket, Ok(GroupMemberResponse::Join(joined(id, generation))));
         request
     }
 
     fn is_refused(&mut self, code: ErrorCode) {
         let (ticket, _) = self.join();
-        self.answer(ticket, Ok(MemberResponse::Join(JoinGroupResponse { error_code: code, ..Default::default() })));
+        self.answer(
+            ticket,
+            Ok(GroupMemberResponse::Join(JoinGroupResponse { error_code: code, ..Default::default() })),
+        );
     }
 
     /// Answers the SyncGroup that is sent next.
@@ -53,8 +56,10 @@ impl Member {
     }
 
     fn sync(&mut self, response: SyncGroupResponse) {
-        let OutgoingRequest { ticket, request: MemberRequest::Sync(_) } = self.sent() else { panic!("no SyncGroup") };
-        self.answer(ticket, Ok(MemberResponse::Sync(response)));
+        let OutgoingMemberRequest { ticket, request: GroupMemberRequest::Sync(_) } = self.sent() else {
+            panic!("no SyncGroup")
+        };
+        self.answer(ticket, Ok(GroupMemberResponse::Sync(response)));
     }
 
     /// Waits for the next heartbeat, and answers it. Returns its generation.
@@ -62,19 +67,19 @@ impl Member {
         while self.requests.is_empty() {
             self.wake();
         }
-        let OutgoingRequest { ticket, request: MemberRequest::Heartbeat(request) } = self.sent() else {
+        let OutgoingMemberRequest { ticket, request: GroupMemberRequest::Heartbeat(request) } = self.sent() else {
             panic!("no heartbeat")
         };
-        self.answer(ticket, Ok(MemberResponse::Heartbeat(HeartbeatResponse { error_code, ..Default::default() })));
+        self.answer(ticket, Ok(GroupMemberResponse::Heartbeat(HeartbeatResponse { error_code, ..Default::default() })));
         request.generation_id
     }
 
     /// Answers the LeaveGroup that is sent next. Returns the member's id.
     fn leaves(&mut self, error_code: ErrorCode) -> String {
-        let OutgoingRequest { ticket, request: MemberRequest::Leave(leave) } = self.sent() else {
+        let OutgoingMemberRequest { ticket, request: GroupMemberRequest::Leave(leave) } = self.sent() else {
             panic!("no LeaveGroup")
         };
-        self.answer(ticket, Ok(MemberResponse::Leave(LeaveGroupResponse { error_code, ..Default::default() })));
+        self.answer(ticket, Ok(GroupMemberResponse::Leave(LeaveGroupResponse { error_code, ..Default::default() })));
         leave.member_id
     }
 
@@ -114,7 +119,7 @@ fn a_member_joins_with_the_id_that_the_coordinator_chose() {
     let error_code = ErrorCode::MEMBER_ID_REQUIRED;
     member.answer(
         ticket,
-        Ok(MemberResponse::Join(JoinGroupResponse { error_code, member_id: "m".into(), ..Default::default() })),
+        Ok(GroupMemberResponse::Join(JoinGroupResponse { error_code, member_id: "m".into(), ..Default::default() })),
     );
     assert_eq!(&*member.joins("m", 1).member_id, "m");
     member.syncs(&[1]);
@@ -127,19 +132,22 @@ fn the_leader_assigns_the_partitions_and_watches_their_number() {
     let mut member = member(&[]);
     member.poll();
     let (ticket, request) = member.join();
-    let other = crate::consumer::assignor::Member { topics: ["u".to_owned()].into(), ..Default::default() };
-    let metadata = crate::consumer::protocol::write_subscription(Assignor::Range, &other);
+    let other = crate::consumer::assignor::AssignorMember { topics: ["u".to_owned()].into(), ..Default::default() };
+    let metadata = crate::consumer::protocol::write_subscription(PartitionAssignor::Range, &other);
     let members = [("m", request.protocols[0].metadata.clone()), ("n", metadata)];
     let members = members
         .map(|(id, metadata)| JoinGroupResponseMember { member_id: id.into(), metadata, ..Default::default() })
         .to_vec();
     let response = JoinGroupResponse { leader: "m".into(), members, ..joined("m", 1) };
-    member.answer(ticket, Ok(MemberResponse::Join(response)));
-    let OutgoingRequest { ticket, request: MemberRequest::Assign(plan) } = member.sent() else {
+    member.answer(ticket, Ok(GroupMemberResponse::Join(response)));
+    let OutgoingMemberRequest { ticket, request: GroupMemberRequest::Assign(plan) } = member.sent() else {
         panic!("no assignment")
     };
     assert_eq!(plan.topics(), BTreeSet::from(["t", "u"]));
-    member.answer(ticket, Ok(MemberResponse::Assigned(plan.assign([("t".to_owned(), 2), ("u".to_owned(), 1)].into()))));
+    member.answer(
+        ticket,
+        Ok(GroupMemberResponse::Assigned(plan.assign([("t".to_owned(), 2), ("u".to_owned(), 1)].into()))),
+    );
     member.syncs(&[0, 1]);
     member.poll();
     assert!(member.poll().is_empty() && member.requests.is_empty());
@@ -167,14 +175,14 @@ fn a_sticky_member_asks_for_the_partitions_that_it_gave_up() {
     let joined = |generation| JoinGroupResponse { protocol_name: Some("sticky".into()), ..joined("m", generation) };
     member.poll();
     let (ticket, _) = member.join();
-    member.answer(ticket, Ok(MemberResponse::Join(joined(1))));
+    member.answer(ticket, Ok(GroupMemberResponse::Join(joined(1))));
     member.syncs(&[1]);
     member.poll();
     member.beats(ErrorCode::REBALANCE_IN_PROGRESS);
     member.poll();
     member.poll();
     let (_, request) = member.join();
-    let read = read_subscription(Assignor::Sticky, "m", None, request.protocols[0].metadata.clone()).unwrap();
+    let read = read_subscription(PartitionAssignor::Sticky, "m", None, request.protocols[0].metadata.clone()).unwrap();
     assert_eq!((read.owned, read.previous), (vec![], (names("t", &[1]), 1)));
 }
 
@@ -238,7 +246,7 @@ fn heartbeats_continue_while_the_coordinator_holds_the_join_back() {
     for _ in 0..20 {
         assert_eq!(member.beats(ErrorCode::REBALANCE_IN_PROGRESS), 1);
     }
-    member.answer(ticket, Ok(MemberResponse::Join(joined("coop", 2))));
+    member.answer(ticket, Ok(GroupMemberResponse::Join(joined("coop", 2))));
     member.syncs(&[0, 1]);
     assert_eq!(member.poll(), [RebalanceEvent::Assigned(vec![])]);
 }
@@ -254,7 +262,7 @@ fn a_join_whose_answer_was_lost_is_sent_again() {
     member.beats(ErrorCode::ILLEGAL_GENERATION);
     let again = member.joins("coop", 2);
     assert_eq!(&*again.member_id, "coop");
-    member.answer(lost, Ok(MemberResponse::Join(joined("coop", 9))));
+    member.answer(lost, Ok(GroupMemberResponse::Join(joined("coop", 9))));
     assert_eq!(member.commits_as(), ("coop".to_owned(), 2));
     assert!(member.member.removal().is_none());
 }
@@ -341,7 +349,7 @@ fn a_member_leaves_at_any_moment_of_its_join() {
         let (ticket, _) = member.join();
         member.leave();
         assert!(!member.member.has_left() && member.requests.is_empty());
-        member.answer(ticket, Ok(MemberResponse::Join(JoinGroupResponse { error_code: code, ..joined("m", 1) })));
+        member.answer(ticket, Ok(GroupMemberResponse::Join(JoinGroupResponse { error_code: code, ..joined("m", 1) })));
         assert_eq!(member.leaves(ErrorCode::NONE), "m");
         assert!(member.member.has_left());
     }
@@ -439,7 +447,7 @@ fn a_commit_during_a_cooperative_rebalance_follows_the_generation() {
         member.refuse_commit(&committer, &[0], ErrorCode::ILLEGAL_GENERATION),
         CommitErrorAction::RepeatLater
     ));
-    member.answer(ticket, Ok(MemberResponse::Join(joined("coop", 2))));
+    member.answer(ticket, Ok(GroupMemberResponse::Join(joined("coop", 2))));
     let verdict = member.refuse_commit(&committer, &[0], ErrorCode::ILLEGAL_GENERATION);
     let CommitErrorAction::Repeat(committer) = verdict else { panic!("{verdict:?}") };
     assert_eq!(committer.generation, 2);

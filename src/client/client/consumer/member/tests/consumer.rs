@@ -41,21 +41,23 @@ impl Member {
             self.wake();
         }
         match self.sent() {
-            OutgoingRequest { ticket, request: MemberRequest::ConsumerHeartbeat(request) } => (ticket, request),
+            OutgoingMemberRequest { ticket, request: GroupMemberRequest::ConsumerHeartbeat(request) } => {
+                (ticket, request)
+            }
             other => panic!("{other:?}"),
         }
     }
 
     fn beats(&mut self, epoch: i32, partitions: Option<&[i32]>) -> ConsumerGroupHeartbeatRequest {
         let (ticket, request) = self.heartbeat();
-        self.answer(ticket, Ok(MemberResponse::ConsumerHeartbeat(response(epoch, partitions))));
+        self.answer(ticket, Ok(GroupMemberResponse::ConsumerHeartbeat(response(epoch, partitions))));
         request
     }
 
     fn is_refused(&mut self, error_code: ErrorCode) -> ConsumerGroupHeartbeatRequest {
         let (ticket, request) = self.heartbeat();
         let response = ConsumerGroupHeartbeatResponse { error_code, ..Default::default() };
-        self.answer(ticket, Ok(MemberResponse::ConsumerHeartbeat(response)));
+        self.answer(ticket, Ok(GroupMemberResponse::ConsumerHeartbeat(response)));
         request
     }
 
@@ -164,7 +166,7 @@ fn a_member_leaves_at_any_moment_of_its_join() {
     let join = member.requests.pop_front().unwrap();
     assert!(member.member.has_left() && !member.member.send(join.ticket));
     // The coordinator adds the member when it receives the heartbeat, whether its answer arrives or not.
-    for answer in [Ok(MemberResponse::ConsumerHeartbeat(response(3, None))), Err(lost_connection())] {
+    for answer in [Ok(GroupMemberResponse::ConsumerHeartbeat(response(3, None))), Err(lost_connection())] {
         let mut member = self::member(&[]);
         member.poll();
         let (ticket, _) = member.heartbeat();
@@ -185,7 +187,7 @@ fn a_member_returns_after_it_has_left() {
     assert_eq!((request.member_epoch, member.commits_as()), (-1, (String::new(), -1)));
     member.poll();
     assert!(member.requests.is_empty(), "the coordinator might see the join first");
-    member.answer(ticket, Ok(MemberResponse::ConsumerHeartbeat(response(-1, None))));
+    member.answer(ticket, Ok(GroupMemberResponse::ConsumerHeartbeat(response(-1, None))));
     assert_eq!(member.beats(5, None).member_epoch, 0);
 }
 
@@ -196,7 +198,7 @@ fn a_member_that_was_not_polled_while_it_left_does_not_return() {
     let (ticket, _) = member.heartbeat();
     member.poll();
     member.now += Duration::from_secs(8);
-    member.answer(ticket, Ok(MemberResponse::ConsumerHeartbeat(response(-1, None))));
+    member.answer(ticket, Ok(GroupMemberResponse::ConsumerHeartbeat(response(-1, None))));
     assert!(member.requests.is_empty() || !member.member.send(member.requests[0].ticket));
     assert_eq!((member.wake_at, member.member.has_left()), (None, true));
 }
@@ -281,7 +283,7 @@ fn a_commit_with_an_old_epoch_is_repeated_with_the_new_one() {
     assert_eq!(member.requests.len(), 1);
     member.beats(4, None);
     let verdict = member.refuse_commit(&committer, &[0], ErrorCode::STALE_MEMBER_EPOCH);
-    assert!(matches!(verdict, CommitErrorAction::Repeat(CommitIdentity { generation: 4, .. })), "{verdict:?}");
+    assert!(matches!(verdict, CommitErrorAction::Repeat(OffsetCommitIdentity { generation: 4, .. })), "{verdict:?}");
     // A partition that it gave up may have been read by others.
     assert!(matches!(
         member.refuse_commit(&committer, &[7], ErrorCode::STALE_MEMBER_EPOCH),

@@ -47,7 +47,7 @@ impl Message {
 
 struct Simulation {
     bench: Bench,
-    jitter: Jitter,
+    jitter: BackoffJitter,
     log: Vec<Entry>,
     /// The number of batches that all replicas have.
     replicated: usize,
@@ -69,7 +69,7 @@ pub(super) fn run(seed: u64, scenario: Scenario) {
     let batch_size = if scenario == Scenario::Faults { "120" } else { "150" };
     let mut simulation = Simulation {
         bench: Bench::new(&[("batch.size", batch_size), ("delivery.timeout.ms", timeout)]),
-        jitter: Jitter::new(seed),
+        jitter: BackoffJitter::new(seed),
         log: Vec::new(),
         replicated: 0,
         remembered: REMEMBERED,

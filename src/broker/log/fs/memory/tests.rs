@@ -1,0 +1,86 @@
+//! Tests of the simulated disk.
+
+use super::*;
+use crate::fs::read_file;
+
+fn write(fs: &MemoryFs, path: &str, bytes: &[u8]) -> Arc<dyn File> {
+    let file = fs.open(Path::new(path), OpenMode::Create).unwrap();
+    file.write_at(file.len().unwrap(), &mut [IoSlice::new(bytes)]).unwrap();
+    file
+}
+
+#[test]
+fn a_crash_keeps_synced_bytes_and_any_prefix_of_the_others() {
+    let fs = MemoryFs::new();
+    fs.create_dir_all(Path::new("/d")).unwrap();
+    fs.sync_dir(Path::new("/")).unwrap();
+    write(&fs, "/d/a", b"safe").sync().unwrap();
+    fs.sync_dir(Path::new("/d")).unwrap();
+    write(&fs, "/d/a", b"maybe");
+    let mut seen = BTreeSet::new();
+    for seed in 0..200 {
+        let image = fs.crash(fs.operations(), &mut choices(seed));
+        let bytes = read_file(&image, Path::new("/d/a"), 100).unwrap().unwrap();
+        assert!(bytes.starts_with(b"safe"));
+        seen.insert(bytes);
+    }
+    assert!(seen.contains(&b"safe"[..]) && seen.contains(&b"safemaybe"[..]) && seen.contains(&b"safema"[..]));
+    assert!(seen.contains(&b"safe\0\0\0\0\0"[..]), "a length without its bytes");
+}
+
+#[test]
+fn syncing_the_volume_syncs_all_files_and_names() {
+    let fs = MemoryFs::new();
+    let lock = fs.lock(Path::new("/lock")).unwrap();
+    fs.create_dir_all(Path::new("/d")).unwrap();
+    write(&fs, "/d/a", b"safe");
+    write(&fs, "/d/b", b"safe too");
+    lock.sync_volume().unwrap();
+    write(&fs, "/d/a", b"lost");
+    write(&fs, "/d/c", b"lost");
+    let image = fs.crash(fs.operations(), &mut |_| 0);
+    let read = |name| read_file(&image, Path::new(name), 100).unwrap();
+    assert_eq!((read("/d/a").unwrap(), read("/d/b").unwrap()), (b"safe".to_vec(), b"safe too".to_vec()));
+    assert_eq!(read("/d/c"), None);
+}
+
+#[test]
+fn a_recreated_folder_does_not_share_files_with_the_renamed_one() {
+    let fs = MemoryFs::new();
+    let (root, folder) = (Path::new("/"), Path::new("/d"));
+    let make = |bytes| {
+        fs.create_dir_all(folder).unwrap();
+        write(&fs, "/d/a", bytes).sync().unwrap();
+        fs.sync_dir(folder).unwrap();
+    };
+    let found = || read_file(&fs.crash(fs.operations(), &mut |_| 0), Path::new("/d/a"), 100).unwrap();
+    make(b"old");
+    fs.sync_dir(root).unwrap();
+    fs.rename(folder, Path::new("/gone")).unwrap();
+    make(b"new");
+    assert_eq!(found().unwrap(), b"old");
+    fs.sync_dir(root).unwrap();
+    assert_eq!(found().unwrap(), b"new");
+}
+
+#[test]
+fn written_bytes_reduce_the_free_space() {
+    let fs = MemoryFs::new();
+    fs.create_dir_all(Path::new("/d")).unwrap();
+    write(&fs, "/d/a", b"1234");
+    assert_eq!(fs.volume(Path::new("/d")).unwrap(), VolumeSpace { total: TOTAL, usable: TOTAL - 4 });
+    assert!(fs.volume(Path::new("/e")).is_err());
+}
+
+#[test]
+fn the_operation_with_a_fault_fails() {
+    let fs = MemoryFs::new();
+    let file = write(&fs, "/a", b"1");
+    let kind = io::ErrorKind::StorageFull;
+    fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind, stays: false, written: 2 }));
+    assert_eq!(file.write_at(1, &mut [IoSlice::new(b"2345")]).unwrap_err().kind(), kind);
+    assert_eq!(read_file(&fs, Path::new("/a"), 9).unwrap().unwrap(), b"123");
+    file.set_len(1).unwrap();
+    fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind, stays: true, written: 0 }));
+    assert!(file.set_len(0).is_err() && file.set_len(0).is_err());
+}
