@@ -98,7 +98,7 @@ class InputCursor:
 
     def offsets_at(self, position: Any) -> dict[int, int]:
         """Resolve a `start=` argument to offsets."""
-        return {partition: first for partition, (first, _) in self.log(position).ranges.items()}
+        return {partition: first for partition, (first, _) in self.log(position)._ranges.items()}
 
     def scan(self, ranges: Ranges, *, allow_expired: bool = False, **options: Any) -> Scan:
         """Return a scan of exactly these offsets, with the given options of `Topic.scan`."""
@@ -107,10 +107,10 @@ class InputCursor:
         scan = self._verified(self.topic.scan(starts, ends, partitions=sorted(ranges), **options))
         if allow_expired:
             return scan
-        found = scan.ranges
+        found = scan._ranges
         for partition, (first, end) in ranges.items():
             if first < end and found.get(partition) != (first, end):
-                log = self.log().ranges
+                log = self.log()._ranges
                 log_start, log_end = log.get(partition, (0, 0))
                 if first < log_start:
                     raise self._expired(partition, first, log)
@@ -132,10 +132,10 @@ class InputCursor:
     def checked_log(self) -> Scan:
         """Return the committed records, after checking that every position lies within the log."""
         log = self.log()
-        for partition, (first, end) in log.ranges.items():
+        for partition, (first, end) in log._ranges.items():
             position = self.positions.get(partition, 0)
             if position < first:
-                raise self._expired(partition, position, log.ranges)
+                raise self._expired(partition, position, log._ranges)
             # An open transaction can hide offsets that the job has already passed.
             if position > end and position > topics.ends(self.topic)[partition]:
                 raise self.truncated(partition, position, end)
@@ -160,7 +160,7 @@ class InputCursor:
         """Return the error for a partition that ends before an offset that the job has read."""
         problem = f"it has read {self.topic.name}-{partition} up to offset {position}, and that log ends at {log_end}"
         restart = {}
-        for index, (first, end) in self.log().ranges.items():
+        for index, (first, end) in self.log()._ranges.items():
             restart[index] = min(end, max(first, self.positions.get(index, 0)))
         return self._error_for(Discontinuity("truncated", problem, restart))
 

@@ -399,7 +399,7 @@ class Ownership(Generic[StateT]):
             with suppress(errors.UnknownTopicOrPartitionError):
                 scan = self._runner.client.topic(job.state_topic).scan(columns=["offset"])
                 if topic_id(scan) == self._topic_id:
-                    return scan.ranges[0][1]
+                    return scan._ranges[0][1]
                 break
         raise job.error(f"{job.title} has stopped, because its topic {job.state_topic} was deleted{self._if_deleted}")
 

@@ -103,7 +103,7 @@ def unread_records(log: Scan, positions: Mapping[int, int]) -> int:
     """Return how many of a scan's records follow these positions, excluding markers and aborted records."""
     estimated = 0
     counted = []
-    for partition, (first, end) in log.ranges.items():
+    for partition, (first, end) in log._ranges.items():
         position = max(first, positions.get(partition, first))
         if end - position > _MAX_COUNTED:
             estimated += end - position

@@ -138,11 +138,11 @@ def locate(client: Readable, name: Name, table: JobTable) -> Found:
     while True:
         scan = topic.scan(columns=["offset"])
         ends = _ends_in(client, scan, name, table)
-        if all(scan.ranges.get(partition, (0, 0))[1] >= end for partition, end in ends.items()):
-            records: NativeScan = scan._native.within([(at, 0, ends.get(at, 0)) for at in scan.ranges])
+        if all(scan._ranges.get(partition, (0, 0))[1] >= end for partition, end in ends.items()):
+            records: NativeScan = scan._native.within([(at, 0, ends.get(at, 0)) for at in scan._ranges])
             # If a failover has rewound the ends, rows before the saved starts are current again.
             starts = table.starts if ends == table.ends else {}
-            live_records = records.within([(at, starts.get(at, 0), ends.get(at, 0)) for at in scan.ranges])
+            live_records = records.within([(at, starts.get(at, 0), ends.get(at, 0)) for at in scan._ranges])
             return Found(table, records, live_records)
         if monotonic() >= deadline:
             raise NotReady(f"table {'.'.join(name)} is incomplete: topic {table.topic} lacks the last commit")

@@ -75,7 +75,7 @@ class TableVersion:
         self._job = job
         self._records = found.live_records
         self._log = self.cursor.log()
-        self.ends = self.cursor.rewound(dict.fromkeys(self._log.ranges, 0) | dict(self.table.ends))
+        self.ends = self.cursor.rewound(dict.fromkeys(self._log._ranges, 0) | dict(self.table.ends))
         # The source column of each target column.
         self.columns = {column: column for column in self.table.schema.names}
         if columns is not None:
@@ -144,7 +144,7 @@ class TableVersion:
         if bookmark is None:
             return None
         ranges = []
-        for partition, (first, _) in self._log.ranges.items():
+        for partition, (first, _) in self._log._ranges.items():
             position = bookmark.offsets.get(partition, 0)
             if not first <= position <= self.ends[partition]:
                 return None

@@ -109,7 +109,7 @@ class TopicMicroBatchLoop:
         first = from_saved(state["first"])
         if known and added and cursor.positions != first:
             restart = {}
-            for partition, (log_start, _) in log.ranges.items():
+            for partition, (log_start, _) in log._ranges.items():
                 restart[partition] = max(log_start, min(first.get(partition, 0), cursor.positions.get(partition, 0)))
             action = f"is rereading topic {self._spec.topic} to backfill the new columns {', '.join(added)}"
             self._runner.log_once("backfill", f"{action}. Rows whose records have expired keep nulls there")

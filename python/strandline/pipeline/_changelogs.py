@@ -62,7 +62,7 @@ class Changelog:
         writer.once_known(lambda: writer.settle(topic))
         offsets = self.topic.scan(columns=["offset"])
         self.lineage = lineage_of(writer.client, offsets)
-        first, end = offsets.ranges[0]
+        first, end = offsets._ranges[0]
         self.first: int = end if saved is None else self.lineage.rewound(saved["id"], 0, saved["first"])
         if saved is None:
             return

@@ -211,7 +211,7 @@ class Reader:
         isolation_level: Literal["read_committed", "read_uncommitted"] = "read_committed",
     ) -> Ranges:
         """Return the offsets between two positions, by partition."""
-        return self.cursor.log(start, end, isolation_level=isolation_level).ranges
+        return self.cursor.log(start, end, isolation_level=isolation_level)._ranges
 
     def _error_for(self, lost: Discontinuity) -> PipelineError:
         if isinstance(self.input, Table):
@@ -490,12 +490,12 @@ class WatermarkReader:
             written = self.topic.scan(columns=["offset"], isolation_level="read_uncommitted")
             if (found := topic_id(written)) != self._id:
                 self.upstream, self._id, self.next = Upstream(self.upstream.column), found, 0
-            self.exists, (first, end) = True, written.ranges[0]
+            self.exists, (first, end) = True, written._ranges[0]
             if self.next < end:
                 scan = self.topic.scan(max(self.next, first), partitions=[0], columns=["offset", "value"])
                 for offset, value in zip(*scan.to_pyarrow().to_pydict().values(), strict=True):
                     self.upstream.add(offset, value, self.reader.cursor.known_lineage)
-                self.next = scan.ranges[0][1]
+                self.next = scan._ranges[0][1]
             return bool(self.next >= end)
         except (errors.UnknownTopicOrPartitionError, errors.InvalidTopicError):
             pass

@@ -48,7 +48,7 @@ def fixed(spec: Spec, client: Connected, start: Any) -> dict[str, Any]:
     starts: dict[str, dict[str, int]] = {}
     ahead: dict[str, dict[str, int]] = {}
     for topic in topics:
-        for index, (first, _) in topic.scan(start, columns=["offset"]).ranges.items():
+        for index, (first, _) in topic.scan(start, columns=["offset"])._ranges.items():
             starts.setdefault(topic.name, {})[str(index)] = first
             if (offset := _offset_in(start, index)) > first:
                 ahead.setdefault(topic.name, {})[str(index)] = offset

@@ -152,5 +152,5 @@ def open_output(writer: MicroBatchWriter, topic: str, saved: Mark | None) -> Mar
         and saved.began < began
     ):
         return replace(saved, id=lineage.saved_id)
-    ends = [end for _, (_, end) in sorted(scan.ranges.items())]
+    ends = [end for _, (_, end) in sorted(scan._ranges.items())]
     return Mark(lineage.saved_id, began, ends, ends)

@@ -27,7 +27,7 @@ from strandline._base.progress import Progress
 from strandline.errors import KafkaError
 from strandline.scan import _ends as ends, _preview as preview, _reading as reading
 from strandline.scan._committed import Committed, committed
-from strandline.scan._warnings import _left_out as _left_out, warn_case_collision
+from strandline.scan._warnings import _left_out as _left_out, warn_case_collision, warn_incomplete_ranges
 
 if TYPE_CHECKING:
     import datetime
@@ -92,7 +92,17 @@ class Scan:
 
     @property
     def ranges(self) -> dict[int, tuple[int, int]]:
-        """The `(start, end)` offsets to read in each partition. The end is exclusive."""
+        """The `(start, end)` offsets to read in each partition. The end is exclusive.
+
+        Warns if the scan also selects rows by time, limit or key, because passing the offsets to `within`
+        reproduces those rows only on a scan with the same options.
+        """
+        warn_incomplete_ranges(self._native)
+        return self._ranges
+
+    @property
+    def _ranges(self) -> dict[int, tuple[int, int]]:
+        """`ranges` without the warning, for callers that do not use the offsets to reproduce the rows."""
         return {partition: (start, end) for partition, start, end in self._native.ranges}
 
     @property
@@ -285,7 +295,8 @@ class Scan:
         Raises
         ------
         ValueError
-            If a record has the wrong size or is a tombstone, or if the scan decodes its values.
+            If a record has the wrong size or is a tombstone, or if the scan decodes its values. Also raised
+            if the first value is encoded with a registered schema, unless the scan has `value_format="binary"`.
 
         Examples
         --------
@@ -401,8 +412,8 @@ class Scan:
 
     def _parts(self, count: int | None = None) -> list[Scan]:
         """Split it for another engine."""
-        offsets = sum(end - start for start, end in self.ranges.values())
-        return self.splits(max(1, len(self.ranges), offsets // _SPLIT_OFFSETS) if count is None else count)
+        offsets = sum(end - start for start, end in self._ranges.values())
+        return self.splits(max(1, len(self._ranges), offsets // _SPLIT_OFFSETS) if count is None else count)
 
     def dataset(self) -> pyarrow.dataset.Dataset:
         """Expose the scan as a pyarrow Dataset.

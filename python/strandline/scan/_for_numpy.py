@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import math
 import operator
+import warnings
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
+
+from strandline.errors import InvalidRecordError, SchemaRegistryError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -31,7 +34,31 @@ def to_numpy(scan: NativeScan, dtype: Any, shape: int | Sequence[int] | None) ->
     if min(row_shape, default=0) < -1 or row_shape.count(-1) > 1 or (is_open and not known_size):
         raise ValueError(f"shape is {shape}: expected the sizes of one record's dimensions, with at most one -1")
 
+    if _has_registered_schema(scan):
+        raise ValueError(
+            f"to_numpy reads raw record values, but the values of {scan.topic} are encoded with a registered schema: "
+            'use numpy.stack(topic.to_pandas(value_format="schema")[column]), or scan with value_format="binary" to '
+            "reinterpret the bytes"
+        )
+
     rows = scan.stacked(known_size, None if is_open else known_size)
     if is_open:
         row_shape[row_shape.index(-1)] = rows.shape[1] // known_size
     return rows.reshape(-1).view(dtype).reshape(len(rows), *row_shape)
+
+
+def _has_registered_schema(scan: NativeScan) -> bool:
+    """Return whether the first value decodes with a registered schema, unless the user specified a format."""
+    value_columns = [name for name, content in scan.columns if content == "value"]
+    try:
+        first = scan.select(value_columns).limit(1).displayed()
+    except SchemaRegistryError as error:
+        warnings.warn(
+            f'could not check {scan.topic} for a registered schema (value_format="binary" skips the check): {error}',
+            stacklevel=4,
+        )
+        return False
+    except (InvalidRecordError, ValueError):
+        # Raw bytes can resemble a format without being valid in it.
+        return False
+    return first.formats[1] in ("schema", "debezium")

@@ -29,7 +29,7 @@ class ScanDatasource(Datasource):  # type: ignore[misc]
         self._row_bytes: float = sample.nbytes / max(1, sample.num_rows)
 
     def _size(self, part: Scan) -> int:
-        return round(self._row_bytes * sum(end - start for start, end in part.ranges.values()))
+        return round(self._row_bytes * sum(end - start for start, end in part._ranges.values()))
 
     def estimate_inmemory_data_size(self) -> int:
         """Return about how many bytes all rows take."""

@@ -113,7 +113,7 @@ class _StreamReader(_Reader, DataSourceStreamReader):  # type: ignore[misc]
     def _offsets(self, position: Any) -> dict[str, Any]:
         isolation: Any = self.request.options.get("isolation_level", "read_committed")
         scan = self.request.topic.scan(position, columns=["offset"], isolation_level=isolation)
-        offsets = {str(partition): start for partition, (start, _) in scan.ranges.items()}
+        offsets = {str(partition): start for partition, (start, _) in scan._ranges.items()}
         return {"topic_id": scan._native.state()["topic_id"], **offsets}
 
     def initialOffset(self) -> dict[str, Any]:  # noqa: N802
@@ -125,7 +125,7 @@ class _StreamReader(_Reader, DataSourceStreamReader):  # type: ignore[misc]
     def partitions(self, start: dict[str, Any], end: dict[str, Any]) -> list[Any]:
         first, last = ({int(key): at for key, at in it.items() if key != "topic_id"} for it in (start, end))
         scan = self.request.scan(first, UncheckedEnds(last), self.schema, partitions=sorted(last), strict=True)
-        is_cut = any(scan.ranges[index][1] < at or at < first.get(index, 0) for index, at in last.items())
+        is_cut = any(scan._ranges[index][1] < at or at < first.get(index, 0) for index, at in last.items())
         if is_cut or start["topic_id"] != scan._native.state()["topic_id"]:
             raise ValueError(
                 f"topic {scan.topic} does not contain the checkpointed offsets because it was recreated or "

@@ -1,4 +1,4 @@
-"""Warnings about a scan's columns."""
+"""Warnings about a scan's columns and ranges."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     import pyarrow
+
+    from strandline._strandline import NativeScan
 
 
 def _left_out(topic: str, fields: list[tuple[str, int]]) -> None:
@@ -28,4 +30,28 @@ def warn_case_collision(schema: pyarrow.Schema) -> None:
     if alike := next(alike_names(schema), None):
         warnings.warn(
             f"DuckDB ignores case, so {alike[1]} refers to the column {alike[0]}: rename or drop one", stacklevel=3
+        )
+
+
+def warn_incomplete_ranges(scan: NativeScan) -> None:
+    """Warn if the scan's offsets alone do not determine its rows. This reads no records."""
+    offsets = sum(end - start for _, start, end in scan.ranges)
+    if not offsets:
+        return
+
+    state = scan.state()
+    start_time, end_time = state["times"]
+    steps = []
+    if state["selection"] is not None:
+        if sum(map(len, state["selection"].values())) < offsets:
+            steps.append("save topic.scan().positions instead, and pass it as end to the same latest() call")
+    elif start_time is not None or end_time is not None:
+        steps.append("pass the same absolute start and end times to scan() before calling within(ranges)")
+    if scan.most is not None and scan.most < offsets:
+        steps.append(f"call limit({scan.most}) on the pinned scan")
+    if steps:
+        warnings.warn(
+            f"ranges may include rows that this scan of {scan.topic} excludes. To read the same rows later, "
+            + ", then ".join(steps),
+            stacklevel=3,
         )

@@ -67,7 +67,7 @@ class Input(ABC):
     def has_news(self, log: NativeScan) -> bool:
         """Return whether the log has changed since the last update."""
         scan = Scan(log)
-        return self._must_load(scan) or scan.ranges != self._log_ranges or self._is_reinference_due()
+        return self._must_load(scan) or scan._ranges != self._log_ranges or self._is_reinference_due()
 
     def _is_reinference_due(self) -> bool:
         return self.has_degraded_types and self._has_lost_rows and monotonic() >= self._next_reinference
@@ -98,8 +98,8 @@ class Input(ABC):
             self._has_lost_rows = False
             self._next_reinference = monotonic() + _REINFERENCE_REST * (monotonic() - began)
         self._topic_id = topic_id(Scan(log))
-        self._log_ranges = Scan(log).ranges
-        self.ranges = Scan(records).ranges
+        self._log_ranges = Scan(log)._ranges
+        self.ranges = Scan(records)._ranges
 
     def _try_advance(self, records: NativeScan, since: int | None) -> bool:
         """Apply the new records. Return `False` if the input must be reloaded instead."""

@@ -123,7 +123,7 @@ class LiveQuery:
     def _find_job_tables(self) -> None:
         """Take the tables of jobs from their last states, if one of those has changed."""
         scans = {topic: self._client.topic(topic).scan(columns=["offset"]) for topic in self._state_ends}
-        ends = {topic: (topic_id(scan), scan.ranges) for topic, scan in scans.items()}
+        ends = {topic: (topic_id(scan), scan._ranges) for topic, scan in scans.items()}
         if ends == self._state_ends:
             return
         sources = {name: table.source for name, table in self.inputs.items() if isinstance(table.source, JobSource)}

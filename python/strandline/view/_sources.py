@@ -117,7 +117,7 @@ class TopicSource(Source):
             scan = self.topic.scan(self._start, partitions=self.partitions, columns=["offset"])
             if (since := scan._native.state()["times"][0]) is not None:
                 return log.since(since), since
-            self._first_offsets = topic_id(scan), {partition: first for partition, (first, _) in scan.ranges.items()}
+            self._first_offsets = topic_id(scan), {partition: first for partition, (first, _) in scan._ranges.items()}
         return _from_offsets(log, *self._first_offsets), None
 
     def _all_columns(self, records: NativeScan) -> NativeScan:
@@ -189,12 +189,12 @@ class ScanSource(TopicSource):
     def __init__(self, topic: Topic, scan: Scan) -> None:
         """Create it. A scan from `Topic.latest` is keyed."""
         state = scan._native.state()
-        has_all_partitions = len(scan.ranges) == len(topic.scan(columns=["offset"]).ranges)
-        options = {} if has_all_partitions else {"partitions": list(scan.ranges)}
+        has_all_partitions = len(scan._ranges) == len(topic.scan(columns=["offset"])._ranges)
+        options = {} if has_all_partitions else {"partitions": list(scan._ranges)}
         super().__init__(topic, None, options, is_keyed=state["selection"] is not None)
         self._scan = scan
         self._since: int | None = state["times"][0]
-        self._scan_offsets = state["topic_id"], {partition: first for partition, (first, _) in scan.ranges.items()}
+        self._scan_offsets = state["topic_id"], {partition: first for partition, (first, _) in scan._ranges.items()}
 
     def since_start(self, log: NativeScan) -> tuple[NativeScan, int | None]:
         """Return the records from the scan's start on."""

@@ -2,6 +2,7 @@
 
 import datetime as dt
 import json
+import warnings
 
 import pyarrow as pa
 import pytest
@@ -62,8 +63,10 @@ def test_bounds_are_the_same_as_with_a_consumer(bootstrap: str) -> Transcript:
         sl.committed("scan-group"),
         sl.committed("nobody"),
     ]
-    found = [[plain(client.topic(topic).scan(start=start).ranges) for start in starts]]
-    found.append([plain(client.topic(topic).scan(end=end).ranges) for end in starts])
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "ranges may include rows")
+        found = [[plain(client.topic(topic).scan(start=start).ranges) for start in starts]]
+        found.append([plain(client.topic(topic).scan(end=end).ranges) for end in starts])
     between = client.topic(topic).scan(start=moment, end=moment + dt.timedelta(seconds=9), columns=["offset", "key"])
     found.append([rows(between), between.count()])
     parts = client.topic(topic).scan(columns=["partition", "offset"]).splits(4)

@@ -69,7 +69,9 @@ def tables(topic: sl.Topic | sl.DataDirTopic) -> list[object]:
     for seconds in (0, 7, 1_500, 3_999, 5_000):
         start = dt.datetime.fromtimestamp(FIRST / 1000 + seconds, dt.timezone.utc)
         scan = topic.scan(start=start, limit=3, columns=["partition", "offset", "timestamp", "key"])
-        found += [scan.ranges, scan.to_pyarrow()]
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", "ranges may include rows")
+            found += [scan.ranges, scan.to_pyarrow()]
     with warnings.catch_warnings():
         # Some topics lack these offsets.
         warnings.filterwarnings("ignore", "end offset|.*the requested range is incomplete|topic .* is compacted")

@@ -71,3 +71,19 @@ def test_json_applies_to_arrays_but_not_to_bytes(
     put(bytearray(b"[1,2]"), memoryview(b"[1,2]"), np.frombuffer(b"[1,2]", "u1"), value_format="json")
     producer.send_table(topic, np.array([[1, 2]]), value_format="json")
     assert values(topic) == [b"[1,2]"] * 6
+
+
+def test_avro_is_rejected_but_similar_raw_vectors_are_not() -> None:
+    with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
+        producer.send_table("labeled", [{"id": 1, "vector": [1.0, 2.0]}], value_format="avro")
+        labeled = cluster.topic("labeled")
+        with pytest.raises(ValueError, match=r"registered schema: use numpy\.stack"):
+            labeled.scan().to_numpy("u1")
+        assert np.stack(labeled.to_pandas(value_format="schema")["vector"]).tolist() == [[1, 2]]
+        encoded = labeled.scan(value_format="binary").to_numpy("u1").tobytes()
+
+        # The second row of the identity matrix starts with the Avro record's header.
+        for index, row in enumerate([np.zeros(16, "<i4"), np.eye(16, dtype="<i4")[1], np.arange(16, dtype="<i4")]):
+            assert index == 0 or row.tobytes()[:5] == encoded[:5]
+            producer.send(f"raw-{index}", row).result()
+            assert cluster.topic(f"raw-{index}").scan().to_numpy("<i4").tolist() == [row.tolist()]

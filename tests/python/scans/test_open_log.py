@@ -48,6 +48,7 @@ def stopped(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, pa.Table]:
         return folder, cluster.topic("flights").scan().to_pyarrow()
 
 
+@pytest.mark.filterwarnings("ignore:ranges may include rows")
 def test_a_stopped_broker_s_topics_are_tables_as_they_were(stopped: tuple[Path, pa.Table]) -> None:
     folder, table = stopped
     before = listing(folder)

@@ -75,3 +75,30 @@ def test_compaction_is_reported() -> None:
 def test_a_start_past_the_end_is_not_a_truncation(topic: sl.Topic) -> None:
     with pytest.raises(OffsetOutOfRangeError, match=r"start offset 50 is out of range .* ends at offset 0"):
         topic.scan(50, strict=True)
+
+
+@pytest.mark.parametrize("option", ["start", "end", "limit", "latest"])
+def test_ranges_say_which_selection_to_repeat(cluster: sl.Cluster, topic: sl.Topic, option: str) -> None:
+    def send() -> None:
+        with cluster.producer() as producer:
+            for year in (2001, 2003, 2001, 2003):
+                producer.send(topic, "value", key=str(year), timestamp=f"{year}-01-01")
+
+    cluster.admin().alter_configs(topic=topic.name, set={"retention.ms": -1})
+    send()
+    assert topic.scan(1, limit=3).ranges == {0: (1, 4)}
+    options = {option: 2 if option == "limit" else "2002-01-01"}
+    scan = topic.latest() if option == "latest" else topic.scan(**options)
+    positions = topic.scan().positions
+    with pytest.warns(UserWarning, match=f"ranges may include rows.* later, .*{option}") as caught:
+        saved = scan.ranges
+    assert caught[0].filename == __file__
+
+    send()
+    if option == "latest":
+        again = topic.latest(end=positions, strict=True)
+    elif option == "limit":
+        again = topic.scan(strict=True).within(saved).limit(2)
+    else:
+        again = topic.scan(strict=True, **options).within(saved)
+    assert again.to_pyarrow() == scan.to_pyarrow()

@@ -94,6 +94,7 @@ def test_binary_columns_have_the_requested_layout(numbers: sl.Topic) -> None:
         )
 
 
+@pytest.mark.filterwarnings("ignore:ranges may include rows")
 def test_start_and_end_are_offsets_times_or_words(either: sl.Topic, cluster: sl.Cluster) -> None:
     def ranges(**bounds: object) -> list[tuple[int, int]]:
         return list(either.scan(**bounds).ranges.values())
@@ -155,6 +156,7 @@ def test_columns_can_be_renamed(numbers: sl.Topic) -> None:
         scan.select(["key"])
 
 
+@pytest.mark.filterwarnings("ignore:ranges may include rows")
 def test_a_filter_bounds_what_is_read_and_is_exact(either: sl.Topic) -> None:
     scan = either.scan(key_format="utf8")
     table = scan.to_pyarrow()

@@ -55,6 +55,7 @@ SCHEMA = pa.schema([("delay", pa.decimal128(10, 1)), ("carrier", pa.string())])
     ],
 )
 @pytest.mark.parametrize("kind", ["in this process", "over a socket"])
+@pytest.mark.filterwarnings("ignore:ranges may include rows")
 def test_a_pickled_scan_returns_the_same_rows(
     cluster: sl.Cluster, flights: sl.Topic, elsewhere: ProcessPoolExecutor, kind: str, options: dict[str, object]
 ) -> None:
