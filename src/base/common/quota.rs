@@ -4,13 +4,13 @@
 //!   oldest counted window                           now
 //!   |-- 900 B --|-- 0 --|-- 1,200 B --|-- 400 B -----|        rate = 2,500 B / (now - start of the oldest)
 //! ```
-//! A `Quota` counts the bytes that were transferred, including those beyond the limit: a request is served
+//! A `ByteRateQuota` counts the bytes that were transferred, including those beyond the limit: a request is served
 //! completely, and the next one waits until the rate has come down. The rate is the number of bytes since the start of
 //! the oldest window, divided by the time since then. The divisor is at least one window, so that the very first bytes
 //! do not count as a burst. A window expires when no bytes were added to it for the length of all windows together. So
 //! even a very large burst delays later requests for at most that long.
 //!
-//! The rules are those of Kafka's replication quotas. In addition, `Quota::free_at` returns when the rate will be
+//! The rules are those of Kafka's replication quotas. In addition, `ByteRateQuota::free_at` returns when the rate will be
 //! within the limit if no more bytes are counted, so that a request can sleep until then.
 
 use std::collections::VecDeque;

@@ -8,23 +8,23 @@
 //! |---|---|---|
 //! | [`Node`] | has the identity, configs and clocks of this node, and the signal that ends its tasks | `node` |
 //! | `ClusterMetadata` | reads the metadata, and changes it as the active controller | `metadata/` |
-//! | `Partitions` | finds and opens the partitions of this broker, and copies them from their leaders | `partitions/` |
+//! | `LocalPartitions` | finds and opens the partitions of this broker, and copies them from their leaders | `partitions/` |
 //! | `RemoteSegments` | copies remote segments to the object store, and reads them there | `tiered/` |
 //! | [`ObjectStoreCheckpoint`] | notices an object store that has less than this broker has seen there | `store_checkpoint` |
-//! | `FetchSessions`, `FollowerSessions` | answer the fetch requests of consumers and followers | `fetching/` |
-//! | `Groups`, `Transactions`, `ShareStates` | run the state machines over internal topics | `coordinators/` |
-//! | `SharePartitions` | deliver records to the members of share groups | `shares/` |
-//! | `Access` | decides what clients may do, and how much | `access/` |
-//! | `ToController`, `OtherBrokers` | send requests to the active controller and to other brokers | `peers/` |
+//! | `FetchSessions`, `FollowerFetchSessions` | answer the fetch requests of consumers and followers | `fetching/` |
+//! | `GroupCoordinator`, `TransactionCoordinator`, `ShareStatePersister` | run the state machines over internal topics | `coordinators/` |
+//! | `SharePartitionManager` | deliver records to the members of share groups | `shares/` |
+//! | `AccessControl` | decides what clients may do, and how much | `access/` |
+//! | `ControllerChannel`, `InterBrokerChannel` | send requests to the active controller and to other brokers | `peers/` |
 //! | `SchemaRegistry` | has the schemas of the cluster, in the topic `_schemas` | `schemas/` |
 //! | [`TableService`] | writes topics as Iceberg tables; another crate provides it | `tables` |
-//! | `Lifecycle` | joins the cluster, stays in it and leaves it | `lifecycle` |
+//! | `BrokerLifecycle` | joins the cluster, stays in it and leaves it | `lifecycle` |
 //! | `LeaderLease` | knows when this broker may have been replaced as a leader | `leadership/` |
-//! | `Health` | knows what this node can do now, for `/readyz`, the metrics and clients | `health/` |
+//! | `HealthMonitor` | knows what this node can do now, for `/readyz`, the metrics and clients | `health/` |
 //! | `ActiveController` | has the duties of the active controller, such as fencing brokers that are gone | `active_controller` |
 //!
 //! `handlers/` has one file per API, and the signature of a handler names its part. `start` creates the parts and stops
-//! them. `cut` notes their state for a copy of the cluster. `publisher` applies metadata changes to this broker.
+//! them. `snapshot` notes their state for a copy of the cluster. `publisher` applies metadata changes to this broker.
 //! `remote_store` opens the object store, and replaces its keys. `telemetry/` collects the metrics of clients, `metrics/`
 //! returns the state of all this as numbers, `disk` decides what happens if the disk fails or is full, and `request_faults`,
 //! `request_log`, `releases` and `end_session` are for tests of clients.

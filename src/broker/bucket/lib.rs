@@ -11,13 +11,13 @@
 //! | what the store knows of the files | `table` |
 //! | why only one broker writes, and nothing that was confirmed is lost | `protocol`, `writer` |
 //! | which bytes go into the journal, and which into chunks | `plan` |
-//! | when a round begins | `pace`, and `rounds`, which runs them |
-//! | how requests are repeated and limited | `requests`, `link`, `clients` |
+//! | when a round begins | `scheduler`, and `rounds`, which runs them |
+//! | how requests are repeated and limited | `requests`, `transfer_limiter`, `clients` |
 //! | the files as the broker sees them | `fs`, over the names in `files` |
 //! | which files are on the local disk | `cache`, `copy`, `loading`, `eviction` |
 //! | how a data dir is opened, read without a broker, and closed | `bucket` |
 //!
-//! The modules up to `pace` have no I/O and no clock. `tests/simulation` runs them with several writers
+//! The modules up to `scheduler` have no I/O and no clock. `tests/simulation` runs them with several writers
 //! and readers.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]

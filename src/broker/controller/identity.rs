@@ -2,7 +2,7 @@
 //!
 //! | when | the nodes that it asks | what follows |
 //! |---|---|---|
-//! | before it creates a cluster | each node that its settings name | it joins instead, if one of them has a metadata log (`founding`) |
+//! | before it creates a cluster | each node that its settings name | it joins instead, if one of them has a metadata log (`bootstrap`) |
 //! | before the only voter leads again after a start | the same | as in the next row |
 //! | each second while it leads | those of them that do not follow it, and each stranger that has contacted it | of two quorums, the smaller one stops |
 //! | before a voter joins a leader | the node that it would join | it does not join an unknown node of a smaller quorum |

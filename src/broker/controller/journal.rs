@@ -11,7 +11,7 @@
 //! entry, and the batches after it are numbered from there. [`MetadataLog`] keeps the term and offset of each of these in
 //! memory. It reads the entries from the log, except for the newest, which are cached because they are needed at once.
 //!
-//! A log dir that was formatted with first voters begins with a snapshot that contains only them (`founding`). This
+//! A log dir that was formatted with first voters begins with a snapshot that contains only them (`bootstrap`). This
 //! snapshot is ignored as soon as there is an entry.
 //!
 //! A log from an earlier Strandline version or a single Apache Kafka node has no entry indexes. All of it counts as

@@ -10,16 +10,16 @@
 //! | what an entry is, and why a change that was decided on an old image is never applied | `types`, `batches` |
 //! | how entries, snapshots and votes are stored, and what a crash leaves | `journal`, `snapshot`, `vote`, `control` |
 //! | how openraft reads and writes them | `storage`, `state_machine` |
-//! | how controllers communicate | [`network`], `transport`, `wire`, `answers` |
+//! | how controllers communicate | [`network`], `transport`, `wire`, `handlers` |
 //! | how a leader is elected | `election` |
 //! | the leader, when it may decide, and when it resigns | `leadership` |
 //! | how old this node's knowledge of the quorum is | `contact` |
 //! | how Apache Kafka's metadata is taken over, and kept | `from_kafka` |
 //! | the voters and observers | `membership` |
-//! | how a cluster begins, and how a node joins it | `founding`, `joining` |
+//! | how a cluster begins, and how a node joins it | `bootstrap`, `joining` |
 //! | why a node never leads a second cluster | `identity` |
-//! | what happens when the disk accepts no writes | `revival` |
-//! | what is forbidden while the image is read | `reading` |
+//! | what happens when the disk accepts no writes | `restart` |
+//! | what is forbidden while the image is read | `read_guard` |
 //!
 //! The quorum's timeouts use the clock of its connector, and tokio's own time inside openraft. A simulation pauses tokio's
 //! time and passes a clock that follows it. The timestamps in records and snapshots come from another clock.
@@ -113,7 +113,7 @@ pub struct Controller {
 struct ControllerCore {
     node: QuorumNode,
     voters: Vec<QuorumNode>,
-    /// Replaced when openraft is restarted after a disk failure (`revival`).
+    /// Replaced when openraft is restarted after a disk failure (`restart`).
     raft: RwLock<Raft>,
     /// Notified after each restart.
     raft_restarted: watch::Sender<()>,

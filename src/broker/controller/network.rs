@@ -1,7 +1,7 @@
 //! The communication between controllers.
 //!
 //! [`QuorumNetwork`] is everything that the quorum needs from a network: four requests that may fail. `transport` sends
-//! them over connections. A test or a simulation passes them in memory, and cuts a link by returning errors. `Peers`
+//! them over connections. A test or a simulation passes them in memory, and cuts a link by returning errors. `QuorumPeers`
 //! connects it to openraft, and knows the address of each controller: from the configuration, or from its own last
 //! request, or otherwise from the log.
 

@@ -10,7 +10,7 @@
 //! The batches have their own offsets, beginning at 0. The header contains, in a tag of Strandline's, the term and
 //! index of the last entry in the snapshot and of the entry with the voters; `control` shows both. A snapshot without
 //! the tag was written by Apache Kafka or by an earlier Strandline version, for a quorum of one node. `format` writes a
-//! snapshot at offset 0, whose voters create the cluster (`founding`). It may have the passwords of the first users.
+//! snapshot at offset 0, whose voters create the cluster (`bootstrap`). It may have the passwords of the first users.
 //!
 //! Crash: a snapshot is written as `.checkpoint.part`, synced and renamed, and its name is synced. Only then are older
 //! snapshots and the log before it removed. A leftover part is removed when the log is opened.

@@ -1,5 +1,5 @@
 //! The shard: the groups and offsets of one partition of `__consumer_offsets`. It is the entry point of every request.
-//! `driven` handles the log, the time and the cluster's metadata.
+//! `runtime_hooks` handles the log, the time and the cluster's metadata.
 
 mod consumers;
 mod runtime_hooks;

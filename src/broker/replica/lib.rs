@@ -12,8 +12,8 @@
 //! | how logs are compacted, and files unlinked | `cleaner`, `trash` |
 //! | what happens if an append takes long | `stalls`, and `disk_latency` for when a disk counts as slow |
 //! | what changes while a disk is full | `full_disk` |
-//! | what waits for a log dir in an object store | `stored` |
-//! | the state of all logs at one moment, for a copy | `cut` |
+//! | what waits for a log dir in an object store | `remote_dir` |
+//! | the state of all logs at one moment, for a copy | `snapshot` |
 //!
 //! This module does not know about groups, authorization or the controller. Requests to change the ISR are sent through
 //! a channel.

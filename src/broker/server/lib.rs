@@ -1,6 +1,6 @@
 //! Listeners and connections: they read requests and write responses.
 //!
-//! A [`Server`] binds one of the broker's listeners, accepts connections within the limits (`gate`), and serves each in
+//! A [`Server`] binds one of the broker's listeners, accepts connections within the limits (`connection_limiter`), and serves each in
 //! its own task (`connection`), which splits the incoming data into frames ([`frame`]). Only the broker interprets the
 //! requests. When the broker's shutdown begins, no more connections are accepted, and the existing ones send their last
 //! responses.

@@ -3,7 +3,7 @@
 //! | file | what is in it |
 //! |---|---|
 //! | [`topics`] | create, delete, describe and list topics; add partitions; delete records |
-//! | `usable` | wait until new topics can be used |
+//! | `topic_readiness` | wait until new topics can be used |
 //! | [`configs`] | describe and alter configs |
 //! | [`groups`] | list, describe and delete groups; their offsets |
 //! | [`share_groups`] | the jobs of share groups, and the offsets of groups of any kind |
@@ -19,7 +19,7 @@
 //! | [`cluster`] | brokers and log dirs |
 //! | [`health`] | what each broker can do now, and its problems |
 //! | [`replicas`] | the log end offset of each replica |
-//! | `soon` | offsets of many partitions, as far as their leaders answer soon |
+//! | `best_effort_offsets` | offsets of many partitions, as far as their leaders answer soon |
 //! | [`transactions`] | list, describe and abort transactions |
 //! | [`jobs`] | publish and list job status; delete jobs |
 //! | [`doctor`] | find out why a client reads or writes nothing |

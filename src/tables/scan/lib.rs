@@ -7,10 +7,10 @@
 //! | [`source`] | the sources of record batches: [`ScanSource`], [`PartitionCursor`], a log in this process ([`LocalLogSource`]) |
 //! | [`fetch`] | the same over a socket, from any Kafka cluster ([`KafkaFetchSource`]) |
 //! | `paths` | columns that are fields within objects: [`FieldPath`] |
-//! | `rows`, `column`, `headers`, `problems` | from chunks of batches to the columns of a `RecordBatch` |
+//! | `rows`, `column`, `headers`, `decode_failures` | from chunks of batches to the columns of a `RecordBatch` |
 //! | [`scan`] | a bounded snapshot ([`Scan`]) |
 //! | `reader`, `parallel` | the reader of its rows ([`ScanReader`]), which decodes values on all cores |
-//! | `times` | the rows between two times, in a log that is not sorted by time ([`TimeRange`]) |
+//! | `time_range` | the rows between two times, in a log that is not sorted by time ([`TimeRange`]) |
 //! | `infer`, `untyped` | inferring the columns of values, and values that the sample had no type for |
 //! | [`formats`], `json_keys` | the format `auto`; keys that are JSON objects |
 //! | `selection`, `last_records` | a scan of chosen offsets ([`OffsetSelection`]), such as the last record of each key ([`LatestByKeySearch`]) |

@@ -9,8 +9,8 @@
 //! | [`expiry`] | when a certificate expires, and which one of a chain does so first |
 //! | [`tls`] | the settings of TLS, and the client's handshake |
 //! | [`trust`] | whether a certificate is accepted, also in a form that rustls refuses ([`rewritten`]) |
-//! | `renewed` | a configuration of TLS that follows its settings and files |
-//! | `ending` | the end of a TLS stream |
+//! | `reloading` | a configuration of TLS that follows its settings and files |
+//! | `tls_eof` | the end of a TLS stream |
 //! | [`tls_errors`] | a failed handshake as a sentence that says what to change |
 //! | [`sasl`] | the mechanisms as state machines, both sides: bytes in, bytes out |
 //! | [`kerberos`] | the mechanism GSSAPI, by the system's library |

@@ -6,7 +6,7 @@
 //!
 //! The first reads of a sequence also load the chunks that follow, because each request to a store takes long.
 //!
-//! A folder is read without the chunks, because the system caches its files: see `folder`.
+//! A folder is read without the chunks, because the system caches its files: see `directory`.
 
 mod chunk_files;
 mod directory;

@@ -5,7 +5,7 @@
 //! | what is copied and deleted next | [`manager`](strandline_tiered::manager), a state machine; `copying` carries its tasks out |
 //! | how a fetch gets records from the store | `reading`, through a `cache` |
 //! | which segments a partition has in the store | `states` |
-//! | how a log without records continues after the store | `starting` |
+//! | how a log without records continues after the store | `log_start` |
 //! | how reads outlast the requests of clients | `loading` |
 //! | how much is transferred | `traffic` |
 

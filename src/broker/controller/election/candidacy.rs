@@ -7,7 +7,7 @@
 //! ```
 //! openraft gets a collected vote only for exactly the request that the voter has granted: the same term, candidate and last
 //! entry ([`Candidacy::has_granted`]). So it cannot tell that vote from a response to its own request, and Raft's rules hold.
-//! `orders` checks this for every message ordering between three voters.
+//! `model_check` checks this for every message ordering between three voters.
 
 use std::collections::BTreeSet;
 

@@ -6,7 +6,7 @@
 //! Write        adds changes. The start offset never moves back
 //! ```
 //! The log is not compacted. When it has become long, the coordinator writes all states again and deletes what was before
-//! them. `driven` handles the log and the time.
+//! them. `runtime_hooks` handles the log and the time.
 
 mod runtime_hooks;
 mod stored;

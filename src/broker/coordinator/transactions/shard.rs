@@ -1,7 +1,7 @@
 //! The shard: the transactional ids of one partition of `__transaction_state`. It is the entry point of every request.
-//! `driven` handles the log, the time and the answers of other brokers.
+//! `runtime_hooks` handles the log, the time and the answers of other brokers.
 //!
-//! A request is decided by a function without side effects, which returns a `Verdict`. A change is written, takes
+//! A request is decided by a function without side effects, which returns a `TxnRequestDecision`. A change is written, takes
 //! effect when it is in the log, and only then is the client answered. When an outcome is in the log, each partition of
 //! the transaction gets its marker, and after the last one the transaction is complete.
 

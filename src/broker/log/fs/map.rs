@@ -88,7 +88,7 @@ impl AsRef<[u8]> for MappedSlice {
     fn as_ref(&self) -> &[u8] {
         debug_assert!(self.start + self.len <= self.raw.len(), "a slice lies within its map");
 
-        // SAFETY: `FileMap::slice_range` checked the bounds, and `self.raw` keeps the map alive. The caller of `MappedFile::slice`
+        // SAFETY: `ReadOnlyMmap::slice_range` checked the bounds, and `self.raw` keeps the map alive. The caller of `MappedFile::slice`
         // guarantees that the bytes exist in the file and do not change while they are in use.
         unsafe { std::slice::from_raw_parts(self.raw.as_ptr().add(self.start), self.len) }
     }

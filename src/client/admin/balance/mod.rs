@@ -2,9 +2,9 @@
 //!
 //! | file | what is in it |
 //! |---|---|
-//! | `survey` | reads the brokers, the partitions with their sizes, and the moves in progress |
+//! | `inventory` | reads the brokers, the partitions with their sizes, and the moves in progress |
 //! | [`plan`], `transfers`, `leaders` | the planner, without I/O |
-//! | `mover` | starts moves, throttles them, and waits for them |
+//! | `executor` | starts moves, throttles them, and waits for them |
 //!
 //! The cluster has all state. A call that is interrupted leaves its moves running and its throttle set. The next call waits
 //! for these moves, plans from their targets, and removes the throttle.

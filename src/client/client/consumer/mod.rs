@@ -7,7 +7,7 @@
 //! | `positions` | seeking, pausing, and reading positions |
 //! | `fetcher`, `session` | fetching ahead, fetch sessions |
 //! | `whole_topics` | reading all partitions of topics without a group |
-//! | `silence` | examining the cluster if no record arrives |
+//! | `idle` | examining the cluster if no record arrives |
 //! | [`batch`] | the result of a fetch: [`FetchedBatch`] |
 //! | `member` | the membership in a group: state machines without I/O, for both protocols |
 //! | `group` | sending the requests of a member |

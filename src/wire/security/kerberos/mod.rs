@@ -15,7 +15,7 @@
 //! | `library` | the library's functions and handles |
 //! | `loader` | loads the library |
 //! | `exit` | keeps logins out of the library while the process exits |
-//! | `problem` | its errors |
+//! | `error` | its errors |
 //! | `client` | tickets from a keytab or a ticket cache, and the client's messages |
 //! | `server` | the keytab of a listener, and the broker's messages |
 //! | `rules` | the user of a principal |
