@@ -108,7 +108,11 @@ impl Supervisor {
     pub fn supervise<'a, T>(&self, task: BoxFuture<'a, T>) -> impl Future<Output = T> + Send + use<'a, T> {
         let site = Location::caller();
         let supervisor = self.clone();
-        self.catch(site, task).map(move |result| result.unwrap_or_else(|panic| supervisor.fail(site, panic)))
+        let mut caught = self.catch(site, task);
+        // The owner learns the cause before the task is dropped, so that the task's waiters receive that cause.
+        poll_fn(move |context| {
+            caught.poll_unpin(context).map(|result| result.unwrap_or_else(|panic| supervisor.fail(site, panic)))
+        })
     }
 
     #[track_caller]
@@ -148,7 +152,7 @@ impl Supervisor {
         &self,
         site: SpawnSite,
         mut task: F,
-    ) -> impl Future<Output = thread::Result<F::Output>> + use<F> {
+    ) -> impl Future<Output = thread::Result<F::Output>> + Unpin + use<F> {
         let mut trigger = cfg!(debug_assertions).then(|| self.add_trigger(site));
         let task = poll_fn(move |context| {
             let progress = task.poll_unpin(context);
