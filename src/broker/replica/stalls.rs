@@ -114,7 +114,7 @@ impl DiskStallMonitor {
             if let Some(counters) = self.metrics.counters() {
                 counters.sync_stalls.add(1);
             }
-            tracing::info!(%partition, ms = took.as_millis(), "a sync of closed segments stalled");
+            tracing::info!(%partition, ms = took.as_millis(), "a sync of segments stalled");
         }
         result
     }
