@@ -21,10 +21,10 @@
 //!
 //! ```
 //! use std::sync::Arc;
-//! use strandline_config::{broker, topic, Values};
+//! use strandline_config::{broker, topic, ConfigValues};
 //!
-//! let (broker, _notices) = Values::broker([("log.retention.hours", "1")]).unwrap();
-//! let flights = Values::topic("flights", Arc::new(broker), [("segment.bytes", "2097152")]).unwrap();
+//! let (broker, _notices) = ConfigValues::broker([("log.retention.hours", "1")]).unwrap();
+//! let flights = ConfigValues::topic("flights", Arc::new(broker), [("segment.bytes", "2097152")]).unwrap();
 //! assert_eq!(flights.get(topic::SEGMENT_BYTES), 2_097_152);
 //! assert_eq!(flights.get(topic::RETENTION_MS), 3_600_000);
 //! ```

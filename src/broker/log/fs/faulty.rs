@@ -101,11 +101,11 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
 ///
 /// ```
 /// use std::{path::Path, sync::Arc};
-/// use strandline_log::fs::faulty::{Breakage, DiskFault, Faults};
+/// use strandline_log::fs::faulty::{DiskFaultKind, DiskFault, DiskFaults};
 /// use strandline_log::fs::{FileSystem, OpenMode, memory::MemoryFs};
-/// let faults = Faults::default();
+/// let faults = DiskFaults::default();
 /// let disk = faults.of(Arc::new(MemoryFs::new()));
-/// faults.set(vec![DiskFault { breakage: Breakage::Full, names: Some("*.log".to_owned()), times: Some(1) }]);
+/// faults.set(vec![DiskFault { breakage: DiskFaultKind::Full, names: Some("*.log".to_owned()), times: Some(1) }]);
 /// assert!(disk.open(Path::new("/a/b.log"), OpenMode::Create).is_err());
 /// assert!(disk.open(Path::new("/a/b.log"), OpenMode::Create).is_ok());
 /// ```
