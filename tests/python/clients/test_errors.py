@@ -70,7 +70,7 @@ def test_an_unreachable_cluster_is_a_network_error() -> None:
         ("producer.poll(0)", "in the background"),
         ("producer.init_transactions()", "producer.transaction()"),
         ("producer.send(topic.name, b'v').get(timeout=10)", "result(timeout="),
-        ("producer.send(topic.name, key=7)", "str(7)"),
+        ("producer.send(topic.name, key=7)", "struct.pack('>q', 7)"),
         ("message.error()", "message.value, without ()"),
         ("topic.scan().groupby('key')", "to_pandas()"),
         ("topic.scan().shape", "to_pandas()"),
