@@ -92,17 +92,17 @@ fn internal_apis_are_not_advertised_and_are_checked() {
     assert!(versions.api_keys.iter().all(|api| api.api_key < 10_000));
     let way = |target_id| QuorumWay { sender_id: 9, target_id, ..Default::default() };
     let vote = |term| QuorumTerm { term, voted_for: 9, leads: false };
-    let vote_request = QuorumVoteRequest { way: way(3), vote: vote(1), last_entry: None };
+    let vote_request = QuorumVoteRequest { way: way(3), vote: vote(1), ..Default::default() };
     wire.call(&vote_request, 0).expect_err("on a listener for clients nobody asks for a vote");
 
     let mut wire = Wire::connect(controller);
-    let meant_for_another = QuorumVoteRequest { way: way(4), vote: vote(1), last_entry: None };
+    let meant_for_another = QuorumVoteRequest { way: way(4), vote: vote(1), ..Default::default() };
     assert_eq!(wire.call(&meant_for_another, 0).unwrap().error_code, ErrorCode::INVALID_VOTER_KEY);
     let replaced = QuorumWay { target_directory_id: Uuid::random(), ..way(3) };
-    let of_another_disk = QuorumVoteRequest { way: replaced, vote: vote(1), last_entry: None };
+    let of_another_disk = QuorumVoteRequest { way: replaced, vote: vote(1), ..Default::default() };
     assert_eq!(wire.call(&of_another_disk, 0).unwrap().error_code, ErrorCode::INVALID_VOTER_KEY);
     // This node is the only voter, so no other node can be the leader or a candidate.
-    let candidacy = QuorumVoteRequest { way: way(3), vote: vote(1 << 20), last_entry: None };
+    let candidacy = QuorumVoteRequest { way: way(3), vote: vote(1 << 20), ..Default::default() };
     assert_eq!(wire.call(&candidacy, 0).unwrap().error_code, ErrorCode::INCONSISTENT_VOTER_SET);
     let leads = QuorumAppendRequest { way: way(3), vote: vote(1 << 20), ..Default::default() };
     assert_eq!(wire.call(&leads, 0).unwrap().error_code, ErrorCode::INCONSISTENT_VOTER_SET);

@@ -18,7 +18,7 @@ use strandline_controller::{
 };
 use strandline_log::disk_space::DiskSpace;
 use strandline_log::fs::{FileSystem, file_cache};
-use strandline_log::meta_properties::MetaProperties;
+use strandline_log::meta_properties::{self, MetaProperties};
 use strandline_log::{FileCache, LogDir, StorageError};
 use strandline_metadata::plan;
 use strandline_metrics::Metrics;
@@ -168,6 +168,9 @@ impl Broker {
                 Connector { transport, clock: socket_clock.clone(), runtime, tokens: None, security: to_controllers };
             let node_id = rules::node_id(&properties);
             let alone = options.voters.iter().all(|voter| voter.id == node_id) && servers.is_empty();
+            let itself = listener::names_itself_alone(&properties).map_err(BrokerStartError::Unsupported)?;
+            let repair_timeout_ms =
+                if itself.is_some() { 0 } else { properties.get(key::INITIAL_BROKER_REGISTRATION_TIMEOUT_MS) };
             let opening = {
                 let (dirs, cluster_id) = (rules::data_dirs(&properties), options.cluster_id);
                 let opening = DataDirOpenParams {
@@ -176,7 +179,7 @@ impl Broker {
                     alone,
                     may_vote: listener::has_role(&properties, "controller")
                         || options.voters.iter().any(|voter| voter.id == node_id),
-                    itself: listener::names_itself_alone(&properties).map_err(BrokerStartError::Unsupported)?,
+                    itself,
                     cache_budget: u64::try_from(properties.get(key::LOG_PAGE_CACHE_BYTES)).ok(),
                     now: clock.now(),
                 };
@@ -216,6 +219,7 @@ impl Broker {
                     interval_ms: properties.get(key::METADATA_LOG_MAX_SNAPSHOT_INTERVAL_MS),
                 },
                 timing: QuorumTimeouts::of(&properties),
+                repair_timeout: Duration::from_millis(u64::try_from(repair_timeout_ms).unwrap_or(0)),
             };
             let inter_broker = listener::inter_broker(&properties).map_err(BrokerStartError::Unsupported)?;
             let min_isr = properties.get(key::MIN_INSYNC_REPLICAS);
@@ -519,6 +523,16 @@ impl DataDirOpenParams {
         }
         let mut meta = dir.claim(cluster_id.as_deref(), node_id)?;
         let fs = dir.handles().fs().as_ref();
+        if alone && !is_new && controller::has_lost_metadata(fs, &root)? {
+            let message = format!(
+                "the metadata log in {} is missing, and no other node has a copy. Restore the data directory from a \
+                 backup. Without a backup, export the records with strandline.open_log(), or remove {} to start an \
+                 empty cluster",
+                controller::metadata_dir(&root).display(),
+                root.join(meta_properties::FILE).display()
+            );
+            return Err(ControllerError::Unrecoverable(message).into());
+        }
         if may_vote && !alone && !is_new && controller::has_lost_metadata(fs, &root)? {
             // The quorum knows a voter by this id. With the old one, the node would help to elect an outdated leader.
             let old = std::mem::replace(&mut meta.directory_id, Uuid::random());

@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,16 +25,23 @@ use strandline_log::{StorageError, checkpoint};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 use strandline_metadata::{MetadataImage, MetadataRecord};
 
+use super::committed::CommittedPosition;
 use super::error::ControllerError;
+use super::generations::VoterGenerations;
 use super::snapshot::SnapshotId;
 use super::types::{QuorumNode, StoredMembership, log_id, membership};
-use super::{ControllerCore, quorum_stopped_error, snapshot};
+use super::{ControllerCore, from_kafka, quorum_stopped_error, snapshot};
 
 /// The pause before a node that did not answer is asked again.
 const REST: Duration = Duration::from_millis(20);
 
 /// The snapshot with which a copy of a cluster begins.
 const FIRST: SnapshotId = SnapshotId { offset: 1, epoch: 1 };
+
+/// Returns the path of `__cluster_metadata-0` in the log dir `root`.
+pub fn metadata_dir(root: &Path) -> PathBuf {
+    root.join(TopicPartition::new(METADATA_TOPIC, 0).to_string())
+}
 
 /// Writes the first voters of a cluster to the log dir `root`, which has no metadata log yet. The cluster begins with
 /// `records` besides the usual ones.
@@ -48,7 +55,7 @@ pub fn format_dir(
     records: &[MetadataRecord],
     now: Timestamp,
 ) -> Result<(), ControllerError> {
-    let dir = root.join(TopicPartition::new(METADATA_TOPIC, 0).to_string());
+    let dir = metadata_dir(root);
     let bytes = snapshot::encode_founders(voters, records, now)?;
     // Otherwise a power loss may remove the folder with everything that is later written into it.
     make_root(fs, &dir).map_err(|source| ControllerError::Snapshot { name: snapshot::FOUNDING.name(), source })?;
@@ -68,7 +75,7 @@ pub fn write_metadata(
     durability: FsyncMode,
     now: Timestamp,
 ) -> Result<(), ControllerError> {
-    let dir = root.join(TopicPartition::new(METADATA_TOPIC, 0).to_string());
+    let dir = metadata_dir(root);
     let nodes: BTreeMap<NodeId, QuorumNode> = voters.iter().map(|voter| (voter.id, voter.clone())).collect();
     let last = log_id(FIRST.epoch, 0);
     let membership = StoredMembership::new(Some(last), membership(&[nodes.keys().copied().collect()], nodes));
@@ -82,7 +89,7 @@ pub fn write_metadata(
 /// # Errors
 /// File system errors, and damage.
 pub fn read_metadata(fs: &dyn FileSystem, root: &Path) -> Result<Option<MetadataImage>, ControllerError> {
-    let dir = root.join(TopicPartition::new(METADATA_TOPIC, 0).to_string());
+    let dir = metadata_dir(root);
     snapshot::read(fs, &dir, FIRST)?.map(|bytes| Ok(snapshot::decode(&bytes)?.image)).transpose()
 }
 
@@ -107,7 +114,15 @@ pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, Stora
             return Ok(false);
         }
     }
+    // The controller repairs these itself, and the node keeps its directory id.
+    let is_under_repair = VoterGenerations::read(fs, &dir, &QuorumNode::default())?.is_stale();
+    if is_under_repair || CommittedPosition::read(fs, &from_kafka::own_dir(fs, &dir)?).end > 0 {
+        return Ok(false);
+    }
     let entries = list(root)?;
+    if entries.iter().any(|entry| entry.name.starts_with(&folder) && entry.name.ends_with("-stray")) {
+        return Ok(true);
+    }
     // A node gets partitions only through the metadata. It also writes checkpoints if it never got an entry, but then
     // the folder has other files.
     let is_partition = |name: &str| name.rsplit_once('-').is_some_and(|(_, index)| index.parse::<u32>().is_ok());
@@ -159,7 +174,7 @@ impl ControllerCore {
     /// Returns a node in the settings that has entries; `None` if none has, and a majority of the voters has answered.
     async fn find_cluster(&self) -> Option<QuorumNode> {
         loop {
-            let answers = self.ask_all(self.identity.named.clone()).await;
+            let answers = self.peers.ask_all(self.identity.named.clone()).await;
             if let Some((node, _)) = answers.iter().find(|(_, answer)| answer.has_entries) {
                 return Some(node.clone());
             }

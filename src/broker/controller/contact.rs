@@ -33,13 +33,15 @@ pub(super) struct LeaderContactState {
     at: Duration,
     committed: u64,
     complete_at: Duration,
+    /// Whether it has applied the committed position of any request.
+    was_complete: bool,
     /// The committed position that it waits to apply, and when it heard of it.
     awaited: Option<(u64, Duration)>,
 }
 
 impl LeaderContactState {
     pub(super) fn new(now: Duration) -> LeaderContactState {
-        LeaderContactState { at: now, committed: 0, complete_at: now, awaited: None }
+        LeaderContactState { at: now, committed: 0, complete_at: now, was_complete: false, awaited: None }
     }
 
     /// Records a request of a leader, with its committed position if it has one.
@@ -56,6 +58,7 @@ impl LeaderContactState {
     fn settle(&mut self, applied: u64) {
         if let Some((_, at)) = self.awaited.take_if(|(committed, _)| applied >= *committed) {
             self.complete_at = at;
+            self.was_complete = true;
         }
     }
 }
@@ -72,6 +75,21 @@ impl ControllerCore {
         self.peers.forget_silences();
         *self.last_leader_contact.lock() = Some((id, now));
         self.record_contact();
+    }
+
+    /// Returns whether this node is the active controller, or has applied everything that its leader has committed.
+    pub(super) fn is_caught_up(&self) -> bool {
+        let applied = *self.state.applied.borrow();
+        let term = self.raft().server_metrics().borrow().vote.leader_id.term;
+        // A leader only knows what is committed once an entry of its own term is.
+        let is_of_term = applied.is_some_and(|applied| applied.leader_id.term == term);
+
+        let has_applied_all = {
+            let mut heard = self.heard.lock();
+            heard.settle(position(applied));
+            heard.was_complete
+        };
+        self.active_term().is_some() || is_of_term && has_applied_all && self.has_contact()
     }
 
     /// Returns the last time by which a majority had responded to this node as its leader.

@@ -1,5 +1,7 @@
 //! Errors when reading or writing the metadata.
 
+use std::path::PathBuf;
+
 use strandline_common::ids::Offset;
 use strandline_log::{AppendError, ReadError, StorageError};
 use strandline_metadata::image::MetadataImageError;
@@ -82,7 +84,26 @@ pub enum ControllerError {
         /// The contradiction.
         problem: String,
     },
+    /// A file is damaged, shortened or missing.
+    #[error("the metadata in {} is damaged: {problem}", path.display())]
+    Damaged {
+        /// The file, or its directory if its name is unknown.
+        path: PathBuf,
+        /// What is wrong with it.
+        problem: String,
+        /// The file whose removal lets the node continue with what is left, if there is one.
+        removable: Option<PathBuf>,
+    },
+    /// The metadata is damaged or missing, and no peer can replace it. The message includes advice.
+    #[error("{0}")]
+    Unrecoverable(String),
     /// openraft has stopped.
     #[error("this node stopped its part of the quorum: {0}")]
     Ended(String),
+}
+
+impl ControllerError {
+    pub(super) fn damaged(path: impl Into<PathBuf>, problem: impl Into<String>) -> ControllerError {
+        ControllerError::Damaged { path: path.into(), problem: problem.into(), removable: None }
+    }
 }

@@ -10,7 +10,7 @@
 //!
 //! Crash: `kafka-end-offset` is written last. A folder without it is removed, and made again.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use strandline_common::ids::{Offset, ProducerId, Timestamp};
 use strandline_log::fs::{FileSystem, FsyncMode, read_file, replace_file, with_suffix};
@@ -20,6 +20,13 @@ use strandline_log::{Log, LogDir, StorageError};
 const OWN: &str = "strandline";
 /// The file with the end offset of Kafka's log.
 const KAFKA_END: &str = "kafka-end-offset";
+
+/// Returns the directory of this node's log, given `__cluster_metadata-0`.
+pub(super) fn own_dir(fs: &dyn FileSystem, dir: &Path) -> Result<PathBuf, StorageError> {
+    let path = dir.join(OWN).join(KAFKA_END);
+    let is_kafkas = fs.stat(&path).map_err(StorageError::io("reading", &path))?.is_some();
+    Ok(if is_kafkas { dir.join(OWN) } else { dir.to_owned() })
+}
 
 /// Returns the log of this node: `found` itself, or the one that continues it if Kafka has not run since.
 pub(super) fn own_log(dir: &LogDir, found: Log, now: Timestamp) -> Result<Log, StorageError> {

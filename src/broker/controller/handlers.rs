@@ -16,6 +16,7 @@ use strandline_protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, Quor
 use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse, QuorumWay};
 
 use super::error::ControllerError;
+use super::staleness::VotePolicy;
 use super::{Controller, election, wire};
 
 impl Controller {
@@ -26,7 +27,8 @@ impl Controller {
         if way.target_id != us.id || !(meant == of || meant.is_zero() || of.is_zero()) {
             return self.reject(way, ErrorCode::INVALID_VOTER_KEY, "it is meant for another controller or log dir");
         }
-        if self.core.votes_alone() {
+        // A stale node may be fetching entries from a time when it was the only voter.
+        if self.core.votes_alone() && !self.core.peers.staleness.is_stale() {
             return self.reject(way, ErrorCode::INCONSISTENT_VOTER_SET, "this controller is the only voter");
         }
         let known = self.core.voter(way.sender_id).map_or(Uuid::ZERO, |voter| voter.directory_id);
@@ -53,6 +55,8 @@ impl Controller {
             if let Err(code) = self.take(&request.way) {
                 return refuse(code);
             }
+            let staleness = &self.core.peers.staleness;
+            staleness.merge(&request.generations);
             let request = match wire::read_vote_request(&request) {
                 Ok(request) => request,
                 Err(error) => return refuse(unreadable(&error)),
@@ -60,13 +64,22 @@ impl Controller {
             let ballot = election::ballot(&request);
             let is_rival =
                 self.core.peers.candidacy.lock().as_ref().zip(ballot).is_some_and(|(own, it)| own.rejects_rival(it));
-            let lost = self.core.lost_entry();
-            if ballot.is_none() || is_rival || request.last_log_id < lost {
+            let policy = staleness.policy();
+            if ballot.is_none() || is_rival || !policy.allows(request.last_log_id) {
                 // This waits for the disk, so a vote that is being saved counts.
                 let Some(mut state) = self.core.own_state().await else { return refuse(ErrorCode::NOT_CONTROLLER) };
-                state.last_log_id = state.last_log_id.max(lost);
-                let state = wire::encode_vote_response(&state);
-                return QuorumVoteResponse { granted: false, has_leader: self.core.has_leader(), ..state };
+                if let VotePolicy::Require(required) = policy {
+                    state.last_log_id = state.last_log_id.max(required);
+                }
+                let abstains = policy == VotePolicy::Abstain;
+                return QuorumVoteResponse {
+                    granted: false,
+                    // Earlier releases do not know `abstains`.
+                    has_leader: abstains || self.core.has_leader(),
+                    generations: staleness.to_message(),
+                    abstains,
+                    ..wire::encode_vote_response(&state)
+                };
             }
             match self.core.raft().vote(request).await {
                 Ok(response) => {

@@ -16,14 +16,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use strandline_common::ids::{NodeId, Offset, Uuid};
 use strandline_protocol::messages::quorum_hello::QuorumHelloResponse;
 use strandline_protocol::messages::quorum_vote::QuorumWay;
 use tokio::sync::{Notify, watch};
 
-use super::joining::{PATIENCE, server};
+use super::joining::server;
 use super::types::QuorumNode;
 use super::{Controller, ControllerCore};
 
@@ -49,8 +48,7 @@ pub(super) struct QuorumIdentity {
 impl QuorumIdentity {
     /// Creates the state of `node`. A node that restarts is in doubt until it has asked the others.
     pub(super) fn new(node: &QuorumNode, named: impl Iterator<Item = QuorumNode>, restarts: bool) -> QuorumIdentity {
-        let is_other = |other: &QuorumNode| other.id != node.id && (&other.host, other.port) != (&node.host, node.port);
-        let named: Vec<QuorumNode> = named.filter(is_other).collect();
+        let named = other_nodes(node, named);
         QuorumIdentity {
             is_in_doubt: AtomicBool::new(restarts && !named.is_empty()),
             named,
@@ -76,6 +74,11 @@ impl QuorumIdentity {
     }
 }
 
+/// Returns the nodes in `named` besides `node` itself.
+pub(super) fn other_nodes(node: &QuorumNode, named: impl Iterator<Item = QuorumNode>) -> Vec<QuorumNode> {
+    named.filter(|other| other.id != node.id && (&other.host, other.port) != (&node.host, node.port)).collect()
+}
+
 /// The active controller of another quorum.
 #[derive(Debug)]
 struct ForeignQuorumLeader {
@@ -94,18 +97,6 @@ impl ControllerCore {
         (i32::try_from(voters).unwrap_or(i32::MAX), self.state.end())
     }
 
-    /// Asks nodes what they know of the quorum, and returns the answers that arrive in time.
-    pub(super) async fn ask_all(&self, nodes: Vec<QuorumNode>) -> Vec<(QuorumNode, QuorumHelloResponse)> {
-        let ask = |node: QuorumNode| async move {
-            let answer = tokio::select! {
-                answer = self.peers.hello(&node, false, false) => answer.ok(),
-                () = self.clock.sleep(PATIENCE) => None,
-            };
-            answer.map(|answer| (node, answer))
-        };
-        join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
-    }
-
     /// Returns whether a node of this quorum has this id and this log dir.
     pub(super) fn is_voter(&self, id: NodeId, directory_id: Uuid) -> bool {
         let is_same = |known: Uuid| known == directory_id || known.is_zero() || directory_id.is_zero();
@@ -118,7 +109,7 @@ impl ControllerCore {
         if self.voter(self.node.id).is_none() || voters.is_empty() {
             return false;
         }
-        self.ask_all(vec![other.clone()]).await.iter().any(|(_, answer)| {
+        self.peers.ask_all(vec![other.clone()]).await.iter().any(|(_, answer)| {
             let is_known = voters.iter().any(|voter| voter.directory_id == answer.directory_id);
             !is_known && (1..self.size().0).contains(&answer.voters)
         })
@@ -138,7 +129,7 @@ impl ControllerCore {
             (answer.error_code.is_none() && answer.leader_id >= 0)
                 .then(|| (answer.leader_id, answer.leader_host.to_string(), answer.leader_port))
         };
-        let leaders: BTreeSet<_> = self.ask_all(nodes).await.iter().filter_map(leader_of).collect();
+        let leaders: BTreeSet<_> = self.peers.ask_all(nodes).await.iter().filter_map(leader_of).collect();
         let leaders =
             leaders.into_iter().map(|(id, host, port)| QuorumNode { id, host, port, ..QuorumNode::default() });
         let leaders = leaders.filter(|leader| (&leader.host, leader.port) != (&self.node.host, self.node.port));
@@ -152,7 +143,7 @@ impl ControllerCore {
                 size: (answer.voters, answer.log_end_offset),
             })
         };
-        self.ask_all(leaders.collect()).await.into_iter().filter_map(rival).max_by_key(|rival| rival.size)
+        self.peers.ask_all(leaders.collect()).await.into_iter().filter_map(rival).max_by_key(|rival| rival.size)
     }
 
     fn set_in_doubt(&self, is_in_doubt: bool) {

@@ -24,7 +24,7 @@ use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHell
 use strandline_protocol::{ErrorCode, Str};
 
 use super::types::QuorumNode;
-use super::{Controller, ControllerCore};
+use super::{Controller, ControllerCore, wire};
 
 /// How long to wait for a response before another node is asked.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
@@ -227,13 +227,17 @@ impl Controller {
             let leadership = core.leadership.borrow().clone();
             let leader = if leadership.is_us { Some(core.node.clone()) } else { leadership.leader.clone() };
             let (voters, log_end_offset) = core.size();
+            let last_entry = core.raft().data_metrics().borrow().last_log;
             let mut answer = QuorumHelloResponse {
+                last_entry: last_entry.as_ref().map(wire::encode_id),
                 directory_id: core.node.directory_id,
                 voters,
                 log_end_offset,
                 term: leadership.epoch,
                 // A hung write holds the journal lock, so only a node that has applied nothing takes it.
-                has_entries: log_end_offset > 0 || !core.store.journal.lock().is_pristine(),
+                has_entries: log_end_offset > 0
+                    || core.peers.staleness.is_stale()
+                    || !core.store.journal.lock().is_pristine(),
                 ..QuorumHelloResponse::default()
             };
             if let Some(leader) = leader {
@@ -261,6 +265,9 @@ impl Controller {
                 _ => {
                     if leadership.is_us && !core.is_voter(way.sender_id, way.sender_directory_id) {
                         core.identity.note_stranger(way);
+                    }
+                    if leadership.is_us && request.is_stale {
+                        core.append_no_op();
                     }
                     Ok(())
                 }

@@ -5,7 +5,8 @@
 //!   00000000000000000000.log                   the entries, one batch each; its leader epoch is the entry's term
 //!   00000000000000001234-0000000003.checkpoint a snapshot: the records of the image as of offset 1234, epoch 3
 //!   quorum-state                               the vote (`vote`)
-//!   committed-offset                           how far the log was committed at the last stop: offset, term, index
+//!   committed-offset                           how far the log is known to be committed (`committed`)
+//!   voter-generations                          how often each voter has run (`generations`)
 //! ```
 //! An entry's index is not its offset. The very first entry has index 0. A snapshot contains the index of its last
 //! entry, and the batches after it are numbered from there. [`MetadataLog`] keeps the term and offset of each of these in
@@ -29,25 +30,24 @@ use std::path::PathBuf;
 
 use bytes::{Bytes, BytesMut};
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use strandline_log::fs::{FsyncMode, SharedFs, read_file, remove_if_exists, replace_file};
+use strandline_log::fs::{SharedFs, remove_if_exists};
 use strandline_log::{FlushJob, FlushResult};
-use strandline_log::{Log, LogConfig, LogDir};
+use strandline_log::{Log, LogConfig, LogDir, ReadError};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 use strandline_metadata::{MetadataImage, MetadataRecord};
 use strandline_record::batches as batches_in;
 
 use super::batches::{self, parse};
+use super::committed::{self, CommittedPosition};
 use super::error::ControllerError;
 use super::snapshot::{self, SnapshotId};
 use super::types::{EntryPayload, LogEntry, LogId, QuorumNode, StoredMembership, Vote, log_id, membership};
-use super::{SnapshotThresholds, from_kafka, vote};
+use super::{SnapshotThresholds, from_kafka, verify, vote};
 
 /// How many bytes of the log are read at a time.
 const READ: usize = 8 << 20;
 /// How many bytes and how many of the newest entries are cached.
 pub(super) const RECENT: (usize, usize) = (4 << 20, 1024);
-/// The file with the committed offset. It only serves to notice a damaged log, so it is not synced.
-const COMMITTED: &str = "committed-offset";
 
 /// The metadata log.
 #[derive(Debug)]
@@ -71,10 +71,9 @@ pub(super) struct MetadataLog {
     snapshot_time: Timestamp,
     /// The size of the entries since then, in bytes.
     since_snapshot: u64,
-    /// The entries before this offset are known to be committed.
-    committed: Offset,
-    /// The last of those entries, if it is known.
-    last_committed: Option<LogId>,
+    committed: CommittedPosition,
+    /// The committed offset that this process last tried to save.
+    saved_committed: Option<Offset>,
 }
 
 /// The position of an entry.
@@ -82,6 +81,19 @@ pub(super) struct MetadataLog {
 struct RaftEntryPosition {
     offset: Offset,
     term: LeaderEpoch,
+}
+
+impl RaftEntryPosition {
+    /// Checks that `bytes` begin with the intact batch of this entry, and returns its size.
+    fn verify(self, bytes: &[u8]) -> Result<usize, ControllerError> {
+        let offset = self.offset;
+        let batch = parse(bytes, offset)?;
+        batch.verify_crc().map_err(|source| ControllerError::Batch { offset, source })?;
+        if (batch.base_offset(), batch.partition_leader_epoch()) != (offset, self.term) {
+            return Err(ControllerError::Mismatch { offset, problem: "its offset or term has changed".to_owned() });
+        }
+        Ok(batch.size_in_bytes())
+    }
 }
 
 /// The newest snapshot.
@@ -117,6 +129,10 @@ impl MetadataLog {
         now: Timestamp,
         limits: SnapshotThresholds,
     ) -> Result<(MetadataLog, RestoredMetadataState), ControllerError> {
+        if !dir.is_remote() {
+            verify::verify(dir)?;
+        }
+
         let id = TopicPartition::new(METADATA_TOPIC, 0);
         let config = LogConfig {
             delete: false,
@@ -141,11 +157,9 @@ impl MetadataLog {
             // The whole log was in the snapshot and was removed.
             log.truncate_fully_and_start_at(id.offset, now)?;
         }
-        let text = read_file(fs.as_ref(), &log.dir().join(COMMITTED), 128).ok().flatten().unwrap_or_default();
-        let (committed, last_committed) = parse_committed(&String::from_utf8_lossy(&text));
         let mut journal = MetadataLog {
-            committed,
-            last_committed,
+            committed: CommittedPosition::read(fs.as_ref(), log.dir()),
+            saved_committed: None,
             since_snapshot: log.size(),
             log,
             fs,
@@ -160,38 +174,24 @@ impl MetadataLog {
             snapshot: None,
             snapshot_time: now,
         };
-        let restored = journal.restore(dir, newest, node, now)?;
-        journal.check_end()?;
+        let restored = journal.restore(dir, newest, node, now).map_err(|error| journal.classify(error))?;
         Ok((journal, restored))
     }
 
-    /// Reports a log that ends before its committed offset. Fails if no other voter is known to copy the rest from.
-    fn check_end(&self) -> Result<(), ControllerError> {
-        let (end, committed) = (self.end(), self.committed);
-        if end >= committed {
-            return Ok(());
+    /// Converts the error of a read to [`ControllerError::Damaged`] if the stored bytes are at fault.
+    fn classify(&self, error: ControllerError) -> ControllerError {
+        match error {
+            ControllerError::Read(ReadError::Corrupt { .. })
+            | ControllerError::Batch { .. }
+            | ControllerError::Mismatch { .. } => ControllerError::damaged(self.log.dir(), error.to_string()),
+            error => error,
         }
-        let path = self.log.dir().join(COMMITTED);
-        let remedy = format!("to give up the missing changes, stop the node, remove {}, and start it", path.display());
-        if self.voters == [self.node] {
-            let problem =
-                format!("the log ends here and names no other voter, but it was committed up to {committed}: {remedy}");
-            return Err(ControllerError::Mismatch { offset: end, problem });
-        }
-        tracing::error!(
-            end,
-            committed,
-            "the metadata log has lost committed changes: this node votes only for a node that has them. If no node \
-             has them: {remedy}"
-        );
-        Ok(())
     }
 
-    /// Returns the last committed entry if the log has lost it. A node whose log ends before it must not be elected.
-    pub(super) fn lost_entry(&self) -> Option<LogId> {
-        let next = || log_id(self.log.leader_epochs().latest().unwrap_or(0), self.next_index());
-        let lost = (self.end() < self.committed).then(|| self.last_committed.unwrap_or_else(next));
-        lost.filter(|lost| self.last() < Some(*lost))
+    /// Returns whether the vote is missing although this node has accepted a leader of several voters.
+    pub(super) fn has_lost_vote(&self) -> Result<bool, ControllerError> {
+        let has_voted = self.voters.len() > 1 && self.slots.back().is_some_and(|slot| slot.term > 0);
+        Ok(has_voted && vote::read(self.fs.as_ref(), self.log.dir(), self.node)?.is_none())
     }
 
     fn restore(
@@ -323,7 +323,8 @@ impl MetadataLog {
                     return Err(ControllerError::Mismatch { offset, problem });
                 }
                 let (term, next) = (batch.partition_leader_epoch(), batch.next_offset());
-                let entry = batches::entry(bytes, self.next_index())?;
+                // Copied, so that later damage to the mapped file cannot change a cached entry.
+                let entry = batches::entry(Bytes::copy_from_slice(&bytes), self.next_index())?;
                 self.note(RaftEntryPosition { offset, term }, entry);
                 (offset, at) = (next, at + size);
             }
@@ -389,6 +390,10 @@ impl MetadataLog {
 
     /// Returns the entries in `range` that the log still has: about `bytes` of them, but at least one.
     pub(super) fn entries(&self, range: Range<u64>, bytes: usize) -> Result<Vec<LogEntry>, ControllerError> {
+        self.read_entries(range, bytes).map_err(|error| self.classify(error))
+    }
+
+    fn read_entries(&self, range: Range<u64>, bytes: usize) -> Result<Vec<LogEntry>, ControllerError> {
         let range = range.start.max(self.first)..range.end.min(self.next_index());
         let mut found = Vec::new();
         let (mut index, mut room) = (range.start, bytes);
@@ -406,7 +411,7 @@ impl MetadataLog {
             let read = reader.read(offset, READ.min(room), Offset::MAX, true)?.records;
             let mut at = 0;
             while at < read.len() && index < range.end {
-                let size = parse(&read[at..], offset)?.size_in_bytes();
+                let size = self.slots[(index - self.first) as usize].verify(&read[at..])?;
                 // Copied, so that the map can be released after the read.
                 found.push(batches::entry(Bytes::copy_from_slice(&read[at..at + size]), index)?);
                 (at, index) = (at + size, index + 1);
@@ -475,23 +480,34 @@ impl MetadataLog {
 
     /// Records that the entries before `offset` are committed. `last` is the last of them.
     pub(super) fn note_committed(&mut self, offset: Offset, last: Option<LogId>) {
-        if offset >= self.committed {
-            (self.committed, self.last_committed) = (offset, last);
+        if offset >= self.committed.end {
+            self.committed = CommittedPosition { end: offset, last };
+        }
+    }
+
+    /// Saves the committed offset if it has changed. The committed entries must be synced.
+    pub(super) fn save_committed(&mut self) {
+        if self.committed.last.is_none() || self.saved_committed == Some(self.committed.end) {
+            return;
+        }
+        let in_place = self.saved_committed.replace(self.committed.end).is_some();
+        if let Err(error) = self.committed.write(self.fs.as_ref(), self.log.dir(), in_place) {
+            tracing::warn!(%error, "could not save the committed offset of the metadata log");
         }
     }
 
     /// Logs an error if a log that ends at `end` lacks committed entries.
     fn report_loss(&mut self, end: Offset) {
-        if end < self.committed {
-            let committed = std::mem::replace(&mut self.committed, end);
-            self.last_committed = None;
+        if end < self.committed.end {
+            let committed = std::mem::replace(&mut self.committed, CommittedPosition { end, last: None }).end;
+            self.saved_committed = None;
             tracing::error!(
                 end,
                 committed,
                 "the metadata log is truncated below its committed offset: it loses committed changes"
             );
-            // If the file remains, the error is repeated at worst.
-            let _ = remove_if_exists(self.fs.as_ref(), &self.log.dir().join(COMMITTED));
+            // If the file remains, the next startup repairs the log at worst.
+            let _ = remove_if_exists(self.fs.as_ref(), &self.log.dir().join(committed::FILE));
         }
     }
 
@@ -633,7 +649,8 @@ impl MetadataLog {
             Some(bytes) => Some(bytes.clone()),
             None => snapshot::read(self.fs.as_ref(), self.log.dir(), saved.id)?,
         };
-        Ok(bytes.map(|bytes| (saved.clone(), bytes)))
+        let missing = || ControllerError::damaged(self.log.dir().join(saved.id.name()), "the file is missing");
+        Ok(Some((saved.clone(), bytes.ok_or_else(missing)?)))
     }
 
     /// Returns the saved vote. Its term is at least that of the log's last entry.
@@ -650,13 +667,8 @@ impl MetadataLog {
     /// Syncs and closes the log.
     pub(super) fn close(&mut self, now: Timestamp) -> Result<(), ControllerError> {
         self.log.close(now)?;
-        if self.committed > 0 && self.voters != [self.node] {
-            let last = self.last_committed.map(|last| format!(" {} {}", last.leader_id.term, last.index));
-            let text = format!("{}{}", self.committed, last.unwrap_or_default());
-            let path = self.log.dir().join(COMMITTED);
-            if let Err(error) = replace_file(self.fs.as_ref(), &path, text.as_bytes(), FsyncMode::Lazy) {
-                tracing::warn!(%error, "could not save the committed offset of the metadata log");
-            }
+        if self.fs.remote().is_none() {
+            self.save_committed();
         }
         Ok(())
     }
@@ -668,12 +680,4 @@ impl MetadataLog {
             _ => Ok(batches::records(&entry.batch)?.into()),
         }
     }
-}
-
-/// Parses the file [`COMMITTED`]: the offset, and the entry before it if the file has one.
-fn parse_committed(text: &str) -> (Offset, Option<LogId>) {
-    let mut words = text.split_whitespace();
-    let offset = words.next().and_then(|word| word.parse().ok()).unwrap_or(0);
-    let mut last = || Some(log_id(words.next()?.parse().ok()?, words.next()?.parse().ok()?));
-    (offset, last())
 }

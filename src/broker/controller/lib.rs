@@ -19,6 +19,8 @@
 //! | how a cluster begins, and how a node joins it | `bootstrap`, `joining` |
 //! | why a node never leads a second cluster | `identity` |
 //! | what happens when the disk accepts no writes | `restart` |
+//! | how damaged files are detected and replaced | `verify`, `committed`, `repair` |
+//! | why an old copy of a node cannot outvote newer data | `generations`, `staleness` |
 //! | what is forbidden while the image is read | `read_guard` |
 //!
 //! The quorum's timeouts use the clock of its connector, and tokio's own time inside openraft. A simulation pauses tokio's
@@ -30,11 +32,13 @@
 
 mod batches;
 mod bootstrap;
+mod committed;
 mod contact;
 mod control;
 mod election;
 mod error;
 mod from_kafka;
+mod generations;
 mod handlers;
 mod identity;
 mod joining;
@@ -45,17 +49,20 @@ mod network;
 mod options;
 #[cfg(debug_assertions)]
 mod read_guard;
+mod repair;
 mod replay;
 mod restart;
 mod runtime;
 pub mod sessions;
 mod snapshot;
+mod staleness;
 mod state_machine;
 mod storage;
 #[cfg(test)]
 mod tests;
 mod transport;
 mod types;
+mod verify;
 mod vote;
 mod wire;
 
@@ -63,7 +70,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -88,12 +95,14 @@ use identity::QuorumIdentity;
 use joining::QuorumJoinState;
 use journal::MetadataLog;
 use network::QuorumPeers;
+use repair::MetadataRepair;
+use staleness::StalenessTracker;
 use state_machine::AppliedMetadataState;
 use storage::SharedMetadataLog;
 use transport::QuorumConnections;
 use types::{MetadataProposal, Raft, RaftApplyOutcome};
 
-pub use bootstrap::{format_dir, has_lost_metadata, read_metadata, write_metadata};
+pub use bootstrap::{format_dir, has_lost_metadata, metadata_dir, read_metadata, write_metadata};
 pub use contact::QuorumContactTracker;
 pub use error::ControllerError;
 pub use leadership::QuorumLeadership;
@@ -160,7 +169,7 @@ impl Controller {
     /// complete. Otherwise it continues from the last snapshot, and follows [`Controller::leader`].
     ///
     /// # Errors
-    /// The log, a snapshot or the vote cannot be read.
+    /// The log, a snapshot or the vote cannot be read, or is damaged and no peer has a copy.
     pub async fn start(
         dir: &LogDir,
         options: ControllerOptions,
@@ -178,14 +187,44 @@ impl Controller {
         Box::pin(async move {
             let ControllerOptions { mut node, cluster_id, voters, bootstrap_servers, wants_vote, connector, .. } =
                 options;
-            let ControllerOptions { network, clock, durable, limits, timing, .. } = options;
+            let ControllerOptions { network, clock, durable, limits, timing, repair_timeout, .. } = options;
 
             let is_wildcard_listener = node.host.is_empty() && node.port != 0;
             if is_wildcard_listener {
                 node.host = host_name();
             }
 
-            let (journal, mut restored) = in_place(|| MetadataLog::open(dir, &node, clock.now(), limits))?;
+            let servers: Vec<QuorumNode> = bootstrap_servers.iter().cloned().map(joining::server).collect();
+            let timer_clock = connector.clock.clone();
+            let network = network
+                .unwrap_or_else(|| Arc::new(QuorumConnections::new(connector, timing.request, 2 * timing.answer)));
+            let new_peers = |node: &QuorumNode, voters: &[QuorumNode], staleness| {
+                QuorumPeers::new(
+                    node.clone(),
+                    cluster_id.clone(),
+                    network.clone(),
+                    timer_clock.clone(),
+                    voters,
+                    staleness,
+                )
+            };
+
+            let open = || in_place(|| MetadataLog::open(dir, &node, clock.now(), limits));
+            let (journal, mut restored) = match open() {
+                Err(damage @ ControllerError::Damaged { .. }) => {
+                    let repair = MetadataRepair {
+                        peers: new_peers(&node, &voters, StalenessTracker::default()),
+                        named: identity::other_nodes(&node, voters.iter().chain(&servers).cloned()),
+                        clock: timer_clock.clone(),
+                        timeout: repair_timeout,
+                    };
+                    repair.run(dir, damage).await?;
+                    open()?
+                }
+                opened => opened?,
+            };
+            let generations = in_place(|| staleness::load(dir.handles().fs().as_ref(), &journal, &node))?;
+
             // The machine's own name is only a guess at how others reach it, so a name in the settings comes first.
             let is_bootstrap_server = |own: &QuorumNode| {
                 own.host != "localhost" && bootstrap_servers.contains(&(own.host.clone(), node.port))
@@ -194,9 +233,8 @@ impl Controller {
                 node.host = own.host;
             }
 
-            let servers: Vec<QuorumNode> = bootstrap_servers.into_iter().map(joining::server).collect();
             let voters = if restored.founders.is_empty() { voters } else { std::mem::take(&mut restored.founders) };
-            let is_new = journal.is_pristine();
+            let is_new = journal.is_pristine() && !generations.is_stale();
             let is_initial_voter = voters.iter().any(|voter| voter.id == node.id);
             let restored_records = std::mem::take(&mut restored.given);
             let bootstrap = || bootstrap().into_iter().chain(restored_records).collect();
@@ -211,6 +249,7 @@ impl Controller {
                 tasks: tasks.clone(),
                 installed: Notify::new(),
                 failure: Mutex::new(None),
+                is_damaged: AtomicBool::new(false),
                 voters: voters.clone(),
                 awaited: AtomicU64::new(0),
                 #[cfg(test)]
@@ -218,11 +257,8 @@ impl Controller {
             });
             let state = Arc::new(AppliedMetadataState::new(restored));
 
-            let timer_clock = connector.clock.clone();
-            let network = network
-                .unwrap_or_else(|| Arc::new(QuorumConnections::new(connector, timing.request, 2 * timing.answer)));
-            let peers =
-                Arc::new(QuorumPeers::new(node.clone(), cluster_id.clone(), network, timer_clock.clone(), &voters));
+            let staleness = StalenessTracker::new(generations.clone(), is_new);
+            let peers = Arc::new(new_peers(&node, &voters, staleness));
 
             let is_sole_voter = is_initial_voter && voters.len() == 1;
             let config = timing.openraft(is_sole_voter)?;
@@ -258,6 +294,7 @@ impl Controller {
             core.spawn(leadership::send_heartbeats(core.clone()));
             core.spawn(election::run_election_timer(core.clone()));
             core.spawn(joining::join(core.clone()));
+            core.spawn(staleness::watch(core.clone(), generations));
 
             if is_new && is_initial_voter {
                 core.bootstrap_quorum().await?;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, SnapshotMismatch, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
@@ -30,6 +31,8 @@ use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteRe
 use strandline_protocol::{ErrorCode, Str};
 
 use super::election::{self, Candidacy};
+use super::joining::PATIENCE;
+use super::staleness::{StalenessTracker, VotePolicy};
 use super::types::{QuorumNode, RaftTypeConfig, Vote};
 use super::wire;
 
@@ -87,6 +90,7 @@ pub(super) struct QuorumPeers {
     resigned: AtomicBool,
     /// When each voter last responded to a probe of the resigned leader, on the monotonic clock.
     pub(super) probed: Mutex<HashMap<NodeId, Duration>>,
+    pub(super) staleness: StalenessTracker,
 }
 
 /// When a follower last accepted entries from this node, and when it last had all of them; -1 for never.
@@ -105,6 +109,7 @@ impl QuorumPeers {
         network: Arc<dyn QuorumNetwork>,
         clock: SharedClock,
         known: &[QuorumNode],
+        staleness: StalenessTracker,
     ) -> QuorumPeers {
         let addresses = known.iter().map(|voter| (voter.id, (voter.host.clone(), voter.port))).collect();
         QuorumPeers {
@@ -119,6 +124,7 @@ impl QuorumPeers {
             candidacy: Mutex::default(),
             resigned: AtomicBool::new(false),
             probed: Mutex::default(),
+            staleness,
         }
     }
 
@@ -149,17 +155,52 @@ impl QuorumPeers {
     }
 
     /// Requests a vote or a pre-vote, once. Returns the response, and whether the voter has a leader.
+    /// Returns `None` if either node abstains.
     pub(super) async fn request_vote(
         &self,
         to: &QuorumNode,
         request: &VoteRequest<NodeId>,
     ) -> Option<(VoteResponse<NodeId>, bool)> {
         let to = self.located(to);
-        let message = wire::encode_vote_request(self.way(&to), request);
+        let message = self.vote_request(&to, request);
         let response = self.ask(&to, self.network.vote(&to, message)).await.ok()?;
         response.error_code.ok().ok()?;
         self.note_response(to.id);
+
+        self.staleness.merge(&response.generations);
+        if response.abstains || self.staleness.policy() == VotePolicy::Abstain {
+            return None;
+        }
         Some((wire::read_vote_response(&response).ok()?, response.has_leader))
+    }
+
+    /// Exchanges the generations with a voter through a pre-vote, and returns its state.
+    pub(super) async fn poll(&self, to: &QuorumNode) -> Option<VoteResponse<NodeId>> {
+        // The voters of a restored cluster have no addresses in its log yet.
+        let to = Some(self.located(to)).filter(|to| !to.host.is_empty())?;
+        let response = self.network.vote(&to, self.vote_request(&to, &election::pre_vote())).await.ok()?;
+        response.error_code.ok().ok()?;
+        self.staleness.merge(&response.generations);
+        wire::read_vote_response(&response).ok()
+    }
+
+    fn vote_request(&self, to: &QuorumNode, request: &VoteRequest<NodeId>) -> QuorumVoteRequest {
+        QuorumVoteRequest {
+            generations: self.staleness.to_message(),
+            ..wire::encode_vote_request(self.way(to), request)
+        }
+    }
+
+    /// Asks nodes what they know of the quorum, and returns the answers that arrive in time.
+    pub(super) async fn ask_all(&self, nodes: Vec<QuorumNode>) -> Vec<(QuorumNode, QuorumHelloResponse)> {
+        let ask = |node: QuorumNode| async move {
+            let answer = tokio::select! {
+                answer = self.hello(&node, false, false) => answer.ok(),
+                () = self.clock.sleep(PATIENCE) => None,
+            };
+            answer.map(|answer| (node, answer))
+        };
+        join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
     }
 
     /// Records a controller's address.
@@ -266,7 +307,8 @@ impl QuorumPeers {
         wants_vote: bool,
     ) -> Result<QuorumHelloResponse, String> {
         let cluster_id = Str::from(self.cluster_id.as_deref().unwrap_or_default());
-        let request = QuorumHelloRequest { way: self.way(to), cluster_id, joins, wants_vote };
+        let is_stale = self.staleness.is_stale();
+        let request = QuorumHelloRequest { way: self.way(to), cluster_id, joins, wants_vote, is_stale };
         self.note_request(to.id);
         self.network.hello(to, request).await.inspect(|_| self.note_response(to.id))
     }
@@ -363,7 +405,7 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         }
         let mut waits = waits();
         loop {
-            let message = wire::encode_vote_request(self.peers.way(&self.target), &request);
+            let message = self.peers.vote_request(&self.target, &request);
             let to = self.peers.located(&self.target);
             if let Ok(response) = self.peers.ask(&to, self.peers.network.vote(&to, message)).await {
                 accepted(response.error_code)?;

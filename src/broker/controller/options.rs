@@ -129,6 +129,8 @@ pub struct ControllerOptions {
     pub limits: SnapshotThresholds,
     /// The timeouts of the quorum.
     pub timing: QuorumTimeouts,
+    /// How long a node with damaged metadata waits for a peer that has a copy.
+    pub repair_timeout: Duration,
 }
 
 #[cfg(test)]

@@ -7,10 +7,15 @@
 //! assumes that all entries in the log are synced, and a leader counts them, so all of them are synced first. If the
 //! log itself accepts no more writes (after a failed sync, the content of the disk is unknown), openraft is not
 //! restarted until the log is reopened.
+//!
+//! openraft also stops if it reads a damaged entry or snapshot, so that no peer receives it. The image in memory is intact,
+//! so a snapshot of it replaces the damaged file before the restart.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use openraft::{Config, ServerState};
+use openraft::storage::RaftStateMachine;
+use openraft::{Config, RaftSnapshotBuilder, ServerState};
 use strandline_common::blocking::in_place;
 use strandline_common::ids::NodeId;
 
@@ -53,14 +58,34 @@ impl ControllerCore {
         in_place(|| self.store.journal.lock().repair(self.store.clock.now())).inspect_err(|error| {
             self.store.failed(error);
         })?;
+        if self.store.is_damaged.swap(false, Ordering::Relaxed) {
+            self.replace_damaged_files().await.inspect_err(|error| drop(self.store.failed(error)))?;
+        }
         let raft = start_raft(self.node.id, &self.config, &self.peers, &self.store, &self.state).await?;
         *self.raft.write() = raft;
         self.raft_restarted.send_replace(());
         self.lead_alone().await
     }
 
+    /// Writes a snapshot of the image, and purges the entries that it contains.
+    async fn replace_damaged_files(&self) -> Result<(), ControllerError> {
+        let Some(last) = *self.state.applied.borrow() else { return Ok(()) };
+        let mut machine = MetadataStateMachine { state: self.state.clone(), store: self.store.clone() };
+        let built = machine.get_snapshot_builder().await.build_snapshot().await;
+        built.map_err(|error| quorum_stopped_error(&self.store, &error))?;
+
+        self.store.work(move |store| store.journal.lock().purge(last, store.clock.now())).await?;
+        tracing::warn!(
+            "rebuilt the metadata snapshot from memory after a damaged read: if this recurs, restart the node"
+        );
+        Ok(())
+    }
+
     /// If this node is the only voter, starts an election and waits until it may decide.
     pub(super) async fn lead_alone(&self) -> Result<(), ControllerError> {
+        if self.peers.staleness.is_stale() {
+            return Ok(());
+        }
         let (raft, us) = (self.raft(), self.node.id);
         let alone = raft.with_raft_state(move |state| {
             let voters = state.membership_state.effective();

@@ -225,10 +225,30 @@ pub(super) fn newest(fs: &dyn FileSystem, dir: &Path) -> Result<Option<(Snapshot
     Ok(read(fs, dir, id)?.map(|bytes| (id, bytes)))
 }
 
-/// Returns the bytes of a snapshot in `dir`.
+/// Returns the verified bytes of a snapshot in `dir`.
 pub(super) fn read(fs: &dyn FileSystem, dir: &Path, id: SnapshotId) -> Result<Option<Bytes>, ControllerError> {
     let bytes = read_file(fs, &dir.join(id.name()), MAX_LEN).map_err(failed(&id.name()))?;
+    if let Some(bytes) = &bytes {
+        verify(bytes).map_err(|problem| ControllerError::damaged(dir.join(id.name()), problem))?;
+    }
     Ok(bytes.map(Bytes::from))
+}
+
+/// Checks the CRC of each batch, and that the last batch is the footer.
+fn verify(bytes: &[u8]) -> Result<(), String> {
+    let mut last = None;
+    for batch in batches(bytes) {
+        last = Some(batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(|error| error.to_string())?);
+    }
+
+    let kind = last.filter(|batch| batch.is_control()).and_then(|batch| {
+        let record = batch.records(batch.body_bytes()).next()?.ok()?;
+        ControlRecordType::from_key(record.key?)
+    });
+    match kind {
+        Some(ControlRecordType::SnapshotFooter) => Ok(()),
+        _ => Err(format!("the snapshot ends at byte {} without a footer", bytes.len())),
+    }
 }
 
 /// Removes the snapshots that are older than `id`.

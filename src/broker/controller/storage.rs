@@ -6,7 +6,7 @@
 use std::ops::{Bound, Range, RangeBounds};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError};
@@ -41,6 +41,8 @@ pub(super) struct SharedMetadataLog {
     pub(super) installed: Notify,
     /// Why the storage failed, if it did.
     pub(super) failure: Mutex<Option<String>>,
+    /// Whether a read has found damage, which a new snapshot must replace (`restart`).
+    pub(super) is_damaged: AtomicBool,
     /// The first voters, with their directory ids.
     pub(super) voters: Vec<QuorumNode>,
     /// The number of the disk operation that openraft waits for, or 0.
@@ -109,9 +111,15 @@ impl SharedMetadataLog {
         done
     }
 
+    /// Returns whether the committed offset is saved continuously. That needs synced entries, and would cost a bucket uploads.
+    pub(super) fn tracks_committed(&self) -> bool {
+        self.durable && self.fs.remote().is_none()
+    }
+
     /// Records an error after which the quorum cannot continue.
     pub(super) fn failed(&self, error: &ControllerError) -> AnyError {
         tracing::error!(%error, "the metadata quorum failed");
+        self.is_damaged.fetch_or(matches!(error, ControllerError::Damaged { .. }), Ordering::Relaxed);
         self.failure.lock().get_or_insert_with(|| error.to_string());
         self.installed.notify_waiters();
         AnyError::error(error.to_string())
@@ -229,6 +237,9 @@ impl RaftLogStorage<RaftTypeConfig> for RaftLogStore {
             let job = {
                 let mut journal = store.journal.lock();
                 journal.append(entries, now)?;
+                if store.tracks_committed() {
+                    journal.save_committed();
+                }
                 if store.durable { journal.flush_job() } else { None }
             };
             match job {

@@ -5,10 +5,12 @@
 
 mod alone;
 mod capacities;
+mod damage;
 mod elections;
 mod joining;
 mod mistakes;
 mod quorum;
+mod rollback;
 mod several;
 mod storms;
 
@@ -167,6 +169,7 @@ fn options(net: &Arc<Net>, node: QuorumNode) -> ControllerOptions {
         clock: ManualClock::new(NOW),
         durable: true,
         limits: NEVER,
+        repair_timeout: Duration::from_secs(60),
         timing: QuorumTimeouts { seed: Some(1), ..QuorumTimeouts::default() },
     }
 }
@@ -232,6 +235,11 @@ async fn within<T>(time: Duration, what: impl Future<Output = T>) -> T {
 /// Waits for `what` for up to ten seconds of the quorum's time.
 async fn soon<T>(what: impl Future<Output = T>) -> T {
     within(Duration::from_secs(10), what).await
+}
+
+/// Lets the quorum's time pass.
+async fn pass(seconds: u64) {
+    SystemClock::shared().sleep(Duration::from_secs(seconds)).await;
 }
 
 fn files(fs: &MemoryFs, suffix: &str) -> Vec<String> {

@@ -30,10 +30,11 @@ pub(super) fn read(fs: &dyn FileSystem, dir: &Path, us: NodeId) -> Result<Option
     let path = dir.join(FILE);
     let bytes = read_file(fs, &path, MAX_LEN).map_err(|error| failed(&path, error.to_string()))?;
     let Some(bytes) = bytes else { return Ok(None) };
-    let state: Value = serde_json::from_slice(&bytes).map_err(|error| failed(&path, error.to_string()))?;
+    let damaged = |problem| ControllerError::Damaged { path: path.clone(), problem, removable: Some(path.clone()) };
+    let state: Value = serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
     let number = |name: &str| state.get(name).and_then(Value::as_i64).and_then(|number| i32::try_from(number).ok());
     let term = number("leaderEpoch").and_then(|epoch| u64::try_from(epoch).ok());
-    let term = term.ok_or_else(|| failed(&path, "leaderEpoch must be a number of at least 0".to_owned()))?;
+    let term = term.ok_or_else(|| damaged("leaderEpoch must be a number of at least 0".to_owned()))?;
     let (leader, voted) = (number("leaderId").unwrap_or(-1), number("votedId").unwrap_or(-1));
     Ok(Some(match (leader, voted) {
         (leader, _) if leader >= 0 && leader != us => Vote::new_committed(term, leader),
@@ -115,6 +116,6 @@ mod tests {
             assert_eq!(read(&fs, dir, 9).unwrap(), Some(vote));
         }
         replace_file(&fs, &dir.join(FILE), b"{\"leaderEpoch\":-4}", FsyncMode::Synced).unwrap();
-        assert!(read(&fs, dir, 9).unwrap_err().to_string().contains("quorum-state: leaderEpoch"));
+        assert!(read(&fs, dir, 9).unwrap_err().to_string().contains("quorum-state is damaged: leaderEpoch"));
     }
 }

@@ -45,7 +45,7 @@ pub(super) fn read_vote(message: &QuorumTerm) -> Result<Vote, ControllerError> {
     }
 }
 
-fn encode_id(id: &LogId) -> QuorumEntryId {
+pub(super) fn encode_id(id: &LogId) -> QuorumEntryId {
     QuorumEntryId { term: epoch(id.leader_id.term), index: i64::try_from(id.index).unwrap_or(i64::MAX) }
 }
 
@@ -61,12 +61,13 @@ fn read_id(message: &QuorumEntryId) -> Result<LogId, ControllerError> {
     }
 }
 
-fn read_ids(message: &Option<QuorumEntryId>) -> Result<Option<LogId>, ControllerError> {
+pub(super) fn read_ids(message: &Option<QuorumEntryId>) -> Result<Option<LogId>, ControllerError> {
     message.as_ref().map(read_id).transpose()
 }
 
 pub(super) fn encode_vote_request(way: QuorumWay, request: &VoteRequest<NodeId>) -> QuorumVoteRequest {
-    QuorumVoteRequest { way, vote: encode_vote(&request.vote), last_entry: request.last_log_id.as_ref().map(encode_id) }
+    let last_entry = request.last_log_id.as_ref().map(encode_id);
+    QuorumVoteRequest { way, vote: encode_vote(&request.vote), last_entry, ..Default::default() }
 }
 
 pub(super) fn read_vote_request(message: &QuorumVoteRequest) -> Result<VoteRequest<NodeId>, ControllerError> {

@@ -376,6 +376,27 @@ def test_a_voter_without_its_metadata_log_joins_with_a_new_directory_id(tmp_path
         assert numbers(cluster) == [0]
 
 
+@pytest.mark.parametrize("is_missing", [False, True])
+def test_a_single_node_without_intact_metadata_fails_with_working_advice(tmp_path: Path, is_missing: bool) -> None:
+    with sl.Cluster(data_dir=tmp_path) as cluster, cluster.producer() as producer:
+        cluster.create_topic("orders")
+        producer.send("orders", b"kept").result(30)
+    segment = tmp_path / "__cluster_metadata-0" / f"{0:020}.log"
+    if is_missing:
+        shutil.rmtree(segment.parent)
+    else:
+        segment.write_bytes(segment.read_bytes().replace(b"orders", b"orderz"))
+
+    for _ in range(2):
+        with pytest.raises(sl.KafkaError, match=r"__cluster_metadata-0.* is (missing|damaged).*open_log"):
+            sl.Cluster(data_dir=tmp_path)
+    assert sl.open_log(tmp_path).topic("orders").scan().to_pyarrow()["value"].to_pylist() == [b"kept"]
+
+    if is_missing:
+        (tmp_path / "meta.properties").unlink()
+        sl.Cluster(data_dir=tmp_path).close()
+
+
 def test_the_loss_of_committed_metadata_is_logged(tmp_path: Path) -> None:
     with processes(tmp_path) as cluster:
         witness, restored, stale = cluster.brokers
@@ -386,7 +407,8 @@ def test_the_loss_of_committed_metadata_is_logged(tmp_path: Path) -> None:
         cluster.create_topic("lost", replication_factor=1)
         witness.stop()
         restored.kill()
-        # As in an older copy of its data dir, which the node cannot notice.
+        # As in a copy of its data dir from the same run, which no node can notice.
+        segment.with_name("committed-offset").unlink()
         os.truncate(segment, size)
         at_once(sl.Broker.start, [restored, stale])
         witness.start()

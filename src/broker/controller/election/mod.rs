@@ -13,7 +13,7 @@
 //! Until it leads, the candidate repeats its request at the heartbeat interval, so that its supporters do not start an
 //! election while it waits for its own disk. The jitter doubles after each lost election.
 //!
-//! A voter whose log has lost committed entries does not become a candidate, and votes as if it still had them.
+//! `staleness` restricts a voter that may have lost committed entries.
 
 mod candidacy;
 #[cfg(test)]
@@ -118,7 +118,7 @@ pub(super) async fn run_election_timer(core: Arc<ControllerCore>) {
 
 impl ControllerCore {
     /// Returns whether a leader or a candidate has sent a request within the election timeout.
-    fn has_contact(&self) -> bool {
+    pub(super) fn has_contact(&self) -> bool {
         let last = *self.last_contact.lock();
         !last.is_zero() && self.clock.monotonic().saturating_sub(last) < self.timing.election.1
     }
@@ -134,14 +134,11 @@ impl ControllerCore {
         self.raft().vote(pre_vote()).await.ok()
     }
 
-    /// Returns the last committed entry if this node's log has lost it.
-    pub(super) fn lost_entry(&self) -> Option<LogId> {
-        self.store.journal.lock().lost_entry()
-    }
-
     /// Tries once to become the leader. `timeout` is that of the pre-vote.
     async fn attempt_election(self: &Arc<Self>, timeout: Duration) -> ElectionOutcome {
-        let Some(own_state) = self.own_state().await.filter(|_| self.lost_entry().is_none()) else {
+        let Some(own_state) =
+            self.own_state().await.filter(|state| self.peers.staleness.policy().allows(state.last_log_id))
+        else {
             return ElectionOutcome::Refused;
         };
 

@@ -22,10 +22,6 @@ use super::*;
 const IDS: [NodeId; 3] = [1, 2, 3];
 const SERVERS: [&str; 3] = ["host-1:9093", "host-2:9093", "host-3:9093"];
 
-async fn pass(seconds: u64) {
-    SystemClock::shared().sleep(Duration::from_secs(seconds)).await;
-}
-
 struct Operator {
     coast: Coast,
     random: StdRng,

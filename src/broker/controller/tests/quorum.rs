@@ -68,6 +68,13 @@ impl Quorum {
         }
     }
 
+    /// Creates a topic, and waits until every running node has it.
+    pub(super) async fn commit(&self, name: &str) {
+        let running: Vec<NodeId> = self.ids.iter().copied().filter(|id| self.nodes.contains_key(id)).collect();
+        soon(make(&self.nodes[&self.leader(&running).await], name)).await.unwrap();
+        self.arrived(name).await;
+    }
+
     pub(super) async fn stop(self) {
         for node in self.nodes.values() {
             node.close().await.unwrap();

@@ -397,7 +397,7 @@ async fn an_unreadable_quorum_request_is_refused_without_effect() {
     let of_term =
         |term| strandline_protocol::messages::quorum_vote::QuorumTerm { term, voted_for: leader, leads: true };
     for term in [-1, i32::MAX] {
-        let request = QuorumVoteRequest { way: way.clone(), vote: of_term(term), last_entry: None };
+        let request = QuorumVoteRequest { way: way.clone(), vote: of_term(term), ..Default::default() };
         assert_eq!(node.handle_vote(request).await.error_code, ErrorCode::INVALID_REQUEST);
     }
     // A truncated batch, or one with a wrong byte. The bytes that a leader stamps are not covered by the CRC.

@@ -3,6 +3,7 @@
 //!
 //! Each run checks:
 //! - an epoch has one leader;
+//! - no node takes a crash for damage or for a rollback;
 //! - every acknowledged change is in every image at the end, and all images are the same;
 //! - after all faults are repaired, a leader is elected within a bound, and new changes succeed. Disks and links stay
 //!   slow, and one node of three or more voters may go on receiving nothing.
@@ -160,6 +161,7 @@ impl Storm {
         self.note(format!("{id} runs"));
         self.quorum.disks[&id].fail_at(None);
         self.quorum.run(id).await;
+        assert!(damage::strays(&self.quorum.disks[&id]).is_empty(), "{id} reports damage");
         self.watch(id);
     }
 
@@ -239,6 +241,7 @@ impl Storm {
             }
         }
         SystemClock::shared().sleep(Duration::from_millis(self.random.random_range(0..400))).await;
+        assert!(self.quorum.nodes.values().all(|node| !node.core.peers.staleness.is_stale()));
         let wrong = &self.reigns.lock().1;
         assert!(wrong.is_empty(), "{wrong:?}");
     }

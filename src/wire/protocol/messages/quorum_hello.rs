@@ -6,7 +6,7 @@
 
 use strandline_common::ids::Uuid;
 
-use super::quorum_vote::QuorumWay;
+use super::quorum_vote::{QuorumEntryId, QuorumWay};
 use crate::{ErrorCode, Str, message};
 
 message! {
@@ -18,6 +18,8 @@ message! {
         joins: bool,
         /// Whether to become a voter after catching up.
         wants_vote: bool,
+        /// Whether the sender may have lost entries that it has acknowledged.
+        is_stale: bool [0+] tag 0,
     }
 
     /// What the receiver knows of the quorum.
@@ -35,5 +37,7 @@ message! {
         directory_id: Uuid  [0+] tag 0,
         voters: i32         [0+] tag 1,
         log_end_offset: i64 [0+] tag 2,
+        /// The last entry of its log, whether or not it is applied.
+        last_entry: Option<QuorumEntryId> [0+] tag 3,
     }
 }

@@ -16,6 +16,15 @@ message! {
         way: QuorumWay,
         vote: QuorumTerm,
         last_entry: Option<QuorumEntryId>,
+        /// The generations that the sender knows. Earlier releases send none.
+        generations: Vec<QuorumGeneration> [0+] tag 0,
+    }
+
+    /// In how many runs a voter has caught up with a leader. An old copy of its log dir has a lower number.
+    QuorumGeneration {
+        node_id: i32,
+        directory_id: Uuid,
+        generation: i64,
     }
 
     /// The sender and the intended receiver, because another node may have taken over an address.
@@ -49,5 +58,9 @@ message! {
         last_entry: Option<QuorumEntryId>,
         /// In the response to a pre-vote: whether the receiver has a leader, or an election is under way.
         has_leader: bool [0+] tag 0,
+        /// In the response to a pre-vote: the generations that the receiver knows.
+        generations: Vec<QuorumGeneration> [0+] tag 1,
+        /// Whether the receiver must not count towards a majority, because it may have lost entries.
+        abstains: bool [0+] tag 2,
     }
 }

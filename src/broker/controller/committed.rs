@@ -1,0 +1,90 @@
+//! The file `committed-offset`: a lower bound of the committed metadata, which distinguishes damage from a torn write.
+//!
+//! ```text
+//! 00000000000000001234 0000000003 00000000000000000987 5c1f03aa     end offset, term and index of the last entry, CRC
+//! ```
+//! Earlier releases write the numbers without padding and without the CRC.
+//!
+//! Crash: the file is never synced. It only covers synced entries, so every version of it is a valid bound. A torn file is
+//! ignored.
+
+use std::io::{self, IoSlice};
+use std::path::Path;
+
+use strandline_common::ids::Offset;
+use strandline_log::fs::{FileSystem, FsyncMode, OpenMode, read_file, replace_file};
+
+use super::types::{LogId, log_id};
+
+pub(super) const FILE: &str = "committed-offset";
+
+/// How far the log is known to be committed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct CommittedPosition {
+    pub(super) end: Offset,
+    /// The entry before `end`, if it is known.
+    pub(super) last: Option<LogId>,
+}
+
+impl CommittedPosition {
+    /// Reads the file in `dir`. Without a valid file, nothing is known to be committed.
+    pub(super) fn read(fs: &dyn FileSystem, dir: &Path) -> CommittedPosition {
+        let bytes = read_file(fs, &dir.join(FILE), 128).ok().flatten().unwrap_or_default();
+        CommittedPosition::decode(&String::from_utf8_lossy(&bytes)).unwrap_or_default()
+    }
+
+    /// Writes the file. `in_place` is cheaper, and requires that this process has created the file.
+    pub(super) fn write(self, fs: &dyn FileSystem, dir: &Path, in_place: bool) -> io::Result<()> {
+        let path = dir.join(FILE);
+        let text = self.encode();
+        if in_place {
+            return fs.open(&path, OpenMode::Create)?.write_at(0, &mut [IoSlice::new(text.as_bytes())]);
+        }
+        replace_file(fs, &path, text.as_bytes(), FsyncMode::Lazy)
+    }
+
+    fn encode(self) -> String {
+        let last = self.last.unwrap_or_default();
+        with_crc(&format!("{:020} {:010} {:020}", self.end, last.leader_id.term, last.index))
+    }
+
+    fn decode(text: &str) -> Option<CommittedPosition> {
+        let has_crc = text.starts_with('0') || text.split_whitespace().count() > 3;
+        let text = if has_crc { without_crc(text)? } else { text };
+
+        let mut words = text.split_whitespace();
+        let end = words.next()?.parse().ok()?;
+        let mut last = || Some(log_id(words.next()?.parse().ok()?, words.next()?.parse().ok()?));
+        Some(CommittedPosition { end, last: last() })
+    }
+}
+
+/// Appends the CRC of `text` as its last word.
+pub(super) fn with_crc(text: &str) -> String {
+    format!("{text} {:08x}", crc32c::crc32c(text.as_bytes()))
+}
+
+/// Reverses [`with_crc`]. Returns `None` if the CRC does not match.
+pub(super) fn without_crc(text: &str) -> Option<&str> {
+    let (content, _) = text.rsplit_once(' ')?;
+    (with_crc(content) == text).then_some(content)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_torn_overwrite_is_ignored() {
+        let old = CommittedPosition { end: 199, last: Some(log_id(3, 99)) };
+        let new = CommittedPosition { end: 200, last: Some(log_id(3, 100)) };
+
+        for old_text in [old.encode(), "199 3 99".to_owned()] {
+            assert_eq!(CommittedPosition::decode(&old_text), Some(old));
+            for written in 1..new.encode().len() {
+                let torn = [&new.encode()[..written], old_text.get(written..).unwrap_or_default()].concat();
+                assert!([None, Some(old), Some(new)].contains(&CommittedPosition::decode(&torn)), "{torn}");
+            }
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Voter generations: a vector clock by which a voter learns that its directory was restored from an old copy.
+//!
+//! A voter increments its generation once per run, when it has caught up with a leader. Each vote request and response carries
+//! all generations that its sender knows. A voter is stale if a peer knows a higher generation of it than its own disk does.
+//!
+//! ```text
+//! __cluster_metadata-0/voter-generations
+//! current 1 q5uy1G2zShGvkXYTjmdMJw 4 2 MkU3OEVBNTcwNTJENDM2Qg 7 5c1f03aa
+//! ```
+//! The first word is `current` or `stale`. The node id, directory id and generation of each voter follow, and then a CRC.
+//!
+//! Crash: the file is replaced atomically. A voter syncs a generation before it announces it, so a crash never makes it stale.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use strandline_common::ids::{NodeId, Uuid};
+use strandline_log::StorageError;
+use strandline_log::fs::{FileSystem, FsyncMode, read_file, replace_file};
+use strandline_protocol::messages::quorum_vote::QuorumGeneration;
+
+use super::committed::{with_crc, without_crc};
+use super::types::QuorumNode;
+
+pub(super) const FILE: &str = "voter-generations";
+/// Limits what peers can make a node store. Each replaced disk of a voter adds an entry.
+const MAX_ENTRIES: usize = 1024;
+const MAX_LEN: usize = 1 << 20;
+
+type VoterKey = (NodeId, Uuid);
+
+/// The highest known generation of each voter.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct VoterGenerations {
+    us: VoterKey,
+    known: BTreeMap<VoterKey, i64>,
+    is_stale: bool,
+}
+
+impl VoterGenerations {
+    /// Reads the file in `dir`. A damaged file counts as missing, so the peers report this node as stale.
+    pub(super) fn read(fs: &dyn FileSystem, dir: &Path, us: &QuorumNode) -> Result<VoterGenerations, StorageError> {
+        let us = (us.id, us.directory_id);
+        let path = dir.join(FILE);
+        let Some(bytes) = read_file(fs, &path, MAX_LEN).map_err(StorageError::io("reading", &path))? else {
+            return Ok(VoterGenerations { us, ..VoterGenerations::default() });
+        };
+
+        Ok(VoterGenerations::decode(us, &String::from_utf8_lossy(&bytes)).unwrap_or_else(|| {
+            tracing::warn!("{} is damaged: rebuilding it from the other voters", path.display());
+            VoterGenerations { us, ..VoterGenerations::default() }
+        }))
+    }
+
+    fn decode(us: VoterKey, text: &str) -> Option<VoterGenerations> {
+        let mut words = without_crc(text)?.split(' ');
+        let is_stale = words.next()? == "stale";
+
+        let mut known = BTreeMap::new();
+        while let Some(id) = words.next() {
+            let key = (id.parse().ok()?, words.next()?.parse().ok()?);
+            known.insert(key, words.next()?.parse().ok()?);
+        }
+        Some(VoterGenerations { us, known, is_stale })
+    }
+
+    pub(super) fn write(&self, fs: &dyn FileSystem, dir: &Path, durability: FsyncMode) -> Result<(), StorageError> {
+        let mut words = vec![if self.is_stale { "stale" } else { "current" }.to_owned()];
+        for ((id, directory_id), generation) in &self.known {
+            words.push(format!("{id} {directory_id} {generation}"));
+        }
+
+        let path = dir.join(FILE);
+        let text = with_crc(&words.join(" "));
+        replace_file(fs, &path, text.as_bytes(), durability).map_err(StorageError::io("writing", &path))
+    }
+
+    /// Returns whether this node may have lost entries or votes that it has acknowledged.
+    pub(super) fn is_stale(&self) -> bool {
+        self.is_stale
+    }
+
+    pub(super) fn mark_stale(&mut self) {
+        self.is_stale = true;
+    }
+
+    /// Begins this node's next generation, after it has caught up.
+    pub(super) fn advance(&mut self) {
+        let generation = self.known.entry(self.us).or_default();
+        *generation = generation.saturating_add(1);
+        self.is_stale = false;
+    }
+
+    /// Adds what a peer knows. Returns whether any of it was new.
+    pub(super) fn merge(&mut self, reported: &[QuorumGeneration]) -> bool {
+        let mut has_changed = false;
+        for voter in reported {
+            let key = (voter.node_id, voter.directory_id);
+            let known = self.known.get(&key).copied();
+            let has_room = known.is_some() || key == self.us || self.known.len() < MAX_ENTRIES;
+            if has_room && voter.generation > known.unwrap_or(0) {
+                self.known.insert(key, voter.generation);
+                self.is_stale |= key == self.us;
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+
+    pub(super) fn to_message(&self) -> Vec<QuorumGeneration> {
+        let known = self.known.iter();
+        known
+            .map(|(&(node_id, directory_id), &generation)| QuorumGeneration { node_id, directory_id, generation })
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_table_still_detects_a_rollback() {
+        let mut generations = VoterGenerations::default();
+        let entry = |node_id| QuorumGeneration { node_id, directory_id: Uuid::ZERO, generation: 1 };
+
+        generations.merge(&(1..2000).map(entry).collect::<Vec<_>>());
+        assert_eq!(generations.known.len(), MAX_ENTRIES);
+        assert!(!generations.is_stale());
+
+        generations.merge(&[entry(0)]);
+        assert!(generations.is_stale());
+    }
+}

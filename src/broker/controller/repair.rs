@@ -1,0 +1,129 @@
+//! Replaces a metadata log that is damaged at startup with a copy from the peers.
+//!
+//! The node waits until a peer leads the quorum, or has every entry that this node knows to be committed. Only then does it
+//! rename its directory to `__cluster_metadata-0.ID-stray`, so the last copy is never touched. It continues with an empty log
+//! as a stale node (`staleness`), and keeps its directory id, its vote and its partitions.
+//!
+//! Crash: before the rename, the next startup finds the same damage. Between the rename and the record of the staleness, it
+//! finds a lost metadata log (`bootstrap`).
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use strandline_common::blocking::in_place;
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::Uuid;
+use strandline_log::dir::{CLEAN_SHUTDOWN, make_root};
+use strandline_log::fs::{FileSystem, FsyncMode, remove_if_exists, with_suffix};
+use strandline_log::{LogDir, StorageError};
+
+use super::bootstrap::metadata_dir;
+use super::committed::CommittedPosition;
+use super::error::ControllerError;
+use super::generations::VoterGenerations;
+use super::network::QuorumPeers;
+use super::types::{LogId, QuorumNode};
+use super::{from_kafka, vote, wire};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The search for a peer that can replace this node's metadata.
+pub(super) struct MetadataRepair {
+    pub(super) peers: QuorumPeers,
+    /// The other nodes in this node's settings.
+    pub(super) named: Vec<QuorumNode>,
+    pub(super) clock: SharedClock,
+    pub(super) timeout: Duration,
+}
+
+impl MetadataRepair {
+    /// Sets the metadata directory aside, or fails with advice if no peer can replace it.
+    pub(super) async fn run(self, log_dir: &LogDir, damage: ControllerError) -> Result<(), ControllerError> {
+        let fs = log_dir.handles().fs().as_ref();
+        let dir = from_kafka::own_dir(fs, &metadata_dir(log_dir.root()))?;
+        if log_dir.was_clean() {
+            // If this startup ends here, the next one must not take the damage for a torn write and truncate it.
+            in_place(|| log_dir.mark_clean(log_dir.previous_broker_epoch().unwrap_or(-1)))?;
+        }
+        if self.named.is_empty() || self.timeout.is_zero() {
+            return Err(last_copy(&damage, "No other node has a copy. Restore"));
+        }
+
+        tracing::error!("{damage}. Waiting for a controller that has a copy");
+        let committed = CommittedPosition::read(fs, &dir).last;
+        tokio::select! {
+            () = self.wait_for_copy(committed) => {}
+            () = self.clock.sleep(self.timeout) => {
+                let advice = format!(
+                    "No controller with a copy responded within {:?}. Start the other controllers and restart this \
+                     node, or restore",
+                    self.timeout
+                );
+                return Err(last_copy(&damage, &advice));
+            }
+        }
+
+        let kept = in_place(|| set_aside(fs, log_dir.root(), &dir, &self.peers.us))?;
+        tracing::warn!(kept = %kept.display(), "set the damaged metadata log aside: fetching it from the other nodes");
+        Ok(())
+    }
+
+    async fn wait_for_copy(&self, committed: Option<LogId>) {
+        let mut nodes = self.named.clone();
+        loop {
+            for (node, response) in self.peers.ask_all(nodes.clone()).await {
+                if !response.error_code.is_none() {
+                    continue;
+                }
+
+                let has_leader = response.leader_id >= 0 && response.leader_id != self.peers.us.id;
+                let last = wire::read_ids(&response.last_entry).unwrap_or_default();
+                // An observer cannot send its copy to the only voter.
+                let has_committed = response.voters > 1 && committed.is_some() && last >= committed;
+                if has_committed || has_leader && response.leader_id == node.id {
+                    return;
+                }
+
+                // A follower may report a former leader, so the leader itself must confirm.
+                if has_leader && nodes.iter().all(|known| known.id != response.leader_id) {
+                    let host = response.leader_host.to_string();
+                    let port = response.leader_port;
+                    nodes.push(QuorumNode { id: response.leader_id, host, port, ..QuorumNode::default() });
+                }
+            }
+            self.clock.sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+/// Returns the error for damage that no peer can repair. `advice` ends with the verb "restore".
+fn last_copy(damage: &ControllerError, advice: &str) -> ControllerError {
+    let alternative = match damage {
+        ControllerError::Damaged { removable: Some(path), .. } => {
+            format!("To continue without the lost state, remove {} and restart the node", path.display())
+        }
+        _ => "Without a backup, export the records with strandline.open_log()".to_owned(),
+    };
+    ControllerError::Unrecoverable(format!("{damage}. {advice} the data directory from a backup. {alternative}"))
+}
+
+/// Replaces the metadata directory with one that has no entries. `own_dir` contains the log. Returns the new name.
+fn set_aside(fs: &dyn FileSystem, root: &Path, own_dir: &Path, us: &QuorumNode) -> Result<PathBuf, ControllerError> {
+    let saved_vote = vote::read(fs, own_dir, us.id).unwrap_or_default();
+    let mut generations = VoterGenerations::read(fs, own_dir, us)?;
+    generations.mark_stale();
+
+    let clean_shutdown = root.join(CLEAN_SHUTDOWN);
+    remove_if_exists(fs, &clean_shutdown).map_err(StorageError::io("removing", &clean_shutdown))?;
+
+    let dir = metadata_dir(root);
+    let kept = with_suffix(&dir, &format!(".{:032x}-stray", u128::from_be_bytes(Uuid::random().0)));
+    fs.rename(&dir, &kept).map_err(StorageError::io("renaming", &dir))?;
+    make_root(fs, &dir).map_err(StorageError::io("creating", &dir))?;
+
+    generations.write(fs, &dir, FsyncMode::Synced)?;
+    if let Some(saved_vote) = saved_vote {
+        vote::write(fs, &dir, &saved_vote, Uuid::ZERO, FsyncMode::Synced)?;
+    }
+    Ok(kept)
+}

@@ -1,0 +1,280 @@
+//! Keeps a stale voter, which may have lost entries that it acknowledged, from electing a leader that lacks them.
+//!
+//! A node is stale after a rollback (`generations`), a repair (`repair`) or the loss of its vote, until it has caught up with
+//! a leader.
+//!
+//! | State | The node votes |
+//! |---|---|
+//! | restarted, and still asking the other voters | for nobody |
+//! | stale | for nobody |
+//! | stale, and all other voters have responded | for a log as complete as all of theirs, so that a restored cluster starts |
+//! | stale, and an operator has created [`FORCE_VOTE`] | likewise, but ignores the voters that do not respond |
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use strandline_log::StorageError;
+use strandline_log::fs::{FileSystem, FsyncMode, remove_if_exists};
+use strandline_protocol::messages::quorum_vote::QuorumGeneration;
+use tokio::sync::Notify;
+
+use super::ControllerCore;
+use super::error::ControllerError;
+use super::generations::VoterGenerations;
+use super::journal::MetadataLog;
+use super::storage::SharedMetadataLog;
+use super::types::{LogId, MetadataProposal, QuorumNode};
+
+/// The file by which an operator accepts the loss of whatever only the unreachable voters have.
+pub(super) const FORCE_VOTE: &str = "force-vote";
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Which candidates a node may vote for, including itself.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum VotePolicy {
+    #[default]
+    Abstain,
+    /// Those whose log reaches this entry.
+    Require(Option<LogId>),
+}
+
+impl VotePolicy {
+    pub(super) fn allows(self, last: Option<LogId>) -> bool {
+        matches!(self, VotePolicy::Require(required) if last >= required)
+    }
+}
+
+/// What this node knows about its own staleness.
+#[derive(Debug, Default)]
+pub(super) struct StalenessTracker {
+    state: Mutex<StalenessState>,
+    changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct StalenessState {
+    generations: VoterGenerations,
+    has_asked_peers: bool,
+    policy_if_stale: VotePolicy,
+}
+
+impl StalenessTracker {
+    /// A node that `is_new` does not wait for its peers, because it has acknowledged nothing.
+    pub(super) fn new(generations: VoterGenerations, is_new: bool) -> StalenessTracker {
+        let state = StalenessState { generations, has_asked_peers: is_new, policy_if_stale: VotePolicy::Abstain };
+        StalenessTracker { state: Mutex::new(state), changed: Notify::new() }
+    }
+
+    pub(super) fn is_stale(&self) -> bool {
+        self.state.lock().generations.is_stale()
+    }
+
+    pub(super) fn policy(&self) -> VotePolicy {
+        let state = self.state.lock();
+        match (state.generations.is_stale(), state.has_asked_peers) {
+            (true, _) => state.policy_if_stale,
+            (false, true) => VotePolicy::Require(None),
+            (false, false) => VotePolicy::Abstain,
+        }
+    }
+
+    pub(super) fn to_message(&self) -> Vec<QuorumGeneration> {
+        self.state.lock().generations.to_message()
+    }
+
+    /// Adds the generations that a peer knows.
+    pub(super) fn merge(&self, reported: &[QuorumGeneration]) {
+        let mut state = self.state.lock();
+        let was_stale = state.generations.is_stale();
+        if state.generations.merge(reported) {
+            self.changed.notify_one();
+        }
+        let is_stale = state.generations.is_stale();
+        drop(state);
+
+        if is_stale && !was_stale {
+            tracing::error!(
+                "a peer knows a later run of this node: its data directory was restored from an old copy, or has lost files"
+            );
+        }
+    }
+}
+
+/// Reads the generations at startup.
+pub(super) fn load(
+    fs: &dyn FileSystem,
+    journal: &MetadataLog,
+    us: &QuorumNode,
+) -> Result<VoterGenerations, ControllerError> {
+    let dir = journal.folder();
+    let mut generations = VoterGenerations::read(fs, &dir, us)?;
+    if journal.has_lost_vote()? {
+        tracing::error!("{} is missing: this node has lost its vote", dir.join(super::vote::FILE).display());
+        generations.mark_stale();
+        generations.write(fs, &dir, FsyncMode::Synced)?;
+    }
+    Ok(generations)
+}
+
+/// Exchanges and saves the generations, until the controller stops. `saved` is the content of their file.
+pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations) {
+    let tracker = &core.peers.staleness;
+    let mut applied = core.state.applied.subscribe();
+
+    // The first call also waits until openraft has published the voters.
+    if !core.is_only_voter().await && tracker.policy() == VotePolicy::Abstain {
+        core.poll_voters(core.other_voters()).await;
+    }
+    tracker.state.lock().has_asked_peers = true;
+
+    let mut has_advanced = false;
+    let mut was_stale = false;
+    let mut has_failed = false;
+    // The voters that do not know this node's generation yet.
+    let mut uninformed = Vec::new();
+    loop {
+        let is_stale = tracker.is_stale();
+        if is_stale != std::mem::replace(&mut was_stale, is_stale) {
+            core.log_staleness(is_stale);
+        }
+
+        let has_fellow_voters = core.voter(core.node.id).is_some() && !core.votes_alone();
+        let must_advance = is_stale || has_fellow_voters && !has_advanced;
+        let advances = must_advance && core.is_caught_up();
+        let result = core.save_generations(&mut saved, advances).await;
+        if let (Err(error), false) = (&result, has_failed) {
+            tracing::warn!(%error, "could not save the voter generations");
+        }
+        has_failed = result.is_err();
+
+        if advances && !has_failed {
+            has_advanced = true;
+            uninformed = core.other_voters();
+            continue;
+        }
+        if is_stale {
+            core.request_entries();
+            let policy = core.policy_while_stale().await;
+            tracker.state.lock().policy_if_stale = policy;
+        }
+        uninformed.retain(|voter| core.is_voter(voter.id, voter.directory_id));
+        uninformed = core.poll_voters(uninformed).await.silent;
+
+        let must_retry = must_advance || has_failed || !uninformed.is_empty();
+        tokio::select! {
+            biased;
+            () = tracker.changed.notified() => {}
+            _ = applied.changed(), if !has_advanced && !is_stale && !has_failed => {}
+            () = async { core.clock.sleep(RETRY_INTERVAL).await }, if must_retry => {}
+        }
+    }
+}
+
+/// The responses of several voters.
+#[derive(Default)]
+struct VoterPoll {
+    /// The last entry of the most complete log.
+    last: Option<LogId>,
+    silent: Vec<QuorumNode>,
+}
+
+impl ControllerCore {
+    /// Exchanges the generations with these voters.
+    async fn poll_voters(&self, voters: Vec<QuorumNode>) -> VoterPoll {
+        let requests = voters.into_iter().map(|voter| async move {
+            let state = tokio::select! {
+                biased;
+                state = self.peers.poll(&voter) => state,
+                () = self.clock.sleep(self.timing.answer) => None,
+            };
+            (voter, state)
+        });
+
+        let mut poll = VoterPoll::default();
+        for (voter, state) in join_all(requests).await {
+            match state {
+                Some(state) => poll.last = poll.last.max(state.last_log_id),
+                None => poll.silent.push(voter),
+            }
+        }
+        poll
+    }
+
+    async fn policy_while_stale(&self) -> VotePolicy {
+        let mut voters = self.other_voters();
+        if voters.is_empty() {
+            voters.extend(self.voters.iter().filter(|voter| voter.id != self.node.id).cloned());
+        }
+        let knows_voters = !voters.is_empty();
+        let poll = self.poll_voters(voters).await;
+
+        let force_vote = self.store.work(|store| Ok(store.fs.stat(&store.dir.join(FORCE_VOTE)))).await;
+        let is_forced = matches!(force_vote, Ok(Ok(Some(_))));
+        if is_forced || knows_voters && poll.silent.is_empty() {
+            return VotePolicy::Require(poll.last);
+        }
+        VotePolicy::Abstain
+    }
+
+    /// Saves the generations if they differ from `saved`. With `advances`, this node begins its next generation.
+    async fn save_generations(&self, saved: &mut VoterGenerations, advances: bool) -> Result<(), ControllerError> {
+        let mut generations = self.peers.staleness.state.lock().generations.clone();
+        let ends_staleness = advances && generations.is_stale();
+        if advances {
+            generations.advance();
+        }
+        if generations == *saved {
+            return Ok(());
+        }
+
+        let write = move |store: &SharedMetadataLog| {
+            if ends_staleness {
+                let path = store.dir.join(FORCE_VOTE);
+                remove_if_exists(store.fs.as_ref(), &path).map_err(StorageError::io("removing", &path))?;
+            }
+            let durability = if store.durable { FsyncMode::Synced } else { FsyncMode::Lazy };
+            generations.write(store.fs.as_ref(), &store.dir, durability)?;
+            Ok(generations)
+        };
+        *saved = self.store.work(write).await?;
+
+        if advances {
+            let mut state = self.peers.staleness.state.lock();
+            // Peers may have reported more during the write.
+            let reported = std::mem::replace(&mut state.generations, saved.clone()).to_message();
+            state.generations.merge(&reported);
+            state.policy_if_stale = VotePolicy::Abstain;
+        }
+        Ok(())
+    }
+
+    /// Tells the leader that this node is stale, to which it responds with [`ControllerCore::append_no_op`].
+    fn request_entries(self: &Arc<Self>) {
+        let Some(leader) = self.leadership.borrow().leader.clone() else { return };
+        let core = self.clone();
+        self.spawn_request(async move { _ = core.peers.hello(&leader, false, false).await });
+    }
+
+    /// Appends an empty entry, because openraft only notices that a follower's log has shrunk when it sends entries.
+    pub(super) fn append_no_op(self: &Arc<Self>) {
+        // A proposal of another term is written as a no-op.
+        let proposal = MetadataProposal { term: 0, records: Arc::from([]), batch: bytes::Bytes::new() };
+        let raft = self.raft();
+        self.spawn_request(async move { _ = raft.client_write_ff(proposal).await });
+    }
+
+    fn log_staleness(&self, is_stale: bool) {
+        if !is_stale {
+            return tracing::info!(node = self.node.id, "the metadata log has caught up with the quorum");
+        }
+        tracing::warn!(
+            node = self.node.id,
+            "this node may lack committed metadata, so it does not vote until it has caught up or all voters respond. \
+             If a voter is permanently lost and no leader is elected, create the file {} to continue without the \
+             changes that only that voter had",
+            self.store.dir.join(FORCE_VOTE).display()
+        );
+    }
+}

@@ -1,0 +1,134 @@
+//! Checks the metadata files before the log is opened, because crash recovery would truncate the log at damage.
+//!
+//! | File | It is damaged if |
+//! |---|---|
+//! | the newest snapshot | a CRC is wrong, its footer is missing, or the log begins after it |
+//! | the segments | their valid batches end before the committed offset, or before their end after a clean shutdown |
+//! | a batch header, which has no CRC | its offset skips ahead, or its term contradicts the previous entry or the vote |
+//! | the vote | it cannot be parsed |
+//!
+//! A crash causes none of these: it only tears entries after the committed offset.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use strandline_common::ids::{LeaderEpoch, Offset};
+use strandline_log::fs::{FileSystem, read_file};
+use strandline_log::{LogDir, StorageError};
+use strandline_record::{Batch, batches};
+
+use super::bootstrap::metadata_dir;
+use super::committed::{self, CommittedPosition};
+use super::error::ControllerError;
+use super::snapshot::{self, SnapshotId};
+use super::types::epoch;
+use super::{from_kafka, vote};
+
+/// Returns [`ControllerError::Damaged`] for the first damaged file. Changes no file.
+pub(super) fn verify(log_dir: &LogDir) -> Result<(), ControllerError> {
+    let fs = log_dir.handles().fs().as_ref();
+    let outer_dir = metadata_dir(log_dir.root());
+    let dir = from_kafka::own_dir(fs, &outer_dir)?;
+    let files = match fs.list(&dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        files => files.map_err(StorageError::io("listing", &dir))?,
+    };
+
+    let snapshot_id = files.iter().filter_map(|file| SnapshotId::of(&file.name)).max();
+    if let Some(id) = snapshot_id {
+        snapshot::read(fs, &dir, id)?;
+    }
+    let snapshot_end = snapshot_id.map_or(0, |id| id.offset);
+
+    let segment_of = |name: &str| Some((name.strip_suffix(".log")?.parse().ok()?, dir.join(name)));
+    let mut segments: Vec<(Offset, PathBuf)> = files.iter().filter_map(|file| segment_of(&file.name)).collect();
+    segments.sort_unstable();
+    let log_start = segments.first().map_or(0, |(base, _)| *base);
+    if log_start > snapshot_end {
+        let problem = format!("the snapshot or segment with offsets {snapshot_end} to {} is missing", log_start - 1);
+        return Err(ControllerError::damaged(dir, problem));
+    }
+
+    let committed_end = CommittedPosition::read(fs, &dir).end;
+    let vote_term = vote::read(fs, &dir, -1)?.map(|vote| epoch(vote.leader_id.term));
+    let mut scan = SegmentScan { end: log_start, snapshot_end, term: None, vote_term };
+    let invalid = scan.run(fs, &segments)?;
+
+    // In a data directory of Kafka, the clean shutdown may have been Kafka's.
+    let was_clean = log_dir.was_clean() && dir == outer_dir;
+    let end = scan.end.max(snapshot_end);
+    match invalid {
+        Some(damage) if was_clean || end < committed_end => Err(damage),
+        None if end < committed_end => Err(ControllerError::Damaged {
+            path: segments.pop().map_or_else(|| dir.clone(), |(_, path)| path),
+            problem: format!("the log ends at offset {end}, but was committed up to {committed_end}"),
+            removable: (end > 0).then(|| dir.join(committed::FILE)),
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// A pass over the batches of all segments.
+struct SegmentScan {
+    /// The offset after the last valid batch.
+    end: Offset,
+    snapshot_end: Offset,
+    /// The term of the last valid batch after the snapshot.
+    term: Option<LeaderEpoch>,
+    vote_term: Option<LeaderEpoch>,
+}
+
+impl SegmentScan {
+    /// Returns the first invalid data if a crash could have left it, and fails if not.
+    fn run(
+        &mut self,
+        fs: &dyn FileSystem,
+        segments: &[(Offset, PathBuf)],
+    ) -> Result<Option<ControllerError>, ControllerError> {
+        for (base, path) in segments {
+            if *base != self.end {
+                let problem = format!("the previous segment ends at offset {}", self.end);
+                return Ok(Some(ControllerError::damaged(path, problem)));
+            }
+
+            let bytes = read_file(fs, path, usize::MAX).map_err(StorageError::io("reading", path))?.unwrap_or_default();
+            for batch in batches(&bytes) {
+                match batch.and_then(|batch| batch.verify_crc().map(|()| batch)) {
+                    Err(error) => return Ok(Some(self.damage(path, &error.to_string()))),
+                    // A torn write can zero the offset alone.
+                    Ok(batch) if batch.base_offset() < self.end => {
+                        return Ok(Some(self.damage(path, &format!("it has offset {}", batch.base_offset()))));
+                    }
+                    Ok(batch) => self.advance(&batch).map_err(|problem| self.damage(path, &problem))?,
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn advance(&mut self, batch: &Batch<'_>) -> Result<(), String> {
+        if batch.base_offset() != self.end {
+            return Err(format!("it has offset {}", batch.base_offset()));
+        }
+
+        // A log without a vote may predate the quorum, and its epochs follow other rules.
+        if let Some(vote_term) = self.vote_term.filter(|_| self.end >= self.snapshot_end) {
+            let term = batch.partition_leader_epoch();
+            if !(0..=vote_term).contains(&term) {
+                return Err(format!("it has term {term}, but {} has term {vote_term}", vote::FILE));
+            }
+            // Each term begins with a control batch.
+            let previous = self.term.replace(term).unwrap_or(term);
+            if term < previous || term > previous && !batch.is_control() {
+                return Err(format!("it has term {term}, but the previous batch has term {previous}"));
+            }
+        }
+
+        self.end = batch.next_offset();
+        Ok(())
+    }
+
+    fn damage(&self, path: &Path, problem: &str) -> ControllerError {
+        ControllerError::damaged(path, format!("the batch at offset {} is invalid: {problem}", self.end))
+    }
+}
