@@ -91,8 +91,8 @@ pub enum ControllerError {
         path: PathBuf,
         /// What is wrong with it.
         problem: String,
-        /// The file whose removal lets the node continue with what is left, if there is one.
-        removable: Option<PathBuf>,
+        /// The files whose removal lets the node continue with what is left, if that is possible.
+        removable: Vec<PathBuf>,
     },
     /// The metadata is damaged or missing, and no peer can replace it. The message includes advice.
     #[error("{0}")]
@@ -104,6 +104,6 @@ pub enum ControllerError {
 
 impl ControllerError {
     pub(super) fn damaged(path: impl Into<PathBuf>, problem: impl Into<String>) -> ControllerError {
-        ControllerError::Damaged { path: path.into(), problem: problem.into(), removable: None }
+        ControllerError::Damaged { path: path.into(), problem: problem.into(), removable: Vec::new() }
     }
 }

@@ -98,13 +98,16 @@ impl MetadataRepair {
 
 /// Returns the error for damage that no peer can repair. `advice` ends with the verb "restore".
 fn last_copy(damage: &ControllerError, advice: &str) -> ControllerError {
-    let alternative = match damage {
-        ControllerError::Damaged { removable: Some(path), .. } => {
-            format!("To continue without the lost state, remove {} and restart the node", path.display())
-        }
-        _ => "Without a backup, export the records with strandline.open_log()".to_owned(),
-    };
-    ControllerError::Unrecoverable(format!("{damage}. {advice} the data directory from a backup. {alternative}"))
+    let mut message = format!(
+        "{damage}. {advice} the data directory from a backup, or export its records with strandline.open_log()"
+    );
+    if let ControllerError::Damaged { removable, .. } = damage
+        && !removable.is_empty()
+    {
+        let paths: Vec<String> = removable.iter().map(|path| path.display().to_string()).collect();
+        message = format!("{message}. To discard the metadata from the damage onward, remove {}", paths.join(" and "));
+    }
+    ControllerError::Unrecoverable(message)
 }
 
 /// Replaces the metadata directory with one that has no entries. `own_dir` contains the log. Returns the new name.

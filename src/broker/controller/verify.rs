@@ -10,9 +10,10 @@
 //! A crash causes none of these: it only tears entries after the committed offset.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use strandline_common::ids::{LeaderEpoch, Offset};
+use strandline_log::dir::CLEAN_SHUTDOWN;
 use strandline_log::fs::{FileSystem, read_file};
 use strandline_log::{LogDir, StorageError};
 use strandline_record::{Batch, batches};
@@ -57,15 +58,20 @@ pub(super) fn verify(log_dir: &LogDir) -> Result<(), ControllerError> {
     // In a data directory of Kafka, the clean shutdown may have been Kafka's.
     let was_clean = log_dir.was_clean() && dir == outer_dir;
     let end = scan.end.max(snapshot_end);
-    match invalid {
-        Some(damage) if was_clean || end < committed_end => Err(damage),
-        None if end < committed_end => Err(ControllerError::Damaged {
-            path: segments.pop().map_or_else(|| dir.clone(), |(_, path)| path),
-            problem: format!("the log ends at offset {end}, but was committed up to {committed_end}"),
-            removable: (end > 0).then(|| dir.join(committed::FILE)),
-        }),
-        _ => Ok(()),
+
+    // Each of these files rules out a crash as the cause. Without them, recovery truncates the log.
+    let mut evidence = Vec::new();
+    evidence.extend((end < committed_end).then(|| dir.join(committed::FILE)));
+    evidence.extend((was_clean && invalid.is_some()).then(|| log_dir.root().join(CLEAN_SHUTDOWN)));
+    if evidence.is_empty() {
+        return Ok(());
     }
+
+    let (path, problem) = invalid.unwrap_or_else(|| {
+        let path = segments.pop().map_or(dir, |(_, path)| path);
+        (path, format!("the log ends at offset {end}, but was committed up to {committed_end}"))
+    });
+    Err(ControllerError::Damaged { path, problem, removable: if end > 0 { evidence } else { Vec::new() } })
 }
 
 /// A pass over the batches of all segments.
@@ -79,27 +85,32 @@ struct SegmentScan {
 }
 
 impl SegmentScan {
-    /// Returns the first invalid data if a crash could have left it, and fails if not.
+    /// Returns the file and a description of the first invalid data. Fails instead if no crash could have left it.
     fn run(
         &mut self,
         fs: &dyn FileSystem,
         segments: &[(Offset, PathBuf)],
-    ) -> Result<Option<ControllerError>, ControllerError> {
+    ) -> Result<Option<(PathBuf, String)>, ControllerError> {
         for (base, path) in segments {
             if *base != self.end {
                 let problem = format!("the previous segment ends at offset {}", self.end);
-                return Ok(Some(ControllerError::damaged(path, problem)));
+                return Ok(Some((path.clone(), problem)));
             }
 
             let bytes = read_file(fs, path, usize::MAX).map_err(StorageError::io("reading", path))?.unwrap_or_default();
             for batch in batches(&bytes) {
                 match batch.and_then(|batch| batch.verify_crc().map(|()| batch)) {
-                    Err(error) => return Ok(Some(self.damage(path, &error.to_string()))),
+                    Err(error) => return Ok(Some((path.clone(), self.describe(&error.to_string())))),
                     // A torn write can zero the offset alone.
                     Ok(batch) if batch.base_offset() < self.end => {
-                        return Ok(Some(self.damage(path, &format!("it has offset {}", batch.base_offset()))));
+                        return Ok(Some((
+                            path.clone(),
+                            self.describe(&format!("it has offset {}", batch.base_offset())),
+                        )));
                     }
-                    Ok(batch) => self.advance(&batch).map_err(|problem| self.damage(path, &problem))?,
+                    Ok(batch) => self
+                        .advance(&batch)
+                        .map_err(|problem| ControllerError::damaged(path, self.describe(&problem)))?,
                 }
             }
         }
@@ -128,7 +139,7 @@ impl SegmentScan {
         Ok(())
     }
 
-    fn damage(&self, path: &Path, problem: &str) -> ControllerError {
-        ControllerError::damaged(path, format!("the batch at offset {} is invalid: {problem}", self.end))
+    fn describe(&self, problem: &str) -> String {
+        format!("the batch at offset {} is invalid: {problem}", self.end)
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn read(fs: &dyn FileSystem, dir: &Path, us: NodeId) -> Result<Option
     let path = dir.join(FILE);
     let bytes = read_file(fs, &path, MAX_LEN).map_err(|error| failed(&path, error.to_string()))?;
     let Some(bytes) = bytes else { return Ok(None) };
-    let damaged = |problem| ControllerError::Damaged { path: path.clone(), problem, removable: Some(path.clone()) };
+    let damaged = |problem| ControllerError::Damaged { path: path.clone(), problem, removable: vec![path.clone()] };
     let state: Value = serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
     let number = |name: &str| state.get(name).and_then(Value::as_i64).and_then(|number| i32::try_from(number).ok());
     let term = number("leaderEpoch").and_then(|epoch| u64::try_from(epoch).ok());

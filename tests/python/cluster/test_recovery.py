@@ -388,13 +388,16 @@ def test_a_single_node_without_intact_metadata_fails_with_working_advice(tmp_pat
         segment.write_bytes(segment.read_bytes().replace(b"orders", b"orderz"))
 
     for _ in range(2):
-        with pytest.raises(sl.KafkaError, match=r"__cluster_metadata-0.* is (missing|damaged).*open_log"):
+        with pytest.raises(sl.KafkaError, match=r"__cluster_metadata-0.* is (missing|damaged).*open_log") as raised:
             sl.Cluster(data_dir=tmp_path)
     assert sl.open_log(tmp_path).topic("orders").scan().to_pyarrow()["value"].to_pylist() == [b"kept"]
 
-    if is_missing:
-        (tmp_path / "meta.properties").unlink()
-        sl.Cluster(data_dir=tmp_path).close()
+    for name in (
+        ["meta.properties"] if is_missing else ["__cluster_metadata-0/committed-offset", ".kafka_cleanshutdown"]
+    ):
+        assert Path(name).name in str(raised.value)
+        (tmp_path / name).unlink()
+    sl.Cluster(data_dir=tmp_path).close()
 
 
 def test_the_loss_of_committed_metadata_is_logged(tmp_path: Path) -> None:

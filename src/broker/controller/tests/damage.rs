@@ -72,6 +72,19 @@ async fn filled(voters: NodeId) -> Quorum {
     quorum
 }
 
+/// Returns a single node after a clean shutdown. Its segment is long enough to have index entries.
+async fn stopped_cleanly() -> Quorum {
+    let quorum = filled(1).await;
+    for number in 0..40 {
+        quorum.commit(&format!("{number:0200}")).await;
+    }
+    quorum.nodes[&1].close().await.unwrap();
+
+    let handles = FileCache::new(Arc::new(quorum.disks[&1].clone()), 64);
+    LogDir::open(handles, Path::new("/data"), "1").unwrap().mark_clean(1).unwrap();
+    quorum
+}
+
 async fn start_error(quorum: &Quorum, id: NodeId) -> String {
     start(&quorum.disks[&id], &quorum.clock, NEVER, (&quorum.net, id, &quorum.ids)).await.unwrap_err().to_string()
 }
@@ -161,10 +174,8 @@ async fn the_last_copy_is_never_changed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_startup_does_not_turn_damage_into_a_torn_write() {
-    let quorum = filled(1).await;
+    let quorum = stopped_cleanly().await;
     let disk = &quorum.disks[&1];
-    quorum.nodes[&1].close().await.unwrap();
-    LogDir::open(FileCache::new(Arc::new(disk.clone()), 64), Path::new("/data"), "1").unwrap().mark_clean(1).unwrap();
     // A single node of an earlier release has no such file.
     disk.remove_file(&newest(disk, committed::FILE)).unwrap();
     disk.damage(&newest(disk, ".log"), 70);
@@ -228,5 +239,19 @@ async fn damage_under_a_running_leader_is_replaced_instead_of_sent() {
         quorum.kill(1).await;
         quorum.run(1).await;
         assert!(image(&quorum.nodes[&1]) == expected, "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_node_starts_despite_damage_to_derived_files() {
+    for suffix in [".index", ".timeindex", ".snapshot", "epoch-checkpoint", "partition.metadata", committed::FILE] {
+        let mut quorum = stopped_cleanly().await;
+        let expected = image(&quorum.nodes[&1]);
+        let disk = &quorum.disks[&1];
+        let path = newest(disk, suffix);
+        disk.damage(&path, read(disk, &path).len() - 1);
+
+        quorum.run(1).await;
+        assert!(image(&quorum.nodes[&1]) == expected, "{suffix}");
     }
 }
