@@ -473,8 +473,10 @@ impl Log {
                 base_offset: batch.base_offset,
                 last_offset: batch.last_offset,
                 max_timestamp: batch.max_timestamp,
+                leader_epoch: batch.leader_epoch,
             };
             segment.index_batch(&info, needs_index_entry);
+            segment.record_append(&info);
             has_new_index_entry |= needs_index_entry;
             self.active.since_index = if needs_index_entry { size } else { self.active.since_index + size };
             position += size as u64;

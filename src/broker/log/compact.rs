@@ -33,6 +33,7 @@ use std::sync::Arc;
 use strandline_common::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
 
 use super::config::LogConfig;
+use super::digest::SegmentSummary;
 use super::error::StorageError;
 use super::fs::file_cache::FileCache;
 use super::fs::{FsyncMode, remove_if_exists, with_suffix};
@@ -85,6 +86,7 @@ pub struct CleanedSegments {
     size: u64,
     /// The entries of its offset index and of its time index.
     indexes: (Vec<u8>, Vec<u8>),
+    summary: SegmentSummary,
     effects: SegmentRewriteEffects,
 }
 
@@ -124,7 +126,7 @@ impl Log {
     /// # Errors
     /// File system errors.
     pub fn compaction(&self, now: Timestamp, high_watermark: Offset) -> Result<Option<CompactionJob>, StorageError> {
-        if !self.config.compact || self.failed || self.closed {
+        if !self.config.compact || self.failed || self.closed || self.damage().is_some() {
             return Ok(None);
         }
         let begin = self.cleaned_to.max(self.local_log_start);
@@ -216,9 +218,12 @@ impl Log {
         if self.active_segment().size() == 0 {
             self.make_active_file()?;
         }
+        self.invalidate_manifest()?;
+        self.manifest.synced_tail.take_if(|tail| cleaned.old.iter().any(|old| old.base_offset() == tail.base_offset));
         let segment = self.swap(&cleaned).inspect_err(|_| self.failed = true)?;
         self.segments.splice(range, [Arc::new(segment)]);
         self.publish_segments();
+        self.restore_manifest();
         // Files that belong to the segments whose names no longer exist.
         let bases = cleaned.old[1..].iter().map(|segment| segment.base_offset());
         let extra = bases.flat_map(|base| {
@@ -256,6 +261,7 @@ impl Log {
             let segment = Segment::open_unindexed(&self.handles, &self.dir, base, cleaned.size, self.shape());
             let (offsets, times) = cleaned.indexes.clone();
             segment.set_indexes(offsets, times);
+            segment.set_summary(SegmentSummary { end_offset: end, ..cleaned.summary.clone() }, true);
             segment.flush_indexes(FsyncMode::Synced)?;
             fs.sync_dir(&self.dir)?;
             Ok(segment)

@@ -428,7 +428,11 @@ impl LogDir {
     /// # Errors
     /// If it fails, the folder keeps its name.
     pub fn move_log(&self, log: &mut Log, to: PathBuf) -> Result<(), StorageError> {
-        log.rename_dir(to)?;
+        match log.rename_dir(to) {
+            // The directory has been deleted from under the broker.
+            Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
+            renamed => renamed?,
+        }
         log.end();
         Ok(())
     }

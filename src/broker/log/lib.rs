@@ -12,12 +12,16 @@
 //!     00000000000000001234.snapshot        producer_snapshot.rs, of producer_state.rs
 //!     00000000000000001234.producers       producer_history.rs; producer_recovery.rs reads both
 //!     leader-epoch-checkpoint              leader_epoch.rs
+//!     manifest.valid-until.deleted         manifest.rs
 //!     partition.metadata                   partition_metadata.rs
 //!     segment-checkpoint                   segment_checkpoint.rs
 //! ```
 //! A [`Log`] has one writer and any number of [`LogReader`]s. Reads return slices of the mapped segment. All disk
 //! access goes through a [`FileSystem`](fs::FileSystem), and each format documents in its own file what a crash leaves.
 //! A [`ReadOnlyDataDir`] reads the files that a broker left behind, and does not change them.
+//!
+//! Reads are verified (`segment/reads.rs`). What cannot be read is [`Damage`], which `scanner.rs` locates, a [`LogScrubber`]
+//! searches for, and `salvage.rs` removes.
 //!
 //! This module does not know about sockets, tasks or messages, and does not read a clock: callers pass the time.
 
@@ -27,15 +31,22 @@ mod append;
 pub mod checkpoint;
 mod compact;
 mod config;
+mod damage;
+mod digest;
 pub mod dir;
 pub mod disk_space;
 mod error;
 pub mod fs;
 mod index_file;
 pub mod leader_epoch;
+pub mod manifest;
 mod page_cache;
 mod point_in_time;
+mod salvage;
+mod scanner;
+mod scrub;
 mod snapshot;
+mod trust;
 // The module is named after the type in it.
 #[allow(clippy::module_inception)]
 mod log;
@@ -65,6 +76,7 @@ mod verification;
 pub use append::{AppendInfo, AppendOptions, AppendOrigin, DECOMPRESSED_LIMIT};
 pub use compact::{CleanedSegments, CompactionJob, CompactionReport, SegmentRewriter};
 pub use config::{LogConfig, TieringConfig};
+pub use damage::Damage;
 pub use dir::{DeletedLog, LogDir};
 pub use error::{AppendError, ReadError, RecordValidationError, RecoveryReport, StorageError};
 pub use fs::file_cache::FileCache;
@@ -75,10 +87,12 @@ pub use read_only::{ReadOnlyDataDir, ReadOnlyLog};
 pub use recovery::damage_in;
 pub use retention::{RemovedSegments, RetentionLimits};
 pub use roll::{FlushJob, FlushResult, SegmentRollJob};
+pub use scrub::LogScrubber;
 pub use shared::shared_offsets;
 pub use snapshot::{LogSnapshot, copy_log};
 pub use tier::{ClosedSegment, SegmentInfo, SegmentUploadJob, TieredLogStart};
 pub use transaction_index::AbortedTxn;
+pub use trust::IntegrityMonitor;
 pub use verification::{FirstTxnBatch, TxnVerificationGuard};
 
 #[cfg(any(test, feature = "test-util"))]

@@ -19,6 +19,7 @@ use super::config::LogConfig;
 use super::error::StorageError;
 use super::fs::file_cache::FileCache;
 use super::leader_epoch::LeaderEpochs;
+use super::manifest::ManifestState;
 use super::page_cache::LogReaderPositions;
 use super::partition_metadata;
 use super::producer_state::ProducerStates;
@@ -65,6 +66,13 @@ pub struct Log {
     pub(super) torn: bool,
     /// The log is compacted up to this offset. The part after it is dirty.
     pub(super) cleaned_to: Offset,
+    pub(super) manifest: ManifestState,
+}
+
+impl Drop for Log {
+    fn drop(&mut self) {
+        self.segments.iter().for_each(|segment| segment.disown());
+    }
 }
 
 /// The writer's state of the active segment.
@@ -132,6 +140,7 @@ impl LogView {
 #[derive(Debug, Clone)]
 pub struct LogReader {
     pub(super) shared: Arc<SharedLogState>,
+    pub(super) check_crcs: bool,
 }
 
 /// The options for opening a log.
@@ -170,7 +179,7 @@ impl Log {
 
     /// Returns a reader of the log.
     pub fn reader(&self) -> LogReader {
-        LogReader { shared: Arc::clone(&self.shared) }
+        LogReader { shared: Arc::clone(&self.shared), check_crcs: true }
     }
 
     /// The log's configuration.

@@ -12,6 +12,7 @@ use super::append::producer_batch;
 use super::error::{FileCorruption, StorageError};
 use super::fs::file_cache::FileCache;
 use super::fs::{read_file, remove_if_exists};
+use super::manifest::LogManifest;
 use super::producer_state::ProducerStates;
 use super::segment::{Segment, TXN_INDEX};
 use super::segment_checkpoint::SegmentCheckpoint;
@@ -38,14 +39,55 @@ pub(super) fn load_producers(
     }
     // Entries that the indexes have and the markers do not were truncated or never completely written.
     if found.aborted != found.indexed {
-        for (index, segment) in segments.iter().enumerate() {
-            let (base, end) =
-                (segment.base_offset(), segments.get(index + 1).map_or(log_end, |next| next.base_offset()));
-            let here = found.aborted.iter().filter(|txn| (base..end).contains(&txn.last_offset));
-            transaction_index::replace(handles, dir, base, &here.copied().collect::<Vec<_>>())?;
-        }
+        write_transaction_indexes(handles, dir, segments, &found.aborted)?;
     }
     Ok((found.states, found.aborted, found.snapshot_at))
+}
+
+/// Replaces the transaction indexes of all segments.
+pub(super) fn write_transaction_indexes(
+    handles: &FileCache,
+    dir: &Path,
+    segments: &[Arc<Segment>],
+    aborted: &[AbortedTxn],
+) -> Result<(), StorageError> {
+    for segment in segments {
+        let offsets = segment.base_offset()..segment.summary().end_offset;
+        let entries: Vec<_> = aborted.iter().filter(|txn| offsets.contains(&txn.last_offset)).copied().collect();
+        transaction_index::replace(handles, dir, offsets.start, &entries)?;
+    }
+    Ok(())
+}
+
+/// Rebuilds the entries of `aborted` that the manifest does not vouch for, from the markers. Returns whether any changed.
+pub(super) fn repair_aborted(
+    handles: &FileCache,
+    dir: &Path,
+    segments: &[Arc<Segment>],
+    manifest: &LogManifest,
+    aborted: &mut Vec<AbortedTxn>,
+) -> Result<bool, StorageError> {
+    let mut first = 0;
+    if manifest.matches_aborted(aborted) {
+        first = segments.partition_point(|segment| segment.summary().end_offset <= manifest.offsets.end);
+        // Restoring the producers has already replayed the unsynced part of the active segment.
+        if manifest.is_empty() || first + 1 >= segments.len() {
+            return Ok(false);
+        }
+    }
+    let Some(from) = segments.get(first).map(|segment| segment.base_offset()) else { return Ok(false) };
+
+    let mut states = find_producers(handles, dir, &segments[..=first], from, false, &mut Vec::new())?.states;
+    let mut rebuilt: Vec<_> = aborted.iter().filter(|txn| first > 0 && txn.last_offset < from).copied().collect();
+    for segment in &segments[first..] {
+        replay(segment, from, Offset::MAX, &mut states, &mut rebuilt)
+            .map_err(StorageError::io("reading", &segment.path()))?;
+    }
+    keep_indexed_if_damaged(segments, aborted, &mut rebuilt);
+
+    let has_changed = rebuilt != *aborted;
+    *aborted = rebuilt;
+    Ok(has_changed)
 }
 
 /// The producer state that was found in a folder.
@@ -146,7 +188,17 @@ fn find_producers_from(
         replay(segment, from, log_end, &mut states, &mut aborted)
             .map_err(StorageError::io("reading", &segment.path()))?;
     }
+    keep_indexed_if_damaged(segments, &known[..known.partition_point(|txn| txn.last_offset < log_end)], &mut aborted);
     Ok(RecoveredProducers { states, aborted, indexed: known, snapshot_at, bad })
+}
+
+/// A replay cannot see the transactions that begin or end in a damaged range, so the indexes then take precedence.
+fn keep_indexed_if_damaged(segments: &[Arc<Segment>], indexed: &[AbortedTxn], replayed: &mut Vec<AbortedTxn>) {
+    if segments.iter().any(|segment| segment.is_damaged()) {
+        *replayed = [indexed, replayed].concat();
+        replayed.sort_by_key(|txn| txn.last_offset);
+        replayed.dedup_by_key(|txn| txn.last_offset);
+    }
 }
 
 /// Adds the earlier batches of each producer to the state from the snapshot at `offset`.
@@ -202,9 +254,9 @@ fn replay(
     if from >= log_end {
         return Ok(());
     }
-    let position = segment.position_before(from)?;
+
     let written = segment.modified()?.unwrap_or(-1);
-    segment.walk_batches(position, |_, batch| {
+    segment.visit_intact(from, |batch| {
         // A segment before the recovery point is not scanned. Batches with offsets that the log does not have are
         // ignored.
         let known = from <= batch.base_offset() && batch.last_offset() < log_end;
@@ -226,6 +278,6 @@ fn replay(
             }
             _ => {}
         }
-        true
+        batch.last_offset() < log_end
     })
 }

@@ -1,7 +1,7 @@
 //! Reading: returns complete batches as slices of the mapped segment, without waiting for the writer.
 //!
 //! A reader copies the view and works on the copy. The index gives the position to start from, and the batch headers
-//! give the end. The records themselves are not read.
+//! give the end. Every returned batch is verified, so a read never returns or skips damaged records.
 
 use std::io;
 
@@ -12,7 +12,7 @@ use strandline_record::{Batch, batches};
 use super::append::DECOMPRESSED_LIMIT;
 use super::error::{ReadError, StorageError};
 use super::log::{LogReader, LogView};
-use super::segment::Segment;
+use super::segment::{Segment, SegmentReadParams};
 use super::transaction_index::AbortedTxn;
 
 /// The result of a read.
@@ -43,7 +43,13 @@ pub struct TimestampAndOffset {
 }
 
 impl LogReader {
-    fn view(&self) -> LogView {
+    /// Returns a reader that checks only batch headers, and so does not touch the pages of large records.
+    #[must_use]
+    pub fn without_crc_checks(self) -> LogReader {
+        LogReader { check_crcs: false, ..self }
+    }
+
+    pub(super) fn view(&self) -> LogView {
         self.shared.view.read().clone()
     }
 
@@ -87,7 +93,8 @@ impl LogReader {
     /// than `max_bytes`.
     ///
     /// # Errors
-    /// [`ReadError::OffsetOutOfRange`] if the offset is before the log's start or after its end.
+    /// [`ReadError::OffsetOutOfRange`] if the offset is before the log's start or after its end. [`ReadError::Corrupt`] if
+    /// the first batch is damaged.
     pub fn read(
         &self,
         offset: Offset,
@@ -129,11 +136,9 @@ impl LogReader {
             return Ok(found((Bytes::new(), false)));
         }
         let first = view.segments.partition_point(|segment| segment.base_offset() <= offset).saturating_sub(1);
-        for index in first..view.segments.len() {
-            let segment = &view.segments[index];
-            let end = if index + 1 == view.segments.len() { view.active_size } else { segment.size() };
-            let records = read_segment(segment, end, offset, max_bytes, upper, view.log_end, min_one)
-                .map_err(|error| failed(segment, offset, error))?;
+        let params = SegmentReadParams { offset, upper_bound: upper, max_bytes, min_one, check_crcs: self.check_crcs };
+        for (index, segment) in view.segments.iter().enumerate().skip(first) {
+            let records = segment.read(params).map_err(|error| failed(segment, offset, error))?;
             // Compaction may have removed all batches from `offset` to the segment's end.
             if let Some((records, has_more)) = records {
                 let continues = view.segments.get(index + 1).is_some_and(|next| next.base_offset() < upper);
@@ -150,19 +155,9 @@ impl LogReader {
     pub fn offset_for_timestamp(&self, timestamp: Timestamp) -> Result<Option<TimestampAndOffset>, ReadError> {
         let view = self.view();
         for segment in view.segments.iter() {
-            let error = |error| failed(segment, segment.base_offset(), error);
-            if segment.max_timestamp().map_err(error)?.is_none_or(|max| max.timestamp < timestamp) {
-                continue;
-            }
-            let mut from = view.local_log_start.max(segment.base_offset());
-            while let Some(info) = segment.find_timestamp(timestamp, from).map_err(error)? {
-                let bytes = segment.slice(info.position.into(), info.end()).map_err(error)?;
-                let wanted = |record: &TimestampAndOffset| record.timestamp >= timestamp && record.offset >= from;
-                let found = first_record(&bytes, wanted).map_err(|text| corrupt(info.base_offset, text))?;
-                if let Some(found) = found {
-                    return Ok((found.offset < view.log_end).then_some(found));
-                }
-                from = info.last_offset + 1;
+            let found = find_timestamp(segment, timestamp, view.local_log_start);
+            if let Some(found) = found.map_err(|error| failed(segment, segment.base_offset(), error))? {
+                return Ok((found.offset < view.log_end).then_some(found));
             }
         }
         Ok(None)
@@ -174,21 +169,22 @@ impl LogReader {
     /// As [`LogReader::offset_for_timestamp`].
     pub fn max_timestamp_offset(&self) -> Result<Option<TimestampAndOffset>, ReadError> {
         let view = self.view();
-        let mut greatest: Option<(Timestamp, Offset, &Segment)> = None;
+        let mut greatest: Option<(Timestamp, &Segment)> = None;
         for segment in view.segments.iter() {
             let max = segment.max_timestamp().map_err(|error| failed(segment, segment.base_offset(), error))?;
             // As in Apache Kafka, this includes deleted records whose segment still exists.
             if let Some(max) = max
                 && greatest.is_none_or(|greatest| max.timestamp > greatest.0)
             {
-                greatest = Some((max.timestamp, max.offset, segment));
+                greatest = Some((max.timestamp, segment));
             }
         }
-        let Some((timestamp, offset, segment)) = greatest else { return Ok(None) };
-        let error = |error| failed(segment, offset, error);
-        let Some(info) = segment.find(offset).map_err(error)? else { return Ok(None) };
-        let bytes = segment.slice(info.position.into(), info.end()).map_err(error)?;
-        first_record(&bytes, |record| record.timestamp >= timestamp).map_err(|text| corrupt(offset, text))
+        if let Some(damage) = self.damage().first() {
+            return Err(corrupt(damage.offsets.start, damage.with_advice()));
+        }
+
+        let Some((timestamp, segment)) = greatest else { return Ok(None) };
+        find_timestamp(segment, timestamp, 0).map_err(|error| failed(segment, segment.base_offset(), error))
     }
 
     /// Returns the aborted transactions with records in `from..to`. Consumers with read_committed must drop these
@@ -221,44 +217,25 @@ impl LogReader {
     }
 }
 
-/// Returns the batches of one segment, or `None` if it has none at or after `offset`. `end` is its published size.
-fn read_segment(
-    segment: &Segment,
-    end: u64,
-    offset: Offset,
-    max_bytes: usize,
-    upper: Offset,
-    log_end: Offset,
-    min_one: bool,
-) -> io::Result<Option<(Bytes, bool)>> {
-    let Some(first) = segment.find(offset)? else { return Ok(None) };
-    if first.last_offset >= upper {
-        return Ok(Some((Bytes::new(), false)));
-    }
-    let start = u64::from(first.position);
-    // If all batches of a segment are below the bound, no second look-up is needed.
-    let end = match upper < log_end {
-        true => segment.find(upper)?.map_or(end, |info| end.min(info.position.into())),
-        false => end,
+/// Returns a segment's first record at or after both `timestamp` and offset `from`.
+fn find_timestamp(segment: &Segment, timestamp: Timestamp, from: Offset) -> io::Result<Option<TimestampAndOffset>> {
+    let is_earlier = match segment.summary().digest {
+        Some(digest) => digest.max_timestamp < timestamp,
+        None => segment.max_timestamp()?.is_none_or(|max| max.timestamp < timestamp) && !segment.is_damaged(),
     };
-    let limit = start.saturating_add(max_bytes as u64);
-    let cut = if end <= limit { end } else { last_whole_batch(segment, start, limit)? };
-    let cut = if cut <= start && min_one { first.end() } else { cut };
-    Ok(Some((segment.slice_in_order(start, cut.max(start))?, cut < end)))
-}
+    if is_earlier {
+        return Ok(None);
+    }
 
-/// Returns the end of the last batch that ends at or before `limit`, or `start` if the first one does not fit.
-fn last_whole_batch(segment: &Segment, start: u64, limit: u64) -> io::Result<u64> {
-    let known = u64::from(segment.floor_position(limit.min(u32::MAX.into()) as u32)?);
-    let mut end = start.max(known);
-    segment.walk(end as u32, |info| {
-        let fits = info.end() <= limit;
-        if fits {
-            end = info.end();
+    let wanted = |record: &TimestampAndOffset| record.timestamp >= timestamp && record.offset >= from;
+    let mut found = Ok(None);
+    segment.visit(segment.offset_before(timestamp)?.max(from), |batch| {
+        if batch.max_timestamp() >= timestamp {
+            found = first_record(batch.as_bytes(), wanted);
         }
-        fits
+        matches!(found, Ok(None))
     })?;
-    Ok(end)
+    found.map_err(|text| io::Error::new(io::ErrorKind::InvalidData, text))
 }
 
 /// Returns the first record of the batch in `bytes` for which `wanted` is true.

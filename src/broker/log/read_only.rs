@@ -2,7 +2,8 @@
 //!
 //! It finds what a broker would serve after opening the data dir. After a clean shutdown, the files are trusted.
 //! Otherwise the segments after the recovery point are checked batch by batch. Everything after the first bad batch is
-//! left out and reported. But nothing is repaired: no byte changes, no file is created, no lock is taken. Missing or
+//! left out and reported, unless the manifest lists it as synced: reading it then fails. But
+//! nothing is repaired: no byte changes, no file is created, no lock is taken. Missing or
 //! invalid indexes are built in memory. The type system ensures this: the reader only has a [`ReadOnlyFs`]. A log's
 //! records are returned up to its end, including those that a cluster of several brokers had not replicated yet.
 //!
@@ -24,15 +25,18 @@ use strandline_common::ids::{Offset, TopicPartition};
 
 use super::checkpoint::{self, CheckpointOffsets};
 use super::config::LogConfig;
+use super::digest::SegmentSummary;
 use super::dir::{CLEAN_SHUTDOWN, LOCK, parse_name};
 use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::{DEFAULT_LIMIT, FileCache};
 use super::fs::{FileSystem, ReadOnlyFs, SharedFs};
 use super::log::{LogReader, LogView, SharedLogState};
+use super::manifest::{LogManifest, ManifestEntry};
 use super::meta_properties::MetaProperties;
-use super::producer_recovery::find_producers;
-use super::recovery::{DirectoryListing, SegmentCheckResult, base_of, check, sort_out, swapped_range};
-use super::segment::{LOG, Segment, SegmentConfig};
+use super::order::OffsetOrderCheck;
+use super::producer_recovery::{find_producers, repair_aborted};
+use super::recovery::{DirectoryListing, SegmentCheckResult, base_of, check_in_order, sort_out, swapped_range};
+use super::segment::{self, LOG, Segment, SegmentConfig};
 
 /// A data dir that is only read; see the module.
 #[derive(Debug, Clone)]
@@ -42,6 +46,8 @@ pub struct ReadOnlyDataDir {
     meta: Option<MetaProperties>,
     /// A sentence for the report of each log.
     note: Option<String>,
+    /// See [`ReadOnlyDataDir::strict`].
+    is_strict: bool,
 }
 
 /// A log that was found in a data dir.
@@ -51,6 +57,8 @@ pub struct ReadOnlyLog {
     pub reader: LogReader,
     /// The checkpointed log start offset. In a tiered log it may precede the first local segment.
     pub saved_start: Offset,
+    /// Whether the partition is known to have other replicas.
+    pub is_replicated: bool,
     /// What was checked, and what is left out.
     pub report: RecoveryReport,
 }
@@ -63,7 +71,7 @@ impl ReadOnlyDataDir {
     /// and file system errors.
     pub fn open(fs: SharedFs, root: &Path) -> Result<ReadOnlyDataDir, StorageError> {
         let handles = FileCache::of_process(ReadOnlyFs::over(fs), DEFAULT_LIMIT);
-        let mut dir = ReadOnlyDataDir { root: root.to_owned(), handles, meta: None, note: None };
+        let mut dir = ReadOnlyDataDir { root: root.to_owned(), handles, meta: None, note: None, is_strict: false };
         let names = dir.fs().list(root).map_err(StorageError::io("listing", root))?;
         dir.check_free()?;
         dir.meta = MetaProperties::read(dir.fs(), root)?;
@@ -81,6 +89,24 @@ impl ReadOnlyDataDir {
     #[must_use]
     pub fn with_note(self, note: Option<String>) -> ReadOnlyDataDir {
         ReadOnlyDataDir { note, ..self }
+    }
+
+    /// Also counts as damage what a reader skips with a note: missing oldest segments, and a torn tail after a clean
+    /// shutdown of a log without a manifest.
+    #[must_use]
+    pub fn strict(self) -> ReadOnlyDataDir {
+        ReadOnlyDataDir { is_strict: true, ..self }
+    }
+
+    /// Returns the partitions that had records at the last checkpoint, but have no directory.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn missing_partitions(&self) -> Result<Vec<TopicPartition>, StorageError> {
+        let present = self.partitions()?;
+        let mut expected = self.checkpoint(checkpoint::HIGH_WATERMARK, &mut Vec::new())?;
+        expected.retain(|partition, end| *end > 0 && present.binary_search(partition).is_err());
+        Ok(expected.into_keys().collect())
     }
 
     /// Returns its file system, which rejects writes.
@@ -140,9 +166,12 @@ impl ReadOnlyDataDir {
         let mut found = BTreeMap::new();
         for partition in self.partitions()?.into_iter().filter(|partition| *partition.topic == *topic) {
             let at = |offsets: &CheckpointOffsets| offsets.get(&partition).copied().unwrap_or(0);
+            let dir = self.root.join(partition.to_string());
             let looking = ReadOnlyLogLoader {
+                manifest: LogManifest::read(self.fs(), &dir)?,
+                is_strict: self.is_strict,
                 handles: &self.handles,
-                dir: self.root.join(partition.to_string()),
+                dir,
                 clean,
                 recovery_point: if self.fs().remote().is_some() { Offset::MAX } else { at(&recovery_points) },
                 log_start: at(&log_starts),
@@ -167,6 +196,8 @@ impl ReadOnlyDataDir {
 /// The state while one partition's folder is read.
 struct ReadOnlyLogLoader<'a> {
     handles: &'a FileCache,
+    manifest: LogManifest,
+    is_strict: bool,
     dir: PathBuf,
     clean: bool,
     recovery_point: Offset,
@@ -176,13 +207,18 @@ struct ReadOnlyLogLoader<'a> {
 
 impl ReadOnlyLogLoader<'_> {
     fn look(mut self) -> Result<ReadOnlyLog, StorageError> {
+        self.recovery_point = self.recovery_point.max(self.manifest.offsets.end);
         let mut segments = self.segments()?;
+        segments.iter().for_each(|segment| segment.disown());
+        let missing = segments.iter().take_while(|segment| segment.is_missing()).count();
+        if let Some(first) = segments.get(missing).filter(|first| missing > 0 && first.size() > 0 && !self.is_strict) {
+            self.note(format!("the segments before offset {} are missing: skipped", first.base_offset()));
+            segments.drain(..missing);
+        }
+
         let first = segments.first().map_or(0, |segment| segment.base_offset());
         let mut log_start = self.log_start.max(first);
-        let mut log_end = match segments.last() {
-            Some(last) => last.next_offset().map_err(StorageError::io("reading", &last.path()))?,
-            None => log_start,
-        };
+        let mut log_end = segments.last().map_or(log_start, |last| last.summary().end_offset);
         if log_end < log_start {
             self.note(format!("all segments end at {log_end}, before the log start offset {log_start}: skipped"));
             segments.clear();
@@ -190,7 +226,9 @@ impl ReadOnlyLogLoader<'_> {
         }
         log_start = log_start.min(log_end);
         let notes = &mut self.report.notes;
-        let producers = find_producers(self.handles, &self.dir, &segments, log_end, self.clean, notes)?;
+        let trust_absence = self.clean && self.manifest.is_empty();
+        let mut producers = find_producers(self.handles, &self.dir, &segments, log_end, trust_absence, notes)?;
+        repair_aborted(self.handles, &self.dir, &segments, &self.manifest, &mut producers.aborted)?;
         let view = LogView {
             active_size: segments.last().map_or(0, |segment| segment.size()),
             segments: segments.into(),
@@ -206,8 +244,9 @@ impl ReadOnlyLogLoader<'_> {
             readers: Arc::default(),
         };
         Ok(ReadOnlyLog {
-            reader: LogReader { shared: Arc::new(shared) },
+            reader: LogReader { shared: Arc::new(shared), check_crcs: true },
             saved_start: self.log_start,
+            is_replicated: self.manifest.is_replicated,
             report: self.report,
         })
     }
@@ -230,14 +269,28 @@ impl ReadOnlyLogLoader<'_> {
     }
 
     fn segments(&mut self) -> Result<Vec<Arc<Segment>>, StorageError> {
-        let files: Vec<(Offset, (PathBuf, bool))> = self.files()?.into_iter().collect();
+        let mut files = self.files()?;
+        for base in self.manifest.mark_missing(|base| files.contains_key(&base)) {
+            files.insert(base, (segment::path(&self.dir, base, LOG), false));
+        }
+
+        let files = Vec::from_iter(files);
         let mut segments = Vec::with_capacity(files.len());
         for (index, (base, (path, swapped))) in files.iter().enumerate() {
             let next = files.get(index + 1).map(|(next, _)| *next);
             let stat = self.handles.fs().stat(path).map_err(StorageError::io("reading", path))?;
             let size = stat.map_or(0, |stat| stat.len);
-            let trusted = !swapped && (self.clean || next.is_some_and(|next| next <= self.recovery_point));
-            if trusted && let Some(segment) = self.trusted(*base, size, next.is_none())? {
+            if self.is_strict && self.clean && next.is_none() && self.manifest.is_empty() && self.recovery_point > *base
+            {
+                // A clean shutdown leaves the recovery point at the log end offset.
+                let summary =
+                    SegmentSummary { base_offset: *base, end_offset: self.recovery_point, size, digest: None };
+                self.manifest.segments.push(ManifestEntry { summary, is_damaged: false });
+            }
+
+            let is_synced = self.manifest.entry(*base).is_some_and(|entry| size <= entry.summary.size);
+            let trusted = !swapped && (self.clean || is_synced || next.is_some_and(|next| next <= self.recovery_point));
+            if trusted && let Some(segment) = self.trusted(*base, size, next)? {
                 segments.push(Arc::new(segment));
                 continue;
             }
@@ -266,13 +319,10 @@ impl ReadOnlyLogLoader<'_> {
 
     /// Opens a segment whose batches and indexes are trusted. Returns `None` if the last segment does not end with a
     /// complete batch, because a copy of it may have been cut short.
-    fn trusted(&self, base: Offset, size: u64, last: bool) -> Result<Option<Segment>, StorageError> {
+    fn trusted(&self, base: Offset, size: u64, next: Option<Offset>) -> Result<Option<Segment>, StorageError> {
         let segment = Segment::open(self.handles, &self.dir, base, size, shape(size));
-        if !last {
-            return Ok(Some(segment));
-        }
-        match segment.next_offset() {
-            Ok(_) => Ok(Some(segment)),
+        match self.manifest.apply(&segment, next, false) {
+            Ok(()) => Ok(Some(segment)),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
             Err(error) => Err(StorageError::io("reading", &segment.path())(error)),
         }
@@ -282,12 +332,15 @@ impl ReadOnlyLogLoader<'_> {
     fn checked(&mut self, base: Offset, path: &Path, size: u64) -> Result<(Segment, SegmentCheckResult), StorageError> {
         let reading = || StorageError::io("reading", path);
         let segment = Segment::open_at(self.handles, path.to_owned(), base, size, shape(size));
-        let bytes = segment.slice(0, size).map_err(reading())?;
-        let checked = check(&bytes, base, |_| {});
+        let synced = self.manifest.entry(base).map_or(SegmentSummary::empty(base), |entry| entry.summary.clone());
+        let bytes = segment.slice(synced.size, size).map_err(reading())?;
+        let mut checked = check_in_order(&bytes, OffsetOrderCheck::resume(base, synced.end_offset), |_| {});
+        checked.good += synced.size;
         self.report.segments_scanned += 1;
-        self.report.bytes_scanned += size;
+        self.report.bytes_scanned += bytes.len() as u64;
         segment.publish(checked.good);
-        segment.rebuild_indexes().map_err(reading())?;
+        self.manifest.apply(&segment, None, true).map_err(reading())?;
+        segment.rebuild_indexes().or_else(|_| segment.diagnose()).map_err(reading())?;
         Ok((segment, checked))
     }
 }

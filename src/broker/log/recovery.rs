@@ -6,6 +6,8 @@
 //! segments are rebuilt. The producer state is restored from the last snapshot and the batches after it, and the leader
 //! epochs from their file and the batches. A [`SegmentCheckpoint`] lets all of this begin in the middle of a segment.
 //!
+//! No crash explains a defect in the part that the [`LogManifest`] lists. That is damage, and is never truncated.
+//!
 //! Leftover files have Kafka's names. `.deleted` (a removed segment), `.cleaned` and `.tmp` (unfinished files) are
 //! removed. A `.swap` file (a complete compacted segment) replaces the segments that it was made of.
 
@@ -19,14 +21,16 @@ use parking_lot::RwLock;
 use strandline_common::ids::Offset;
 use strandline_record::{Batch, batches};
 
+use super::digest::{check_gap, peek_base_offset};
 use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::FileCache;
 use super::fs::names::{check_folder, create_folder};
 use super::fs::{DirEntry, FileSystem, OpenMode, remove_if_exists, unshare};
 use super::leader_epoch::LeaderEpochs;
 use super::log::{ActiveSegment, Log, LogOptions, LogView, SharedLogState, shape};
+use super::manifest::{self, LogManifest};
 use super::order::OffsetOrderCheck;
-use super::producer_recovery::load_producers;
+use super::producer_recovery::{load_producers, repair_aborted, write_transaction_indexes};
 use super::producer_snapshot;
 use super::producer_state::ProducerStates;
 use super::segment::{self, INDEX, LOG, SUFFIXES, Segment, SegmentConfig, TIME_INDEX, TXN_INDEX};
@@ -38,10 +42,17 @@ impl Log {
     /// Opens the log in a folder, or creates an empty one. The report says what was scanned, and what was dropped.
     ///
     /// # Errors
-    /// File system errors. Damage is repaired.
+    /// File system errors. A damaged log opens, and reports its damage ([`Log::damage`]).
     pub fn open(options: LogOptions) -> Result<(Log, RecoveryReport), StorageError> {
-        LogLoader { report: RecoveryReport::default(), options, snapshot_at: -1, is_new: false, checkpoint: None }
-            .open()
+        LogLoader {
+            report: RecoveryReport::default(),
+            options,
+            snapshot_at: -1,
+            is_new: false,
+            checkpoint: None,
+            manifest: LogManifest::default(),
+        }
+        .open()
     }
 }
 
@@ -52,6 +63,7 @@ struct LogLoader {
     is_new: bool,
     /// The checkpoint from which recovery has resumed.
     checkpoint: Option<SegmentCheckpoint>,
+    manifest: LogManifest,
 }
 
 impl LogLoader {
@@ -62,6 +74,10 @@ impl LogLoader {
     fn open(mut self) -> Result<(Log, RecoveryReport), StorageError> {
         let dir = self.options.dir.clone();
         let files = self.tidy(&dir)?;
+        if files.iter().any(|name| name == manifest::FILE) {
+            self.manifest = LogManifest::read(self.fs(), &dir)?;
+            self.options.recovery_point = self.options.recovery_point.max(self.manifest.offsets.end);
+        }
         let stored = self.load_epochs(&dir)?;
         let is_missing = stored.is_none();
         let mut epochs = stored.unwrap_or_default();
@@ -71,18 +87,18 @@ impl LogLoader {
         let is_tiered = self.options.config.tiered.is_some();
         let mut log_start =
             if is_tiered { self.options.log_start_offset } else { self.options.log_start_offset.max(first) };
-        let mut log_end = match segments.last() {
-            Some(last) => last.next_offset().map_err(StorageError::io("reading", &last.path()))?,
-            None => log_start,
-        };
+        let mut log_end = segments.last().map_or(log_start, |last| last.summary().end_offset);
         if log_end < log_start {
             self.note(format!("all segments end at {log_end}, before the log start offset {log_start}: removed"));
+            LogManifest::remove(self.fs(), &dir)?;
+            self.manifest = LogManifest::default();
             self.drop_segments(&mut segments, 0)?;
             log_end = log_start;
         }
-        if segments.is_empty() {
+        // Appends cannot continue in a file that has lost its end.
+        if segments.last().is_none_or(|last| last.size() < last.summary().size) {
             let shape = shape(&self.options.config);
-            segments.push(Arc::new(Segment::create(&self.options.handles, &dir, log_start, shape)));
+            segments.push(Arc::new(Segment::create(&self.options.handles, &dir, log_end, shape)));
         }
         log_start = log_start.min(log_end);
         epochs.truncate_from_end(log_end);
@@ -91,8 +107,21 @@ impl LogLoader {
         // A later segment begins with a newer producer snapshot.
         let active_base = segments.last().map(|segment| segment.base_offset());
         let checkpoint = self.checkpoint.take().filter(|checkpoint| Some(checkpoint.base_offset) == active_base);
-        let (mut producers, aborted, snapshot_at) =
-            load_producers(&self.options.handles, &dir, &segments, log_end, clean, checkpoint, &mut self.report.notes)?;
+        // A log with a manifest was closed with a producer snapshot, so a missing one has been lost.
+        let trust_absence = clean && self.manifest.is_empty();
+        let (mut producers, mut aborted, snapshot_at) = load_producers(
+            &self.options.handles,
+            &dir,
+            &segments,
+            log_end,
+            trust_absence,
+            checkpoint,
+            &mut self.report.notes,
+        )?;
+        if repair_aborted(&self.options.handles, &dir, &segments, &self.manifest, &mut aborted)? {
+            write_transaction_indexes(&self.options.handles, &dir, &segments, &aborted)?;
+            self.note("the transaction indexes did not match the log; rebuilt".to_owned());
+        }
         // The newest files are certain to be synced only after a clean shutdown.
         if clean {
             self.snapshot_at = snapshot_at;
@@ -167,6 +196,7 @@ impl LogLoader {
             closed: false,
             torn: false,
             cleaned_to: cleaned_to.clamp(local_log_start, log_end),
+            manifest: self.manifest.state(),
         })
     }
 
@@ -254,6 +284,8 @@ impl LogLoader {
                 sizes.insert(base, stat.map_or(0, |stat| stat.len));
             }
         }
+        let missing = self.manifest.mark_missing(|base| sizes.contains_key(&base));
+        sizes.extend(missing.into_iter().map(|base| (base, 0)));
         for name in names {
             let index = [INDEX, TIME_INDEX, TXN_INDEX].iter().any(|suffix| name.ends_with(suffix));
             if index && base_of(name).is_some_and(|base| !sizes.contains_key(&base)) {
@@ -277,8 +309,12 @@ impl LogLoader {
                 Segment::open(&self.options.handles, &dir, base, size, shape)
                     .remove_all(self.fs(), &dir)
                     .map_err(StorageError::io("removing", &dir))?;
-            } else if self.options.clean || safe {
+            } else if self.options.clean || safe || size < self.manifest.synced_size(base) {
                 let segment = Segment::open(&self.options.handles, &dir, base, size, shape);
+                let next_base = bases.get(index + 1).map(|(next, _)| *next);
+                self.manifest
+                    .apply(&segment, next_base, false)
+                    .map_err(StorageError::io("reading", &segment.path()))?;
                 segments.push(Arc::new(segment));
             } else {
                 let is_partly_synced = base < self.options.recovery_point;
@@ -309,18 +345,26 @@ impl LogLoader {
             // Otherwise the next power loss could bring back what was dropped.
             self.fs().sync_dir(&dir).map_err(StorageError::io("syncing", &dir))?;
         }
-        // A cleanly closed log may lack a valid epoch file. Its epochs are then read from the batches. An empty file is
-        // trusted: a truncation removed all epochs.
-        if is_missing && epochs.entries().is_empty() {
-            for segment in &segments {
-                let visit = |_, batch: &Batch<'_>| {
-                    epochs.assign(batch.partition_leader_epoch(), batch.base_offset());
-                    true
-                };
-                segment.walk_batches(0, visit).map_err(StorageError::io("reading", &segment.path()))?;
-            }
-        }
+        self.repair_epochs(&segments, epochs, is_missing).map_err(StorageError::io("reading", &dir))?;
         Ok(segments)
+    }
+
+    /// Rebuilds the leader epochs if their file is missing or disagrees with the manifest.
+    fn repair_epochs(
+        &mut self,
+        segments: &[Arc<Segment>],
+        epochs: &mut LeaderEpochs,
+        is_missing: bool,
+    ) -> io::Result<()> {
+        if !self.manifest.matches_epochs(epochs, self.options.log_start_offset) {
+            self.note("the leader epoch file did not match the log; rebuilt".to_owned());
+        } else if !is_missing || !epochs.entries().is_empty() {
+            // An empty file is trusted: a truncation removed all epochs.
+            return Ok(());
+        }
+
+        *epochs = self.manifest.leader_epochs(segments)?;
+        Ok(())
     }
 
     /// Gives the active segment a file of its own. If a copy of the log shares it, that must not see later appends.
@@ -343,19 +387,24 @@ impl LogLoader {
         epochs: &mut LeaderEpochs,
     ) -> Result<(Segment, Offset, bool), StorageError> {
         let (dir, shape) = (self.options.dir.clone(), shape(&self.options.config));
-        let mut segment = Segment::open_unindexed(&self.options.handles, &dir, base, size, shape);
+        let segment = Segment::open_unindexed(&self.options.handles, &dir, base, size, shape);
         let path = segment.path();
 
         let mut start = 0;
         let mut order = OffsetOrderCheck::new(base);
         if let Some(checkpoint) = checkpoint
-            && checkpoint
-                .restore(&self.options.handles, &dir, &mut segment)
-                .map_err(StorageError::io("reading", &path))?
+            && checkpoint.restore(&self.options.handles, &dir, &segment).map_err(StorageError::io("reading", &path))?
         {
             start = checkpoint.size;
             order = OffsetOrderCheck::resume(base, checkpoint.end_offset);
             self.checkpoint = Some(checkpoint);
+        }
+
+        // Only bytes that were never synced can be torn. Reads verify the others.
+        let indexed_size = start;
+        if let Some(entry) = self.manifest.entry(base).filter(|entry| entry.summary.size > u64::from(start)) {
+            start = entry.summary.size as u32;
+            order = OffsetOrderCheck::resume(base, entry.summary.end_offset);
         }
 
         let bytes = segment.slice(start.into(), size).map_err(StorageError::io("reading", &path))?;
@@ -380,8 +429,12 @@ impl LogLoader {
             epochs.truncate_from_end(next);
         }
         segment.publish(good);
-        let indexed = if start == 0 { segment.rebuild_indexes() } else { segment.extend_indexes(start) };
-        indexed.map_err(StorageError::io("reading", &path))?;
+        self.manifest.apply(&segment, None, start == 0).map_err(StorageError::io("reading", &path))?;
+        if !segment.is_damaged() {
+            let indexed =
+                if indexed_size == 0 { segment.rebuild_indexes() } else { segment.extend_indexes(indexed_size) };
+            indexed.or_else(|_| segment.diagnose()).map_err(StorageError::io("reading", &path))?;
+        }
         segment.spill_indexes();
         Ok((segment, next, bad.is_none()))
     }
@@ -410,7 +463,9 @@ pub(super) struct DirectoryListing {
 pub(super) fn sort_out(entries: Vec<DirEntry>) -> DirectoryListing {
     let mut names: Vec<String> = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name).collect();
     names.sort_unstable();
-    let dead = |name: &str| [".deleted", ".cleaned", ".tmp"].iter().any(|suffix| name.ends_with(suffix));
+    let dead = |name: &str| {
+        name != manifest::FILE && [".deleted", ".cleaned", ".tmp"].iter().any(|suffix| name.ends_with(suffix))
+    };
     // An interrupted split of a segment: the part that is already swapped is removed with the unfinished one.
     let cleaned = names.iter().filter(|name| name.ends_with(".cleaned")).filter_map(|name| base_of(name)).min();
     let mut sorted = DirectoryListing::default();
@@ -458,11 +513,20 @@ pub(super) fn check(bytes: &[u8], base: Offset, visit: impl FnMut(&Batch<'_>)) -
     check_in_order(bytes, OffsetOrderCheck::new(base), visit)
 }
 
-fn check_in_order(bytes: &[u8], mut order: OffsetOrderCheck, mut visit: impl FnMut(&Batch<'_>)) -> SegmentCheckResult {
+/// As [`check`], from the middle of a segment.
+pub(super) fn check_in_order(
+    bytes: &[u8],
+    mut order: OffsetOrderCheck,
+    mut visit: impl FnMut(&Batch<'_>),
+) -> SegmentCheckResult {
     let mut good = 0;
     for batch in batches(bytes) {
         let whole = batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(|error| error.to_string());
-        match whole.and_then(|batch| order.take(&batch).map(|()| batch)) {
+        let ordered = whole.and_then(|batch| {
+            check_gap(&batch, order.next(), peek_base_offset(&bytes[good as usize + batch.size_in_bytes()..]))?;
+            order.take(&batch).map(|()| batch)
+        });
+        match ordered {
             Ok(batch) => {
                 visit(&batch);
                 good += batch.size_in_bytes() as u64;

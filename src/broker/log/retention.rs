@@ -36,6 +36,10 @@ pub struct RemovedSegments {
 }
 
 impl RemovedSegments {
+    pub(super) fn none(fs: &SharedFs) -> RemovedSegments {
+        RemovedSegments { segments: Vec::new(), extra: Vec::new(), expired: 0, fs: fs.clone() }
+    }
+
     /// Returns whether nothing was removed.
     pub fn is_empty(&self) -> bool {
         self.segments.is_empty()
@@ -123,10 +127,21 @@ impl Log {
     pub fn enforce_retention_within(
         &mut self,
         now: Timestamp,
+        limits: RetentionLimits,
+    ) -> Result<RemovedSegments, StorageError> {
+        let removed = self.remove_due_segments(now, limits)?;
+        if !removed.is_empty() {
+            self.restore_manifest();
+        }
+        Ok(removed)
+    }
+
+    fn remove_due_segments(
+        &mut self,
+        now: Timestamp,
         RetentionLimits { high_watermark, expirable_to, saved_start }: RetentionLimits,
     ) -> Result<RemovedSegments, StorageError> {
-        let mut removed =
-            RemovedSegments { segments: Vec::new(), extra: Vec::new(), expired: 0, fs: self.handles.fs().clone() };
+        let mut removed = RemovedSegments::none(self.handles.fs());
         let mut excess = match self.config.local_retention().0.filter(|_| self.config.delete) {
             Some(limit) => self.size().saturating_sub(limit),
             None => 0,
@@ -183,7 +198,7 @@ impl Log {
     /// Returns whether the first segment can be removed whatever its age, because its records were deleted or the log
     /// is too large. The last segment is only removed by age.
     fn may_go(&self, segment: &Segment, end: Offset, excess: u64) -> bool {
-        self.segments.len() > 1 && (end <= self.log_start || excess >= segment.size())
+        self.segments.len() > 1 && (end <= self.log_start || excess >= segment.summary().size)
     }
 
     /// Returns whether all records of a segment are older than `retention.ms`.
@@ -192,7 +207,8 @@ impl Log {
         Ok(now.saturating_sub(newest(segment, now)?) > limit)
     }
 
-    fn remove_first(&mut self, removed: &mut RemovedSegments) -> Result<(), StorageError> {
+    pub(super) fn remove_first(&mut self, removed: &mut RemovedSegments) -> Result<(), StorageError> {
+        self.invalidate_manifest()?;
         let segment = Arc::clone(&self.segments[0]);
         segment.add_suffix(".deleted").map_err(StorageError::io("renaming", &segment.path()))?;
         let base = segment.base_offset();
@@ -218,6 +234,10 @@ impl Log {
 pub(super) fn newest(segment: &Segment, now: Timestamp) -> Result<Timestamp, StorageError> {
     let error = || |source| StorageError::Io { what: "reading", path: segment.path(), source };
     let newest = segment.max_timestamp().map_err(error())?.map(|max| max.timestamp).filter(|max| *max >= 0);
+    if segment.is_damaged() {
+        // The newest record may be a damaged one, which other replicas must keep for its full retention time.
+        return Ok(segment.summary().digest.map(|digest| digest.max_timestamp).filter(|max| *max >= 0).unwrap_or(now));
+    }
     match newest {
         Some(newest) => Ok(newest),
         None => Ok(segment.modified().map_err(error())?.unwrap_or(now)),

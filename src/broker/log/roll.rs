@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use strandline_common::ids::{Offset, Timestamp};
 
+use super::digest::SegmentSummary;
 use super::error::StorageError;
 use super::fs::file_cache::FileCache;
 use super::fs::{FileSystem, FsyncMode, VolumeSpace, replace_file};
@@ -49,6 +50,8 @@ pub struct FlushResult {
     epochs: Option<LeaderEpochs>,
     /// The checkpoint to write, once its records are synced.
     checkpoint: Option<Box<SegmentCheckpoint>>,
+    /// The active segment, if the job syncs it.
+    tail: Option<SegmentSummary>,
 }
 
 /// Syncs the names in a log's folder, and the name of the folder itself, which may be just as new.
@@ -239,6 +242,7 @@ impl Log {
         let segment = Segment::create(&self.handles, &self.dir, base_offset, self.shape());
         self.use_reserved_file(&segment);
         if old.size() == 0 {
+            self.invalidate_manifest()?;
             // Only its name is wrong. At any time, a file with the log end offset exists.
             segment.create_file().map_err(StorageError::io("making", &segment.path()))?;
             old.remove().map_err(StorageError::io("removing", &old.path()))?;
@@ -259,6 +263,7 @@ impl Log {
         self.segments.push(Arc::new(segment));
         self.active = ActiveSegment::new(now);
         self.publish_segments();
+        self.restore_manifest();
         Ok(())
     }
 
@@ -320,6 +325,7 @@ impl Log {
                 cuts: self.cuts,
                 epochs: self.epochs.is_only_unsynced().then(|| self.epochs.clone()),
                 checkpoint: None,
+                tail: (up_to == self.log_end).then(|| self.active_segment().summary()).filter(|tail| tail.size > 0),
             },
         }
     }
@@ -335,7 +341,7 @@ impl Log {
     /// point stays.
     pub fn flushed(&mut self, ran: Result<FlushResult, StorageError>, now: Timestamp) -> Result<(), StorageError> {
         self.failed |= matches!(ran, Err(StorageError::SyncFailed { .. }));
-        let FlushResult { up_to, cuts, epochs, checkpoint } = ran?;
+        let FlushResult { up_to, cuts, epochs, checkpoint, tail } = ran?;
         self.check_synced()?;
         if cuts != self.cuts {
             return Ok(());
@@ -344,7 +350,10 @@ impl Log {
             self.epochs.are_synced_as(&epochs);
         }
         self.epochs.flush(self.handles.fs().as_ref(), &self.dir, FsyncMode::Synced)?;
-        self.recovery_point = self.recovery_point.max(up_to);
+        if up_to >= self.recovery_point {
+            self.recovery_point = up_to;
+            self.manifest.synced_tail = tail;
+        }
         // Only if the active segment was synced too.
         if up_to > self.active_segment().base_offset() || up_to == self.log_end {
             self.last_flush = now;
@@ -428,12 +437,15 @@ impl Log {
         }
         self.closed = true;
         self.free_reserved_file();
+        self.segments.iter().for_each(|segment| segment.disown());
         self.release();
         Ok(())
     }
 
     /// Ends a deleted log: reads continue, writes are refused, nothing is synced.
     pub(super) fn end(&mut self) {
+        self.segments.iter().for_each(|segment| segment.detach());
+        self.manifest.is_enabled = false;
         self.closed = true;
         self.release();
     }

@@ -15,6 +15,8 @@
 //! This module does not know about producers, leader epochs and retention.
 
 mod indexes;
+mod integrity;
+mod reads;
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -23,9 +25,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
-use strandline_common::ids::{Offset, Timestamp};
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_record::{Batch, batches};
 
+use self::integrity::SegmentIntegrity;
+pub(crate) use self::reads::SegmentReadParams;
 use super::error::StorageError;
 use super::fs::file_cache::{CachedFile, FileCache};
 use super::fs::{FsyncMode, MappedFile, OpenMode, remove_if_exists};
@@ -33,6 +37,7 @@ use super::index_file::IndexFile;
 use super::offset_index;
 use super::order::OffsetOrderCheck;
 use super::time_index;
+use super::trust::TrustedRanges;
 
 /// The suffixes of a segment's files, after the base offset.
 pub(crate) const SUFFIXES: [&str; 4] = [LOG, INDEX, TIME_INDEX, TXN_INDEX];
@@ -77,8 +82,7 @@ pub(crate) struct Segment {
     has_aborted: AtomicBool,
     /// Whether disk space may be preallocated past the end of the file.
     is_preallocated: AtomicBool,
-    /// Whether an earlier broker wrote the segment and this one did not scan it.
-    is_unverified: bool,
+    integrity: SegmentIntegrity,
 }
 
 /// The part of the log's configuration that a segment needs.
@@ -126,7 +130,7 @@ impl Segment {
             unsynced_name: AtomicBool::new(fresh || size == 0),
             has_aborted: AtomicBool::new(false),
             is_preallocated: AtomicBool::new(false),
-            is_unverified: !fresh,
+            integrity: SegmentIntegrity::new(base_offset, size),
         }
     }
 
@@ -231,21 +235,6 @@ impl Segment {
         if first_batch_size <= window { Ok(bytes) } else { read(first_batch_size) }
     }
 
-    /// As [`Segment::slice`], for readers that parse the batches. If the segment was not scanned, the slice ends before
-    /// the first batch that is incomplete or out of order. So a read always ends after the offset where it began.
-    pub(crate) fn slice_in_order(&self, start: u64, end: u64) -> io::Result<Bytes> {
-        let mut bytes = self.slice(start, end)?;
-        if self.is_unverified {
-            let mut order = OffsetOrderCheck::new(self.base_offset);
-            let mut valid_len = 0;
-            for batch in batches(&bytes).map_while(Result::ok).take_while(|batch| order.take(batch).is_ok()) {
-                valid_len += batch.size_in_bytes();
-            }
-            bytes.truncate(valid_len);
-        }
-        Ok(bytes)
-    }
-
     /// Writes batches after the published ones, all or none of them. [`Segment::publish`] makes them visible.
     pub(crate) fn write(&self, parts: &mut [IoSlice<'_>]) -> Result<(), SegmentWriteFailure> {
         let failure = |source| SegmentWriteFailure { source, has_torn_tail: false };
@@ -275,9 +264,13 @@ impl Segment {
     }
 
     /// As [`Segment::walk`], but passes the batch itself.
-    pub(crate) fn walk_batches(&self, position: u32, mut visit: impl FnMut(u32, &Batch<'_>) -> bool) -> io::Result<()> {
+    pub(crate) fn walk_batches(&self, position: u32, visit: impl FnMut(u32, &Batch<'_>) -> bool) -> io::Result<()> {
+        self.walk_range(position, self.size(), visit)
+    }
+
+    /// As [`Segment::walk_batches`], within the first `size` bytes.
+    fn walk_range(&self, position: u32, size: u64, mut visit: impl FnMut(u32, &Batch<'_>) -> bool) -> io::Result<()> {
         let mut batch_position = position;
-        let size = self.size();
         let mut window = INITIAL_WINDOW_BYTES;
         let mut order = OffsetOrderCheck::new(self.base_offset);
 
@@ -310,29 +303,6 @@ impl Segment {
         io::Error::new(io::ErrorKind::InvalidData, format!("{} at byte {position}: {reason}", self.path().display()))
     }
 
-    /// Returns the batch that contains `offset`, or the next one after it.
-    pub(crate) fn find(&self, offset: Offset) -> io::Result<Option<BatchInfo>> {
-        let start_position = self.position_before(offset)?;
-
-        let mut matching_batch = None;
-        let mut seek = |start_position| {
-            self.walk(start_position, |info| {
-                matching_batch = (info.last_offset >= offset).then_some(info);
-                matching_batch.is_none()
-            })
-        };
-
-        match seek(start_position) {
-            Err(error) if error.kind() == io::ErrorKind::InvalidData && start_position > 0 => {
-                // The index is wrong, unless a walk from the start fails too.
-                seek(0)?;
-                self.rebuild_indexes()?;
-            }
-            result => result?,
-        }
-        Ok(matching_batch)
-    }
-
     /// Returns the offset after the last batch.
     pub(crate) fn next_offset(&self) -> io::Result<Offset> {
         let mut next_offset = self.base_offset;
@@ -351,23 +321,9 @@ impl Segment {
             return Ok(Some(max));
         }
 
-        let last = self.last_time_entry(|_| true)?;
+        let last = self.checked(|| self.last_time_entry(|_| true))?;
         *self.max_timestamp.lock() = last;
         Ok(last)
-    }
-
-    /// Returns the first batch at or after `offset` that has a timestamp at or after `timestamp`.
-    pub(crate) fn find_timestamp(&self, timestamp: Timestamp, offset: Offset) -> io::Result<Option<BatchInfo>> {
-        let earlier = self.last_time_entry(|indexed| indexed < timestamp)?;
-        let floor = earlier.map_or(self.base_offset, |entry| entry.offset).max(offset);
-        let start_position = self.position_before(floor)?;
-
-        let mut matching_batch = None;
-        self.walk(start_position, |info| {
-            matching_batch = (info.last_offset >= offset && info.max_timestamp >= timestamp).then_some(info);
-            matching_batch.is_none()
-        })?;
-        Ok(matching_batch)
     }
 
     /// Syncs the batches.
@@ -437,6 +393,7 @@ impl Segment {
             self.release_preallocation()?;
         }
 
+        self.integrity.state.lock().trusted = TrustedRanges::default();
         self.index_max_timestamp()?;
         self.flush_indexes(durability)?;
         self.offset_index.close();
@@ -447,7 +404,8 @@ impl Segment {
     /// Loads the index state that a closed segment needs to accept appends again.
     pub(crate) fn reopen(&self) -> io::Result<()> {
         self.max_timestamp()?;
-        self.position_before(Offset::MAX).map(drop)
+        self.checked(|| self.last_time_entry(|_| true))?;
+        self.checked(|| self.position_before(Offset::MAX)).map(drop)
     }
 
     /// Closes all files. The next use reopens them.
@@ -459,6 +417,7 @@ impl Segment {
 
     /// Renames the segment's files to `name.log` + `suffix`. Readers that use them are not affected.
     pub(crate) fn add_suffix(&self, suffix: &str) -> io::Result<()> {
+        self.detach();
         for handle in [&self.log, self.offset_index.handle(), self.time_index.handle()] {
             let to = super::fs::with_suffix(&handle.path(), suffix);
             match handle.rename(&to) {
@@ -471,6 +430,7 @@ impl Segment {
 
     /// Makes a flush that still has this segment ignore its files, because another segment has taken its name.
     pub(crate) fn retire(&self) {
+        self.detach();
         self.offset_index.retire();
         self.time_index.retire();
     }
@@ -501,11 +461,15 @@ impl Segment {
     /// Returns the largest timestamp of the first batch, or `None` if the segment is empty.
     pub(crate) fn first_timestamp(&self) -> io::Result<Option<Timestamp>> {
         let mut first = None;
-        self.walk(0, |info| {
+        let walked = self.walk(0, |info| {
             first = Some(info.max_timestamp);
             false
-        })?;
-        Ok(first)
+        });
+        match walked {
+            // Damage must not prevent appends, so the batch counts as having no timestamp.
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(Some(-1)),
+            walked => walked.map(|()| first),
+        }
     }
 
     /// Returns when the file was last written, or `None` if it does not exist.
@@ -527,6 +491,8 @@ pub(crate) struct BatchInfo {
     pub(crate) last_offset: Offset,
     /// Its largest timestamp.
     pub(crate) max_timestamp: Timestamp,
+    /// The epoch of the leader that appended it.
+    pub(crate) leader_epoch: LeaderEpoch,
 }
 
 impl BatchInfo {
@@ -538,6 +504,7 @@ impl BatchInfo {
             base_offset: batch.base_offset(),
             last_offset: batch.last_offset(),
             max_timestamp: batch.max_timestamp(),
+            leader_epoch: batch.partition_leader_epoch(),
         }
     }
 

@@ -68,7 +68,7 @@ impl SegmentCheckpoint {
     }
 
     /// Resets the indexes of `segment` to the checkpoint. Returns `false` if any of its files disagrees.
-    pub(super) fn restore(&self, cache: &FileCache, dir: &Path, segment: &mut Segment) -> io::Result<bool> {
+    pub(super) fn restore(&self, cache: &FileCache, dir: &Path, segment: &Segment) -> io::Result<bool> {
         let size = u64::from(self.size);
         let is_intact = size <= segment.size()
             && tail_crc(segment, size)? == self.tail_crc
@@ -140,7 +140,7 @@ impl Log {
         let growth = segment.size() - self.active.checkpointed_size;
         let is_due = growth > MIN_GROWTH_BYTES.min(self.config.segment_bytes / 4);
         // In an object store, each checkpoint would cost an upload.
-        if !is_due || self.failed || fs.remote().is_some() {
+        if !is_due || self.failed || segment.is_damaged() || fs.remote().is_some() {
             return Ok(None);
         }
 

@@ -88,7 +88,7 @@ impl LogSnapshot {
     /// it. Returns how many bytes of segments were copied.
     ///
     /// # Errors
-    /// File system errors. The folder may then be incomplete.
+    /// File system errors, and damage in the log. The folder may then be incomplete.
     pub fn write(
         &self,
         fs: &dyn FileSystem,
@@ -96,6 +96,10 @@ impl LogSnapshot {
         topic_id: Uuid,
         earlier: Option<&Path>,
     ) -> Result<u64, StorageError> {
+        for segment in self.view.segments.iter().filter(|segment| segment.summary().end_offset > self.view.log_start) {
+            segment.verify(0).map_err(StorageError::io("copying", &segment.path()))?;
+        }
+
         create_folder(fs, dir).map_err(StorageError::io("making", dir))?;
         // A topic that was created again has other records at the same offsets.
         let earlier =

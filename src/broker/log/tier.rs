@@ -131,6 +131,7 @@ impl SegmentUploadJob {
         let producers = producer_snapshot::encode(&found.states);
         let Some(segment) = segments.last() else { unreachable!("a job has the segment to copy") };
         let failed = |source| StorageError::Io { what: "reading", path: segment.path(), source };
+        segment.verify(from).map_err(failed)?;
         let position = segment.find(from).map_err(failed)?.map_or(segment.size(), |batch| batch.position.into());
         let batches = segment.slice(position, segment.size()).map_err(failed)?;
         Ok(ClosedSegment { start: from, end, batches, epochs, aborted, producers })
@@ -156,8 +157,12 @@ impl Log {
     /// Returns the segments on this disk that have records, the oldest first.
     ///
     /// # Errors
-    /// File system errors.
+    /// File system errors, and damage: the object store must not inherit it.
     pub fn segment_infos(&self, now: Timestamp) -> Result<Vec<SegmentInfo>, StorageError> {
+        if let Some(damage) = self.damage() {
+            return Err(StorageError::Io { what: "uploading", path: self.dir.clone(), source: damage.into() });
+        }
+
         let last = self.segments.len() - 1;
         let infos =
             self.segments.iter().enumerate().filter(|(_, segment)| segment.size() > 0).map(|(index, segment)| {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use strandline_common::ids::{Offset, Timestamp};
 
+use super::digest::SegmentSummary;
 use super::error::StorageError;
 use super::fs::{FsyncMode, OpenMode, remove_if_exists, with_suffix};
 use super::log::{ActiveSegment, Log};
@@ -68,6 +69,12 @@ impl Log {
         let (fs, beside) =
             (self.handles.fs(), with_suffix(&segment::path(&self.dir, old.base_offset(), LOG), ".cleaned"));
         let copy = || {
+            // The copy gets a new digest, which must not vouch for damage.
+            old.verify(Offset::MAX)?;
+            if let Some(damage) = old.damage().into_iter().find(|damage| damage.offsets.start <= offset) {
+                return Err(damage.into());
+            }
+
             let keep = old.find(offset)?.map_or(old.size(), |info| info.position.into());
             let (bytes, file) = (old.slice(0, keep)?, fs.open(&beside, OpenMode::Fresh)?);
             file.write_at(0, &mut [IoSlice::new(&bytes)])?;
@@ -84,6 +91,7 @@ impl Log {
     }
 
     fn cut(&mut self, offset: Offset, (copy, keep): (PathBuf, u64), now: Timestamp) -> Result<(), StorageError> {
+        self.invalidate_manifest()?;
         while self.segments.len() > 1 && self.active_segment().base_offset() >= offset {
             let segment = Arc::clone(self.active_segment());
             self.segments.pop();
@@ -111,10 +119,12 @@ impl Log {
     /// Gives the name of a segment to the copy of its first `keep` bytes.
     fn replace(&self, old: &Segment, copy: &Path, keep: u64) -> std::io::Result<Segment> {
         let fs = self.handles.fs();
+        old.detach();
         fs.rename(copy, &segment::path(&self.dir, old.base_offset(), LOG))?;
         fs.sync_dir(&self.dir)?;
         let base = old.base_offset();
         let segment = Segment::open_unindexed(&self.handles, &self.dir, base, keep, self.shape());
+        segment.set_summary(segment.summarize(SegmentSummary::empty(base))?, true);
         segment.rebuild_indexes()?;
         segment.spill_indexes();
         Ok(segment)
@@ -145,6 +155,7 @@ impl Log {
     pub(super) fn restart(&mut self, offset: Offset, log_start: Offset, now: Timestamp) -> Result<(), StorageError> {
         self.prepare_for_write()?;
         SegmentCheckpoint::remove(self.handles.fs().as_ref(), &self.dir)?;
+        self.invalidate_manifest()?;
         while let Some(segment) = self.segments.pop() {
             let removed = segment.remove_all(self.handles.fs().as_ref(), &self.dir);
             if let Err(source) = removed {
@@ -172,18 +183,23 @@ impl Log {
         self.recovery_point = self.recovery_point.min(offset);
         self.copied_to = self.copied_to.min(offset);
         self.cleaned_to = self.cleaned_to.clamp(self.local_log_start.min(offset), offset);
-        self.reload_producers(now)
+        self.manifest.synced_tail.take_if(|tail| tail.end_offset > offset || tail.base_offset >= offset);
+        self.reload_producers(now)?;
+        self.restore_manifest();
+        Ok(())
     }
 
     /// Reads the state of the producers at the log's end from the files, and publishes the result to readers.
     pub(super) fn reload_producers(&mut self, now: Timestamp) -> Result<(), StorageError> {
         self.snapshot_at = -1;
         let (mut notes, end) = (Vec::new(), self.log_end);
-        let (mut producers, aborted, _) =
+        let (mut producers, _, _) =
             load_producers(&self.handles, &self.dir, &self.segments, end, false, None, &mut notes)?;
         producers.expire(now, self.config.producer_id_expiration_ms);
         self.producers = producers;
-        *self.shared.aborted.write() = aborted;
+        // The entries in memory are authoritative, because an index file may have been damaged since it was loaded.
+        let offsets = self.segments[0].base_offset()..end;
+        self.shared.aborted.write().retain(|txn| offsets.contains(&txn.last_offset));
         self.publish_segments();
         Ok(())
     }

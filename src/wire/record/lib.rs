@@ -30,7 +30,7 @@ mod varint;
 #[cfg(test)]
 mod tests;
 
-pub use batch::{Batch, HEADER_LEN, LOG_OVERHEAD, RecordBatchIter, TimestampType, batches};
+pub use batch::{Batch, HEADER_LEN, LOG_OVERHEAD, MAGIC, RecordBatchIter, STAMP_LEN, TimestampType, batches};
 pub use builder::{BatchBuilder, BatchOptions, BatchProducerFields};
 pub use compression::{Codec, Compression};
 pub use control::{ControlRecordType, EndTxnMarker};

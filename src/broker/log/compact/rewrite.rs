@@ -23,6 +23,7 @@ use strandline_record::{Batch, EndTxnMarker, RecordView};
 use super::markers::{TxnMarkerRetention, TxnMarkerTracker};
 use super::{CleanedSegments, CompactionJob, LastProducerBatch};
 use crate::append::DECOMPRESSED_LIMIT;
+use crate::digest::SegmentSummary;
 use crate::error::StorageError;
 use crate::fs::{File, OpenMode, remove_if_exists, with_suffix};
 use crate::log::shape;
@@ -58,6 +59,11 @@ impl CompactionJob {
     /// # Errors
     /// File system errors, damage in a segment, and [`io::ErrorKind::Interrupted`] if `stop` returned `true`.
     pub fn read(self, room: usize, stop: CompactionCancelCheck<'_>) -> Result<SegmentRewriter, StorageError> {
+        // A key at a damaged offset could supersede a newer value.
+        for segment in self.segments.iter().take_while(|_| !stop()) {
+            segment.verify(0).map_err(StorageError::io("reading", &segment.path()))?;
+        }
+
         let (map, end) = self.map_keys(room, stop)?;
         let last = self.segments.partition_point(|segment| segment.base_offset() < end);
         let groups = self.groups(&self.segments[..last]);
@@ -162,8 +168,9 @@ impl SegmentRewriter {
             let CompactionJob { handles, config, .. } = &self.compaction;
             let written = Segment::open_at(handles, path.clone(), old[0].base_offset(), out.size, shape(config));
             let indexes = written.build_indexes()?;
+            let summary = written.summarize(SegmentSummary::empty(written.base_offset()))?;
             let effects = markers.take_effects();
-            Ok(CleanedSegments { size: out.size, indexes, path: path.clone(), old: old.clone(), effects })
+            Ok(CleanedSegments { size: out.size, indexes, summary, path: path.clone(), old: old.clone(), effects })
         };
         let written = write();
         self.markers = markers;

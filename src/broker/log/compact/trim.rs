@@ -13,6 +13,7 @@ use strandline_common::ids::{Offset, Timestamp};
 
 use super::CleanedSegments;
 use super::markers::SegmentRewriteEffects;
+use crate::digest::SegmentSummary;
 use crate::error::StorageError;
 use crate::fs::{OpenMode, remove_if_exists, with_suffix};
 use crate::log::Log;
@@ -44,6 +45,7 @@ impl Log {
         if excess == 0 || !is_worth_it(excess) {
             return Ok(None);
         }
+        segment.verify(0).map_err(StorageError::io("reading", &segment.path()))?;
         let kept = first_kept(&segment, excess).map_err(StorageError::io("reading", &segment.path()))?;
         let Some(kept) = kept.filter(|kept| kept.base_offset <= high_watermark && is_worth_it(kept.position.into()))
         else {
@@ -83,6 +85,7 @@ impl Log {
             path: path.to_owned(),
             size,
             indexes,
+            summary: written.summarize(SegmentSummary::empty(written.base_offset()))?,
             effects: SegmentRewriteEffects::default(),
         })
     }

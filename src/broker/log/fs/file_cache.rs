@@ -17,6 +17,7 @@ use strandline_common::blocking::DiskMutex;
 use super::real::open_files_limit;
 use super::{File, MappedFile, OpenMode, SharedFs, WeakMmapRef};
 use crate::page_cache::PageCacheBudget;
+use crate::trust::IntegrityMonitor;
 
 /// The limit for readers of a data directory, which use few files at a time.
 pub const DEFAULT_LIMIT: usize = 512;
@@ -49,6 +50,7 @@ struct FileCacheInner {
     known: Mutex<Vec<Weak<CachedFile>>>,
     removed: Mutex<Vec<UnlinkedFile>>,
     budget: Mutex<PageCacheBudget>,
+    integrity: IntegrityMonitor,
 }
 
 /// A file that was unlinked while slices of its maps were in use.
@@ -95,6 +97,7 @@ impl FileCache {
                 known,
                 removed,
                 budget: Mutex::default(),
+                integrity: IntegrityMonitor::default(),
             }),
         }
     }
@@ -108,6 +111,11 @@ impl FileCache {
 
     pub(crate) fn budget(&self) -> &Mutex<PageCacheBudget> {
         &self.pool.budget
+    }
+
+    /// The verification state of the logs that use this pool.
+    pub fn integrity(&self) -> &IntegrityMonitor {
+        &self.pool.integrity
     }
 
     /// The file system of the files.

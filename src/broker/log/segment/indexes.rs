@@ -11,6 +11,57 @@ use crate::index_file::FilePrefixChecksum;
 use crate::offset_index::{self, OffsetIndex, OffsetIndexEntry};
 use crate::time_index::{self, TimeIndex, TimeIndexEntry};
 
+/// Builds both indexes from consecutive batches.
+pub(super) struct IndexBuilder {
+    base_offset: Offset,
+    interval: usize,
+    offset_index: Vec<u8>,
+    time_index: Vec<u8>,
+    bytes_since_entry: usize,
+    max: TimeIndexEntry,
+    last_indexed_timestamp: Timestamp,
+}
+
+impl IndexBuilder {
+    pub(super) fn new(base_offset: Offset, interval: usize) -> IndexBuilder {
+        IndexBuilder {
+            base_offset,
+            interval,
+            offset_index: Vec::new(),
+            time_index: Vec::new(),
+            bytes_since_entry: 0,
+            max: TimeIndexEntry { timestamp: -1, offset: base_offset },
+            last_indexed_timestamp: -1,
+        }
+    }
+
+    pub(super) fn push(&mut self, batch: &BatchInfo) {
+        if batch.max_timestamp > self.max.timestamp {
+            self.max = TimeIndexEntry { timestamp: batch.max_timestamp, offset: batch.last_offset };
+        }
+        if self.bytes_since_entry > self.interval {
+            self.bytes_since_entry = 0;
+            let entry = OffsetIndexEntry { offset: batch.last_offset, position: batch.position };
+            self.offset_index.extend_from_slice(&offset_index::encode(self.base_offset, entry));
+            self.push_time_entry();
+        }
+        self.bytes_since_entry += batch.size;
+    }
+
+    fn push_time_entry(&mut self) {
+        if self.max.timestamp > self.last_indexed_timestamp {
+            self.last_indexed_timestamp = self.max.timestamp;
+            self.time_index.extend_from_slice(&time_index::encode(self.base_offset, self.max));
+        }
+    }
+
+    fn finish(mut self) -> (Vec<u8>, Vec<u8>) {
+        // The last entry must hold the segment's largest timestamp, because `max_timestamp` reads it from there.
+        self.push_time_entry();
+        (self.offset_index, self.time_index)
+    }
+}
+
 impl Segment {
     /// Updates the indexes with a batch. `needs_entry` says whether it gets an entry.
     pub(crate) fn index_batch(&self, batch: &BatchInfo, needs_entry: bool) {
@@ -51,17 +102,33 @@ impl Segment {
 
     /// Returns the position from which to walk to reach `offset`.
     pub(crate) fn position_before(&self, offset: Offset) -> io::Result<u32> {
-        self.last_indexed_position(|entry| entry.offset <= offset)
+        Ok(self.entry_before(offset)?.map_or(0, |entry| entry.position))
+    }
+
+    /// Returns the last offset index entry at or before `offset`.
+    pub(super) fn entry_before(&self, offset: Offset) -> io::Result<Option<OffsetIndexEntry>> {
+        self.last_offset_entry(|entry| entry.offset <= offset)
+    }
+
+    /// Returns the offset from which to search for the first record at or after `timestamp`.
+    pub(crate) fn offset_before(&self, timestamp: Timestamp) -> io::Result<Offset> {
+        self.checked(|| {
+            let Some(entry) = self.last_time_entry(|indexed| indexed < timestamp)? else { return Ok(self.base_offset) };
+            if self.find(entry.offset)?.is_none_or(|batch| batch.max_timestamp != entry.timestamp) {
+                return Err(self.corruption_error(0, "the time index does not match the batches"));
+            }
+            Ok(entry.offset)
+        })
     }
 
     /// Returns a position at or before `position` where a batch begins, according to the index alone.
     pub(crate) fn floor_position(&self, position: u32) -> io::Result<u32> {
-        self.last_indexed_position(|entry| entry.position <= position)
+        Ok(self.last_offset_entry(|entry| entry.position <= position)?.map_or(0, |entry| entry.position))
     }
 
-    /// Returns the position of the last indexed batch that satisfies `is_before`, or 0. Rebuilds the index first if its
+    /// Returns the last offset index entry that satisfies `is_before`. Rebuilds the index first if its
     /// file is missing or invalid.
-    fn last_indexed_position(&self, is_before: impl Fn(OffsetIndexEntry) -> bool) -> io::Result<u32> {
+    fn last_offset_entry(&self, is_before: impl Fn(OffsetIndexEntry) -> bool) -> io::Result<Option<OffsetIndexEntry>> {
         let base = self.base_offset;
         let is_valid = |bytes: &[u8]| {
             let index = OffsetIndex::new(base, bytes);
@@ -70,7 +137,7 @@ impl Segment {
         let rebuild = || Ok(self.build_indexes()?.0);
 
         let entry = self.offset_index.floor(is_valid, rebuild, |entry| is_before(offset_index::decode(base, entry)))?;
-        Ok(entry.map_or(0, |entry| offset_index::decode(base, &entry).position))
+        Ok(entry.map(|entry| offset_index::decode(base, &entry)))
     }
 
     /// Returns whether the batch of an index entry is at the entry's position.
@@ -83,8 +150,10 @@ impl Segment {
     /// missing or invalid.
     pub(super) fn last_time_entry(&self, is_before: impl Fn(Timestamp) -> bool) -> io::Result<Option<TimeIndexEntry>> {
         let base = self.base_offset;
-        let is_valid =
-            |bytes: &[u8]| TimeIndex::new(base, bytes).is_sound(i64::MAX) && (!bytes.is_empty() || self.size() == 0);
+        let is_valid = |bytes: &[u8]| {
+            let index = TimeIndex::new(base, bytes);
+            index.is_sound(i64::MAX) && index.last().map_or(self.size() == 0, |last| self.is_max_timestamp(last))
+        };
         let rebuild = || Ok(self.build_indexes()?.1);
 
         let entry =
@@ -92,38 +161,47 @@ impl Segment {
         Ok(entry.map(|entry| time_index::decode(base, &entry)))
     }
 
+    /// Returns whether the last entry of a time index is credible. Retention deletes the segment by that timestamp.
+    fn is_max_timestamp(&self, entry: TimeIndexEntry) -> bool {
+        if let Some(digest) = self.summary().digest {
+            return digest.max_timestamp == entry.timestamp;
+        }
+        // An object store checksums the index, and reading the batches would download them.
+        if self.handles.fs().remote().is_some() {
+            return true;
+        }
+
+        let mut is_present = false;
+        let mut is_exceeded = false;
+        let mut compare = |offset| {
+            self.walk(self.position_before(offset)?, |batch| {
+                is_present |= batch.max_timestamp == entry.timestamp;
+                is_exceeded |= batch.max_timestamp > entry.timestamp;
+                batch.last_offset < offset
+            })
+        };
+        compare(entry.offset).and_then(|()| compare(Offset::MAX)).is_ok() && is_present && !is_exceeded
+    }
+
     /// Walks all batches and returns the entries of both indexes.
     pub(crate) fn build_indexes(&self) -> io::Result<(Vec<u8>, Vec<u8>)> {
-        let mut offset_index = Vec::new();
-        let mut time_index = Vec::new();
-        let mut bytes_since_entry = 0;
-        let mut max = TimeIndexEntry { timestamp: -1, offset: self.base_offset };
-        let mut last_indexed_timestamp = -1;
-
-        let mut push_time_entry = |max: TimeIndexEntry| {
-            if max.timestamp > last_indexed_timestamp {
-                last_indexed_timestamp = max.timestamp;
-                time_index.extend_from_slice(&time_index::encode(self.base_offset, max));
-            }
-        };
-
-        self.walk(0, |info| {
-            if info.max_timestamp > max.timestamp {
-                max = TimeIndexEntry { timestamp: info.max_timestamp, offset: info.last_offset };
-            }
-            if bytes_since_entry > self.index_interval {
-                bytes_since_entry = 0;
-                let entry = OffsetIndexEntry { offset: info.last_offset, position: info.position };
-                offset_index.extend_from_slice(&offset_index::encode(self.base_offset, entry));
-                push_time_entry(max);
-            }
-            bytes_since_entry += info.size;
+        let mut indexes = IndexBuilder::new(self.base_offset, self.index_interval);
+        self.walk(0, |batch| {
+            indexes.push(&batch);
             true
         })?;
+        Ok(indexes.finish())
+    }
 
-        // The last entry must hold the segment's largest timestamp, because `max_timestamp` reads it from there.
-        push_time_entry(max);
-        Ok((offset_index, time_index))
+    /// Replaces both indexes after a diagnosis. Batches that were appended meanwhile lose only their index entries.
+    pub(super) fn repair_indexes(&self, indexes: IndexBuilder) {
+        let (offset_index, time_index) = indexes.finish();
+        let last = TimeIndex::new(self.base_offset, &time_index).last();
+
+        let mut max = self.max_timestamp.lock();
+        self.offset_index.set(offset_index);
+        self.time_index.set(time_index);
+        *max = max.iter().copied().chain(last).max_by_key(|entry| entry.timestamp);
     }
 
     /// Rebuilds both indexes after the file's content was found to differ from them.
@@ -164,12 +242,11 @@ impl Segment {
     }
 
     /// Resets both indexes to an earlier [`Segment::index_fingerprints`]. If this returns `false`, they must be rebuilt.
-    pub(crate) fn restore_indexes(&mut self, [offsets, times]: [FilePrefixChecksum; 2]) -> io::Result<bool> {
+    pub(crate) fn restore_indexes(&self, [offsets, times]: [FilePrefixChecksum; 2]) -> io::Result<bool> {
         if !self.offset_index.restore(offsets)? || !self.time_index.restore(times)? {
             return Ok(false);
         }
 
-        self.is_unverified = true;
         self.reopen()?;
         Ok(true)
     }

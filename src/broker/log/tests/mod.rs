@@ -5,6 +5,7 @@ mod checkpoints;
 mod compaction;
 mod copies;
 mod crash;
+mod damage;
 mod duplicates;
 mod ends;
 mod found;

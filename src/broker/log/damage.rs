@@ -1,0 +1,102 @@
+//! Damage: a range of offsets whose records are corrupt or missing on this disk.
+//!
+//! A damaged log stays usable. It accepts appends and serves every other offset, but is neither compacted nor uploaded.
+//! Damage ceases to count once the log start offset has passed it.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use strandline_common::ids::Offset;
+
+use super::error::StorageError;
+use super::log::{Log, LogReader};
+use super::retention::RemovedSegments;
+
+/// A part of a segment that cannot be read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("offsets {} to {} are damaged in {} at byte {}: {reason}", offsets.start, offsets.end - 1, path.display(), bytes.start)]
+pub struct Damage {
+    /// The segment's file.
+    pub path: PathBuf,
+    /// The damaged part of the file.
+    pub bytes: Range<u64>,
+    /// The offsets that were stored there. Reading can resume at their end.
+    pub offsets: Range<Offset>,
+    /// What is wrong.
+    pub reason: String,
+    /// Whether the whole file is missing.
+    pub is_missing: bool,
+}
+
+impl Damage {
+    /// Describes the damage and its remedies, for a log that no other replica can repair.
+    pub fn with_advice(&self) -> String {
+        let data_dir = self.path.ancestors().nth(2).unwrap_or(Path::new(".")).display();
+        format!(
+            "{self}. Resume reading at offset {}, or stop the broker and run `strandline verify {data_dir}`, adding \
+             --drop-damaged to discard the damaged records",
+            self.offsets.end
+        )
+    }
+
+    /// Returns the damage that caused an error, if it has been located.
+    pub(crate) fn of(error: &io::Error) -> Option<&Damage> {
+        error.get_ref()?.downcast_ref().map(|DamageError(damage)| damage)
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.with_advice())]
+struct DamageError(Damage);
+
+impl From<Damage> for io::Error {
+    fn from(damage: Damage) -> io::Error {
+        io::Error::new(io::ErrorKind::InvalidData, DamageError(damage))
+    }
+}
+
+impl LogReader {
+    /// Returns the damage that has been found so far, in offset order. Does not access the disk.
+    pub fn damage(&self) -> Vec<Damage> {
+        let view = self.view();
+        let all = view.segments.iter().flat_map(|segment| segment.damage());
+        all.filter(|damage| damage.offsets.end > view.local_log_start).collect()
+    }
+
+    /// Returns the first surviving offset if the only damage is that the oldest segment files are missing, as they are
+    /// after an operator has deleted them to free space.
+    pub fn missing_before(&self) -> Option<Offset> {
+        let view = self.view();
+        let surviving = view.segments.iter().find(|segment| !segment.is_missing())?;
+        let damage_end = self.damage().last()?.offsets.end;
+        (surviving.size() > 0 && damage_end <= surviving.base_offset()).then(|| surviving.base_offset())
+    }
+}
+
+impl Log {
+    /// Returns the first damage that has been found so far.
+    pub fn damage(&self) -> Option<Damage> {
+        self.handles.integrity().has_found_damage().then(|| self.reader().damage().into_iter().next())?
+    }
+
+    /// Treats missing oldest segments as if retention had deleted them, if the cleanup policy allows deletion. Returns the
+    /// damage that was given up.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn accept_missing_start(&mut self) -> Result<Option<Damage>, StorageError> {
+        let Some(mut damage) = self.damage().filter(|_| self.config.delete) else { return Ok(None) };
+        let Some(start) = self.reader().missing_before() else { return Ok(None) };
+
+        let mut removed = RemovedSegments::none(self.handles.fs());
+        while self.segments[0].base_offset() < start {
+            self.remove_first(&mut removed)?;
+        }
+        self.restore_manifest();
+        removed.delete()?;
+
+        damage.offsets.end = start;
+        Ok(Some(damage))
+    }
+}

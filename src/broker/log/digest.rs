@@ -1,0 +1,125 @@
+//! Protects the fields of a batch that its CRC does not cover: the base offset and the leader epoch.
+//!
+//! A [`HeaderDigest`] summarizes the headers of a segment as they were written. Leader epochs, and the offsets of a segment
+//! without gaps, can be checked batch by batch. Offsets between gaps can only be checked for the whole segment, by its hash.
+
+use std::sync::Arc;
+
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_record::Batch;
+
+use super::order::OffsetOrderCheck;
+use super::segment::BatchInfo;
+
+/// An odd multiplier, so that changing any one hashed word changes the hash.
+const HASH_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// A summary of a segment's batch headers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct HeaderDigest {
+    /// A hash of the base offsets.
+    pub(crate) hash: u64,
+    /// The offset after the last batch.
+    pub(crate) next_offset: Offset,
+    /// Whether offsets are skipped, as in a compacted or mirrored log.
+    pub(crate) has_gaps: bool,
+    pub(crate) max_timestamp: Timestamp,
+    /// The offsets at which the leader epoch changes, each with the new epoch.
+    pub(crate) epochs: Arc<Vec<(Offset, LeaderEpoch)>>,
+}
+
+impl HeaderDigest {
+    /// Returns the digest of an empty segment.
+    pub(crate) fn new(base_offset: Offset) -> HeaderDigest {
+        HeaderDigest { hash: 0, next_offset: base_offset, has_gaps: false, max_timestamp: -1, epochs: Arc::default() }
+    }
+
+    /// Adds the next batch.
+    pub(crate) fn push(&mut self, batch: &BatchInfo) {
+        self.hash = (self.hash ^ batch.base_offset as u64).wrapping_mul(HASH_MULTIPLIER).rotate_left(23);
+        self.has_gaps |= batch.base_offset != self.next_offset;
+        self.next_offset = batch.last_offset + 1;
+        self.max_timestamp = self.max_timestamp.max(batch.max_timestamp);
+        if self.epochs.last().is_none_or(|(_, epoch)| *epoch != batch.leader_epoch) {
+            Arc::make_mut(&mut self.epochs).push((batch.base_offset, batch.leader_epoch));
+        }
+    }
+
+    pub(crate) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        let later = self.epochs.partition_point(|(start, _)| *start <= offset);
+        self.epochs[..later].last().map(|(_, epoch)| *epoch)
+    }
+}
+
+/// What a segment must contain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SegmentSummary {
+    pub(crate) base_offset: Offset,
+    /// An exclusive upper bound of its offsets.
+    pub(crate) end_offset: Offset,
+    pub(crate) size: u64,
+    /// `None` for a segment that another program wrote, until it has been scrubbed.
+    pub(crate) digest: Option<HeaderDigest>,
+}
+
+impl SegmentSummary {
+    pub(crate) fn empty(base_offset: Offset) -> SegmentSummary {
+        SegmentSummary { base_offset, end_offset: base_offset, size: 0, digest: Some(HeaderDigest::new(base_offset)) }
+    }
+
+    /// Adds the next batch.
+    pub(crate) fn push(&mut self, batch: &BatchInfo) {
+        self.size = batch.end();
+        self.end_offset = batch.last_offset + 1;
+        if let Some(digest) = &mut self.digest {
+            digest.push(batch);
+        }
+    }
+
+    /// Checks the header of a batch whose predecessor ended at `expected_offset`. `following_offset` returns the base offset
+    /// of the next batch, and is only called after a gap.
+    pub(crate) fn check_header(
+        &self,
+        batch: &Batch<'_>,
+        expected_offset: Offset,
+        following_offset: impl FnOnce() -> Option<Offset>,
+    ) -> Result<(), String> {
+        OffsetOrderCheck::resume(self.base_offset, expected_offset).take(batch)?;
+        let first = batch.base_offset();
+        let last = batch.last_offset();
+
+        if first > expected_offset {
+            if self.digest.as_ref().is_some_and(|digest| !digest.has_gaps) {
+                return Err(format!("the batch begins at offset {first}: it must begin at {expected_offset}"));
+            }
+            check_gap(batch, expected_offset, following_offset())?;
+        }
+        if last >= self.end_offset {
+            return Err(format!("the batch ends at offset {last}: it must end before {}", self.end_offset));
+        }
+
+        let epoch = batch.partition_leader_epoch();
+        match &self.digest {
+            Some(digest) if digest.epoch_at(first) != Some(epoch) => {
+                Err(format!("the batch at offset {first} was not written with leader epoch {epoch}"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Rejects a batch that has jumped ahead of its successor.
+pub(crate) fn check_gap(batch: &Batch<'_>, expected_offset: Offset, following: Option<Offset>) -> Result<(), String> {
+    let first = batch.base_offset();
+    match following {
+        Some(next) if first > expected_offset && next > expected_offset && next <= batch.last_offset() => {
+            Err(format!("the batch begins at offset {first}, but the next one begins at {next}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the base offset of the batch at the start of `bytes`.
+pub(crate) fn peek_base_offset(bytes: &[u8]) -> Option<Offset> {
+    bytes.first_chunk().copied().map(Offset::from_be_bytes)
+}

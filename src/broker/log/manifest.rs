@@ -1,0 +1,346 @@
+//! The manifest: what the synced part of a log must contain, so that missing, shortened and altered files are detected.
+//!
+//! ```text
+//! file      CRC u32 | version u16 | replicated u8 | start i64 | end i64 | aborted CRC u32 | epochs | count u32 | segment ...
+//! segment   base offset i64 | end offset i64 | size u64 | flags u8 | digest, if flags has bit 1
+//! digest    hash u64 | next offset i64 | max timestamp i64 | epochs
+//! epochs    count u32 | (start offset i64 | leader epoch i32) ...
+//! flags     bit 0: damaged, bit 1: has a digest, bit 2: has gaps
+//! ```
+//! All numbers are big endian, and the first CRC-32C covers the rest of the file.
+//!
+//! The name ends in `.deleted` on purpose. Apache Kafka and earlier releases remove such files when they open a log, so a
+//! program that does not maintain the manifest cannot leave a stale one behind.
+//!
+//! Crash: the manifest describes only synced bytes, and is removed before any of them are deleted or replaced. It is never
+//! synced itself. If it is missing or torn, nothing is known about the log, and nothing is reported.
+
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut, TryGetError};
+use strandline_common::ids::{LeaderEpoch, Offset};
+
+use super::digest::{HeaderDigest, SegmentSummary};
+use super::error::StorageError;
+use super::fs::{FileSystem, FsyncMode, read_file, remove_if_exists, replace_file};
+use super::leader_epoch::LeaderEpochs;
+use super::log::Log;
+use super::segment::Segment;
+use super::transaction_index::AbortedTxn;
+
+/// The file's name.
+pub const FILE: &str = "manifest.valid-until.deleted";
+const VERSION: u16 = 0;
+const MAX_LEN: usize = 256 << 20;
+
+const IS_DAMAGED: u8 = 1;
+const HAS_DIGEST: u8 = 2;
+const HAS_GAPS: u8 = 4;
+
+/// The expected content of a log.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct LogManifest {
+    /// The synced offsets, which `aborted_crc` and `epochs` cover.
+    pub(crate) offsets: Range<Offset>,
+    /// Whether the partition has other replicas.
+    pub(crate) is_replicated: bool,
+    aborted_crc: u32,
+    epochs: Vec<(Offset, LeaderEpoch)>,
+    pub(crate) segments: Vec<ManifestEntry>,
+}
+
+/// The synced prefix of one segment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ManifestEntry {
+    pub(crate) summary: SegmentSummary,
+    /// Whether damage was found, so that a restart does not forget it.
+    pub(crate) is_damaged: bool,
+}
+
+/// What an open log knows about its manifest.
+#[derive(Debug, Default)]
+pub(super) struct ManifestState {
+    pub(super) is_enabled: bool,
+    is_replicated: bool,
+    /// The CRC of the file, if it exists.
+    pub(super) stored_crc: Option<u32>,
+    /// The synced prefix of the segment that contains the recovery point.
+    pub(super) synced_tail: Option<SegmentSummary>,
+}
+
+impl LogManifest {
+    /// Reads the manifest in `dir`. Returns an empty one if it is missing or torn.
+    pub(crate) fn read(fs: &dyn FileSystem, dir: &Path) -> Result<LogManifest, StorageError> {
+        let path = dir.join(FILE);
+        let bytes = read_file(fs, &path, MAX_LEN).map_err(StorageError::io("reading", &path))?;
+        Ok(bytes.and_then(|bytes| LogManifest::decode(&bytes).ok()?).unwrap_or_default())
+    }
+
+    pub(crate) fn write(&self, fs: &dyn FileSystem, dir: &Path) -> Result<(), StorageError> {
+        let path = dir.join(FILE);
+        replace_file(fs, &path, &self.encode(), FsyncMode::Lazy).map_err(StorageError::io("writing", &path))
+    }
+
+    pub(crate) fn remove(fs: &dyn FileSystem, dir: &Path) -> Result<(), StorageError> {
+        let path = dir.join(FILE);
+        remove_if_exists(fs, &path).map_err(StorageError::io("removing", &path))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.segments.is_empty()
+    }
+
+    pub(crate) fn entry(&self, base_offset: Offset) -> Option<&ManifestEntry> {
+        let index = self.segments.binary_search_by_key(&base_offset, |entry| entry.summary.base_offset).ok()?;
+        Some(&self.segments[index])
+    }
+
+    /// Returns how many bytes of a segment are known to be synced.
+    pub(crate) fn synced_size(&self, base_offset: Offset) -> u64 {
+        self.entry(base_offset).map_or(0, |entry| entry.summary.size)
+    }
+
+    /// Returns the listed segments whose files are missing. No crash explains that even for an unsynced segment, which
+    /// therefore counts as having had at least one record.
+    pub(crate) fn mark_missing(&mut self, exists: impl Fn(Offset) -> bool) -> Vec<Offset> {
+        let missing = self.segments.iter_mut().filter(|entry| !exists(entry.summary.base_offset));
+        let mark = |entry: &mut ManifestEntry| {
+            entry.summary.size = entry.summary.size.max(1);
+            entry.summary.end_offset = entry.summary.end_offset.max(entry.summary.base_offset + 1);
+            entry.summary.base_offset
+        };
+        missing.map(mark).collect()
+    }
+
+    /// Tells a segment that was just opened what it must contain, and diagnoses it if it is known to differ. `is_scanned`
+    /// says whether recovery has read all of it.
+    pub(crate) fn apply(&self, segment: &Segment, next_base: Option<Offset>, is_scanned: bool) -> io::Result<()> {
+        let base_offset = segment.base_offset();
+        let size = segment.size();
+        let entry = self.entry(base_offset);
+        let is_recent = !self.is_empty() && base_offset >= self.offsets.end;
+        let unknown = |end_offset| SegmentSummary { base_offset, end_offset, size, digest: None };
+
+        let summary = match entry {
+            Some(entry) => segment.summarize(entry.summary.clone()),
+            None if is_recent || is_scanned || size == 0 => segment.summarize(SegmentSummary::empty(base_offset)),
+            None => next_base.map_or_else(|| segment.next_offset(), Ok).map(unknown),
+        };
+        let mut is_damaged = entry.is_some_and(|entry| entry.is_damaged || entry.summary.size > size);
+        let mut summary = match (summary, next_base) {
+            (Err(error), Some(next_base)) if error.kind() == io::ErrorKind::InvalidData => {
+                is_damaged = true;
+                unknown(next_base)
+            }
+            (summary, _) => summary?,
+        };
+
+        summary.end_offset = next_base.unwrap_or(summary.end_offset);
+        segment.set_summary(summary, entry.is_none());
+        if is_damaged { segment.diagnose() } else { Ok(()) }
+    }
+
+    /// Returns whether `aborted`, as loaded from the transaction indexes, is what the log had when it was synced.
+    pub(crate) fn matches_aborted(&self, aborted: &[AbortedTxn]) -> bool {
+        aborted_crc(aborted, &self.offsets) == self.aborted_crc
+    }
+
+    /// Returns the epochs of the synced offsets, followed by those of the later batches in `segments`.
+    pub(crate) fn leader_epochs(&self, segments: &[Arc<Segment>]) -> io::Result<LeaderEpochs> {
+        let mut epochs = LeaderEpochs::new();
+        self.epochs.iter().for_each(|(offset, epoch)| epochs.assign(*epoch, *offset));
+        for segment in segments {
+            segment.visit_intact(self.offsets.end, |batch| {
+                epochs.found(batch.partition_leader_epoch(), batch.base_offset());
+                true
+            })?;
+        }
+        Ok(epochs)
+    }
+
+    /// Returns whether `epochs`, as loaded from their file, agree with the manifest about the synced offsets from
+    /// `log_start` on.
+    pub(crate) fn matches_epochs(&self, epochs: &LeaderEpochs, log_start: Offset) -> bool {
+        let offsets = self.offsets.start.max(log_start)..self.offsets.end;
+        let expected = |offset| self.epochs.iter().rfind(|(start, _)| *start <= offset).map(|(_, epoch)| *epoch);
+        let starts = self.epochs.iter().map(|(start, _)| *start);
+        let starts = starts.chain(epochs.entries().iter().map(|entry| entry.start_offset)).chain([offsets.start]);
+        starts.filter(|start| offsets.contains(start)).all(|start| epochs.epoch_for(start) == expected(start))
+    }
+
+    /// Returns the state of a log that was opened with this manifest.
+    pub(super) fn state(&self) -> ManifestState {
+        ManifestState {
+            is_enabled: !self.is_empty(),
+            is_replicated: self.is_replicated,
+            stored_crc: (!self.is_empty()).then(|| self.crc()),
+            synced_tail: self.segments.last().map(|entry| entry.summary.clone()),
+        }
+    }
+
+    fn crc(&self) -> u32 {
+        self.encode().as_slice().get_u32()
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = vec![0; 4];
+        bytes.put_u16(VERSION);
+        bytes.put_u8(self.is_replicated.into());
+        bytes.put_i64(self.offsets.start);
+        bytes.put_i64(self.offsets.end);
+        bytes.put_u32(self.aborted_crc);
+        put_epochs(&mut bytes, &self.epochs);
+
+        bytes.put_u32(self.segments.len() as u32);
+        for ManifestEntry { summary, is_damaged } in &self.segments {
+            bytes.put_i64(summary.base_offset);
+            bytes.put_i64(summary.end_offset);
+            bytes.put_u64(summary.size);
+
+            let flags = if *is_damaged { IS_DAMAGED } else { 0 };
+            let Some(digest) = &summary.digest else {
+                bytes.put_u8(flags);
+                continue;
+            };
+            bytes.put_u8(flags | HAS_DIGEST | if digest.has_gaps { HAS_GAPS } else { 0 });
+            bytes.put_u64(digest.hash);
+            bytes.put_i64(digest.next_offset);
+            bytes.put_i64(digest.max_timestamp);
+            put_epochs(&mut bytes, &digest.epochs);
+        }
+
+        let crc = crc32c::crc32c(&bytes[4..]);
+        bytes[..4].copy_from_slice(&crc.to_be_bytes());
+        bytes
+    }
+
+    fn decode(mut bytes: &[u8]) -> Result<Option<LogManifest>, TryGetError> {
+        if bytes.try_get_u32()? != crc32c::crc32c(bytes) || bytes.try_get_u16()? != VERSION {
+            return Ok(None);
+        }
+        let is_replicated = bytes.try_get_u8()? != 0;
+        let offsets = bytes.try_get_i64()?..bytes.try_get_i64()?;
+        let aborted_crc = bytes.try_get_u32()?;
+        let epochs = get_epochs(&mut bytes)?;
+
+        let mut segments = Vec::new();
+        for _ in 0..bytes.try_get_u32()? {
+            let base_offset = bytes.try_get_i64()?;
+            let end_offset = bytes.try_get_i64()?;
+            let size = bytes.try_get_u64()?;
+            let flags = bytes.try_get_u8()?;
+
+            let mut summary = SegmentSummary { base_offset, end_offset, size, digest: None };
+            if flags & HAS_DIGEST != 0 {
+                summary.digest = Some(HeaderDigest {
+                    hash: bytes.try_get_u64()?,
+                    next_offset: bytes.try_get_i64()?,
+                    has_gaps: flags & HAS_GAPS != 0,
+                    max_timestamp: bytes.try_get_i64()?,
+                    epochs: Arc::new(get_epochs(&mut bytes)?),
+                });
+            }
+            segments.push(ManifestEntry { summary, is_damaged: flags & IS_DAMAGED != 0 });
+        }
+        Ok(Some(LogManifest { offsets, is_replicated, aborted_crc, epochs, segments }))
+    }
+}
+
+fn put_epochs(bytes: &mut Vec<u8>, epochs: &[(Offset, LeaderEpoch)]) {
+    bytes.put_u32(epochs.len() as u32);
+    for (offset, epoch) in epochs {
+        bytes.put_i64(*offset);
+        bytes.put_i32(*epoch);
+    }
+}
+
+fn get_epochs(bytes: &mut &[u8]) -> Result<Vec<(Offset, LeaderEpoch)>, TryGetError> {
+    (0..bytes.try_get_u32()?).map(|_| Ok((bytes.try_get_i64()?, bytes.try_get_i32()?))).collect()
+}
+
+fn aborted_crc(aborted: &[AbortedTxn], offsets: &Range<Offset>) -> u32 {
+    let covered = aborted.iter().filter(|txn| offsets.contains(&txn.last_offset));
+    covered.fold(0, |crc, txn| crc32c::crc32c_append(crc, &txn.encode()))
+}
+
+impl Log {
+    /// Makes the log maintain a manifest. An object store needs none, because its journal lists and checksums every file.
+    pub fn enable_manifest(&mut self) {
+        self.manifest.is_enabled = self.handles.fs().remote().is_none();
+    }
+
+    /// Records whether the partition has other replicas, so that offline tools know whether it can be repaired.
+    pub fn set_replicated(&mut self, is_replicated: bool) {
+        self.manifest.is_replicated = is_replicated;
+    }
+
+    /// Writes the manifest, if it is enabled and has changed.
+    ///
+    /// # Errors
+    /// File system errors. The previous manifest stays valid.
+    pub fn save_manifest(&mut self) -> Result<(), StorageError> {
+        if !self.manifest.is_enabled || self.failed {
+            return Ok(());
+        }
+
+        let manifest = self.capture_manifest();
+        let crc = manifest.crc();
+        if !manifest.is_empty() && self.manifest.stored_crc != Some(crc) {
+            manifest.write(self.handles.fs().as_ref(), &self.dir)?;
+            self.manifest.stored_crc = Some(crc);
+        }
+        Ok(())
+    }
+
+    /// Removes the manifest. Call it before synced files are deleted or replaced.
+    pub(super) fn invalidate_manifest(&mut self) -> Result<(), StorageError> {
+        if self.manifest.stored_crc.is_some() {
+            LogManifest::remove(self.handles.fs().as_ref(), &self.dir)?;
+            self.manifest.stored_crc = None;
+        }
+        Ok(())
+    }
+
+    /// Writes the manifest if there is none. After a failure, the next checkpoint retries and reports the error.
+    pub(super) fn restore_manifest(&mut self) {
+        if self.manifest.stored_crc.is_none() {
+            let _ = self.save_manifest();
+        }
+    }
+
+    fn capture_manifest(&self) -> LogManifest {
+        let mut segments: Vec<ManifestEntry> = Vec::new();
+        for segment in &self.segments {
+            let summary = segment.summary();
+            let is_damaged = segment.is_damaged();
+            if summary.size == 0 {
+                continue;
+            }
+            if summary.end_offset <= self.recovery_point {
+                segments.push(ManifestEntry { summary, is_damaged });
+                continue;
+            }
+
+            // The first segment is listed even before it is synced, because its loss would advance the log start offset.
+            let tail = self.manifest.synced_tail.clone().filter(|tail| tail.base_offset == summary.base_offset);
+            let is_first_of_several = segments.is_empty() && self.segments.len() > 1;
+            let tail = tail.or_else(|| is_first_of_several.then(|| SegmentSummary::empty(summary.base_offset)));
+            segments.extend(tail.map(|summary| ManifestEntry { summary, is_damaged }));
+            break;
+        }
+
+        let end = segments.last().map_or(0, |entry| entry.summary.end_offset).min(self.recovery_point);
+        let offsets = self.local_log_start..end;
+        let epochs = self.epochs.entries().iter().filter(|entry| entry.start_offset < end.max(offsets.start));
+        LogManifest {
+            is_replicated: self.manifest.is_replicated,
+            aborted_crc: aborted_crc(&self.shared.aborted.read(), &offsets),
+            epochs: epochs.map(|entry| (entry.start_offset, entry.epoch)).collect(),
+            offsets,
+            segments,
+        }
+    }
+}

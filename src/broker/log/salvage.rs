@@ -1,0 +1,137 @@
+//! Salvage: rewrites the damaged segments of a stopped broker without their damaged batches.
+//!
+//! Every other record keeps its offset. A batch without records ends each dropped range, so that readers and followers pass
+//! it and no offset is assigned twice. Dropped abort markers are recreated from the transaction index.
+//!
+//! Crash: the original is kept as `BASE.log.damaged` before its replacement is renamed into place. The manifest first stops
+//! listing the segment, so a crash leaves either the old or the new file, and both open.
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use strandline_common::ids::{LeaderEpoch, Offset};
+use strandline_record::{Batch, BatchBuilder, BatchOptions, EndTxnMarker};
+
+use super::error::StorageError;
+use super::fs::{File, FileSystem, OpenMode, remove_if_exists, share_or_copy, with_suffix};
+use super::leader_epoch::LeaderEpochs;
+use super::manifest::LogManifest;
+use super::read_only::ReadOnlyLog;
+use super::segment::Segment;
+use super::segment_checkpoint::SegmentCheckpoint;
+
+/// How many bytes are copied at a time.
+const COPY_BYTES: u64 = 1 << 20;
+
+impl ReadOnlyLog {
+    /// Drops the damage that has been found, writing through `fs`. The caller must hold the data directory's lock. Returns
+    /// the paths of the preserved originals.
+    ///
+    /// # Errors
+    /// File system errors. Segments that were rewritten before the failure stay rewritten.
+    pub fn drop_damaged(self, fs: &dyn FileSystem) -> Result<Vec<PathBuf>, StorageError> {
+        let mut originals = Vec::new();
+        for segment in self.reader.view().segments.iter().filter(|segment| segment.is_damaged()) {
+            let path = segment.path();
+            let dir = path.parent().unwrap_or(Path::new("."));
+            let replacement = with_suffix(&path, ".tmp");
+            let epochs = LeaderEpochs::load(fs, dir).ok().flatten().unwrap_or_default();
+            let size = fs
+                .open(&replacement, OpenMode::Fresh)
+                .and_then(|file| self.write_intact(segment, &epochs, file.as_ref()))
+                .map_err(StorageError::io("writing", &replacement))?;
+
+            if !segment.is_missing() {
+                originals.push(keep_original(fs, &path).map_err(StorageError::io("copying", &path))?);
+            }
+
+            let mut manifest = LogManifest::read(fs, dir)?;
+            let index = manifest.segments.iter().position(|entry| entry.summary.base_offset == segment.base_offset());
+            let listed = index.map(|index| (index, manifest.segments.remove(index)));
+            manifest.write(fs, dir)?;
+            SegmentCheckpoint::remove(fs, dir)?;
+
+            segment.close();
+            let install = || {
+                segment.paths()[1..].iter().try_for_each(|index| remove_if_exists(fs, index))?;
+                fs.rename(&replacement, &path)?;
+                fs.sync_dir(dir)
+            };
+            install().map_err(StorageError::io("replacing", &path))?;
+
+            if let Some((index, mut entry)) = listed {
+                entry.summary = segment.summary();
+                entry.summary.size = size;
+                entry.summary.digest = None;
+                entry.is_damaged = false;
+                manifest.segments.insert(index, entry);
+                manifest.write(fs, dir)?;
+            }
+        }
+        Ok(originals)
+    }
+
+    /// Writes the intact batches of `segment`, and substitutes for the others. Returns the size of the synced file.
+    fn write_intact(&self, segment: &Segment, epochs: &LeaderEpochs, file: &dyn File) -> io::Result<u64> {
+        let mut size = 0;
+        let mut write = |bytes: &[u8]| {
+            file.write_at(size, &mut [IoSlice::new(bytes)])?;
+            size += bytes.len() as u64;
+            io::Result::Ok(())
+        };
+
+        let mut position = 0;
+        for damage in segment.damage().into_iter().map(Some).chain([None]) {
+            let end = damage.as_ref().map_or(segment.size(), |damage| damage.bytes.start);
+            for start in (position..end).step_by(COPY_BYTES as usize) {
+                write(&segment.slice(start, end.min(start + COPY_BYTES))?)?;
+            }
+
+            let Some(damage) = damage else { break };
+            for (offset, bytes) in self.substitutes(&damage.offsets).map_err(io::Error::other)? {
+                let epoch: LeaderEpoch = epochs.epoch_for(offset).unwrap_or(-1);
+                let prefix = Batch::parse(&bytes).map_err(io::Error::other)?.stamped_prefix(offset, epoch);
+                write(&prefix)?;
+                write(&bytes[prefix.len()..])?;
+            }
+            position = damage.bytes.end;
+        }
+
+        file.sync()?;
+        Ok(size)
+    }
+
+    /// Returns the batches that replace `offsets`, each with its offset.
+    fn substitutes(&self, offsets: &Range<Offset>) -> Result<Vec<(Offset, Bytes)>, strandline_record::BatchError> {
+        let mut substitutes = Vec::new();
+        // Without its marker, an aborted transaction would also hide the producer's later records.
+        for txn in self.reader.shared.aborted.read().iter().filter(|txn| offsets.contains(&txn.last_offset)) {
+            let first = self.reader.read(txn.first_offset, 1, Offset::MAX, true).map(|read| read.records);
+            let epoch = Batch::parse(&first.unwrap_or_default()).map_or(0, |batch| batch.producer_epoch().max(0));
+            let marker = EndTxnMarker { committed: false, coordinator_epoch: 0 };
+            substitutes.push((txn.last_offset, marker.build(-1, txn.producer_id, epoch)?));
+        }
+
+        let last_offset = offsets.end - 1;
+        if !offsets.is_empty() && substitutes.last().is_none_or(|(offset, _)| *offset < last_offset) {
+            let mut builder = BatchBuilder::new(BatchOptions::default());
+            builder.append(-1, None, None, std::iter::empty());
+            substitutes.push((last_offset, Batch::parse(&builder.build()?)?.emptied()));
+        }
+        Ok(substitutes)
+    }
+}
+
+/// Preserves a file under a name that no earlier salvage has used.
+fn keep_original(fs: &dyn FileSystem, path: &Path) -> io::Result<PathBuf> {
+    let mut kept = with_suffix(path, ".damaged");
+    while fs.stat(&kept)?.is_some() {
+        kept = with_suffix(&kept, ".damaged");
+    }
+
+    share_or_copy(fs, path, &kept, None)?;
+    fs.open(&kept, OpenMode::Create)?.sync()?;
+    Ok(kept)
+}

@@ -1,0 +1,226 @@
+//! Tracks what a segment must contain, and which of its parts are damaged.
+//!
+//! One rule handles every inconsistency. The segment is scanned in full ([`Segment::diagnose`]), its damaged ranges are
+//! recorded, and its indexes are rebuilt from the valid batches. The failed operation then runs again. It succeeds if only
+//! an index was wrong, and otherwise fails with the exact range.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use strandline_common::blocking::{DiskMutex, in_place};
+use strandline_common::ids::Offset;
+
+use super::indexes::IndexBuilder;
+use super::{BatchInfo, Segment};
+use crate::damage::Damage;
+use crate::digest::SegmentSummary;
+use crate::fs::OpenMode;
+use crate::scanner::SegmentScanner;
+use crate::trust::TrustedRanges;
+
+/// The verification state of a segment.
+#[derive(Debug)]
+pub(super) struct SegmentIntegrity {
+    pub(super) state: Mutex<SegmentIntegrityState>,
+    /// Held during a diagnosis, so that concurrent readers share one scan.
+    diagnosis_lock: DiskMutex<()>,
+    diagnoses: AtomicU64,
+    /// Whether the log is removing or replacing the file, so that its name proves nothing.
+    is_detached: AtomicBool,
+    /// Whether no open log owns the file, so that others may delete it.
+    is_unowned: AtomicBool,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct SegmentIntegrityState {
+    pub(super) summary: SegmentSummary,
+    pub(super) damage: Vec<Damage>,
+    pub(super) trusted: TrustedRanges,
+    /// Whether the offsets have gaps, and have not been compared with their hash since startup.
+    pub(super) needs_hash_check: bool,
+}
+
+impl SegmentIntegrity {
+    pub(super) fn new(base_offset: Offset, size: u64) -> SegmentIntegrity {
+        let summary = match size {
+            0 => SegmentSummary::empty(base_offset),
+            _ => SegmentSummary { base_offset, end_offset: Offset::MAX, size, digest: None },
+        };
+        let trusted = TrustedRanges::default();
+        SegmentIntegrity {
+            state: Mutex::new(SegmentIntegrityState { summary, damage: Vec::new(), trusted, needs_hash_check: false }),
+            diagnosis_lock: DiskMutex::new(()),
+            diagnoses: AtomicU64::new(0),
+            is_detached: AtomicBool::new(false),
+            is_unowned: AtomicBool::new(false),
+        }
+    }
+}
+
+impl Segment {
+    /// Returns what the segment must contain.
+    pub(crate) fn summary(&self) -> SegmentSummary {
+        self.integrity.state.lock().summary.clone()
+    }
+
+    /// Sets what the segment must contain. `is_verified` says whether the summary was just computed from the file.
+    pub(crate) fn set_summary(&self, summary: SegmentSummary, is_verified: bool) {
+        let mut state = self.integrity.state.lock();
+        state.needs_hash_check = !is_verified && summary.digest.as_ref().is_some_and(|digest| digest.has_gaps);
+        state.summary = summary;
+    }
+
+    /// Extends `summary`, which describes a prefix of the segment, to all published batches.
+    pub(crate) fn summarize(&self, mut summary: SegmentSummary) -> io::Result<SegmentSummary> {
+        self.walk(summary.size as u32, |batch| {
+            summary.push(&batch);
+            true
+        })?;
+        Ok(summary)
+    }
+
+    /// Adds a batch that has been written to the file.
+    pub(crate) fn record_append(&self, batch: &BatchInfo) {
+        let mut state = self.integrity.state.lock();
+        state.summary.push(batch);
+        state.trusted.record_append(batch.position.into(), self.handles.integrity().now());
+    }
+
+    /// Returns the damage that has been found so far, in order.
+    pub(crate) fn damage(&self) -> Vec<Damage> {
+        self.integrity.state.lock().damage.clone()
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        !self.integrity.state.lock().damage.is_empty()
+    }
+
+    pub(crate) fn is_missing(&self) -> bool {
+        self.integrity.state.lock().damage.iter().any(|damage| damage.is_missing)
+    }
+
+    /// Stops diagnoses. Call it before the file is removed or replaced.
+    pub(crate) fn detach(&self) {
+        self.integrity.is_detached.store(true, Ordering::SeqCst);
+    }
+
+    /// Records that a read must not report a missing file as damage, because no open log owns it.
+    pub(crate) fn disown(&self) {
+        self.integrity.is_unowned.store(true, Ordering::Release);
+    }
+
+    /// Returns whether the segment still belongs to a log that is open for writing.
+    pub(crate) fn is_writable(&self) -> bool {
+        !self.integrity.is_detached.load(Ordering::SeqCst) && !self.integrity.is_unowned.load(Ordering::Acquire)
+    }
+
+    /// Runs `operation`. If it finds an inconsistency, diagnoses the segment and runs it again.
+    pub(crate) fn checked<T>(&self, mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        let diagnoses = self.integrity.diagnoses.load(Ordering::Acquire);
+        match operation() {
+            Err(error) if self.needs_diagnosis(&error) => {
+                self.diagnose_unless_newer(diagnoses)?;
+                operation()
+            }
+            result => result,
+        }
+    }
+
+    fn needs_diagnosis(&self, error: &io::Error) -> bool {
+        match error.kind() {
+            io::ErrorKind::InvalidData => Damage::of(error).is_none(),
+            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => {
+                !self.integrity.is_unowned.load(Ordering::Acquire)
+            }
+            _ => false,
+        }
+    }
+
+    /// Starts a scan of the file that has the segment's name, so that a deleted file is noticed although it is still open.
+    pub(crate) fn scanner(&self) -> io::Result<SegmentScanner> {
+        // The summary comes first, because the file may be created or grow meanwhile.
+        let summary = self.summary();
+        let path = self.path();
+        let file = self.handles.fs().open(&path, OpenMode::Read);
+        SegmentScanner::new(path, file, summary)
+    }
+
+    /// Scans the segment, records its damage and rebuilds its indexes.
+    pub(crate) fn diagnose(&self) -> io::Result<()> {
+        self.diagnose_unless_newer(u64::MAX)
+    }
+
+    fn diagnose_unless_newer(&self, known_diagnoses: u64) -> io::Result<()> {
+        let _diagnosing = self.integrity.diagnosis_lock.lock();
+        let is_detached = || self.integrity.is_detached.load(Ordering::SeqCst);
+        if self.integrity.diagnoses.load(Ordering::Acquire) > known_diagnoses || is_detached() {
+            return Ok(());
+        }
+
+        let mut scanner = self.scanner()?;
+        let mut indexes = IndexBuilder::new(self.base_offset, self.index_interval);
+        in_place(|| -> io::Result<()> {
+            while let Some(batch) = scanner.next()? {
+                indexes.push(&batch);
+            }
+            Ok(())
+        })?;
+        if is_detached() {
+            return Ok(());
+        }
+
+        let damage = scanner.finish().err().unwrap_or_default();
+        if damage.is_empty() {
+            tracing::warn!(path = %self.path().display(), "rebuilt the damaged indexes of an intact segment");
+        } else {
+            self.handles.integrity().record_damage();
+        }
+        self.repair_indexes(indexes);
+        // The map may show a file that has since been replaced or shortened.
+        self.log.close();
+
+        let mut state = self.integrity.state.lock();
+        state.damage = damage;
+        state.trusted = TrustedRanges::default();
+        state.needs_hash_check = false;
+        self.integrity.diagnoses.fetch_add(1, Ordering::Release);
+        Ok(())
+    }
+
+    /// Verifies the whole segment before its bytes are copied. Fails if it is damaged at or after offset `from`.
+    pub(crate) fn verify(&self, from: Offset) -> io::Result<()> {
+        let mut damage = self.damage();
+        // A data directory in an object store checksums each chunk, and a scan would download them all.
+        if damage.is_empty() && self.size() > 0 && self.handles.fs().remote().is_none() {
+            let summary = self.summary();
+            let file = match self.log.reader() {
+                Err(error) if !self.is_writable() => return Err(error),
+                file => file,
+            };
+
+            let mut scanner = SegmentScanner::new(self.path(), file, summary)?;
+            in_place(|| -> io::Result<()> {
+                while scanner.next()?.is_some() {}
+                Ok(())
+            })?;
+            damage = self.record_scan(scanner)?;
+        }
+        damage.into_iter().find(|damage| damage.offsets.end > from).map_or(Ok(()), |damage| Err(damage.into()))
+    }
+
+    /// Records the result of a complete scan, and returns the damage that it found.
+    pub(crate) fn record_scan(&self, scanner: SegmentScanner) -> io::Result<Vec<Damage>> {
+        match scanner.finish() {
+            Ok(summary) => {
+                let mut state = self.integrity.state.lock();
+                state.needs_hash_check = false;
+                if state.summary.size == summary.size {
+                    state.summary.digest = summary.digest;
+                }
+                Ok(Vec::new())
+            }
+            Err(damage) => self.diagnose().map(|()| damage),
+        }
+    }
+}

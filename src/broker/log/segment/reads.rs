@@ -1,0 +1,204 @@
+//! Verified reads of one segment.
+//!
+//! A read starts at an index entry and checks every header from there on, so a wrong entry and a wrong header both show.
+//! It returns the valid batches before the first bad one. The next read then begins at that batch, and fails.
+
+use std::io;
+use std::ops::Range;
+
+use bytes::Bytes;
+use strandline_common::ids::Offset;
+use strandline_record::Batch;
+
+use super::{BatchInfo, Segment};
+use crate::damage::Damage;
+use crate::digest::{SegmentSummary, peek_base_offset};
+
+/// How many bytes [`Segment::visit`] reads first, and at most.
+const VISIT_BYTES: Range<usize> = 16 << 10..1 << 20;
+
+/// The parameters of a read.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SegmentReadParams {
+    pub(crate) offset: Offset,
+    /// Batches that reach this offset are omitted.
+    pub(crate) upper_bound: Offset,
+    pub(crate) max_bytes: usize,
+    /// Whether to return the first batch even if it exceeds `max_bytes`.
+    pub(crate) min_one: bool,
+    pub(crate) check_crcs: bool,
+}
+
+/// A part of a segment between its known damage.
+struct IntactRange {
+    bytes: Range<u64>,
+    first_offset: Offset,
+}
+
+impl Segment {
+    /// Returns the requested batches and whether more follow, or `None` if there is no batch at or after the offset.
+    pub(crate) fn read(&self, params: SegmentReadParams) -> io::Result<Option<(Bytes, bool)>> {
+        self.checked(|| self.try_read(params))
+    }
+
+    fn try_read(&self, params: SegmentReadParams) -> io::Result<Option<(Bytes, bool)>> {
+        // The size comes first, so that the summary covers every byte below it.
+        let size = self.size();
+        let mut state = self.integrity.state.lock().clone();
+        if state.needs_hash_check && params.check_crcs {
+            self.verify(Offset::MAX)?;
+            state = self.integrity.state.lock().clone();
+        }
+
+        let intact = self.intact_range(&state.damage, params.offset, size)?;
+        let mut first = self.locate(&state.summary, &intact, params.offset, false)?;
+        if first.is_none_or(|first| first.base_offset > params.offset) {
+            // A damaged last offset in a skipped batch would look like a gap.
+            first = self.locate(&state.summary, &intact, params.offset, true)?;
+        }
+        let Some(first) = first else { return Ok(None) };
+
+        let start = u64::from(first.position);
+        let limit = start.saturating_add(params.max_bytes as u64);
+        if first.end() > limit && !params.min_one {
+            return Ok(Some((Bytes::new(), first.last_offset < params.upper_bound)));
+        }
+
+        let now = self.handles.integrity().now();
+        let trusted = state.trusted.at(now);
+        let mut bytes = self.slice(start, limit.max(first.end()).min(intact.bytes.end))?;
+        let mut len = 0;
+        let mut next_offset = first.base_offset;
+        let mut has_verified = false;
+        let mut is_bounded = false;
+
+        while let Ok(batch) = Batch::parse(&bytes[len..]) {
+            let position = start + len as u64;
+            let end = len + batch.size_in_bytes();
+            let needs_crc = params.check_crcs && !trusted.iter().any(|range| range.contains(&position));
+            let following = || peek_base_offset(&bytes[end..]).or_else(|| self.offset_at(start + end as u64, &intact));
+            let check = state.summary.check_header(&batch, next_offset, following);
+            match check.and_then(|()| verify_crc(&batch, needs_crc)) {
+                Err(reason) if len == 0 => return Err(self.corruption_error(first.position, &reason)),
+                Err(_) => break,
+                Ok(()) => {}
+            }
+
+            is_bounded = batch.next_offset() >= params.upper_bound;
+            if batch.next_offset() <= params.upper_bound {
+                len = end;
+                next_offset = batch.next_offset();
+                has_verified |= needs_crc;
+            }
+            if is_bounded {
+                break;
+            }
+        }
+
+        let end = start + len as u64;
+        if has_verified {
+            self.integrity.state.lock().trusted.record_verified(start..end, now);
+        }
+        bytes.truncate(len);
+        Ok(Some((bytes, !is_bounded && end < size)))
+    }
+
+    /// Returns the batch that contains `offset`, or the next one after it. Checks only headers.
+    pub(crate) fn find(&self, offset: Offset) -> io::Result<Option<BatchInfo>> {
+        self.checked(|| {
+            let size = self.size();
+            let state = self.integrity.state.lock().clone();
+            self.locate(&state.summary, &self.intact_range(&state.damage, offset, size)?, offset, false)
+        })
+    }
+
+    /// Returns the intact range around `offset`, or the damage that contains it.
+    fn intact_range(&self, damage: &[Damage], offset: Offset, size: u64) -> io::Result<IntactRange> {
+        let offset = offset.max(self.base_offset);
+        let (before, after) = damage.split_at(damage.partition_point(|damage| damage.offsets.end <= offset));
+        if let Some(damage) = after.first().filter(|damage| damage.offsets.start <= offset) {
+            return Err(damage.clone().into());
+        }
+
+        let start = before.last().map_or(0, |damage| damage.bytes.end);
+        let end = after.first().map_or(size, |damage| damage.bytes.start.min(size));
+        let first_offset = before.last().map_or(self.base_offset, |damage| damage.offsets.end);
+        Ok(IntactRange { bytes: start..end, first_offset })
+    }
+
+    /// Returns the batch that contains `offset`, or the next one after it.
+    fn locate(
+        &self,
+        summary: &SegmentSummary,
+        intact: &IntactRange,
+        offset: Offset,
+        check_skipped_crcs: bool,
+    ) -> io::Result<Option<BatchInfo>> {
+        if intact.bytes.is_empty() {
+            return Ok(None);
+        }
+
+        let entry = self.entry_before(offset)?.filter(|entry| intact.bytes.contains(&entry.position.into()));
+        let start = entry.map_or(intact.bytes.start as u32, |entry| entry.position);
+        let mut next_offset = intact.first_offset;
+        let mut result = Ok(None);
+
+        self.walk_range(start, intact.bytes.end, |position, batch| {
+            let info = BatchInfo::new(batch, position);
+            if let Some(entry) = entry.filter(|entry| entry.position == position) {
+                next_offset = info.base_offset;
+                // When Kafka appends several batches at once, their entry has the last offset of the last one.
+                if entry.offset < info.last_offset || summary.digest.is_some() && entry.offset != info.last_offset {
+                    result = Err(self.corruption_error(position, "the batch does not match its index entry"));
+                    return false;
+                }
+            }
+
+            let is_skipped = info.last_offset < offset;
+            result = summary
+                .check_header(batch, next_offset, || self.offset_at(info.end(), intact))
+                .and_then(|()| verify_crc(batch, is_skipped && check_skipped_crcs))
+                .map(|()| (!is_skipped).then_some(info))
+                .map_err(|reason| self.corruption_error(position, &reason));
+            next_offset = info.last_offset + 1;
+            matches!(result, Ok(None))
+        })?;
+        result
+    }
+
+    /// Returns the base offset of the batch at `position`, if there is one.
+    fn offset_at(&self, position: u64, intact: &IntactRange) -> Option<Offset> {
+        peek_base_offset(&self.sparse_slice(position, intact.bytes.end.min(position + 8), 8).ok()?)
+    }
+
+    /// Calls `visit` for each verified batch that ends at or after `offset`, until it returns `false`.
+    pub(crate) fn visit(&self, mut offset: Offset, mut visit: impl FnMut(&Batch<'_>) -> bool) -> io::Result<()> {
+        let mut max_bytes = VISIT_BYTES.start;
+        while offset < self.summary().end_offset {
+            let params =
+                SegmentReadParams { offset, upper_bound: Offset::MAX, max_bytes, min_one: true, check_crcs: true };
+            let Some((bytes, _)) = self.read(params)? else { break };
+
+            for batch in strandline_record::batches(&bytes).map_while(Result::ok) {
+                if !visit(&batch) {
+                    return Ok(());
+                }
+                offset = batch.next_offset();
+            }
+            max_bytes = VISIT_BYTES.end.min(4 * max_bytes);
+        }
+        Ok(())
+    }
+
+    /// As [`Segment::visit`], but skips damaged ranges.
+    pub(crate) fn visit_intact(&self, mut offset: Offset, mut visit: impl FnMut(&Batch<'_>) -> bool) -> io::Result<()> {
+        loop {
+            let Err(error) = self.visit(offset, &mut visit) else { return Ok(()) };
+            offset = Damage::of(&error).map(|damage| damage.offsets.end).ok_or(error)?;
+        }
+    }
+}
+
+fn verify_crc(batch: &Batch<'_>, is_needed: bool) -> Result<(), String> {
+    if is_needed { batch.verify_crc().map_err(|error| error.to_string()) } else { Ok(()) }
+}

@@ -1,0 +1,283 @@
+//! Whatever happens to the files of a synced log, a read returns the original records or fails.
+
+use std::io::IoSlice;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use proptest::prelude::*;
+use strandline_record::EndTxnMarker;
+
+use super::*;
+use crate::fs::memory::MemoryFs;
+use crate::fs::{OpenMode, read_file};
+use crate::{AbortedTxn, AppendOrigin, LogReader, LogScrubber, ReadError, ReadOnlyDataDir};
+
+const DIR: &str = "/data/flights-0";
+
+#[derive(Debug, Clone, Copy)]
+enum Fault {
+    FlipBit(usize),
+    ZeroBlock(usize),
+    Shorten(usize),
+    Delete,
+}
+
+fn any_fault() -> impl Strategy<Value = Fault> {
+    let position = || 0..1usize << 20;
+    prop_oneof![
+        4 => position().prop_map(Fault::FlipBit),
+        1 => position().prop_map(Fault::ZeroBlock),
+        1 => position().prop_map(Fault::Shorten),
+        1 => Just(Fault::Delete),
+    ]
+}
+
+fn inject(fs: &SharedFs, path: &Path, fault: Fault) {
+    let mut bytes = read_file(fs.as_ref(), path, usize::MAX).unwrap().unwrap();
+    let len = bytes.len();
+    match fault {
+        Fault::FlipBit(bit) => bytes[bit / 8 % len] ^= 1 << (bit % 8),
+        Fault::ZeroBlock(position) => bytes[position % len..].iter_mut().take(200).for_each(|byte| *byte = 0),
+        Fault::Shorten(position) => bytes.truncate(position % len),
+        Fault::Delete => return fs.remove_file(path).unwrap(),
+    }
+
+    let file = fs.open(path, OpenMode::Create).unwrap();
+    file.write_at(0, &mut [IoSlice::new(&bytes)]).unwrap();
+    file.set_len(bytes.len() as u64).unwrap();
+}
+
+fn reopen(fs: &SharedFs, clean: bool) -> Log {
+    let config = LogConfig { segment_bytes: 1024, ..small() };
+    let (mut log, _) = Log::open(LogOptions { clean, ..options(fs, DIR, config) }).unwrap();
+    log.enable_manifest();
+    log
+}
+
+/// Writes and syncs several segments with several leader epochs and aborted transactions.
+fn filled(has_gaps: bool) -> (SharedFs, Log) {
+    let fs: SharedFs = Arc::new(MemoryFs::new());
+    fs.create_dir_all(Path::new("/data")).unwrap();
+    let mut log = reopen(&fs, false);
+
+    for index in 0..36 {
+        let is_aborted = index % 6 == 1;
+        let producer = BatchProducerFields { id: index.into(), epoch: 0, base_sequence: 0 };
+        let timestamp = NOW + i64::from(index);
+        let leader_epoch = index / 10;
+        let base_offset = log.log_end_offset() + 9 * i64::from(has_gaps);
+        let options =
+            BatchOptions { base_offset, leader_epoch, producer, transactional: is_aborted, ..Default::default() };
+
+        let mut builder = BatchBuilder::new(options);
+        for value in ["first", "second"] {
+            builder.append(timestamp, None, Some(format!("{value} {index}").as_bytes()), std::iter::empty());
+        }
+        log.append_as_follower(builder.build().unwrap(), NOW).unwrap();
+
+        if is_aborted {
+            let marker = EndTxnMarker { committed: false, coordinator_epoch: 0 }.build(timestamp, producer.id, 0);
+            log.append(marker.unwrap(), leader_epoch, AppendOrigin::Coordinator, NOW).unwrap();
+        }
+    }
+
+    log.flush(NOW).unwrap();
+    log.save_manifest().unwrap();
+    (fs, log)
+}
+
+/// Returns the non-empty files whose names satisfy `is_wanted`.
+fn files(fs: &SharedFs, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+    let entries = fs.list(Path::new(DIR)).unwrap().into_iter().filter(|entry| is_wanted(&entry.name));
+    let mut paths: Vec<_> = entries.map(|entry| Path::new(DIR).join(entry.name)).collect();
+    paths.retain(|path| fs.stat(path).unwrap().unwrap().len > 0);
+    paths.sort();
+    paths
+}
+
+fn segment_files(fs: &SharedFs) -> Vec<PathBuf> {
+    files(fs, |name| name.ends_with(".log"))
+}
+
+/// Returns the data batches with their base offsets, resuming after each damaged range.
+fn readable(reader: &LogReader) -> Vec<(Offset, Vec<u8>)> {
+    let mut found = Vec::new();
+    let mut offset = reader.log_start_offset();
+    while offset < reader.log_end_offset() {
+        match reader.read(offset, 300, Offset::MAX, true) {
+            Ok(read) => {
+                assert!(!read.records.is_empty(), "a reader stalls at offset {offset}");
+                for batch in batches(&read.records).map(Result::unwrap) {
+                    offset = batch.next_offset();
+                    if !batch.is_control() && batch.record_count() > 0 {
+                        found.push((batch.base_offset(), batch.as_bytes().to_vec()));
+                    }
+                }
+            }
+            Err(ReadError::Corrupt { text, .. }) => {
+                offset = reader.damage().iter().map(|damage| damage.offsets.end).find(|end| *end > offset).unwrap();
+                assert!(text.contains(&format!("Resume reading at offset {offset},")), "{text}");
+            }
+            Err(error) => panic!("{error}"),
+        }
+    }
+    found
+}
+
+fn aborted(reader: &LogReader) -> Vec<AbortedTxn> {
+    reader.aborted_transactions(0, Offset::MAX)
+}
+
+fn offsets_by_time(reader: &LogReader) -> Vec<Option<Option<Offset>>> {
+    let lookup = |time| Some(reader.offset_for_timestamp(time).ok()?.map(|found| found.offset));
+    (NOW..NOW + 37).map(lookup).collect()
+}
+
+fn scrub(reader: &LogReader) {
+    let mut scrubber = LogScrubber::new(reader.clone(), 1);
+    while scrubber.step(500).unwrap().is_some() {}
+}
+
+proptest! {
+    #[test]
+    fn damaged_records_are_reported_and_the_others_survive(
+        has_gaps: bool, clean: bool, file: prop::sample::Index, fault in any_fault(),
+    ) {
+        let (fs, mut log) = filled(has_gaps);
+        let mut expected = readable(&log.reader());
+        let expected_aborted = aborted(&log.reader());
+        let expected_offsets = offsets_by_time(&log.reader());
+        let end = log.log_end_offset();
+        if clean {
+            log.close(NOW).unwrap();
+        }
+        drop(log);
+
+        let path = file.get(&segment_files(&fs)).clone();
+        inject(&fs, &path, fault);
+        let damaged_bytes = read_file(fs.as_ref(), &path, usize::MAX).unwrap();
+
+        let mut log = reopen(&fs, clean);
+        prop_assert_eq!((log.log_start_offset(), log.log_end_offset()), (0, end));
+        for (found, expected) in offsets_by_time(&log.reader()).into_iter().zip(expected_offsets) {
+            prop_assert!(found.is_none() || found == expected);
+        }
+        let found = readable(&log.reader());
+        let damage = log.reader().damage();
+        expected.retain(|(offset, _)| !damage.iter().any(|damage| damage.offsets.contains(offset)));
+        prop_assert_eq!(&found, &expected);
+        prop_assert_eq!(&aborted(&log.reader()), &expected_aborted);
+        prop_assert_eq!(read_file(fs.as_ref(), &path, usize::MAX).unwrap(), damaged_bytes);
+        if matches!(fault, Fault::FlipBit(_)) && !has_gaps {
+            prop_assert_eq!(found.len() + damage[0].offsets.clone().count() / 2, 36, "a bit costs one batch");
+        }
+
+        // The log accepts appends, and remembers its damage.
+        log.append_as_leader(batch(&["later"]), 9, NOW).unwrap();
+        let expected = readable(&log.reader());
+        log.close(NOW).unwrap();
+        log.save_manifest().unwrap();
+        drop(log);
+        let dir = ReadOnlyDataDir::open(fs.clone(), Path::new("/data")).unwrap().strict();
+        let offline = dir.open_topic("flights").unwrap().remove(&0).unwrap();
+        prop_assert_eq!(offline.reader.damage().is_empty(), damage.is_empty());
+
+        scrub(&offline.reader);
+        let is_whole_segment = damage.iter().any(|damage| damage.reason.contains("has changed"));
+        offline.drop_damaged(fs.as_ref()).unwrap();
+        let log = reopen(&fs, clean);
+        scrub(&log.reader());
+        prop_assert_eq!((log.damage(), log.log_end_offset()), (None, end + 1));
+        prop_assert!(is_whole_segment || readable(&log.reader()) == expected);
+    }
+
+    #[test]
+    fn every_other_file_is_rebuilt(has_gaps: bool, clean: bool, file: prop::sample::Index, fault in any_fault()) {
+        let state = |log: &Log| {
+            let reader = log.reader();
+            let producers = log.producers().describe().len();
+            (offsets_by_time(&reader), readable(&reader), aborted(&reader), log.leader_epochs().encode(), producers)
+        };
+        let (fs, mut log) = filled(has_gaps);
+        let expected = state(&log);
+        if clean {
+            log.close(NOW).unwrap();
+        }
+        drop(log);
+
+        let paths = files(&fs, |name| !name.ends_with(".log"));
+        inject(&fs, &paths[file.index(paths.len())], fault);
+        let mut log = reopen(&fs, clean);
+        prop_assert!(log.enforce_retention(NOW, Offset::MAX).unwrap().is_empty());
+        prop_assert_eq!(state(&log), expected);
+        prop_assert_eq!(log.damage(), None);
+    }
+}
+
+#[test]
+fn the_scrub_finds_damage_that_nobody_reads() {
+    for fault in
+        [Fault::FlipBit(8 * 70), Fault::FlipBit(8 * 7), Fault::FlipBit(8 * 15), Fault::Shorten(100), Fault::Delete]
+    {
+        let (fs, log) = filled(true);
+        scrub(&log.reader());
+        let path = &segment_files(&fs)[1];
+        inject(&fs, path, fault);
+        assert_eq!(log.damage(), None);
+
+        scrub(&log.reader());
+        assert_eq!(&log.damage().unwrap().path, path, "{fault:?}");
+    }
+}
+
+#[test]
+fn damage_is_not_copied() {
+    let damaged = || {
+        let (fs, log) = filled(false);
+        inject(&fs, &segment_files(&fs)[0], Fault::FlipBit(8 * 15));
+        (fs, log)
+    };
+    let is_reported = |error: crate::StorageError| error.to_string().contains("offsets 0 to 1 are damaged");
+
+    let (fs, log) = damaged();
+    let topic_id = strandline_common::ids::Uuid::random();
+    assert!(log.take_cut().write(fs.as_ref(), Path::new("/copy"), topic_id, None).is_err_and(is_reported));
+    assert!(damaged().1.copy_job(0).unwrap().read().is_err_and(is_reported));
+    assert!(damaged().1.truncate_to(5, NOW).is_err_and(is_reported));
+
+    let (_, mut log) = damaged();
+    log.set_config(LogConfig { compact: true, ..small() });
+    assert!(log.compact(NOW, 1 << 20).is_err_and(is_reported));
+}
+
+#[test]
+fn a_missing_first_segment_advances_the_log_start_only_when_accepted() {
+    let (fs, log) = filled(false);
+    drop(log);
+    inject(&fs, &segment_files(&fs)[0], Fault::Delete);
+
+    let mut log = reopen(&fs, false);
+    assert!(log.enforce_retention(NOW, Offset::MAX).unwrap().is_empty());
+    assert_eq!(log.log_start_offset(), 0);
+
+    let given_up = log.accept_missing_start().unwrap().unwrap();
+    assert_eq!(given_up.offsets, 0..log.log_start_offset());
+    drop(log);
+    assert_eq!(reopen(&fs, false).damage(), None);
+}
+
+#[test]
+fn appended_bytes_are_verified_once_their_trust_expires() {
+    let (fs, mut log) = filled(false);
+    log.roll(NOW).unwrap();
+    log.handles.integrity().tick();
+    let offset = log.append_as_leader(batch(&["recent"]), 9, NOW).unwrap().first_offset;
+    inject(&fs, segment_files(&fs).last().unwrap(), Fault::FlipBit(8 * 70));
+
+    let reads = |reader: LogReader| reader.read(offset, 1, Offset::MAX, true).is_ok();
+    assert!(reads(log.reader()));
+    log.handles.integrity().tick();
+    log.handles.integrity().tick();
+    assert!(reads(log.reader().without_crc_checks()));
+    assert!(!reads(log.reader()));
+}
