@@ -48,6 +48,7 @@ mod topic_list;
 mod topics;
 mod transactions;
 mod users;
+mod verify_data_dir;
 mod voters;
 mod wrapped;
 
@@ -126,7 +127,7 @@ enum Command {
     Snapshot(snapshot::Snapshot),
     /// Restore a snapshot into a data directory, optionally to an earlier point in time
     Restore(restore::Restore),
-    /// Verify the integrity of a snapshot
+    /// Verify the integrity of a snapshot or of a stopped broker's data directory
     Verify(restore::Verify),
     /// Diagnose why a client cannot produce or consume, on any Kafka cluster
     Doctor(doctor::Doctor),

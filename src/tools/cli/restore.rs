@@ -19,6 +19,7 @@ use super::connect;
 use super::format::scram_user;
 use super::output::counted;
 use super::restore_topics::store_options;
+use super::verify_data_dir::{self, SalvageOptions};
 use strandline_common::datetime;
 
 #[derive(Debug, Args)]
@@ -122,11 +123,17 @@ fn joined<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> String {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example: strandline verify orders.tar.zst")]
+#[command(after_help = "Example: strandline verify orders.tar.zst\n         strandline verify /var/lib/strandline")]
 pub(super) struct Verify {
-    /// Snapshot directory or .tar.zst archive
-    #[arg(value_name = "SNAPSHOT", value_parser = super::local_path())]
+    /// Snapshot directory, .tar.zst archive or data directory
+    #[arg(value_name = "PATH", value_parser = super::local_path())]
     snapshot: PathBuf,
+    /// Rewrite a data directory's damaged segments without their damaged records, keeping the originals
+    #[arg(long)]
+    drop_damaged: bool,
+    /// Also drop damaged records from replicated partitions, whose other replicas may still have them
+    #[arg(long, requires = "drop_damaged")]
+    force: bool,
     /// Object store URL, for snapshots from earlier releases that refer to remote records
     #[arg(long, value_name = "URL")]
     store: Option<String>,
@@ -137,6 +144,21 @@ pub(super) struct Verify {
 
 impl Verify {
     pub(super) fn run(self) -> Result<(), Failure> {
+        let contains = |name| self.snapshot.join(name).exists();
+        if !contains(strandline_snapshot::MANIFEST)
+            && (contains(strandline_log::dir::LOCK) || contains(strandline_log::meta_properties::FILE))
+        {
+            return verify_data_dir::run(
+                &self.snapshot,
+                SalvageOptions { drop_damaged: self.drop_damaged, force: self.force },
+            );
+        }
+        if self.drop_damaged {
+            return Err(
+                format!("{} is not a data directory, which --drop-damaged requires", self.snapshot.display()).into()
+            );
+        }
+
         let fs = RealFs::shared();
         // The folder of an archive may be read-only.
         let elsewhere = |_| Workspace::beside(&fs, &std::env::temp_dir().join("verify"));

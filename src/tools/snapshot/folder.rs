@@ -29,7 +29,7 @@ use super::verify::Headers;
 use super::workspace::Workspace;
 
 /// The list's name.
-pub(super) const MANIFEST: &str = "snapshot.json";
+pub const MANIFEST: &str = "snapshot.json";
 const FORMAT: u32 = 1;
 /// The size limit of the list, and of a file with a checksum in it.
 pub(super) const MAX_LEN: usize = 1 << 30;

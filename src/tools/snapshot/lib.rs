@@ -49,7 +49,7 @@ pub use destination::{Destination, WAREHOUSE, clear};
 pub use diff::{DiffError, DiffOptions, Difference, SharedOffsets, diff, diff_table};
 pub use expiry::expired_records;
 pub use fetched::{FetchedError, fetch_snapshot};
-pub use folder::{Manifest, Reference, begin};
+pub use folder::{MANIFEST, Manifest, Reference, begin};
 pub use life::{Lineage, origin_in_store};
 pub use mask::{Mask, MaskFunction};
 pub use remote::check_references;

@@ -1,0 +1,164 @@
+//! `strandline verify DATA_DIR`: checks every batch of a stopped broker, and optionally drops the damaged ones.
+
+use std::collections::BTreeSet;
+use std::io::IsTerminal;
+use std::path::Path;
+
+use strandline_common::ids::TopicPartition;
+use strandline_log::fs::{FileSystem, RealFs};
+use strandline_log::{LogScrubber, ReadOnlyDataDir, ReadOnlyLog, StorageError};
+use strandline_metadata::topic_name::METADATA_TOPIC;
+
+use super::Failure;
+use super::output::{Output, counted};
+
+/// How many bytes are verified between two updates of the progress bar.
+const STEP_BYTES: u64 = 16 << 20;
+const BAR_WIDTH: usize = 40;
+
+/// What to do about damage.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SalvageOptions {
+    pub(super) drop_damaged: bool,
+    /// Whether to drop damage even if another replica may have the records.
+    pub(super) force: bool,
+}
+
+/// Verifies the data directory `root`. Fails if any damage remains.
+pub(super) fn run(root: &Path, options: SalvageOptions) -> Result<(), Failure> {
+    let fs = RealFs::shared();
+    let dir = super::open_data_dir(root)?.strict();
+    let mut out = Output::stdout();
+
+    let (logs, mut problems) = open_logs(&dir)?;
+    // No broker may start between the scan and the rewrite.
+    let _lock = options.drop_damaged.then(|| fs.lock(&root.join(strandline_log::dir::LOCK))).transpose()?;
+    let partitions = counted(logs.len() as u64, "partition", "partitions");
+    let bytes = scan(&logs, &mut problems);
+
+    let mut salvaged = 0;
+    for (id, log) in logs {
+        log.report.notes.iter().for_each(|note| eprintln!("strandline: {id}: {note}"));
+        let damage = log.reader.damage();
+        for damage in &damage {
+            writeln!(out, "{id}: {damage}")?;
+        }
+        if damage.is_empty() {
+            continue;
+        }
+
+        match remedy(root, &id, &log, options) {
+            Some(remedy) => problems.push(format!("{id} is damaged: {remedy}")),
+            None => {
+                salvage(fs.as_ref(), &id, log, &mut out)?;
+                salvaged += 1;
+            }
+        }
+    }
+
+    if problems.is_empty() {
+        let state = if salvaged > 0 { "is readable again" } else { "is undamaged" };
+        writeln!(out, "{} {state}: {partitions}, {bytes} bytes", root.display())?;
+    }
+    out.flush()?;
+
+    if salvaged > 0 {
+        eprintln!(
+            "strandline: the dropped records may include tombstones and commit markers, so deleted keys can reappear and \
+             transactions can be incomplete"
+        );
+    }
+    problems.iter().for_each(|problem| eprintln!("strandline: {problem}"));
+    if problems.is_empty() { Ok(()) } else { Err(Failure::Reported) }
+}
+
+type Logs = Vec<(TopicPartition, ReadOnlyLog)>;
+
+/// Returns the logs, and a message for each one that is missing or cannot be opened.
+fn open_logs(dir: &ReadOnlyDataDir) -> Result<(Logs, Vec<String>), StorageError> {
+    let mut logs = Vec::new();
+    let mut problems = Vec::new();
+    for id in dir.missing_partitions()? {
+        problems.push(format!(
+            "the directory of {id} is missing: the broker will fetch it from another replica, or else recreate it empty"
+        ));
+    }
+
+    let topics: BTreeSet<String> = dir.partitions()?.into_iter().map(|id| id.topic).collect();
+    for topic in topics {
+        match dir.open_topic(&topic) {
+            Ok(opened) => {
+                logs.extend(opened.into_iter().map(|(index, log)| (TopicPartition::new(&*topic, index), log)))
+            }
+            Err(error) => problems.push(format!("cannot open topic {topic}: {error}")),
+        }
+    }
+    Ok((logs, problems))
+}
+
+/// Verifies all logs, and returns their size.
+fn scan(logs: &Logs, problems: &mut Vec<String>) -> u64 {
+    let total: u64 = logs.iter().map(|(_, log)| log.reader.size()).sum();
+    let shows_progress = std::io::stderr().is_terminal();
+    let mut verified = 0;
+    let mut bar = String::new();
+
+    for (_, log) in logs {
+        let mut scrubber = LogScrubber::new(log.reader.clone(), 0);
+        while let Some(step) = scrubber.step(STEP_BYTES).transpose() {
+            match step {
+                Ok(bytes) => verified += bytes,
+                Err(error) => problems.push(error.to_string()),
+            }
+            if shows_progress {
+                bar = progress_bar(verified, total);
+                eprint!("\r{bar}");
+            }
+        }
+    }
+
+    if shows_progress {
+        eprint!("\r{}\r", " ".repeat(bar.len()));
+    }
+    total
+}
+
+fn progress_bar(verified: u64, total: u64) -> String {
+    let percent = (100 * verified.min(total) / total.max(1)) as usize;
+    format!("[{:BAR_WIDTH$}] {percent:3}% of {} MiB", "#".repeat(percent * BAR_WIDTH / 100), total.div_ceil(1 << 20))
+}
+
+/// Returns what the user should do about a damaged log, or `None` if its damage is to be dropped.
+fn remedy(root: &Path, id: &TopicPartition, log: &ReadOnlyLog, options: SalvageOptions) -> Option<String> {
+    if id.topic == METADATA_TOPIC {
+        return Some(
+            "metadata is never dropped. Start the node to fetch it from its peers, or restore a backup".to_owned(),
+        );
+    }
+    if log.is_replicated && !options.force {
+        let remedy = "start the broker to repair it from another replica. Only if every replica is damaged, use \
+                      --drop-damaged --force on one of them";
+        return Some(remedy.to_owned());
+    }
+
+    let remedy = format!("run `strandline verify {} --drop-damaged` to discard the damaged records", root.display());
+    (!options.drop_damaged).then_some(remedy)
+}
+
+fn salvage(fs: &dyn FileSystem, id: &TopicPartition, log: ReadOnlyLog, out: &mut Output) -> Result<(), Failure> {
+    for original in log.drop_damaged(fs)? {
+        writeln!(out, "{id}: kept the original as {}", original.display())?;
+    }
+    writeln!(out, "{id}: dropped the damaged offsets")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_progress_bar_has_a_constant_width() {
+        assert_eq!(progress_bar(1 << 20, 4 << 20), format!("[{}{}]  25% of 4 MiB", "#".repeat(10), " ".repeat(30)));
+        assert_eq!(progress_bar(9 << 20, 4 << 20), format!("[{}] 100% of 4 MiB", "#".repeat(40)));
+    }
+}
