@@ -295,6 +295,10 @@ keys! {
     LOG_RETENTION_MINUTES: Option<Int> = "log.retention.minutes", (null), SpecialOrAtLeast(-1, "no limit", 1), High, Honoured;
     /// Default `retention.ms` for topics, in hours.
     LOG_RETENTION_HOURS: Int = "log.retention.hours", (168), SpecialOrAtLeast(-1, "no limit", 1), High, Honoured;
+    /// Rate at which the background scrub verifies stored records. 0 disables the scrub. Strandline only.
+    LOG_SCRUB_BYTES_PER_SECOND: LongBytes = "log.scrub.bytes.per.second", (4 << 20), AtLeast(0), Low, Honoured, ClusterWide;
+    /// Minimum time between the starts of two scrub passes. The first pass starts within a minute of startup. Strandline only.
+    LOG_SCRUB_INTERVAL_MS: Ms = "log.scrub.interval.ms", (24 * 60 * MINUTE), AtLeast(1), Low, Honoured, ClusterWide;
     /// Default `segment.bytes` for topics.
     LOG_SEGMENT_BYTES: Bytes = "log.segment.bytes", (GIB), AtLeast(MIB), High, Honoured, ClusterWide;
     /// Default `segment.jitter.ms` for topics. Falls back to `log.roll.jitter.hours`.

@@ -188,6 +188,12 @@ metrics! {
         "Reserved disk space. The node rejects records when free space falls below this value.";
     StrayFolders Gauge "strandline_log_dir_stray_folders" [logDirectory]
         "Directories renamed with a -stray suffix because they do not belong to any partition. An operator must remove them.";
+    DamagedReplicas Gauge "strandline_damaged_replicas" []
+        "Replicas on this broker that have corrupt or missing records.";
+    ReplicaRepairs Counter "strandline_replica_repairs_total" []
+        "Damaged replicas that this broker has set aside to fetch them again.";
+    ScrubbedBytes Counter "strandline_scrubbed_bytes_total" []
+        "Bytes verified by the background scrub.";
 
     // The health of this node.
     Ready Gauge "strandline_node_ready" []

@@ -27,7 +27,9 @@ use strandline_config::broker as key;
 use strandline_config::topic as topic_key;
 use strandline_controller::MetadataUpdate;
 use strandline_controller::sessions::BrokerSessions;
-use strandline_metadata::plan::{ReportedReplicaLogEnd, ReportedReplicaLogEnds};
+use strandline_metadata::plan::{
+    DamageReport, DamageReports, RepairAction, ReportedReplicaLogEnd, ReportedReplicaLogEnds,
+};
 use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType, plan};
 use tokio::sync::Notify;
 
@@ -68,6 +70,8 @@ pub(super) struct ActiveController {
     deadline: Notify,
     /// Where the logs of partitions without a leader end. Lock this after the image, never before it.
     pub(super) log_ends: Arc<Mutex<ReportedReplicaLogEnds>>,
+    /// The damaged replicas. Lock this after the image, never before it.
+    damage: Arc<Mutex<DamageReports>>,
     pub(super) clocks: Mutex<ClusterClocks>,
 }
 
@@ -103,12 +107,14 @@ impl ActiveController {
             sessions: Mutex::default(),
             deadline: Notify::new(),
             log_ends: Arc::default(),
+            damage: Arc::default(),
             clocks: Mutex::default(),
         }
     }
 
     /// Runs the duties of the active controller. It ends only when it is dropped.
     async fn in_office(self: &Arc<Self>) {
+        *self.damage.lock() = DamageReports::default();
         tokio::join!(
             self.watch_over_brokers(),
             self.balance_leaders(),
@@ -182,6 +188,24 @@ impl ActiveController {
             }
             Err(refusal) => tracing::debug!(%refusal, "could not elect the longest logs"),
         }
+    }
+
+    /// Records a broker's damaged replicas, moves their leadership, and returns what the broker must do with each.
+    pub(super) async fn plan_repairs(&self, id: NodeId, reports: Vec<DamageReport>) -> Vec<RepairAction> {
+        let damage = self.damage.clone();
+        damage.lock().update(id, &reports);
+
+        let (actions, records) = self.metadata.read(|image| damage.lock().plan(image, id, &reports));
+        if records.is_empty() {
+            return actions;
+        }
+
+        let decide = move |image: &MetadataImage| Ok(damage.lock().plan(image, id, &reports));
+        self.metadata.change(decide, false).await.unwrap_or_else(|refusal| {
+            // The next heartbeat tries again.
+            tracing::debug!(broker = id, %refusal, "could not take damaged replicas out of service");
+            Vec::new()
+        })
     }
 
     /// Records whether a broker's disk is full, and if it is, moves its partitions to replicas that have room.

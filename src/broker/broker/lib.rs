@@ -44,6 +44,7 @@ mod fetching;
 #[doc(hidden)]
 pub mod handlers;
 mod health;
+mod integrity;
 mod leadership;
 mod lifecycle;
 mod metadata;

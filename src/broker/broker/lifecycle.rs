@@ -22,23 +22,25 @@ use strandline_metadata::ApiError;
 use strandline_metadata::plan::{self, NewBrokerRegistration};
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_protocol::ErrorCode;
-use strandline_protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, ReplicaLogEnd};
+use strandline_protocol::messages::broker_heartbeat::{
+    BrokerHeartbeatRequest, BrokerHeartbeatResponse, ReplicaLogEnd, ReplicaRepair,
+};
 use strandline_protocol::messages::broker_registration::{
     BrokerRegistrationRequest, BrokerRegistrationResponse, Feature, Listener,
 };
-use strandline_replica::ReplicaManager;
+use strandline_replica::{DamagedReplica, ReplicaManager};
 use strandline_security::nodes;
 use tokio::sync::Notify;
 
 use super::Broker;
 use super::clock_skew::ClockReading;
 use super::disk::{self, HANGING};
-use super::health;
 use super::leadership::Referrals;
 use super::metadata::ClusterMetadata;
 use super::node::Node;
 use super::partitions::LocalPartitions;
 use super::peers::controller_channel::ControllerChannel;
+use super::{health, integrity};
 
 /// How long the broker waits before it registers again, if its previous start may still count as alive.
 const REGISTRATION_REST: Duration = Duration::from_millis(100);
@@ -59,6 +61,9 @@ pub(super) struct BrokerLifecycle {
     metadata: Arc<ClusterMetadata>,
     to_controller: Arc<ControllerChannel>,
     replicas: Arc<ReplicaManager>,
+    partitions: LocalPartitions,
+    /// Held while the decisions about damaged replicas are carried out.
+    repairing: Arc<tokio::sync::Mutex<()>>,
     incarnation_id: Uuid,
     /// Notified when the next heartbeat must be sent at once.
     hurry: Notify,
@@ -102,6 +107,8 @@ impl BrokerLifecycle {
             metadata: partitions.metadata.clone(),
             to_controller,
             replicas: partitions.replicas.clone(),
+            partitions: partitions.clone(),
+            repairing: Arc::default(),
             incarnation_id: Uuid::random(),
             hurry: Notify::new(),
             leaves: AtomicBool::new(false),
@@ -234,6 +241,7 @@ impl BrokerLifecycle {
         let want_shut_down = self.leaves.load(Ordering::Acquire);
         let (id, epoch) = (self.node.id, self.node.epoch());
         let knows_itself = self.metadata.read(|image| image.broker(id).is_some_and(|broker| broker.epoch == epoch));
+        let damaged = self.replicas.damaged();
         let request = BrokerHeartbeatRequest {
             broker_id: id,
             broker_epoch: epoch,
@@ -241,6 +249,7 @@ impl BrokerLifecycle {
             want_fence: !knows_itself || self.disk_hangs() || self.reports_full() && self.is_behind(),
             is_full: self.reports_full(),
             want_shut_down,
+            damaged_replicas: damaged.iter().map(|replica| integrity::encode_report(replica.report())).collect(),
             reports_log_ends: true,
             log_ends: if knows_itself { self.log_ends() } else { Vec::new() },
             time_ms: self.node.socket_clock.now(),
@@ -256,6 +265,7 @@ impl BrokerLifecycle {
         match response {
             Ok(response) => match response.error_code {
                 ErrorCode::NONE => {
+                    self.start_repairs(damaged, &response.repairs);
                     self.update_lease(&response, sent_at, is_local);
                     self.update_cluster_time(&response);
                     Ok(response)
@@ -273,6 +283,22 @@ impl BrokerLifecycle {
             },
             Err(code) => Err(ApiError::new(code, "no controller responded to a heartbeat")),
         }
+    }
+
+    /// Carries out the controller's decisions in another task, so that a slow disk does not delay the heartbeats.
+    fn start_repairs(&self, damaged: Vec<DamagedReplica>, repairs: &[ReplicaRepair]) {
+        if damaged.is_empty() {
+            return;
+        }
+        let Ok(permit) = self.repairing.clone().try_lock_owned() else { return };
+
+        let partitions = self.partitions.clone();
+        let repairs = repairs.to_vec();
+        self.node.shutdown.spawn(async move {
+            let shutdown = partitions.node.shutdown.clone();
+            shutdown.blocking(move || partitions.repair(&damaged, &repairs)).await;
+            drop(permit);
+        });
     }
 
     fn session_timeout(&self) -> Duration {

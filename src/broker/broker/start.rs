@@ -352,6 +352,7 @@ impl Broker {
             publisher.start();
             active_controller::start(&broker.active_controller);
             background::start(&broker.partitions);
+            crate::integrity::start(&broker.partitions, &broker.lifecycle);
             let failures = broker.disk_failures.clone();
             broker.node.shutdown.spawn(disk::watch_room(broker.partitions.clone(), broker.lifecycle.clone(), failures));
             broker.node.shutdown.spawn(broker.health.clone().watch());

@@ -4,7 +4,7 @@
 //! and while a group of segments is put in place. In between, its segments are read and rewritten without the lock.
 //! After each log, `cleaner-offset-checkpoint` is written, so that a restart knows what is compacted.
 //!
-//! A log with a damaged segment is reported once and skipped until the next start. If the disk is the problem, for
+//! A log with a damaged segment is reported once and skipped until it is repaired. If the disk is the problem, for
 //! example because it is full, the log is tried again in the next round.
 //!
 //! Tombstones and transaction markers stay while a replica is outside the ISR. It may have the records that they delete
@@ -30,6 +30,13 @@ pub(super) struct LogCleaner {
     /// Logs that are not open and have nothing to compact until they are opened.
     at_rest: Mutex<HashSet<TopicPartition>>,
     limit: OnceLock<CompactionOffsetLimit>,
+}
+
+impl LogCleaner {
+    /// Stops skipping a partition, because its log has been replaced.
+    pub(super) fn forget(&self, partition: &Partition) {
+        self.set_aside.lock().remove(&key_of(partition));
+    }
 }
 
 /// Returns the offset below which records of a partition may be compacted, or deleted by their age.

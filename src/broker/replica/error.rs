@@ -121,6 +121,9 @@ pub enum FetchError {
     /// The offset is not in the log, or the log cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
+    /// The records are damaged, and no other replica exists, so a retry cannot succeed.
+    #[error(transparent)]
+    Unrepairable(ReadError),
 }
 
 impl FetchError {
@@ -138,6 +141,7 @@ impl FetchError {
                 ErrorCode::OFFSET_OUT_OF_RANGE
             }
             FetchError::Tiered(_) => ErrorCode::OFFSET_MOVED_TO_TIERED_STORAGE,
+            FetchError::Unrepairable(_) => ErrorCode::CORRUPT_MESSAGE,
             FetchError::Read(_) => ErrorCode::KAFKA_STORAGE_ERROR,
         }
     }

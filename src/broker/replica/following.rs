@@ -54,7 +54,8 @@ impl Partition {
     pub fn begin_following(&self, now: Timestamp) -> Result<FetchPosition, FollowerAppendError> {
         let lock_if_following = || {
             let inner = self.inner.lock();
-            if matches!(inner.role, ReplicaRole::Following) { Ok(inner) } else { Err(FollowerAppendError::Overtaken) }
+            let may_fetch = matches!(inner.role, ReplicaRole::Following) && !self.awaits_repair_decision();
+            if may_fetch { Ok(inner) } else { Err(FollowerAppendError::Overtaken) }
         };
 
         // Without epochs, the offset where this log diverges from the leader's cannot be found. So everything above the

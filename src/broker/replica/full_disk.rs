@@ -32,6 +32,12 @@ impl DiskStatus {
         self.known.get().filter(|_| self.is_any_full.load(Ordering::Relaxed)).and_then(|(_, shortage)| shortage(id))
     }
 
+    /// Returns whether `bytes` fit on this broker's disk, as of its last measurement.
+    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
+        let space = self.known.get().and_then(|(room, _)| room.last_measured());
+        space.is_none_or(|space| space.free.saturating_sub(space.reserve) > bytes)
+    }
+
     /// Returns the room of this broker if its disk is full.
     fn own_if_full(&self) -> Option<&DiskSpace> {
         self.known.get().map(|(room, _)| &**room).filter(|room| room.is_full())

@@ -11,6 +11,7 @@
 //! | how replication is throttled | `throttle`, with its `quota`s |
 //! | how logs are compacted, and files unlinked | `cleaner`, `trash` |
 //! | what happens if an append takes long | `stalls`, and `disk_latency` for when a disk counts as slow |
+//! | how damaged logs are found and replaced | `scrub`, `repair` |
 //! | what changes while a disk is full | `full_disk` |
 //! | what waits for a log dir in an object store | `remote_dir` |
 //! | the state of all logs at one moment, for a copy | `snapshot` |
@@ -38,7 +39,9 @@ mod partition;
 mod pauses;
 mod reading;
 mod remote_dir;
+mod repair;
 mod roles;
+mod scrub;
 mod session;
 mod shared_state;
 mod snapshot;
@@ -61,7 +64,9 @@ pub use link::BrokerAddressLookup;
 pub use manager::{PartitionSpec, ReplicaManager};
 pub use partition::{Partition, PendingProduceAck};
 pub use reading::{FetchResult, FetchingFollower, PartitionReadParams};
+pub use repair::DamagedReplica;
 pub use roles::FetcherOptions;
+pub use scrub::ScrubPass;
 pub use session::FetchLimits;
 pub use shared_state::{IsrChangeRequest, IsrEligibility};
 pub use snapshot::{PartitionSnapshot, ReplicaSnapshot};

@@ -12,7 +12,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use strandline_common::clock::SharedClock;
@@ -27,6 +27,7 @@ use super::cleaner::LogCleaner;
 use super::fetcher::FetcherManager;
 use super::log_ends;
 use super::opening::PartitionsBeingOpened;
+use super::repair::ReplicaRepairs;
 use super::shared_state::{SharedReplicaState, TruncationHook};
 use super::strays::set_aside;
 use super::throttle::ThrottledReplicaRoles;
@@ -78,6 +79,10 @@ pub struct ReplicaManager {
     pub(super) cleaner: LogCleaner,
     pub(super) shared_state: Arc<SharedReplicaState>,
     pub(super) fetchers: FetcherManager,
+    /// Held while a partition's role changes or its log is replaced. Lock this before claiming an opening.
+    pub(super) role_changes: Mutex<()>,
+    pub(super) repairs: ReplicaRepairs,
+    pub(super) scrubbed_bytes: AtomicU64,
     /// From the newest registration; -1 before the first one.
     broker_epoch: AtomicI64,
     pub(super) has_lost_logs: bool,
@@ -156,6 +161,9 @@ impl ReplicaManager {
         // Until the broker registers again, the controller knows it by the epoch of its previous registration.
         let known_epoch = dir.previous_broker_epoch().unwrap_or(-1);
         Ok(ReplicaManager {
+            repairs: ReplicaRepairs::load(&dir)?,
+            role_changes: Mutex::default(),
+            scrubbed_bytes: AtomicU64::new(0),
             dir,
             clock,
             open: RwLock::default(),
@@ -389,7 +397,7 @@ impl ReplicaManager {
             partition.with_log(|log| log.flushed(result, now))
         };
         for partition in self.all_open().iter().take_while(|_| !should_stop()) {
-            if let Err(error) = sync(partition) {
+            if let Err(error) = sync(partition).and_then(|()| partition.with_log(|log| log.save_manifest())) {
                 tracing::warn!(partition = %partition.id(), %error, "could not sync a log");
             }
         }
@@ -454,7 +462,7 @@ impl ReplicaManager {
             all.iter().for_each(|partition| partition.with_log(|log| log.closed_safely()));
         }
         for partition in &all {
-            if let Err(error) = partition.with_log(|log| log.checkpoint_closed()) {
+            if let Err(error) = partition.with_log(|log| log.save_manifest().and_then(|()| log.checkpoint_closed())) {
                 tracing::warn!(partition = %partition.id(), %error, "could not write a checkpoint");
             }
         }

@@ -13,6 +13,7 @@ use parking_lot::{Condvar, Mutex};
 use strandline_common::ids::TopicPartition;
 use strandline_log::{Log, LogDir, StorageError, TieredLogStart};
 
+use super::repair::accept_missing_start;
 use super::strays::{MissingTopicIdPolicy, adopt, set_aside};
 use super::{Partition, PartitionSpec, ReplicaManager};
 
@@ -95,7 +96,11 @@ impl ReplicaManager {
         if let Some(partition) = self.get(&id.topic, id.partition) {
             return Ok(partition);
         }
-        let log = self.open_log(spec, start)?;
+        let mut log = self.open_log(spec, start)?;
+        log.enable_manifest();
+        if spec.replicas == [spec.local] {
+            accept_missing_start(&mut log)?;
+        }
         let high_watermark = self.kept.lock().high_watermarks.get(id).copied().unwrap_or(0);
         // What the object store has is committed.
         let high_watermark = high_watermark.max(start.map_or(0, |start| start.offset));

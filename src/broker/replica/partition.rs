@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use strandline_common::blocking::DiskMutex;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, ProducerId, Timestamp, TopicPartition, Uuid};
 use strandline_log::producer_state::ProducerStateEntry;
@@ -88,6 +89,8 @@ pub struct Partition {
     pub(super) stored_end: AtomicI64,
     /// The log end offset when the log was opened. The records before it are from earlier runs of the broker.
     pub(super) initial_end: Offset,
+    /// The last leader epoch in which a damaged replica may fetch ([`repair`](super::repair)).
+    pub(super) max_fetch_epoch: Mutex<Option<LeaderEpoch>>,
     min_in_sync_replicas: AtomicI32,
     throttled_as_leader: AtomicBool,
     throttled_as_follower: AtomicBool,
@@ -116,6 +119,7 @@ impl Partition {
 
         let partition = Partition {
             initial_end: log.log_end_offset(),
+            max_fetch_epoch: Mutex::new(None),
             id: spec.id.clone(),
             topic_id: spec.topic_id,
             local: spec.local,
@@ -160,6 +164,7 @@ impl Partition {
         self.set_throttled(spec.throttled);
         inner.replicas.clone_from(&spec.replicas);
         inner.isr.clone_from(&spec.isr);
+        inner.log.set_replicated(spec.replicas.len() > 1);
 
         let effects = if spec.leader == spec.local {
             if has_new_leader_epoch {
@@ -356,6 +361,16 @@ impl Partition {
             ReplicaRole::Leading(leadership) => leadership.isr().to_vec(),
             ReplicaRole::Following => Vec::new(),
         }
+    }
+
+    /// Returns whether this replica is in the ISR, according to the last metadata image.
+    pub(super) fn is_in_isr(&self) -> bool {
+        self.inner.lock().isr.contains(&self.local)
+    }
+
+    /// Returns whether the partition has no other replica.
+    pub(super) fn is_sole_replica(&self) -> bool {
+        self.inner.lock().replicas == [self.local]
     }
 
     /// Returns whether every assigned replica is in the ISR, and so has all records below the high watermark.

@@ -273,7 +273,10 @@ impl Partition {
 
     fn read(&self, from: PartitionReadParams, upper: Offset) -> Result<FetchResult, FetchError> {
         let nothing = self.nothing();
-        let read = self.reader.read(from.offset, from.max_bytes, upper, from.min_one)?;
+        let read = self.reader.read(from.offset, from.max_bytes, upper, from.min_one).map_err(|error| match error {
+            ReadError::Corrupt { .. } if self.is_sole_replica() => FetchError::Unrepairable(error),
+            error => error.into(),
+        })?;
         let aborted = match from.read_committed {
             true => self.reader.aborted_in(from.offset, &read.records),
             false => Vec::new(),

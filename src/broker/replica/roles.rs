@@ -18,7 +18,7 @@ use super::link::{BrokerAddressLookup, NetworkLeaderConnector};
 use super::session::FetchLimits;
 use super::shared_state::{IsrChangeRequest, IsrEligibility};
 use super::throttle::ReplicationThrottleRates;
-use super::{IsrState, PartitionSpec, ReplicaManager};
+use super::{IsrState, Partition, PartitionSpec, ReplicaManager};
 
 /// The options for following.
 #[derive(Clone)]
@@ -76,6 +76,7 @@ impl ReplicaManager {
     }
 
     fn apply_one(&self, spec: PartitionSpec) -> Result<(), StorageError> {
+        let _roles = self.role_changes.lock();
         let leads = spec.leader == spec.local;
         let partition = match self.get(&spec.id.topic, spec.id.partition) {
             Some(partition) => partition,
@@ -91,11 +92,16 @@ impl ReplicaManager {
         }
         let partition = self.identify(partition, &spec)?;
         partition.apply(&spec, self.clock.monotonic());
-        match partition.leader_id() {
-            leader if leader == spec.local || leader < 0 => self.fetchers.unfollow(&spec.id),
-            leader => self.fetchers.follow(leader, &partition),
-        }
+        self.update_fetcher(&partition);
         Ok(())
+    }
+
+    /// Starts or stops fetching a partition, according to its role.
+    pub(super) fn update_fetcher(&self, partition: &Arc<Partition>) {
+        match partition.leader_id() {
+            leader if leader == partition.local || leader < 0 => self.fetchers.unfollow(partition.id()),
+            leader => self.fetchers.follow(leader, partition),
+        }
     }
 
     /// Sets which brokers may join the ISR, by id and broker epoch: those that are registered with this epoch, not

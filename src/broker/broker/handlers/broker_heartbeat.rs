@@ -7,6 +7,7 @@
 //!   stopping   its partitions get other leaders first (`metadata/plan/heartbeat.rs`)
 //!   log ends   of partitions without a leader may elect one (`metadata/plan/recovery.rs`)
 //!   full       its partitions go to replicas that have room (`metadata/plan/full_disks.rs`)
+//!   damage     its damaged replicas give up leadership, and are replaced (`metadata/plan/repair.rs`)
 //!   clocks     the response has the median of the times that the brokers report (`clock_skew.rs`)
 
 use strandline_common::ids::Timestamp;
@@ -17,6 +18,7 @@ use strandline_protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, Br
 
 use super::{HandlerOutcome, RequestContext};
 use crate::active_controller::ActiveController;
+use crate::integrity;
 
 pub(super) async fn handle(
     active_controller: &ActiveController,
@@ -50,7 +52,7 @@ pub(super) async fn handle(
         Ok(standing) if standing.may_stop => {
             tracing::info!(broker = id, "a broker has handed over its partitions and is stopping");
             active_controller.end_session(id);
-            respond(standing, None)
+            respond(standing, None, Vec::new())
         }
         Ok(standing) => {
             if changes && !standing.is_fenced && !request.want_shut_down {
@@ -59,6 +61,8 @@ pub(super) async fn handle(
             active_controller.clocks.lock().report(id, request.time_ms, arrived_at);
             active_controller.metadata.has_applied(id, request.current_metadata_offset);
             active_controller.note_heartbeat(id, &context.connection);
+            let reports = request.damaged_replicas.iter().map(integrity::decode_report).collect();
+            let repairs = active_controller.plan_repairs(id, reports).await;
             if !standing.is_fenced {
                 let ends = request.reports_log_ends.then(|| request.log_ends.iter().map(log_end).collect());
                 active_controller.recover_partitions((id, beat.epoch), ends).await;
@@ -67,7 +71,7 @@ pub(super) async fn handle(
             let now = node.socket_clock.monotonic();
             let mut clocks = active_controller.clocks.lock();
             clocks.report(node.id, node.socket_clock.now(), now);
-            respond(standing, clocks.median(now))
+            respond(standing, clocks.median(now), repairs)
         }
         Err(refusal) => refuse(refusal.code),
     }
@@ -84,11 +88,16 @@ fn log_end(end: &ReplicaLogEnd) -> ReportedReplicaLogEnd {
     }
 }
 
-fn respond(standing: plan::BrokerStatus, cluster_time: Option<Timestamp>) -> HandlerOutcome<BrokerHeartbeatResponse> {
+fn respond(
+    standing: plan::BrokerStatus,
+    cluster_time: Option<Timestamp>,
+    repairs: Vec<plan::RepairAction>,
+) -> HandlerOutcome<BrokerHeartbeatResponse> {
     HandlerOutcome::Reply(BrokerHeartbeatResponse {
         is_caught_up: !standing.is_fenced,
         is_fenced: standing.is_fenced,
         should_shut_down: standing.may_stop,
+        repairs: repairs.into_iter().map(integrity::encode_action).collect(),
         cluster_time_ms: cluster_time.unwrap_or(0),
         ..Default::default()
     })

@@ -22,6 +22,7 @@ use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 use strandline_protocol::Str;
 use strandline_protocol::messages::describe_cluster::{CertificateHealth, NodeHealth, VoterHealth};
+use strandline_replica::DamagedReplica;
 use strandline_security::listener::{ListenerSecurity, ServerCertificates};
 use strandline_security::nodes::{self, CertificateHostMonitor};
 
@@ -99,6 +100,7 @@ impl HealthMonitor {
         });
         let voter =
             |(id, silence): &(_, Option<Duration>)| VoterHealth { id: *id, silence_ms: silence.map_or(-1, millis) };
+
         let facts = NodeHealth {
             node_id: node.id,
             controller_id: controller.filter(|_| contact.age <= max_age).unwrap_or(-1),
@@ -119,6 +121,8 @@ impl HealthMonitor {
             standing: self.standing(controller.is_some()),
             max_age_ms: millis(max_age),
             is_full: room.was_full(),
+            damaged: replicas.damaged().iter().map(|replica| self.describe_damage(replica)).collect(),
+            repairing: replicas.repairing(),
             disk_hangs,
             slow_write_ms: replicas.slow_write_time().filter(|_| node.bucket.is_none()).map(millis),
             clock_skew_ms: node.clock_skew_ms(),
@@ -128,6 +132,17 @@ impl HealthMonitor {
             silent_leaders: self.silent_leaders(),
         };
         NodeHealth { problems: problems::of(&facts, &circumstances), ..facts }
+    }
+
+    fn describe_damage(&self, DamagedReplica { partition, damage, obstacle }: &DamagedReplica) -> String {
+        let id = partition.id();
+        let replicas =
+            self.partitions.metadata.read(|image| Some(image.partition(&id.topic, id.partition)?.replicas.len()));
+        match obstacle {
+            _ if replicas == Some(1) => format!("{id}: {}", damage.with_advice()),
+            Some(obstacle) => format!("{id}: {damage}. It cannot be repaired, because {obstacle}"),
+            None => format!("{id}: {damage}. It is repaired automatically once enough healthy replicas are in sync"),
+        }
     }
 
     /// Returns the leaders that have not answered this broker for longer than a session, and that the controller still hears.
@@ -193,7 +208,7 @@ impl HealthMonitor {
     pub(crate) async fn count_strays(&self) {
         let replicas = self.partitions.replicas.clone();
         // A log dir that cannot be listed is a failure of the disk, which is reported as such.
-        if let Some(Ok(strays)) = self.partitions.node.shutdown.blocking(move || replicas.dir().strays()).await {
+        if let Some(Ok(strays)) = self.partitions.node.shutdown.blocking(move || replicas.strays()).await {
             self.strays.store(strays.len(), Ordering::Relaxed);
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A severe problem makes the node not ready. The others are warnings: the node works, and an operator should act.
 
-use strandline_common::ids::NodeId;
+use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_protocol::Str;
 use strandline_protocol::messages::describe_cluster::{HealthProblem, NodeHealth};
 
@@ -23,6 +23,8 @@ pub(super) enum HealthProblemCause {
     DiskHangs,
     CertificateExpired,
     NotServing,
+    LogDamaged,
+    LogRepairing,
     DiskSlow,
     ClockSkew,
     VoterSilent,
@@ -34,7 +36,7 @@ pub(super) enum HealthProblemCause {
 }
 
 impl HealthProblemCause {
-    pub(super) const ALL: [HealthProblemCause; 15] = [
+    pub(super) const ALL: [HealthProblemCause; 17] = [
         HealthProblemCause::StoreUnreachable,
         HealthProblemCause::NoQuorum,
         HealthProblemCause::MetadataBehind,
@@ -42,6 +44,8 @@ impl HealthProblemCause {
         HealthProblemCause::DiskHangs,
         HealthProblemCause::CertificateExpired,
         HealthProblemCause::NotServing,
+        HealthProblemCause::LogDamaged,
+        HealthProblemCause::LogRepairing,
         HealthProblemCause::DiskSlow,
         HealthProblemCause::ClockSkew,
         HealthProblemCause::VoterSilent,
@@ -62,6 +66,8 @@ impl HealthProblemCause {
             HealthProblemCause::DiskHangs => "disk-hangs",
             HealthProblemCause::CertificateExpired => "certificate-expired",
             HealthProblemCause::NotServing => "not-serving",
+            HealthProblemCause::LogDamaged => "log-damaged",
+            HealthProblemCause::LogRepairing => "log-repairing",
             HealthProblemCause::DiskSlow => "disk-slow",
             HealthProblemCause::ClockSkew => "clock-skew",
             HealthProblemCause::VoterSilent => "voter-silent",
@@ -103,6 +109,10 @@ pub(super) struct HealthCheckContext {
     pub(super) max_age_ms: i64,
     pub(super) is_full: bool,
     pub(super) disk_hangs: bool,
+    /// A description of each damaged replica.
+    pub(super) damaged: Vec<String>,
+    /// The replicas that are being fetched again.
+    pub(super) repairing: Vec<TopicPartition>,
     /// The mean duration of the recent slow writes, if the disk is slow.
     pub(super) slow_write_ms: Option<i64>,
     /// How far its clock is ahead of the cluster's.
@@ -166,6 +176,14 @@ fn describe(cause: HealthProblemCause, facts: &NodeHealth, circumstances: &Healt
             ClusterMembershipStatus::WithoutLeader => Some(format!("controller {id} does not know the quorum's leader")),
             ClusterMembershipStatus::Stopping => Some(format!("node {id} is stopping")),
         },
+        HealthProblemCause::LogDamaged => circumstances.damaged.first().map(|first| match circumstances.damaged.len() {
+            1 => format!("node {id} has a damaged replica of {first}"),
+            count => format!("node {id} has {count} damaged replicas, including {first}"),
+        }),
+        HealthProblemCause::LogRepairing => circumstances.repairing.first().map(|first| {
+            let count = circumstances.repairing.len();
+            format!("node {id} is fetching damaged replicas again ({count} in all, including {first}): check the disk of {dir}")
+        }),
         HealthProblemCause::DiskSlow => circumstances.slow_write_ms.map(|millis| {
             format!(
                 "the disk of node {id} is slow: writes to {dir} repeatedly take about {millis} ms, which delays every \

@@ -70,6 +70,10 @@ struct PartitionCounts {
 
 impl LocalPartitions {
     pub(super) fn add_metrics(&self, is_current: bool, samples: &mut MetricSamples) {
+        samples.add(Metric::DamagedReplicas, &[], self.replicas.damaged().len());
+        samples.add(Metric::ReplicaRepairs, &[], self.replicas.repair_count());
+        samples.add(Metric::ScrubbedBytes, &[], self.replicas.scrubbed_bytes());
+
         let (node, default_min_isr) = (self.node.id, self.node.values().get(key::MIN_INSYNC_REPLICAS));
         let is_controller = self.metadata.is_active_controller();
         let mut topics: Vec<TopicMetricsInput> = self.metadata.read(|image| {

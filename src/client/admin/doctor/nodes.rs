@@ -22,6 +22,8 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) -> bo
             "disk-slow" => Code::DiskSlow,
             "clock-skew" => Code::ClockDiffers,
             "store-unreachable" => Code::StoreUnreachable,
+            "log-damaged" => Code::LogDamaged,
+            "log-repairing" => Code::LogRepairing,
             "stray-folders" => Code::StrayFolders,
             cause if cause.starts_with("certificate-") => Code::Certificate,
             _ => Code::NodeNotServing,
@@ -30,7 +32,11 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) -> bo
         let first: String = letters.next().into_iter().flat_map(char::to_uppercase).collect();
         let text = format!("{first}{}.", letters.as_str());
         // Other brokers take over from one that is fenced, so clients do not notice it.
-        if is_severe && code != Code::NodeNotServing { report.problem(code, text) } else { report.warning(code, text) }
+        if is_severe && code != Code::NodeNotServing || code == Code::LogDamaged {
+            report.problem(code, text)
+        } else {
+            report.warning(code, text)
+        }
     }
     let Some(age) = outdated_for else { return true };
     let age = span(i64::try_from(age.as_millis()).unwrap_or(i64::MAX));

@@ -70,6 +70,8 @@ codes! {
     DiskFull "disk-full" "A node's disk is full, so it rejects writes."
     DiskSlow "disk-slow" "A node's disk is slow, which delays writes to every partition that it replicates."
     StoreUnreachable "store-unreachable" "A broker cannot write to its object store, so it cannot acknowledge writes."
+    LogDamaged "log-damaged" "A replica has corrupt or missing records."
+    LogRepairing "log-repairing" "A damaged replica is being fetched again from its leader."
     StrayFolders "stray-folders" "A node has directories that do not belong to any partition."
     Certificate "certificate" "A node's certificate is unusable, has expired, or will expire within 30 days."
     ClockDiffers "clock-differs" "A broker's clock differs from its peers', or the controller's from this host's."

@@ -24,6 +24,26 @@ message! {
         is_full: bool [0+] tag 10002,
         /// Not Kafka's: its wall clock time; 0 from earlier releases.
         time_ms: i64 [0+] tag 10003,
+        /// Not Kafka's: its replicas that have corrupt or missing records.
+        damaged_replicas: Vec<ReplicaDamage> [0+] tag 10004,
+    }
+
+    /// A replica that has corrupt or missing records.
+    ReplicaDamage {
+        topic_id: Uuid,
+        partition_index: i32,
+        /// The replica does not fetch in later leader epochs until it has a decision.
+        max_fetch_epoch: i32,
+        can_replace: bool,
+        /// The first surviving offset if only the oldest segments are missing, otherwise -1.
+        missing_before: i64,
+    }
+
+    /// What a broker must do with a damaged replica.
+    ReplicaRepair {
+        /// The leader epoch in which to set the log aside; -1 to keep it.
+        replace_in_epoch: i32,
+        accept_missing_start: bool,
     }
 
     /// Where the log of a replica ends.
@@ -46,5 +66,7 @@ message! {
         should_shut_down: bool,
         /// Not Kafka's: the median wall clock time of the cluster's nodes; 0 if unknown.
         cluster_time_ms: i64 [0+] tag 10000,
+        /// Not Kafka's: a decision for each of the request's damaged replicas.
+        repairs: Vec<ReplicaRepair> [0+] tag 10001,
     }
 }

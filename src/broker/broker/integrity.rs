@@ -1,0 +1,144 @@
+//! The background tasks that keep a broker's logs intact: scrubbing them, and reporting and repairing their damage.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_common::ids::{TopicPartition, Uuid};
+use strandline_config::broker as key;
+use strandline_metadata::plan::{DamageReport, RepairAction};
+use strandline_protocol::messages::broker_heartbeat::{ReplicaDamage, ReplicaRepair};
+use strandline_replica::{DamagedReplica, ScrubPass};
+
+use super::lifecycle::BrokerLifecycle;
+use super::partitions::LocalPartitions;
+
+const TICK: Duration = Duration::from_secs(1);
+/// The delay before the first scrub, so that it does not compete with startup.
+const FIRST_SCRUB_DELAY: Duration = Duration::from_secs(60);
+/// The most bytes that the scrub reads in a second, so that a step does not delay a shutdown.
+const MAX_SCRUB_STEP_BYTES: u64 = 1 << 30;
+
+/// Starts the tasks.
+pub(super) fn start(partitions: &Arc<LocalPartitions>, lifecycle: &Arc<BrokerLifecycle>) {
+    let shutdown = &partitions.node.shutdown;
+    shutdown.spawn(watch_for_damage(partitions.clone(), lifecycle.clone()));
+    // An object store verifies its own disks.
+    if partitions.node.bucket.is_none() {
+        shutdown.spawn(scrub(partitions.clone()));
+    }
+}
+
+/// Expires the trust in recently verified bytes, reports damage promptly, and completes repairs.
+async fn watch_for_damage(partitions: Arc<LocalPartitions>, lifecycle: Arc<BrokerLifecycle>) {
+    let LocalPartitions { node, metadata, replicas, .. } = &*partitions;
+    let finishing = Arc::new(tokio::sync::Mutex::new(()));
+    loop {
+        replicas.dir().handles().integrity().tick();
+        if node.shutdown.unless_begun(node.socket_clock.sleep(TICK)).await.is_none() {
+            return;
+        }
+        if !replicas.may_have_repairs() || !metadata.has_joined() {
+            continue;
+        }
+
+        if !replicas.damaged().is_empty() {
+            lifecycle.hurry_heartbeat();
+        }
+        // A slow disk must not stop the ticks.
+        if let Ok(permit) = finishing.clone().try_lock_owned() {
+            let replicas = replicas.clone();
+            let shutdown = node.shutdown.clone();
+            node.shutdown.spawn(async move {
+                if let Some(Err(error)) = shutdown.blocking(move || replicas.finish_repairs()).await {
+                    tracing::warn!(%error, "could not finish the repair of a damaged log");
+                }
+                drop(permit);
+            });
+        }
+    }
+}
+
+async fn scrub(partitions: Arc<LocalPartitions>) {
+    let node = &partitions.node;
+    let started_at = node.socket_clock.monotonic();
+    let mut last_pass_at = None;
+    let mut pass = None;
+
+    while node.shutdown.unless_begun(node.socket_clock.sleep(TICK)).await.is_some() {
+        let now = node.socket_clock.monotonic();
+        let rate = node.values().get(key::LOG_SCRUB_BYTES_PER_SECOND).unsigned_abs();
+        let interval = Duration::from_millis(node.values().get(key::LOG_SCRUB_INTERVAL_MS).unsigned_abs());
+        let due = last_pass_at.map_or(started_at + interval.min(FIRST_SCRUB_DELAY), |at| at + interval);
+        if rate == 0 || !partitions.metadata.has_joined() || (pass.is_none() && now < due) {
+            continue;
+        }
+
+        if pass.is_none() {
+            last_pass_at = Some(now);
+        }
+        let partitions = partitions.clone();
+        pass = node.shutdown.blocking(move || partitions.scrub_step(pass, rate)).await.flatten();
+    }
+}
+
+impl LocalPartitions {
+    /// Continues a pass, or starts one. Returns it unless it is complete.
+    fn scrub_step(&self, pass: Option<ScrubPass>, budget: u64) -> Option<ScrubPass> {
+        let mut pass = pass.unwrap_or_else(|| {
+            let spec = |id: &TopicPartition| self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
+            self.replicas.open_stored(|id| spec(id).filter(|_| !self.node.shutdown.has_begun()));
+            ScrubPass::new(&self.replicas, u128::from_be_bytes(Uuid::random().0) as usize)
+        });
+
+        pass.step(&self.replicas, budget.min(MAX_SCRUB_STEP_BYTES));
+        (!pass.is_complete()).then_some(pass)
+    }
+
+    /// Carries out the controller's decisions, which are in the order of `damaged`. A controller of an earlier release sends
+    /// none.
+    pub(super) fn repair(&self, damaged: &[DamagedReplica], repairs: &[ReplicaRepair]) {
+        for (index, DamagedReplica { partition, .. }) in damaged.iter().enumerate() {
+            let id = partition.id();
+            let action = repairs.get(index).map_or(RepairAction::Keep, decode_action);
+            let current = || self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
+            if let Err(error) = self.replicas.repair(partition, action, current) {
+                tracing::error!(partition = %id, %error, "could not repair a damaged log");
+            }
+        }
+    }
+}
+
+pub(super) fn encode_report(report: DamageReport) -> ReplicaDamage {
+    ReplicaDamage {
+        topic_id: report.topic_id,
+        partition_index: report.partition,
+        max_fetch_epoch: report.max_fetch_epoch,
+        can_replace: report.can_replace,
+        missing_before: report.missing_before.unwrap_or(-1),
+    }
+}
+
+pub(super) fn decode_report(damage: &ReplicaDamage) -> DamageReport {
+    DamageReport {
+        topic_id: damage.topic_id,
+        partition: damage.partition_index,
+        max_fetch_epoch: damage.max_fetch_epoch,
+        can_replace: damage.can_replace,
+        missing_before: Some(damage.missing_before).filter(|offset| *offset >= 0),
+    }
+}
+
+pub(super) fn encode_action(action: RepairAction) -> ReplicaRepair {
+    ReplicaRepair {
+        replace_in_epoch: if let RepairAction::Replace(epoch) = action { epoch } else { -1 },
+        accept_missing_start: action == RepairAction::AcceptMissingStart,
+    }
+}
+
+fn decode_action(repair: &ReplicaRepair) -> RepairAction {
+    match repair.replace_in_epoch {
+        epoch @ 0.. => RepairAction::Replace(epoch),
+        _ if repair.accept_missing_start => RepairAction::AcceptMissingStart,
+        _ => RepairAction::Keep,
+    }
+}

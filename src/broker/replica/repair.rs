@@ -1,0 +1,287 @@
+//! Repairs a damaged replica by treating it as a lost one: its log is set aside, and fetched again from the leader.
+//!
+//! The controller decides when that is safe (`metadata/plan/repair.rs`). The old directory is renamed to
+//! `TOPIC-PARTITION.damaged_HIGHWATERMARK_UNIQUE-stray`, and is deleted only when the new log is in sync.
+//!
+//! Crash: before the rename, the damage is found and reported again. After it, the replica is an empty follower outside the
+//! ISR, and the name of the old directory says when it may be deleted.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_log::{Damage, Log, LogDir, StorageError, partition_metadata};
+use strandline_metadata::plan::{DamageReport, RepairAction};
+
+use super::{Partition, PartitionSpec, ReplicaManager};
+
+/// A replica that needs more repairs than this within [`REPAIR_WINDOW`] needs a new disk.
+const MAX_REPAIRS: usize = 3;
+const REPAIR_WINDOW: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The repairs of a broker's replicas.
+#[derive(Debug, Default)]
+pub(super) struct ReplicaRepairs {
+    set_aside: Mutex<Vec<SetAsideLog>>,
+    /// When each partition's repairs began.
+    started: Mutex<HashMap<TopicPartition, Vec<Duration>>>,
+}
+
+/// A damaged log whose replacement is not in sync yet.
+#[derive(Debug, Clone)]
+struct SetAsideLog {
+    path: PathBuf,
+    topic_id: Uuid,
+    partition: i32,
+    high_watermark: Offset,
+}
+
+/// A replica of this broker that has damage.
+#[derive(Debug, Clone)]
+pub struct DamagedReplica {
+    /// The replica.
+    pub partition: Arc<Partition>,
+    /// Its first damaged range.
+    pub damage: Damage,
+    /// Why this broker cannot fetch a new copy, and what to do about it.
+    pub obstacle: Option<&'static str>,
+}
+
+impl ReplicaRepairs {
+    /// Finds the repairs that an earlier run has left unfinished.
+    pub(super) fn load(dir: &LogDir) -> Result<ReplicaRepairs, StorageError> {
+        let parse = |path: PathBuf| {
+            let (id, suffix) = path.file_name()?.to_str()?.rsplit_once('.')?;
+            let partition = id.rsplit_once('-')?.1.parse().ok()?;
+            let high_watermark = suffix.strip_prefix("damaged_")?.split_once('_')?.0.parse().ok()?;
+            let topic_id = partition_metadata::read(dir.handles().fs().as_ref(), &path).ok()??;
+            Some(SetAsideLog { path, topic_id, partition, high_watermark })
+        };
+        let set_aside = dir.strays()?.into_iter().filter_map(parse).collect();
+        Ok(ReplicaRepairs { set_aside: Mutex::new(set_aside), started: Mutex::default() })
+    }
+}
+
+impl DamagedReplica {
+    /// Returns the report for the controller. The replica then fetches in no later leader epoch until it has a decision.
+    pub fn report(&self) -> DamageReport {
+        let partition = &self.partition;
+        let max_fetch_epoch = *partition.max_fetch_epoch.lock().get_or_insert_with(|| {
+            tracing::error!(partition = %partition.id(), "found a damaged log: {}", self.damage);
+            partition.leader_epoch()
+        });
+
+        DamageReport {
+            topic_id: partition.topic_id(),
+            partition: partition.id().partition,
+            max_fetch_epoch,
+            can_replace: self.obstacle.is_none(),
+            missing_before: partition.reader.missing_before(),
+        }
+    }
+}
+
+impl Partition {
+    /// Returns whether fetching in the current leader epoch would break the promise in a [`DamageReport`].
+    pub(super) fn awaits_repair_decision(&self) -> bool {
+        self.max_fetch_epoch.lock().is_some_and(|max| self.leader_epoch() > max)
+    }
+}
+
+/// Advances the log start offset past missing oldest segments, which no other replica has.
+pub(super) fn accept_missing_start(log: &mut Log) -> Result<(), StorageError> {
+    if let Some(Damage { path, offsets, .. }) = log.accept_missing_start()? {
+        tracing::warn!(
+            partition = %log.partition(),
+            "{} is missing, and no other replica has offsets {} to {}: treating them as deleted",
+            path.display(),
+            offsets.start,
+            offsets.end - 1
+        );
+    }
+    Ok(())
+}
+
+impl ReplicaManager {
+    /// Returns the damaged replicas, in order. Does not wait for the disk.
+    pub fn damaged(&self) -> Vec<DamagedReplica> {
+        if !self.dir.handles().integrity().has_found_damage() {
+            return Vec::new();
+        }
+
+        let mut damaged = Vec::new();
+        for partition in self.all_open() {
+            if let Some(damage) = partition.reader.damage().into_iter().next() {
+                damaged.push(DamagedReplica { obstacle: self.repair_obstacle(&partition), partition, damage });
+            }
+        }
+        damaged.sort_by(|a, b| a.partition.id().cmp(b.partition.id()));
+        damaged
+    }
+
+    fn repair_obstacle(&self, partition: &Partition) -> Option<&'static str> {
+        let now = self.clock.monotonic();
+        let started = self.repairs.started.lock();
+        let recent = started.get(partition.id()).into_iter().flatten().filter(|at| now < **at + REPAIR_WINDOW);
+
+        if recent.count() >= MAX_REPAIRS {
+            Some("it has already been repaired three times in a day: replace the disk")
+        } else if !self.shared_state.disks.has_room_for(partition.size()) {
+            Some("the disk has no room for a second copy: free up space")
+        } else {
+            None
+        }
+    }
+
+    /// Returns the replicas that are being fetched again.
+    pub fn repairing(&self) -> Vec<TopicPartition> {
+        self.unfinished_repairs().into_iter().map(|(partition, _)| partition.id().clone()).collect()
+    }
+
+    /// Returns the directories that were set aside, except those that a repair will delete.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn strays(&self) -> Result<Vec<PathBuf>, StorageError> {
+        let mut strays = self.dir.strays()?;
+        let repairs = self.unfinished_repairs();
+        strays.retain(|path| repairs.iter().all(|(_, old)| old.path != *path));
+        Ok(strays)
+    }
+
+    /// Returns how many repairs have begun since startup.
+    pub fn repair_count(&self) -> usize {
+        self.repairs.started.lock().values().map(Vec::len).sum()
+    }
+
+    fn unfinished_repairs(&self) -> Vec<(Arc<Partition>, SetAsideLog)> {
+        let set_aside = self.repairs.set_aside.lock().clone();
+        if set_aside.is_empty() {
+            return Vec::new();
+        }
+
+        let keyed = |partition: Arc<Partition>| ((partition.topic_id(), partition.id().partition), partition);
+        let open: HashMap<_, _> = self.all_open().into_iter().map(keyed).collect();
+        set_aside.into_iter().filter_map(|old| Some((open.get(&(old.topic_id, old.partition))?.clone(), old))).collect()
+    }
+
+    /// Carries out the controller's decision about a damaged replica. `current` reads the partition's state from the
+    /// image. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn repair(
+        &self,
+        partition: &Arc<Partition>,
+        action: RepairAction,
+        current: impl FnOnce() -> Option<PartitionSpec>,
+    ) -> Result<(), StorageError> {
+        let id = partition.id();
+        let _roles = self.role_changes.lock();
+        let _claim = self.openings.claim(id);
+        if self.get(&id.topic, id.partition).is_none_or(|open| !Arc::ptr_eq(&open, partition)) {
+            return Ok(());
+        }
+
+        match action {
+            RepairAction::Replace(epoch) => {
+                let has_kept_promise = partition.max_fetch_epoch.lock().is_some_and(|max| max < epoch);
+                let is_current =
+                    |spec: &PartitionSpec| spec.topic_id == partition.topic_id() && spec.leader_epoch == epoch;
+                match current().filter(is_current) {
+                    Some(spec) if has_kept_promise && !spec.isr.contains(&spec.local) => self.replace(partition, &spec),
+                    // The next heartbeat gets a new decision.
+                    _ => Ok(()),
+                }
+            }
+            RepairAction::Keep => {
+                self.resume_fetching(partition, Some(partition.leader_epoch()));
+                // The manifest remembers the damage across a crash.
+                partition.with_log(Log::save_manifest)
+            }
+            RepairAction::AcceptMissingStart => {
+                self.resume_fetching(partition, Some(partition.leader_epoch()));
+                partition.with_log(accept_missing_start)
+            }
+        }
+    }
+
+    fn resume_fetching(&self, partition: &Arc<Partition>, max_fetch_epoch: Option<LeaderEpoch>) {
+        let was_waiting = partition.awaits_repair_decision();
+        *partition.max_fetch_epoch.lock() = max_fetch_epoch;
+
+        if was_waiting {
+            self.fetchers.unfollow(partition.id());
+            self.update_fetcher(partition);
+        }
+    }
+
+    fn replace(&self, partition: &Partition, spec: &PartitionSpec) -> Result<(), StorageError> {
+        debug_assert!(spec.leader >= 0 && !spec.isr.contains(&spec.local), "another replica has the committed records");
+
+        let id = partition.id();
+        let high_watermark = partition.high_watermark();
+        let name = format!("{id}.damaged_{high_watermark}_{:032x}-stray", u128::from_be_bytes(Uuid::random().0));
+        // A directory's name has at most 255 bytes.
+        let path = self.root().join(&name[name.len().saturating_sub(255)..]);
+
+        self.fetchers.unfollow(id);
+        partition.retire();
+        partition.with_log(|log| self.dir.move_log(log, path.clone()))?;
+        if let Some(partitions) = self.open.write().get_mut(&id.topic) {
+            partitions.remove(&id.partition);
+        }
+
+        tracing::warn!(partition = %id, path = %path.display(), "set a damaged log aside: fetching it again from broker {}", spec.leader);
+        let old = SetAsideLog { path, topic_id: spec.topic_id, partition: id.partition, high_watermark };
+        self.repairs.set_aside.lock().push(old);
+        self.repairs.started.lock().entry(id.clone()).or_default().push(self.clock.monotonic());
+        self.cleaner.forget(partition);
+
+        // Pending deletions refer to file names that the new log will use.
+        self.empty_trash(Timestamp::MAX);
+        self.dir.handles().fs().sync_dir(self.root()).map_err(StorageError::io("syncing", self.root()))?;
+        self.update_fetcher(&self.open_claimed(spec, None)?);
+        Ok(())
+    }
+
+    /// Returns whether [`ReplicaManager::finish_repairs`] may have work to do.
+    pub fn may_have_repairs(&self) -> bool {
+        self.dir.handles().integrity().has_found_damage() || !self.repairs.set_aside.lock().is_empty()
+    }
+
+    /// Deletes the logs whose replacements are in sync, and resumes replicas whose damage has been deleted or truncated.
+    /// Call it regularly, once the metadata is current. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn finish_repairs(&self) -> Result<(), StorageError> {
+        for partition in self.all_open().iter().filter(|partition| partition.max_fetch_epoch.lock().is_some()) {
+            let _roles = self.role_changes.lock();
+            if partition.reader.damage().is_empty() && !partition.is_closed() {
+                self.resume_fetching(partition, None);
+            }
+        }
+
+        for (partition, old) in self.unfinished_repairs() {
+            let has_caught_up = partition.is_in_isr() && partition.high_watermark() >= old.high_watermark;
+            if !has_caught_up || !partition.reader.damage().is_empty() {
+                continue;
+            }
+
+            let job = partition.with_log(|log| log.flush_job());
+            if let Some(result) = job.map(|job| job.run()) {
+                partition.with_log(|log| log.flushed(result, self.clock.now()).and_then(|()| log.save_manifest()))?;
+            }
+            if self.dir.strays()?.contains(&old.path) {
+                self.dir.remove_folder(&old.path)?;
+            }
+            self.repairs.set_aside.lock().retain(|other| other.path != old.path);
+            tracing::info!(partition = %partition.id(), "repaired a damaged log: the replica is in sync again");
+        }
+        Ok(())
+    }
+}
