@@ -14,7 +14,7 @@ use strandline_log::fs::strict::WindowsRulesFs;
 use strandline_log::fs::watched::ErrorReportingFs;
 use strandline_log::{FileCache, LogConfig, LogDir, ReadError};
 use strandline_metadata::MetadataImage;
-use strandline_metadata::plan::{self, BrokerHeartbeatState, NewBrokerRegistration};
+use strandline_metadata::plan::{self, BrokerHeartbeatState, NewBrokerRegistration, RepairAction};
 use strandline_protocol::ErrorCode;
 use strandline_record::batches;
 use strandline_replica::{
@@ -36,13 +36,17 @@ pub(super) enum Message {
     Fetched { from: NodeId, to: NodeId, at: FetchPosition, answer: Answer },
     AlterIsr { from: NodeId, epoch: i64, request: IsrChangeRequest },
     Granted { to: NodeId, id: TopicPartition, answer: Result<IsrState, ErrorCode> },
+    Repair { to: NodeId, partition: Arc<Partition>, action: RepairAction },
 }
 
 impl Message {
     /// Returns the broker that receives the message.
     fn to(&self) -> NodeId {
         match self {
-            Message::Fetch { to, .. } | Message::Fetched { to, .. } | Message::Granted { to, .. } => *to,
+            Message::Fetch { to, .. }
+            | Message::Fetched { to, .. }
+            | Message::Granted { to, .. }
+            | Message::Repair { to, .. } => *to,
             Message::AlterIsr { .. } => CONTROLLER,
         }
     }
@@ -61,7 +65,7 @@ pub(super) struct Up {
     /// Whether a write to its disk has failed.
     pub(super) failed: Arc<AtomicBool>,
     isr_requests: tokio::sync::mpsc::UnboundedReceiver<IsrChangeRequest>,
-    image: MetadataImage,
+    pub(super) image: MetadataImage,
     /// How much of the metadata log it has applied.
     applied: usize,
     pub(super) incarnation: Uuid,
@@ -72,7 +76,7 @@ pub(super) struct Up {
     /// Whether it waits for a controlled shutdown.
     pub(super) leaving: bool,
     /// The position of its next fetch; `None` while a fetch is in flight, or before the first one.
-    position: Option<FetchPosition>,
+    pub(super) position: Option<FetchPosition>,
     /// How many more of its turns it waits before it sends its fetch again.
     pub(super) patience: usize,
     /// The coordinator of the group, while the broker leads and after the first request to it.
@@ -184,6 +188,7 @@ impl World {
                 Ok((_, records)) => Ok(records),
                 Err(refusal) => panic!("a heartbeat of {id} is refused: {refusal:?}"),
             });
+            self.report_damage(id);
             self.report_log_end(id, epoch);
             let may_stop = self.controllers.image.broker(id).is_some_and(|known| known.fenced);
             // If no broker takes over, it is stopped all the same, sooner or later.
@@ -376,6 +381,8 @@ impl World {
         let position = match done {
             Ok(position) => Some(position),
             Err(FollowerAppendError::Overtaken) => None,
+            // A damaged segment is not truncated.
+            Err(_) if !partition.log_reader().damage().is_empty() => None,
             Err(FollowerAppendError::Refused(error)) => {
                 self.trace(|| format!("{id} cannot follow at {at:?}: {error}"));
                 None
@@ -413,6 +420,7 @@ impl World {
                     up.manager.isr_answered(&id, answer);
                 }
             }
+            Message::Repair { to, partition, action } => self.repair(to, &partition, action),
             Message::Fetch { .. } | Message::Fetched { .. } => {}
         }
     }
@@ -436,7 +444,12 @@ fn begins_before(data: &LeaderFetchData, at: &FetchPosition) -> bool {
     batches(&data.records).next().is_some_and(|batch| batch.unwrap().base_offset() < at.offset)
 }
 
-fn spec(image: &MetadataImage, local: NodeId, min_in_sync_replicas: i32, config: LogConfig) -> Option<PartitionSpec> {
+pub(super) fn spec(
+    image: &MetadataImage,
+    local: NodeId,
+    min_in_sync_replicas: i32,
+    config: LogConfig,
+) -> Option<PartitionSpec> {
     let topic = image.topic(TOPIC)?;
     let partition = topic.partitions.first()?;
     Some(PartitionSpec {

@@ -29,7 +29,12 @@ impl World {
     /// Checks that the logs agree, that offsets and sequences have no gaps, and that no acknowledged record is lost.
     pub(super) fn check_logs(&mut self) {
         self.check_commits();
-        let logs: Vec<Held> = NODES.iter().filter_map(|id| Some(Held::of(*id, &*self.partition(*id)?))).collect();
+        let logs: Vec<Held> =
+            NODES.iter().filter_map(|id| Some(Held::of(*id, &*self.partition(*id)?, &self.readable))).collect();
+        for id in NODES.into_iter().filter(|id| !self.corrupted.contains(id)) {
+            let damage = self.partition(id).and_then(|partition| partition.log_reader().damage().pop());
+            assert!(damage.is_none(), "{id} reports that it lacks records, although its disk is sound: {damage:?}");
+        }
         for log in &logs {
             let Held { id, start, end, .. } = log;
             assert_eq!(log.start + offset(log.values.len()), *end, "{id} lacks offsets before its end");
@@ -88,6 +93,7 @@ impl World {
             && partition.eligible.is_empty()
             && partition.last_known_eligible.is_empty()
             && !partition.recovering
+            && self.corrupted.is_empty()
             && all.len() == partition.replicas.len()
             && NODES.iter().all(is_gone)
             && all.iter().all(|it| it.log_end_offset() == all[0].log_end_offset())
@@ -121,9 +127,9 @@ struct Held {
 }
 
 impl Held {
-    fn of(id: NodeId, partition: &Partition) -> Held {
+    fn of(id: NodeId, partition: &Partition, committed: &[String]) -> Held {
         let (start, end, mark) = (partition.log_start_offset(), partition.log_end_offset(), partition.high_watermark());
-        Held { id, start, end, mark, values: values(partition) }
+        Held { id, start, end, mark, values: values(partition, committed) }
     }
 
     /// Returns the records at these offsets, as far as the log has them.
@@ -133,13 +139,22 @@ impl Held {
     }
 }
 
-/// Returns the values of a log's records, as far as it can be read.
-fn values(partition: &Partition) -> Vec<String> {
+/// Returns the values of a log's records, as far as it can be read. `committed` supplies those that it reports as damaged.
+fn values(partition: &Partition, committed: &[String]) -> Vec<String> {
     let reader = partition.log_reader();
     let (mut offset, mut values) = (reader.log_start_offset(), Vec::new());
-    while let Ok(read) = reader.read(offset, 1 << 20, Offset::MAX, true)
-        && !read.records.is_empty()
-    {
+    loop {
+        let Ok(read) = reader.read(offset, 1 << 20, Offset::MAX, true) else {
+            let Some(damage) = reader.damage().into_iter().find(|damage| damage.offsets.contains(&offset)) else {
+                break;
+            };
+            values.extend_from_slice(committed.get(places(&(offset..damage.offsets.end))).unwrap_or_default());
+            offset = damage.offsets.end;
+            continue;
+        };
+        if read.records.is_empty() {
+            break;
+        }
         for batch in batches(&read.records) {
             let batch = batch.unwrap_or_else(|error| unreadable(offset, &error));
             let body = batch.body(1 << 20).unwrap_or_else(|error| unreadable(offset, &error));

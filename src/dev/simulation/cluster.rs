@@ -154,6 +154,12 @@ pub(super) fn topic_id(topic: &str) -> Uuid {
     Uuid([topic.bytes().fold(7, u8::wrapping_add); 16])
 }
 
+/// Returns whether a coordinator can be loaded from its partition.
+fn can_load<C: Coordinator>(partition: &Partition) -> bool {
+    let none: [(&str, &str); 0] = [];
+    load(partition, partition.leader_epoch(), &mut C::configured(&ConfigValues::broker(none).unwrap().0)).is_ok()
+}
+
 /// Loads a coordinator from its partition.
 pub(super) fn coordinator<C: Coordinator>(
     partition: Arc<Partition>,
@@ -278,6 +284,29 @@ impl Cluster {
             markers.retain(|_| self.chance(50));
             self.markers = markers;
         }
+    }
+
+    /// Corrupts a byte in a copy of `__transaction_state`, and checks that this replica reports the damage instead of loading
+    /// a coordinator. The intact replica must be started next.
+    pub(super) fn corrupt_transaction_state(&mut self) {
+        let index = self.transaction_coordinator();
+        let Some(partition) = self.brokers[index].partition().filter(|partition| partition.size() > 0) else { return };
+        let now = self.now();
+        partition.with_log(|log| log.flush(now).and_then(|()| log.save_manifest())).unwrap();
+        let segments = partition.with_log(|log| log.segment_infos(now)).unwrap();
+        let segment = segments[self.one_of(segments.len())];
+        let position = self.one_of(segment.bytes as usize);
+
+        let intact = &self.brokers[index];
+        let fs = Arc::new(intact.fs.crash(intact.fs.operations(), &mut |count| count - 1));
+        fs.damage(Path::new(&format!("/data/{}/{:020}.log", intact.id, segment.start)), position);
+        let mut damaged = Broker { fs, epoch: intact.epoch, ..Broker::new(&intact.id.topic, 0) };
+        assert!(
+            !can_load::<TxnCoordinatorShard>(&damaged.start(&self.clock)),
+            "byte {position} of {segment:?} was ignored"
+        );
+        assert_eq!(damaged.manager().unwrap().damaged().len(), 1);
+        self.kill(index);
     }
 
     fn token(&mut self) -> ReplyToken {

@@ -88,30 +88,37 @@ impl World {
         self.committer.next += 1;
         self.committer.waits = Some((offset, node));
         let token = ReplyToken(u64::try_from(offset).unwrap());
-        let step = self.coordinate(node).groups.commit(token.into(), request(offset), now);
+        let Some(coordinator) = self.coordinate(node) else { return };
+        let step = coordinator.groups.commit(token.into(), request(offset), now);
         self.take_step(node, step);
     }
 
-    /// Returns the coordinator on a broker that considers itself the leader. Loads it if necessary.
-    fn coordinate(&mut self, node: NodeId) -> &mut Coordinator {
+    /// Returns the coordinator on a broker that considers itself the leader. Loads it if necessary, which fails if
+    /// the log is damaged.
+    fn coordinate(&mut self, node: NodeId) -> Option<&mut Coordinator> {
         let (partition, now, wrong) = (self.partition(node).unwrap(), self.wall(node), self.wrong);
         let epoch = partition.leader_epoch();
-        self.up(node).unwrap().coordinator.get_or_insert_with(|| {
+        let coordinator = &mut self.up(node).unwrap().coordinator;
+        if coordinator.is_none() {
             let none: [(&str, &str); 0] = [];
             let mut groups =
                 GroupCoordinatorShard::new(GroupCoordinatorConfig::new(&ConfigValues::broker(none).unwrap().0));
-            match wrong {
+            let loaded = match wrong {
                 Wrong::LoadsWhatIsShown => replay(&partition, partition.high_watermark(), &mut groups),
                 _ => load(&partition, epoch, &mut groups),
+            };
+            if loaded.is_err() && !partition.log_reader().damage().is_empty() {
+                return None;
             }
-            .unwrap();
+            loaded.unwrap();
             assert_eq!(
                 groups.on_loaded(0, now),
                 GroupCoordinatorResult::default(),
                 "a group without members does not wait"
             );
-            Coordinator { groups, partition, epoch, under_way: VecDeque::new(), written: -1 }
-        })
+            *coordinator = Some(Coordinator { groups, partition, epoch, under_way: VecDeque::new(), written: -1 });
+        }
+        coordinator.as_mut()
     }
 
     /// Drops a coordinator whose broker no longer leads, or leads in another epoch.
@@ -181,7 +188,8 @@ impl World {
     pub(super) fn check_commits(&mut self) {
         let Some((offset, _)) = self.committer.committed else { return };
         for node in NODES.into_iter().filter(|node| self.truly_leads(*node)).collect::<Vec<_>>() {
-            let fetched = self.coordinate(node).groups.fetch_offsets(GROUP, &OffsetFetchSelection::All);
+            let Some(coordinator) = self.coordinate(node) else { continue };
+            let fetched = coordinator.groups.fetch_offsets(GROUP, &OffsetFetchSelection::All);
             let found = fetched.first().and_then(|(_, partitions)| partitions[0].1.as_ref()).map(|it| it.offset);
             assert!(found >= Some(offset), "{offset} was committed, and {node}, where it is {found:?}, lacks it");
         }

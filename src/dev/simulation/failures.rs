@@ -126,7 +126,7 @@ impl World {
             self.trace(|| format!("its power is lost after {} of {} writes", at - from, to - from));
             self.nodes.get_mut(&id).unwrap().stopped = None;
             self.lose_power(id, at);
-        } else if stopped.is_some() && self.chance(30) {
+        } else if stopped.is_some() && self.corrupted.is_empty() && self.chance(30) {
             self.trace(|| "its power is lost after that".to_owned());
             self.cut_disk(id, to);
         }

@@ -36,6 +36,7 @@
 //! | it loses its disk | and starts with an empty one |
 //! | all brokers end at once | stopped or killed, and one may lose power or its disk |
 //! | its disk is full | from the middle of some write on. The broker stops, and has free space when it starts again |
+//! | its disk corrupts a segment | in runs of their own: see [`corruption`]. No other run may report damage |
 //! | it is slow | it performs a tenth of its work, and is removed from the ISR for it |
 //! | its clock jumps | forward by seconds, or the wall clock by hours and back |
 //! | links are cut | in one direction or both, including those to the controller. Messages are lost, late, and out of order |
@@ -57,6 +58,7 @@ mod clients;
 mod cluster;
 mod commits;
 mod controllers;
+mod corruption;
 mod failures;
 mod housekeeping;
 mod moves;
@@ -118,6 +120,8 @@ struct World {
     keeps_eligible: bool,
     /// Brokers that lost power but may still count as in sync or eligible, with their broker epochs at that time.
     damaged: BTreeMap<NodeId, i64>,
+    /// Brokers whose corrupted log has not been set aside yet.
+    corrupted: BTreeSet<NodeId>,
     /// The rule that is broken on purpose.
     wrong: Wrong,
     seen: Seen,
@@ -165,6 +169,9 @@ struct Seen {
     /// replica was eligible.
     eligible_led: usize,
     longest_led: usize,
+    repaired: usize,
+    corrupted_two: usize,
+    interrupted_repairs: usize,
 }
 
 impl std::ops::AddAssign for Seen {
@@ -180,6 +187,9 @@ impl std::ops::AddAssign for Seen {
         self.cancelled += more.cancelled;
         self.eligible_led += more.eligible_led;
         self.longest_led += more.longest_led;
+        self.repaired += more.repaired;
+        self.corrupted_two += more.corrupted_two;
+        self.interrupted_repairs += more.interrupted_repairs;
     }
 }
 
@@ -203,6 +213,7 @@ impl World {
             log,
             keeps_eligible,
             damaged: BTreeMap::new(),
+            corrupted: BTreeSet::new(),
             wrong,
             seen: Seen::default(),
             story: Vec::new(),
@@ -294,6 +305,7 @@ impl World {
             957..=959 => self.prefer_leader(),
             960..=961 => self.ask_to_stop(id),
             962..=969 => self.keep_house(id),
+            970..=974 | 989..=991 | 1_013 if !self.corrupted.is_empty() => {}
             970..=971 => self.delete_records(),
             972..=974 => self.reassign(),
             975..=982 => self.leap(id),

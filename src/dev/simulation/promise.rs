@@ -41,6 +41,9 @@ use super::{MIN_IN_SYNC, NODES, TOPIC, World};
 impl World {
     /// Returns whether a broker may fall, with or without a power loss, without losing acknowledged records.
     pub(super) fn may_fall(&self, id: NodeId, power: bool) -> bool {
+        if power && !self.corrupted.is_empty() {
+            return false;
+        }
         if !self.keeps_eligible {
             return !power || self.are_all_in_place();
         }
@@ -91,7 +94,7 @@ impl World {
     }
 
     /// Returns whether all brokers are running and in sync, and the controller knows it.
-    fn are_all_in_place(&self) -> bool {
+    pub(super) fn are_all_in_place(&self) -> bool {
         let image = &self.controllers.image;
         let in_sync = &image.partition(TOPIC, 0).unwrap().isr;
         let in_place = |node: NodeId| {

@@ -4,6 +4,11 @@ use super::{STEPS, Seen, WEATHER, World, Wrong, number};
 
 /// Runs a seed, and returns what happened in it.
 fn run(seed: u64, wrong: Wrong, aloud: bool) -> Seen {
+    run_with(seed, wrong, aloud, |_| {})
+}
+
+/// As [`run`], and regularly injects additional `faults`.
+fn run_with(seed: u64, wrong: Wrong, aloud: bool, faults: fn(&mut World)) -> Seen {
     let mut world = World::new(seed, wrong);
     if aloud {
         world.story.reserve(STEPS);
@@ -17,6 +22,7 @@ fn run(seed: u64, wrong: Wrong, aloud: bool) -> Seen {
             world.live(calm);
             if step % 20 == 0 {
                 world.check_logs();
+                faults(&mut world);
             }
         }
         world.heal();
@@ -59,6 +65,25 @@ fn simulation() {
             "something hardly ever comes about in {seeds} seeds: {seen:?}"
         );
     }
+}
+
+#[test]
+fn corrupted_replicas_are_repaired_without_losing_or_changing_a_record() {
+    let faults = |world: &mut World| {
+        world.corrupt();
+        world.interrupt_repair();
+    };
+    if let Some(seed) = number("STRANDLINE_SEED") {
+        println!("seed {seed}: {:?}", run_with(seed, Wrong::Nothing, true, faults));
+        return;
+    }
+
+    let mut seen = Seen::default();
+    for seed in 0..strandline_common::soak::seeds("STRANDLINE_SEEDS", 100) {
+        seen += run_with(seed, Wrong::Nothing, false, faults);
+    }
+    println!("{seen:?}");
+    assert!(seen.repaired.min(seen.corrupted_two).min(seen.interrupted_repairs) >= 3, "a fault is too rare: {seen:?}");
 }
 
 /// Checks that some seed from `first` on loses acknowledged records if a rule is broken.

@@ -15,6 +15,7 @@
 //! | in time | when the time-out has passed, no transaction is open, and no offset is unstable |
 //! | whole | then all records of a transaction are visible, in all partitions and with its offset, or none |
 //! | confirmed | a transaction whose commit was confirmed is visible |
+//! | undamaged | no coordinator loads from a replica of `__transaction_state` with a corrupt byte |
 //! | copied | a copy of the cluster as of any moment has whole transactions, every confirmed one, and none that is open |
 //!
 //! `STRANDLINE_SEEDS` and `STRANDLINE_FIRST_SEED` select the seeds, as in the simulation around this one. A failing seed
@@ -176,6 +177,7 @@ fn run(seed: u64, skips_coordinator: bool) -> usize {
                     simulation.check_copy();
                 }
             }
+            simulation.cluster.corrupt_transaction_state();
             committed = simulation.settle();
         }
         committed

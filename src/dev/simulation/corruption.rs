@@ -1,0 +1,127 @@
+//! Disk corruption: a flipped bit, a shortened segment or a missing one, on one replica or on two at once.
+//!
+//! Committed, synced records are corrupted while three replicas are in sync. Until each damaged log has been set aside, no
+//! other disk fails and no replica moves, because the guarantee covers no further fault. Brokers are still killed and cut
+//! off throughout, and may also lose power while they fetch the new copy.
+
+use std::io::IoSlice;
+use std::path::Path;
+use std::sync::Arc;
+
+use strandline_common::ids::NodeId;
+use strandline_log::fs::{FileSystem, OpenMode};
+use strandline_metadata::plan::{DamageReport, RepairAction};
+use strandline_replica::{DamagedReplica, Partition, ScrubPass};
+
+use super::brokers::{DATA, Message, spec};
+use super::{MIN_IN_SYNC, NODES, TOPIC, World};
+
+impl World {
+    /// Corrupts one or two replicas, if a third one is healthy.
+    pub(super) fn corrupt(&mut self) {
+        let partition = self.controllers.image.partition(TOPIC, 0).unwrap().clone();
+        let is_settled = self.corrupted.is_empty() && !partition.is_reassigning() && self.are_all_in_place();
+        if !is_settled || self.nodes.values().any(|node| node.full) {
+            return;
+        }
+
+        // This records the committed values, with which later checks compare the repaired logs.
+        self.check_logs();
+        let mut candidates = partition.isr;
+        for _ in 0..1 + self.one_of(2) {
+            let id = candidates.remove(self.one_of(candidates.len()));
+            self.corrupt_replica(id);
+        }
+        self.seen.corrupted_two += usize::from(self.corrupted.len() == 2);
+    }
+
+    fn corrupt_replica(&mut self, id: NodeId) {
+        let Some(partition) = self.partition(id) else { return };
+        let now = self.wall(id);
+        partition.with_log(|log| log.flush(now).and_then(|()| log.save_manifest())).unwrap();
+
+        let committed = partition.log_start_offset()..=partition.high_watermark();
+        let mut segments = partition.with_log(|log| log.segment_infos(now)).unwrap();
+        segments.retain(|segment| committed.contains(&segment.start) && committed.contains(&segment.end));
+        if segments.is_empty() {
+            return;
+        }
+
+        let segment = segments[self.one_of(segments.len())];
+        let position = self.one_of(segment.bytes as usize) as u64;
+        let bit = 1 << self.one_of(8);
+        let kind = if segment.is_closed { self.one_of(4) } else { 2 };
+        if kind < 2 || self.chance(30) {
+            self.kill(id, false);
+        }
+
+        let fs = self.nodes[&id].fs.clone();
+        let path = Path::new(DATA).join(format!("{TOPIC}-0/{:020}.log", segment.start));
+        let file = fs.open(&path, OpenMode::Create).unwrap();
+        match kind {
+            0 => fs.remove_file(&path).unwrap(),
+            1 => file.set_len(position).unwrap(),
+            _ => {
+                let mut byte = [0];
+                file.read_at(position, &mut byte).unwrap();
+                file.write_at(position, &mut [IoSlice::new(&[byte[0] ^ bit])]).unwrap();
+            }
+        }
+
+        self.corrupted.insert(id);
+        self.trace(|| format!("{id} is corrupted in way {kind} at byte {position} of {}", path.display()));
+    }
+
+    /// Scrubs a broker's log, and sends its damage report to the controller.
+    pub(super) fn report_damage(&mut self, id: NodeId) {
+        let manager = &self.nodes[&id].up.as_ref().unwrap().manager;
+        if self.corrupted.contains(&id) {
+            ScrubPass::new(manager, 0).step(manager, u64::MAX);
+        }
+        if let Err(error) = manager.finish_repairs() {
+            return self.trace(|| format!("{id} cannot finish a repair: {error}"));
+        }
+
+        let damaged = manager.damaged();
+        // The simulated disks fail more often than a broker would tolerate.
+        let report = |replica: &DamagedReplica| DamageReport { can_replace: true, ..replica.report() };
+        let reports: Vec<_> = damaged.iter().map(report).collect();
+        self.controllers.damage.update(id, &reports);
+        let Some(DamagedReplica { partition, .. }) = damaged.into_iter().next() else { return };
+
+        let (actions, records) = self.controllers.damage.plan(&self.controllers.image, id, &reports);
+        if !records.is_empty() {
+            self.decide(None, |_| Ok(records));
+        } else if self.controllers.is_idle() {
+            self.messages.push_back(Message::Repair { to: id, partition, action: actions[0] });
+        }
+    }
+
+    /// Carries out a decision of the controller, which may be outdated.
+    pub(super) fn repair(&mut self, id: NodeId, partition: &Arc<Partition>, action: RepairAction) {
+        let config = self.log.clone();
+        let Some(up) = self.up(id) else { return };
+        let repairs = up.manager.repair_count();
+        up.manager.repair(partition, action, || spec(&up.image, id, MIN_IN_SYNC, config)).unwrap();
+        if up.manager.repair_count() == repairs {
+            return;
+        }
+
+        up.position = None;
+        self.resign(id);
+        self.corrupted.remove(&id);
+        self.seen.repaired += 1;
+        self.trace(|| format!("{id} sets its damaged log aside"));
+    }
+
+    /// Sometimes crashes a broker that is fetching a new copy.
+    pub(super) fn interrupt_repair(&mut self) {
+        for id in NODES {
+            let is_repairing = self.up(id).is_some_and(|up| !up.manager.repairing().is_empty());
+            if is_repairing && self.chance(10) && self.may_fall(id, false) {
+                self.seen.interrupted_repairs += 1;
+                self.kill(id, self.may_fall(id, true));
+            }
+        }
+    }
+}
