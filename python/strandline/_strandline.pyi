@@ -4527,6 +4527,8 @@ class _Scannable:
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
             Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+        check_crcs : bool, default True
+            Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
 
         Returns
         -------
@@ -4591,6 +4593,8 @@ class _Scannable:
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
             Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+        check_crcs : bool, default True
+            Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
 
         Returns
         -------
@@ -4655,6 +4659,8 @@ class _Scannable:
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
             Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+        check_crcs : bool, default True
+            Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
 
         Returns
         -------
@@ -4705,6 +4711,8 @@ class _Scannable:
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
             Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+        check_crcs : bool, default True
+            Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
         progress : bool or callable, default False
             Pass `True` to show a progress bar (requires tqdm), or a function to be called as
             `progress(offsets_read, total)` after each batch.
@@ -4771,6 +4779,8 @@ class _Scannable:
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
             Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+        check_crcs : bool, default True
+            Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
         progress : bool or callable, default False
             Pass `True` to show a progress bar (requires tqdm), or a function to be called as
             `progress(offsets_read, total)` after each batch.
@@ -4835,6 +4845,8 @@ class _Scannable:
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
             Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+        check_crcs : bool, default True
+            Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
         progress : bool or callable, default False
             Pass `True` to show a progress bar (requires tqdm), or a function to be called as
             `progress(offsets_read, total)` after each batch.
@@ -4892,6 +4904,8 @@ class _Scannable:
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
             Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+        check_crcs : bool, default True
+            Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
 
         Returns
         -------
@@ -4944,6 +4958,8 @@ class _Scannable:
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
             Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+        check_crcs : bool, default True
+            Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
         progress : bool or callable, default False
             Pass `True` to show a progress bar (requires tqdm), or a function to be called as
             `progress(offsets_read, total)` after each batch.
@@ -4973,6 +4989,7 @@ class _Scannable:
         read_to_end: bool = False,
         tombstones: str | None = None,
         strict: bool = False,
+        check_crcs: bool = True,
     ) -> Scan:
         """Lazily read a range of the topic as an Arrow table.
 
@@ -5058,6 +5075,8 @@ class _Scannable:
             tombstone looks the same as an empty JSON object.
         strict : bool, default False
             Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+        check_crcs : bool, default True
+            Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
 
         Returns
         -------

@@ -224,6 +224,7 @@ class ScanOptions(ReadOptions, total=False):
     read_to_end: bool
     tombstones: str | None
     strict: bool
+    check_crcs: bool
 
 
 class ArrowStream(Protocol):

@@ -13,8 +13,8 @@ if TYPE_CHECKING:
     from strandline._strandline import DataDirTopic, NativeScan
     from strandline.scan import Scan
 
-# The options of a scan that decide which records count. The others describe the columns of the result.
-_OF_RECORDS = ("start", "end", "partitions", "isolation_level", "isolation", "read_to_end", "strict")
+# The options of a scan that decide which records are read, and how. The others describe the result's columns.
+_OF_RECORDS = ("start", "end", "partitions", "isolation_level", "isolation", "read_to_end", "strict", "check_crcs")
 
 
 def shaped(topic: Topic | DataDirTopic, records: NativeScan, **options: Any) -> Scan:

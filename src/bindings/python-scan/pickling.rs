@@ -87,6 +87,7 @@ pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: b
     dict.set_item("batch_rows", batch_rows)?;
     dict.set_item("limit", limit)?;
     dict.set_item("read_committed", read_committed)?;
+    dict.set_item("check_crcs", scan.source().checks_crcs())?;
     dict.set_item("times", (times.start, times.end))?;
     Ok(dict)
 }
@@ -142,6 +143,8 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, 
     let form = item::<Option<bool>>(dict, "schemas")?.map(|changes| if changes { Form::Debezium } else { Form::Value });
     let key: Option<Vec<u8>> = item(dict, "key_type")?;
     let (place, source, schemas) = open(py, dict, &parts)?;
+    let check_crcs = optional::<bool>(dict, "check_crcs")?.unwrap_or(true);
+    let source = if check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
     parts.shape.schemas = form.map(&schemas).transpose()?;
     if let Some(bytes) = key {
         let kind = schema(&bytes).map_err(arrow)?.field(0).data_type().clone();

@@ -58,6 +58,7 @@ pub struct ScanArguments<'a, 'py> {
     pub read_to_end: bool,
     pub tombstones: Option<String>,
     pub strict: bool,
+    pub check_crcs: bool,
     /// Whether this is for a stream. A stream starts after the last record by default, and infers the fields of JSON
     /// from the whole topic.
     pub follows: bool,
@@ -177,6 +178,7 @@ pub(crate) fn fix<'py>(
     let catalog = origin.catalog()?;
     let (follows, headers, read_to_end) = (given.follows, given.headers, given.read_to_end);
     let source = base.as_ref().map_or_else(|| open(py, origin, topic), |base| Ok(base.source().clone()))?;
+    let source = if given.check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
     let mut fixing = runtime::apart(move || {
         let partitions = options.partitions.clone();
         let Resumed { scan, ahead: mut warnings, least } = match base {

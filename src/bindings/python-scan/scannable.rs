@@ -43,7 +43,9 @@ read_to_end : bool, default False
 tombstones : str, optional
     Add a boolean column with this name that is `True` for records with a null value.
 strict : bool, default False
-    Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`."#
+    Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+check_crcs : bool, default True
+    Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch."#
     };
 }
 
@@ -137,6 +139,8 @@ macro_rules! scannable {
             ///     tombstone looks the same as an empty JSON object.
             /// strict : bool, default False
             ///     Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+            /// check_crcs : bool, default True
+            ///     Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
             ///
             /// Returns
             /// -------
@@ -165,13 +169,13 @@ macro_rules! scannable {
                 signature = (
                     start=None, end=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None,
                     schema=None, parse_dates=None, binary="auto", errors="raise", batch_rows=None, limit=None,
-                    isolation_level=None, read_to_end=false, tombstones=None, strict=false, key=None, value=None, isolation=None,
-                    nrows=None, n_rows=None
+                    isolation_level=None, read_to_end=false, tombstones=None, strict=false, check_crcs=true,
+                    key=None, value=None, isolation=None, nrows=None, n_rows=None
                 ),
                 text_signature = "($self, start='earliest', end='latest', *, partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
                     batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False)"
+                    strict=False, check_crcs=True)"
             )]
             #[allow(clippy::too_many_arguments)]
             fn scan<'py>(
@@ -194,6 +198,7 @@ macro_rules! scannable {
                 read_to_end: bool,
                 tombstones: Option<String>,
                 strict: bool,
+                check_crcs: bool,
                 key: Option<&str>,
                 value: Option<&str>,
                 isolation: Option<&str>,
@@ -226,6 +231,7 @@ macro_rules! scannable {
                     read_to_end,
                     tombstones,
                     strict,
+                    check_crcs,
                     follows: false,
                 };
                 scan::make(py, &origin, name, given)
@@ -268,7 +274,7 @@ macro_rules! scannable {
                 text_signature = "($self, as_of=None, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
                     batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False)"
+                    strict=False, check_crcs=True)"
             )]
             fn latest<'py>(
                 slf: &Bound<'py, Self>,
@@ -311,7 +317,7 @@ macro_rules! scannable {
                 text_signature = "($self, rows=5, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
                     batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False)"
+                    strict=False, check_crcs=True)"
             )]
             fn head<'py>(
                 slf: &Bound<'py, Self>,
@@ -340,7 +346,7 @@ macro_rules! scannable {
                 text_signature = "($self, rows=5, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
                     batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False)"
+                    strict=False, check_crcs=True)"
             )]
             fn tail<'py>(
                 slf: &Bound<'py, Self>,
@@ -384,7 +390,7 @@ macro_rules! scannable {
                 text_signature = "($self, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
                     batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, progress=False)"
+                    strict=False, check_crcs=True, progress=False)"
             )]
             fn read_pandas<'py>(
                 slf: &Bound<'py, Self>,
@@ -425,7 +431,7 @@ macro_rules! scannable {
                 text_signature = "($self, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
                     batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, progress=False)"
+                    strict=False, check_crcs=True, progress=False)"
             )]
             fn read_polars<'py>(
                 slf: &Bound<'py, Self>,
@@ -455,7 +461,7 @@ macro_rules! scannable {
                 text_signature = "($self, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
                     batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, progress=False)"
+                    strict=False, check_crcs=True, progress=False)"
             )]
             fn read_pyarrow<'py>(
                 slf: &Bound<'py, Self>,
@@ -484,7 +490,7 @@ macro_rules! scannable {
                 text_signature = "($self, connection=None, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
                     batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False)"
+                    strict=False, check_crcs=True)"
             )]
             fn read_duckdb<'py>(
                 slf: &Bound<'py, Self>,
@@ -516,7 +522,7 @@ macro_rules! scannable {
                 text_signature = "($self, path, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
                     batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, progress=False)"
+                    strict=False, check_crcs=True, progress=False)"
             )]
             fn write_parquet<'py>(
                 slf: &Bound<'py, Self>,

@@ -17,7 +17,7 @@ use strandline_protocol::ErrorCode;
 use tokio::task::JoinHandle;
 
 use super::ScanError;
-use super::source::{LogChunk, PartitionCursor, PartitionOffsetRange, ScanSource, last_batch_end};
+use super::source::{LogChunk, PartitionCursor, PartitionOffsetRange, ScanSource, SharedScanSource, last_batch_end};
 
 /// The size of one fetch in bytes. The next fetch is in flight while one is processed, so a scan holds two.
 const CHUNK: i32 = 8 << 20;
@@ -64,6 +64,11 @@ impl KafkaFetchSource {
     /// Returns the same source, whose calls fail at once after this signal.
     pub fn until(self, stop: &Shutdown) -> KafkaFetchSource {
         KafkaFetchSource { stop: stop.clone(), ..self }
+    }
+
+    /// Returns a copy that skips CRC verification.
+    pub(crate) fn unchecked(&self) -> KafkaFetchSource {
+        KafkaFetchSource { check_crcs: false, ..self.clone() }
     }
 
     /// Returns the id of the cluster, once a broker has reported it.
@@ -145,6 +150,14 @@ impl ScanSource for KafkaFetchSource {
 
     fn topic_id(&self) -> Uuid {
         self.topic_id.get().copied().unwrap_or(Uuid::ZERO)
+    }
+
+    fn checks_crcs(&self) -> bool {
+        self.check_crcs
+    }
+
+    fn without_crc_checks(&self) -> Option<SharedScanSource> {
+        Some(Arc::new(self.unchecked()))
     }
 
     fn bounds(&self, read_committed: bool) -> std::result::Result<Vec<PartitionOffsetRange>, ScanError> {

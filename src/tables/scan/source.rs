@@ -62,6 +62,17 @@ pub trait ScanSource: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Returns `false` for a source that [`ScanSource::without_crc_checks`] created.
+    fn checks_crcs(&self) -> bool {
+        true
+    }
+
+    /// Returns a source of the same records that skips CRC verification; `None` if this source always verifies.
+    /// Remote segments are always verified.
+    fn without_crc_checks(&self) -> Option<SharedScanSource> {
+        None
+    }
+
     /// Returns the partitions, with their first offset and the offset after the last readable record.
     ///
     /// # Errors
@@ -97,6 +108,7 @@ pub struct LocalLogSource {
     topic: String,
     topic_id: Uuid,
     partitions: BTreeMap<i32, LocalPartition>,
+    check_crcs: bool,
     /// Keeps temporary log files alive: dropping the last reference deletes them.
     _temp_dir: Option<Arc<dyn Any + Send + Sync>>,
 }
@@ -104,7 +116,7 @@ pub struct LocalLogSource {
 impl LocalLogSource {
     /// Creates a source from the logs of a topic, by partition.
     pub fn new(topic: impl Into<String>, partitions: BTreeMap<i32, LocalPartition>) -> LocalLogSource {
-        LocalLogSource { topic: topic.into(), topic_id: Uuid::ZERO, partitions, _temp_dir: None }
+        LocalLogSource { topic: topic.into(), topic_id: Uuid::ZERO, partitions, check_crcs: true, _temp_dir: None }
     }
 
     /// Sets the topic id.
@@ -140,6 +152,15 @@ impl LocalLogSource {
         (!partitions.is_empty()).then(|| (LocalLogSource::new(topic, partitions), notes))
     }
 
+    /// Returns a copy that skips CRC verification.
+    pub(crate) fn unchecked(&self) -> LocalLogSource {
+        let mut source = LocalLogSource { check_crcs: false, ..self.clone() };
+        for local in source.partitions.values_mut() {
+            local.reader = local.reader.clone().without_crc_checks();
+        }
+        source
+    }
+
     /// Returns the logs, by partition.
     pub fn partitions(&self) -> &BTreeMap<i32, LocalPartition> {
         &self.partitions
@@ -168,6 +189,14 @@ impl ScanSource for LocalLogSource {
 
     fn is_local(&self) -> bool {
         true
+    }
+
+    fn checks_crcs(&self) -> bool {
+        self.check_crcs
+    }
+
+    fn without_crc_checks(&self) -> Option<SharedScanSource> {
+        Some(Arc::new(self.unchecked()))
     }
 
     fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionOffsetRange>, ScanError> {

@@ -455,6 +455,7 @@ impl Topic {
             read_to_end: false,
             tombstones,
             strict,
+            check_crcs: true,
             follows,
         };
         let callbacks = [on_assign, on_revoke, on_lost];

@@ -10,6 +10,7 @@
 //! The calls block, so they must not be made on the runtime's own threads.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_tiered::files::{RemoteSegmentStore, RemoteStorageError};
@@ -17,7 +18,7 @@ use strandline_tiered::names::RemotePartitionDir;
 use tokio::runtime::Handle;
 
 use super::ObjectStoreSource;
-use crate::source::{LogChunk, PartitionCursor, PartitionOffsetRange, ScanSource, last_batch_end};
+use crate::source::{LogChunk, PartitionCursor, PartitionOffsetRange, ScanSource, SharedScanSource, last_batch_end};
 use crate::{KafkaFetchSource, ScanError};
 
 /// The source; see the module.
@@ -85,6 +86,14 @@ impl ScanSource for StoreAndBrokerSource {
 
     fn topic_id(&self) -> Uuid {
         self.brokers.topic_id()
+    }
+
+    fn checks_crcs(&self) -> bool {
+        self.brokers.checks_crcs()
+    }
+
+    fn without_crc_checks(&self) -> Option<SharedScanSource> {
+        Some(Arc::new(StoreAndBrokerSource { brokers: self.brokers.unchecked(), ..self.clone() }))
     }
 
     fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionOffsetRange>, ScanError> {

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_tiered::RemotePartitionDir;
 
 use super::ObjectStoreSource;
-use crate::source::{LogChunk, PartitionCursor, PartitionOffsetRange, ScanSource, last_batch_end};
+use crate::source::{LogChunk, PartitionCursor, PartitionOffsetRange, ScanSource, SharedScanSource, last_batch_end};
 use crate::{LocalLogSource, ScanError};
 
 /// The source; see the module.
@@ -58,6 +59,14 @@ impl ScanSource for TieredSource {
 
     fn is_local(&self) -> bool {
         self.remote.is_empty()
+    }
+
+    fn checks_crcs(&self) -> bool {
+        self.local.checks_crcs()
+    }
+
+    fn without_crc_checks(&self) -> Option<SharedScanSource> {
+        Some(Arc::new(TieredSource { local: self.local.unchecked(), remote: self.remote.clone() }))
     }
 
     fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionOffsetRange>, ScanError> {
