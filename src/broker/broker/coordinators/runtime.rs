@@ -11,7 +11,7 @@
 //! an earlier election.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -53,6 +53,8 @@ struct CoordinatorShardEntry<C: Coordinator> {
     loaded: OnceCell<()>,
     /// Set a moment earlier, so that the coordinator learns of every deleted topic in between.
     shard: OnceLock<Arc<CoordinatorShard<C>>>,
+    /// Every request retries a failed load, but only the first failure is logged.
+    has_logged_failure: AtomicBool,
 }
 
 impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
@@ -99,8 +101,12 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
             match slots.get(&index) {
                 Some(slot) if slot.election == election => slot.clone(),
                 _ => {
-                    let slot =
-                        Arc::new(CoordinatorShardEntry { election, loaded: OnceCell::new(), shard: OnceLock::new() });
+                    let slot = Arc::new(CoordinatorShardEntry {
+                        election,
+                        loaded: OnceCell::new(),
+                        shard: OnceLock::new(),
+                        has_logged_failure: AtomicBool::new(false),
+                    });
                     if let Some(replaced) = slots.insert(index, slot.clone()) {
                         replaced.end();
                     }
@@ -234,7 +240,9 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         let machine = loading.await.unwrap_or(Err(CoordinatorLoadError::Ended)).map_err(|error| match error {
             CoordinatorLoadError::NotLed(_) => ErrorCode::NOT_COORDINATOR,
             CoordinatorLoadError::Read(_) | CoordinatorLoadError::Batch(_) | CoordinatorLoadError::Ended => {
-                tracing::error!(%error, partition = %partition.id(), "could not load a coordinator");
+                if !slot.has_logged_failure.swap(true, Ordering::Relaxed) {
+                    tracing::error!(%error, partition = %partition.id(), "could not load a coordinator");
+                }
                 ErrorCode::COORDINATOR_NOT_AVAILABLE
             }
         })?;

@@ -26,6 +26,8 @@ struct AppliedSchemaImage {
     /// The offset of the next record.
     next: Offset,
     image: Image,
+    /// The last replay error that was logged. Every request retries the replay.
+    logged_error: Option<String>,
 }
 
 /// Why the topic cannot be read.
@@ -63,7 +65,7 @@ impl SchemaRegistryState {
         // The topic was created again, or an unclean election has taken records away.
         let is_other = state.topic_id != partition.topic_id() || state.next > partition.log_end_offset();
         if is_other || state.next < start {
-            *state = AppliedSchemaImage { topic_id: partition.topic_id(), next: start, image: Image::default() };
+            *state = AppliedSchemaImage { topic_id: partition.topic_id(), next: start, ..Default::default() };
         }
         let reader = partition.log_reader();
         while state.next < end {
@@ -108,7 +110,11 @@ impl SchemaRegistry {
         match self.node.shutdown.blocking(move || content.replay(&replica)).await {
             Some(Ok(())) => Ok(()),
             Some(Err(error)) => {
-                tracing::error!(%error, partition = %partition.id(), "could not read the schemas");
+                let message = error.to_string();
+                let previous = self.content.0.write().logged_error.replace(message.clone());
+                if previous != Some(message) {
+                    tracing::error!(%error, partition = %partition.id(), "could not read the schemas");
+                }
                 Err(ErrorCode::KAFKA_STORAGE_ERROR)
             }
             None => Err(ErrorCode::KAFKA_STORAGE_ERROR),
