@@ -14,7 +14,7 @@ from strandline._base.arguments import convert
 from strandline._base.clock import monotonic
 from strandline._jobs.display import html_table
 from strandline._jobs.status import StatusT
-from strandline.errors import ClosedError, ClusterFailedError, KafkaError
+from strandline.errors import ClosedError, ClusterFailedError, CorruptMessageError, KafkaError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -217,7 +217,7 @@ class Run(Generic[StatusT]):
             try:
                 return self._runner.catch_up(pause)
             except KafkaError as error:
-                if not error.retriable:
+                if not error.retriable or isinstance(error, CorruptMessageError):
                     raise
                 pause(RETRY)
 

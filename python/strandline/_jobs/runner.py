@@ -470,6 +470,8 @@ class BaseRunner(ABC, Generic[StatusT]):
         """Return whether another attempt may succeed after this error."""
         if self.has_query_failed or not isinstance(error, errors.KafkaError):
             return False
+        if isinstance(error, errors.CorruptMessageError):
+            return False
         if isinstance(error, errors.UnknownTopicOrPartitionError):
             had_found = self._has_found_topics
             self._has_found_topics = False

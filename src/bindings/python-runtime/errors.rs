@@ -14,7 +14,7 @@ use strandline_broker::BrokerStartError;
 use strandline_client::ClientError;
 use strandline_cluster::{LocalError, StartError};
 use strandline_config::ConfigError;
-use strandline_log::StorageError;
+use strandline_log::{ReadError, StorageError};
 use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
 use strandline_registry::client::RegistryError;
@@ -80,7 +80,7 @@ fn client_with_message(error: &ClientError, sentence: String) -> PyErr {
             coded(ErrorCode::UNSUPPORTED_VERSION, sentence)
         }
         ClientError::Response { .. } => coded(ErrorCode::UNKNOWN_SERVER_ERROR, sentence),
-        ClientError::Batch { .. } => coded(ErrorCode::CORRUPT_MESSAGE, sentence),
+        ClientError::Batch { .. } | ClientError::CorruptLog { .. } => coded(ErrorCode::CORRUPT_MESSAGE, sentence),
         ClientError::Config(_) => coded(ErrorCode::INVALID_CONFIG, sentence),
         ClientError::Invalid(_) => coded(ErrorCode::INVALID_REQUEST, sentence),
         ClientError::Truncated { .. } => coded(ErrorCode::OFFSET_OUT_OF_RANGE, sentence),
@@ -185,8 +185,10 @@ pub fn scan(error: ScanError) -> PyErr {
         ScanError::Gone { .. } | ScanError::Cut { .. } | ScanError::Compacted { .. } | ScanError::Removed { .. } => {
             coded(ErrorCode::OFFSET_OUT_OF_RANGE, sentence)
         }
+        ScanError::Batch { .. } | ScanError::Read { source: ReadError::Corrupt { .. }, .. } => {
+            coded(ErrorCode::CORRUPT_MESSAGE, sentence)
+        }
         ScanError::Read { .. } | ScanError::Store(_) => coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence),
-        ScanError::Batch { .. } => coded(ErrorCode::CORRUPT_MESSAGE, sentence),
         ScanError::Decode { .. } | ScanError::Field { .. } | ScanError::Outgrown | ScanError::Arrow(_) => {
             coded(ErrorCode::INVALID_RECORD, sentence)
         }

@@ -54,7 +54,8 @@ impl FetchBatchesRequest {
     /// object store may be slow.
     ///
     /// # Errors
-    /// [`ErrorCode::OFFSET_OUT_OF_RANGE`] and other errors of the broker, and [`ClientError::Batch`] for damaged bytes.
+    /// [`ErrorCode::OFFSET_OUT_OF_RANGE`] and other errors of the broker, and [`ClientError::Batch`] or
+    /// [`ClientError::CorruptLog`] for damaged bytes.
     pub fn fetch<'a>(&'a self, network: &'a Arc<Network>, within: Duration) -> BoxFuture<'a, Result<FetchedBatches>> {
         Box::pin(async move {
             let topic: [Arc<str>; 1] = [self.partition.topic.as_str().into()];
@@ -129,7 +130,7 @@ impl FetchBatchesRequest {
         // A replaced leader still returns its old records, so repeated scans of them are not progress.
         network.note_response(leader, false);
         if answer.error_code != ErrorCode::NONE {
-            return Err(refused(answer.error_code));
+            return Err(ClientError::fetch_failed(answer.error_code, &self.partition, answer.error_message.as_deref()));
         }
         self.read(answer)
     }

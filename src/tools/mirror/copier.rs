@@ -263,6 +263,7 @@ impl Run {
         // Only then can a partition without batches not have lost its room to others.
         let has_nothing = answers.iter().flatten().flatten().all(is_empty);
         let (mut outside, mut hollow) = (Vec::new(), Vec::new());
+        let mut storage_errors = Vec::new();
         self.answer((Side::Source, &tickets), answers, |lane, ticket, data| {
             match data.error_code {
                 ErrorCode::NONE => {
@@ -272,10 +273,23 @@ impl Run {
                     lane.fetched(&ticket.id, data, sent);
                 }
                 ErrorCode::OFFSET_OUT_OF_RANGE => outside.push(ticket.clone()),
+                // Copy the intact batches before the damage first.
+                code @ ErrorCode::CORRUPT_MESSAGE if lane.buffered() > 0 => return Err(code),
+                code @ ErrorCode::CORRUPT_MESSAGE => {
+                    let error = ClientError::fetch_failed(code, &ticket.id, data.error_message.as_deref());
+                    lane.failure = Some(format!("could not read from the source: {error}"));
+                }
+                code @ ErrorCode::KAFKA_STORAGE_ERROR => {
+                    storage_errors.push(ClientError::fetch_failed(code, &ticket.id, data.error_message.as_deref()));
+                    return Err(code);
+                }
                 code => return Err(code),
             }
             Ok(())
         });
+        for error in storage_errors {
+            self.warn_once(format!("could not read from the source: {error}; trying again"));
+        }
         if !outside.is_empty() {
             let ranges = requests::ranges(source, &outside).await;
             self.answer((Side::Source, &outside), ranges, |lane, ticket, range| {

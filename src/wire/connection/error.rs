@@ -105,6 +105,14 @@ pub enum ClientError {
         /// The reason.
         cause: BatchError,
     },
+    /// A broker rejected a fetch because its log is corrupt. Unlike a producer's CORRUPT_MESSAGE, this is not retriable.
+    #[error("fetch of {partition}: {}", explanation(ErrorCode::CORRUPT_MESSAGE, message.as_deref()))]
+    CorruptLog {
+        /// The partition.
+        partition: TopicPartition,
+        /// The broker's description of the damage. Apache Kafka sends none.
+        message: Option<Arc<str>>,
+    },
     /// An invalid configuration.
     #[error(transparent)]
     Config(Arc<ConfigError>),
@@ -159,6 +167,14 @@ impl ClientError {
     /// Creates an error from a broker's error code and message.
     pub fn with_message(code: ErrorCode, context: impl Into<Arc<str>>, message: Option<&str>) -> ClientError {
         ClientError::Kafka { code, context: context.into(), message: message.map(Into::into) }
+    }
+
+    /// Creates an error from a partition's error code and message in a fetch response.
+    pub fn fetch_failed(code: ErrorCode, partition: &TopicPartition, message: Option<&str>) -> ClientError {
+        if code == ErrorCode::CORRUPT_MESSAGE {
+            return ClientError::CorruptLog { partition: partition.clone(), message: message.map(Into::into) };
+        }
+        ClientError::with_message(code, format!("fetch of {partition}"), message)
     }
 
     /// Creates the error of a user who may write to none of these topics.
@@ -312,6 +328,17 @@ mod tests {
         let error = ClientError::timeout("the call", Duration::from_secs(1)).because(Some(refused.clone()));
         assert_eq!(error.to_string(), "the call took longer than 1000 ms: no connection to a:1: refused");
         assert_eq!(refused.clone().because(Some(error)).to_string(), refused.to_string());
+    }
+
+    #[test]
+    fn a_fetch_retries_storage_errors_but_not_corruption() {
+        let partition = TopicPartition::new("t", 0);
+        for (code, is_retried) in [(ErrorCode::CORRUPT_MESSAGE, false), (ErrorCode::KAFKA_STORAGE_ERROR, true)] {
+            let error = ClientError::fetch_failed(code, &partition, Some("resume at 7"));
+            assert_eq!(error.retriable(), is_retried);
+            assert_eq!(error.wants_metadata(), is_retried);
+            assert_eq!(error.to_string(), format!("fetch of t-0: resume at 7 ({})", code.name()));
+        }
     }
 
     #[test]

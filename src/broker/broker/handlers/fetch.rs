@@ -40,7 +40,7 @@ use std::time::Duration;
 
 use futures_util::future::{maybe_done, poll_immediate};
 use strandline_common::ids::{NodeId, Offset};
-use strandline_log::AbortedTxn;
+use strandline_log::{AbortedTxn, ReadError};
 use strandline_metadata::quotas::CONSUMER_BYTE_RATE;
 use strandline_metrics::traffic::TopicCounterKind;
 use strandline_protocol::acl::Operation;
@@ -422,6 +422,9 @@ pub(super) fn partition_data(target: &PartitionFetchTarget, fetched: Result<Fetc
         Ok(fetched) => fetched,
         Err(error) => {
             let mut data = refuse(target, error.code());
+            if matches!(error, FetchError::Read(ReadError::Corrupt { .. }) | FetchError::Unrepairable(_)) {
+                data.error_message = Some(error.to_string().into());
+            }
             if let Some(LeaderHint { leader_id, leader_epoch }) = error.hint() {
                 data.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
             }

@@ -159,6 +159,7 @@ fn failed(partition: (Uuid, i32), code: ErrorCode) -> Option<ShareFetchPartition
         ErrorCode::NOT_LEADER_OR_FOLLOWER
             | ErrorCode::FENCED_LEADER_EPOCH
             | ErrorCode::KAFKA_STORAGE_ERROR
+            | ErrorCode::CORRUPT_MESSAGE
             | ErrorCode::UNKNOWN_TOPIC_ID
             | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
             | ErrorCode::TOPIC_AUTHORIZATION_FAILED

@@ -308,7 +308,7 @@ impl Fetcher {
 
     fn partition_answered(&self, node: NodeId, requested: &PartitionFetchRequest, answer: PartitionData) {
         if answer.error_code != ErrorCode::NONE {
-            let error = ClientError::kafka(answer.error_code, format!("fetch of {}", requested.name));
+            let error = ClientError::fetch_failed(answer.error_code, &requested.name, answer.error_message.as_deref());
             return self.failed(requested, &error);
         }
         let aborted = self.config.read_committed.then(|| {
@@ -353,6 +353,11 @@ impl Fetcher {
             let mut assignment = self.assignment.lock();
             let Some(partition) = assignment.unchanged(&requested.name, requested.stamp) else { return };
             partition.fetching = false;
+            // Deliver the intact records before the error, because a seek past the damage would discard them.
+            if matches!(error, ClientError::CorruptLog { .. }) && partition.drain_first() {
+                return;
+            }
+
             let mut failure = None;
             if error.code() == Some(ErrorCode::OFFSET_OUT_OF_RANGE) && requested.from_leader {
                 if partition.out_of_range() {

@@ -89,8 +89,8 @@ pub(super) struct AssignedPartition {
     /// The leader epoch in which the leader's log was validated up to `fetch_from`.
     pub(super) compared_epoch: LeaderEpoch,
     fetched: VecDeque<FetchedPartition>,
-    /// Whether the leader does not have the next offset to fetch.
-    is_out_of_range: bool,
+    /// Whether the next offset is out of range or corrupt, so fetching pauses until the buffered records are consumed.
+    is_draining: bool,
     /// From the last response; -1 before the first.
     pub(super) marks: Watermarks,
     /// The replica to read from instead of the leader, and until when (on the monotonic clock).
@@ -162,7 +162,7 @@ impl Assignment {
             fetched_epoch: -1,
             compared_epoch: -1,
             fetched: VecDeque::new(),
-            is_out_of_range: false,
+            is_draining: false,
             marks: Watermarks { high_watermark: -1, last_stable: -1, log_start: -1 },
             preferred: None,
             not_before: Duration::ZERO,
@@ -318,7 +318,7 @@ impl Assignment {
 impl AssignedPartition {
     /// Returns whether more should be fetched, if its broker is idle.
     pub(super) fn wants_more(&self, now: Duration) -> bool {
-        let waits = self.is_out_of_range && !self.fetched.is_empty();
+        let waits = self.is_draining && !self.fetched.is_empty();
         matches!(self.place, ConsumerPosition::At(_))
             && !self.paused
             && !self.fetching
@@ -334,13 +334,18 @@ impl AssignedPartition {
     /// Handles a fetch of an offset that the leader does not have. Returns whether the position must be reset. Otherwise
     /// the caller first gets the records that were fetched before, and then the offset is fetched again.
     pub(super) fn out_of_range(&mut self) -> bool {
-        self.is_out_of_range = !self.fetched.is_empty();
-        !self.is_out_of_range
+        !self.drain_first()
+    }
+
+    /// Pauses fetching until the caller has consumed the buffered records. Returns whether there are any.
+    pub(super) fn drain_first(&mut self) -> bool {
+        self.is_draining = !self.fetched.is_empty();
+        self.is_draining
     }
 
     /// Handles the response to the last fetch.
     pub(super) fn arrived(&mut self, fetched: FetchedPartition) {
-        (self.fetch_from, self.is_out_of_range, self.is_sought) = (fetched.next_offset(), false, false);
+        (self.fetch_from, self.is_draining, self.is_sought) = (fetched.next_offset(), false, false);
         self.fetched_epoch = fetched.leader_epoch().unwrap_or(self.fetched_epoch);
         (self.failures, self.not_before) = (0, Duration::ZERO);
         let moves = matches!(self.place, ConsumerPosition::At(offset) if offset != fetched.next_offset());

@@ -229,6 +229,11 @@ impl ShareConsumerInner {
                         self.network.troubles().passed(&subject);
                         has_records |= self.locked(node, id, &known.name, &partition, lock);
                     }
+                    code @ ErrorCode::CORRUPT_MESSAGE => {
+                        let name = TopicPartition::new(&*known.name, partition.partition_index);
+                        let message = "the partition's log is corrupt: see the broker's log for the damaged file";
+                        return Err(ClientError::fetch_failed(code, &name, Some(message)));
+                    }
                     ErrorCode::TOPIC_AUTHORIZATION_FAILED => {
                         return Err(ClientError::kafka(partition.error_code, format!("topic {}", known.name)));
                     }

@@ -117,6 +117,8 @@ message! {
         /// The current leader, with NOT_LEADER_OR_FOLLOWER or FENCED_LEADER_EPOCH.
         current_leader: LeaderIdAndEpoch [12+] tag 1,
         snapshot_id: SnapshotId          [12+] tag 2,
+        /// Not Kafka's: for a corrupt log, the damaged file and how to recover.
+        error_message: Option<Str>       [12+] tag 10000 ignorable,
         /// For read_committed: the producers whose records must be skipped, each with the first offset.
         aborted_transactions: Option<Vec<AbortedTransaction>>,
         /// The replica from which to read next; -1 for this one.
