@@ -70,6 +70,14 @@ impl BrokerSnapshot {
         (BrokerSnapshot(partitions), result)
     }
 
+    /// Verifies every batch of the partitions that [`BrokerSnapshot::write`] would copy.
+    ///
+    /// # Errors
+    /// File system errors, and damage.
+    pub fn verify(&self, topics: Option<&[String]>) -> Result<(), StorageError> {
+        self.0.led.iter().filter(|cut| is_copied(&cut.id.topic, topics)).try_for_each(|cut| cut.log.verify())
+    }
+
     /// Writes the partitions of these topics into the folder `dir`, and the internal ones; without a list all topics.
     /// `earlier` is an earlier copy, whose files are shared if those of the broker cannot be.
     ///

@@ -83,12 +83,25 @@ impl LogSnapshot {
         self.view.last_stable < self.view.log_end
     }
 
+    /// Reads every batch, so that a backup does not inherit damage.
+    ///
+    /// # Errors
+    /// File system errors, and damage.
+    pub fn verify(&self) -> Result<(), StorageError> {
+        self.live_segments()
+            .try_for_each(|segment| segment.verify(0).map_err(StorageError::io("verifying", &segment.path())))
+    }
+
+    fn live_segments(&self) -> impl Iterator<Item = &Arc<Segment>> {
+        self.view.segments.iter().filter(|segment| segment.summary().end_offset > self.view.log_start)
+    }
+
     /// Writes the log into the new folder `dir`. It opens as after a clean shutdown. Nothing is synced. If closed segments
     /// cannot be shared, because `dir` is on another volume, those that the earlier copy in `earlier` has are shared with
     /// it. Returns how many bytes of segments were copied.
     ///
     /// # Errors
-    /// File system errors, and damage in the log. The folder may then be incomplete.
+    /// File system errors, and known damage in the log. The folder may then be incomplete.
     pub fn write(
         &self,
         fs: &dyn FileSystem,
@@ -96,8 +109,8 @@ impl LogSnapshot {
         topic_id: Uuid,
         earlier: Option<&Path>,
     ) -> Result<u64, StorageError> {
-        for segment in self.view.segments.iter().filter(|segment| segment.summary().end_offset > self.view.log_start) {
-            segment.verify(0).map_err(StorageError::io("copying", &segment.path()))?;
+        if let Some(damage) = self.live_segments().flat_map(|segment| segment.damage()).next() {
+            return Err(StorageError::io("copying a log to", dir)(damage.into()));
         }
 
         create_folder(fs, dir).map_err(StorageError::io("making", dir))?;

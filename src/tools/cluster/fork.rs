@@ -66,6 +66,8 @@ pub(super) struct Selection<'a> {
     pub(super) only: Option<NodeId>,
     /// An earlier copy, whose files are shared if those of the brokers cannot be.
     pub(super) earlier: Option<&'a Path>,
+    /// Whether to verify every batch. A fork does not, so that its cost is independent of its size.
+    pub(super) verify: bool,
 }
 
 impl LocalCluster {
@@ -246,6 +248,9 @@ impl LocalCluster {
                 let (id, dir) = (broker.node().id, part_dir(root, is_alone, broker.node().id));
                 let led =
                     cut.write(files_of(broker, fs.clone()).as_ref(), &dir, selection.topics, selection.earlier)?;
+                if selection.verify {
+                    cut.verify(selection.topics)?;
+                }
                 Ok(Parts { broker: id, dir, led, followed: cut.followed().to_vec() })
             };
             let parts = brokers.iter().zip(cuts).map(write).collect::<Result<_, _>>()?;
@@ -282,6 +287,7 @@ impl LocalCluster {
                 dir.clone(),
                 selection.topics.map(<[String]>::to_vec),
                 selection.earlier.map(Path::to_owned),
+                selection.verify,
             );
             match member.runner.ask(order).await {
                 Some(Answer::Written(led, followed, applied)) => {

@@ -80,8 +80,8 @@ pub(super) enum Order {
     /// Prepare a cut ([`ToChild::Lock`]).
     PrepareCut,
     /// Write the partitions of the last cut, of these topics or of all, into this folder, and the metadata. The last path
-    /// is that of an earlier copy.
-    WriteCut(PathBuf, Option<Vec<String>>, Option<PathBuf>),
+    /// is that of an earlier copy. The flag says whether to verify every batch.
+    WriteCut(PathBuf, Option<Vec<String>>, Option<PathBuf>, bool),
 }
 
 /// The answer to a command.
@@ -155,7 +155,7 @@ impl Subject {
             Order::Metrics => return Answer::Metrics(self.broker.metrics().await.all().collect()),
             Order::ClusterId => return Answer::ClusterId(self.broker.node().cluster_id.to_string()),
             Order::PrepareCut => self.broker.prepare_cut().await,
-            Order::WriteCut(dir, topics, earlier) => {
+            Order::WriteCut(dir, topics, earlier, verify) => {
                 let Some(cut) = self.cut.lock().take() else {
                     return Answer::NotWritten("the broker has no cut".to_owned());
                 };
@@ -163,6 +163,9 @@ impl Subject {
                 let writing = move || -> Result<Answer, CopyError> {
                     let fs = files_of(&broker, RealFs::shared());
                     let led = cut.write(fs.as_ref(), &dir, topics.as_deref(), earlier.as_deref())?;
+                    if verify {
+                        cut.verify(topics.as_deref())?;
+                    }
                     let (image, applied) =
                         (broker.controller().read(MetadataImage::clone), broker.controller().last_applied());
                     let now = SystemClock::shared().now();

@@ -388,16 +388,19 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         let mut ends = Vec::new();
         for (id, entry) in log.producers().describe() {
             let Some(first) = entry.current_txn_first_offset else { continue };
-            let begun = || {
-                let read = log.reader().read(first, 1, Offset::MAX, true).ok()?;
-                Batch::parse(&read.records).ok().map(|batch| batch.base_timestamp())
+            let begun = || match log.reader().read(first, 1, Offset::MAX, true) {
+                Ok(read) => Ok(Batch::parse(&read.records).ok().map(|batch| batch.base_timestamp())),
+                Err(strandline_log::ReadError::OffsetOutOfRange { .. }) => Ok(None),
+                Err(error) => {
+                    Err(SnapshotRecoveryError::Load { partition: partition.clone(), problem: error.to_string() })
+                }
             };
             let outcome = as_of.and_then(|as_of| as_of.outcomes.get(&(partition.clone(), id)));
             let committed = match (outcome, as_of.and_then(|as_of| as_of.committed.get(&id))) {
                 // The last commit belongs to this transaction if its marker has a producer epoch of its own (KIP-890), or
                 // if it is newer than the first record.
                 (Some((true, epoch)), Some((at, last_epoch))) if epoch == last_epoch => {
-                    *epoch > entry.epoch || begun().is_some_and(|begun| *at > begun)
+                    *epoch > entry.epoch || begun()?.is_some_and(|begun| *at > begun)
                 }
                 _ => false,
             };

@@ -195,11 +195,16 @@ impl SchemaRegistry {
     /// Answers an operation that changes nothing. Returns `None` for others.
     ///
     /// # Errors
-    /// NOT_LEADER_OR_FOLLOWER if this broker has no replica of the topic; KAFKA_STORAGE_ERROR if it cannot be read.
+    /// NOT_LEADER_OR_FOLLOWER if this broker has no usable replica; KAFKA_STORAGE_ERROR if the leader's cannot be read.
     async fn read(&self, operation: &Operation) -> Result<Option<Result<Answer, Problem>>, ErrorCode> {
         if self.partitions.metadata.read(|image| image.topic(SCHEMAS.name).is_some()) {
             let partition = self.partitions.find(SCHEMAS.name, 0).await?;
-            self.catch_up(&partition).await?;
+            let caught_up = self.catch_up(&partition).await;
+            let is_incomplete = caught_up.is_err() || self.partitions.replicas.repairing().contains(partition.id());
+            if is_incomplete && !partition.is_leader() {
+                return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            }
+            caught_up?;
         } else {
             self.content.clear();
         }

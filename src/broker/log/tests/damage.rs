@@ -241,6 +241,7 @@ fn damage_is_not_copied() {
 
     let (fs, log) = damaged();
     let topic_id = strandline_common::ids::Uuid::random();
+    assert!(log.take_cut().verify().is_err_and(is_reported));
     assert!(log.take_cut().write(fs.as_ref(), Path::new("/copy"), topic_id, None).is_err_and(is_reported));
     assert!(damaged().1.copy_job(0).unwrap().read().is_err_and(is_reported));
     assert!(damaged().1.truncate_to(5, NOW).is_err_and(is_reported));
