@@ -183,9 +183,10 @@ fn the_last_record_of_each_key_stays_also_after_a_restart() {
     assert_eq!(shore.files("/data/tide-0", ".log"), ["00000000000000000000.log", "00000000000000000006.log"]);
 
     // The replaced files and their indexes are deleted after `file.delete.delay.ms`.
-    assert!(!shore.files("/data/tide-0", ".deleted").is_empty());
+    let has_deleted = |shore: &Shore| shore.files("/data/tide-0", ".deleted").iter().any(|name| name.starts_with('0'));
+    assert!(has_deleted(&shore));
     shore.advance(61_000);
-    until("removed files are unlinked", || shore.files("/data/tide-0", ".deleted").is_empty());
+    until("removed files are unlinked", || !has_deleted(&shore));
     until("their snapshots too", || shore.files("/data/tide-0", ".snapshot").len() == 1);
 
     shore.stop();

@@ -317,6 +317,7 @@ def test_a_log_that_lost_its_end_after_a_clean_stop_does_not_lead(tmp_path: Path
         second.start()
         cluster.wait_healthy()
         assert numbers(cluster) == [0, 1]
+        until("the log is fetched again", lambda: logged(victim, "repaired a damaged log"))
         assert segment.stat().st_size == size
         assert logged(victim, "has lost records") == 1
 
@@ -331,12 +332,13 @@ def test_the_only_replica_keeps_a_torn_log_and_reports_it_once(tmp_path: Path) -
         size = segment.stat().st_size - 10
         os.truncate(segment, size)
         broker.start()
-        assert {send_batch(cluster, broker.id, 1)[0] for _ in range(5)} == {KAFKA_STORAGE_ERROR}
+        assert write(cluster, 1) == 1
+        for _ in range(5):
+            with pytest.raises(sl.errors.CorruptMessageError, match="the last 10 bytes of the file are missing"):
+                numbers(cluster)
+        until("the damage is logged", lambda: logged(broker, "found a damaged log"))
         broker.stop()
-        assert (logged(broker, "could not open the log"), segment.stat().st_size) == (1, size)
-        (tmp_path / ".kafka_cleanshutdown").unlink()
-        broker.start()
-        assert write(cluster, 0) == 0
+        assert (logged(broker, "found a damaged log"), segment.stat().st_size) == (1, size)
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
