@@ -82,6 +82,7 @@ nav:
   - Operations:
       - operations/cluster-maintenance.md
       - operations/durability.md
+      - operations/disk-corruption.md
       - operations/backup-and-restore.md
       - operations/disaster-recovery.md
       - operations/monitoring.md

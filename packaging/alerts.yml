@@ -18,12 +18,26 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not ready: {{ $labels.cause }}"
       - alert: NodeWarns
-        expr: strandline_node_problem{cause=~"disk-slow|clock-skew|voter-silent|link-cut|two-voters|stray-folders|certificate-expires|certificate-unusable"} == 1
+        expr: strandline_node_problem{cause=~"log-damaged|log-repairing|disk-slow|clock-skew|voter-silent|link-cut|two-voters|stray-folders|certificate-expires|certificate-unusable"} == 1
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} warns: {{ $labels.cause }}"
+      - alert: ReplicaIsDamaged
+        expr: strandline_damaged_replicas > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has a damaged replica that has not been repaired"
+      - alert: ReplicaWasRepaired
+        expr: rate(strandline_replica_repairs_total[5m]) > 0
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} replaced a damaged replica, so its disk may be failing"
       - alert: NoActiveController
         expr: sum(kafka_controller_kafkacontroller_activecontrollercount) != 1
         for: 1m
