@@ -190,9 +190,9 @@ metrics! {
         "Directories renamed with a -stray suffix because they do not belong to any partition. An operator must remove them.";
     DamagedReplicas Gauge "strandline_damaged_replicas" []
         "Replicas on this broker that have corrupt or missing records.";
-    ReplicaRepairs Counter "strandline_replica_repairs_total" []
+    ReplicaRepairs Counter "strandline_replica_repairs" []
         "Damaged replicas that this broker has set aside to fetch them again.";
-    ScrubbedBytes Counter "strandline_scrubbed_bytes_total" []
+    ScrubbedBytes Counter "strandline_scrubbed_bytes" []
         "Bytes verified by the background scrub.";
 
     // The health of this node.

@@ -28,6 +28,7 @@ use super::fs::file_cache::FileCache;
 use super::fs::names::FileNameRules;
 use super::fs::{FileLock, FileSystem, FsyncMode, read_file, read_lock_holder, remove_if_exists, replace_file};
 use super::log::{Log, LogOptions};
+use super::manifest::LogManifest;
 use super::meta_properties::MetaProperties;
 use super::partition_metadata;
 use super::recovery::base_of;
@@ -313,12 +314,15 @@ impl LogDir {
         }
     }
 
-    /// Returns the topic id in a partition's folder.
+    /// Returns the topic id in a partition's folder. `partition.metadata` has no checksum, so the manifest overrides it.
     ///
     /// # Errors
     /// File system errors.
     pub fn topic_id(&self, partition: &TopicPartition) -> Result<Option<Uuid>, StorageError> {
-        partition_metadata::read(self.fs(), &self.path_of(partition))
+        let dir = self.path_of(partition);
+        let Some(topic_id) = partition_metadata::read(self.fs(), &dir)? else { return Ok(None) };
+        let manifest = LogManifest::read(self.fs(), &dir)?;
+        Ok(Some(if manifest.is_empty() { topic_id } else { manifest.topic_id }))
     }
 
     /// Opens a partition's log as the last broker left it, or creates it.

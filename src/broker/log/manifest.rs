@@ -1,7 +1,8 @@
 //! The manifest: what the synced part of a log must contain, so that missing, shortened and altered files are detected.
 //!
 //! ```text
-//! file      CRC u32 | version u16 | replicated u8 | start i64 | end i64 | aborted CRC u32 | epochs | count u32 | segment ...
+//! file      CRC u32 | version u16 | topic id | replicated u8 | start i64 | end i64 | aborted CRC u32 | epochs
+//!           | count u32 | segment ...
 //! segment   base offset i64 | end offset i64 | size u64 | flags u8 | digest, if flags has bit 1
 //! digest    hash u64 | next offset i64 | max timestamp i64 | epochs
 //! epochs    count u32 | (start offset i64 | leader epoch i32) ...
@@ -21,7 +22,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, TryGetError};
-use strandline_common::ids::{LeaderEpoch, Offset};
+use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
 
 use super::digest::{HeaderDigest, SegmentSummary};
 use super::error::StorageError;
@@ -47,6 +48,7 @@ pub(crate) struct LogManifest {
     pub(crate) offsets: Range<Offset>,
     /// Whether the partition has other replicas.
     pub(crate) is_replicated: bool,
+    pub(crate) topic_id: Uuid,
     aborted_crc: u32,
     epochs: Vec<(Offset, LeaderEpoch)>,
     pub(crate) segments: Vec<ManifestEntry>,
@@ -64,9 +66,11 @@ pub(crate) struct ManifestEntry {
 #[derive(Debug, Default)]
 pub(super) struct ManifestState {
     pub(super) is_enabled: bool,
+    topic_id: Uuid,
     is_replicated: bool,
     /// The CRC of the file, if it exists.
     pub(super) stored_crc: Option<u32>,
+    stored_start: Offset,
     /// The synced prefix of the segment that contains the recovery point.
     pub(super) synced_tail: Option<SegmentSummary>,
 }
@@ -175,8 +179,10 @@ impl LogManifest {
     pub(super) fn state(&self) -> ManifestState {
         ManifestState {
             is_enabled: !self.is_empty(),
+            topic_id: self.topic_id,
             is_replicated: self.is_replicated,
             stored_crc: (!self.is_empty()).then(|| self.crc()),
+            stored_start: self.offsets.start,
             synced_tail: self.segments.last().map(|entry| entry.summary.clone()),
         }
     }
@@ -188,6 +194,7 @@ impl LogManifest {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![0; 4];
         bytes.put_u16(VERSION);
+        bytes.put_slice(&self.topic_id.0);
         bytes.put_u8(self.is_replicated.into());
         bytes.put_i64(self.offsets.start);
         bytes.put_i64(self.offsets.end);
@@ -221,6 +228,7 @@ impl LogManifest {
         if bytes.try_get_u32()? != crc32c::crc32c(bytes) || bytes.try_get_u16()? != VERSION {
             return Ok(None);
         }
+        let topic_id = Uuid(bytes.try_get_u128()?.to_be_bytes());
         let is_replicated = bytes.try_get_u8()? != 0;
         let offsets = bytes.try_get_i64()?..bytes.try_get_i64()?;
         let aborted_crc = bytes.try_get_u32()?;
@@ -245,7 +253,7 @@ impl LogManifest {
             }
             segments.push(ManifestEntry { summary, is_damaged: flags & IS_DAMAGED != 0 });
         }
-        Ok(Some(LogManifest { offsets, is_replicated, aborted_crc, epochs, segments }))
+        Ok(Some(LogManifest { offsets, is_replicated, topic_id, aborted_crc, epochs, segments }))
     }
 }
 
@@ -268,7 +276,8 @@ fn aborted_crc(aborted: &[AbortedTxn], offsets: &Range<Offset>) -> u32 {
 
 impl Log {
     /// Makes the log maintain a manifest. An object store needs none, because its journal lists and checksums every file.
-    pub fn enable_manifest(&mut self) {
+    pub fn enable_manifest(&mut self, topic_id: Uuid) {
+        self.manifest.topic_id = topic_id;
         self.manifest.is_enabled = self.handles.fs().remote().is_none();
     }
 
@@ -291,8 +300,20 @@ impl Log {
         if !manifest.is_empty() && self.manifest.stored_crc != Some(crc) {
             manifest.write(self.handles.fs().as_ref(), &self.dir)?;
             self.manifest.stored_crc = Some(crc);
+            self.manifest.stored_start = manifest.offsets.start;
         }
         Ok(())
+    }
+
+    /// Returns the log start offset for `log-start-offset-checkpoint`, once the manifest no longer contradicts it.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn confirm_log_start(&mut self) -> Result<Offset, StorageError> {
+        if self.manifest.is_enabled && self.manifest.is_replicated && self.manifest.stored_start < self.log_start {
+            self.save_manifest().or_else(|_| self.invalidate_manifest())?;
+        }
+        Ok(self.log_start)
     }
 
     /// Removes the manifest. Call it before synced files are deleted or replaced.
@@ -337,6 +358,7 @@ impl Log {
         let epochs = self.epochs.entries().iter().filter(|entry| entry.start_offset < end.max(offsets.start));
         LogManifest {
             is_replicated: self.manifest.is_replicated,
+            topic_id: self.manifest.topic_id,
             aborted_crc: aborted_crc(&self.shared.aborted.read(), &offsets),
             epochs: epochs.map(|entry| (entry.start_offset, entry.epoch)).collect(),
             offsets,

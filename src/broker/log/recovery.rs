@@ -77,6 +77,10 @@ impl LogLoader {
         if files.iter().any(|name| name == manifest::FILE) {
             self.manifest = LogManifest::read(self.fs(), &dir)?;
             self.options.recovery_point = self.options.recovery_point.max(self.manifest.offsets.end);
+            // The checkpoint has no checksum, and as a leader this replica would make the others delete the same records.
+            if self.manifest.is_replicated {
+                self.options.log_start_offset = self.options.log_start_offset.min(self.manifest.offsets.start);
+            }
         }
         let stored = self.load_epochs(&dir)?;
         let is_missing = stored.is_none();

@@ -408,12 +408,12 @@ impl ReplicaManager {
         let mut all = self.kept.lock();
         for partition in self.all_open() {
             let id = partition.id();
-            let (recovery_point, log_start) = partition.with_log(|log| (log.recovery_point(), log.log_start_offset()));
+            let (recovery_point, log_start) = partition.with_log(|log| (log.recovery_point(), log.confirm_log_start()));
             all.recovery_points.insert(id.clone(), recovery_point);
             all.high_watermarks.insert(id.clone(), partition.high_watermark());
             // The log start offset is only saved if it is inside a segment. Otherwise the first segment's name gives
             // it.
-            put_or_remove(&mut all.log_starts, id, log_start);
+            put_or_remove(&mut all.log_starts, id, log_start?);
         }
         self.dir.write_checkpoint(checkpoint::RECOVERY_POINT, &all.recovery_points)?;
         self.dir.write_checkpoint(checkpoint::HIGH_WATERMARK, &all.high_watermarks)?;
@@ -432,7 +432,9 @@ impl ReplicaManager {
     pub(super) fn save_log_starts(&self) -> Result<CheckpointOffsets, StorageError> {
         let mut all = self.kept.lock();
         for partition in self.all_open() {
-            put_or_remove(&mut all.log_starts, partition.id(), partition.log_start_offset());
+            if all.log_starts.get(partition.id()).copied().unwrap_or(0) != partition.log_start_offset() {
+                put_or_remove(&mut all.log_starts, partition.id(), partition.with_log(|log| log.confirm_log_start())?);
+            }
         }
         self.dir.write_checkpoint(checkpoint::LOG_START, &all.log_starts).map(|()| all.log_starts.clone())
     }

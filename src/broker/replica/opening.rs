@@ -97,7 +97,7 @@ impl ReplicaManager {
             return Ok(partition);
         }
         let mut log = self.open_log(spec, start)?;
-        log.enable_manifest();
+        log.enable_manifest(spec.topic_id);
         if spec.replicas == [spec.local] {
             accept_missing_start(&mut log)?;
         }
@@ -147,7 +147,10 @@ impl ReplicaManager {
         for note in &report.notes {
             tracing::warn!(partition = %spec.id, "{note}");
         }
-        if unidentified == Some(MissingTopicIdPolicy::Adopt) {
+        if topic_id.is_some() && log.topic_id()? != topic_id {
+            tracing::warn!(partition = %spec.id, "partition.metadata was damaged: rewriting it");
+            adopt(&log, spec);
+        } else if unidentified == Some(MissingTopicIdPolicy::Adopt) {
             adopt(&log, spec);
         } else if unidentified == Some(MissingTopicIdPolicy::Wait) {
             self.unidentified.lock().insert(spec.id.clone());

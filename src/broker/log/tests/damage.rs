@@ -5,14 +5,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use strandline_common::ids::Uuid;
 use strandline_record::EndTxnMarker;
 
 use super::*;
 use crate::fs::memory::MemoryFs;
 use crate::fs::{OpenMode, read_file};
-use crate::{AbortedTxn, AppendOrigin, LogReader, LogScrubber, ReadError, ReadOnlyDataDir};
+use crate::{AbortedTxn, AppendOrigin, LogDir, LogReader, LogScrubber, ReadError, ReadOnlyDataDir};
 
 const DIR: &str = "/data/flights-0";
+const TOPIC_ID: Uuid = Uuid([7; 16]);
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
@@ -50,7 +52,7 @@ fn inject(fs: &SharedFs, path: &Path, fault: Fault) {
 fn reopen(fs: &SharedFs, clean: bool) -> Log {
     let config = LogConfig { segment_bytes: 1024, ..small() };
     let (mut log, _) = Log::open(LogOptions { clean, ..options(fs, DIR, config) }).unwrap();
-    log.enable_manifest();
+    log.enable_manifest(TOPIC_ID);
     log
 }
 
@@ -240,9 +242,9 @@ fn damage_is_not_copied() {
     let is_reported = |error: crate::StorageError| error.to_string().contains("offsets 0 to 1 are damaged");
 
     let (fs, log) = damaged();
-    let topic_id = strandline_common::ids::Uuid::random();
+
     assert!(log.take_cut().verify().is_err_and(is_reported));
-    assert!(log.take_cut().write(fs.as_ref(), Path::new("/copy"), topic_id, None).is_err_and(is_reported));
+    assert!(log.take_cut().write(fs.as_ref(), Path::new("/copy"), TOPIC_ID, None).is_err_and(is_reported));
     assert!(damaged().1.copy_job(0).unwrap().read().is_err_and(is_reported));
     assert!(damaged().1.truncate_to(5, NOW).is_err_and(is_reported));
 
@@ -281,4 +283,20 @@ fn appended_bytes_are_verified_once_their_trust_expires() {
     log.handles.integrity().tick();
     assert!(reads(log.reader().without_crc_checks()));
     assert!(!reads(log.reader()));
+}
+
+#[test]
+fn the_manifest_overrides_files_that_have_no_checksum() {
+    let (fs, mut log) = filled(false);
+    let partition = log.partition().clone();
+    log.set_replicated(true);
+    log.delete_records(10);
+    assert_eq!(log.confirm_log_start().unwrap(), 10);
+    log.set_topic_id(Uuid([6; 16])).unwrap();
+    drop(log);
+
+    let (log, _) = Log::open(LogOptions { log_start_offset: 90, ..options(&fs, DIR, small()) }).unwrap();
+    assert_eq!(log.log_start_offset(), 10);
+    let dir = LogDir::open(FileCache::new(fs, 8), Path::new("/data"), "test").unwrap();
+    assert_eq!(dir.topic_id(&partition).unwrap(), Some(TOPIC_ID));
 }
