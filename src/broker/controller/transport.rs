@@ -3,10 +3,14 @@
 //! There is one connection to each address, opened on first use. It is replaced if it is closed, or owes a response for too
 //! long. Requests in flight then keep the old one, because a slow disk may still answer them.
 //!
+//! A connection attempt outlives the request that began it, and the next request continues it. Requests queue up for a silent
+//! peer, and each has only a heartbeat interval left when its turn comes, which is too short for a handshake on a slow link.
+//!
 //! The messages are Strandline's own, and their versions are not negotiated: a node that does not know them closes the
 //! connection.
 
 use std::collections::HashMap;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +28,9 @@ use super::types::QuorumNode;
 
 /// The version of the messages.
 const VERSION: i16 = 0;
+/// How much longer than connecting each handshake step may take. A peer that has accepted the connection is reachable, so
+/// starting over would only add to its load.
+const HANDSHAKE_TIMEOUT_FACTOR: u32 = 4;
 
 /// The connections to the other controllers.
 #[derive(Debug)]
@@ -31,11 +38,20 @@ pub(super) struct QuorumConnections {
     connector: Connector,
     timeout: Duration,
     patience: Duration,
-    slots: parking_lot::Mutex<HashMap<(String, u16), Arc<QuorumConnectionSlot>>>,
+    slots: parking_lot::Mutex<HashMap<(String, u16), Arc<Mutex<QuorumConnectionSlot>>>>,
 }
 
-#[derive(Debug, Default)]
-struct QuorumConnectionSlot(Mutex<Option<Arc<Connection>>>);
+#[derive(Default)]
+struct QuorumConnectionSlot {
+    open: Option<Arc<Connection>>,
+    attempt: Option<QuorumResponseFuture<'static, Arc<Connection>>>,
+}
+
+impl fmt::Debug for QuorumConnectionSlot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("QuorumConnectionSlot").field("open", &self.open).finish_non_exhaustive()
+    }
+}
 
 impl QuorumConnections {
     /// A connection is closed if a response takes longer than `timeout`, and gets no new requests after `patience`.
@@ -46,21 +62,36 @@ impl QuorumConnections {
     async fn connection(&self, to: &QuorumNode) -> Result<Arc<Connection>, String> {
         let address = (to.host.clone(), to.port);
         let slot = self.slots.lock().entry(address).or_default().clone();
-        let mut slot = slot.0.lock().await;
-        if let Some(open) = slot.as_ref().filter(|connection| connection.is_responsive(self.patience)) {
+        let mut slot = slot.lock().await;
+
+        if let Some(attempt) = &mut slot.attempt {
+            // This attempt may have been abandoned long ago, so its failure does not fail the request.
+            let result = attempt.await;
+            slot.attempt = None;
+            slot.open = result.inspect_err(|reason| tracing::debug!(%to, reason, "a connection attempt failed")).ok();
+        }
+        if let Some(open) = slot.open.as_ref().filter(|connection| connection.is_responsive(self.patience)) {
             return Ok(open.clone());
         }
-        *slot = None;
+
+        slot.open = None;
+        let result = slot.attempt.insert(self.dial(to.clone())).await;
+        slot.attempt = None;
+        slot.open = result.clone().ok();
+        result
+    }
+
+    fn dial(&self, to: QuorumNode) -> QuorumResponseFuture<'static, Arc<Connection>> {
+        let connector = self.connector.clone();
         let options = ConnectionOptions {
             client_id: Str::from_static("strandline-controller"),
             connect_timeout: self.patience,
-            request_timeout: self.patience,
+            request_timeout: self.patience * HANDSHAKE_TIMEOUT_FACTOR,
             max_idle: None,
         };
-        let opened = Connection::dial(&self.connector, &to.host, to.port, options).await;
-        let opened = opened.map_err(|error| error.to_string())?;
-        *slot = Some(opened.clone());
-        Ok(opened)
+        Box::pin(async move {
+            Connection::dial(&connector, &to.host, to.port, options).await.map_err(|error| error.to_string())
+        })
     }
 
     fn ask<'a, R: Request + Send + Sync + 'a>(
@@ -109,5 +140,50 @@ impl QuorumNetwork for QuorumConnections {
         request: QuorumHelloRequest,
     ) -> QuorumResponseFuture<'a, QuorumHelloResponse> {
         self.ask(to, request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+
+    use futures_util::future::join_all;
+    use strandline_connection::testing::{FakeBroker, ScriptedResponse, all_versions, connector, while_time_passes};
+    use strandline_protocol::messages::api_versions::ApiVersionsRequest;
+
+    use super::*;
+    use crate::QuorumTimeouts;
+
+    /// Requests a connection like a leader's keepalives do, for six seconds. Returns whether the last request got one.
+    async fn connects_for_keepalives(peer: &Arc<FakeBroker>) -> bool {
+        let timing = QuorumTimeouts::default();
+        let (connector, clock) = connector(peer);
+        let connections = QuorumConnections::new(connector.clone(), timing.request, 2 * timing.answer);
+        let voter = QuorumNode { host: "fake".to_owned(), ..Default::default() };
+
+        let keepalive = async |number: u32| {
+            connector.clock.sleep(timing.heartbeat * number).await;
+            tokio::select! {
+                result = connections.connection(&voter) => result.is_ok(),
+                () = connector.clock.sleep(timing.answer) => false,
+            }
+        };
+        while_time_passes(&clock, join_all((0..80).map(&keepalive))).await.pop().unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_slow_handshake_outlives_the_requests_that_wait_for_it() {
+        let peer = FakeBroker::new(1);
+        peer.on(|_: ApiVersionsRequest, _| ScriptedResponse::Later(Duration::from_secs(3), all_versions()));
+        assert!(connects_for_keepalives(&peer).await);
+        assert_eq!(peer.connects.load(Ordering::SeqCst), 1);
+    }
+
+    #[tokio::test]
+    async fn a_silent_peer_does_not_get_a_connection_per_request() {
+        let peer = FakeBroker::new(1);
+        peer.on(|_: ApiVersionsRequest, _| ScriptedResponse::Silence);
+        assert!(!connects_for_keepalives(&peer).await);
+        assert_eq!(peer.connects.load(Ordering::SeqCst), 1);
     }
 }
