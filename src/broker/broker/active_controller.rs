@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strandline_common::ids::NodeId;
+use strandline_common::ids::{NodeId, Timestamp};
 use strandline_config::broker as key;
 use strandline_config::topic as topic_key;
 use strandline_controller::MetadataUpdate;
@@ -301,6 +301,14 @@ impl ActiveController {
         connection.broker.store(id, std::sync::atomic::Ordering::Relaxed);
         self.sessions.lock().renew(id, self.node.socket_clock.monotonic());
         self.deadline.notify_one();
+    }
+
+    /// Returns the median of this node's clock and the reported clocks, or `None` if no other node has reported one.
+    pub(super) fn cluster_time(&self) -> Option<Timestamp> {
+        let now = self.node.socket_clock.monotonic();
+        let mut clocks = self.clocks.lock();
+        clocks.report(self.node.id, self.node.socket_clock.now(), now);
+        clocks.median(now)
     }
 
     /// Returns whether a new registration of a broker must wait until its current session ends.

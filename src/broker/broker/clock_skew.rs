@@ -1,6 +1,6 @@
 //! Compares this node's wall clock with its peers'.
 //!
-//! Brokers report their time in heartbeats, and the active controller responds with the median. Both sides advance these
+//! Nodes report their time in heartbeats, and the active controller responds with the median. Both sides advance these
 //! readings with their monotonic clocks, so a node notices a jump of its own clock immediately. All times come from the
 //! socket clock, which a test's manual clock does not move.
 
@@ -11,6 +11,9 @@ use strandline_common::ids::{NodeId, Timestamp};
 
 /// The largest tolerated skew, in milliseconds. A heartbeat that is retried can carry a reading this old.
 pub(crate) const MAX_SKEW_MS: i64 = 30_000;
+/// The broker epoch in a controller-only node's heartbeats, which only exchange times. No registration has this epoch, so an
+/// older controller rejects them without side effects.
+pub(crate) const CLOCK_ONLY_EPOCH: i64 = -2;
 /// How long a node's reading counts towards the median.
 const MAX_READING_AGE: Duration = Duration::from_secs(30);
 

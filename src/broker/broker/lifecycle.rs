@@ -285,6 +285,7 @@ impl BrokerLifecycle {
         if response.should_shut_down {
             return;
         }
+        self.node.lease.set_fencing_confirmed(response.is_fenced);
         if response.is_fenced {
             return self.node.lease.revoke();
         }
@@ -339,7 +340,8 @@ impl BrokerLifecycle {
         let is_late = |since: Duration| now.saturating_sub(since) >= HANGING;
         let hangs = awaited.is_some_and(|(_, since)| is_late(since)) && !self.metadata.is_active_controller()
             || has_others && disk::has_hung_write(&self.node, &self.replicas);
-        if !self.node.disk_hangs.swap(hangs, Ordering::Relaxed) && hangs {
+        let has_changed = self.node.disk_hangs.send_if_modified(|hung| std::mem::replace(hung, hangs) != hangs);
+        if has_changed && hangs {
             let seconds = HANGING.as_secs();
             tracing::error!("a disk write has not completed after {seconds} s: this broker is fenced until it does");
         }

@@ -2,7 +2,7 @@
 //!
 //! Every part of a broker uses some of these. Nothing here depends on the cluster's metadata.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub struct Node {
     /// The epoch of this broker's registration; -1 before it is registered.
     pub(super) epoch: AtomicI64,
     /// Whether the disk hung at the last heartbeat.
-    pub(super) disk_hangs: AtomicBool,
+    pub(super) disk_hangs: watch::Sender<bool>,
     pub(super) lease: LeaderLease,
     pub(super) referrals: Mutex<Referrals>,
     /// The median time of the cluster's nodes, from the last heartbeat that returned one.
@@ -87,6 +87,12 @@ impl Node {
     /// Returns whether the controller cannot have replaced this broker as a leader.
     pub(super) fn has_lease(&self) -> bool {
         self.lease.is_valid(self.socket_clock.monotonic())
+    }
+
+    /// Waits until this broker has asked to be fenced because its disk hangs.
+    pub async fn wait_for_hung_disk(&self) {
+        // This cannot fail, because the node owns the sender.
+        let _ = self.disk_hangs.subscribe().wait_for(|hangs| *hangs).await;
     }
 
     /// Returns how far this node's clock is ahead of the cluster's, in milliseconds; 0 if unknown.

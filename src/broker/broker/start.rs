@@ -237,7 +237,7 @@ impl Broker {
                 name_rules: dir.name_rules(),
                 rack: values.get(key::BROKER_RACK).map(Str::from),
                 epoch: AtomicI64::new(-1),
-                disk_hangs: false.into(),
+                disk_hangs: watch::Sender::new(false),
                 lease: LeaderLease::new(node_id),
                 referrals: Default::default(),
                 cluster_time: Default::default(),

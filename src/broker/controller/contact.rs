@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use strandline_common::ids::NodeId;
 
-use super::types::LogId;
+use super::types::{LogId, QuorumNode};
 use super::{Controller, ControllerCore};
 
 /// What this node knows of the quorum, and since when.
@@ -87,6 +87,11 @@ impl ControllerCore {
 }
 
 impl Controller {
+    /// Returns the voters besides this node, with their current addresses. It does not wait for the disk.
+    pub fn other_voters(&self) -> Vec<QuorumNode> {
+        self.core.other_voters().iter().map(|voter| self.core.peers.located(voter)).collect()
+    }
+
     /// Returns what this node knows of the quorum, and since when.
     pub fn contact(&self) -> QuorumContactTracker {
         let core = &self.core;

@@ -71,7 +71,9 @@ enum ConnectionCloseReason {
     Rejected(String),
     #[error("idle for {0:?} (connections.max.idle.ms)")]
     Idle(Duration),
-    #[error("least recently used when the connection limit was reached (max.connections)")]
+    #[error(
+        "least recently used when the connection limit was reached (max.connections), or inactive while the disk hung"
+    )]
     Evicted,
     #[error("the client did not read its responses while the broker was stopping")]
     DrainTimeout,

@@ -10,12 +10,14 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+
+use super::closable_stream::StreamCloser;
 
 /// Counts the connections of a listener. Clones share the count.
 #[derive(Debug, Clone, Default)]
@@ -42,6 +44,7 @@ struct TrackedConnection {
     /// The last activity, in nanoseconds of the broker's clock.
     active_at: AtomicU64,
     must_close: Notify,
+    closer: OnceLock<StreamCloser>,
 }
 
 /// A connection's slot, which is released when this is dropped.
@@ -67,8 +70,12 @@ impl ConnectionLimiter {
             return Err(count);
         }
         here.by_address.insert(address, count + 1);
-        let member =
-            Arc::new(TrackedConnection { address, active_at: AtomicU64::new(nanos(now)), must_close: Notify::new() });
+        let member = Arc::new(TrackedConnection {
+            address,
+            active_at: AtomicU64::new(nanos(now)),
+            must_close: Notify::new(),
+            closer: OnceLock::new(),
+        });
         let id = here.next;
         here.next += 1;
         here.members.insert(id, member.clone());
@@ -87,6 +94,19 @@ impl ConnectionLimiter {
         members[..excess].iter().for_each(|member| member.must_close.notify_one());
     }
 
+    /// Closes the connections without activity since `since`, even if their tasks are blocked. Returns their number.
+    pub(super) fn close_inactive(&self, since: Duration) -> usize {
+        let mut count = 0;
+        for member in self.inner.here.lock().members.values() {
+            let is_inactive = member.active_at.load(Ordering::Relaxed) < nanos(since);
+            if is_inactive && member.closer.get().is_some_and(StreamCloser::close) {
+                member.must_close.notify_one();
+                count += 1;
+            }
+        }
+        count
+    }
+
     /// Waits until a connection has ended since the last call.
     pub(super) async fn left(&self) {
         self.inner.left.notified().await;
@@ -94,6 +114,11 @@ impl ConnectionLimiter {
 }
 
 impl ConnectionPermit {
+    /// Lets [`ConnectionLimiter::close_inactive`] close the connection's stream.
+    pub(super) fn set_closer(&self, closer: StreamCloser) {
+        self.member.closer.get_or_init(|| closer);
+    }
+
     /// Records activity on the connection.
     pub(super) fn touch(&self, now: Duration) {
         self.member.active_at.store(nanos(now), Ordering::Relaxed);

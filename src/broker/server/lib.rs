@@ -8,6 +8,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod bucket_pipeline;
+mod closable_stream;
 mod connection;
 mod connection_limiter;
 pub mod frame;
@@ -20,7 +21,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_broker::Broker;
+use strandline_broker::{Broker, Listener};
 use strandline_common::buffer::BufferPool;
 use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
@@ -32,6 +33,7 @@ use strandline_security::SecurityConfigError;
 use strandline_security::listener::ListenerSecurity;
 use tracing::{info, warn};
 
+use closable_stream::ClosableStream;
 use connection::ConnectionContext;
 use connection_limiter::{ConnectionLimiter, ConnectionPermit};
 use frame::{FrameReader, RequestMemoryPool};
@@ -40,6 +42,8 @@ use frame::{FrameReader, RequestMemoryPool};
 const KEPT_BUFFERS: usize = 16 << 20;
 /// How long the listener waits if the system has no more files or memory for connections.
 const ACCEPT_REST: Duration = Duration::from_millis(100);
+/// How long a client connection may be inactive while the broker is fenced because its disk hangs.
+const HUNG_DISK_MAX_IDLE: Duration = Duration::from_secs(2);
 
 /// The current limits on connections.
 #[derive(Debug)]
@@ -156,6 +160,9 @@ impl Server {
         }
         let max_idle = u64::try_from(values.get(key::CONNECTIONS_MAX_IDLE_MS)).ok().map(Duration::from_millis);
         let gate = ConnectionLimiter::default();
+        if self.spec.role == Listener::Client {
+            shutdown.spawn(release_clients_of_hung_disk(broker.clone(), gate.clone(), clock.clone()));
+        }
         let name = Str::from(self.spec.endpoint.name.as_str());
         loop {
             let current = configs.borrow_and_update().clone();
@@ -200,6 +207,8 @@ impl Server {
                 shutdown.spawn(hold(stream, place, clock.clone(), shutdown.clone(), time));
                 continue;
             }
+            let stream = ClosableStream::new(stream);
+            place.set_closer(stream.closer());
             let session = ConnectionContext {
                 broker: broker.clone(),
                 listener: self.spec.role,
@@ -211,7 +220,7 @@ impl Server {
                 reader: FrameReader::new(intake.clone()),
                 permit: place,
             };
-            shutdown.spawn(connection::serve(session, stream, peer));
+            shutdown.spawn(connection::serve(session, Box::new(stream), peer));
             let pause = if is_client { broker.access().count_connection() } else { Duration::ZERO };
             if !pause.is_zero() {
                 tokio::select! {
@@ -219,6 +228,21 @@ impl Server {
                     () = shutdown.begun() => return,
                 }
             }
+        }
+    }
+}
+
+/// Closes inactive connections while the broker is fenced because its disk hangs. A client whose request is stuck on the disk
+/// would otherwise wait for its own timeout before it looks for the new leader.
+async fn release_clients_of_hung_disk(broker: Arc<Broker>, connections: ConnectionLimiter, clock: SharedClock) {
+    let node = broker.node();
+    while node.shutdown.unless_begun(node.wait_for_hung_disk()).await.is_some() {
+        let count = connections.close_inactive(clock.monotonic().saturating_sub(HUNG_DISK_MAX_IDLE));
+        if count > 0 {
+            info!(count, "closed stuck and idle connections because the disk hangs");
+        }
+        if node.shutdown.unless_begun(clock.sleep(HUNG_DISK_MAX_IDLE / 2)).await.is_none() {
+            return;
         }
     }
 }

@@ -28,6 +28,8 @@ pub const NO_ANSWER: &str = "no-answer";
 pub struct ClusterHealth {
     /// The brokers, by id. There are none if the cluster does not report its health to this user.
     pub brokers: Vec<BrokerHealth>,
+    /// The controller-only voters, whose disk and clock problems a broker has relayed.
+    pub controllers: Vec<NodeHealth>,
 }
 
 /// The health of one broker.
@@ -62,7 +64,7 @@ impl BrokerHealth {
 }
 
 impl ClusterHealth {
-    /// Returns the problems of all brokers, the severe ones first.
+    /// Returns the problems of all nodes, the severe ones first.
     pub fn problems(&self) -> Vec<HealthProblem> {
         let controller = self.controller();
         let mut problems = Vec::new();
@@ -82,6 +84,14 @@ impl ClusterHealth {
                 cause: NO_ANSWER.to_owned(),
                 is_severe: false,
                 text: format!("broker {id} does not answer at {host}:{port} ({error}): start it, or check the network"),
+            }));
+        }
+        for facts in &self.controllers {
+            problems.extend(facts.problems.iter().map(|problem| HealthProblem {
+                node: facts.node_id,
+                cause: problem.cause.to_string(),
+                is_severe: problem.is_severe,
+                text: problem.text.to_string(),
             }));
         }
         problems.sort_by_key(|problem| !problem.is_severe);
@@ -132,7 +142,7 @@ impl Admin {
         };
         let Some(response) = response else { return Ok(ClusterHealth::default()) };
         outcome(response.error_code, response.error_message.as_ref(), || "describe the cluster".to_owned(), ())?;
-        let Some(first) = response.health.first() else { return Ok(ClusterHealth::default()) };
+        let Some((first, controllers)) = response.health.split_first() else { return Ok(ClusterHealth::default()) };
         let mut asking = Vec::new();
         for broker in &response.brokers {
             let (id, address) = (broker.broker_id, (broker.host.to_string(), u16::try_from(broker.port).unwrap_or(0)));
@@ -144,7 +154,7 @@ impl Admin {
         }
         let mut brokers = join_all(asking).await;
         brokers.sort_by_key(|broker| broker.id);
-        Ok(ClusterHealth { brokers })
+        Ok(ClusterHealth { brokers, controllers: controllers.to_vec() })
     }
 
     /// Asks the broker that this client prefers. Returns `None` if that lacks the request.

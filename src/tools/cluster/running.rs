@@ -280,6 +280,7 @@ impl BoundBroker {
             controllers.start(broker.clone(), settings.socket_clock.clone());
         }
         if clients.is_empty() {
+            broker.start_clock_checks();
             let (host, port) = here.unwrap_or_default();
             let advertised = vec![(if host.is_empty() { host_name() } else { host }, port)];
             return Ok(RunningBroker::of(broker, (address, http_address), advertised));

@@ -11,7 +11,7 @@ from support.nodes import Kafka, Ours
 from support.outages import FAULTS, Outcome, measure, python_clients
 
 # With these faults the old leader can signal its failure. With the others, third-party clients wait for their timeouts.
-SIGNALED = ("killed", "cut-off")
+SIGNALED = ("killed", "cut-off", "hung-disk")
 IDEMPOTENT = ("strandline", "java", "franz-go")
 
 

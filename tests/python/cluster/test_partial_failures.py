@@ -146,6 +146,50 @@ def test_a_slow_disk_on_a_follower_is_reported(tmp_path: Path, hardware: FaultyH
             until("the node logs it", lambda: any("disk-slow" in line for line in follower.log))
 
 
+def test_a_wrong_clock_and_a_slow_disk_on_a_controller_are_reported(tmp_path: Path, hardware: FaultyHardware) -> None:
+    class SingleRole(Ours):
+        def defaults(self) -> dict[str, str]:
+            return {"process.roles": "controller", "broker.heartbeat.interval.ms": "200"}
+
+        def listeners(self, votes: bool) -> list[str]:
+            client, controller = super().listeners(votes)
+            return [controller] if votes else [client, controller]
+
+    with ExitStack() as stack:
+        nodes = Nodes(tmp_path, kind=SingleRole, voters=[0, 1])
+        stack.callback(nodes.kill)
+        first, second, broker = nodes.all
+        client = stack.enter_context(sl.connect(broker.place.address))
+
+        # One of the two is the active controller.
+        with hardware.fault("ahead", first.process.pid), hardware.fault("behind", second.process.pid):
+            until("doctor names the first", lambda: "node 0 is 5.0 h ahead" in findings(client, "clock-differs"))
+            until("doctor names the second", lambda: "node 1 is 5.0 h behind" in findings(client, "clock-differs"))
+            until("the node logs it", lambda: "clock-skew" in second.log.read_text())
+        until("the warnings end", lambda: not findings(client, "clock-differs"))
+
+        with hardware.fault("slow", second.process.pid):
+            until("the node logs it", lambda: "disk-slow" in second.log.read_text())
+            until("doctor warns", lambda: "disk of node 1 is slow" in findings(client, "disk-slow"))
+
+
+def test_a_connection_that_is_stuck_on_a_hung_disk_is_closed(tmp_path: Path, hardware: FaultyHardware) -> None:
+    with ExitStack() as stack:
+        # The only voter cannot record its own fencing.
+        nodes = Nodes(tmp_path, places=on_loopback(2), voters=[0])
+        stack.callback(nodes.kill)
+        leader = nodes.all[0]
+        address = leader.place.address
+        create(address, "orders", [0, 1], {"flush.messages": "1"})
+        until("it leads", lambda: write(address, "orders", -1) == 0)
+
+        with hardware.fault("hung", leader.process.pid):
+            assert wire.ask(address, produce_request("orders", 1), seconds=50) == "closed"
+            assert write(address, "orders", 1) == NOT_LEADER_OR_FOLLOWER
+            metadata = wire.ask(address, wire.request(wire.METADATA, 1, wire.array([wire.string("orders")])))
+            assert wire.Reader(metadata[4:]).i32() == 2, "it lists itself for as long as its peer does"
+
+
 def test_a_hung_disk_blocks_neither_readiness_nor_metrics(tmp_path: Path, hardware: FaultyHardware) -> None:
     http_port = free_port()
 

@@ -7,7 +7,7 @@
 //!   stopping   its partitions get other leaders first (`metadata/plan/heartbeat.rs`)
 //!   log ends   of partitions without a leader may elect one (`metadata/plan/recovery.rs`)
 //!   full       its partitions go to replicas that have room (`metadata/plan/full_disks.rs`)
-//!   clocks     the response has the median of the times that the brokers report (`clock_skew.rs`)
+//!   clocks     the response has the median of the times that the nodes report (`clock_skew.rs`)
 
 use strandline_common::ids::Timestamp;
 use strandline_metadata::MetadataImage;
@@ -17,6 +17,7 @@ use strandline_protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, Br
 
 use super::{HandlerOutcome, RequestContext};
 use crate::active_controller::ActiveController;
+use crate::clock_skew::CLOCK_ONLY_EPOCH;
 
 pub(super) async fn handle(
     active_controller: &ActiveController,
@@ -30,6 +31,11 @@ pub(super) async fn handle(
     let id = request.broker_id;
     let node = &active_controller.node;
     let arrived_at = node.socket_clock.monotonic();
+    if request.broker_epoch == CLOCK_ONLY_EPOCH {
+        active_controller.clocks.lock().report(id, request.time_ms, arrived_at);
+        let cluster_time_ms = active_controller.cluster_time().unwrap_or(0);
+        return HandlerOutcome::Reply(BrokerHeartbeatResponse { cluster_time_ms, ..Default::default() });
+    }
     let beat = BrokerHeartbeatState {
         id,
         epoch: request.broker_epoch,
@@ -64,10 +70,7 @@ pub(super) async fn handle(
                 active_controller.recover_partitions((id, beat.epoch), ends).await;
                 active_controller.note_room(id, request.is_full).await;
             }
-            let now = node.socket_clock.monotonic();
-            let mut clocks = active_controller.clocks.lock();
-            clocks.report(node.id, node.socket_clock.now(), now);
-            respond(standing, clocks.median(now))
+            respond(standing, active_controller.cluster_time())
         }
         Err(refusal) => refuse(refusal.code),
     }

@@ -9,6 +9,8 @@
 //!   request for the other type gets MISMATCHED_ENDPOINT_TYPE, and for an unknown type UNSUPPORTED_ENDPOINT_TYPE
 //!   fenced brokers are listed on request, and if all brokers are fenced, stopping or unreachable
 //!   the health of this node is added on request, which only Strandline's clients make. That needs Describe on the cluster
+//!   a request for both health and fenced brokers also returns the health of controller-only voters, after this node's
+//!   a controller's listener answers a request for health with nothing else. That needs ClusterAction on the cluster
 //!   permission: none on a client listener, Alter on the cluster on a controller's
 
 use std::sync::Arc;
@@ -22,7 +24,7 @@ use strandline_protocol::{ErrorCode, Str};
 use super::{HandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::partitions::LocalPartitions;
-use crate::{Broker, Listener};
+use crate::{Broker, Listener, health};
 
 /// The endpoint types.
 const BROKERS: i8 = 1;
@@ -50,6 +52,19 @@ pub(super) async fn handle(
             ..Default::default()
         });
     }
+    let broker: &Arc<Broker> = context.part();
+    if served == CONTROLLERS
+        && request.include_health
+        && context.may(Operation::ClusterAction, AuthorizerResource::CLUSTER)
+    {
+        // Listing the voters would wait for a hung disk.
+        let health = vec![broker.health()];
+        return HandlerOutcome::Reply(DescribeClusterResponse {
+            endpoint_type: CONTROLLERS,
+            health,
+            ..Default::default()
+        });
+    }
     if served == CONTROLLERS && !context.authorize(Operation::Alter, AuthorizerResource::CLUSTER) {
         let error_code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
         return HandlerOutcome::Reply(DescribeClusterResponse { error_code, ..Default::default() });
@@ -72,9 +87,17 @@ pub(super) async fn handle(
         });
         (brokers.collect(), partitions.controller_for_clients(image))
     });
-    let has_health = request.include_health && context.may(Operation::Describe, AuthorizerResource::CLUSTER);
+    let mut reports = Vec::new();
+    if request.include_health && context.may(Operation::Describe, AuthorizerResource::CLUSTER) {
+        reports.push(broker.health());
+        if with_fenced {
+            let request =
+                DescribeClusterRequest { endpoint_type: CONTROLLERS, include_health: true, ..Default::default() };
+            reports.extend(health::of_controllers(context.part(), &request).await);
+        }
+    }
     HandlerOutcome::Reply(DescribeClusterResponse {
-        health: has_health.then(|| context.part::<Arc<Broker>>().health()).into_iter().collect(),
+        health: reports,
         cluster_id: node.cluster_id.clone(),
         controller_id,
         brokers,

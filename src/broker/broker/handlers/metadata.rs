@@ -21,7 +21,7 @@
 //!                  The list is never empty, because librdkafka would forget all addresses: the connection is closed
 //!   replaced       a broker that may have been replaced names another replica as the leader: `stale_leader.rs`
 //!   hanging disk   the client must ask a broker that still learns of new leaders. A response about known topics omits
-//!                  this broker, and any other request closes the connection
+//!                  this broker once it is fenced, and any other request closes the connection
 //!
 //! A client that loses a leader requests metadata at once, and may be faster than the controller. If the response has
 //! the old leader, or none, librdkafka retries only after a second. So in a cluster of several brokers:
@@ -34,7 +34,6 @@
 //!     contains both a new leader and the removal of the old one.
 
 use std::collections::HashSet;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, Uuid};
@@ -74,7 +73,7 @@ pub(super) async fn handle(
     request: MetadataRequest,
 ) -> HandlerOutcome<MetadataResponse> {
     let partitions: &LocalPartitions = context.part();
-    let disk_hangs = partitions.node.disk_hangs.load(Ordering::Relaxed);
+    let disk_hangs = *partitions.node.disk_hangs.borrow();
     if disk_hangs && !names_known_topics(&partitions.metadata, &request) {
         return HandlerOutcome::Close("the disk is stalled, so this broker's metadata is stale".to_owned());
     }
@@ -97,10 +96,13 @@ pub(super) async fn handle(
             answers
         }
     };
+    // The other brokers list this one until it is fenced. If responses disagree, librdkafka repeatedly removes and adds the
+    // broker, which can stall a consumer permanently.
+    let omits_itself = disk_hangs && partitions.node.lease.is_fencing_confirmed();
     let (brokers, controller_id) = partitions.metadata.read(|image| {
         let with_fenced = partitions.lists_fenced_brokers(image, context.listener());
         let known = image.brokers().filter(|known| with_fenced || !known.fenced || partitions.has_lost(known.id));
-        let known = known.filter(|known| !disk_hangs || known.id != partitions.node.id);
+        let known = known.filter(|known| !omits_itself || known.id != partitions.node.id);
         let brokers: Vec<_> = known.filter_map(|known| address_of(known, context.listener())).collect();
         (brokers, partitions.controller_for_clients(image))
     });
@@ -252,7 +254,7 @@ fn find(metadata: &ClusterMetadata, name: &str, context: &RequestContext) -> Opt
 
 fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext) -> MetadataResponseTopic {
     let node: &Node = context.part();
-    let omitted = node.disk_hangs.load(Ordering::Relaxed).then_some(node.id);
+    let omitted = node.disk_hangs.borrow().then_some(node.id);
     let live = |id: NodeId| image.broker(id).filter(|broker| !broker.fenced && Some(id) != omitted);
     let is_live = |id: NodeId| live(id).is_some();
     let code = |leader: NodeId| match live(leader) {

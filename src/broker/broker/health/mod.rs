@@ -6,6 +6,7 @@
 //! The ages of the quorum's facts are computed when they are read. The facts about files are collected once a second, so that
 //! no reader waits for a disk. While the disk hangs, its free space is reported as unknown.
 
+mod controllers;
 mod problems;
 
 use std::collections::BTreeSet;
@@ -27,6 +28,7 @@ use strandline_security::nodes::{self, CertificateHostMonitor};
 
 use crate::partitions::LocalPartitions;
 use crate::{Broker, disk};
+pub(crate) use controllers::of_controllers;
 use problems::{ClusterMembershipStatus, HealthCheckContext, HealthProblemCause};
 
 /// The pause between two looks at the files.
@@ -89,7 +91,7 @@ impl HealthMonitor {
         let (contact, max_age) = (metadata.controller.contact(), max_age(&node.values()));
         let leadership = metadata.controller.leader().borrow().clone();
         let controller = if leadership.is_us { Some(node.id) } else { leadership.leader.map(|leader| leader.id) };
-        let disk_hangs = node.disk_hangs.load(Ordering::Relaxed) || disk::has_hung_write(node, replicas);
+        let disk_hangs = *node.disk_hangs.borrow() || disk::has_hung_write(node, replicas);
         let space = room.last_measured().filter(|_| !disk_hangs);
         let CertificateHealthState { presented, refusals, .. } = self.certificates.lock().clone();
         let expiries = presented.iter().filter_map(|(listener, presented)| {
@@ -117,6 +119,7 @@ impl HealthMonitor {
         let unreadable = presented.iter().filter_map(|(_, presented)| presented.unreadable.as_ref());
         let circumstances = HealthCheckContext {
             standing: self.standing(controller.is_some()),
+            is_controller_only: self.is_controller_only(),
             max_age_ms: millis(max_age),
             is_full: room.was_full(),
             disk_hangs,
@@ -146,11 +149,16 @@ impl HealthMonitor {
         silent
     }
 
+    fn is_controller_only(&self) -> bool {
+        listener::bound(&self.partitions.node.properties, ListenerRole::Client)
+            .is_ok_and(|listeners| listeners.is_empty())
+    }
+
     fn standing(&self, knows_leader: bool) -> ClusterMembershipStatus {
         let LocalPartitions { node, metadata, .. } = &*self.partitions;
         if node.shutdown.has_begun() {
             ClusterMembershipStatus::Stopping
-        } else if listener::bound(&node.properties, ListenerRole::Client).is_ok_and(|listeners| listeners.is_empty()) {
+        } else if self.is_controller_only() {
             if knows_leader { ClusterMembershipStatus::Active } else { ClusterMembershipStatus::WithoutLeader }
         } else if !metadata.has_joined() {
             ClusterMembershipStatus::Joining

@@ -99,6 +99,7 @@ pub(super) enum ClusterMembershipStatus {
 #[derive(Debug)]
 pub(super) struct HealthCheckContext {
     pub(super) standing: ClusterMembershipStatus,
+    pub(super) is_controller_only: bool,
     /// The age at which facts are outdated.
     pub(super) max_age_ms: i64,
     pub(super) is_full: bool,
@@ -167,12 +168,16 @@ fn describe(cause: HealthProblemCause, facts: &NodeHealth, circumstances: &Healt
             ClusterMembershipStatus::Stopping => Some(format!("node {id} is stopping")),
         },
         HealthProblemCause::DiskSlow => circumstances.slow_write_ms.map(|millis| {
+            let delayed = match circumstances.is_controller_only {
+                true => "can delay metadata changes and elections",
+                false => "delays every partition with a replica there",
+            };
             format!(
-                "the disk of node {id} is slow: writes to {dir} repeatedly take about {millis} ms, which delays every \
-                 partition with a replica there. Check the disk and its load"
+                "the disk of node {id} is slow: writes to {dir} repeatedly take about {millis} ms, which {delayed}. \
+                 Check the disk and its load"
             )
         }),
-        HealthProblemCause::ClockSkew => clock_skew(id, circumstances.clock_skew_ms),
+        HealthProblemCause::ClockSkew => clock_skew(id, circumstances),
         HealthProblemCause::VoterSilent => {
             let silent: Vec<_> = facts.voters.iter().filter(|voter| voter.silence_ms > max_age).collect();
             let least = silent.iter().map(|voter| voter.silence_ms / 1000).min().filter(|_| is_controller)?;
@@ -217,7 +222,8 @@ fn describe(cause: HealthProblemCause, facts: &NodeHealth, circumstances: &Healt
     }
 }
 
-fn clock_skew(id: NodeId, skew_ms: i64) -> Option<String> {
+fn clock_skew(id: NodeId, circumstances: &HealthCheckContext) -> Option<String> {
+    let skew_ms = circumstances.clock_skew_ms;
     let (direction, effect) = if skew_ms > MAX_SKEW_MS {
         ("ahead of", "it has suspended time-based retention and compaction")
     } else if skew_ms < -MAX_SKEW_MS {
@@ -225,6 +231,8 @@ fn clock_skew(id: NodeId, skew_ms: i64) -> Option<String> {
     } else {
         return None;
     };
+    let effect =
+        if circumstances.is_controller_only { "it may misjudge when certificates and tokens expire" } else { effect };
 
     let seconds = (skew_ms as f64 / 1e3).abs();
     let amount = if seconds < 3600.0 { format!("{seconds:.0} s") } else { format!("{:.1} h", seconds / 3600.0) };

@@ -8,7 +8,7 @@
 //! waited in its sockets. The caller passes the time of a monotonic clock.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -42,6 +42,7 @@ pub(crate) enum LeadershipDoubt {
 pub(crate) struct LeaderLease {
     local: NodeId,
     expires_at_ms: AtomicU64,
+    is_fencing_confirmed: AtomicBool,
     /// When this broker, as the active controller, first found the lease expired.
     probation_began_at: Mutex<Option<Duration>>,
     followers: Mutex<HashMap<NodeId, FetchPeriod>>,
@@ -53,6 +54,7 @@ impl LeaderLease {
         LeaderLease {
             local,
             expires_at_ms: AtomicU64::new(u64::MAX),
+            is_fencing_confirmed: AtomicBool::new(false),
             probation_began_at: Mutex::default(),
             followers: Mutex::default(),
         }
@@ -75,6 +77,15 @@ impl LeaderLease {
 
     pub(crate) fn revoke(&self) {
         self.expires_at_ms.store(REVOKED, Ordering::Release);
+    }
+
+    pub(crate) fn set_fencing_confirmed(&self, is_fenced: bool) {
+        self.is_fencing_confirmed.store(is_fenced, Ordering::Relaxed);
+    }
+
+    /// Returns whether the last heartbeat response reported this broker as fenced. Its own metadata may not show that.
+    pub(crate) fn is_fencing_confirmed(&self) -> bool {
+        self.is_fencing_confirmed.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_valid(&self, now: Duration) -> bool {

@@ -142,7 +142,7 @@ impl ControllerChannel {
         let leader =
             leadership.leader.or_else(|| self.connection.next()).ok_or(ControllerRequestError::NoController)?;
         let asking = async {
-            let connection = self.connection_to(&leader).await?;
+            let connection = self.connection.connection_to(&leader, self.options()).await?;
             Ok(connection.call_at(request, connection.version(R::KEY)?, within).await?)
         };
         tokio::select! {
@@ -220,14 +220,23 @@ impl ControllerChannel {
         }
     }
 
-    async fn connection_to(&self, leader: &QuorumNode) -> Result<Arc<Connection>, ControllerRequestError> {
-        let options = ConnectionOptions {
+    /// Sends a request to any voter, once, on a temporary connection.
+    pub(crate) async fn ask_voter<R: Request>(
+        &self,
+        voter: &QuorumNode,
+        request: &R,
+    ) -> Result<R::Response, ClientError> {
+        let connection = Connection::dial(&self.connection.connector, &voter.host, voter.port, self.options()).await?;
+        connection.call(request).await
+    }
+
+    fn options(&self) -> ConnectionOptions {
+        ConnectionOptions {
             client_id: Str::from(format!("broker-{}", self.node.id)),
             connect_timeout: CONNECT,
             request_timeout: self.node.request_timeout().min(2 * PATIENCE),
             max_idle: None,
-        };
-        self.connection.connection_to(leader, options).await
+        }
     }
 
     /// Waits until the next try may succeed.

@@ -1,0 +1,74 @@
+//! The clocks and disks of controller-only nodes, which do not register as brokers and which clients cannot reach.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use strandline_config::broker as key;
+use strandline_controller::QuorumNode;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
+use strandline_protocol::messages::describe_cluster::{DescribeClusterRequest, NodeHealth};
+
+use super::problems::HealthProblemCause;
+use crate::Broker;
+use crate::clock_skew::{CLOCK_ONLY_EPOCH, ClockReading};
+use crate::peers::controller_channel::ControllerChannel;
+
+/// How long a controller may take to report its health.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The problems that brokers relay. Clients learn the state of the quorum from DescribeQuorum.
+const RELAYED_CAUSES: [HealthProblemCause; 3] =
+    [HealthProblemCause::DiskHangs, HealthProblemCause::DiskSlow, HealthProblemCause::ClockSkew];
+
+impl Broker {
+    /// Starts comparing a controller-only node's clock with the cluster's. [`Broker::join`] does that for a broker.
+    pub fn start_clock_checks(&self) {
+        self.node.shutdown.spawn(check_clock(self.to_controller.clone()));
+    }
+}
+
+async fn check_clock(channel: Arc<ControllerChannel>) {
+    let node = &channel.node;
+    let clock = &node.socket_clock;
+    let interval_ms = u64::try_from(node.values().get(key::BROKER_HEARTBEAT_INTERVAL_MS)).unwrap_or(0);
+    let interval = Duration::from_millis(interval_ms.max(1));
+
+    while node.shutdown.unless_begun(clock.sleep(interval)).await.is_some() {
+        let request = BrokerHeartbeatRequest {
+            broker_id: node.id,
+            broker_epoch: CLOCK_ONLY_EPOCH,
+            time_ms: clock.now(),
+            ..Default::default()
+        };
+        let is_refused = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
+        // Without a quorum, which is reported separately, the last reading stays in use.
+        if let Ok(response) = channel.ask(&request, is_refused).await {
+            *node.cluster_time.lock() = ClockReading::new(response.cluster_time_ms, clock.monotonic());
+        }
+    }
+}
+
+/// Sends `request` to each controller-only voter, and returns the health of those that respond in time.
+pub(crate) async fn of_controllers(channel: &ControllerChannel, request: &DescribeClusterRequest) -> Vec<NodeHealth> {
+    let mut voters = channel.metadata.controller.other_voters();
+    channel.metadata.read(|image| voters.retain(|voter| image.broker(voter.id).is_none()));
+
+    let reports = join_all(voters.iter().map(|voter| of_controller(channel, voter, request))).await;
+    reports.into_iter().flatten().collect()
+}
+
+async fn of_controller(
+    channel: &ControllerChannel,
+    voter: &QuorumNode,
+    request: &DescribeClusterRequest,
+) -> Option<NodeHealth> {
+    let mut response = tokio::select! {
+        response = channel.ask_voter(voter, request) => response.ok()?,
+        () = channel.node.socket_clock.sleep(REPORT_TIMEOUT) => return None,
+    };
+
+    let mut health = response.health.pop()?;
+    health.problems.retain(|problem| RELAYED_CAUSES.iter().any(|cause| *problem.cause == *cause.name()));
+    Some(health)
+}
