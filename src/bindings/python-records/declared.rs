@@ -49,6 +49,29 @@ impl<'a, 'py> Encoding<'a, 'py> {
         self.format.map_or(Ok(None), |format| language(what, format).map_err(PyValueError::new_err))
     }
 
+    /// Rejects an object that does not match its schema, whichever format the topic's subject turns out to have.
+    fn check_any_format(
+        &self,
+        plain: &Declared,
+        schema: &Bound<'_, PyAny>,
+        topic: &str,
+        value: &Bound<'_, PyAny>,
+    ) -> PyResult<()> {
+        let matches = |declared: &Declared| {
+            let written = objects::write(declared, value, Fit::Exact, &mut Vec::new(), &mut Warnings::new());
+            written.is_ok_and(|result| result.is_ok())
+        };
+        let matches_as = |format| {
+            let encoding = Encoding { format: Some(format), ..*self };
+            encoding.compile(schema, topic).is_ok_and(|declared| matches(&declared))
+        };
+
+        if matches(plain) || ["avro", "json-schema", "protobuf"].into_iter().any(matches_as) {
+            return Ok(());
+        }
+        write_object(plain, value, if self.is_key { "key" } else { "value" })?.map(drop)
+    }
+
     /// Compiles the schema.
     pub(crate) fn compile(&self, schema: &Bound<'_, PyAny>, topic: &str) -> PyResult<Arc<Declared>> {
         self.language()?;
@@ -165,9 +188,14 @@ impl Schemas {
             if let Some(schema) = encoding.schema {
                 let has_format =
                     encoding.format.is_some() || self.formats.lock().contains_key(&(topic.to_owned(), encoding.is_key));
-                if has_format || encoding.compile(schema, topic)?.needs_id() {
-                    known = self.declared(cluster, topic, encoding)?;
+                if !has_format {
+                    let default = encoding.compile(schema, topic)?;
+                    if !default.needs_id() {
+                        encoding.check_any_format(&default, schema, topic, value)?;
+                        return Ok(None);
+                    }
                 }
+                known = self.declared(cluster, topic, encoding)?;
             }
         }
         let Some(declared) = known else { return Ok(None) };

@@ -209,3 +209,31 @@ def test_an_async_delivery_raises_the_error_of_the_registry(cluster: sl.Cluster,
 
     with sl.connect(cluster.bootstrap_servers, schema_registry=serve(lambda _: (403, {}))) as client:
         asyncio.run(main())
+
+
+def test_only_an_unhandled_registry_error_aborts_an_async_transaction(cluster: sl.Cluster, serve: Serve) -> None:
+    async def main(*, is_handled: bool) -> None:
+        async with client.async_producer(transactional_id="handled") as producer, producer.transaction():
+            denied = producer.send("handled", {"n": 1}, value_format="avro")
+            await producer.send("handled", str(is_handled))
+            assert denied.done()
+            if is_handled:
+                with pytest.raises(sl.errors.SchemaRegistryError):
+                    await denied
+
+    with sl.connect(cluster.bootstrap_servers, schema_registry=serve(lambda _: (403, {}))) as client:
+        with pytest.raises(sl.KafkaError, match="permission denied"):
+            asyncio.run(main(is_handled=False))
+        asyncio.run(main(is_handled=True))
+    with cluster.consumer("handled", start="earliest", isolation_level="read_committed") as consumer:
+        assert next(consumer).value == b"True"
+
+
+def test_async_send_rejects_a_mismatch_before_it_knows_the_format(cluster: sl.Cluster, serve: Serve) -> None:
+    async def main() -> None:
+        async with client.async_producer() as producer:
+            with pytest.raises(ValueError, match="does not match its schema"):
+                producer.send("mismatch", {"n": "text"}, schema=pa.schema({"n": pa.int64()}))
+
+    with sl.connect(cluster.bootstrap_servers, schema_registry=serve(lambda _: (403, {}))) as client:
+        asyncio.run(main())

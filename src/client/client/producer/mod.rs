@@ -97,6 +97,8 @@ pub struct Producer {
     sender: Mutex<Option<JoinHandle<()>>>,
     /// Ends the sender, also while another call of `close` waits for it.
     stop: AbortHandle,
+    /// The records of the open transaction that could not be encoded.
+    encoding_failures: Mutex<Vec<Arc<BatchDelivery>>>,
 }
 
 impl Producer {
@@ -122,7 +124,14 @@ impl Producer {
 
         let sender = ProducerSender::new(accumulator.clone(), network.clone(), config.clone());
         let sender = network.spawn(sender.run());
-        Ok(Producer { accumulator, network, config, stop: sender.abort_handle(), sender: Mutex::new(Some(sender)) })
+        Ok(Producer {
+            accumulator,
+            network,
+            config,
+            stop: sender.abort_handle(),
+            sender: Mutex::new(Some(sender)),
+            encoding_failures: Mutex::default(),
+        })
     }
 
     /// Returns its configuration.
@@ -285,7 +294,9 @@ impl Producer {
     /// [`ClientError::Invalid`] without a `transactional.id` or while a transaction is open; the coordinator's error after
     /// `max.block.ms`.
     pub fn begin_transaction(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move { self.call(TxnStateMachine::begin).await })
+        Box::pin(
+            async move { self.call(TxnStateMachine::begin).await.inspect(|()| self.encoding_failures.lock().clear()) },
+        )
     }
 
     /// Adds the offsets of a group to the transaction. They take effect together with its records.
@@ -309,6 +320,7 @@ impl Producer {
     /// producer has the same `transactional.id`.
     pub fn commit_transaction(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
+            self.check_encoding_failures();
             self.refuse_records()?;
             self.flush().await;
             self.call(|transaction, now| transaction.end(true, now)).await
@@ -370,11 +382,37 @@ impl Producer {
     /// Returns the delivery of a record that was never accepted.
     fn failed(&self, topic: &str, partition: Option<i32>, error: ClientError) -> Delivery {
         self.note_refused(&error);
+        self.failed_batch(topic, partition, error).delivery(0, -1)
+    }
+
+    /// Returns the delivery of a record that could not be encoded. Like an invalid argument, the error does not affect the
+    /// transaction, provided that the program observes it before the commit.
+    fn failed_to_encode(&self, topic: &str, partition: Option<i32>, error: ClientError) -> Delivery {
+        let batch = self.failed_batch(topic, partition, error);
+        if self.transactions().is_ok_and(|transactions| transactions.check_accepts().is_ok()) {
+            self.encoding_failures.lock().push(batch.clone());
+        }
+        batch.delivery(0, -1)
+    }
+
+    /// Fails the open transaction if the program has not observed one of its encoding errors.
+    fn check_encoding_failures(&self) {
+        let batches = std::mem::take(&mut *self.encoding_failures.lock());
+        let mut unobserved = None;
+        for batch in batches {
+            batch.for_each_unobserved(|_, error| unobserved = Some(error.clone()));
+        }
+        if let Some(error) = unobserved {
+            self.note_refused(&error);
+        }
+    }
+
+    fn failed_batch(&self, topic: &str, partition: Option<i32>, error: ClientError) -> Arc<BatchDelivery> {
         let batch = BatchDelivery::new(topic.into(), partition.unwrap_or(-1));
         batch.set_records(1);
         batch.complete(BatchDeliveryOutcome::failed(error));
         self.accumulator.note_failed(batch.clone());
-        batch.delivery(0, -1)
+        batch
     }
 
     /// Locks the failures that have not been logged yet, so that the caller can report them early.

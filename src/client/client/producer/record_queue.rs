@@ -208,7 +208,10 @@ impl RecordQueue {
             let queued_at = held.deadline.saturating_sub(config.max_block);
             let remaining = (queued_at + config.delivery_timeout).saturating_sub(clock.monotonic());
             let payload = tokio::select! {
-                payload = deferred, if !remaining.is_zero() => payload?,
+                payload = deferred, if !remaining.is_zero() => match payload {
+                    Ok(payload) => payload,
+                    Err(error) => return Ok(self.producer.failed_to_encode(topic, held.partition, error)),
+                },
                 () = clock.sleep(remaining) => {
                     return Err(ClientError::timeout("the schema registry", config.delivery_timeout));
                 }
