@@ -21,6 +21,7 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Home, convert, errors};
 use strandline_python_source as source;
 use strandline_python_source::Source;
+use strandline_python_source::sharing::OwnerCheck;
 use strandline_scan::formats::{DetectedPayloadFormat, SchemaLookup, for_reading};
 use strandline_scan::scan::{BATCH_ROWS, INFERRED_FROM, ScanBound};
 use strandline_scan::schema::{DecodeErrorPolicy, Inferred};
@@ -99,6 +100,7 @@ pub fn make<'py>(
         least,
         unnamed,
         range_check,
+        owner: if let Origin::Cluster(source) = origin { source.owner_check() } else { OwnerCheck::default() },
     };
     names::scan::Scan.call(py, (native,))
 }
@@ -321,12 +323,19 @@ pub struct NativeScan {
     /// Whether the user named no format for the keys, and for the values; and the schemas with which they are displayed.
     unnamed: Option<([bool; 2], SchemaLookup)>,
     range_check: RangeCheck,
+    owner: OwnerCheck,
 }
 
 /// The cluster and the group at whose committed offsets a scan starts.
 type StartGroup = Home<(Arc<Source>, String)>;
 
 impl NativeScan {
+    /// Returns the scan for a call that contacts the broker.
+    fn readable(&self) -> PyResult<&Scan> {
+        self.owner.check()?;
+        self.scan.get()
+    }
+
     fn with(&self, scan: Scan) -> NativeScan {
         NativeScan {
             scan: Home::new("scan", scan),
@@ -336,6 +345,7 @@ impl NativeScan {
             least: self.least.clone(),
             unnamed: self.unnamed.clone(),
             range_check: self.range_check.clone(),
+            owner: self.owner.clone(),
         }
     }
 
@@ -401,6 +411,7 @@ impl NativeScan {
         requested_schema: Option<&Bound<'py, PyCapsule>>,
         views: bool,
     ) -> PyResult<Bound<'py, PyCapsule>> {
+        self.owner.check()?;
         let scan = self.laid_out(views)?;
         let reader = match requested_schema {
             None => scan.reader(),
@@ -412,13 +423,13 @@ impl NativeScan {
 
     /// Return the number of records, without decoding them.
     fn count(&self, py: Python<'_>) -> PyResult<u64> {
-        let scan = self.scan.get()?.clone();
+        let scan = self.readable()?.clone();
         runtime::join(py, &mut runtime::apart(move || scan.count())?)?.map_err(errors::scan)
     }
 
     /// Return about how many bytes of the log it has.
     fn estimated_size(&self, py: Python<'_>) -> PyResult<u64> {
-        let scan = self.scan.get()?.clone();
+        let scan = self.readable()?.clone();
         runtime::join(py, &mut runtime::apart(move || scan.estimated_size())?)?.map_err(errors::scan)
     }
 
@@ -474,7 +485,7 @@ impl NativeScan {
 
     /// Return the same rows for a person, with the format "auto" in place of each that was not named; this reads them.
     fn displayed(&self, py: Python<'_>) -> PyResult<NativeScan> {
-        let scan = self.scan.get()?.clone();
+        let scan = self.readable()?.clone();
         let Some((parts, catalog)) = self.unnamed.clone() else { return Ok(self.with(scan)) };
         let shown = runtime::join(py, &mut runtime::apart(move || scan.displayed(parts, &catalog))?)?;
         Ok(NativeScan { unnamed: None, ..self.with(shown.map_err(errors::scan)?) })
@@ -483,7 +494,7 @@ impl NativeScan {
     /// Return the scan of the last record of each key, among those `before` a time in milliseconds if there is one. Also
     /// return whether compaction may have removed such a record.
     fn last_records(&self, py: Python<'_>, before: Option<i64>) -> PyResult<(NativeScan, bool)> {
-        let mut search = LatestByKeySearch::new(self.scan.get()?, before).map_err(errors::scan)?;
+        let mut search = LatestByKeySearch::new(self.readable()?, before).map_err(errors::scan)?;
         let mut has_more = true;
         // Each batch is a call of its own, so that Ctrl-C ends the reading.
         while has_more {
@@ -497,7 +508,7 @@ impl NativeScan {
     /// Return "json" or "schema" for a reader that needs fields, from a sample or from all records; `None` if no value has
     /// one of these formats.
     fn format_of_fields(&self, py: Python<'_>, reads_all: bool) -> PyResult<Option<&'static str>> {
-        let scan = self.scan.get()?.clone();
+        let scan = self.readable()?.clone();
         let catalog: SchemaLookup =
             self.unnamed.as_ref().map_or_else(|| Arc::new(|_| Ok(None)) as SchemaLookup, |it| it.1.clone());
         let rows = (!reads_all).then_some(INFERRED_FROM);
@@ -507,7 +518,7 @@ impl NativeScan {
 
     /// Return the path of each column, or field within one, that is text and that `parse_dates` would make a time.
     fn unparsed_dates(&self, py: Python<'_>) -> PyResult<Vec<Vec<String>>> {
-        let scan = self.scan.get()?.clone();
+        let scan = self.readable()?.clone();
         runtime::join(py, &mut runtime::apart(move || scan.unparsed_dates())?)?.map_err(errors::scan)
     }
 
@@ -601,14 +612,14 @@ impl NativeScan {
 
     /// Return the same scan with column types that fit every value; this reads all records.
     fn widened(&self, py: Python<'_>) -> PyResult<NativeScan> {
-        let scan = self.scan.get()?.clone();
+        let scan = self.readable()?.clone();
         let widened = runtime::join(py, &mut runtime::apart(move || scan.widened())?)?;
         Ok(self.with(widened.map_err(errors::scan)?))
     }
 
     /// Return the serialized schema of all JSON values, in which the lists and objects of `kept` stay.
     fn infer_keeping(&self, py: Python<'_>, kept: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
-        let (scan, kept) = (self.scan.get()?.clone(), parse_schema(kept)?);
+        let (scan, kept) = (self.readable()?.clone(), parse_schema(kept)?);
         let found = runtime::join(py, &mut runtime::apart(move || scan.infer_keeping(kept.fields()))?)?;
         found.and_then(|it| pickling::schema_bytes(&it).map_err(ScanError::Arrow)).map_err(errors::scan)
     }
@@ -626,12 +637,12 @@ impl NativeScan {
 
     /// Warn, or raise if the scan is strict, unless the topic contains these offsets.
     fn check_ranges(&self, py: Python<'_>, ranges: Vec<(i32, Offset, Offset)>) -> PyResult<()> {
-        self.range_check.check_within(py, self.scan.get()?, &ranges)
+        self.range_check.check_within(py, self.readable()?, &ranges)
     }
 
     /// Return the values as the rows of a byte array. Without `row_size`, the first record decides.
     fn stacked<'py>(&self, py: Python<'py>, unit: usize, row_size: Option<usize>) -> PyResult<Bound<'py, PyAny>> {
-        numpy::stack(py, self.scan.get()?, unit, row_size)
+        numpy::stack(py, self.readable()?, unit, row_size)
     }
 
     /// Return an entry of the declared schema's metadata.
@@ -641,7 +652,7 @@ impl NativeScan {
 
     /// Return the same scan without the records before this time.
     fn since(&self, py: Python<'_>, timestamp: &Bound<'_, PyAny>) -> PyResult<NativeScan> {
-        let (scan, timestamp) = (self.scan.get()?.clone(), convert::timestamp(timestamp)?);
+        let (scan, timestamp) = (self.readable()?.clone(), convert::timestamp(timestamp)?);
         let since = runtime::join(py, &mut runtime::apart(move || scan.since(timestamp))?)?;
         Ok(self.with(since.map_err(errors::scan)?))
     }
@@ -651,6 +662,7 @@ impl NativeScan {
     /// inferred column, and `outgrown` is set.
     #[pyo3(signature = (views, whole=false))]
     fn batches(&self, views: bool, whole: bool) -> PyResult<NativeBatches> {
+        self.owner.check()?;
         let scan = self.laid_out(views)?;
         Ok(NativeBatches::new(&scan, if whole { scan.reader_of_all() } else { scan.reader() }))
     }
@@ -678,6 +690,7 @@ impl NativeScan {
             least: BTreeMap::new(),
             unnamed: None,
             range_check: RangeCheck::restore(state)?,
+            owner: OwnerCheck::default(),
         })
     }
 }

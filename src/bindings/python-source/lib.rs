@@ -4,7 +4,7 @@
 pub mod brokers;
 pub mod registries;
 pub mod settings;
-mod sharing;
+pub mod sharing;
 pub mod store_keys;
 pub mod temporary;
 pub mod time;

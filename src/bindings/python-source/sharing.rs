@@ -73,7 +73,23 @@ impl Source {
 
     /// Fails if the broker that `open_cluster` connected to has stopped.
     pub fn check_owner(&self) -> PyResult<()> {
-        self.transport.owner_failure().map_or(Ok(()), |cause| Err(errors::owner_stopped(cause)))
+        self.owner_check().check()
+    }
+
+    /// Returns [`Source::check_owner`] for an object that may outlive this source.
+    pub fn owner_check(&self) -> OwnerCheck {
+        OwnerCheck(self.transport.clone())
+    }
+}
+
+/// Detects that the broker that `open_cluster` connected to has stopped. The default watches no broker.
+#[derive(Debug, Clone, Default)]
+pub struct OwnerCheck(Arc<WatchedTcp>);
+
+impl OwnerCheck {
+    /// Fails if the broker has stopped.
+    pub fn check(&self) -> PyResult<()> {
+        self.0.owner_failure().map_or(Ok(()), |cause| Err(errors::owner_stopped(cause)))
     }
 }
 

@@ -65,12 +65,16 @@ def test_a_second_kernel_connects_and_takes_over_a_stale_lock(tmp_path: Path, ke
         assert client.bootstrap_servers == address
         consumer = client.consumer("labels", start="earliest")
         producer = client.producer()
+        scan = client.topic("labels").scan()
         assert next(consumer).value == b"gull"
         kernel.kill()
         kernel.wait()
         for call in (client.topics, consumer.__next__, lambda: producer.send("labels", "tern").result()):
             with pytest.raises(errors.ClusterFailedError, match=r"call open_cluster\(.*\) again"):
                 call()
+        for read in (scan.count, scan.to_pyarrow, scan.limit(1).to_polars, scan.__arrow_c_stream__):
+            with pytest.raises(errors.ClusterFailedError, match=r"call open_cluster\(.*\) again"):
+                read()
 
     with sl.open_cluster(tmp_path) as client:
         assert client.topic("labels").record_count == 1
