@@ -80,7 +80,8 @@ def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     # subclass of a named tuple.
     allowed = tmp_path / "allowed"
     names = r"[\w.]+\.(dask|duckdb|pandas|polars|pyarrow|pc|pl)|\w+\.\w+\.pa|_sql\.view_tables\._types"
-    names += r"|explore\.\w+\.(Expectation|Kind|Verdict)|scan\._(ray|spark)_source.*|scan\.(DTypeLike|NDArray)"
+    names += r"|explore\.\w+\.(Expectation|Kind|Verdict)|scan\._(ray|spark)_source.*"
+    names += r"|scan\._conversions\.(DTypeLike|NDArray)"
     names += r"|typing\.(Format|FrameKind|ValueFormat|KeyReading|ValueReading)"
     names += r"|queue\._loops\._steps|scan\._dask_frame\._is_unparsable|pipeline\._sql\.parsed"
     names += r"|explore\._clients\.\w+@\d+|_sending\.objects\._NONE|_jobs\.status\.(Job|Pipeline)Status"
