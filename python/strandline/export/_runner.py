@@ -16,7 +16,7 @@ from strandline._jobs.cursor import InputCursor, from_saved, to_saved
 from strandline._jobs.description import Description
 from strandline._jobs.log import Ownership
 from strandline._jobs.origins import lineage_of_topic
-from strandline._jobs.runner import BaseRunner
+from strandline._jobs.runner import LOG, BaseRunner
 from strandline._jobs.status import JobStatus
 from strandline._sql import table_source
 from strandline._sql.missing_inputs import first_missing
@@ -43,6 +43,9 @@ _TICK = 0.1
 _CHORES = 1.0
 # How many times in a row an `UnclassifiedFailure` is retried.
 _RETRIES = 2
+# How long the store's client retries one request, and how long an export waits for a silent store at startup.
+_REQUEST_RETRY_SECONDS = 25.0
+_STARTUP_RETRY_SECONDS = 180.0
 
 
 class ExportRunner(BaseRunner[JobStatus]):
@@ -170,9 +173,25 @@ class ExportRunner(BaseRunner[JobStatus]):
             else:
                 files_of(self.spec).names()
 
+    def _await_target(self) -> None:
+        """Check the target, and retry while the store's client runs out of time. A wrong address fails sooner."""
+        deadline = monotonic() + _STARTUP_RETRY_SECONDS
+        while True:
+            request_deadline = monotonic() + _REQUEST_RETRY_SECONDS
+            try:
+                self._check_target()
+            except errors.JobError as error:
+                is_unreachable = isinstance(error.__cause__, ConnectionError)
+                if not is_unreachable or not request_deadline <= monotonic() < deadline:
+                    raise
+                LOG.warning("%s is waiting for its target's storage: %s", self.title, error)
+                self.pause(_TICK)
+            else:
+                return
+
     def prepare(self) -> None:
         """Check access to the target, and wait for the source."""
-        self._check_target()
+        self._await_target()
         try:
             is_table = table_source.is_table(self.client, self.spec.topic)
         except errors.UnknownTopicOrPartitionError:

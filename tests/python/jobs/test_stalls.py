@@ -105,6 +105,24 @@ def test_a_silent_object_store_is_named(cluster: sl.Cluster, monkeypatch: pytest
         assert run.catch_up(60).written == 1
 
 
+def test_an_export_that_starts_during_a_store_outage_waits_for_a_limited_time(
+    cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("strandline.export._delta_options._RETRY_TIMEOUT", "1ms")
+    monkeypatch.setattr("strandline.export._runner._REQUEST_RETRY_SECONDS", 0)
+    lake = Lake(cluster, "s3://shop/lake", "delta")
+    lake.send([1])
+    with memory_s3() as s3:
+        export = lake.export(storage_options=s3.options())
+        s3.unavailable = 8
+        assert export.run(until="end").written == 1
+
+        monkeypatch.setattr("strandline.export._runner._STARTUP_RETRY_SECONDS", 0)
+        s3.unavailable = 8
+        with pytest.raises(sl.errors.JobError, match="cannot use s3://shop/lake"):
+            export.run(until="end")
+
+
 @pytest.mark.skipif(sys.platform == "win32", reason="requires a pseudo-terminal")
 def test_a_missing_view_is_listed_within_the_width_of_the_terminal(
     cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
