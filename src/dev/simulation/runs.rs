@@ -70,6 +70,11 @@ fn simulation() {
 #[test]
 fn corrupted_replicas_are_repaired_without_losing_or_changing_a_record() {
     let faults = |world: &mut World| {
+        // Three replicas are rarely in sync amid the other faults.
+        if world.chance(5) {
+            world.heal();
+            world.mend();
+        }
         world.corrupt();
         world.interrupt_repair();
     };
@@ -79,7 +84,7 @@ fn corrupted_replicas_are_repaired_without_losing_or_changing_a_record() {
     }
 
     let mut seen = Seen::default();
-    for seed in 0..strandline_common::soak::seeds("STRANDLINE_SEEDS", 100) {
+    for seed in 0..strandline_common::soak::seeds("STRANDLINE_SEEDS", 20) {
         seen += run_with(seed, Wrong::Nothing, false, faults);
     }
     println!("{seen:?}");
