@@ -163,7 +163,7 @@ fix: $(TOOLS) ## format the code, and apply lint fixes
 # those peers; an empty value omits the peer's rows.
 PATHWAY ?= .peers/pathway/bin/python
 QUIX ?= .peers/quixstreams/bin/python
-BENCH ?= tail views floor broker failover scaling clients frames embeddings questions pipelines exports replicas postgres jobs mirror bucket
+BENCH ?= views floor broker failover scaling clients frames embeddings questions pipelines exports replicas postgres jobs mirror bucket
 BENCH_PYTHONS = $(if $(filter views,$(BENCH)),$(PATHWAY)) $(if $(filter pipelines exports postgres,$(BENCH)),$(QUIX))
 BENCH_PEERS = $(patsubst %/bin/python,%/.complete,$(filter .peers/%,$(BENCH_PYTHONS)))
 bench: peers $(MIRROR_MAKER) $(BENCH_PEERS) ## regenerate the tables in docs/development/benchmarks.md, in about an hour; BENCH=frames selects one

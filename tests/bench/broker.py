@@ -1,170 +1,159 @@
-"""Our brokers beside Apache Kafka, both driven by librdkafka. Prints a table.
+"""Compares Strandline's brokers with a warmed-up Apache Kafka. Each table is printed as soon as it is complete.
 
-    broker.py [--runs 3] [--peers kafka|strandline|both] [--scale 1] [--set KEY=VALUE] [--write]
+    broker.py [single] [replicated] [latency] [startup] [--write]
 
-Each run starts new brokers, and the two kinds take turns. `--scale` is a factor for the bytes.
+`single` and `replicated` measure CPU per record on one and three brokers. `replicated` and `latency` share a cluster.
 """
 
 import argparse
-import contextlib
-import itertools
 import os
+import statistics
 import sys
-import tempfile
-import time
-from collections.abc import Callable, Sequence
+from collections import defaultdict
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from measures import BATCH, RECORD, latency, load, records_in
-from process import cpu_seconds, resident_mib
-from report import RUNS, Figures, cell, collected, publish, shown, table, times
+import startup
+import steady_state
+import tail
+from clusters import SYSTEMS, Cluster, running
+from report import ROOT, Runs, cell, collected, machine, publish, published_rows, shown, table, times, with_section
+from workloads import REPLICATED_WORKLOADS, WORKLOADS
 
-from support import wire
-from support.brokers import SERVER_JVM, Broker, start_kafka, start_strandline
-from support.nodes import Kafka, Nodes, Ours
-from support.topics import create
+TABLES = ["single", "replicated", "latency", "startup"]
+CPU_TITLES = {"single": "One broker", "replicated": "Three replicas"}
+#: The first workload on a cluster starts from a cold JVM, so its warm-up may take this many times as long.
+COLD_START_FACTOR = 3
 
-#: The label of each figure.
-ROWS = {
-    "start": "Time from startup to first response (ms)",
-    "resident": "Idle resident memory (MiB)",
-    "produce cpu": "Broker CPU when producing {produced:g} GB of 1 KiB records (s/GB)",
-    "produce rate": "Produce throughput (MB/s)",
-    "consume cpu": "Broker CPU when consuming the first GB (s/GB)",
-    "consume rate": "Consume throughput (MB/s)",
-    "p50": "p50 end-to-end latency at 1,000 records/s (ms)",
-    "p99": "p99 end-to-end latency at 1,000 records/s (ms)",
-    "transaction": "Duration of a 100-record transaction (ms)",
-    "recovery": "Recovery time after `kill -9` with {produced:g} GB stored (s)",
-    "three cpu": "Total broker CPU when producing {replicated:g} GB to three replicas (s/GB)",
-    "three rate": "Produce throughput with three replicas (MB/s)",
-}
-#: The GB that one broker gets, and that three get.
-PRODUCED, REPLICATED = 4.0, 1.5
-TRANSACTIONS = 200
-#: The settings of Kafka's own start script, and a heap of 1 GiB.
-JVM = ("-Xmx1G", *SERVER_JVM)
+#: Each system's figures. A system that was not measured has none.
+Comparison = defaultdict[str, Runs]
 
 
-class KafkaAsShipped(Kafka):
-    jvm = JVM
+def new_comparison() -> Comparison:
+    """Return a comparison without figures."""
+    return defaultdict(collected)
 
 
-def costed(name: str, pids: Sequence[int], gigabytes: float, work: Callable[[], Figures]) -> Figures:
-    """Run a load, and return its rate and the CPU seconds of these processes for a GB."""
-    # Otherwise the system would still write the data of the previous step.
-    os.sync()
-    before = sum(map(cpu_seconds, pids))
-    rate = work()["mb_per_second"]
-    used = sum(map(cpu_seconds, pids)) - before
-    return {f"{name} cpu": used / gigabytes, f"{name} rate": rate}
+def comparison_table(title: str, comparison: Comparison) -> str:
+    """Return a table with a row for each figure."""
+    kafka, ours = (comparison[system] for system in SYSTEMS)
+    return table([title, *SYSTEMS.values()], ([label, cell(kafka[label]), cell(ours[label])] for label in kafka | ours))
 
 
-def await_answer(broker: Broker, request: bytes, error_at: int) -> None:
-    """Wait until the broker answers a request without an error."""
-    deadline = time.monotonic() + 300
-    while time.monotonic() < deadline:
-        with contextlib.suppress(OSError):
-            reply = wire.ask(broker.bootstrap, request, seconds=60)
-            if isinstance(reply, bytes) and reply[error_at : error_at + 2] == wire.i16(0):
-                return
-        time.sleep(0.001)
-    raise TimeoutError(f"{broker.name} does not answer")
+def cpu_table(title: str, results: dict[str, Comparison]) -> str:
+    """Return a table with a row for each workload."""
+    heads = [title, "Kafka 4.4.0 CPU (µs/record)", "Strandline CPU (µs/record)", "Improvement factor"]
+    heads += ["Thousand records/s (Kafka; Strandline)", "Warm-up in seconds (Kafka; Strandline)"]
+    rows = []
+    for name, comparison in results.items():
+        kafka, ours = (comparison[system] for system in SYSTEMS)
+        costs = [cell(kafka["cost"]), cell(ours["cost"]), times(kafka["cost"], ours["cost"])]
+        measured = [runs for runs in (kafka, ours) if runs["cost"]]
+        rates = [shown(statistics.median(runs["rate"]) / 1000) for runs in measured]
+        warm_ups = [f"{runs['warm-up'][0]:.0f}{'+' if runs['timed out'][0] else ''}" for runs in measured]
+        rows.append([WORKLOADS[name].label, *costs, "; ".join(rates), "; ".join(warm_ups)])
+    return table(heads, rows)
 
 
-def await_end_offset(broker: Broker, topic: str) -> None:
-    """Wait until the first partition of a topic returns its latest offset."""
-    partition = wire.i32(0) + wire.i32(-1) + wire.i64(-1)
-    body = wire.i32(-1) + wire.i8(0) + wire.array([wire.string(topic) + wire.array([partition])])
-    # The error follows the correlation id, the throttle time, two lengths, the topic and the partition's index.
-    await_answer(broker, wire.request(wire.LIST_OFFSETS, 5, body), 20 + len(wire.string(topic)))
+def update_readme() -> None:
+    """Copy the startup figures, and the best, median and worst CPU rows, from the benchmarks page into README."""
+    rows = [row for row in published_rows("startup") if row[0] in (startup.STARTUP, startup.MEMORY)]
+    ranked = []
+    for mark, title in CPU_TITLES.items():
+        for label, kafka, ours, factor, *_ in published_rows(mark):
+            ranked.append((float(factor), f"{label}, {title.lower()}", kafka, ours))
+    ranked.sort()
+    if ranked:
+        for rank, index in (("best", -1), ("median", (len(ranked) - 1) // 2), ("worst", 0)):
+            _, label, kafka, ours = ranked[index]
+            rows.append([f"CPU per record (µs), our **{rank}** of {len(ranked)} workloads: {label}", kafka, ours])
+
+    medians = [[label, kafka.split()[0], ours.split()[0]] for label, kafka, ours in rows]
+    summary = f"{table(['', *SYSTEMS.values()], medians)}\n\n{machine()}"
+    readme = ROOT / "README.md"
+    readme.write_text(with_section(readme.read_text(), "summary", summary))
 
 
-def under_load(broker: Broker, gigabytes: float) -> Figures:
-    """Measure producing, consuming, latency and transactions."""
-    bootstrap, pids = broker.bootstrap, [broker.process.pid]
-    for topic in ("large", "ticks", "transactions"):
-        create(bootstrap, topic, 3 if topic == "transactions" else 1)
-    count = records_in(gigabytes)
-    figures = costed("produce", pids, gigabytes, lambda: load("produce", bootstrap, "large", count, RECORD, BATCH))
-    read = min(1.0, gigabytes)
-    figures |= costed("consume", pids, read, lambda: load("consume", bootstrap, "large", records_in(read)))
-    figures |= latency(bootstrap, "ticks", 4)
-    # The first transactions create the coordinator's topic.
-    load("transact", bootstrap, "transactions", 20, 100)
-    seconds = load("transact", bootstrap, "transactions", TRANSACTIONS, 100)["seconds"]
-    return figures | {"transaction": 1000 * seconds / TRANSACTIONS}
+class Benchmark:
+    """Measures and publishes the tables."""
 
+    def __init__(self, options: argparse.Namespace) -> None:
+        self.options = options
+        self.systems = list(SYSTEMS) if options.peers == "both" else [options.peers]
+        self.settings = dict(setting.split("=", 1) for setting in options.set)
 
-def one(kind: str, folder: Path, settings: dict[str, str], scale: float) -> Figures:
-    """Measure one broker, from its second start on."""
-    with contextlib.ExitStack() as stack:
+    def publish(self, mark: str, text: str) -> None:
+        publish(mark, text, write=self.options.write)
+        if self.options.write:
+            update_readme()
 
-        def start() -> Broker:
-            if kind == "kafka":
-                broker = start_kafka(folder, settings, jvm=JVM, seconds=300)
-            else:
-                broker = start_strandline(folder, settings, seconds=300)
-            stack.callback(broker.kill)
-            await_answer(broker, wire.request(wire.API_VERSIONS, 0), 4)
-            return broker
+    def run_workloads(self, system: str, cluster: Cluster, results: dict[str, Comparison]) -> None:
+        for position, (name, comparison) in enumerate(results.items()):
+            print(f"{system}: {name}", file=sys.stderr)
+            limit = self.options.max_warm_up * (COLD_START_FACTOR if position == 0 else 1)
+            if len(cluster.pids) > 1:
+                # The JVMs compete for the cores on which they compile.
+                limit *= 2
+            comparison[system] = steady_state.measure(cluster, name, self.options.window, limit)
 
-        start().stop()
-        began = time.monotonic()
-        broker = start()
-        figures = {"start": 1000 * (time.monotonic() - began)}
-        time.sleep(3)
-        figures["resident"] = resident_mib(broker.process.pid)
-        figures |= under_load(broker, scale * PRODUCED)
-        broker.kill()
-        began = time.monotonic()
-        await_end_offset(start(), "large")
-        return figures | {"recovery": time.monotonic() - began}
+    def single(self) -> None:
+        results = {name: new_comparison() for name in self.options.only or WORKLOADS}
+        for system in self.systems:
+            with running(system, replicated=False, overrides=self.settings) as cluster:
+                self.run_workloads(system, cluster, results)
+        self.publish("single", cpu_table(CPU_TITLES["single"], results))
 
+    def replicated(self, *, with_cpu: bool, with_latency: bool) -> None:
+        # The first workload also serves as the warm-up for the latency table.
+        names = (self.options.only or REPLICATED_WORKLOADS) if with_cpu else REPLICATED_WORKLOADS[:1]
+        results = {name: new_comparison() for name in names}
+        latencies = new_comparison()
+        for system in self.systems:
+            with running(system, replicated=True, overrides=self.settings) as cluster:
+                self.run_workloads(system, cluster, results)
+                if with_cpu and system == self.systems[-1]:
+                    self.publish("replicated", cpu_table(CPU_TITLES["replicated"], results))
+                if with_latency:
+                    latencies[system] = tail.measure(cluster, self.options.seconds, self.options.rate)
 
-def three(kind: str, folder: Path, settings: dict[str, str], scale: float) -> Figures:
-    """Measure a partition on three brokers."""
-    nodes = Nodes(folder, settings, kind=KafkaAsShipped if kind == "kafka" else Ours)
-    try:
-        create(nodes.bootstrap, "large", replicas=3)
-        pids = [node.process.pid for node in nodes.all if node.process is not None]
-        gigabytes = scale * REPLICATED
-        count = records_in(gigabytes)
-        return costed("three", pids, gigabytes, lambda: load("produce", nodes.bootstrap, "large", count, RECORD, BATCH))
-    finally:
-        nodes.kill()
+        if with_latency:
+            title = f"Three replicas, {self.options.rate:,} records/s for {self.options.seconds} s"
+            self.publish("latency", comparison_table(title, latencies))
+
+    def startup(self) -> None:
+        comparison = new_comparison()
+        for system in self.systems:
+            comparison[system] = startup.measure(system, self.settings)
+        self.publish("startup", comparison_table("", comparison))
 
 
 def main() -> None:
-    """Measure, and print or write the table."""
+    """Measure the selected tables."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--runs", type=int, default=RUNS)
-    parser.add_argument("--peers", choices=["both", "kafka", "strandline"], default="both")
-    parser.add_argument("--scale", type=float, default=1.0)
-    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a config of the brokers")
-    parser.add_argument("--write", action="store_true", help="write the table into the benchmarks page")
-    chosen = parser.parse_args()
+    parser.add_argument("tables", nargs="*", default=TABLES, help="the tables to measure (default: all)")
+    parser.add_argument("--peers", choices=["both", *SYSTEMS], default="both")
+    parser.add_argument("--only", nargs="+", choices=WORKLOADS, help="the workloads to measure")
+    parser.add_argument("--window", type=float, default=3, help="the seconds per CPU measurement")
+    parser.add_argument("--max-warm-up", type=float, default=20, help="the base warm-up limit, in seconds")
+    parser.add_argument("--seconds", type=int, default=60, help="the duration of the latency measurement")
+    parser.add_argument("--rate", type=int, default=200, help="the records per second in the latency measurement")
+    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a broker setting")
+    parser.add_argument("--write", action="store_true", help="update the benchmarks page and README")
+    options = parser.parse_args()
+    if not set(options.tables) <= set(TABLES):
+        parser.error(f"unknown table: choose from {', '.join(TABLES)}")
+    if options.write and (options.only or options.peers != "both"):
+        parser.error("--write publishes only complete tables: omit --only and --peers")
     os.environ.setdefault("STRANDLINE_BIN", str(Path(sys.executable).with_name("strandline")))
-    settings = dict(setting.split("=", 1) for setting in chosen.set)
-    runs: dict[str, list[Figures]] = {"kafka": [], "strandline": []}
-    kinds = list(runs) if chosen.peers == "both" else [chosen.peers]
-    for measure, _, kind in itertools.product((one, three), range(chosen.runs), kinds):
-        with tempfile.TemporaryDirectory(prefix=f"bench-{kind}-") as folder:
-            figures = measure(kind, Path(folder), settings, chosen.scale)
-        # Otherwise the next run would wait while the file system frees the blocks of this one.
-        os.sync()
-        print(kind, {name: shown(value) for name, value in figures.items()}, file=sys.stderr)
-        runs[kind].append(figures)
-    theirs, ours = map(collected, runs.values())
-    rows = []
-    for name, label in ROWS.items():
-        is_rate = name.endswith("rate")
-        better = times(ours[name], theirs[name]) if is_rate else times(theirs[name], ours[name])
-        sizes = {"produced": chosen.scale * PRODUCED, "replicated": chosen.scale * REPLICATED}
-        rows.append([label.format(**sizes), cell(theirs[name]), cell(ours[name]), better])
-    publish("broker", table(["", "Apache Kafka 4.4.0", "Strandline", "Improvement factor"], rows), write=chosen.write)
+
+    benchmark = Benchmark(options)
+    if "startup" in options.tables:
+        benchmark.startup()
+    if "single" in options.tables:
+        benchmark.single()
+    if {"replicated", "latency"} & set(options.tables):
+        benchmark.replicated(with_cpu="replicated" in options.tables, with_latency="latency" in options.tables)
 
 
 if __name__ == "__main__":

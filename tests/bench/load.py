@@ -2,11 +2,9 @@
 
 load.py produce BOOTSTRAP TOPIC COUNT SIZE BATCH_BYTES
 load.py flood BOOTSTRAP TOPIC SIZE BATCH_BYTES [MB_PER_SECOND], until its stdin ends
-load.py consume BOOTSTRAP TOPIC COUNT
-load.py transact BOOTSTRAP TOPIC COUNT RECORDS
-load.py tick BOOTSTRAP TOPIC SECONDS RATE
-load.py listen BOOTSTRAP TOPIC COUNT
-load.py steady BOOTSTRAP TOPIC SECONDS RATE SIZE
+load.py transact BOOTSTRAP TOPIC COUNT RECORDS PAUSE_MS
+load.py tick BOOTSTRAP TOPIC COUNT RATE SIZE
+load.py listen BOOTSTRAP TOPIC COUNT WARM_UP_COUNT
 """
 
 import json
@@ -14,9 +12,9 @@ import select
 import struct
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
-from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, Message, Producer, TopicPartition
+from confluent_kafka import Consumer, Producer, TopicPartition
 
 BASE = {"log_level": 0}
 
@@ -85,111 +83,52 @@ def flood(bootstrap: str, topic: str, size: int, batch: int, most: int | None = 
     return sent(bootstrap, topic, size, batch, goes_on)
 
 
-def messages(bootstrap: str, topic: str, offset: int, **settings: object) -> Iterator[list[object]]:
-    """Yield the records of partition 0 from `offset` on, in lists."""
-    base = {**BASE, "bootstrap.servers": bootstrap, "group.id": "bench", "enable.auto.commit": False}
-    consumer = Consumer({**base, **settings})
-    consumer.assign([TopicPartition(topic, 0, offset)])
-    while True:
-        found = consumer.consume(10_000, 0.05)
-        yield found
+def percentiles(values: list[float]) -> dict[str, float]:
+    """Return the median, the tail percentiles and the maximum."""
+    ordered = sorted(values)
+    permilles = {"p50": 500, "p99": 990, "p99.9": 999}
+    return {name: ordered[len(ordered) * rank // 1000] for name, rank in permilles.items()} | {"max": ordered[-1]}
 
 
-def consume(bootstrap: str, topic: str, count: int) -> dict[str, float]:
-    """Read the first `count` records."""
-    seen = size = 0
-    start = first = time.monotonic()
-    used = time.process_time()
-    # Otherwise librdkafka pauses for a second whenever 64 MB are waiting, which happens more often with a faster
-    # broker.
-    room = {"queued.min.messages": 1_000_000, "queued.max.messages.kbytes": 1 << 20, "fetch.queue.backoff.ms": 1}
-    fast = {**room, "fetch.message.max.bytes": 8 << 20, "fetch.wait.max.ms": 10}
-    for found in messages(bootstrap, topic, OFFSET_BEGINNING, **fast):
-        if found and not seen:
-            first, used = time.monotonic(), time.process_time()
-        for message in found:
-            size += len(message.value())  # type: ignore[attr-defined]
-        seen += len(found)
-        if seen >= count:
-            break
-        if time.monotonic() - start > 600:
-            raise SystemExit(f"only {seen} of {count} records came")
-    seconds = time.monotonic() - first
-    return {
-        "seconds": seconds,
-        "mb_per_second": size / 1e6 / seconds,
-        "client_cores": (time.process_time() - used) / seconds,
-    }
-
-
-def transact(bootstrap: str, topic: str, count: int, records: int) -> dict[str, float]:
-    """Commit `count` transactions, one after another, each with `records` records of 100 bytes in three partitions."""
-    producer = Producer({**BASE, "bootstrap.servers": bootstrap, "transactional.id": "bench", "linger.ms": 0})
-    producer.init_transactions(30)
-    start = time.monotonic()
+def transact(bootstrap: str, topic: str, count: int, records: int, pause_ms: int) -> dict[str, float]:
+    """Commit transactions of 100-byte records in three partitions, and return their durations without the pauses."""
+    producer = Producer({**BASE, "bootstrap.servers": bootstrap, "transactional.id": "bench"})
+    producer.init_transactions(60)
+    durations = []
     for _ in range(count):
+        time.sleep(pause_ms / 1000)
+        start = time.monotonic()
         producer.begin_transaction()
         for n in range(records):
             producer.produce(topic, bytes(100), partition=n % 3)
         producer.commit_transaction(60)
-    seconds = time.monotonic() - start
-    return {"seconds": seconds, "per_second": count / seconds}
+        durations.append(1000 * (time.monotonic() - start))
+    # The first half is a warm-up.
+    return percentiles(durations[count // 2 :])
 
 
-def tick(bootstrap: str, topic: str, seconds: int, rate: int) -> dict[str, float]:
-    """Produce `rate` records a second without linger, each with the time of its call."""
+def tick(bootstrap: str, topic: str, count: int, rate: int, size: int) -> dict[str, float]:
+    """Produce `rate` records a second without linger. Each contains its scheduled time, so that delays count."""
     producer = Producer(
         {**BASE, "bootstrap.servers": bootstrap, "acks": "all", "enable.idempotence": False, "linger.ms": 0}
     )
     producer.list_topics(topic, timeout=10)
     start = time.monotonic()
-    for n in range(seconds * rate):
-        wait = start + n / rate - time.monotonic()
-        if wait > 0:
-            time.sleep(wait)
-        producer.produce(topic, struct.pack("<q", time.monotonic_ns()) + bytes(92), partition=0)
+    for n in range(count):
+        due = start + n / rate
+        time.sleep(max(0, due - time.monotonic()))
+        producer.produce(topic, struct.pack("<q", int(due * 1e9)) + bytes(size - 8), partition=0)
         producer.poll(0)
     producer.flush(60)
     return {"seconds": time.monotonic() - start}
 
 
-def steady(bootstrap: str, topic: str, seconds: int, rate: int, size: int, linger: int = 0) -> dict[str, float]:
-    """Produce `rate` records a second, and return how long the last one of each millisecond took.
-
-    The first fifth is a warm-up.
-    """
-    begun, ages, failed = 0.0, [], [0]
-
-    def on_delivery(error: object, message: Message) -> None:
-        failed[0] += error is not None
-        ages.append(time.monotonic() - begun - struct.unpack_from("<d", message.value() or b"")[0])
-
-    own = {"acks": "all", "enable.idempotence": False, "linger.ms": linger, "queue.buffering.max.messages": 1_000_000}
-    producer = Producer({**BASE, **own, "bootstrap.servers": bootstrap})
-    producer.list_topics(topic, timeout=10)
-    others = [{"value": bytes(size)} for _ in range(rate // 1000 - 1)]
-    begun = time.monotonic()
-    for n in range(seconds * 1000):
-        # A late load catches up, and the time that a record waited for it counts.
-        due = n / 1000
-        while (early := due - (time.monotonic() - begun)) > 0:
-            # A shorter timeout is rounded down to 0, and the loop would take a whole core away from the brokers.
-            producer.poll(max(early, 0.001))
-        producer.produce_batch(topic, others, partition=0)
-        producer.produce(topic, struct.pack("<d", due) + bytes(size - 8), partition=0, on_delivery=on_delivery)
-    left = producer.flush(60)
-    if left or failed[0]:
-        raise SystemExit(f"{left} records were not delivered, {failed[0]} failed")
-    warm = sorted(1000 * age for age in ages[len(ages) // 5 :])
-    at = {name: warm[len(warm) * part // 1000] for name, part in (("p50", 500), ("p99", 990), ("p99.9", 999))}
-    return {**at, "max": warm[-1]}
-
-
-def listen(bootstrap: str, topic: str, count: int) -> dict[str, float]:
-    """Read the records of `tick`, and return their ages; the first fifth is a warm-up."""
+def listen(bootstrap: str, topic: str, count: int, warm_up: int) -> dict[str, float]:
+    """Read the records of `tick`, and return the ages of all but the first `warm_up`."""
     base = {**BASE, "bootstrap.servers": bootstrap, "group.id": "bench", "enable.auto.commit": False}
     consumer = Consumer({**base, "fetch.min.bytes": 1, "fetch.wait.max.ms": 500, "auto.offset.reset": "latest"})
-    consumer.assign([TopicPartition(topic, 0, OFFSET_END)])
+    _, end = consumer.get_watermark_offsets(TopicPartition(topic, 0), timeout=60)
+    consumer.assign([TopicPartition(topic, 0, end)])
     consumer.poll(1)
     print("ready", flush=True)
     ages = []
@@ -199,8 +138,7 @@ def listen(bootstrap: str, topic: str, count: int) -> dict[str, float]:
         if message is None or message.error():
             raise SystemExit(f"only {len(ages)} of {count} records came: {message and message.error()}")
         ages.append((now - struct.unpack_from("<q", message.value())[0]) / 1e6)
-    warm = sorted(ages[len(ages) // 5 :])
-    return {"p50": warm[len(warm) // 2], "p99": warm[len(warm) * 99 // 100]}
+    return percentiles(ages[warm_up:])
 
 
 if __name__ == "__main__":
@@ -208,10 +146,8 @@ if __name__ == "__main__":
     calls = {
         "produce": produce,
         "flood": flood,
-        "consume": consume,
         "transact": transact,
         "tick": tick,
         "listen": listen,
-        "steady": steady,
     }
     print(json.dumps(calls[command](bootstrap, topic, *map(int, numbers))))

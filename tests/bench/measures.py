@@ -27,13 +27,15 @@ def records_in(gigabytes: float) -> int:
     return int(gigabytes * 1e9 / RECORD)
 
 
-def latency(bootstrap: str, topic: str, seconds: int) -> Figures:
-    """Return the latency from `produce()` in one process to `poll()` in another, at 1,000 records a second."""
-    arguments = [sys.executable, str(LOAD), "listen", bootstrap, topic, str(seconds * 1000)]
+def latency(bootstrap: str, topic: str, seconds: int, rate: int = 1_000) -> Figures:
+    """Return the latency from a producer in one process to a consumer in another, for `seconds` after a warm-up."""
+    warm_up = seconds * rate // 4
+    count = warm_up + seconds * rate
+    arguments = [sys.executable, str(LOAD), "listen", bootstrap, topic, str(count), str(warm_up)]
     with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as listener:
         assert listener.stdout is not None
         assert listener.stdout.readline() == "ready\n"
-        load("tick", bootstrap, topic, seconds, 1000)
+        load("tick", bootstrap, topic, count, rate, RECORD)
         last, _ = listener.communicate(timeout=60)
     figures: Figures = json.loads(last)
     return figures

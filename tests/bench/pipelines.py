@@ -6,8 +6,8 @@ PYTHON is the interpreter of an environment with `quixstreams`. `--only-cpu` lea
 measures only the latency, and the CPU time of a pipeline that follows its input.
 
 Events are JSON of about 95 bytes in 4 partitions, with 1,000 keys, 1,000 a second, up to 2 s out of order. Each job
-runs in a process of its own, and the CPU time of a run with 1,000 events is subtracted. Quix Streams gets a
-tenth as many events. The job `totals` keeps a running total in a state, and has a key for every two events.
+runs in a process of its own, and the CPU time of a run with 1,000 events is subtracted. The job
+`totals` keeps a running total in a state, and has a key for every two events.
 """
 
 import argparse
@@ -183,7 +183,7 @@ def main(count: int, peer: str | None, only_cpu: bool, write: bool, jobs: list[s
         with cluster.producer() as producer:
             users = [{"user": f"u{number}", "country": f"c{number % 50}"} for number in range(1_000)]
             producer.send_table("users", users, key="user", keep_key=True)
-        for events in {FEW, count // 10, count}:
+        for events in {FEW, count}:
             for kind in {job if job == "totals" else "events" for job in jobs}:
                 cost(sys.executable, "fill", bootstrap, kind, f"{kind}-{events}", events)
 
@@ -196,7 +196,7 @@ def main(count: int, peer: str | None, only_cpu: bool, write: bool, jobs: list[s
         rows = []
         for job in jobs:
             cpu = [per_million(sys.executable, "ours", job, count) for _ in range(runs)]
-            theirs = [per_million(peer, "quix", job, count // 10)] if peer else []
+            theirs = [per_million(peer, "quix", job, count)] if peer else []
             rows.append([job, cell(cpu), cell(theirs), times(theirs, cpu)])
         starts = [run(sys.executable, "ours", jobs[0], FEW) for _ in range(runs)]
     heads = [

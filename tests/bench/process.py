@@ -1,13 +1,27 @@
 """The CPU time and the memory of processes on Linux."""
 
+import contextlib
 import os
+import time
+from pathlib import Path
 
 
 def cpu_seconds(pid: int) -> float:
     """Return the user time and the system time of a process together, in all its threads."""
-    with open(f"/proc/{pid}/stat") as file:
-        fields = file.read().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    # The clock ID that clock_getcpuclockid(3) returns on Linux. It is more precise than the ticks in /proc.
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def jit_seconds(pid: int) -> float:
+    """Return the CPU time of a JVM's JIT compiler threads, or 0 for another process."""
+    ticks = 0
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        # Other threads may exit at any time.
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            name, _, fields = (thread / "stat").read_text().rpartition(")")
+            if "CompilerThre" in name:
+                ticks += sum(map(int, fields.split()[11:13]))
+    return ticks / os.sysconf("SC_CLK_TCK")
 
 
 def resident_mib(pid: int) -> float:

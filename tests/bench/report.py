@@ -72,8 +72,15 @@ def with_section(page: str, mark: str, text: str) -> str:
     """Return the page with a text between the marks that match this pattern."""
     section = rf"(?s)(<!-- bench-({mark}):begin -->\n).*?(<!-- bench-\2:end -->)"
     page, count = re.subn(section, lambda found: f"{found[1]}{text}\n{found[3]}", page)
-    assert count, f"{PAGE} has no section {mark}"
+    assert count, f"the page has no section {mark}"
     return page
+
+
+def published_rows(mark: str) -> list[list[str]]:
+    """Return the cells of a published table, without its header."""
+    section = PAGE.read_text().partition(f"<!-- bench-{mark}:begin -->")[2].partition("<!--")[0]
+    lines = [line for line in section.splitlines() if line.startswith("|")]
+    return [[text.strip() for text in line[1:-1].split("|")] for line in lines[2:]]
 
 
 def publish(mark: str, *tables: str, write: bool) -> None:

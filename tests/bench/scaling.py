@@ -9,6 +9,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from process import cpu_seconds
 from report import RUNS, cell, publish, table, times
 
 import strandline as sl
@@ -16,12 +17,6 @@ import strandline as sl
 BATCHES = 60_000
 RECOVERED_PARTITIONS = 20
 RECORD_BYTES = 10_000
-
-
-def cpu_seconds(pid: int) -> float:
-    """Return the CPU time of another process. The clock ticks in /proc are too coarse for a restart."""
-    # The clock ID that clock_getcpuclockid(3) returns on Linux.
-    return time.clock_gettime(~pid << 3 | 2)
 
 
 def microseconds_per_batch(partitions: int) -> float:

@@ -1,35 +1,28 @@
-"""Acknowledgement latency of a steady load on three replicas, for Strandline and Apache Kafka in turn.
+"""Measures record and transaction latency on a running cluster.
 
-    tail.py [--runs 3] [--seconds 130] [--rate 2000] [--peers both] [--set KEY=VALUE] [--write]
-
-Segments roll and retention deletes them during each run, which also spans the brokers' once-a-minute tasks. A plain
-file appender runs beside the load, to show whether the machine itself has stalled.
+Segments roll and retention deletes them during the measurement. A plain file appender runs beside the load, to show
+whether the machine itself has stalled.
 """
 
-import argparse
 import os
 import statistics
-import sys
 import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from clusters import Cluster
+from measures import RECORD, latency, load
+from process import cpu_seconds, stolen_seconds
+from report import Runs, collected
 
-from broker import KafkaAsShipped
-from measures import load
-from process import stolen_seconds
-from report import RUNS, Figures, cell, collected, publish, table
-
-from support.nodes import Node, Nodes, Ours
 from support.topics import create
 
-KINDS: dict[str, type[Node]] = {"kafka": KafkaAsShipped, "strandline": Ours}
-RECORD_BYTES = 1_000
 SECONDS_PER_SEGMENT = 20
 PAUSE = 0.005
+TRANSACTIONS = 100
+#: Long enough for the previous transaction's markers to be written, so that the client does not have to retry.
+TRANSACTION_PAUSE_MS = 50
 
 
 def append_until(stop: threading.Event) -> list[float]:
@@ -44,59 +37,32 @@ def append_until(stop: threading.Event) -> list[float]:
             delays.append(1000 * (time.monotonic() - due))
 
 
-def measure(kind: type[Node], seconds: int, rate: int, settings: dict[str, str]) -> Figures:
-    """Return the latency percentiles of the acknowledgements and of the plain appender."""
-    segment_bytes = str(min(SECONDS_PER_SEGMENT * rate * RECORD_BYTES, 1 << 30))
-    defaults = {
-        "log.segment.bytes": segment_bytes,
-        "log.retention.bytes": segment_bytes,
-        "log.retention.check.interval.ms": "5000",
-        "log.segment.delete.delay.ms": "1000",
-        "min.insync.replicas": "2",
-    }
-    stop = threading.Event()
-    # Otherwise this run would wait while the file system frees the previous run's blocks.
+def measure(cluster: Cluster, seconds: int, rate: int) -> Runs:
+    """Return the latency of `rate` records per second, and then of transactions."""
+    replicas = len(cluster.pids)
+    segment_bytes = str(min(max(SECONDS_PER_SEGMENT * rate * RECORD, 1 << 20), 1 << 30))
+    create(cluster.bootstrap, "steady", replicas=replicas, segment_bytes=segment_bytes, retention_bytes=segment_bytes)
     os.sync()
-    with tempfile.TemporaryDirectory(prefix="bench-tail-") as directory, ThreadPoolExecutor(1) as thread:
-        nodes = Nodes(Path(directory), defaults | settings, kind=kind)
+
+    stop = threading.Event()
+    start = time.monotonic()
+    cpu_before = sum(map(cpu_seconds, cluster.pids))
+    stolen_before = stolen_seconds()
+    with ThreadPoolExecutor(1) as thread:
+        appending = thread.submit(append_until, stop)
         try:
-            create(nodes.bootstrap, "steady", replicas=3)
-            appending = thread.submit(append_until, stop)
-            stolen = stolen_seconds()
-            ages = load("steady", nodes.bootstrap, "steady", seconds, rate, RECORD_BYTES)
-            stolen = stolen_seconds() - stolen
+            percentiles = latency(cluster.bootstrap, "steady", seconds, rate)
         finally:
             stop.set()
-            nodes.kill()
-    figures = {f"Latency, {name} (ms)": age for name, age in ages.items()}
+    elapsed = time.monotonic() - start
+
+    figures = {f"End-to-end latency, {name} (ms)": value for name, value in percentiles.items()}
+    figures["Total broker CPU usage (cores)"] = (sum(map(cpu_seconds, cluster.pids)) - cpu_before) / elapsed
     figures["File append delay, p99 (ms)"] = statistics.quantiles(appending.result(), n=100)[-1]
-    figures["File append delay, max (ms)"] = max(appending.result())
-    figures["CPU steal time (%)"] = 100 * stolen / seconds
-    print(kind.__name__, figures, file=sys.stderr)
-    return figures
+    figures["CPU steal time (%)"] = 100 * (stolen_seconds() - stolen_before) / elapsed
 
-
-def main() -> None:
-    """Measure, and print or write the table."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--runs", type=int, default=RUNS)
-    parser.add_argument("--rate", type=int, default=2_000, help="records per second, in multiples of 1,000")
-    parser.add_argument("--peers", choices=["both", *KINDS], default="both")
-    parser.add_argument("--seconds", type=int, default=130)
-    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a config of the brokers")
-    parser.add_argument("--write", action="store_true", help="write the table into the benchmarks page")
-    chosen = parser.parse_args()
-    settings = dict(setting.split("=", 1) for setting in chosen.set)
-    os.environ.setdefault("STRANDLINE_BIN", str(Path(sys.executable).with_name("strandline")))
-    runs: dict[str, list[Figures]] = {name: [] for name in KINDS}
-    for _ in range(chosen.runs):
-        for name in KINDS if chosen.peers == "both" else [chosen.peers]:
-            runs[name].append(measure(KINDS[name], chosen.seconds, chosen.rate, settings))
-    theirs, ours = map(collected, runs.values())
-    title = f"Three replicas at {chosen.rate * RECORD_BYTES / 1e6:g} MB/s for {chosen.seconds} s"
-    rows = [[label, cell(theirs[label]), cell(ours[label])] for label in theirs | ours]
-    publish("tail", table([title, "Apache Kafka 4.4.0", "Strandline"], rows), write=chosen.write)
-
-
-if __name__ == "__main__":
-    main()
+    create(cluster.bootstrap, "transactions", 3, replicas=replicas)
+    for label, pause_ms in (("back to back", 0), (f"{TRANSACTION_PAUSE_MS} ms apart", TRANSACTION_PAUSE_MS)):
+        durations = load("transact", cluster.bootstrap, "transactions", TRANSACTIONS, 100, pause_ms)
+        figures[f"100-record transactions {label}, p50 (ms)"] = durations["p50"]
+    return collected([figures])
