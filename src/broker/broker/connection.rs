@@ -16,6 +16,7 @@ use strandline_security::session::SaslSession;
 use super::Listener;
 use super::coalescing::ProduceCoalescer;
 use super::rejected_batches::RejectedProduceBatches;
+use crate::fetching::config::FetchConfigCache;
 
 /// What happens in response to a request.
 #[derive(Debug)]
@@ -75,6 +76,7 @@ pub struct Connection {
     pub(super) append_lock: tokio::sync::Mutex<RejectedProduceBatches>,
     /// Held by the fetch that may read now, until it has its response. So a later fetch never shows an older state.
     pub(super) reading: tokio::sync::Mutex<()>,
+    pub(super) fetch_config: FetchConfigCache,
     /// Whether an injected fault has held or delayed one of its requests. Later requests then wait for `held`.
     pub(super) was_held: AtomicBool,
     /// Locked by the request that is held or delayed, so that no later one overtakes it.

@@ -208,6 +208,7 @@ impl Broker {
             burst: parking_lot::Mutex::default(),
             append_lock: tokio::sync::Mutex::default(),
             reading: tokio::sync::Mutex::default(),
+            fetch_config: Default::default(),
             was_held: AtomicBool::new(false),
             held: tokio::sync::Mutex::default(),
         })

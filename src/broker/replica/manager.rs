@@ -197,6 +197,13 @@ impl ReplicaManager {
         self.open.read().get(topic)?.get(&partition).cloned()
     }
 
+    /// As [`ReplicaManager::get`] for several partitions of a topic. Excludes those of another topic with the same name.
+    pub fn get_many(&self, topic: &str, id: Uuid, indexes: impl Iterator<Item = i32>) -> Vec<Option<Arc<Partition>>> {
+        let open = self.open.read();
+        let partitions = open.get(topic);
+        indexes.map(|index| partitions?.get(&index).filter(|found| found.topic_id() == id).cloned()).collect()
+    }
+
     /// Returns whether this broker has the partition, open or not.
     pub fn has(&self, id: &TopicPartition) -> bool {
         // In this order, because a partition that is being opened is added to the open ones first.

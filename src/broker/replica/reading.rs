@@ -204,6 +204,16 @@ impl Partition {
         self.commit_waiters.add(waiter, self.high_watermark() + 1);
     }
 
+    /// Returns a number that changes after each event that concerns a waiting consumer, such as a new high watermark or leader.
+    pub fn commit_version(&self) -> u64 {
+        self.commit_waiters.version()
+    }
+
+    /// Returns [`Partition::commit_version`], and registers `waiter` to be woken when it changes.
+    pub fn wait_for_next_version(&self, waiter: &Arc<PartitionWaiter>) -> u64 {
+        self.commit_waiters.add(waiter, Offset::MIN)
+    }
+
     /// Registers `waiter` to be woken when there is something new for a follower.
     pub fn wait_as_replica(&self, waiter: &Arc<PartitionWaiter>) {
         self.append_waiters.add(waiter, 0);

@@ -22,6 +22,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
+use ahash::RandomState;
 use strandline_common::ids::{NodeId, Offset, Uuid};
 use strandline_config::{ConfigValues, broker as key};
 use strandline_protocol::ErrorCode;
@@ -115,11 +116,11 @@ pub(super) struct FollowerFetchPlan {
     settled: bool,
     /// The number of the last request.
     number: u64,
-    followed: HashMap<PartitionKey, FollowedPartition>,
+    followed: HashMap<PartitionKey, FollowedPartition, RandomState>,
     /// The partitions whose position differs from the one in the session, in the order of their changes.
     changed: Vec<PartitionKey>,
     /// The partitions to remove from the session.
-    left: HashSet<PartitionKey>,
+    left: HashSet<PartitionKey, RandomState>,
     /// The paused partitions, by the end of their pause.
     resting: BTreeMap<Duration, Vec<PartitionKey>>,
     /// The partitions that are held back while the quota is exceeded.
@@ -127,7 +128,7 @@ pub(super) struct FollowerFetchPlan {
     /// How many partitions are held back now.
     held: usize,
     /// The partitions that were behind the high watermark after their last records.
-    lagging: HashSet<PartitionKey>,
+    lagging: HashSet<PartitionKey, RandomState>,
 }
 
 impl FollowerFetchPlan {
@@ -137,13 +138,13 @@ impl FollowerFetchPlan {
             session: (0, 0),
             settled: false,
             number: 0,
-            followed: HashMap::new(),
+            followed: HashMap::default(),
             changed: Vec::new(),
-            left: HashSet::new(),
+            left: HashSet::default(),
             resting: BTreeMap::new(),
             throttled: HashSet::new(),
             held: 0,
-            lagging: HashSet::new(),
+            lagging: HashSet::default(),
         }
     }
 

@@ -9,7 +9,7 @@
 //! with each partition once. A change puts the watch's number on the session's [`ChangedSessionPartitions`], and only those partitions are
 //! read.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -43,21 +43,30 @@ impl PartitionWaiter {
 #[derive(Debug, Default)]
 pub(super) struct PartitionWaiters {
     list: Mutex<Vec<(Offset, Weak<PartitionWaiter>)>>,
+    /// The number of wake-ups so far. It changes only while `list` is locked.
+    version: AtomicU64,
 }
 
 impl PartitionWaiters {
-    /// Registers `waiter` until `offset` is reached.
-    pub(super) fn add(&self, waiter: &Arc<PartitionWaiter>, offset: Offset) {
+    /// Returns a number that changes with every wake-up, even if nothing was waiting.
+    pub(super) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Registers `waiter` until `offset` is reached. Returns the version at the time of the registration.
+    pub(super) fn add(&self, waiter: &Arc<PartitionWaiter>, offset: Offset) -> u64 {
         let mut list = self.list.lock();
         if list.len() == list.capacity() {
             list.retain(|(_, waiter)| waiter.strong_count() > 0);
         }
         list.push((offset, Arc::downgrade(waiter)));
+        self.version()
     }
 
     /// Wakes and removes the waiters for `offset` or less.
     pub(super) fn wake(&self, offset: Offset) {
         let mut list = self.list.lock();
+        self.version.store(self.version() + 1, Ordering::Release);
         list.retain(|(wanted, waiter)| {
             let due = *wanted <= offset;
             if due && let Some(waiter) = waiter.upgrade() {
@@ -200,5 +209,20 @@ mod tests {
             waiters.add(&PartitionWaiter::new(), 0);
         }
         assert!(waiters.list.lock().len() < 100);
+    }
+
+    #[test]
+    fn the_version_reveals_a_wake_before_or_after_registration() {
+        let waiters = PartitionWaiters::default();
+        let waiter = PartitionWaiter::new();
+        let before_read = waiters.version();
+        waiters.wake(1);
+
+        let registered = waiters.add(&waiter, 0);
+        assert_ne!(registered, before_read);
+        assert_eq!(waiters.version(), registered);
+
+        waiters.wake_all();
+        assert_ne!(waiters.version(), registered);
     }
 }

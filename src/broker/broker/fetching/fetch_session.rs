@@ -27,6 +27,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use ahash::RandomState;
 use parking_lot::Mutex;
 use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
 use strandline_protocol::{ErrorCode, Str};
@@ -170,7 +171,7 @@ impl FetchSession {
             }
             return;
         }
-        let mut places: HashMap<(FetchTopicKey, i32), usize> = HashMap::with_capacity(self.order.len());
+        let mut places = HashMap::with_capacity_and_hasher(self.order.len(), RandomState::new());
         for (place, entry) in self.order.iter().enumerate() {
             places.insert((entry.target.topic.clone(), entry.target.partition), place);
         }

@@ -12,9 +12,11 @@
 //! Nothing in this module waits or depends on a request type.
 
 use std::collections::HashMap;
+use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ahash::RandomState;
 use parking_lot::Mutex;
 use strandline_common::ids::Uuid;
 use strandline_protocol::ErrorCode;
@@ -56,7 +58,7 @@ pub(crate) struct FollowerFetchSession {
     epoch: i32,
     entries: Vec<Option<FollowerSessionPartition>>,
     free: Vec<usize>,
-    places: HashMap<PartitionKey, usize>,
+    places: HashMap<PartitionKey, usize, RandomState>,
     /// The entries to examine, in this order.
     due: Vec<usize>,
     marks: Arc<ChangedSessionPartitions>,
@@ -94,7 +96,7 @@ impl FollowerFetchSession {
             epoch: 1,
             entries: Vec::new(),
             free: Vec::new(),
-            places: HashMap::new(),
+            places: HashMap::default(),
             due: Vec::new(),
             marks: ChangedSessionPartitions::new(),
             last_used: now,
@@ -193,7 +195,7 @@ impl FollowerFetchContext {
     /// partition, `replies` contains the offsets that were sent (`None` for an error) and when it is due next.
     pub(crate) fn replied(
         &self,
-        replies: &HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, NextPartitionCheck)>,
+        replies: &HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, NextPartitionCheck), impl BuildHasher>,
     ) {
         let mut session = self.session.lock();
         if session.epoch != self.next_epoch {

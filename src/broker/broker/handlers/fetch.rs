@@ -84,6 +84,7 @@ pub(super) async fn handle(
     let mut turn = pin!(maybe_done(tokio::task::unconstrained(context.connection.reading.lock())));
     poll_immediate(turn.as_mut()).await;
     let sessions: &FetchSessions = context.part();
+    let config = context.connection.fetch_config.get(&partitions.node.values());
     let by_id = context.version >= 13;
     let (node, broker_epoch) = match context.version {
         15.. => (request.replica_state.replica_id, request.replica_state.replica_epoch),
@@ -94,13 +95,13 @@ pub(super) async fn handle(
     }
     let is_denied = node >= 0 && !context.authorize(Operation::ClusterAction, AuthorizerResource::CLUSTER);
     if node >= 0 && !is_denied && metadata.read(|image| image.broker(node).is_some()) {
-        stale_leader::note_follower(&partitions.node, node, request.max_wait_ms);
+        stale_leader::note_follower(&partitions.node, node, request.max_wait_ms, config.follower_grace);
     }
     if by_id
         && node >= 0
         && !is_denied
         && let Some(outcome) =
-            fetch_replica::handle(partitions, context, &request, (node, broker_epoch), turn.as_mut()).await
+            fetch_replica::handle(partitions, context, &request, config, (node, broker_epoch), turn.as_mut()).await
     {
         return outcome;
     }
@@ -132,13 +133,7 @@ pub(super) async fn handle(
         Err(code) => return HandlerOutcome::Reply(FetchResponse { error_code: code, ..Default::default() }),
     };
 
-    let mut found = Vec::with_capacity(step.targets.len());
-    for target in &step.targets {
-        found.push(match &target.topic {
-            FetchTopicKey::Id(id) => partitions.find_by_id(*id, target.partition).await,
-            FetchTopicKey::Name(name) => partitions.find(name, target.partition).await,
-        });
-    }
+    let mut found = find_all(partitions, &step.targets).await;
     if !context.allows_all() {
         for (target, found) in step.targets.iter().zip(&mut found) {
             if is_denied || (node < 0 && !may_read(metadata, context, &target.topic)) {
@@ -166,15 +161,18 @@ pub(super) async fn handle(
         sessions,
         reader,
         // One response has at most as many bytes as the quota allows at once.
-        limit: (request.max_bytes.clamp(0, partitions.fetch_max_bytes()) as usize)
+        limit: (request.max_bytes.clamp(0, config.max_bytes) as usize)
             .min(quota.as_ref().map_or(usize::MAX, ClientQuotaLimit::burst)),
         read_committed: request.isolation_level == 1,
         near: (!request.rack_id.is_empty()).then_some(&*request.rack_id),
         now: clock.monotonic(),
         skips_remote: false,
     };
-    let read = pass.read_all(&step.targets, &found);
-    let mut fetch = ConsumerFetch { pass, step: &step, found, waiter: PartitionWaiter::new(), read };
+    // The versions are taken before the read, so that a concurrent change is noticed.
+    let versions = found.iter().map(|found| found.as_deref().map_or(0, Partition::commit_version)).collect();
+    let read = pass.read_all(&step.targets, &found, std::iter::empty());
+    let mut fetch =
+        ConsumerFetch { pass, step: &step, found, versions, is_watching: false, waiter: PartitionWaiter::new(), read };
     if !step.targets.is_empty() {
         long_poll::wait(partitions, &mut fetch, request.min_bytes, request.max_wait_ms).await;
     }
@@ -193,6 +191,34 @@ pub(super) async fn handle(
         count(&fetch);
     }
     HandlerOutcome::Reply(respond(&fetch.pass, context, &step, fetch.read))
+}
+
+/// Finds the partition of each target. Consecutive targets in the same topic share one topic lookup.
+async fn find_all(
+    partitions: &LocalPartitions,
+    targets: &[PartitionFetchTarget],
+) -> Vec<Result<Arc<Partition>, ErrorCode>> {
+    let mut found = Vec::with_capacity(targets.len());
+    let mut remaining = targets;
+    while let Some(first) = remaining.first() {
+        let count = remaining.iter().take_while(|target| target.topic == first.topic).count();
+        let (same_topic, rest) = remaining.split_at(count);
+        remaining = rest;
+
+        let topic = match &first.topic {
+            FetchTopicKey::Id(id) => TopicRef::Id(*id),
+            FetchTopicKey::Name(name) => TopicRef::Name(name),
+        };
+        let mut open = partitions.find_open(topic, same_topic.iter().map(|target| target.partition)).into_iter();
+        for target in same_topic {
+            found.push(match (open.next().flatten(), topic) {
+                (Some(partition), _) => partitions.filled(partition).await,
+                (None, TopicRef::Id(id)) => partitions.find_by_id(id, target.partition).await,
+                (None, TopicRef::Name(name)) => partitions.find(name, target.partition).await,
+            });
+        }
+    }
+    found
 }
 
 /// The errors of a fetch while another broker becomes the leader. They do not count as failures.
@@ -230,6 +256,10 @@ struct ConsumerFetch<'a> {
     pass: FetchReadParams<'a>,
     step: &'a FetchContext,
     found: Vec<Result<Arc<Partition>, ErrorCode>>,
+    /// Each partition's [`Partition::commit_version`] before it was last read.
+    versions: Vec<u64>,
+    /// Whether `waiter` is registered with every partition whose version is unchanged.
+    is_watching: bool,
     waiter: Arc<PartitionWaiter>,
     read: FetchReadResults,
 }
@@ -247,14 +277,25 @@ impl DelayedFetch for ConsumerFetch<'_> {
     }
 
     fn look_again(&mut self) {
-        for partition in self.found.iter().flatten() {
-            match self.pass.reader {
-                FetchRequester::Consumer { .. } => partition.wait_with(&self.waiter),
-                FetchRequester::Replica { .. } => partition.wait_as_replica(&self.waiter),
+        let previous = std::mem::take(&mut self.read.partitions);
+        let partitions = self.found.iter().zip(&mut self.versions);
+        // `read_all` reads each partition after this has registered the waiter with it, so no record is missed.
+        let unchanged = partitions.zip(previous).map(|((found, version), data)| {
+            let partition = found.as_ref().ok()?;
+            if let FetchRequester::Replica { .. } = self.pass.reader {
+                partition.wait_as_replica(&self.waiter);
+                return None;
             }
-        }
-        // Read after the waiter was registered, so that no record is missed.
-        self.read = self.pass.read_all(&self.step.targets, &self.found);
+
+            let read_version = *version;
+            if !self.is_watching || partition.commit_version() != read_version {
+                *version = partition.wait_for_next_version(&self.waiter);
+            }
+            (*version == read_version).then_some(data)
+        });
+
+        self.read = self.pass.read_all(&self.step.targets, &self.found, unchanged);
+        self.is_watching = true;
     }
 
     async fn changed(&self) {
@@ -319,10 +360,13 @@ impl FetchReadParams<'_> {
         }
     }
 
+    /// Reads the partitions in order. `unchanged` yields a partition's previous result if the partition has not changed since.
+    /// That result is reused if the consumer is at the high watermark, where the size limits cannot affect it.
     fn read_all(
         &self,
         targets: &[PartitionFetchTarget],
         found: &[Result<Arc<Partition>, ErrorCode>],
+        mut unchanged: impl Iterator<Item = Option<PartitionData>>,
     ) -> FetchReadResults {
         let partitions = Vec::with_capacity(targets.len());
         let mut read = FetchReadResults {
@@ -334,10 +378,11 @@ impl FetchReadParams<'_> {
             remote: Vec::new(),
         };
         for (target, found) in targets.iter().zip(found) {
-            let data = match found {
-                Ok(partition) => self.read_one(target, partition, &mut read),
+            let data = match (found, unchanged.next().flatten()) {
+                (_, Some(previous)) if previous.high_watermark == target.fetch_offset => previous,
+                (Ok(partition), _) => self.read_one(target, partition, &mut read),
                 // As in Apache Kafka, the list of aborted transactions is empty here and not null.
-                Err(code) => PartitionData { aborted_transactions: Some(Vec::new()), ..refuse(target, *code) },
+                (Err(code), _) => PartitionData { aborted_transactions: Some(Vec::new()), ..refuse(target, *code) },
             };
             read.due |= data.error_code != ErrorCode::NONE
                 || data.diverging_epoch.end_offset >= 0

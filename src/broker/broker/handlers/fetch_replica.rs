@@ -10,6 +10,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ahash::RandomState;
 use strandline_common::ids::NodeId;
 use strandline_metrics::traffic::{TopicCounterKind, TopicTrafficCounters};
 use strandline_protocol::ErrorCode;
@@ -18,6 +19,7 @@ use strandline_replica::{FetchingFollower, PartitionReadParams};
 
 use super::fetch::{name_leader, partition_data, refuse, sent};
 use super::{HandlerOutcome, RequestContext};
+use crate::fetching::config::FetchConfig;
 use crate::fetching::fetch_session::{FetchTopicKey, LastFetchResponseOffsets, PartitionFetchTarget};
 use crate::fetching::follower_sessions::{
     FollowerFetchContext, FollowerFetchPartitions, FollowerFetchSessions, FollowerSessionPartition, NextPartitionCheck,
@@ -33,6 +35,7 @@ pub(super) async fn handle(
     partitions: &LocalPartitions,
     context: &RequestContext,
     request: &FetchRequest,
+    config: FetchConfig,
     (node, broker_epoch): (NodeId, i64),
     turn: impl Future<Output = ()>,
 ) -> Option<HandlerOutcome<FetchResponse>> {
@@ -66,8 +69,8 @@ pub(super) async fn handle(
         node,
         broker_epoch,
         now,
-        limit: request.max_bytes.clamp(0, partitions.fetch_max_bytes()) as usize,
-        noted: HashSet::new(),
+        limit: request.max_bytes.clamp(0, config.max_bytes) as usize,
+        noted: HashSet::default(),
         found: FollowerReadResults::default(),
     };
     pass.look();
@@ -104,7 +107,7 @@ async fn name(partitions: &LocalPartitions, request: &FetchRequest) -> FollowerF
 struct FollowerReadResults {
     /// The partitions of the response.
     replies: Vec<(PartitionFetchTarget, PartitionData)>,
-    examined: HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, NextPartitionCheck)>,
+    examined: HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, NextPartitionCheck), RandomState>,
     bytes: usize,
     /// Whether the response must be sent now, however few records there are.
     is_due: bool,
@@ -142,7 +145,7 @@ struct FollowerReadParams<'a> {
     now: Duration,
     limit: usize,
     /// The partitions for which the position was recorded.
-    noted: HashSet<PartitionKey>,
+    noted: HashSet<PartitionKey, RandomState>,
     found: FollowerReadResults,
 }
 
@@ -191,7 +194,7 @@ fn look_at(
     replica: FetchingFollower,
     (requested_at, now): (Duration, Duration),
     limit: usize,
-    noted: &mut HashSet<PartitionKey>,
+    noted: &mut HashSet<PartitionKey, RandomState>,
     found: &mut FollowerReadResults,
 ) {
     entry.begin();

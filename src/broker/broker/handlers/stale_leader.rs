@@ -21,7 +21,6 @@ use strandline_replica::Partition;
 use super::{ErasedHandlerOutcome, RequestContext, permissions};
 use crate::Node;
 use crate::coordinators::topics::{InternalTopic, OFFSETS, TRANSACTIONS};
-use crate::health;
 use crate::leadership::{LeadershipDoubt, ReferredClient};
 use crate::metadata::{ClusterMetadata, TopicRef};
 use crate::partitions::LocalPartitions;
@@ -59,9 +58,9 @@ pub(super) async fn find_unless_fenced(
 }
 
 /// Records a follower's fetch, which shows that it knows of no other leader.
-pub(super) fn note_follower(node: &Node, follower: NodeId, max_wait_ms: i32) {
+pub(super) fn note_follower(node: &Node, follower: NodeId, max_wait_ms: i32, grace: Duration) {
     let max_wait = Duration::from_millis(u64::try_from(max_wait_ms).unwrap_or(0));
-    node.lease.note_follower(follower, max_wait + health::max_age(&node.values()), node.socket_clock.monotonic());
+    node.lease.note_follower(follower, max_wait + grace, node.socket_clock.monotonic());
 }
 
 /// Returns whether a write must be rejected, and refers its client if so. `reconnects` is set if the client's next lookup

@@ -18,8 +18,8 @@ use strandline_metadata::{MetadataImage, plan};
 use strandline_protocol::ErrorCode;
 use strandline_replica::{Partition, PartitionSpec, ReplicaManager, ThrottledReplicaRoles};
 
-use crate::metadata::ClusterMetadata;
 use crate::metadata::configs::{ThrottledReplicaLists, log_config};
+use crate::metadata::{ClusterMetadata, TopicRef};
 use crate::node::Node;
 use crate::tiered::RemoteSegments;
 
@@ -95,7 +95,7 @@ impl LocalPartitions {
     }
 
     /// Returns a partition after its log has continued after the object store, if only the store has records.
-    async fn filled(&self, partition: Arc<Partition>) -> Result<Arc<Partition>, ErrorCode> {
+    pub(super) async fn filled(&self, partition: Arc<Partition>) -> Result<Arc<Partition>, ErrorCode> {
         if let Some(remote_segments) = &self.remote_segments {
             remote_segments.fill(&partition).await?;
         }
@@ -124,6 +124,21 @@ impl LocalPartitions {
             Some(Ok(partition)) => self.filled(partition).await,
             Some(Err(name)) => self.find(&name, index).await,
         }
+    }
+
+    /// Returns each of a topic's partitions if it is already open, or an empty list if the topic is unknown.
+    pub(super) fn find_open(
+        &self,
+        topic: TopicRef<'_>,
+        indexes: impl Iterator<Item = i32>,
+    ) -> Vec<Option<Arc<Partition>>> {
+        self.metadata.read(|image| {
+            let topic = match topic {
+                TopicRef::Id(id) => image.topic_by_id(id),
+                TopicRef::Name(name) => image.topic(name),
+            };
+            topic.map_or_else(Vec::new, |topic| self.replicas.get_many(&topic.name, topic.id, indexes))
+        })
     }
 
     /// Returns the follower in `rack` from which a consumer there should read (`replica.selector.class`); `None` for
