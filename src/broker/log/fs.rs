@@ -24,6 +24,7 @@ pub mod names;
 mod read_only;
 mod real;
 mod resident;
+pub mod sendfile;
 #[cfg(any(test, feature = "test-util"))]
 pub mod strict;
 mod unsynced;

@@ -36,6 +36,7 @@ use super::bucket_pipeline::ObjectStoreRequestPipeline;
 use super::connection_limiter::ConnectionPermit;
 use super::frame::{FrameError, FrameReader};
 use super::pipeline::{InFlightRequest, RequestConcurrencyClass, RequestPipeline, RunningRequest};
+use super::read_ahead::ReadAheadStream;
 
 /// The total request size at which a burst is closed.
 const MAX_BURST_BYTES: usize = 256 << 10;
@@ -152,6 +153,7 @@ async fn accept_tls(
     listener: &str,
     writer: ResponseWriter<'_>,
 ) -> Option<(BoxStream, Option<String>)> {
+    let stream = Box::new(ReadAheadStream::new(stream));
     let cause = tokio::select! {
         accepted = tls.accept(stream, writer.clock.monotonic()) => match accepted {
             Ok(accepted) => return Some(accepted),

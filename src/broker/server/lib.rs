@@ -12,6 +12,8 @@ mod connection;
 mod connection_limiter;
 pub mod frame;
 mod pipeline;
+mod read_ahead;
+mod sendfile;
 mod wake_tracker;
 
 use std::collections::HashMap;
@@ -40,6 +42,15 @@ use frame::{FrameReader, RequestMemoryPool};
 const KEPT_BUFFERS: usize = 16 << 20;
 /// How long the listener waits if the system has no more files or memory for connections.
 const ACCEPT_REST: Duration = Duration::from_millis(100);
+
+/// Returns the TCP transport for a broker. On Linux, it serves large plaintext fetches with `sendfile`.
+pub fn tcp_transport() -> SharedTransport {
+    #[cfg(target_os = "linux")]
+    let transport = sendfile::SendfileTransport;
+    #[cfg(not(target_os = "linux"))]
+    let transport = strandline_common::transport::TcpTransport;
+    Arc::new(transport)
+}
 
 /// The current limits on connections.
 #[derive(Debug)]

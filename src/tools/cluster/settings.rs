@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use strandline_common::clock::{SharedClock, SystemClock};
-use strandline_common::transport::{SharedTransport, TcpTransport};
+use strandline_common::transport::SharedTransport;
 use strandline_config::{ConfigError, ConfigScope, ConfigValues, broker, bucket, find, is_foreign, properties};
 use strandline_log::fs::faulty::DiskFaults;
 use strandline_log::fs::{FileSystem, NoFsyncFs, RealFs, read_file};
@@ -89,7 +89,7 @@ impl BrokerSettings {
             foreign: Vec::new(),
             clock: clock.clone(),
             socket_clock: clock,
-            transport: TcpTransport::shared(),
+            transport: strandline_server::tcp_transport(),
             file_system: RealFs::shared(),
             disk_faults: None,
             durable: true,

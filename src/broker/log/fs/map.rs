@@ -26,6 +26,19 @@ impl ReadOnlyMmap {
         let raw = MmapOptions::new().len(len.max(1)).map_raw_read_only(file)?;
         Ok(ReadOnlyMmap { raw: Arc::new(raw) })
     }
+
+    /// Allows slices to be sent directly from `file`, the mapped file, while it is open.
+    #[cfg(target_os = "linux")]
+    pub(super) fn enable_sendfile(&self, file: &Arc<std::fs::File>) {
+        super::sendfile::register(&self.raw, file);
+    }
+}
+
+#[cfg(target_os = "linux")]
+impl Drop for ReadOnlyMmap {
+    fn drop(&mut self) {
+        super::sendfile::unregister(&self.raw);
+    }
 }
 
 #[allow(unsafe_code)]

@@ -160,6 +160,9 @@ pub(super) fn write_at(file: &fs::File, mut position: u64, mut parts: &mut [IoSl
     Ok(position)
 }
 
-pub(super) fn map(file: &fs::File, len: u64) -> io::Result<Arc<dyn MappedFile>> {
-    Ok(Arc::new(ReadOnlyMmap::new(file, len)?))
+pub(super) fn map(file: &Arc<fs::File>, len: u64) -> io::Result<Arc<dyn MappedFile>> {
+    let map = ReadOnlyMmap::new(file, len)?;
+    #[cfg(target_os = "linux")]
+    map.enable_sendfile(file);
+    Ok(Arc::new(map))
 }
