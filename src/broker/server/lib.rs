@@ -13,6 +13,8 @@ mod connection;
 mod connection_limiter;
 pub mod frame;
 mod pipeline;
+mod read_ahead;
+mod sendfile;
 mod wake_tracker;
 
 use std::collections::HashMap;
@@ -44,6 +46,15 @@ const KEPT_BUFFERS: usize = 16 << 20;
 const ACCEPT_REST: Duration = Duration::from_millis(100);
 /// How long a client connection may be inactive while the broker is fenced because its disk hangs.
 const HUNG_DISK_MAX_IDLE: Duration = Duration::from_secs(2);
+
+/// Returns the TCP transport for a broker. On Linux, it serves large plaintext fetches with `sendfile`.
+pub fn tcp_transport() -> SharedTransport {
+    #[cfg(target_os = "linux")]
+    let transport = sendfile::SendfileTransport;
+    #[cfg(not(target_os = "linux"))]
+    let transport = strandline_common::transport::TcpTransport;
+    Arc::new(transport)
+}
 
 /// The current limits on connections.
 #[derive(Debug)]
